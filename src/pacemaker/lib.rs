@@ -4,8 +4,8 @@
 //! takes the XML and the current time, and returns a [`CibImport`] with a [`Spec`], a [`State`] and one
 //! [`ImportOmission`] for each thing that was left out.
 //!
-//! Invariants: no input causes a panic, and the result is deterministic. Everything in the CIB that the import ignores
-//! is reported, unless `known_names` lists it as harmless.
+//! Invariants: no input causes a panic, and the result is deterministic. The readers of the `configuration` section
+//! mark each part that they carry into the spec, and all other parts are reported, except for bookkeeping.
 //!
 //! This crate does not plan. An imported state only repeats what the CIB says. It is never used as evidence that a
 //! service is down.
@@ -17,45 +17,49 @@
 //! - `values` parses single values.
 //! - `config` reads the `configuration` section into a spec.
 //! - `status` reads the `status` section into a state.
-//! - `unsupported` reports what `known_names` does not list, and `omissions` collects everything that is left out.
+//! - `leftovers` reports what `config` has not consumed, and `omissions` collects everything that is left out.
 //! - `manifests` writes the spec as documents.
+//! - `conversion` makes manifests that a cluster can run. It tells the readers in a `scope` what to leave out.
 
 mod config;
+mod conversion;
 mod detect_format;
-mod known_names;
+mod leftovers;
 pub mod manifests;
 mod omissions;
 mod renames;
+mod scope;
 mod status;
 #[cfg(test)]
 mod tests;
-mod unsupported;
+
 mod values;
 mod xml;
 
 pub use config::constraints::ResourceSetConstraints;
 pub use config::transient::TemporaryConstraint;
+pub use conversion::{Conversion, convert};
 pub use omissions::ImportOmission;
 pub use xml::{MAX_XML_BYTES, XmlError, XmlErrorKind};
 
 use config::bundles::BundleLayout;
-use config::constraints::ConstraintReader;
+use config::constraints::{CibTag, ConstraintReader};
 use config::fencing::{fencing_levels, read_fence_devices};
 use config::location::LocationReader;
-use config::options::{CibOptions, IdRefResolver};
+use config::nvpairs::NvPairs;
+use config::options::IdRefResolver;
 use config::resources::{CibClusterSettings, CibResources, ResourceReader};
 use config::rules::{CibNodeProperties, CibRuleInput};
-use hafen_model::{
-    BundlePart, Cluster, FenceWhen, FencingAction, FencingPolicy, NodeDefinition, NodeId, NodeRole, Placement,
-    QuorumLoss, Score, Scoring, Spec,
-};
+use hafen_manifest::Purpose;
+use hafen_model::{BundlePart, NodeDefinition, NodeId, NodeRole, QuorumLoss, Score, Spec};
 use hafen_state::{Leader, OverrideScope, State};
 use omissions::OmissionCollector;
-use renames::sanitize_name;
+use scope::ImportScope;
+
 use status::StatusReader;
 use status::nodes::ImportedNode;
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
 use xml::{XmlElement, XmlTree};
 
 /// A CIB, converted to a spec and a state.
@@ -103,9 +107,6 @@ impl CibImport {
     }
 }
 
-/// Pacemaker's default of `fencing-timeout`.
-const DEFAULT_FENCING_TIMEOUT_MS: u64 = 60_000;
-
 /// The note for a CIB that has no `status` section.
 const NO_STATUS_MESSAGE: &str = "this file holds no status (the file of a node never does): planned as if all nodes were up and \
                          nothing ran; `cibadmin --query` has both";
@@ -122,8 +123,13 @@ pub enum ImportError {
     NoConfiguration,
 }
 
-/// Imports a CIB. `now_secs` is the current Unix time, on which rules with dates and the expiry of failures depend.
+/// Imports a CIB for planning, with everything that hafen plans but does not run. `now_secs` is the current Unix time,
+/// on which rules with dates and the expiry of failures depend.
 pub fn import(text: &str, now_secs: Option<i64>) -> Result<CibImport, ImportError> {
+    import_with_scope(text, now_secs, &ImportScope::new(Purpose::Plan))
+}
+
+fn import_with_scope(text: &str, now_secs: Option<i64>, scope: &ImportScope) -> Result<CibImport, ImportError> {
     if !text.trim_start().starts_with('<') {
         return Err(ImportError::Other { what: detect_format::describe_non_cib_format(text) });
     }
@@ -138,15 +144,16 @@ pub fn import(text: &str, now_secs: Option<i64>) -> Result<CibImport, ImportErro
         tag => return Err(ImportError::NotACib { found: tag.chars().take(40).collect() }),
     };
     let bundles = config::bundles::read_bundle_layouts(configuration);
-    Ok(convert_cib(text, root, configuration, &bundles, omissions, now_secs))
+    Ok(convert_cib(text, root, configuration, &bundles, omissions, now_secs, scope))
 }
 
 /// The parts of a CIB that are read first, because constraints and operation histories refer to them.
 struct ImportContext<'g, 'a> {
+    scope: &'g ImportScope,
     configuration: XmlElement<'a>,
     status: Option<XmlElement<'a>>,
     id_ref_resolver: &'g IdRefResolver<'a>,
-    options: &'g CibOptions<'a>,
+    options: &'g NvPairs<'a>,
     cib_resources: &'g CibResources<'a>,
     node_properties: &'g [CibNodeProperties<'a>],
     /// The number of nodes in the `configuration` section. They are the first entries of `node_properties`; the rest
@@ -164,27 +171,25 @@ fn convert_cib<'a>(
     bundles: &'a [BundleLayout],
     mut omissions: OmissionCollector,
     now_secs: Option<i64>,
+    scope: &ImportScope,
 ) -> CibImport {
-    unsupported::report_unimported_content(root, &mut omissions);
+    status::unsupported::report_unknown_names(root, &mut omissions);
+
     config::bundles::report_replicas_over_limit(configuration, &mut omissions);
     let id_ref_resolver = IdRefResolver::new(configuration);
     let rule_input = CibRuleInput { now_secs, ..CibRuleInput::default() };
     let crm_config = configuration.child("crm_config");
-    let cluster_properties = crm_config
+    let options = crm_config
         .map(|element| id_ref_resolver.merge_nvpair_blocks(element, "cluster_property_set", &rule_input))
         .unwrap_or_default();
-    let options = CibOptions(cluster_properties);
+
     let is_fencing_enabled = status::nodes::is_fencing_enabled(&options);
     let no_quorum_policy = options.get(&["no-quorum-policy"]).unwrap_or("stop");
     // Pacemaker sets `no-quorum-panic` once the partition has had quorum. A partition that never had quorum does not
-    // fence itself.
+    // fence itself. That says nothing about the future of a running cluster.
     let had_quorum_before = config::rules::is_true(root.attr("no-quorum-panic"));
-    let quorum_loss = match no_quorum_policy {
-        "freeze" => QuorumLoss::Freeze,
-        "demote" => QuorumLoss::Demote,
-        "suicide" | "fence" if is_fencing_enabled && had_quorum_before => QuorumLoss::Fence,
-        _ => QuorumLoss::Stop,
-    };
+    let can_fence_itself = is_fencing_enabled && (had_quorum_before || scope.is_for_running());
+    let quorum_loss = config::cluster::read_quorum_loss(&options, can_fence_itself, &mut omissions);
     let status = root.child("status");
     match status {
         None => omissions.add_note_about_whole_cib(root, NO_STATUS_MESSAGE),
@@ -200,13 +205,14 @@ fn convert_cib<'a>(
         quorum_loss,
         ignores_quorum: no_quorum_policy == "ignore",
         uses_utilization: status::nodes::uses_utilization(&options),
-        has_unfencing_provider: resources
-            .is_some_and(|element| has_unfencing_device(element, &id_ref_resolver, &rule_input)),
+        has_unfencing_provider: !scope.is_for_running()
+            && resources.is_some_and(|element| has_unfencing_device(element, &id_ref_resolver, &rule_input)),
         now_secs,
     };
     let reader = ResourceReader {
         id_ref_resolver: &id_ref_resolver,
         settings,
+        scope,
         bundles,
         templates: BTreeMap::new(),
         rsc_defaults: configuration.child("rsc_defaults"),
@@ -222,9 +228,14 @@ fn convert_cib<'a>(
     let dc_uuid = root.attr("dc-uuid");
     let (node_properties, mut nodes) =
         status::nodes::read_nodes(&id_ref_resolver, configuration, status, &options, dc_uuid, &cib_resources, now_secs);
+    if scope.is_for_running() {
+        // Only remote nodes can be missing from the configuration.
+        nodes.retain(|node| node.is_configured);
+    }
     let configured_node_count = nodes.iter().filter(|node| node.is_configured).count();
-    report_dropped_nodes(configuration, &nodes, &mut omissions);
+    report_dropped_nodes(configuration, &nodes, scope, &mut omissions);
     let context = ImportContext {
+        scope,
         configuration,
         status,
         id_ref_resolver: &id_ref_resolver,
@@ -275,6 +286,7 @@ fn convert_cib<'a>(
     let has_quorum =
         status.is_none() || root.attr("have-quorum").is_none_or(|value| config::rules::is_true(Some(value)));
     state.without_quorum = !has_quorum && no_quorum_policy != "ignore";
+    leftovers::report_leftovers(configuration, &mut omissions);
     CibImport { spec, state, omissions: omissions.finish(text), sets, temporary_constraints }
 }
 
@@ -286,23 +298,32 @@ fn has_unfencing_device<'a>(
 ) -> bool {
     let mut devices = resources.children_named("primitive").filter(|element| element.attr("class") == Some("stonith"));
     devices.any(|element| {
-        id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", rule_input).get("provides")
-            == Some(&"unfencing")
+        id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", rule_input).consume(&["provides"])
+            == Some("unfencing")
     })
 }
 
 /// Reports the `node` elements that did not become one of `nodes`.
-fn report_dropped_nodes(configuration: XmlElement<'_>, nodes: &[ImportedNode<'_>], omissions: &mut OmissionCollector) {
+fn report_dropped_nodes(
+    configuration: XmlElement<'_>,
+    nodes: &[ImportedNode<'_>],
+    scope: &ImportScope,
+    omissions: &mut OmissionCollector,
+) {
     for element in configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node")) {
         if nodes.iter().any(|node| node.element.index() == element.index()) {
             continue;
         }
-        match element.attr("type").unwrap_or("") {
+        element.consume_attr("uname");
+        match element.consume_attr("type").unwrap_or("") {
+            "remote" if scope.is_for_running() => {
+                omissions.drop_harmless_element(element, config::runnable::REMOTE_NODE_MESSAGE)
+            }
             // A remote node is dropped if no connection resource leads to it, or if it is a bundle node (the inside of
             // a container).
-            "remote" => omissions.add_harmless_omission(element, "no connection leads there"),
+            "remote" => omissions.drop_harmless_element(element, "no connection leads there"),
             node_type => omissions
-                .add_plan_changing_omission(element, format!("a node of type {node_type} has no counterpart yet")),
+                .drop_plan_changing_element(element, format!("a node of type {node_type} has no counterpart yet")),
         }
     }
 }
@@ -327,10 +348,12 @@ fn report_standby_and_maintenance(
         }
     }
     if context.options.bool_or(&["maintenance-mode"], false)
-        && let Some(element) = context.configuration.child("crm_config")
+        && let Some(pair) = context.options.pair(&["maintenance-mode"])
     {
-        omissions
-            .add_harmless_omission(element, "`maintenance-mode` is set by hand: `hafen maintenance on` does the same");
+        omissions.drop_harmless_element(
+            pair.element,
+            "`maintenance-mode` is set by hand: `hafen maintenance on` does the same",
+        );
     }
 }
 
@@ -341,7 +364,9 @@ fn build_spec<'a>(
     quorum_loss: QuorumLoss,
     omissions: &mut OmissionCollector,
 ) -> Spec {
-    let ImportContext { configuration, status, options, cib_resources, .. } = *context;
+    let ImportContext { configuration, options, cib_resources, scope, .. } = *context;
+    // A device that appears only in an operation history has no parameters, so it cannot run.
+    let status = context.status.filter(|_| !scope.is_for_running());
     // A fence device may name nodes that appear only in the status section. Ignore those nodes, because they get no
     // Node document.
     let configured_nodes = nodes.iter().filter(|node| node.is_configured);
@@ -355,12 +380,12 @@ fn build_spec<'a>(
         if node.is_remote {
             definition.connection = Some(node_properties.name.into());
         }
-        definition.labels = config::options::to_owned_map(&node_properties.permanent_attrs);
+        definition.labels = config::nvpairs::to_owned_map(&node_properties.permanent_attrs);
         // `standby` and `maintenance` become overrides in the state, not node labels.
         definition.labels.remove("standby");
         definition.labels.remove("maintenance");
         definition.capacity = node.capacity.clone();
-        definition.fencing = fencing_levels(configuration, node_properties, &fence_devices);
+        definition.fencing = fencing_levels(configuration, node_properties, &fence_devices, scope, omissions);
         node_definitions.insert(NodeId::new(node_properties.name), definition);
     }
     Spec {
@@ -372,34 +397,7 @@ fn build_spec<'a>(
         depths: cib_resources.depths.clone(),
         files: Default::default(),
         devices: fence_devices.into_iter().map(|(name, imported_device)| (name, imported_device.device)).collect(),
-        ..Spec::new(build_cluster(options, quorum_loss))
-    }
-}
-
-fn build_cluster(options: &CibOptions<'_>, quorum_loss: QuorumLoss) -> Cluster {
-    let action = match options.get(&["fencing-action", "stonith-action"]) {
-        Some("off" | "poweroff") => FencingAction::Off,
-        Some(_) | None => FencingAction::Reboot,
-    };
-    let timeout_ms = options.duration_ms(&["fencing-timeout", "stonith-timeout"]);
-    Cluster {
-        fencing: FencingPolicy {
-            enabled: status::nodes::is_fencing_enabled(options),
-            timeout: Duration::from_millis(timeout_ms.unwrap_or(DEFAULT_FENCING_TIMEOUT_MS)),
-            action,
-            when: FenceWhen::Always,
-            ..FencingPolicy::DEFAULT
-        },
-        quorum_loss,
-        symmetric: options.bool_or(&["symmetric-cluster"], true),
-        placement: match options.get(&["placement-strategy"]) {
-            Some("utilization") => Placement::Utilization,
-            Some("balanced") => Placement::Balanced,
-            Some("minimal") => Placement::Minimal,
-            Some(_) | None => Placement::Spread,
-        },
-        scoring: Scoring::Pacemaker,
-        ..Cluster::new(options.get(&["cluster-name"]).map_or("imported".to_owned(), sanitize_name))
+        ..Spec::new(config::cluster::read_cluster(options, quorum_loss))
     }
 }
 
@@ -408,20 +406,21 @@ fn build_cluster(options: &CibOptions<'_>, quorum_loss: QuorumLoss) -> Cluster {
 fn members_by_tag_or_template<'a>(
     configuration: XmlElement<'a>,
     cib_resources: &CibResources<'a>,
-) -> BTreeMap<&'a str, Vec<&'a str>> {
-    let tags = configuration.child("tags").into_iter().flat_map(|tags| tags.children_named("tag"));
-    let mut members_by_name: BTreeMap<&str, Vec<&str>> =
-        tags.map(|tag| (tag.id(), tag.children_named("obj_ref").map(XmlElement::id).collect())).collect();
-    let mut template_uses: Vec<(&str, &str, u32)> = Vec::new();
-    for (name, primitive) in &cib_resources.primitives {
-        template_uses
-            .extend(primitive.element.attr("template").map(|template| (template, *name, primitive.element.index())));
+) -> BTreeMap<&'a str, CibTag<'a>> {
+    let mut tags = BTreeMap::new();
+    for element in configuration.child("tags").into_iter().flat_map(|tags| tags.children_named("tag")) {
+        tags.insert(element.id(), CibTag { element, members: element.children_named("obj_ref").collect() });
     }
-    template_uses.sort_by_key(|(_, _, position)| *position);
-    for (template, name, _) in template_uses {
-        members_by_name.entry(template).or_default().push(name);
+    for element in
+        configuration.child("resources").into_iter().flat_map(|resources| resources.children_named("template"))
+    {
+        let primitives = cib_resources.primitives.values().map(|primitive| primitive.element);
+        let mut members: Vec<XmlElement<'a>> =
+            primitives.filter(|primitive| primitive.attr("template") == Some(element.id())).collect();
+        members.sort_by_key(|primitive| primitive.index());
+        tags.entry(element.id()).or_insert(CibTag { element, members: Vec::new() }).members.extend(members);
     }
-    members_by_name
+    tags
 }
 
 /// What reading the constraints yields in addition to the Orders, Colocations and Locations in the spec.
@@ -459,16 +458,33 @@ fn read_constraints<'a>(
         skipped_probes: Vec::new(),
         temporary_constraints: Vec::new(),
     };
-    for element in configuration.child("constraints").into_iter().flat_map(XmlElement::children) {
+    let elements = configuration.child("constraints").into_iter().flat_map(XmlElement::children);
+    let refusals = refusals_by_constraint_id(context);
+    let mut constraint_count = 0;
+    for element in elements {
+        if let Some(reason) = refusals.get(element.id()) {
+            constraints.omissions.drop_plan_changing_element(element, *reason);
+            continue;
+        }
         match element.tag() {
             "rsc_order" => constraints.read_order(element),
             "rsc_colocation" => constraints.read_colocation(element),
             "rsc_location" => location_reader.read_location(element, &mut constraints),
+            "rsc_ticket" if context.scope.is_for_running() => {
+                constraints.omissions.drop_plan_changing_element(element, config::runnable::TICKET_MESSAGE)
+            }
             "rsc_ticket" => constraints.read_ticket(element, &mut spec.tickets),
-            tag => constraints
-                .omissions
-                .add_plan_changing_omission(element, format!("constraints of kind {tag} are not known")),
+            _ => {}
         }
+        // A constraint is consumed only if the spec has gained something from it.
+        let new_count = constraints.orders.len()
+            + constraints.colocations.len()
+            + location_reader.locations.len()
+            + spec.tickets.len();
+        if new_count > constraint_count {
+            element.consume();
+        }
+        constraint_count = new_count;
     }
     add_node_health_locations(&mut location_reader, context, constraints.omissions);
     spec.orders = constraints.orders;
@@ -479,6 +495,24 @@ fn read_constraints<'a>(
         sets: constraints.sets,
         temporary_constraints: location_reader.temporary_constraints,
     }
+}
+
+/// The reason for each constraint that a cluster would refuse. A constraint becomes documents named `ID` and `ID.N`.
+fn refusals_by_constraint_id<'g>(context: &ImportContext<'g, '_>) -> BTreeMap<&'g str, &'g str> {
+    let mut refusals = BTreeMap::new();
+    if context.scope.refused_constraints.is_empty() {
+        return refusals;
+    }
+    let elements = context.configuration.child("constraints").into_iter().flat_map(XmlElement::children);
+    let ids: BTreeSet<&str> = elements.map(XmlElement::id).collect();
+    for (name, reason) in &context.scope.refused_constraints {
+        let id = match name.rsplit_once('.') {
+            Some((id, _)) if !ids.contains(name.as_str()) => id,
+            Some(_) | None => name,
+        };
+        refusals.entry(id).or_insert(reason.as_str());
+    }
+    refusals
 }
 
 /// Converts the current node health scores (`node-health-strategy`) to Locations. Resources with
@@ -504,9 +538,10 @@ fn add_node_health_locations(
     }
     let cib_resources = context.cib_resources;
     for name in &cib_resources.top_level_resource_ids {
-        let allows_unhealthy_nodes = cib_resources.primitives_of(name).iter().all(|member| {
-            config::rules::is_true(cib_resources.primitives[member].meta.get("allow-unhealthy-nodes").copied())
-        });
+        let allows_unhealthy_nodes = cib_resources
+            .primitives_of(name)
+            .iter()
+            .all(|member| cib_resources.primitives[member].meta.consume_bool_or(&["allow-unhealthy-nodes"], false));
         if !allows_unhealthy_nodes {
             reader.add_locations_by_score(&format!("health-{name}"), name, None, &scores);
         }

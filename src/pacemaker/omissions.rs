@@ -3,8 +3,9 @@
 //! The other modules of the import report each omission here. The result is a list of [`ImportOmission`] values without
 //! duplicates, in the order in which they appear in the XML.
 
-use super::xml::XmlElement;
+use super::xml::{Usage, XmlElement};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// Something in a CIB that the import leaves out.
@@ -33,6 +34,8 @@ pub(super) struct OmissionCollector {
     /// The omissions reported so far. Their `line` field holds a byte offset in the XML, until `finish` converts it to
     /// a line number.
     omissions: Vec<ImportOmission>,
+    /// Why each dropped element is left out, and whether that can change a plan, by the index of the element.
+    drop_reasons: BTreeMap<u32, (String, bool)>,
 }
 
 impl OmissionCollector {
@@ -46,6 +49,33 @@ impl OmissionCollector {
         self.add(element, message.into(), false);
     }
 
+    /// Leaves out a whole element of the configuration, which can change a plan. `leftovers` reports it later, with the
+    /// names of its contents.
+    pub fn drop_plan_changing_element(&mut self, element: XmlElement<'_>, message: impl Into<String>) {
+        self.drop_element(element, message.into(), true);
+    }
+
+    /// Like [`Self::drop_plan_changing_element`], for an element whose loss cannot change a plan.
+    pub fn drop_harmless_element(&mut self, element: XmlElement<'_>, message: impl Into<String>) {
+        self.drop_element(element, message.into(), false);
+    }
+
+    fn drop_element(&mut self, element: XmlElement<'_>, message: String, changes_plan: bool) {
+        if element.usage() == Usage::Dropped {
+            if self.drop_reasons.get(&element.index()).is_none_or(|(first_message, _)| *first_message != message) {
+                self.add(element, message, changes_plan);
+            }
+            return;
+        }
+        element.mark(Usage::Dropped);
+        self.drop_reasons.insert(element.index(), (message, changes_plan));
+    }
+
+    /// The reason for which a reader has dropped an element, and whether that can change a plan.
+    pub fn take_drop_reason(&mut self, element: XmlElement<'_>) -> Option<(String, bool)> {
+        self.drop_reasons.remove(&element.index())
+    }
+
     /// Adds a note about the CIB as a whole, such as a missing section. The note is listed first, and does not count as
     /// an omission that can change a plan.
     pub fn add_note_about_whole_cib(&mut self, root: XmlElement<'_>, message: &str) {
@@ -57,7 +87,7 @@ impl OmissionCollector {
         });
     }
 
-    fn add(&mut self, element: XmlElement<'_>, message: String, changes_plan: bool) {
+    pub fn add(&mut self, element: XmlElement<'_>, message: String, changes_plan: bool) {
         let element_label = match element.id() {
             "" => element.tag().to_owned(),
             id => format!("{} {id}", element.tag()),

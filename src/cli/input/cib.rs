@@ -5,8 +5,9 @@
 use super::unreadable_file_error;
 use crate::error::CliError;
 use crate::print::term;
+use hafen_manifest::Purpose;
 use hafen_model::{Spec, text};
-use hafen_pacemaker::{self as pacemaker, CibImport, ImportError, MAX_XML_BYTES, manifests};
+use hafen_pacemaker::{self as pacemaker, CibImport, Conversion, ImportError, MAX_XML_BYTES, manifests};
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
@@ -17,6 +18,25 @@ const CIBADMIN_HINT: &str = "on a node of the cluster, `cibadmin --query > cib.x
 
 /// Reads a CIB; `-` is standard input. `now` is the time for rules that depend on dates; default: the current time.
 pub fn read(path: &Path, now: Option<jiff::Timestamp>) -> Result<CibImport, CliError> {
+    pacemaker::import(&read_text(path)?, Some(unix_seconds(now))).map_err(|error| import_error(path, &error))
+}
+
+/// Like [`read`], and converts the CIB to manifests for this purpose.
+pub fn convert(
+    path: &Path,
+    now: Option<jiff::Timestamp>,
+    purpose: Purpose,
+    read_domain: manifests::DomainXmlReader<'_>,
+) -> Result<Conversion, CliError> {
+    pacemaker::convert(&read_text(path)?, Some(unix_seconds(now)), purpose, read_domain)
+        .map_err(|error| import_error(path, &error))
+}
+
+fn unix_seconds(now: Option<jiff::Timestamp>) -> i64 {
+    now.unwrap_or_else(jiff::Timestamp::now).as_second()
+}
+
+fn read_text(path: &Path) -> Result<String, CliError> {
     let bytes = read_and_decompress(path).map_err(|error| match error.kind() {
         ErrorKind::IsADirectory => unreadable_file_error(path, "this is a folder, not a CIB").hint(CIBADMIN_HINT),
         _ => unreadable_file_error(path, &error),
@@ -25,17 +45,17 @@ pub fn read(path: &Path, now: Option<jiff::Timestamp>) -> Result<CibImport, CliE
         let unpack_hint = format!("`bunzip2 -c {} > cib.xml` unpacks it", path.display());
         return Err(unreadable_file_error(path, "it is compressed with bzip2").hint(unpack_hint));
     }
-    let text = text::decode(bytes).ok_or_else(|| unreadable_file_error(path, "this is no text"))?;
-    let now = now.unwrap_or_else(jiff::Timestamp::now).as_second();
-    pacemaker::import(&text, Some(now)).map_err(|error| {
-        let cli_error = unreadable_file_error(path, &error);
-        match error {
-            ImportError::Xml(_) => cli_error,
-            ImportError::Other { .. } | ImportError::NotACib { .. } | ImportError::NoConfiguration => {
-                cli_error.hint(CIBADMIN_HINT)
-            }
+    text::decode(bytes).ok_or_else(|| unreadable_file_error(path, "this is no text"))
+}
+
+fn import_error(path: &Path, error: &ImportError) -> CliError {
+    let cli_error = unreadable_file_error(path, error);
+    match error {
+        ImportError::Xml(_) => cli_error,
+        ImportError::Other { .. } | ImportError::NotACib { .. } | ImportError::NoConfiguration => {
+            cli_error.hint(CIBADMIN_HINT)
         }
-    })
+    }
 }
 
 /// The content of a file or of standard input, unpacked if gzip compressed it.
@@ -74,7 +94,7 @@ pub fn print_import_losses(import: &CibImport) {
 }
 
 /// The spec of an imported CIB. Each object gets the file and line that it would have in the manifests that
-/// `hafen import pacemaker` writes.
+/// `hafen import pacemaker --for-planning` writes.
 pub fn spec_with_manifest_positions(import: &CibImport) -> Spec {
     let files = manifests::to_manifests(&import.spec_without_temporary_constraints(), &import.sets);
     Spec { origins: manifests::find_document_positions(&files), ..import.spec.clone() }

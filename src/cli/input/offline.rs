@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, clap::Args)]
 pub struct OfflineArgs {
     /// Use the cluster that this Pacemaker CIB describes, without a daemon; line numbers are those of the files that
-    /// `import pacemaker --out` writes
+    /// `import pacemaker --for-planning --out` writes
     #[arg(long, value_name = "FILE", conflicts_with_all = ["path", "state"])]
     cib: Option<PathBuf>,
     /// Use the cluster that this State document describes, without a daemon

@@ -78,10 +78,14 @@ fn read_bundle_layout(element: XmlElement<'_>) -> Option<BundleLayout> {
         CONTAINER_RUNTIMES.iter().find_map(|(tag, runtime)| Some((*runtime, element.child(tag)?)))?;
     // A bundle is promotable if its container element sets `promoted-max`, or if it has the meta-attribute
     // `promotable`.
-    let mut meta_pairs =
+    container.consume();
+    let meta_pairs =
         element.children_named("meta_attributes").flat_map(|meta_pairs| meta_pairs.children_named("nvpair"));
-    let has_promotable_meta =
-        meta_pairs.any(|pair| pair.attr("name") == Some("promotable") && is_true(pair.attr("value")));
+    let mut has_promotable_meta = false;
+    for pair in meta_pairs.filter(|pair| pair.attr("name") == Some("promotable")) {
+        pair.consume();
+        has_promotable_meta |= is_true(pair.attr("value"));
+    }
     let promoted_max =
         parse_u32_attr(container, "promoted-max").or(parse_u32_attr(container, "masters")).filter(|max| *max > 0);
     let replicas = parse_u32_attr(container, "replicas").or(promoted_max).unwrap_or(1).clamp(1, MAX_BUNDLE_REPLICAS);
@@ -127,41 +131,45 @@ fn replica_names(
 }
 
 fn parse_u32_attr(element: XmlElement<'_>, name: &str) -> Option<u32> {
-    element.attr(name)?.parse().ok()
+    element.parse_attr(name, |text| text.parse().ok())
 }
 
 fn string_attr(element: XmlElement<'_>, name: &str) -> Option<String> {
-    element.attr(name).map(str::to_owned)
+    element.consume_attr(name).map(str::to_owned)
 }
 
 /// A published port as `HOST:CONTAINER`, or as one number if both are the same.
 fn read_port_mapping(element: XmlElement<'_>) -> Option<String> {
-    let host_port = element.attr("port").or_else(|| element.attr("range"))?;
-    match element.attr("internal-port") {
+    let host_port = element.consume_attr("port").or_else(|| element.consume_attr("range"))?;
+    element.consume();
+    match element.consume_attr("internal-port") {
         Some(container_port) if container_port != host_port => Some(format!("{host_port}:{container_port}")),
         Some(_) | None => Some(host_port.to_owned()),
     }
 }
 
 fn read_network(element: XmlElement<'_>) -> BundleNetwork {
+    element.consume();
     BundleNetwork {
-        address: element.attr("ip-range-start").and_then(|ip| ip.parse().ok()),
-        prefix: element.attr("host-netmask").and_then(|prefix| prefix.parse().ok()),
-        interface: element.attr("host-interface").map(str::to_owned),
-        port: element.attr("control-port").and_then(|port| port.parse().ok()),
+        address: element.parse_attr("ip-range-start", |ip| ip.parse().ok()),
+        prefix: element.parse_attr("host-netmask", |prefix| prefix.parse().ok()),
+        interface: element.consume_attr("host-interface").map(str::to_owned),
+        port: element.parse_attr("control-port", |port| port.parse().ok()),
         mode: None,
         publish: element.children_named("port-mapping").filter_map(read_port_mapping).collect(),
     }
 }
 
 fn read_mount(element: XmlElement<'_>) -> Option<BundleMount> {
-    let source_dir_root = element.attr("source-dir-root");
-    Some(BundleMount {
-        from: source_dir_root.or_else(|| element.attr("source-dir"))?.to_owned(),
-        to: element.attr("target-dir")?.to_owned(),
+    let source_dir_root = element.consume_attr("source-dir-root");
+    let mount = BundleMount {
+        from: source_dir_root.or_else(|| element.consume_attr("source-dir"))?.to_owned(),
+        to: element.consume_attr("target-dir")?.to_owned(),
         per_replica: source_dir_root.is_some(),
-        options: element.attr("options").unwrap_or("").to_owned(),
-    })
+        options: element.consume_attr("options").unwrap_or("").to_owned(),
+    };
+    element.consume();
+    Some(mount)
 }
 
 /// Maps each name that Pacemaker generates for a part of a bundle replica to hafen's resource id and the replica

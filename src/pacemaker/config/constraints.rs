@@ -20,8 +20,8 @@ use std::collections::BTreeMap;
 
 pub(crate) struct ConstraintReader<'c, 'a> {
     pub cib_resources: &'c CibResources<'a>,
-    /// For each CIB tag or resource template, the ids of the objects that it stands for.
-    pub tags: &'c BTreeMap<&'a str, Vec<&'a str>>,
+    /// For each CIB tag or resource template, the objects that it stands for.
+    pub tags: &'c BTreeMap<&'a str, CibTag<'a>>,
     pub omissions: &'c mut OmissionCollector,
     pub orders: BTreeMap<String, Order>,
     pub colocations: BTreeMap<String, Colocation>,
@@ -30,6 +30,13 @@ pub(crate) struct ConstraintReader<'c, 'a> {
     pub sets: ResourceSetConstraints,
     /// The number of resource pairs that all constraints with resource sets have expanded to so far.
     pub expanded_pair_count: usize,
+}
+
+/// A `tag` or a `template`, which a constraint may name instead of a resource.
+pub(crate) struct CibTag<'a> {
+    pub element: XmlElement<'a>,
+    /// The `obj_ref` elements of a tag, or the primitives that use a template.
+    pub members: Vec<XmlElement<'a>>,
 }
 
 /// The order and colocation constraints that use `resource_set` elements, by constraint id.
@@ -47,6 +54,16 @@ pub(crate) fn parse_role(text: Option<&str>) -> Option<Role> {
         Some("unpromoted" | "slave") => Some(Role::Unpromoted),
         Some(_) | None => None,
     }
+}
+
+/// Whether this is the name of a role in which a resource runs.
+pub(crate) fn is_running_role(text: &str) -> bool {
+    text.eq_ignore_ascii_case("started") || parse_role(Some(text)).is_some()
+}
+
+/// Consumes an attribute that names a role. `None` stands for any role.
+pub(crate) fn consume_role(element: XmlElement<'_>, name: &str) -> Option<Role> {
+    parse_role(element.parse_attr(name, |text| is_running_role(text).then_some(text)))
 }
 
 /// Converts a score to a strength and a weight. Returns `None` for a score of 0.
@@ -76,29 +93,48 @@ fn parse_order_action(text: Option<&str>) -> Option<OrderAction> {
     }
 }
 
+fn parse_order_kind(text: &str) -> Option<OrderStrength> {
+    match text.to_lowercase().as_str() {
+        "optional" => Some(OrderStrength::Advisory),
+        "serialize" => Some(OrderStrength::Serialize),
+        "mandatory" => Some(OrderStrength::Required),
+        _ => None,
+    }
+}
+
 impl<'a> ConstraintReader<'_, 'a> {
     /// Reads a `resource_set` of an order. Returns `None` if its action is unknown.
-    fn read_order_set(&self, set: XmlElement<'a>) -> Option<OrderSet> {
+    fn read_order_set(&mut self, set: XmlElement<'a>) -> Option<OrderSet> {
         Some(OrderSet {
             members: self.resource_set_members(set).into_iter().map(ResourceId::new).collect(),
             sequential: is_sequential(set),
-            require_all: set.attr("require-all").and_then(parse_bool).unwrap_or(true),
-            action: parse_order_action(set.attr("action"))?,
+            require_all: set.parse_attr("require-all", parse_bool).unwrap_or(true),
+            action: parse_order_action(set.consume_attr("action"))?,
         })
     }
 
-    fn read_colocation_set(&self, set: XmlElement<'a>) -> ColocationSet {
+    fn read_colocation_set(&mut self, set: XmlElement<'a>) -> ColocationSet {
         ColocationSet {
             members: self.resource_set_members(set).into_iter().map(ResourceId::new).collect(),
             sequential: is_sequential(set),
-            role: parse_role(set.attr("role")),
-            strength: set.attr("score").and_then(parse_score).map(resource_set_strength),
+            role: consume_role(set, "role"),
+            strength: set.parse_attr("score", parse_score).map(resource_set_strength),
         }
     }
 
     /// The members of a `resource_set` that exist. A CIB tag among them is replaced by all resources with that tag.
-    pub fn resource_set_members(&self, set: XmlElement<'a>) -> Vec<&'a str> {
-        set.children_named("resource_ref").flat_map(|member| self.resolve_resource_or_tag(member.id())).collect()
+    pub fn resource_set_members(&mut self, set: XmlElement<'a>) -> Vec<&'a str> {
+        set.consume();
+        let mut members = Vec::new();
+        for reference in set.children_named("resource_ref") {
+            let resources = self.resolve_resource_or_tag(reference.id());
+            if resources.is_empty() {
+                self.report_unknown_resources(reference, &[Some(reference.id())]);
+            }
+            reference.consume();
+            members.extend(resources);
+        }
+        members
     }
 
     /// The resources that a name stands for: one resource, or all that carry a tag. Empty if the name is unknown.
@@ -106,8 +142,14 @@ impl<'a> ConstraintReader<'_, 'a> {
         if self.cib_resources.contains(name) {
             return vec![name];
         }
-        let tagged_names = self.tags.get(name).into_iter().flatten().copied();
-        tagged_names.filter(|name| self.cib_resources.contains(name)).collect()
+        let Some(tag) = self.tags.get(name) else { return Vec::new() };
+        tag.element.consume();
+        let mut resources = Vec::new();
+        for member in tag.members.iter().filter(|member| self.cib_resources.contains(member.id())) {
+            member.consume();
+            resources.push(member.id());
+        }
+        resources
     }
 
     /// Like [`Self::resolve_resource_or_tag`], for an attribute that may be missing.
@@ -115,52 +157,54 @@ impl<'a> ConstraintReader<'_, 'a> {
         name.map(|name| self.resolve_resource_or_tag(name)).unwrap_or_default()
     }
 
-    /// Reports that a constraint is ignored, because one of `names` does not resolve to a resource.
+    /// Drops a constraint or a member of a set, because one of `names` does not resolve to a resource.
     pub fn report_unknown_resources(&mut self, element: XmlElement<'a>, names: &[Option<&str>]) {
-        let refers_to_dropped_resource =
-            names.iter().flatten().any(|name| self.cib_resources.unimported_resource_ids.contains(name));
-        if refers_to_dropped_resource {
-            self.omissions.add_plan_changing_omission(element, "it names something that was left out");
+        let mut names = names.iter().flatten();
+        if names.clone().any(|name| self.cib_resources.unimported_resource_ids.contains(name)) {
+            self.omissions.drop_plan_changing_element(element, "it names something that was left out");
+        } else if !names.any(|name| self.cib_resources.fence_device_ids.contains(name)) {
+            self.omissions.drop_harmless_element(element, "it names nothing that is configured");
+        } else if element.tag() == "rsc_location" {
+            let message = "a FencingDevice is not placed: hafen chooses a node other than the target to run its agent";
+            self.omissions.drop_harmless_element(element, message);
         } else {
-            self.omissions.add_harmless_omission(element, "it names nothing that is configured");
+            let message = "a FencingDevice is neither started nor placed: use `requires: Fencing` to wait for fencing";
+            self.omissions.drop_plan_changing_element(element, message);
         }
     }
 
     pub fn read_order(&mut self, element: XmlElement<'a>) {
-        let kind = element.attr("kind").map(str::to_lowercase);
-        let has_zero_score = element.attr("score").and_then(parse_score) == Some(Score::ZERO);
-        let strength = match kind.as_deref() {
-            Some("optional") => OrderStrength::Advisory,
-            Some("serialize") => OrderStrength::Serialize,
-            Some("mandatory") => OrderStrength::Required,
-            Some(_) | None if has_zero_score => OrderStrength::Advisory,
-            Some(_) | None => OrderStrength::Required,
+        let strength = match element.parse_attr("kind", parse_order_kind) {
+            Some(strength) => strength,
+            None if element.parse_attr("score", parse_score) == Some(Score::ZERO) => OrderStrength::Advisory,
+            None => OrderStrength::Required,
         };
         let can_be_symmetric = strength != OrderStrength::Serialize;
-        let symmetric =
-            element.attr("symmetrical").and_then(parse_bool).unwrap_or(can_be_symmetric) && can_be_symmetric;
+        let symmetric = element.parse_attr("symmetrical", parse_bool).unwrap_or(can_be_symmetric) && can_be_symmetric;
         if element.child("resource_set").is_some() {
             return self.read_order_sets(element, strength, symmetric);
         }
-        let first_name = element.attr("first");
-        let then_name = element.attr("then");
-        let first_action = parse_order_action(element.attr("first-action"));
-        let then_action = parse_order_action(element.attr("then-action").or(element.attr("first-action")));
+        let first_name = element.consume_attr("first");
+        let then_name = element.consume_attr("then");
+        let first_action = parse_order_action(element.consume_attr("first-action"));
+        let then_action =
+            parse_order_action(element.consume_attr("then-action").or(element.consume_attr("first-action")));
         let (Some(first_action), Some(then_action)) = (first_action, then_action) else {
-            return self.omissions.add_plan_changing_omission(element, "it orders an unknown action");
+            return self.omissions.drop_plan_changing_element(element, "it orders an unknown action");
         };
+        let is_any_replica_enough = element.parse_attr("require-all", parse_bool) == Some(false);
         let first_resources = self.resolve_optional_resource_or_tag(first_name);
         let then_resources = self.resolve_optional_resource_or_tag(then_name);
         if first_resources.is_empty() || then_resources.is_empty() {
             return self.report_unknown_resources(element, &[first_name, then_name]);
         }
-        let is_any_replica_enough = element.attr("require-all").and_then(parse_bool) == Some(false);
+
         for first_resource in &first_resources {
             for then_resource in &then_resources {
                 let first_side = order_end(first_resource, first_action);
                 let then_side = order_end(then_resource, then_action);
                 if self.has_order(&first_side, &then_side) {
-                    self.omissions.add_harmless_omission(element, "an earlier constraint orders the same");
+                    self.omissions.drop_harmless_element(element, "an earlier constraint orders the same");
                     continue;
                 }
                 let order = Order {
@@ -184,7 +228,7 @@ impl<'a> ConstraintReader<'_, 'a> {
         let sets: Option<Vec<OrderSet>> =
             element.children_named("resource_set").map(|set| self.read_order_set(set)).collect();
         let Some(sets) = sets else {
-            return self.omissions.add_plan_changing_omission(element, "it orders an unknown action");
+            return self.omissions.drop_plan_changing_element(element, "it orders an unknown action");
         };
         let sets = OrderSets { sets, strength, symmetric };
         if !self.count_pairs_within_limit(element, sets.max_pair_count()) {
@@ -192,22 +236,24 @@ impl<'a> ConstraintReader<'_, 'a> {
         }
         let pairs = sets.pairs();
         if pairs.is_empty() {
-            return self.omissions.add_harmless_omission(element, "its sets have no two members that are configured");
+            return self.omissions.drop_harmless_element(element, "its sets have no two members that are configured");
         }
         constraint_sets::insert_with_numbered_names(&mut self.orders, element.id(), pairs);
         self.sets.orders.insert(element.id().to_owned(), sets);
     }
 
     pub fn read_colocation(&mut self, element: XmlElement<'a>) {
-        let constraint_score = element.attr("score").map_or(Some(Score::INFINITY), parse_score);
+        let constraint_score = element.consume_attr("score").map_or(Some(Score::INFINITY), parse_score);
         let Some(constraint_score) = constraint_score else {
-            return self.omissions.add_plan_changing_omission(element, "its score is not a number");
+            return self.omissions.drop_plan_changing_element(element, "its score is not a number");
         };
         if element.child("resource_set").is_some() {
             return self.read_colocation_sets(element, constraint_score);
         }
-        let dependent_name = element.attr("rsc");
-        let with_name = element.attr("with-rsc");
+        let dependent_name = element.consume_attr("rsc");
+        let with_name = element.consume_attr("with-rsc");
+        let dependent_role = consume_role(element, "rsc-role");
+        let with_resource_role = consume_role(element, "with-rsc-role");
         let dependents = self.resolve_optional_resource_or_tag(dependent_name);
         let with_resources = self.resolve_optional_resource_or_tag(with_name);
         if dependents.is_empty() || with_resources.is_empty() {
@@ -216,10 +262,9 @@ impl<'a> ConstraintReader<'_, 'a> {
         let are_both_tags =
             [dependent_name, with_name].into_iter().flatten().all(|name| !self.cib_resources.contains(name));
         if are_both_tags {
-            return self.omissions.add_harmless_omission(element, "one of its ends at most may mean several resources");
+            return self.omissions.drop_harmless_element(element, "one of its ends at most may mean several resources");
         }
-        let dependent_role = parse_role(element.attr("rsc-role"));
-        let with_resource_role = parse_role(element.attr("with-rsc-role"));
+
         for dependent in &dependents {
             for with_resource in &with_resources {
                 let dependent = ColocationEnd { resource: ResourceId::new(*dependent), role: dependent_role };
@@ -247,27 +292,27 @@ impl<'a> ConstraintReader<'_, 'a> {
         if pairs.is_empty() {
             return self
                 .omissions
-                .add_harmless_omission(element, "its sets have no score, or no two members that are configured");
+                .drop_harmless_element(element, "its sets have no score, or no two members that are configured");
         }
         constraint_sets::insert_with_numbered_names(&mut self.colocations, element.id(), pairs);
         self.sets.colocations.insert(element.id().to_owned(), sets);
     }
 
-    /// Adds the pairs of one constraint with resource sets to the running total. Reports the constraint as not imported
-    /// and returns `false` if this constraint or the total exceeds its limit.
+    /// Adds the pairs of one constraint with resource sets to the running total. If the constraint or the total would
+    /// exceed its limit, drops the constraint instead and returns `false`.
     fn count_pairs_within_limit(&mut self, element: XmlElement<'a>, new_pair_count: usize) -> bool {
-        self.expanded_pair_count = self.expanded_pair_count.saturating_add(new_pair_count);
+        let total_pair_count = self.expanded_pair_count.saturating_add(new_pair_count);
         let message = if new_pair_count > MAX_PAIRS_PER_CONSTRAINT {
             format!("its sets stand for {new_pair_count} pairs; the limit is {MAX_PAIRS_PER_CONSTRAINT}")
-        } else if self.expanded_pair_count > MAX_TOTAL_CONSTRAINT_PAIRS {
+        } else if total_pair_count > MAX_TOTAL_CONSTRAINT_PAIRS {
             format!(
-                "with its own, all sets stand for {} pairs; the limit is {MAX_TOTAL_CONSTRAINT_PAIRS}",
-                self.expanded_pair_count
+                "with its own, all sets stand for {total_pair_count} pairs; the limit is {MAX_TOTAL_CONSTRAINT_PAIRS}"
             )
         } else {
+            self.expanded_pair_count = total_pair_count;
             return true;
         };
-        self.omissions.add_plan_changing_omission(element, message);
+        self.omissions.drop_plan_changing_element(element, message);
         false
     }
 
@@ -306,7 +351,7 @@ fn order_end(name: &str, action: OrderAction) -> OrderEnd {
 }
 
 fn is_sequential(set: XmlElement<'_>) -> bool {
-    set.attr("sequential").and_then(parse_bool).unwrap_or(true)
+    set.parse_attr("sequential", parse_bool).unwrap_or(true)
 }
 
 /// Like [`score_to_strength`], but a score of 0 becomes a preference without weight.
@@ -315,7 +360,7 @@ fn resource_set_strength(score: Score) -> (Strength, u32) {
 }
 
 fn read_influence(element: XmlElement<'_>) -> Option<Influence> {
-    element.attr("influence").and_then(parse_bool).map(influence_from_bool)
+    element.parse_attr("influence", parse_bool).map(influence_from_bool)
 }
 
 fn influence_from_bool(has_influence: bool) -> Influence {
@@ -323,5 +368,5 @@ fn influence_from_bool(has_influence: bool) -> Influence {
 }
 
 fn node_label(element: XmlElement<'_>) -> Option<String> {
-    element.attr("node-attribute").filter(|name| *name != "#uname").map(str::to_owned)
+    element.consume_attr("node-attribute").filter(|name| *name != "#uname").map(str::to_owned)
 }

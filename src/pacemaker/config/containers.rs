@@ -13,9 +13,8 @@ use hafen_model::{Location, NodeId, NodeSelector, ResourceId, Spec};
 
 pub(crate) fn apply_container_meta_attributes(spec: &mut Spec, cib_resources: &CibResources<'_>) {
     for (name, primitive) in &cib_resources.primitives {
-        let Some(container) = primitive.meta.get("container").copied().filter(|container| container != name) else {
-            continue;
-        };
+        let Some(pair) = primitive.meta.pair(&["container"]).filter(|pair| pair.value != *name) else { continue };
+        let container = pair.value;
         let resource = ResourceId::new(*name);
         let node = cib_resources
             .remote_connections
@@ -35,7 +34,8 @@ pub(crate) fn apply_container_meta_attributes(spec: &mut Spec, cib_resources: &C
                     resource.inside = Some(container.into());
                 }
             }
-            None => {}
+            None => continue,
         }
+        pair.element.consume();
     }
 }

@@ -3,11 +3,12 @@
 //! See Pacemaker Explained, "Fencing Topologies". `fence_devices` reads the parameters of a single device.
 
 use super::fence_devices::{ImportedFenceDevice, read_fence_device};
-use super::options::CibOptions;
+use super::nvpairs::NvPairs;
 use super::pattern;
 use super::resources::CibResources;
 use super::rules::CibNodeProperties;
 use crate::omissions::OmissionCollector;
+use crate::scope::ImportScope;
 use crate::status::sections::{lrm_resources, node_states};
 use crate::xml::XmlElement;
 use hafen_model::{DeviceId, FencingDevice};
@@ -17,13 +18,14 @@ use std::collections::BTreeMap;
 /// fencing is enabled, returns one device for the watchdog.
 pub(crate) fn read_fence_devices<'a>(
     cib_resources: &CibResources<'a>,
-    options: &CibOptions<'a>,
+    options: &NvPairs<'a>,
     status: Option<XmlElement<'a>>,
     nodes: &[&str],
     omissions: &mut OmissionCollector,
 ) -> BTreeMap<DeviceId, ImportedFenceDevice> {
     let mut devices = BTreeMap::new();
-    for (name, primitive) in cib_resources.primitives.iter().filter(|(_, primitive)| primitive.is_fence_device()) {
+    let primitives = cib_resources.primitives.iter().filter(|(_, primitive)| primitive.is_fence_device());
+    for (name, primitive) in primitives.chain(&cib_resources.fence_devices) {
         devices.insert(
             DeviceId::new(*name),
             read_fence_device(primitive, fence_device_with_defaults(primitive.agent_type), nodes, omissions),
@@ -43,6 +45,7 @@ pub(crate) fn read_fence_devices<'a>(
     let watchdog_timeout_ms = options.duration_ms(&["fencing-watchdog-timeout", "stonith-watchdog-timeout"]);
     if options.bool_or(&["have-watchdog"], false) && watchdog_timeout_ms.is_some_and(|ms| ms > 0) && devices.is_empty()
     {
+        options.consume(&["have-watchdog"]);
         devices.insert(
             DeviceId::new("watchdog"),
             ImportedFenceDevice { device: fence_device_with_defaults("watchdog"), fenceable_nodes: None },
@@ -53,7 +56,7 @@ pub(crate) fn read_fence_devices<'a>(
 
 /// A device with this agent and no other settings. A legacy Linux-HA agent (one not named `fence_…`) gets the prefix
 /// `stonith:`. hafen shows such an agent in plans, but never runs it.
-fn fence_device_with_defaults(agent: &str) -> FencingDevice {
+pub(crate) fn fence_device_with_defaults(agent: &str) -> FencingDevice {
     if agent.starts_with("fence_") || agent == "watchdog" {
         FencingDevice::new(agent)
     } else {
@@ -70,33 +73,44 @@ pub(crate) fn fencing_levels(
     configuration: XmlElement<'_>,
     node_properties: &CibNodeProperties<'_>,
     devices: &BTreeMap<DeviceId, ImportedFenceDevice>,
+    scope: &ImportScope,
+    omissions: &mut OmissionCollector,
 ) -> Vec<Vec<DeviceId>> {
-    let mut levels = fencing_levels_from_topology(configuration, node_properties, devices);
-    if levels.is_empty() {
-        levels = devices.keys().map(|device| vec![device.clone()]).collect();
-    }
-    levels.retain(|level| level.iter().all(|device| devices[device].can_fence(node_properties.name)));
-    levels
-}
-
-/// The fencing levels that the topology defines for a node, with only the devices that exist.
-fn fencing_levels_from_topology(
-    configuration: XmlElement<'_>,
-    node_properties: &CibNodeProperties<'_>,
-    devices: &BTreeMap<DeviceId, ImportedFenceDevice>,
-) -> Vec<Vec<DeviceId>> {
-    let Some(topology) = configuration.child("fencing-topology") else { return Vec::new() };
+    let node = node_properties.name;
     let mut levels: Vec<(u32, Vec<DeviceId>)> = Vec::new();
-    for level in topology.children_named("fencing-level") {
+    let mut has_topology = false;
+    let topology = configuration.child("fencing-topology");
+    for level in topology.into_iter().flat_map(|topology| topology.children_named("fencing-level")) {
         if !fencing_level_selects_node(level, node_properties) {
             continue;
         }
-        let index = level.attr("index").and_then(|index| index.parse().ok()).unwrap_or(1);
-        let names = level.attr("devices").unwrap_or("").split(',').map(str::trim).map(DeviceId::new);
-        let known_names: Vec<DeviceId> = names.filter(|name| devices.contains_key(name)).collect();
-        if !known_names.is_empty() {
+        level.consume();
+        let index = level.parse_attr("index", |index| index.parse().ok()).unwrap_or(1);
+        let names = level.consume_attr("devices").unwrap_or("").split(',').map(str::trim);
+        let names = names.filter(|name| !name.is_empty()).map(DeviceId::new);
+        let (known_names, missing_names): (Vec<DeviceId>, Vec<DeviceId>) =
+            names.partition(|name| devices.contains_key(name));
+        has_topology |= !known_names.is_empty();
+        if let Some(missing) = missing_names.first() {
+            // A level proves that a node is off only with all its devices, such as the outlets of two power supplies.
+            if scope.is_for_running() {
+                let message =
+                    format!("its device `{missing}` is not imported: write the level in `fencing` of the Node");
+                omissions.add_plan_changing_omission(level, message);
+                continue;
+            }
+            omissions.add_harmless_omission(level, format!("there is no device `{missing}`"));
+        }
+        if let Some(device) = known_names.iter().find(|device| !devices[*device].can_fence(node)) {
+            let message = format!("`{device}` cannot fence `{node}`, so that node does not get this level");
+            omissions.add_harmless_omission(level, message);
+        } else if !known_names.is_empty() {
             levels.push((index, known_names));
         }
+    }
+    if !has_topology {
+        let usable_devices = devices.iter().filter(|(_, device)| device.can_fence(node));
+        return usable_devices.map(|(name, _)| vec![name.clone()]).collect();
     }
     levels.sort_by_key(|(index, _)| *index);
     levels.into_iter().map(|(_, level)| level).collect()
@@ -104,15 +118,15 @@ fn fencing_levels_from_topology(
 
 /// Whether a `fencing-level` selects a node by its name, by a pattern or by an attribute.
 fn fencing_level_selects_node(level: XmlElement<'_>, node_properties: &CibNodeProperties<'_>) -> bool {
-    if level.attr("target") == Some(node_properties.name) {
+    if level.consume_attr("target") == Some(node_properties.name) {
         return true;
     }
-    if let Some(pattern) = level.attr("target-pattern")
+    if let Some(pattern) = level.consume_attr("target-pattern")
         && let Some(matching_names) = pattern::matching_names(pattern, std::iter::once(node_properties.name))
         && !matching_names.is_empty()
     {
         return true;
     }
-    let value = level.attr("target-attribute").and_then(|name| node_properties.attribute(name));
-    value.is_some() && value == level.attr("target-value")
+    let value = level.consume_attr("target-attribute").and_then(|name| node_properties.attribute(name));
+    value.is_some() && value == level.consume_attr("target-value")
 }

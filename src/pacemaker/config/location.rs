@@ -7,10 +7,10 @@
 //! Opt-in clusters (`symmetric-cluster=false`) need no special handling here. A location with score 0 is imported with
 //! weight 0, and the planner interprets it.
 
-use super::constraints::{ConstraintReader, insert_under_free_name, parse_role};
+use super::constraints::{ConstraintReader, consume_role, insert_under_free_name};
 use super::options::{IdRefResolver, score_attr_or_zero};
-use super::resources::inherit_settings;
-use super::rules::{CibNodeProperties, CibRuleInput, rule_holds, to_hafen_rule};
+
+use super::rules::{CibNodeProperties, CibRuleInput, consume_rule, rule_holds, to_hafen_rule};
 use super::transient::{self, TemporaryConstraint};
 use crate::omissions::OmissionCollector;
 use crate::values::parse_score;
@@ -50,7 +50,7 @@ enum RuleScore<'a> {
 
 impl<'a> RuleScore<'a> {
     fn of(rule: XmlElement<'a>) -> Self {
-        match rule.attr("score-attribute") {
+        match rule.consume_attr("score-attribute") {
             Some(attribute) => Self::FromAttribute(attribute),
             None => Self::Fixed(score_attr_or_zero(rule)),
         }
@@ -77,11 +77,11 @@ impl<'a> LocationReader<'_, 'a> {
     pub fn read_location(&mut self, element: XmlElement<'a>, constraints: &mut ConstraintReader<'_, 'a>) {
         let Some(lifetime) = self.read_lifetime(element, constraints.omissions) else { return };
         let mut resources: Vec<(&'a str, Option<Role>)> = Vec::new();
-        let constraint_role = parse_promoted_role(element.attr("role"));
-        if let Some(rsc) = element.attr("rsc") {
+        let constraint_role = consume_promoted_role(element);
+        if let Some(rsc) = element.consume_attr("rsc") {
             resources.extend(constraints.resolve_resource_or_tag(rsc).into_iter().map(|name| (name, constraint_role)));
         }
-        if let Some(pattern) = element.attr("rsc-pattern") {
+        if let Some(pattern) = element.consume_attr("rsc-pattern") {
             match super::pattern::matching_names(
                 pattern,
                 constraints.cib_resources.top_level_resource_ids.iter().copied(),
@@ -93,7 +93,7 @@ impl<'a> LocationReader<'_, 'a> {
             }
         }
         for set in element.children_named("resource_set") {
-            let role = parse_promoted_role(set.attr("role")).or(constraint_role);
+            let role = consume_promoted_role(set).or(constraint_role);
             resources.extend(constraints.resource_set_members(set).into_iter().map(|name| (name, role)));
         }
         if resources.is_empty() {
@@ -116,6 +116,7 @@ impl<'a> LocationReader<'_, 'a> {
         let Some(rule_element) = element.child("lifetime").and_then(|lifetime| lifetime.child("rule")) else {
             return Some(ConstraintLifetime { rule: None, is_in_force_now: true });
         };
+        consume_rule(rule_element);
         let is_in_force_now =
             rule_holds(rule_element, &CibRuleInput { now_secs: self.now_secs, ..CibRuleInput::default() });
         let rule = to_hafen_rule(rule_element, self.nodes);
@@ -155,7 +156,9 @@ impl<'a> LocationReader<'_, 'a> {
             }
         }
         for rule in element.children_named("rule") {
-            let role = parse_promoted_role(rule.attr("role")).or(role);
+            consume_rule(rule);
+            let rule_score = RuleScore::of(rule);
+            let role = consume_promoted_role(rule).or(role);
             let scores = self.node_scores_for_rule(rule, resource_name, constraints);
             match to_hafen_rule(rule, self.nodes) {
                 Some(hafen_rule) if lifetime.rule.is_some() || !only_matches_node_names(&hafen_rule) => {
@@ -164,7 +167,7 @@ impl<'a> LocationReader<'_, 'a> {
                         resource_name,
                         role,
                         lifetime.limit_rule_to_lifetime(hafen_rule),
-                        RuleScore::of(rule),
+                        rule_score,
                     );
                 }
                 // A rule that only names nodes is written as a list of names.
@@ -182,21 +185,31 @@ impl<'a> LocationReader<'_, 'a> {
             matched_node_scores.clear();
         }
         let is_single_location = is_first_location && self.locations.len() == previous_location_count + 1;
-        self.apply_resource_discovery(element, resource_name, role, &matched_node_scores, is_single_location);
+        self.apply_resource_discovery(
+            element,
+            resource_name,
+            role,
+            &matched_node_scores,
+            is_single_location,
+            constraints.omissions,
+        );
     }
 
     /// Reads the attributes `node` and `score` of a constraint. Reports a node that does not exist.
     fn read_node_score(&self, element: XmlElement<'a>, omissions: &mut OmissionCollector) -> Option<(&'a str, Score)> {
-        let name = element.attr("node")?;
+        let name = element.consume_attr("node")?;
         let node = match self.nodes.iter().find(|node_properties| node_properties.name.eq_ignore_ascii_case(name)) {
             Some(node_properties) => node_properties.name,
             None if self.bundle_node_names.contains(&name) => name,
             None => {
-                omissions.add_harmless_omission(element, format!("there is no node `{name}`"));
+                omissions.drop_harmless_element(element, format!("there is no node `{name}`"));
                 return None;
             }
         };
-        let score = element.attr("score").map_or(Some(Score::ZERO), parse_score)?;
+        let score = match element.attr("score") {
+            Some(_) => element.parse_attr("score", parse_score)?,
+            None => Score::ZERO,
+        };
         Some((node, score))
     }
 
@@ -210,12 +223,12 @@ impl<'a> LocationReader<'_, 'a> {
         role: Option<Role>,
         matched_node_scores: &ScoreByNodeName<'a>,
         is_single_location: bool,
+        omissions: &mut OmissionCollector,
     ) {
-        let discovery = match element.attr("resource-discovery") {
-            Some("exclusive") => Discovery::Exclusive,
-            Some("never") => Discovery::Never,
-            Some(_) | None => return,
-        };
+        let discovery = element.parse_attr("resource-discovery", parse_discovery).unwrap_or_default();
+        if discovery == Discovery::default() {
+            return;
+        }
         let is_exclusive = discovery == Discovery::Exclusive;
         if is_exclusive {
             let other_nodes =
@@ -238,7 +251,8 @@ impl<'a> LocationReader<'_, 'a> {
             return;
         }
         if !is_exclusive {
-            return;
+            let message = "`resource-discovery=never` is kept only in a constraint on one resource, without a role";
+            return omissions.add_harmless_omission(element, message);
         }
         if matched_node_scores.is_empty() {
             return self.forbid_on_all_nodes(element.id(), resource_name);
@@ -309,7 +323,7 @@ impl<'a> LocationReader<'_, 'a> {
             let params = primitive.map(|primitive| {
                 let mut params =
                     self.id_ref_resolver.merge_nvpair_blocks(primitive.element, "instance_attributes", &rule_input);
-                inherit_settings(&mut params, &primitive.params);
+                params.inherit(&primitive.params);
                 params
             });
             let rule_input = CibRuleInput {
@@ -364,6 +378,15 @@ fn score_to_location_strength(score: Score) -> (Strength, u32) {
     }
 }
 
+fn parse_discovery(text: &str) -> Option<Discovery> {
+    match text {
+        "always" => Some(Discovery::default()),
+        "exclusive" => Some(Discovery::Exclusive),
+        "never" => Some(Discovery::Never),
+        _ => None,
+    }
+}
+
 fn node_name_rule(name: &str) -> Rule {
     Rule::Label(LabelComparison {
         key: "#uname".to_owned(),
@@ -393,8 +416,8 @@ fn uses_value_source(rule: XmlElement<'_>) -> bool {
     rule.children().any(|child| child.attr("value-source").is_some() || uses_value_source(child))
 }
 
-/// Parses the role of a location constraint: `Some` for the promoted role, `None` (any role) otherwise. Every replica
+/// Reads the role of a location constraint: `Some` for the promoted role, `None` (any role) otherwise. Every replica
 /// starts unpromoted, so a constraint for the unpromoted role applies to all replicas.
-fn parse_promoted_role(text: Option<&str>) -> Option<Role> {
-    parse_role(text).filter(|role| *role == Role::Promoted)
+fn consume_promoted_role(element: XmlElement<'_>) -> Option<Role> {
+    consume_role(element, "role").filter(|role| *role == Role::Promoted)
 }

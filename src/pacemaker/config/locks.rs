@@ -4,7 +4,7 @@
 //! Both are applied after the spec and the state have been read. Skipped probes add probe results to the state, and
 //! shutdown locks add Locations to the spec.
 
-use super::options::CibOptions;
+use super::nvpairs::NvPairs;
 use super::resources::CibResources;
 use super::rules::CibNodeProperties;
 use crate::status::nodes::{CibNodeStatus, ImportedNode};
@@ -47,7 +47,7 @@ pub(crate) fn apply_shutdown_locks<'a>(
     cib_resources: &CibResources<'_>,
     node_properties: &[CibNodeProperties<'_>],
     nodes: &[ImportedNode<'a>],
-    options: &CibOptions<'_>,
+    options: &NvPairs<'_>,
     state: &State,
     now_secs: Option<i64>,
 ) -> Vec<XmlElement<'a>> {

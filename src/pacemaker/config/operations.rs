@@ -6,15 +6,15 @@
 //!
 //! Whether an operation has failed is decided in `status::history`, not here.
 
-use super::constraints::parse_role;
-use super::options::{IdRefResolver, NvPairs, to_owned_map};
-use super::resources::inherit_settings;
+use super::constraints::{is_running_role, parse_role};
+use super::nvpairs::{NvPairs, to_owned_map};
+use super::options::IdRefResolver;
 use super::rules::{CibRuleInput, OperationRuleInput};
 use crate::omissions::OmissionCollector;
 use crate::values::{parse_bool, parse_duration_ms};
 use crate::xml::XmlElement;
 use hafen_model::{
-    CHECK_LEVEL_VARIABLE, DeepMonitor, MonitorDepths, OnFail, OpName, OperationSettings, Role, duration,
+    CHECK_LEVEL_VARIABLE, DeepMonitor, MonitorDepths, OnFail, OpName, OperationSettings, Resource, Role, duration,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,101 +42,158 @@ pub(crate) struct CibOperation {
     pub params: BTreeMap<String, String>,
 }
 
-/// The operations of a primitive, followed by those of its template that it does not override.
-pub(crate) fn read_operations<'a>(
-    id_ref_resolver: &IdRefResolver<'a>,
-    element: XmlElement<'a>,
-    template: Option<XmlElement<'a>>,
-    op_defaults_element: Option<XmlElement<'a>>,
-    rule_input: &CibRuleInput<'_>,
-    is_fencing_enabled: bool,
-    params: &NvPairs<'_>,
-) -> Vec<CibOperation> {
-    let mut operations: Vec<CibOperation> = Vec::new();
-    let depth = parse_check_level(params);
-    for primitive_or_template in [Some(element), template].into_iter().flatten() {
-        let is_inherited = primitive_or_template.index() != element.index();
-        let operation_blocks =
-            primitive_or_template.children_named("operations").filter_map(|block| id_ref_resolver.resolve(block));
-        for op in
-            operation_blocks.flat_map(|block| block.children_named("op")).filter_map(|op| id_ref_resolver.resolve(op))
-        {
-            let mut op = read_operation(id_ref_resolver, op, op_defaults_element, rule_input, is_fencing_enabled);
-            op.depth = if op.name == "monitor" { op.depth.or(depth) } else { None };
-            let is_overridden = is_inherited
-                && operations.iter().any(|other| other.name == op.name && other.interval_ms == op.interval_ms);
-            if !is_overridden {
+/// Reads the operations of one primitive.
+pub(crate) struct OperationReader<'r, 'a> {
+    pub id_ref_resolver: &'r IdRefResolver<'a>,
+    pub op_defaults: Option<XmlElement<'a>>,
+    pub rule_input: &'r CibRuleInput<'r>,
+    pub is_fencing_enabled: bool,
+}
+
+impl<'a> OperationReader<'_, 'a> {
+    /// The operations of a primitive, followed by those of its template that it does not override.
+    pub fn read_operations(
+        &self,
+        element: XmlElement<'a>,
+        template: Option<XmlElement<'a>>,
+        params: &NvPairs<'_>,
+    ) -> Vec<CibOperation> {
+        let resolver = self.id_ref_resolver;
+        let mut operations: Vec<CibOperation> = Vec::new();
+        for primitive_or_template in [Some(element), template].into_iter().flatten() {
+            let is_inherited = primitive_or_template.index() != element.index();
+            let blocks = primitive_or_template.children_named("operations").filter_map(|block| resolver.resolve(block));
+            for op in blocks.flat_map(|block| block.children_named("op")).filter_map(|op| resolver.resolve(op)) {
+                let (mut op, settings) = self.read_operation(op);
+                if is_inherited
+                    && operations.iter().any(|other| other.name == op.name && other.interval_ms == op.interval_ms)
+                {
+                    continue;
+                }
+                // `report_dropped_operations` reports those among these that lose to another operation.
+                if op.is_enabled && (op.op_name().is_some() || op.is_for_stopped_role) {
+                    settings.consume(&op);
+                }
+                op.depth = if op.name == "monitor" { op.depth.or_else(|| consume_check_level(params)) } else { None };
                 operations.push(op);
             }
         }
+        operations
     }
-    operations
+
+    fn read_operation(&self, element: XmlElement<'a>) -> (CibOperation, OpSettings<'a>) {
+        let name = element.attr("name").unwrap_or("");
+        let params = self.id_ref_resolver.merge_nvpair_blocks(element, "instance_attributes", self.rule_input);
+        let mut values = self.id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", self.rule_input);
+        values.inherit(&params);
+        let mut settings = OpSettings { element, values, params };
+        // Read the interval before applying `op_defaults`, because the rules in `op_defaults` may depend on it.
+        let interval_ms = settings.get("interval").and_then(parse_duration_ms).unwrap_or(0);
+        settings.values.inherit(&self.defaults_for(name, interval_ms));
+        let role = settings.get("role");
+        let is_for_promoted_role = parse_role(role) == Some(Role::Promoted);
+        let operation = CibOperation {
+            name: name.to_owned(),
+            interval_ms,
+            timeout_ms: settings.get("timeout").and_then(parse_duration_ms).unwrap_or(DEFAULT_TIMEOUT_MS),
+            is_for_promoted_role,
+            is_for_stopped_role: role.is_some_and(|role| role.eq_ignore_ascii_case("stopped")),
+            on_fail: settings
+                .get("on-fail")
+                .and_then(|text| parse_on_fail(text, name, interval_ms, is_for_promoted_role, self.is_fencing_enabled)),
+            is_enabled: settings.get("enabled").and_then(parse_bool).unwrap_or(true),
+            depth: parse_check_level(&settings.params),
+            params: to_owned_map(&settings.params.values()),
+        };
+        (operation, settings)
+    }
+
+    /// Applies `timeout` and `on-fail` of `op_defaults` to the operations that a resource runs without listing them.
+    pub fn apply_defaults_to_unlisted(&self, resource: &mut Resource, listed: &[CibOperation], is_promotable: bool) {
+        let listed = select_operations_to_import(listed).by_name;
+        for (op_name, name, is_used) in [
+            (OpName::Start, "start", true),
+            (OpName::Stop, "stop", true),
+            (OpName::Monitor, "monitor", true),
+            (OpName::Promote, "promote", is_promotable),
+            (OpName::Demote, "demote", is_promotable),
+            (OpName::MigrateTo, "migrate_to", resource.migratable),
+            (OpName::MigrateFrom, "migrate_from", resource.migratable),
+        ] {
+            if !is_used || listed.contains_key(&op_name) {
+                continue;
+            }
+            let defaults = self.defaults_for(name, 0);
+            let timeout_ms = defaults.parse(&["timeout"], parse_duration_ms);
+            let on_fail =
+                defaults.parse(&["on-fail"], |text| parse_on_fail(text, name, 0, false, self.is_fencing_enabled));
+            if timeout_ms.is_none() && on_fail.is_none() {
+                continue;
+            }
+            let settings = OperationSettings {
+                interval: Duration::ZERO,
+                timeout: Duration::from_millis(timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS)),
+                on_fail: on_fail.unwrap_or_else(|| default_on_fail(name, self.is_fencing_enabled)),
+            };
+            resource.operations.insert(op_name, settings);
+        }
+    }
+
+    /// The settings that `op_defaults` contains for an operation.
+    fn defaults_for(&self, name: &str, interval_ms: u64) -> NvPairs<'a> {
+        let rule_input = CibRuleInput { op: Some(OperationRuleInput { name, interval_ms }), ..*self.rule_input };
+        self.op_defaults
+            .map(|element| self.id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", &rule_input))
+            .unwrap_or_default()
+    }
 }
 
 /// The value of `OCF_CHECK_LEVEL` among these parameters, if it is a number.
 pub(crate) fn parse_check_level(params: &NvPairs<'_>) -> Option<u32> {
-    params.get(CHECK_LEVEL_VARIABLE).and_then(|depth| depth.trim().parse().ok())
+    params.get(&[CHECK_LEVEL_VARIABLE]).and_then(|depth| depth.trim().parse().ok())
+}
+
+fn consume_check_level(params: &NvPairs<'_>) -> Option<u32> {
+    let depth = parse_check_level(params)?;
+    params.consume(&[CHECK_LEVEL_VARIABLE]);
+    Some(depth)
 }
 
 /// The settings of an `op` element. Its attributes take precedence over `values`.
 struct OpSettings<'a> {
     element: XmlElement<'a>,
     values: NvPairs<'a>,
+    params: NvPairs<'a>,
 }
 
 impl<'a> OpSettings<'a> {
     fn get(&self, name: &str) -> Option<&'a str> {
-        self.element.attr(name).or_else(|| self.values.get(name).copied())
+        self.element.attr(name).or_else(|| self.values.get(&[name]))
     }
-}
 
-fn read_operation<'a>(
-    id_ref_resolver: &IdRefResolver<'a>,
-    element: XmlElement<'a>,
-    op_defaults_element: Option<XmlElement<'a>>,
-    rule_input: &CibRuleInput<'_>,
-    is_fencing_enabled: bool,
-) -> CibOperation {
-    let name = element.attr("name").unwrap_or("");
-    let instance_attrs = id_ref_resolver.merge_nvpair_blocks(element, "instance_attributes", rule_input);
-    let mut settings =
-        OpSettings { element, values: id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", rule_input) };
-    inherit_settings(&mut settings.values, &instance_attrs);
-    // Read the interval before applying `op_defaults`, because the rules in `op_defaults` may depend on the interval.
-    let interval_ms = settings.get("interval").and_then(parse_duration_ms).unwrap_or(0);
-    inherit_settings(
-        &mut settings.values,
-        &op_defaults(id_ref_resolver, op_defaults_element, rule_input, name, interval_ms),
-    );
-    let role = settings.get("role");
-    let is_for_promoted_role = parse_role(role) == Some(Role::Promoted);
-    CibOperation {
-        name: name.to_owned(),
-        interval_ms,
-        timeout_ms: settings.get("timeout").and_then(parse_duration_ms).unwrap_or(DEFAULT_TIMEOUT_MS),
-        is_for_promoted_role,
-        is_for_stopped_role: role.is_some_and(|role| role.eq_ignore_ascii_case("stopped")),
-        on_fail: settings
-            .get("on-fail")
-            .and_then(|text| parse_on_fail(text, name, interval_ms, is_for_promoted_role, is_fencing_enabled)),
-        is_enabled: settings.get("enabled").and_then(parse_bool).unwrap_or(true),
-        depth: parse_check_level(&instance_attrs),
-        params: to_owned_map(&instance_attrs),
+    fn parse<T>(&self, name: &str, parse: impl FnOnce(&'a str) -> Option<T>) -> Option<T> {
+        if self.element.attr(name).is_some() {
+            return self.element.parse_attr(name, parse);
+        }
+        self.values.parse(&[name], parse)
     }
-}
 
-/// The settings that `op_defaults` contains for an operation.
-pub(crate) fn op_defaults<'a>(
-    id_ref_resolver: &IdRefResolver<'a>,
-    op_defaults_element: Option<XmlElement<'a>>,
-    rule_input: &CibRuleInput<'_>,
-    name: &str,
-    interval_ms: u64,
-) -> NvPairs<'a> {
-    let rule_input = CibRuleInput { op: Some(OperationRuleInput { name, interval_ms }), ..*rule_input };
-    op_defaults_element
-        .map(|element| id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", &rule_input))
-        .unwrap_or_default()
+    /// Consumes the settings that a manifest has for the operation `op`, which was read from these settings.
+    fn consume(&self, op: &CibOperation) {
+        self.element.consume();
+        self.element.consume_attr("name");
+        self.parse("timeout", parse_duration_ms);
+        self.parse("enabled", parse_bool);
+        self.parse("on-fail", |_| op.on_fail);
+        let is_monitor = op.name == "monitor";
+        if is_monitor || op.interval_ms == 0 {
+            self.parse("interval", parse_duration_ms);
+        }
+        if is_monitor {
+            self.parse("role", |role| (op.is_for_stopped_role || is_running_role(role)).then_some(()));
+            consume_check_level(&self.params);
+        }
+    }
 }
 
 /// Parses `on-fail`. Returns `None` if this operation does not allow the value, so that the default applies.
@@ -281,12 +338,6 @@ pub(crate) fn report_dropped_operations(
     let OperationsToImport { by_name, deep_monitor } = select_operations_to_import(operations);
     for op in operations.iter().filter(|op| op.is_enabled) {
         let interval = duration::format(Duration::from_millis(op.interval_ms));
-        if op.name != "monitor" && op.params.contains_key(CHECK_LEVEL_VARIABLE) {
-            omissions.add_harmless_omission(
-                element,
-                format!("only monitors have a depth: not `{CHECK_LEVEL_VARIABLE}` of `{}`", op.name),
-            );
-        }
         let Some(imported_op) = op.op_name().and_then(|name| by_name.get(&name)) else {
             if op.is_for_stopped_role {
                 let message = format!("copies that are to be stopped are not watched: no monitor every {interval}");

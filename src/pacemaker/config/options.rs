@@ -5,21 +5,15 @@
 //! Pacemaker Explained, "Option Precedence": blocks whose rule does not hold are skipped, the block with the highest
 //! score comes first, and the first value of an option counts.
 //!
-//! This module only finds the values. Its callers interpret them.
+//! This module only finds the values. Its callers interpret and consume them.
 
-use super::rules::{CibRuleInput, nvpair_block_applies};
-use crate::values::{parse_bool, parse_duration_ms, parse_score};
-use crate::xml::XmlElement;
+use super::nvpairs::{NvPair, NvPairs};
+use super::rules::{CibRuleInput, consume_rule, nvpair_block_applies};
+use crate::values::parse_score;
+use crate::xml::{Usage, XmlElement};
 use hafen_model::Score;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
-
-/// The settings from `nvpair` elements: each value by its name.
-pub(crate) type NvPairs<'a> = BTreeMap<&'a str, &'a str>;
-
-pub(crate) fn to_owned_map(values: &NvPairs<'_>) -> BTreeMap<String, String> {
-    values.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
-}
 
 /// The id of the `cluster_property_set` that takes precedence over all other property sets.
 const BOOTSTRAP_OPTIONS_ID: &str = "cib-bootstrap-options";
@@ -40,7 +34,10 @@ impl<'a> IdRefResolver<'a> {
         let Some(id) = element.attr("id-ref") else { return Some(element) };
         let by_id = self.by_id.get_or_init(|| index_by_id(self.root));
         // A reference to another reference is invalid.
-        by_id.get(id).copied().filter(|target| target.attr("id-ref").is_none())
+        let target = by_id.get(id).copied().filter(|target| target.attr("id-ref").is_none())?;
+        element.consume();
+        element.consume_attr("id-ref");
+        Some(target)
     }
 
     /// Merges the `nvpair`s of all children of `parent` that have the tag `block_tag`, such as `meta_attributes`.
@@ -50,7 +47,7 @@ impl<'a> IdRefResolver<'a> {
         block_tag: &'static str,
         rule_input: &CibRuleInput<'_>,
     ) -> NvPairs<'a> {
-        let mut values = NvPairs::new();
+        let mut values = NvPairs::default();
         let mut blocks = parent.children_named(block_tag).filter_map(|block| self.resolve(block)).peekable();
         let Some(first_block) = blocks.next() else { return values };
         if blocks.peek().is_none() {
@@ -67,17 +64,23 @@ impl<'a> IdRefResolver<'a> {
     }
 
     fn add_nvpairs_of_block(&self, block: XmlElement<'a>, rule_input: &CibRuleInput<'_>, values: &mut NvPairs<'a>) {
-        if !nvpair_block_applies(block, rule_input) {
-            return;
+        block.parse_attr("score", parse_score);
+        if let Some(rule) = block.child("rule") {
+            consume_rule(rule);
         }
+        let applies = nvpair_block_applies(block, rule_input);
         // Very old CIBs have an additional `attributes` element around the pairs.
         let nested_pairs =
             block.children_named("attributes").flat_map(|attributes| attributes.children_named("nvpair"));
         for pair in block.children_named("nvpair").chain(nested_pairs).filter_map(|pair| self.resolve(pair)) {
-            // `#default` means that the option is not set.
-            let value = pair.attr("value").filter(|value| !value.eq_ignore_ascii_case("#default"));
-            if let (Some(name), Some(value)) = (pair.attr("name"), value) {
-                values.entry(name).or_insert(value);
+            let (Some(name), Some(value)) = (pair.attr("name"), pair.attr("value")) else { continue };
+            if !applies {
+                pair.mark(Usage::Overridden);
+            } else if value.eq_ignore_ascii_case("#default") {
+                // `#default` means that the option is not set.
+                pair.consume();
+            } else {
+                values.add(name, NvPair { value, element: pair });
             }
         }
     }
@@ -96,36 +99,9 @@ fn index_by_id(root: XmlElement<'_>) -> BTreeMap<&str, XmlElement<'_>> {
     by_id
 }
 
-/// The attribute `score` of an element, or zero if it is missing or invalid.
+/// Consumes the attribute `score` of an element. It counts as zero if it is missing or invalid.
 pub(crate) fn score_attr_or_zero(element: XmlElement<'_>) -> Score {
-    element.attr("score").and_then(parse_score).unwrap_or(Score::ZERO)
-}
-
-/// CIB options. Each getter takes a list of alternative names, because Pacemaker has renamed some options.
-pub(crate) struct CibOptions<'a>(pub NvPairs<'a>);
-
-impl<'a> CibOptions<'a> {
-    /// The value of the first option in `names` that is set.
-    pub fn get(&self, names: &[&str]) -> Option<&'a str> {
-        names.iter().find_map(|name| self.0.get(name).copied())
-    }
-
-    pub fn bool_or(&self, names: &[&str], default: bool) -> bool {
-        self.get(names).and_then(parse_bool).unwrap_or(default)
-    }
-
-    pub fn score(&self, names: &[&str]) -> Option<Score> {
-        self.get(names).and_then(parse_score)
-    }
-
-    /// Reads an option as a count, such as `clone-max`. The value may be `INFINITY`, and a negative value becomes zero.
-    pub fn count(&self, names: &[&str]) -> Option<u32> {
-        self.score(names).map(|score| score.value().max(0) as u32)
-    }
-
-    pub fn duration_ms(&self, names: &[&str]) -> Option<u64> {
-        self.get(names).and_then(parse_duration_ms)
-    }
+    element.parse_attr("score", parse_score).unwrap_or(Score::ZERO)
 }
 
 #[cfg(test)]
@@ -144,7 +120,7 @@ mod tests {
             "cluster_property_set",
             &CibRuleInput::default(),
         );
-        assert_eq!(values, BTreeMap::from([("a", "3"), ("b", "2")]));
+        assert_eq!(values.values(), BTreeMap::from([("a", "3"), ("b", "2")]));
     }
 
     #[test]
@@ -156,8 +132,8 @@ mod tests {
         assert_eq!(
             IdRefResolver::new(tree.root())
                 .merge_nvpair_blocks(referring_element, "meta_attributes", &CibRuleInput::default())
-                .get("x"),
-            Some(&"1")
+                .get(&["x"]),
+            Some("1")
         );
     }
 }

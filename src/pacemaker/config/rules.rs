@@ -8,10 +8,15 @@
 //!
 //! The score of a rule is not read here. The caller decides what follows if a rule holds.
 
+use super::nvpairs::NvPairs;
+
 use crate::values::{parse_bool, parse_duration_ms, parse_timestamp};
-use crate::xml::XmlElement;
+use crate::xml::{Usage, XmlElement};
 use hafen_model::{CalendarRange, CompareAs, Field, LabelComparison, Operator, Rule, UnixTime};
 use std::collections::BTreeMap;
+
+/// The node attribute that rules test as `#site-name`. It defaults to the name of the cluster.
+const SITE_NAME_ATTR: &str = "site-name";
 
 /// The inputs for evaluating a Pacemaker rule: the node, the time, the resource and the operation.
 #[derive(Clone, Copy, Default)]
@@ -22,8 +27,8 @@ pub(crate) struct CibRuleInput<'a> {
     pub rsc: Option<ResourceAgentRuleInput<'a>>,
     pub op: Option<OperationRuleInput<'a>>,
     /// Parameters and meta-attributes of the resource, for `value-source`.
-    pub params: Option<&'a BTreeMap<&'a str, &'a str>>,
-    pub meta: Option<&'a BTreeMap<&'a str, &'a str>>,
+    pub params: Option<&'a NvPairs<'a>>,
+    pub meta: Option<&'a NvPairs<'a>>,
 }
 
 /// The properties and attributes of a node that Pacemaker rules can test.
@@ -34,7 +39,7 @@ pub(crate) struct CibNodeProperties<'a> {
     /// The value of the node attribute `#kind`: `cluster`, `remote` or `container`.
     pub kind: &'a str,
     pub cluster_name: &'a str,
-    pub site: Option<&'a str>,
+
     /// Whether the node is Pacemaker's designated controller (DC).
     pub is_dc: bool,
     pub permanent_attrs: BTreeMap<&'a str, &'a str>,
@@ -49,7 +54,9 @@ impl<'a> CibNodeProperties<'a> {
             "#id" => Some(self.id),
             "#kind" => Some(self.kind),
             "#cluster-name" => Some(self.cluster_name).filter(|name| !name.is_empty()),
-            "#site-name" => self.site.or(Some(self.cluster_name).filter(|name| !name.is_empty())),
+            "#site-name" => {
+                self.permanent_attrs.get(SITE_NAME_ATTR).copied().or_else(|| self.attribute("#cluster-name"))
+            }
             "#is_dc" => Some(if self.is_dc { "true" } else { "false" }),
             name => self.transient_attrs.get(name).or_else(|| self.permanent_attrs.get(name)).copied(),
         }
@@ -110,17 +117,16 @@ fn expression_holds(element: XmlElement<'_>, input: &CibRuleInput<'_>) -> bool {
     let Some(node) = input.node else { return false };
     let compared_value = element.attr("value").unwrap_or("");
     let compared_value = match element.attr("value-source") {
-        Some("param") => input.params.and_then(|values| values.get(compared_value).copied()),
-        Some("meta") => input.meta.and_then(|values| values.get(compared_value).copied()),
+        Some("param") => input.params.and_then(|values| values.get(&[compared_value])),
+        Some("meta") => input.meta.and_then(|values| values.get(&[compared_value])),
         Some(_) | None => Some(compared_value),
     };
     let key = element.attr("attribute").unwrap_or("");
     read_comparison(element, key, compared_value).is_some_and(|comparison| comparison.is_satisfied(node.attribute(key)))
 }
 
-/// Reads a comparison. Returns `None` if its operation is unknown.
-fn read_comparison(element: XmlElement<'_>, key: &str, value: Option<&str>) -> Option<LabelComparison> {
-    let operator = match element.attr("operation").unwrap_or("") {
+fn parse_operator(text: &str) -> Option<Operator> {
+    Some(match text {
         "defined" => Operator::Exists,
         "not_defined" => Operator::DoesNotExist,
         "eq" => Operator::Equal,
@@ -130,14 +136,23 @@ fn read_comparison(element: XmlElement<'_>, key: &str, value: Option<&str>) -> O
         "gt" => Operator::Greater,
         "gte" => Operator::GreaterOrEqual,
         _ => return None,
-    };
-    let compare_as = match element.attr("type") {
-        Some("version") => Some(CompareAs::Version),
-        Some("string") => Some(CompareAs::Text),
-        Some("integer") => Some(CompareAs::Integer),
-        Some("number") => Some(CompareAs::Number),
-        Some(_) | None => None,
-    };
+    })
+}
+
+fn parse_compare_as(text: &str) -> Option<CompareAs> {
+    Some(match text {
+        "version" => CompareAs::Version,
+        "string" => CompareAs::Text,
+        "integer" => CompareAs::Integer,
+        "number" => CompareAs::Number,
+        _ => return None,
+    })
+}
+
+/// Reads a comparison. Returns `None` if its operation is unknown.
+fn read_comparison(element: XmlElement<'_>, key: &str, value: Option<&str>) -> Option<LabelComparison> {
+    let operator = parse_operator(element.attr("operation")?)?;
+    let compare_as = element.attr("type").and_then(parse_compare_as);
     let value = if matches!(operator, Operator::Exists | Operator::DoesNotExist) { None } else { value };
     Some(LabelComparison { key: key.to_owned(), operator, value: value.map(str::to_owned), compare_as })
 }
@@ -225,6 +240,9 @@ fn to_hafen_label_comparison(element: XmlElement<'_>, nodes: &[CibNodeProperties
     }
     let value = element.attr("value").unwrap_or("");
     match element.attr("attribute")? {
+        "#site-name" if nodes.iter().all(|node| node.permanent_attrs.contains_key(SITE_NAME_ATTR)) => {
+            read_comparison(element, SITE_NAME_ATTR, Some(value))
+        }
         "#cluster-name" | "#site-name" => None,
         "#id" => {
             if !matches!(element.attr("operation"), Some("eq" | "ne")) {
@@ -236,6 +254,71 @@ fn to_hafen_label_comparison(element: XmlElement<'_>, nodes: &[CibNodeProperties
         }
         key => read_comparison(element, key, Some(value)),
     }
+}
+
+/// Consumes the parts of a rule that its evaluation reads. This is separate from the evaluation, which stops at the
+/// first condition that decides it.
+pub(crate) fn consume_rule(rule: XmlElement<'_>) {
+    if rule.usage() == Usage::Consumed {
+        return;
+    }
+    rule.consume();
+    rule.parse_attr("boolean-op", |op| ["and", "or"].into_iter().find(|known| known.eq_ignore_ascii_case(op)));
+    for condition in rule.children() {
+        match condition.tag() {
+            "rule" => consume_rule(condition),
+            "expression" => {
+                condition.consume_attr("attribute");
+                condition.consume_attr("value");
+                condition.parse_attr("operation", parse_operator);
+                condition.parse_attr("type", parse_compare_as);
+                condition.parse_attr("value-source", |text| matches!(text, "literal" | "param" | "meta").then_some(()));
+            }
+            "date_expression" => consume_date_expression(condition),
+            "rsc_expression" => {
+                condition.consume_attr("class");
+                condition.consume_attr("provider");
+                condition.consume_attr("type");
+            }
+            "op_expression" => {
+                condition.consume_attr("name");
+                condition.parse_attr("interval", parse_duration_ms);
+            }
+            _ => continue,
+        }
+        condition.consume();
+    }
+}
+
+fn consume_date_expression(element: XmlElement<'_>) {
+    element.parse_attr("operation", |text| matches!(text, "gt" | "lt" | "date_spec" | "in_range").then_some(()));
+    element.parse_attr("start", parse_timestamp);
+    let end_secs = element.parse_attr("end", parse_timestamp);
+    if end_secs.is_none()
+        && let Some(duration) = element.child("duration")
+    {
+        duration.consume();
+        for unit in ["years", "months", "weeks", "days", "hours", "minutes", "seconds"] {
+            duration.parse_attr(unit, |text| text.trim().parse::<i64>().ok());
+        }
+    }
+    if element.attr("operation") == Some("date_spec")
+        && let Some(date_spec) = element.child("date_spec")
+    {
+        date_spec.consume();
+        for field in Field::ALL {
+            date_spec.parse_attr(field.as_str(), |text| text.parse::<CalendarRange>().ok());
+        }
+    }
+}
+
+/// Whether a rule is about nodes or times, so that its result can change later.
+pub(crate) fn depends_on_node_or_time(rule: XmlElement<'_>) -> bool {
+    rule.children().any(|child| match child.tag() {
+        "rsc_expression" | "op_expression" => false,
+        "rule" => depends_on_node_or_time(child),
+        _ => true,
+    })
 }
 
 /// Whether a block of settings applies: it has no rule, or its rule holds.

@@ -5,7 +5,7 @@
 //!
 //! The `plan` crate, not this module, decides what happens if the site does not hold a ticket.
 
-use super::constraints::{ConstraintReader, parse_role};
+use super::constraints::{ConstraintReader, consume_role};
 use super::rules::is_true;
 use crate::xml::XmlElement;
 use hafen_model::spec::constraint_sets;
@@ -15,15 +15,15 @@ use std::collections::BTreeMap;
 
 impl<'a> ConstraintReader<'_, 'a> {
     pub fn read_ticket(&mut self, element: XmlElement<'a>, tickets: &mut BTreeMap<String, Ticket>) {
-        let Some(name) = element.attr("ticket") else {
-            return self.omissions.add_harmless_omission(element, "it names no ticket");
+        let Some(name) = element.consume_attr("ticket") else {
+            return self.omissions.drop_harmless_element(element, "it names no ticket");
         };
         let mut roles_and_resources = Vec::new();
-        if let Some(resource) = element.attr("rsc") {
-            roles_and_resources.push((parse_role(element.attr("rsc-role")), self.resolve_resource_or_tag(resource)));
+        if let Some(resource) = element.consume_attr("rsc") {
+            roles_and_resources.push((consume_role(element, "rsc-role"), self.resolve_resource_or_tag(resource)));
         }
         for set in element.children_named("resource_set") {
-            roles_and_resources.push((parse_role(set.attr("role")), self.resource_set_members(set)));
+            roles_and_resources.push((consume_role(set, "role"), self.resource_set_members(set)));
         }
         // Resources that need the Pacemaker ticket for the same role go into one document.
         let mut resources_by_role: Vec<(Option<Role>, Vec<ResourceId>)> = Vec::new();
@@ -36,20 +36,24 @@ impl<'a> ConstraintReader<'_, 'a> {
         }
         resources_by_role.retain(|(_, resources)| !resources.is_empty());
         if resources_by_role.is_empty() {
-            return self.omissions.add_harmless_omission(element, "it names nothing that is configured");
+            return self.omissions.drop_harmless_element(element, "it names nothing that is configured");
         }
         let documents = resources_by_role.into_iter().map(|(role, resources)| {
-            let on_loss = match element.attr("loss-policy") {
-                Some("fence") => OnLoss::Fence,
-                Some("freeze") => OnLoss::Freeze,
-                Some("demote") => OnLoss::Demote,
-                Some("stop") => OnLoss::Stop,
-                Some(_) | None => OnLoss::default_for(role),
-            };
+            let on_loss = element.parse_attr("loss-policy", parse_loss_policy).unwrap_or(OnLoss::default_for(role));
             Ticket { ticket: name.to_owned(), resources, role, on_loss }
         });
         constraint_sets::insert_with_numbered_names(tickets, element.id(), documents);
     }
+}
+
+fn parse_loss_policy(text: &str) -> Option<OnLoss> {
+    Some(match text {
+        "fence" => OnLoss::Fence,
+        "freeze" => OnLoss::Freeze,
+        "demote" => OnLoss::Demote,
+        "stop" => OnLoss::Stop,
+        _ => return None,
+    })
 }
 
 /// Reads whether each Pacemaker ticket is granted or in standby, by the ticket's name.

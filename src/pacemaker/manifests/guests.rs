@@ -3,15 +3,20 @@
 //! The domain XML stays unchanged, so that hafen can take over a running guest. Its disks are imported as existing
 //! devices, which hafen does not create. The DRBD and file system resources that provide these disks remain, with their
 //! constraints.
+//!
+//! The conversion takes each parameter that it uses out of a copy of the parameters, and records all that remain.
 
 use hafen_model::spec::guest::SizeMib;
 use hafen_model::{OpName, Resource, ResourceId, Spec, duration};
 use roxmltree::Node;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 const VIRTUAL_DOMAIN_AGENT: &str = "ocf:heartbeat:VirtualDomain";
+
+/// The libvirt daemon that hafen uses.
+const LOCAL_HYPERVISOR_URI: &str = "qemu:///system";
 
 /// Returns the XML of a libvirt domain, given the path of its file.
 pub type DomainXmlReader<'f> = &'f dyn Fn(&str) -> Result<String, ReadDomainXmlError>;
@@ -57,9 +62,10 @@ impl fmt::Display for UnconvertedGuest {
     }
 }
 
-/// How guests migrate, if not over SSH. The variants are the values of `hosts.connect` in the Cluster document.
-#[derive(Debug, Clone, Copy, serde::Serialize)]
+/// How guests migrate. The variants are the values of `hosts.connect` in the Cluster document.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 pub(crate) enum MigrationTransport {
+    Ssh,
     Tcp,
     Tls,
 }
@@ -73,7 +79,10 @@ pub struct GuestConversion {
     /// The paths of the disks already assigned to a guest. A disk that several guests share is listed only for the
     /// first of them.
     used_disk_paths: BTreeSet<String>,
+    /// The transport of the first guest that names one. A cluster has only one.
     pub(crate) migration_transport: Option<MigrationTransport>,
+    /// For each converted guest, the parameters that its VirtualMachine lacks, each with advice.
+    pub(crate) dropped_params: BTreeMap<ResourceId, BTreeMap<String, &'static str>>,
 }
 
 impl GuestConversion {
@@ -108,7 +117,8 @@ impl GuestConversion {
         if spec.clone_of(name).is_some() || is_container || resource.inside.is_some() {
             return Err(ConvertGuestError::ClonedOrGuestNode);
         }
-        let xml = read_domain(resource.params.get("config").ok_or(ConvertGuestError::MissingConfigParam)?)?;
+        let mut params = resource.params.clone();
+        let xml = read_domain(&params.remove("config").ok_or(ConvertGuestError::MissingConfigParam)?)?;
         let document = roxmltree::Document::parse(&xml).map_err(ConvertGuestError::InvalidXml)?;
         let domain = document.root_element();
         if !matches!(domain.attribute("type"), Some("kvm" | "qemu")) {
@@ -129,10 +139,17 @@ impl GuestConversion {
         if let Some(stop) = resource.operations.get(&OpName::Stop) {
             fields["shutdownTimeout"] = duration::format(stop.timeout).into();
         }
-        match resource.params.get("migration_transport").map(String::as_str) {
-            Some("tcp") => self.migration_transport = Some(MigrationTransport::Tcp),
-            Some("tls") => self.migration_transport = Some(MigrationTransport::Tls),
-            Some(_) | None => {}
+        if let Some(transport) = params.get("migration_transport").and_then(|text| parse_transport(text))
+            && *self.migration_transport.get_or_insert(transport) == transport
+        {
+            params.remove("migration_transport");
+        }
+        if params.get("hypervisor").is_some_and(|uri| uri == LOCAL_HYPERVISOR_URI) {
+            params.remove("hypervisor");
+        }
+        for param in params.into_keys() {
+            let advice = advice_for_dropped_param(&param);
+            self.dropped_params.entry(name.clone()).or_default().insert(param, advice);
         }
         // Escape each `{`, because the domain XML becomes a Jinja template, in which a brace could begin an expression.
         self.templates.push((template, xml.replace('{', "{{ '{' }}")));
@@ -156,6 +173,26 @@ impl GuestConversion {
             }
         }
         disks
+    }
+}
+
+fn parse_transport(text: &str) -> Option<MigrationTransport> {
+    match text {
+        "ssh" => Some(MigrationTransport::Ssh),
+        "tcp" => Some(MigrationTransport::Tcp),
+        "tls" => Some(MigrationTransport::Tls),
+        _ => None,
+    }
+}
+
+/// What to write instead of a parameter of `VirtualDomain`.
+fn advice_for_dropped_param(name: &str) -> &'static str {
+    match name {
+        "monitor_scripts" => "check the service in the guest with a Resource of its own",
+        "migration_network_suffix" | "migrateuri" => "`hosts.link` of the Cluster chooses the network of migrations",
+        "migration_transport" => "`hosts.connect` of the Cluster chooses one transport for all guests",
+        "force_stop" => "`shutdownTimeout` says when a guest is killed",
+        _ => "it has no counterpart",
     }
 }
 

@@ -54,7 +54,9 @@ pub fn to_manifests_with_guests(
     for document in &mut service_docs {
         conversion.convert_document(spec, document, read_domain);
     }
-    if let Some(transport) = conversion.migration_transport {
+    if let Some(transport) = conversion.migration_transport
+        && transport != guests::MigrationTransport::Ssh
+    {
         cluster["hosts"] = json!({ "connect": transport });
     }
     (assemble_manifest_files(spec, sets, cluster, service_docs), conversion)

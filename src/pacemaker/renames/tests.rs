@@ -78,7 +78,7 @@ fn a_pattern_for_an_old_name_is_reported() {
     expect![[r#"
         [changes the plan] line 1: node 2: its name `nörd` is `n_rd` here, but a machine keeps its name: rename the machine
         [harmless] line 1: primitive büro: the name `büro`, which is `b_ro` here
-        [harmless] line 2: rsc_location l: it names nothing that is configured
+        [harmless] line 2: rsc_location l: it names nothing that is configured (left out with it: `node`, `score`)
         [changes the plan] line 2: rsc_location l: its pattern is for the name `büro`, which is `b_ro` here
         [harmless] line 2: status: no node is known to be up
     "#]].assert_eq(&format_omissions(&imported.omissions));

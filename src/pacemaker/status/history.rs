@@ -10,6 +10,7 @@
 
 use super::codes::{OpStatus, ocf};
 use crate::config::fence_devices::FENCER_PARAM_PREFIX;
+use crate::config::nvpairs::NvPairs;
 use crate::config::operations::{CibOperation, default_on_fail};
 use crate::xml::XmlElement;
 use hafen_model::{ActionKind, ExecStatus, OnFail, Role};
@@ -94,7 +95,7 @@ pub(crate) struct OperationHistoryContext<'c> {
     /// Whether the resource is unmanaged. If a monitor finds an unmanaged resource stopped, that is no failure.
     pub is_unmanaged: bool,
     /// The configured parameters of the resource, to detect changes since its start. `None` skips that check.
-    pub params: Option<&'c BTreeMap<&'c str, &'c str>>,
+    pub params: Option<&'c NvPairs<'c>>,
     /// The cutoff of `failure-timeout`, in seconds since 1970. Failures at or before this time have expired.
     pub failure_expiry_cutoff_secs: Option<i64>,
 }
@@ -257,11 +258,11 @@ fn detect_param_change(
 /// Compares the digests of one entry with the configured parameters.
 fn compare_entry_param_digests(
     entry: &LrmOperation<'_>,
-    resource_params: &BTreeMap<&str, &str>,
+    resource_params: &NvPairs<'_>,
     context: &OperationHistoryContext<'_>,
 ) -> Option<ActionForChangedParams> {
     let op_params = entry.configured_op(context).map(|op| &op.params);
-    let mut params = resource_params.clone();
+    let mut params = resource_params.values();
     for (name, value) in op_params.into_iter().flatten() {
         params.insert(name, value);
     }

@@ -12,16 +12,18 @@ pub(crate) mod bundles;
 mod claims;
 mod codes;
 pub(crate) mod history;
+pub(crate) mod known_names;
 pub(crate) mod migrations;
 pub(crate) mod nodes;
 pub(crate) mod primitive_index;
 mod records;
 pub(crate) mod sections;
+pub(crate) mod unsupported;
 
 use super::ImportContext;
 use super::xml::XmlElement;
 use crate::config::bundles::bundle_part_aliases;
-use crate::config::options::{NvPairs, to_owned_map};
+use crate::config::nvpairs::{SettingValues, to_owned_map};
 use crate::config::resources::CibPrimitive;
 use crate::values::seconds_to_ms;
 use hafen_model::{
@@ -169,6 +171,10 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             }
         }
         self.add_container_histories(&mut histories);
+        if self.context.scope.is_for_running() {
+            // Otherwise a plan would stop what the manifests leave out.
+            histories.retain(|history| !self.context.cib_resources.is_left_out(history.primitive_id));
+        }
         // If several nodes run a resource, the node that comes first in the status section counts as its current node.
         let position_by_node_id: BTreeMap<&str, usize> =
             node_states(self.context.status).enumerate().map(|(position, state)| (state.id(), position)).collect();
@@ -289,7 +295,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
 
     /// Copies node attributes, and also stores each promotion score `master-ID:N` as `master-ID`. Old agents appended
     /// the replica number N even for anonymous clones.
-    fn with_unnumbered_promotion_scores(&self, attributes: &NvPairs<'_>) -> BTreeMap<String, String> {
+    fn with_unnumbered_promotion_scores(&self, attributes: &SettingValues<'_>) -> BTreeMap<String, String> {
         let mut all_attributes = to_owned_map(attributes);
         for (name, value) in attributes {
             if let Some(unnumbered_name) = self.unnumbered_promotion_score_name(name) {

@@ -10,7 +10,8 @@
 //! resource may still run there.
 
 use super::sections::{lrm_resources, node_states};
-use crate::config::options::{CibOptions, IdRefResolver};
+use crate::config::nvpairs::NvPairs;
+use crate::config::options::IdRefResolver;
 use crate::config::resources::CibResources;
 use crate::config::rules::{CibNodeProperties, CibRuleInput, is_true};
 use crate::values::{parse_bool, parse_score};
@@ -55,7 +56,7 @@ pub(crate) fn read_nodes<'a>(
     id_ref_resolver: &IdRefResolver<'a>,
     configuration: XmlElement<'a>,
     status: Option<XmlElement<'a>>,
-    options: &CibOptions<'a>,
+    options: &NvPairs<'a>,
     dc_uuid: Option<&str>,
     cib_resources: &CibResources<'a>,
     now_secs: Option<i64>,
@@ -71,31 +72,37 @@ pub(crate) fn read_nodes<'a>(
         let is_remote = kind != CibNodeKind::Cluster;
         let state = node_state_by_id.get(element.id()).or_else(|| node_state_by_name.get(name)).copied();
         let transient_attributes = state.and_then(|state| state.child("transient_attributes"));
+        let mut permanent_attrs = BTreeMap::new();
+        if has_node_element {
+            element.consume();
+            element.consume_attr("uname");
+            element.consume_attr("type");
+            // Node attributes become labels, whatever their names are.
+            for (name, pair) in id_ref_resolver.merge_nvpair_blocks(element, "instance_attributes", &rule_input).iter()
+            {
+                pair.element.consume();
+                permanent_attrs.insert(name, pair.value);
+            }
+        }
         let node_properties = CibNodeProperties {
             name,
             id: element.id(),
             kind: kind.as_str(),
             cluster_name: options.get(&["cluster-name"]).unwrap_or(""),
-            site: None,
+
             is_dc: dc_uuid == Some(element.id()),
-            permanent_attrs: if has_node_element {
-                id_ref_resolver.merge_nvpair_blocks(element, "instance_attributes", &rule_input)
-            } else {
-                BTreeMap::new()
-            },
+            permanent_attrs,
             transient_attrs: transient_attributes
-                .map(|attrs| id_ref_resolver.merge_nvpair_blocks(attrs, "instance_attributes", &rule_input))
+                .map(|attrs| id_ref_resolver.merge_nvpair_blocks(attrs, "instance_attributes", &rule_input).values())
                 .unwrap_or_default(),
         };
         let is_shutting_down = node_properties.attribute("shutdown").is_some_and(|value| value != "0");
         let mut capacity = BTreeMap::new();
         if uses_utilization(options) {
-            let blocks = [transient_attributes, Some(element)].into_iter().flatten();
-            for (name, value) in
-                blocks.flat_map(|owner| id_ref_resolver.merge_nvpair_blocks(owner, "utilization", &rule_input))
-            {
-                if let Ok(value) = value.trim().parse() {
-                    capacity.entry(name.to_owned()).or_insert(value);
+            for owner in [transient_attributes, Some(element)].into_iter().flatten() {
+                let amounts = id_ref_resolver.merge_nvpair_blocks(owner, "utilization", &rule_input).consume_integers();
+                for (name, amount) in amounts {
+                    capacity.entry(name).or_insert(amount);
                 }
             }
         }
@@ -229,11 +236,11 @@ fn remote_connection_names<'a>(node_state_by_id: &BTreeMap<&str, XmlElement<'a>>
 }
 
 /// Whether the placement strategy takes the capacity of nodes into account.
-pub(crate) fn uses_utilization(options: &CibOptions<'_>) -> bool {
+pub(crate) fn uses_utilization(options: &NvPairs<'_>) -> bool {
     options.get(&["placement-strategy"]).is_some_and(|strategy| strategy != "default")
 }
 
-pub(crate) fn is_fencing_enabled(options: &CibOptions<'_>) -> bool {
+pub(crate) fn is_fencing_enabled(options: &NvPairs<'_>) -> bool {
     options.bool_or(&["fencing-enabled", "stonith-enabled"], true)
 }
 
@@ -249,7 +256,7 @@ fn determine_node_status(
     state: Option<XmlElement<'_>>,
     node_properties: &CibNodeProperties<'_>,
     is_shutting_down: bool,
-    options: &CibOptions<'_>,
+    options: &NvPairs<'_>,
     now_secs: Option<i64>,
 ) -> CibNodeStatus {
     let is_fencing_enabled = is_fencing_enabled(options);
@@ -298,7 +305,7 @@ fn is_fencing_requested(node_properties: &CibNodeProperties<'_>) -> bool {
 }
 
 /// The status of a node that has not finished joining. Such a node becomes unclean after `node-pending-timeout`.
-fn status_of_pending_node(state: XmlElement<'_>, options: &CibOptions<'_>, now_secs: Option<i64>) -> CibNodeStatus {
+fn status_of_pending_node(state: XmlElement<'_>, options: &NvPairs<'_>, now_secs: Option<i64>) -> CibNodeStatus {
     let timeout_ms = options.duration_ms(&["node-pending-timeout"]).unwrap_or(0);
     let member_since_secs = state
         .attr("in_ccm")
@@ -312,7 +319,7 @@ fn status_of_pending_node(state: XmlElement<'_>, options: &CibOptions<'_>, now_s
 
 /// The score that a node's `#health…` attributes add for every resource on that node (Pacemaker Explained, "Tracking
 /// Node Health").
-pub(crate) fn node_health_score(node_properties: &CibNodeProperties<'_>, options: &CibOptions<'_>) -> Score {
+pub(crate) fn node_health_score(node_properties: &CibNodeProperties<'_>, options: &NvPairs<'_>) -> Score {
     let Some(scores) = NodeHealthScores::from_options(options) else { return Score::ZERO };
     let transient_only_names =
         node_properties.transient_attrs.keys().filter(|name| !node_properties.permanent_attrs.contains_key(*name));
@@ -338,7 +345,7 @@ impl NodeHealthScores {
     const DEFAULT: Self = Self { red: Score::NEVER, yellow: Score::ZERO, green: Score::ZERO, base: Score::ZERO };
 
     /// Reads the health scores from the cluster options. Returns `None` if the cluster ignores node health.
-    fn from_options(options: &CibOptions<'_>) -> Option<Self> {
+    fn from_options(options: &NvPairs<'_>) -> Option<Self> {
         match options.get(&["node-health-strategy"])? {
             "migrate-on-red" => Some(Self::DEFAULT),
             "only-green" => Some(Self { yellow: Score::NEVER, ..Self::DEFAULT }),

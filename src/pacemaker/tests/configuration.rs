@@ -57,7 +57,8 @@ fn members_get_the_parameters_of_their_group_and_clone_and_the_nearest_count() {
     };
     assert_eq!(format_params_of("x"), "delay=own fake=group state=clone");
     assert_eq!(format_params_of("y"), "delay=group fake=group state=clone");
-    assert!(imported.omissions.is_empty(), "{:?}", imported.omissions);
+    // No member gets the clone's value of `fake`.
+    assert!(matches!(imported.omissions.as_slice(), [only] if only.element == "nvpair fake" && !only.changes_plan));
 }
 
 fn target_role_in_clone(primitive_meta: &str, clone_meta: &str) -> TargetRole {
@@ -323,6 +324,40 @@ fn counts_above_the_limits_are_reported() {
     let reported_omissions =
         plan_changing_omissions(r#"<bundle id="b"><podman image="i" replicas="3200"/></bundle>"#, "");
     expect!["line 3: bundle b: of its replicas 1000 are planned at most"].assert_eq(&reported_omissions.join("\n"));
+}
+
+#[test]
+fn a_constraint_above_the_limit_does_not_count_against_later_ones() {
+    let primitives: String =
+        large_set_members(0).chain(large_set_members(1000)).map(|name| dummy_primitive(&name, "")).collect();
+    let wide_order = format!(r#"<rsc_order id="wide">{}{}</rsc_order>"#, large_set_xml(0), large_set_xml(1000));
+    let small_order = format!(r#"<rsc_order id="small">{}</rsc_order>"#, resource_set_xml("s", ["r0", "r1"], ""));
+    let imported = import_cib("", &primitives, &(wide_order + &small_order), "");
+    assert_eq!(imported.spec.orders.keys().collect::<Vec<_>>(), ["small"]);
+}
+
+/// Imports a rule about the site `north`, in a cluster of that name whose node `a` is at the site `south`.
+fn import_site_rule(attributes_of_b: &str) -> CibImport {
+    let text = format!(
+        r##"<cib><configuration><crm_config><cluster_property_set id="o">{}</cluster_property_set></crm_config>
+        <nodes><node id="1" uname="a">{}</node><node id="2" uname="b">{attributes_of_b}</node></nodes>
+        <resources>{}</resources><constraints><rsc_location id="l" rsc="x"><rule id="r" score="5">
+        <expression id="e" attribute="#site-name" operation="eq" value="north"/></rule></rsc_location></constraints>
+        </configuration></cib>"##,
+        nvpair("cluster-name", "north"),
+        instance_attributes(nvpair("site-name", "south")),
+        dummy_primitive("x", "")
+    );
+    import(&text, None).unwrap()
+}
+
+#[test]
+fn the_site_of_a_node_is_its_attribute_or_the_name_of_the_cluster() {
+    assert_eq!(import_site_rule("").spec.locations["l"].nodes, NodeSelector::Names(vec!["b".into()]));
+    // If every node has the attribute, the rule is kept and tests the label.
+    let imported = import_site_rule(&instance_attributes(nvpair("site-name", "north")));
+    assert!(matches!(imported.spec.locations["l"].nodes, NodeSelector::Rule(_)));
+    assert!(!imported.has_plan_changing_omission());
 }
 
 fn order_xml(id: &str, kind: &str) -> String {

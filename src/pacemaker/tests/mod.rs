@@ -12,6 +12,7 @@ use hafen_model::{
     Role, Strength, TargetRole,
 };
 use hafen_state::{Membership, Phase};
+use std::time::Duration;
 
 const NODES: &str = r#"<nodes><node id="1" uname="a"/><node id="2" uname="b"/></nodes>"#;
 
@@ -28,7 +29,7 @@ fn import_cib(options: &str, resources: &str, constraints: &str, history: &str) 
     import(&text, Some(1_000_000)).unwrap()
 }
 
-fn nvpair(name: &str, value: &str) -> String {
+pub(crate) fn nvpair(name: &str, value: &str) -> String {
     format!(r#"<nvpair id="{name}" name="{name}" value="{value}"/>"#)
 }
 
@@ -42,7 +43,7 @@ fn dummy_primitive(id: &str, children: &str) -> String {
 
 /// The XML of a resource's operation history. Each of `operations` has the form
 /// `OPERATION/INTERVAL_MS/EXIT_CODE/EXPECTED_EXIT_CODE`, and the oldest comes first.
-fn history_xml(resource: &str, operations: &[&str]) -> String {
+pub(crate) fn history_xml(resource: &str, operations: &[&str]) -> String {
     let operation_xml = |(call, op): (usize, &&str)| {
         let parts: Vec<&str> = op.split('/').collect();
         format!(
@@ -55,4 +56,10 @@ fn history_xml(resource: &str, operations: &[&str]) -> String {
     format!(
         r#"<lrm id="1"><lrm_resources><lrm_resource id="{resource}" class="ocf" provider="pacemaker" type="Dummy">{operations}</lrm_resource></lrm_resources></lrm>"#
     )
+}
+
+/// A libvirt domain whose UUID depends on the first letter of its path.
+pub(crate) fn read_test_domain(path: &str) -> Result<String, manifests::ReadDomainXmlError> {
+    let uuid = format!("11111111-2222-4333-8444-{:012x}", path.as_bytes()[0]);
+    Ok(format!("<domain type='kvm'><name>guest</name><uuid>{uuid}</uuid><memory unit='GiB'>1</memory></domain>"))
 }

@@ -10,11 +10,15 @@
 //! This module knows nothing about the meaning of CIB elements.
 
 mod plain;
+mod usage;
+
+pub use usage::Usage;
 
 use quick_xml::Reader;
 use quick_xml::events::attributes::Attributes;
 use quick_xml::events::{BytesStart, Event};
 use quick_xml::name::QName;
+use std::cell::Cell;
 
 /// The maximum size of an XML document. It is forty times the size of the CIB of a cluster of 5,000 resources.
 pub const MAX_XML_BYTES: usize = 256 * 1024 * 1024;
@@ -114,6 +118,9 @@ pub struct XmlTree<'a> {
     elements: Vec<ElementData<'a>>,
     attrs: Vec<XmlAttribute>,
     unescaped_values: Vec<String>,
+    /// The usage of each entry of `elements`, and of each entry of `attrs`.
+    element_usage: Vec<Cell<Usage>>,
+    attr_usage: Vec<Cell<Usage>>,
 }
 
 /// One element of a [`XmlTree`].
@@ -128,17 +135,20 @@ impl<'a> XmlTree<'a> {
         if text.len() > MAX_XML_BYTES {
             return Err(XmlError { line: 1, kind: XmlErrorKind::TooLarge });
         }
-        match plain::parse_fast(text) {
-            Some(tree) => Ok(tree),
-            None => Self::parse_with_quick_xml(text),
-        }
+        let mut tree = match plain::parse_fast(text) {
+            Some(tree) => tree,
+            None => Self::parse_with_quick_xml(text)?,
+        };
+        tree.element_usage = vec![Cell::new(Usage::Unread); tree.elements.len()];
+        tree.attr_usage = vec![Cell::new(Usage::Unread); tree.attrs.len()];
+        Ok(tree)
     }
 
     fn empty(text: &'a str) -> Self {
         // A typical CIB has one element in 120 bytes, and one attribute in 20.
         let elements = Vec::with_capacity(text.len() / 120);
         let attrs = Vec::with_capacity(text.len() / 20);
-        Self { text, elements, attrs, unescaped_values: Vec::new() }
+        Self { text, elements, attrs, unescaped_values: Vec::new(), element_usage: Vec::new(), attr_usage: Vec::new() }
     }
 
     /// Parses with `quick-xml`. Unlike the fast parser, it handles all XML syntax and reports errors.

@@ -8,21 +8,23 @@ use crate::error::{CliError, Exit};
 use crate::input::cib;
 use crate::print::{diagnostics, term};
 use hafen_manifest::codes::Code;
-use hafen_manifest::{self as manifest, LoadedManifests, Purpose, SourceFile};
-use hafen_pacemaker::CibImport;
-use hafen_pacemaker::manifests::{self, ReadDomainXmlError, UnconvertedGuest};
+use hafen_manifest::{Purpose, SourceFile};
+use hafen_pacemaker::Conversion;
+use hafen_pacemaker::manifests::{DomainXmlReader, ReadDomainXmlError};
 use hafen_state::StateDocument;
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
 /// Turn another cluster's configuration into manifests
 ///
-/// Settings without a counterpart in hafen are listed on stderr. Exits 1 if one of them can change a plan.
+/// Everything that is not imported is listed on stderr, including what hafen cannot run. Exits 1 if one of these can
+/// change a plan.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen import pacemaker cib.xml > cluster.yaml
   hafen import pacemaker /var/lib/pacemaker/cib/cib.xml --out manifests/
-  hafen import pacemaker cib.xml --out manifests/ --state state.json && hafen plan manifests/ --state state.json")]
+  hafen import pacemaker cib.xml --out manifests/ --state state.json --for-planning
+  hafen plan manifests/ --state state.json")]
 pub struct ImportArgs {
     #[command(subcommand)]
     from: ImportSource,
@@ -44,6 +46,9 @@ struct PacemakerImportArgs {
     /// Write the state of the cluster to this file, for `hafen plan DIR --state FILE`
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
+    /// Also write what hafen plans but cannot run, so that the manifests give the same plans as the CIB
+    #[arg(long)]
+    for_planning: bool,
     /// The time for rules that depend on dates, such as 2026-11-22T12:00:00Z; default: now
     #[arg(long, value_name = "TIME")]
     now: Option<jiff::Timestamp>,
@@ -51,31 +56,41 @@ struct PacemakerImportArgs {
 
 pub fn run(args: &ImportArgs) -> Result<Exit, CliError> {
     let ImportSource::Pacemaker(args) = &args.from;
-    let import = cib::read(&args.cib, args.now)?;
-    let generated = match args.out {
-        Some(_) => generate_manifests(&import, &read_libvirt_domain_xml),
-        None => generate_manifests(&import, &|_| Err(ReadDomainXmlError::NoOutputDirectory)),
+    let purpose = if args.for_planning { Purpose::Plan } else { Purpose::Run };
+    let read_domain: DomainXmlReader<'_> = match args.out {
+        Some(_) => &read_libvirt_domain_xml,
+        None => &|_| Err(ReadDomainXmlError::NoOutputDirectory),
     };
+    let conversion = cib::convert(&args.cib, args.now, purpose, read_domain)?;
+    let import = &conversion.import;
     if let Some(path) = &args.state {
         let text = StateDocument::from_state(&import.state_with_overrides()).to_json();
         std::fs::write(path, text).map_err(|error| CliError::write_failed(path, error))?;
     }
     match &args.out {
-        Some(dir) => write_files(dir, &generated.files)?,
-        None => print_files(&generated.files)?,
+        Some(dir) => write_files(dir, &conversion.files)?,
+        None => print_files(&conversion.files)?,
     }
-    cib::print_import_losses(&import);
-    for guest in &generated.unconverted_guests {
+    cib::print_import_losses(import);
+    for guest in &conversion.unconverted_guests {
         term::print_stderr(&guest.to_string());
     }
-    // Print the findings in the generated manifests that the user must fix by hand.
+    print_findings(&conversion);
+    Ok(Exit::from_yes_or_no(!import.has_plan_changing_omission() && conversion.loaded.spec.is_some()))
+}
+
+/// Prints the findings in the generated manifests that the user must fix by hand.
+fn print_findings(conversion: &Conversion) {
+    let no_address_code = Code::NoAddress.to_string();
     let confusable_character_code = Code::ConfusableCharacter.to_string();
-    for diagnostic in &generated.loaded.diagnostics {
-        if diagnostics::is_error(diagnostic) || diagnostic.code == confusable_character_code {
-            diagnostics::print_without_source_line(diagnostic);
-        }
+    let errors = conversion.errors.iter().filter(|error| error.code != no_address_code);
+    let confusables = conversion.loaded.diagnostics.iter().filter(|finding| finding.code == confusable_character_code);
+    for diagnostic in errors.chain(confusables) {
+        diagnostics::print_without_source_line(diagnostic);
     }
-    Ok(Exit::from_yes_or_no(!import.has_plan_changing_omission() && generated.loaded.spec.is_some()))
+    if conversion.errors.iter().any(|error| error.code == no_address_code) {
+        term::print_stderr("a CIB has no addresses of nodes: add `addresses` to each Node before you push");
+    }
 }
 
 /// Reads the libvirt domain XML of a guest from a local file.
@@ -96,34 +111,6 @@ fn write_files(dir: &Path, files: &[SourceFile]) -> Result<(), CliError> {
 fn print_files(files: &[SourceFile]) -> Result<(), CliError> {
     let texts: Vec<Cow<'_, str>> = files.iter().map(|file| String::from_utf8_lossy(&file.bytes)).collect();
     term::print(&texts.join("---\n"))
-}
-
-/// The manifests that were generated from an imported CIB.
-struct GeneratedManifests {
-    files: Vec<SourceFile>,
-    /// The result of loading `files`.
-    loaded: LoadedManifests,
-    unconverted_guests: Vec<UnconvertedGuest>,
-}
-
-fn generate_manifests(
-    import: &CibImport,
-    read_libvirt_domain_xml: manifests::DomainXmlReader<'_>,
-) -> GeneratedManifests {
-    let (documents, guests) = manifests::to_manifests_with_guests(
-        &import.spec_without_temporary_constraints(),
-        &import.sets,
-        read_libvirt_domain_xml,
-    );
-    let mut files = Vec::new();
-    for (path, text) in documents {
-        files.push(SourceFile { path: path.to_owned(), bytes: text.into_bytes() });
-    }
-    for (path, text) in guests.templates {
-        files.push(SourceFile { path, bytes: text.into_bytes() });
-    }
-    let loaded = manifest::load_for_purpose(Purpose::Plan, &files, &Default::default());
-    GeneratedManifests { files, loaded, unconverted_guests: guests.unconverted }
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Tests that an import, written as manifests and loaded again, is the same cluster.
 
 use expect_test::expect;
+use hafen_manifest::{LoadedManifests, Purpose};
 use hafen_model::Spec;
-use hafen_pacemaker::{CibImport, import, manifests};
+use hafen_pacemaker::{CibImport, convert, import, manifests};
 use hafen_plan::transition;
 use hafen_state::StateDocument;
 use std::collections::BTreeMap;
@@ -14,10 +15,14 @@ fn import_cib(text: &str) -> CibImport {
     import(text, Some(1_700_000_000)).unwrap()
 }
 
-/// The spec of an import, after it was written as manifests and loaded again.
-fn round_trip_spec(import: &CibImport) -> Spec {
-    let super::GeneratedManifests { loaded, .. } =
-        super::generate_manifests(import, &|_| Err(manifests::ReadDomainXmlError::NoOutputDirectory));
+fn load_manifests_for_planning(text: &str) -> LoadedManifests {
+    let read_domain = |_: &str| Err(manifests::ReadDomainXmlError::NoOutputDirectory);
+    convert(text, Some(1_700_000_000), Purpose::Plan, &read_domain).unwrap().loaded
+}
+
+/// The spec of a CIB, after it was written as manifests and loaded again.
+fn round_trip_spec(text: &str) -> Spec {
+    let loaded = load_manifests_for_planning(text);
     let spec = loaded.spec.unwrap_or_else(|| panic!("{:#?}", loaded.diagnostics));
     Spec { origins: BTreeMap::new(), ..spec }
 }
@@ -28,7 +33,7 @@ fn odd_names_and_values_survive_a_round_trip() {
         <primitive id="bür:o" class="ocf" provider="pacemaker" type="Dummy"><instance_attributes id="i">
         <nvpair id="i1" name="fake" value="&#x7f;&#x85;&#xfeff;é"/></instance_attributes></primitive></resources>
         <constraints/></configuration></cib>"#;
-    let spec = round_trip_spec(&import_cib(text));
+    let spec = round_trip_spec(text);
     assert_eq!(spec.resources["b_r_o"].params["fake"], "\u{7F}\u{85}\u{FEFF}é");
 }
 
@@ -82,7 +87,7 @@ fn input_that_is_no_cib_hints_at_cibadmin() {
 #[test]
 fn written_manifests_load_as_the_imported_spec() {
     let import = import_cib(CIB);
-    let spec = round_trip_spec(&import);
+    let spec = round_trip_spec(CIB);
     assert_eq!(format!("{spec:#?}"), format!("{:#?}", import.spec));
     assert_eq!(spec, import.spec);
 }
@@ -90,8 +95,7 @@ fn written_manifests_load_as_the_imported_spec() {
 #[test]
 fn line_numbers_are_those_of_the_written_manifests() {
     let import = import_cib(CIB);
-    let super::GeneratedManifests { loaded, .. } =
-        super::generate_manifests(&import, &|_| Err(manifests::ReadDomainXmlError::NoOutputDirectory));
+    let loaded = load_manifests_for_planning(CIB);
     assert_eq!(super::cib::spec_with_manifest_positions(&import), loaded.spec.unwrap());
 }
 
@@ -103,8 +107,9 @@ fn moves_by_hand_are_in_the_state_and_not_in_the_manifests() {
         <date_expression id="cli-ban-end" operation="lt" end="2030-01-01 00:00:00Z"/></rule></rsc_location>
         <rsc_location id="drbd-fence-by-handler-r0" rsc="store"><rule id="drbd-rule" role="Promoted" score="-INFINITY">
         <expression id="drbd-expr" attribute="#uname" operation="ne" value="alfa"/></rule></rsc_location>"##;
-    let import = import_cib(&CIB.replace("</constraints>", &format!("{manual_constraints}</constraints>")));
-    assert_eq!(round_trip_spec(&import).locations, import_cib(CIB).spec.locations);
+    let text = CIB.replace("</constraints>", &format!("{manual_constraints}</constraints>"));
+    let import = import_cib(&text);
+    assert_eq!(round_trip_spec(&text).locations, import_cib(CIB).spec.locations);
     assert_eq!(super::cib::spec_with_manifest_positions(&import).locations, import.spec.locations);
     let earlier_override_count = import.state.overrides.len();
     let overrides = import.state_with_overrides().overrides;
@@ -122,7 +127,7 @@ fn moves_by_hand_are_in_the_state_and_not_in_the_manifests() {
 #[test]
 fn a_state_document_beside_the_manifests_gives_the_same_plan() {
     let import = import_cib(CIB);
-    let spec = round_trip_spec(&import);
+    let spec = round_trip_spec(CIB);
     let text = StateDocument::from_state(&import.state).to_json();
     let state = StateDocument::parse(&text).unwrap().to_state(&spec);
     assert_eq!(state, import.state);

@@ -6,7 +6,7 @@
 //! must be fenced, not with which devices. One case is reported as serious: a device controls a single machine, and the
 //! CIB does not say which. Such a device could switch off a healthy node.
 
-use super::options::to_owned_map;
+use super::nvpairs::NvPair;
 use super::resources::CibPrimitive;
 use crate::omissions::OmissionCollector;
 use crate::values::parse_duration_ms;
@@ -19,19 +19,8 @@ pub(crate) const FENCER_PARAM_PREFIX: &str = "pcmk_";
 /// The standard parameters that tell a fence agent which node (plug) to switch. hafen supports all of them.
 const PLUG_SELECTION_PARAMS: [&str; 3] = ["port", "plug", "nodename"];
 
-/// The `pcmk_…` parameters that the import reads, without their prefix.
-const SUPPORTED_FENCER_PARAMS: [&str; 10] = [
-    "host_map",
-    "host_list",
-    "host_check",
-    "host_argument",
-    "delay_base",
-    "delay_max",
-    "off_timeout",
-    "reboot_timeout",
-    "off_retries",
-    "reboot_retries",
-];
+const HOST_LIST_SEPARATORS: &[char] = &[' ', ',', ';', '\t', '\n'];
+const HOST_MAP_SEPARATORS: &[char] = &[';', ' ', '\t', '\n'];
 
 /// A fence device from the CIB, converted to hafen's model.
 pub(crate) struct ImportedFenceDevice {
@@ -51,12 +40,24 @@ impl ImportedFenceDevice {
 struct FencerParams<'p, 'a>(&'p CibPrimitive<'a>);
 
 impl<'a> FencerParams<'_, 'a> {
-    fn get(&self, name: &str) -> Option<&'a str> {
-        self.0.params.get(&*format!("{FENCER_PARAM_PREFIX}{name}")).map(|value| value.trim())
+    fn pair(&self, name: &str) -> Option<NvPair<'a>> {
+        self.0.params.pair(&[&format!("{FENCER_PARAM_PREFIX}{name}")])
+    }
+
+    fn consume(&self, name: &str) -> Option<&'a str> {
+        self.pair(name)?.parse(|value| Some(value.trim()))
+    }
+
+    /// Consumes a setting of the action `off`, or else of `reboot`.
+    fn parse_for_off_or_reboot<T>(&self, setting: &str, parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {
+        let pair = self.pair(&format!("off_{setting}")).or_else(|| self.pair(&format!("reboot_{setting}")))?;
+        pair.parse(|value| parse(value.trim()))
     }
 
     fn report_unimported_param(&self, name: &str, reason: &str, omissions: &mut OmissionCollector) {
-        omissions.add_harmless_omission(self.0.element, format!("`{FENCER_PARAM_PREFIX}{name}`: {reason}"));
+        if let Some(pair) = self.pair(name) {
+            omissions.drop_harmless_element(pair.element, format!("`{FENCER_PARAM_PREFIX}{name}`: {reason}"));
+        }
     }
 }
 
@@ -70,28 +71,27 @@ pub(crate) fn read_fence_device(
 ) -> ImportedFenceDevice {
     let params = FencerParams(primitive);
     let mut device = fence_device_with_defaults;
-    device.params = to_owned_map(&primitive.params);
-    device.params.retain(|name, _| !name.starts_with(FENCER_PARAM_PREFIX));
-    let plug_by_node = parse_per_node_values(params.get("host_map").unwrap_or_default(), nodes);
-    let fixed_node = PLUG_SELECTION_PARAMS.iter().find_map(|name| find_node(primitive.params.get(name)?, nodes));
+    device.params = primitive.params.consume_matching(|name| !name.starts_with(FENCER_PARAM_PREFIX));
+    let plug_by_node = parse_per_node_values(params.consume("host_map").unwrap_or_default(), nodes);
+    let fixed_node = PLUG_SELECTION_PARAMS.iter().find_map(|name| find_node(primitive.params.get(&[name])?, nodes));
     let fenceable_nodes = find_fenceable_nodes(&params, &plug_by_node, fixed_node, nodes);
     let only_node = fenceable_nodes.as_ref().filter(|nodes| nodes.len() == 1).and_then(BTreeSet::first);
 
     set_plug_for_each_node(&mut device, &params, plug_by_node, only_node, omissions);
     apply_fencing_delay(&mut device, &params, only_node, nodes, omissions);
-    let timeout_ms = params.get("off_timeout").or(params.get("reboot_timeout")).and_then(parse_duration_ms);
+    let timeout_ms = params.parse_for_off_or_reboot("timeout", parse_duration_ms);
     if let Some(ms) = timeout_ms
         && ms > 0
     {
         device.timeout = Duration::from_millis(ms);
     }
-    let retries = params.get("off_retries").or(params.get("reboot_retries"));
-    if let Some(retries) = retries.and_then(|text| text.parse().ok()) {
+    if let Some(retries) = params.parse_for_off_or_reboot("retries", |text| text.parse().ok()) {
         device.retries = retries;
     }
 
     report_unsupported_params(&params, omissions);
-    if fenceable_nodes.is_none() && matches!(params.get("host_check"), Some("dynamic-list" | "status")) {
+    report_unknown_hosts(&params, nodes, omissions);
+    if fenceable_nodes.is_none() && matches!(params.consume("host_check"), Some("dynamic-list" | "status")) {
         let reason = "no device is asked whom it serves: take it out of `fencing` of the others";
         params.report_unimported_param("host_check", reason, omissions);
     }
@@ -110,7 +110,7 @@ fn set_plug_for_each_node(
     only_node: Option<&NodeId>,
     omissions: &mut OmissionCollector,
 ) {
-    let host_argument = params.get("host_argument").unwrap_or("plug");
+    let host_argument = params.consume("host_argument").unwrap_or("plug");
     if host_argument == "none" {
         return;
     }
@@ -136,7 +136,7 @@ fn apply_fencing_delay(
     nodes: &[&str],
     omissions: &mut OmissionCollector,
 ) {
-    let Some(text) = params.get("delay_base") else { return };
+    let Some(text) = params.consume("delay_base") else { return };
     let delay_by_node = parse_per_node_values(text, nodes);
     let delay_ms = match only_node.and_then(|node| delay_by_node.get(node)) {
         Some(delay) => parse_duration_ms(delay),
@@ -152,24 +152,37 @@ fn apply_fencing_delay(
     }
 }
 
-/// Reports the `pcmk_…` parameters that have no effect in hafen.
+/// Reports the `pcmk_…` parameters for which hafen has another way, and consumes those that only repeat a default.
 fn report_unsupported_params(params: &FencerParams<'_, '_>, omissions: &mut OmissionCollector) {
-    if params.get("delay_max").and_then(parse_duration_ms).is_some_and(|ms| ms > 0) {
+    if params.consume("delay_max").and_then(parse_duration_ms).is_some_and(|ms| ms > 0) {
         params.report_unimported_param(
             "delay_max",
             "delays are not drawn at random; give one of two nodes a `delay`",
             omissions,
         );
     }
-    for (name, value) in &params.0.params {
+    for (name, pair) in params.0.params.iter() {
         let Some(name) = name.strip_prefix(FENCER_PARAM_PREFIX) else { continue };
-        let value = value.trim();
-        let is_default_action = name.strip_suffix("_action") == Some(value);
+        let value = pair.value.trim();
         if name == "reboot_action" && value == "off" {
             let reason = "whether a node is switched on again is said for all: `fencing.action` of the Cluster";
             params.report_unimported_param(name, reason, omissions);
-        } else if !SUPPORTED_FENCER_PARAMS.contains(&name) && !is_default_action {
-            params.report_unimported_param(name, "it has no counterpart", omissions);
+        } else if name.strip_suffix("_action") == Some(value) {
+            pair.element.consume();
+        }
+    }
+}
+
+/// Reports the entries of `pcmk_host_list` and `pcmk_host_map` that name no imported node.
+fn report_unknown_hosts(params: &FencerParams<'_, '_>, nodes: &[&str], omissions: &mut OmissionCollector) {
+    for (name, separators) in [("host_list", HOST_LIST_SEPARATORS), ("host_map", HOST_MAP_SEPARATORS)] {
+        let Some(pair) = params.pair(name) else { continue };
+        let hosts = pair.value.split(separators).filter_map(|entry| entry.split([':', '=']).next());
+        let unknown_hosts: Vec<&str> =
+            hosts.filter(|host| !host.is_empty() && find_node(host, nodes).is_none()).collect();
+        if !unknown_hosts.is_empty() {
+            let message = format!("`{FENCER_PARAM_PREFIX}{name}`: there is no node `{}`", unknown_hosts.join("`, `"));
+            omissions.add_harmless_omission(pair.element, message);
         }
     }
 }
@@ -184,21 +197,21 @@ fn find_fenceable_nodes(
 ) -> Option<BTreeSet<NodeId>> {
     // With these values of `pcmk_host_check`, Pacemaker does not take the fenceable nodes from `pcmk_host_list` or
     // `pcmk_host_map`. The map then only translates node names to plugs.
-    if matches!(params.get("host_check"), Some("none" | "dynamic-list" | "status")) {
+    if matches!(params.consume("host_check"), Some("none" | "dynamic-list" | "status")) {
         return None;
     }
-    let host_list = params.get("host_list").unwrap_or_default();
-    if host_list.is_empty() && params.get("host_map").is_none_or(str::is_empty) {
+    let host_list = params.consume("host_list").unwrap_or_default();
+    if host_list.is_empty() && params.consume("host_map").is_none_or(str::is_empty) {
         return fixed_node.map(|node| BTreeSet::from([node]));
     }
-    let listed_nodes = host_list.split([' ', ',', ';', '\t', '\n']).filter_map(|name| find_node(name, nodes));
+    let listed_nodes = host_list.split(HOST_LIST_SEPARATORS).filter_map(|name| find_node(name, nodes));
     Some(listed_nodes.chain(plug_by_node.keys().cloned()).collect())
 }
 
 /// Reads one value per node, such as `n1:7;n2:8,9`. `=` and spaces are allowed as separators too.
 fn parse_per_node_values(text: &str, nodes: &[&str]) -> BTreeMap<NodeId, String> {
     let mut values = BTreeMap::new();
-    for entry in text.split([';', ' ', '\t', '\n']) {
+    for entry in text.split(HOST_MAP_SEPARATORS) {
         if let Some((name, value)) = entry.split_once([':', '='])
             && let Some(node) = find_node(name, nodes)
         {

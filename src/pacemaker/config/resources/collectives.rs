@@ -1,11 +1,9 @@
 //! Reads groups, clones and bundles, which Pacemaker calls collective resources.
 
-use super::primitives::target_role;
-use super::{CibPrimitive, ParentSettings, ResourceReader, inherit_settings};
+use super::{CibPrimitive, ParentSettings, ResourceReader};
 use crate::config::bundles::BundleLayout;
-use crate::config::options::{CibOptions, NvPairs};
-use crate::config::rules::is_true;
-use crate::values::parse_bool;
+use crate::config::nvpairs::NvPairs;
+use crate::config::runnable::BUNDLE_MESSAGE;
 use crate::xml::XmlElement;
 use hafen_model::{Bundle, BundlePart, CloneSpec, Group, MAX_CLONE_INSTANCES, Promotable, ResourceId, ScoresOf};
 use std::collections::BTreeMap;
@@ -26,7 +24,7 @@ impl<'a> ResourceReader<'_, 'a> {
         let explicit_meta =
             self.id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", &self.rule_input(None));
         for name in ["ordered", "collocated"] {
-            if explicit_meta.get(name).and_then(|value| parse_bool(value)) == Some(false) {
+            if !explicit_meta.consume_bool_or(&[name], true) {
                 self.omissions
                     .add_plan_changing_omission(element, format!("`{name}=false` of a group has no counterpart"));
             }
@@ -34,10 +32,14 @@ impl<'a> ResourceReader<'_, 'a> {
         let mut params =
             self.id_ref_resolver.merge_nvpair_blocks(element, "instance_attributes", &self.rule_input(None));
         if let Some(clone) = clone {
-            inherit_settings(&mut params, clone.params);
+            params.inherit(clone.params);
         }
-        let parent =
-            ParentSettings { meta: &explicit_meta, grandparent_meta: clone.map(|clone| clone.meta), params: &params };
+        let parent = ParentSettings {
+            meta: &explicit_meta,
+            grandparent_meta: clone.map(|clone| clone.meta),
+            params: &params,
+            is_promotable: clone.is_some_and(|clone| clone.is_promotable),
+        };
         let mut members = Vec::new();
         for child in element.children_named("primitive") {
             if self.read_primitive(child, clone_id, Some(parent)) {
@@ -45,11 +47,26 @@ impl<'a> ResourceReader<'_, 'a> {
             }
         }
         if members.is_empty() {
-            self.omissions.add_harmless_omission(element, "nothing is in it");
+            self.drop_empty_collective(element);
             return false;
         }
+        element.consume();
         self.cib_resources.groups.insert(element.id().into(), Group { members, rank });
         true
+    }
+
+    /// Leaves out a group or a clone of which no member became a Resource.
+    fn drop_empty_collective(&mut self, element: XmlElement<'a>) {
+        let mut members = element.children().filter(|child| matches!(child.tag(), "primitive" | "group")).peekable();
+        if members.peek().is_none() {
+            self.omissions.drop_harmless_element(element, "nothing is in it");
+        } else if members.all(|member| self.cib_resources.fence_device_ids.contains(member.id())) {
+            self.omissions.drop_harmless_element(element, "it has only fence devices, which every node can use");
+            self.cib_resources.fence_device_ids.insert(element.id());
+        } else {
+            self.omissions.drop_harmless_element(element, "none of its members is imported");
+            self.cib_resources.unimported_resource_ids.insert(element.id());
+        }
     }
 
     /// Reads a clone and its content. Returns whether it was imported.
@@ -57,19 +74,19 @@ impl<'a> ResourceReader<'_, 'a> {
         let rank = self.next_definition_position();
         let explicit_meta =
             self.id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", &self.rule_input(None));
-        let meta = CibOptions(self.meta_with_rsc_defaults(&explicit_meta));
+        let meta = self.meta_with_rsc_defaults(&explicit_meta);
         let params = self.id_ref_resolver.merge_nvpair_blocks(element, "instance_attributes", &self.rule_input(None));
-        let per_node = meta.count(&["clone-node-max"]).unwrap_or(1);
-        let is_promotable = element.tag() == "master" || meta.bool_or(&["promotable"], false);
-        let promotable = Promotable {
-            max: meta.count(&["promoted-max", "master-max"]).unwrap_or(1),
-            per_node: meta.count(&["promoted-node-max", "master-node-max"]).unwrap_or(1),
-        };
-        let is_unique = meta.bool_or(&["globally-unique"], per_node > 1);
-        let clone_max = meta.count(&["clone-max"]);
+        let per_node = meta.consume_count(&["clone-node-max"]).unwrap_or(1);
+        let is_promotable = meta.consume_bool_or(&["promotable"], false) || element.tag() == "master";
+        let promotable = is_promotable.then(|| Promotable {
+            max: meta.consume_count(&["promoted-max", "master-max"]).unwrap_or(1),
+            per_node: meta.consume_count(&["promoted-node-max", "master-node-max"]).unwrap_or(1),
+        });
+        let is_unique_in_cib = meta.consume_bool_or(&["globally-unique"], per_node > 1);
+        let clone_max = meta.consume_count(&["clone-max"]);
         // Only a globally unique clone can exceed the limit. An anonymous clone has at most one replica per node, even
         // with `clone-max=INFINITY`.
-        if is_unique && clone_max > Some(MAX_CLONE_INSTANCES) {
+        if is_unique_in_cib && clone_max > Some(MAX_CLONE_INSTANCES) {
             self.omissions.add_plan_changing_omission(
                 element,
                 format!("of its copies {MAX_CLONE_INSTANCES} are planned at most"),
@@ -79,62 +96,75 @@ impl<'a> ResourceReader<'_, 'a> {
             resource: ResourceId::default(),
             max: clone_max.map(|max| max.min(MAX_CLONE_INSTANCES)),
             per_node: per_node.min(MAX_CLONE_INSTANCES),
-            promotable: is_promotable.then_some(promotable),
-            notify: meta.bool_or(&["notify"], false),
-            interleave: meta.bool_or(&["interleave"], false),
-            ordered: meta.bool_or(&["ordered"], false),
-            globally_unique: is_unique,
+            promotable,
+            notify: meta.consume_bool_or(&["notify"], false),
+            interleave: meta.consume_bool_or(&["interleave"], false),
+            ordered: meta.consume_bool_or(&["ordered"], false),
+            globally_unique: is_unique_in_cib,
             rank,
-            min_running: meta.count(&["clone-min"]).filter(|min| *min > 0),
+            min_running: meta.consume_count(&["clone-min"]).filter(|min| *min > 0),
         };
         let child = element.children().find(|child| matches!(child.tag(), "primitive" | "group"));
         let Some(child) = child else {
-            self.omissions.add_harmless_omission(element, "nothing is in it");
+            self.drop_empty_collective(element);
             return false;
         };
-        let parent = ParentSettings { meta: &explicit_meta, grandparent_meta: None, params: &params };
+        let parent = ParentSettings { meta: &explicit_meta, grandparent_meta: None, params: &params, is_promotable };
         let is_imported = match child.tag() {
             "group" => self.read_group(child, Some(element.id()), Some(parent)),
             _ => self.read_primitive(child, Some(element.id()), Some(parent)),
         };
-        if is_imported {
-            let members: Vec<&CibPrimitive<'a>> = self
-                .cib_resources
-                .primitives
-                .values()
-                .filter(|primitive| primitive.clone_id == Some(element.id()))
-                .collect();
-            // Only OCF and fence agents can distinguish replicas on one node, so a clone with other agents is never
-            // globally unique.
-            let is_unique =
-                clone.globally_unique && members.iter().all(|primitive| matches!(primitive.class, "ocf" | "stonith"));
-            let clone = CloneSpec { resource: child.id().into(), globally_unique: is_unique, ..clone };
-            self.cib_resources.clones.insert(element.id().into(), clone);
+        if !is_imported {
+            self.drop_empty_collective(element);
+            return false;
         }
-        is_imported
+        element.consume();
+        let members: Vec<&CibPrimitive<'a>> = self
+            .cib_resources
+            .primitives
+            .values()
+            .filter(|primitive| primitive.clone_id == Some(element.id()))
+            .collect();
+        // Only OCF and fence agents can distinguish replicas on one node, so a clone with other agents is never
+        // globally unique.
+        let is_unique =
+            clone.globally_unique && members.iter().all(|primitive| matches!(primitive.class, "ocf" | "stonith"));
+        let clone = CloneSpec { resource: child.id().into(), globally_unique: is_unique, ..clone };
+        if clone.globally_unique != is_unique_in_cib {
+            self.omissions.add_harmless_omission(element, "`globally-unique` needs OCF agents, so it is not imported");
+        }
+        self.cib_resources.clones.insert(element.id().into(), clone);
+        true
     }
 
     /// Reads a bundle, and adds the resources that it consists of. Returns whether it was imported.
     pub(super) fn read_bundle(&mut self, element: XmlElement<'a>) -> bool {
         let Some(layout) = self.bundles.iter().find(|layout| layout.id.as_str() == element.id()) else {
-            self.omissions.add_plan_changing_omission(element, "it has no container that is known");
-            self.cib_resources.unimported_resource_ids.push(element.id());
+            self.leave_out(element, "it has no container that is known");
             return false;
         };
+        if self.scope.is_for_running() {
+            self.leave_out(element, BUNDLE_MESSAGE);
+            self.cib_resources.unimported_resource_ids.extend(layout.parts.iter().map(|(_, id)| id.as_str()));
+            return false;
+        }
+        element.consume();
         let rank = self.next_definition_position();
         let explicit_meta =
             self.id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", &self.rule_input(None));
-        let mut meta = self.meta_with_rsc_defaults(&explicit_meta);
-        // Clones have a default stickiness of 1, but the containers of a bundle have 0.
-        meta.entry("resource-stickiness").or_insert("0");
-        let role = target_role(&meta);
+        let meta = self.meta_with_rsc_defaults(&explicit_meta);
         let container = bundle_part_primitive(element, layout, BundlePart::Container, &meta);
-        let container_resource = self.build_resource(&container, role, BTreeMap::new(), rank);
-        let mut attribute_target = meta.get(CONTAINER_ATTRIBUTE_TARGET_KEY).copied();
+        let container_resource = self.build_resource(&container, BTreeMap::new(), rank);
+        let mut attribute_target = meta.consume(&[CONTAINER_ATTRIBUTE_TARGET_KEY]);
         if let Some(child) = element.child("primitive") {
-            let parent = ParentSettings { meta: &explicit_meta, grandparent_meta: None, params: &NvPairs::new() };
+            let parent = ParentSettings {
+                meta: &explicit_meta,
+                grandparent_meta: None,
+                params: &NvPairs::default(),
+                is_promotable: layout.bundle.promoted.is_some(),
+            };
             if !layout.bundle.is_reachable() {
-                self.omissions.add_plan_changing_omission(
+                self.omissions.drop_plan_changing_element(
                     child,
                     "nothing reaches the inside of its container: no address, no control port",
                 );
@@ -143,12 +173,12 @@ impl<'a> ResourceReader<'_, 'a> {
                     .cib_resources
                     .primitives
                     .get(child.id())
-                    .and_then(|primitive| primitive.meta.get(CONTAINER_ATTRIBUTE_TARGET_KEY).copied())
+                    .and_then(|primitive| primitive.meta.consume(&[CONTAINER_ATTRIBUTE_TARGET_KEY]))
                     .or(attribute_target);
             }
         }
         let bundle = Bundle {
-            interleave: is_true(meta.get("interleave").copied()),
+            interleave: meta.consume_bool_or(&["interleave"], false),
             scores: if attribute_target == Some("host") { ScoresOf::Host } else { ScoresOf::Inside },
             rank,
             ..layout.bundle.clone()
@@ -170,7 +200,7 @@ impl<'a> ResourceReader<'_, 'a> {
     /// The meta-attributes of a clone or a bundle, completed from `rsc_defaults`.
     fn meta_with_rsc_defaults(&self, explicit_meta: &NvPairs<'a>) -> NvPairs<'a> {
         let mut meta = explicit_meta.clone();
-        inherit_settings(&mut meta, &self.meta_from_rsc_defaults(None));
+        meta.inherit(&self.meta_from_rsc_defaults(None));
         meta
     }
 }
@@ -192,7 +222,7 @@ fn bundle_part_primitive<'a>(
             BundlePart::Connection | BundlePart::Inner => "remote",
         },
         operations: Vec::new(),
-        params: NvPairs::new(),
+        params: NvPairs::default(),
         meta: meta.clone(),
         clone_id: Some(layout.id.as_str()),
     }

@@ -13,10 +13,12 @@ mod collectives;
 mod primitives;
 
 use super::bundles::BundleLayout;
+use super::nvpairs::NvPairs;
 use super::operations::{CibOperation, to_hafen_operations};
-use super::options::{IdRefResolver, NvPairs};
-use super::rules::{CibRuleInput, ResourceAgentRuleInput, is_true};
+use super::options::IdRefResolver;
+use super::rules::{CibRuleInput, ResourceAgentRuleInput};
 use crate::omissions::OmissionCollector;
+use crate::scope::ImportScope;
 use crate::xml::XmlElement;
 use hafen_model::{AgentRef, Bundle, CloneSpec, Group, MonitorDepths, QuorumLoss, Resource, ResourceId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,8 +73,12 @@ pub(crate) struct CibResources<'a> {
     pub depths: BTreeMap<ResourceId, MonitorDepths>,
     /// The ids of the direct children of `resources`, in document order. Used for settings that apply to all resources.
     pub top_level_resource_ids: Vec<&'a str>,
-    /// The ids of the children of `resources` that could not be imported.
-    pub unimported_resource_ids: Vec<&'a str>,
+    /// The ids of the resources that could not be imported.
+    pub unimported_resource_ids: BTreeSet<&'a str>,
+    /// The fence devices that become only a FencingDevice, and no Resource. They are not among `primitives`.
+    pub fence_devices: BTreeMap<&'a str, CibPrimitive<'a>>,
+    /// The ids of `fence_devices`, and of the groups and clones that contain nothing else.
+    pub fence_device_ids: BTreeSet<&'a str>,
     /// Pacemaker's remote nodes and guest nodes. The cluster reaches each through a connection resource.
     pub remote_connections: Vec<RemoteConnection<'a>>,
     /// The names of Pacemaker's bundle nodes, which represent the inside of the containers.
@@ -91,6 +97,11 @@ impl<'a> CibResources<'a> {
     /// Whether a constraint can refer to this name.
     pub fn contains(&self, name: &str) -> bool {
         self.resources.contains_key(name) || self.groups.contains_key(name) || self.clones.contains_key(name)
+    }
+
+    /// Whether the CIB configures this resource, but the spec has no service of that name.
+    pub fn is_left_out(&self, name: &str) -> bool {
+        self.unimported_resource_ids.contains(name) || self.fence_device_ids.contains(name)
     }
 
     /// The ids of the primitives in the named group or clone, in order. For a primitive, just its own id.
@@ -116,29 +127,29 @@ struct ParentSettings<'p, 'a> {
     grandparent_meta: Option<&'p NvPairs<'a>>,
     /// The `instance_attributes` that the primitive inherits from its enclosing group and clone.
     params: &'p NvPairs<'a>,
+    is_promotable: bool,
 }
 
 impl<'a> ParentSettings<'_, 'a> {
     /// Fills in the meta-attributes that a primitive does not set, from its enclosing group or clone and from
     /// `rsc_defaults`.
     fn inherit_meta_attributes(&self, meta: &mut NvPairs<'a>, defaults: &NvPairs<'a>) {
-        inherit_settings(meta, self.meta);
-        inherit_settings(meta, defaults);
+        meta.inherit(self.meta);
+        meta.inherit(defaults);
         if let Some(grandparent_meta) = self.grandparent_meta {
-            inherit_settings(meta, grandparent_meta);
+            meta.inherit(grandparent_meta);
         }
         // The members of a group or clone are placed together, so they all get the priority of the outermost group or
         // clone.
-        match self.grandparent_meta.unwrap_or(self.meta).get("priority").or(defaults.get("priority")) {
-            Some(priority) => meta.insert("priority", priority),
-            None => meta.remove("priority"),
-        };
+        let outermost_meta = self.grandparent_meta.unwrap_or(self.meta);
+        meta.replace("priority", outermost_meta.pair(&["priority"]).or(defaults.pair(&["priority"])));
     }
 }
 
 pub(crate) struct ResourceReader<'r, 'a> {
     pub id_ref_resolver: &'r IdRefResolver<'a>,
     pub settings: CibClusterSettings,
+    pub scope: &'r ImportScope,
     pub bundles: &'a [BundleLayout],
     pub templates: BTreeMap<&'a str, XmlElement<'a>>,
     pub rsc_defaults: Option<XmlElement<'a>>,
@@ -158,9 +169,8 @@ impl<'a> ResourceReader<'_, 'a> {
                 "clone" | "master" => self.read_clone(element),
                 "bundle" => self.read_bundle(element),
                 "template" => continue,
-                tag => {
-                    self.omissions.add_plan_changing_omission(element, format!("a {tag} has no counterpart yet"));
-                    self.cib_resources.unimported_resource_ids.push(element.id());
+                _ => {
+                    self.cib_resources.unimported_resource_ids.insert(element.id());
                     false
                 }
             };
@@ -171,6 +181,12 @@ impl<'a> ResourceReader<'_, 'a> {
         self.collect_remote_connections();
         self.renumber_definition_positions();
         self.cib_resources
+    }
+
+    /// Leaves out a resource. Constraints that name it are reported as losses.
+    fn leave_out(&mut self, element: XmlElement<'a>, reason: impl Into<String>) {
+        self.omissions.drop_plan_changing_element(element, reason);
+        self.cib_resources.unimported_resource_ids.insert(element.id());
     }
 
     /// Renumbers the `rank` of each resource, group, clone and bundle (its position in the configuration) from 0
@@ -217,8 +233,10 @@ impl<'a> ResourceReader<'_, 'a> {
             if is_remote_connection(primitive) && !primitive.is_bundle_part() {
                 self.cib_resources.remote_connections.push(RemoteConnection { name: id, container: None });
             }
-            if let Some(name) = primitive.meta.get("remote-node") {
-                guest_nodes.push((*name, *id));
+            if self.scope.is_for_running() {
+                self.cib_resources.unimported_resource_ids.extend(primitive.meta.get(&["remote-node"]));
+            } else if let Some(name) = primitive.meta.consume(&["remote-node"]) {
+                guest_nodes.push((name, *id));
             }
         }
         for (name, container) in guest_nodes {
@@ -230,8 +248,8 @@ impl<'a> ResourceReader<'_, 'a> {
                 provider: Some("pacemaker"),
                 agent_type: "remote",
                 operations: Vec::new(),
-                params: NvPairs::new(),
-                meta: NvPairs::new(),
+                params: NvPairs::default(),
+                meta: NvPairs::default(),
                 clone_id: None,
             };
             let resource = Resource {
@@ -241,7 +259,7 @@ impl<'a> ResourceReader<'_, 'a> {
                 secrets: BTreeMap::new(),
                 utilization: BTreeMap::new(),
                 stickiness: 0,
-                migratable: is_true(primitive.meta.get("remote-allow-migrate").copied()),
+                migratable: primitive.meta.consume_bool_or(&["remote-allow-migrate"], false),
                 inside: Some(container.into()),
                 ..container_resource.clone()
             };
@@ -299,11 +317,4 @@ fn sanitize_agent_name(text: &str) -> String {
         return "_".into();
     }
     text.replace(|c: char| !c.is_ascii_alphanumeric() && !"_-/".contains(c), "_")
-}
-
-/// Copies each setting from `outer` into `values`, unless `values` already has it.
-pub(crate) fn inherit_settings<'a>(values: &mut NvPairs<'a>, inherited_values: &NvPairs<'a>) {
-    for (name, value) in inherited_values {
-        values.entry(name).or_insert(value);
-    }
 }

@@ -1,0 +1,192 @@
+//! Tests that the manifests for a running cluster contain only what it can run, and that the rest is reported.
+
+use super::{Conversion, convert};
+use crate::omissions::format_omissions;
+use crate::tests::{history_xml, nvpair, read_test_domain};
+use expect_test::expect;
+use hafen_manifest::Purpose;
+use hafen_manifest::codes::Code;
+use hafen_model::{OpName, QuorumLoss, ResourceId, Spec};
+use std::collections::BTreeSet;
+
+const PDU: &str = r#"<primitive id="pdu" class="stonith" type="fence_apc"/>"#;
+
+/// Converts a CIB of the nodes `a` and `b`. `sections` follow the resources, and `history` is that of node `a`.
+fn convert_cib(purpose: Purpose, resources: &str, sections: &str, history: &str) -> Conversion {
+    let online = r#"in_ccm="true" crmd="online" join="member" expected="member""#;
+    let text = format!(
+        r#"<cib><configuration><nodes><node id="1" uname="a"/><node id="2" uname="b"/></nodes>
+        <resources>{resources}</resources>
+        {sections}</configuration><status><node_state id="1" uname="a" {online}>{history}</node_state>
+        <node_state id="2" uname="b" {online}/></status></cib>"#
+    );
+    convert(&text, Some(1_000_000), purpose, &read_test_domain).unwrap()
+}
+
+fn convert_to_run(resources: &str, sections: &str) -> Conversion {
+    convert_cib(Purpose::Run, resources, sections, "")
+}
+
+fn primitive(id: &str, agent_type: &str, params: &[(&str, &str)]) -> String {
+    let pairs: String = params.iter().map(|(name, value)| format!("\n{}", nvpair(name, value))).collect();
+    format!(
+        r#"<primitive id="{id}" class="ocf" provider="heartbeat" type="{agent_type}">
+        <instance_attributes id="{id}-params">{pairs}</instance_attributes></primitive>"#
+    )
+}
+
+fn dummy(id: &str) -> String {
+    primitive(id, "Dummy", &[])
+}
+
+fn loaded_spec(conversion: &Conversion) -> &Spec {
+    conversion.loaded.spec.as_ref().unwrap()
+}
+
+fn resource_names(conversion: &Conversion) -> Vec<&str> {
+    loaded_spec(conversion).resources.keys().map(ResourceId::as_str).collect()
+}
+
+/// Asserts that a cluster would run all of the manifests once the nodes have addresses.
+fn assert_runnable(conversion: &Conversion) {
+    let codes: BTreeSet<String> = conversion.errors.iter().map(|error| error.code.clone()).collect();
+    assert_eq!(codes, BTreeSet::from([Code::NoAddress.to_string()]), "{:#?}", conversion.errors);
+    let spec = loaded_spec(conversion);
+    assert!(spec.resources.iter().all(|(name, resource)| spec.unsupported_reason(name, resource).is_none()));
+    assert!(spec.devices.values().all(|device| device.is_runnable()));
+}
+
+#[test]
+fn parameters_that_a_virtual_machine_lacks_are_reported_with_their_lines() {
+    let params = [
+        ("config", "wiki.xml"),
+        ("hypervisor", "qemu:///system"),
+        ("migration_transport", "tls"),
+        ("monitor_scripts", "/opt/wiki/check"),
+        ("migration_network_suffix", "-storage"),
+        ("migration_downtime", "300"),
+    ];
+    let other_params = [("config", "mail.xml"), ("migration_transport", "ssh")];
+    let guests = primitive("wiki", "VirtualDomain", &params) + &primitive("mail", "VirtualDomain", &other_params);
+    let conversion = convert_to_run(&(guests + PDU), "");
+    assert_runnable(&conversion);
+    assert!(conversion.unconverted_guests.is_empty());
+    expect![[r#"
+        [harmless] line 7: nvpair monitor_scripts: `monitor_scripts` is not imported into the VirtualMachine `wiki`: check the service in the guest with a Resource of its own
+        [harmless] line 8: nvpair migration_network_suffix: `migration_network_suffix` is not imported into the VirtualMachine `wiki`: `hosts.link` of the Cluster chooses the network of migrations
+        [harmless] line 9: nvpair migration_downtime: `migration_downtime` is not imported into the VirtualMachine `wiki`: it has no counterpart
+        [harmless] line 12: nvpair migration_transport: `migration_transport` is not imported into the VirtualMachine `mail`: `hosts.connect` of the Cluster chooses one transport for all guests
+    "#]].assert_eq(&format_omissions(&conversion.import.omissions));
+}
+
+#[test]
+fn a_fence_device_is_written_once() {
+    let bmc = format!(
+        r#"<primitive id="bmc" class="stonith" type="fence_ipmilan">
+        <instance_attributes id="i">{}{}</instance_attributes>
+        <operations><op id="bmc-monitor" name="monitor" interval="60s"/></operations></primitive>"#,
+        nvpair("ip", "192.0.2.7"),
+        nvpair("pcmk_host_list", "a")
+    );
+    let resources = format!(r#"{bmc}<clone id="pdus">{PDU}</clone>{}{}"#, dummy("db"), dummy("web"));
+    let constraints = r#"<constraints><rsc_location id="not-on-target" rsc="bmc" node="a" score="-INFINITY"/>
+        <rsc_order id="fencing-first" first="pdus" then="web"/>
+        <rsc_order id="chain"><resource_set id="s"><resource_ref id="db"/><resource_ref id="bmc"/>
+        <resource_ref id="web"/></resource_set></rsc_order></constraints>"#;
+    let history = history_xml("bmc", &["start/0/0/0"]);
+    let conversion = convert_cib(Purpose::Run, &resources, constraints, &history);
+    assert_runnable(&conversion);
+    let spec = loaded_spec(&conversion);
+    assert_eq!(resource_names(&conversion), ["db", "web"]);
+    assert_eq!((spec.devices.len(), spec.clones.len(), spec.locations.len(), spec.orders.len()), (2, 0, 0, 1));
+    assert!(spec.resources["web"].managed && conversion.import.state.claims.is_empty());
+    expect![[r#"
+        [harmless] line 4: op bmc-monitor: a FencingDevice has no operations: its field `check` says how often hafen checks it (left out with it: `interval`, `name`)
+        [harmless] line 4: clone pdus: it has only fence devices, which every node can use
+        [harmless] line 7: rsc_location not-on-target: a FencingDevice is not placed: hafen chooses a node other than the target to run its agent (left out with it: `node`, `score`)
+        [changes the plan] line 8: rsc_order fencing-first: a FencingDevice is neither started nor placed: use `requires: Fencing` to wait for fencing
+        [changes the plan] line 9: resource_ref bmc: a FencingDevice is neither started nor placed: use `requires: Fencing` to wait for fencing
+    "#]].assert_eq(&format_omissions(&conversion.import.omissions));
+
+    let for_planning = convert_cib(Purpose::Plan, &resources, constraints, &history);
+    assert_eq!(resource_names(&for_planning), ["bmc", "db", "pdu", "web"]);
+    assert_eq!(for_planning.import.state.claims.len(), 1);
+}
+
+#[test]
+fn what_is_only_planned_is_left_out_and_its_dependants_are_unmanaged() {
+    let resources = format!(
+        r#"{PDU}<group id="office">{}<primitive id="mail" class="lsb" type="postfix"/>{}</group>
+        <clone id="locks"><primitive id="dlm" class="ocf" provider="pacemaker" type="controld"/></clone>{}
+        <primitive id="far" class="ocf" provider="pacemaker" type="remote"/>
+        <bundle id="box"><podman image="box"/></bundle>{}"#,
+        dummy("before"),
+        dummy("after"),
+        dummy("gfs"),
+        dummy("db")
+    );
+    let constraints = r#"<constraints><rsc_order id="lock-first" first="locks" then="gfs"/>
+        <rsc_ticket id="site" rsc="db" ticket="north"/></constraints>"#;
+    let conversion = convert_to_run(&resources, constraints);
+    assert_runnable(&conversion);
+    let resources = loaded_spec(&conversion).resources.iter();
+    let managed: Vec<(&str, bool)> = resources.map(|(name, resource)| (name.as_str(), resource.managed)).collect();
+    assert_eq!(managed, [("after", false), ("before", true), ("db", false), ("gfs", false)]);
+    expect![[r#"
+        [changes the plan] line 3: primitive mail: hafen does not run the agent `postfix` of the class `lsb`: write a Resource with `agent: systemd:postfix`, if that unit exists
+        [changes the plan] line 3: primitive after: it needs `mail`, which is not fully imported, so it has `managed: false`: remove that once you have written a replacement
+        [harmless] line 5: clone locks: none of its members is imported
+        [changes the plan] line 5: primitive dlm: `ocf:pacemaker:controld` works only with Pacemaker, because it starts a lock manager that needs Corosync: use a file system that one node mounts at a time
+        [changes the plan] line 5: primitive gfs: it needs `locks`, which is not fully imported, so it has `managed: false`: remove that once you have written a replacement
+        [changes the plan] line 7: primitive far: hafen does not run remote nodes: run hafen on that machine, and write a Node with `role: Agent`
+        [changes the plan] line 8: bundle box: hafen does not run bundles: write a Clone of a Resource with `ocf:heartbeat:podman`, or of a systemd unit
+        [changes the plan] line 8: primitive db: it needs the ticket `north`, which is not fully imported, so it has `managed: false`: remove that once you have written a replacement
+        [changes the plan] line 10: rsc_order lock-first: it names something that was left out
+        [changes the plan] line 11: rsc_ticket site: hafen cannot grant tickets: set `targetRole: Stopped` for these resources at all sites but one (left out with it: `rsc`, `ticket`)
+    "#]].assert_eq(&format_omissions(&conversion.import.omissions));
+}
+
+#[test]
+fn a_level_is_left_out_with_a_device_that_cannot_run() {
+    let devices = format!(
+        r#"{PDU}<primitive id="old" class="stonith" type="external/rackpdu"/>
+        <primitive id="disk" class="stonith" type="fence_scsi"/>"#
+    );
+    let topology =
+        r#"<fencing-topology><fencing-level id="both" target="a" index="1" devices="pdu,old"/></fencing-topology>"#;
+    let conversion = convert_to_run(&devices, topology);
+    let spec = loaded_spec(&conversion);
+    assert_eq!((spec.devices.len(), spec.nodes["a"].fencing.len(), spec.nodes["b"].fencing.len()), (1, 0, 1));
+    expect![[r#"
+        [changes the plan] line 2: primitive old: hafen does not run `external/rackpdu`: write a FencingDevice with an agent named `fence_…`
+        [changes the plan] line 3: primitive disk: `fence_scsi` takes the storage away and does not cut power: write a FencingDevice for a BMC, a PDU or the `watchdog`
+        [changes the plan] line 4: fencing-level both: its device `old` is not imported: write the level in `fencing` of the Node
+    "#]].assert_eq(&format_omissions(&conversion.import.omissions));
+}
+
+#[test]
+fn constraints_that_a_cluster_would_refuse_are_left_out() {
+    let constraints = r#"<constraints><rsc_order id="there" first="x" then="y"/>
+        <rsc_order id="back" first="y" then="x"/>
+        <rsc_colocation id="primary" rsc="x" with-rsc="y" with-rsc-role="Promoted" score="5"/></constraints>"#;
+    let conversion = convert_to_run(&(dummy("x") + &dummy("y") + PDU), constraints);
+    assert_runnable(&conversion);
+    assert_eq!((loaded_spec(&conversion).orders.len(), loaded_spec(&conversion).colocations.len()), (1, 0));
+    let omissions = conversion.import.omissions.iter();
+    assert_eq!(omissions.map(|omission| omission.changes_plan).collect::<Vec<_>>(), [true, true]);
+}
+
+#[test]
+fn defaults_reach_unlisted_operations_and_self_fencing_is_kept() {
+    let sections = format!(
+        r#"<op_defaults><meta_attributes id="d">{}</meta_attributes></op_defaults>
+        <crm_config><cluster_property_set id="o">{}</cluster_property_set></crm_config>"#,
+        nvpair("timeout", "4m"),
+        nvpair("no-quorum-policy", "suicide")
+    );
+    let conversion = convert_to_run(&(dummy("x") + PDU), &sections);
+    let spec = loaded_spec(&conversion);
+    assert_eq!(spec.resources["x"].operations[&OpName::Stop].timeout.as_secs(), 240);
+    assert_eq!(spec.cluster.quorum_loss, QuorumLoss::Fence);
+    assert_eq!(conversion.import.omissions, []);
+}
