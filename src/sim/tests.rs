@@ -134,6 +134,12 @@ fn a_replica_that_falls_behind_before_the_demotion_is_not_promoted() {
     assert_eq!(run(&Schedule::from_seed(29_613_429)).err(), None);
 }
 
+/// With this seed, a node is lost after its agent has promoted a replica, and before it has reported that.
+#[test]
+fn an_unreported_promotion_keeps_the_previous_primary_from_returning() {
+    assert_eq!(run(&Schedule::from_seed(30_087_528)).err(), None);
+}
+
 /// With this seed, a rollback restores an order constraint while a node proposes a claim.
 #[test]
 fn a_claim_from_before_a_new_target_is_refused() {

@@ -289,6 +289,9 @@ impl State {
             self.check_migration_transfer_ended(key, previous_claim.phase)?;
             self.invalidate_migration_probes(key, previous_claim.phase);
         }
+        if next_phase != Phase::Promoting {
+            self.record_promotion_with_unknown_outcome(key);
+        }
         let claim = self.claims.get_mut(key).expect("the claim was checked above");
         // A promotion that failed, or whose result is unknown, may have worked. So the instance counts as promoted
         // until a demotion or a stop has succeeded.

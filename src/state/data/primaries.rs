@@ -12,7 +12,9 @@
 //! monitor or demotion shows that the primary was still running.
 
 use crate::apply::ApplyContext;
-use crate::{Claim, ClaimKey, EventKind, OperationReport, Phase, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
+use crate::{
+    Claim, ClaimKey, EventKind, FailureKind, OperationReport, Phase, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State,
+};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{
     ActionKind, Digest, FileSet, LogIndex, NodeId, OpName, OperationSettings, Resource, ResourceId, Role, Spec,
@@ -288,6 +290,21 @@ impl State {
             }
         }
         self.primaries.insert(resource.clone(), new_record);
+    }
+
+    /// Called before a claim ends or changes its phase. If the outcome of its promotion is unknown, the replica may have
+    /// accepted writes, so it counts as the latest primary.
+    pub(crate) fn record_promotion_with_unknown_outcome(&mut self, key: &ClaimKey) {
+        let Some(spec) = self.spec_if_feature_level(STRICT_CHECKS_FEATURE_LEVEL).cloned() else { return };
+        let Some(claim) = self.claims.get(key) else { return };
+        let is_outcome_unknown = match claim.failure.as_ref().map(|failure| failure.kind) {
+            None | Some(FailureKind::TimedOut | FailureKind::Unknown) => true,
+            Some(FailureKind::Died | FailureKind::Failed | FailureKind::NotInstalled | FailureKind::NotRun) => false,
+        };
+        let resource = &key.instance.resource;
+        if claim.phase == Phase::Promoting && is_outcome_unknown && spec.files.has_promote_if(resource) {
+            self.record_promotion(&spec, resource, &key.node);
+        }
     }
 
     /// Records a promotion that hafen did not record when it happened. It was made by hand during a maintenance, or

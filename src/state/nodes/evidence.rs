@@ -310,6 +310,7 @@ impl State {
         self.notify_replicas_of_lost_claims(&ended_claims);
         self.record_fencing_for_failed_stop(node_name);
         for key in &ended_claims {
+            self.record_promotion_with_unknown_outcome(key);
             let Some(claim) = self.claims.remove(key) else { continue };
             if claim.phase.is_migrating() {
                 self.invalidate_migration_probes(key, claim.phase);

@@ -340,3 +340,34 @@ fn a_primary_that_is_found_after_a_time_outside_git_counts() {
             && fixture.state.has_replica_diverged(&fixture.manifests.spec, &"drbd".into(), &"n1".into())
     );
 }
+
+/// A switchover from n1 to n2, in which the log has just allowed the promotion.
+fn cluster_during_promotion_of_n2() -> StateFixture {
+    let mut fixture = replicated_cluster();
+    fixture.add_assignment("drbd:0@n1", Role::Unpromoted);
+    fixture.advance("drbd:0@n1", Phase::Demoting).unwrap();
+    fixture.report("drbd:0@n1", ActionKind::Demote, 0).unwrap();
+    fixture.add_assignment("drbd:1@n2", Role::Promoted);
+    fixture.advance("drbd:1@n2", Phase::Promoting).unwrap();
+    fixture
+}
+
+#[test]
+fn the_previous_primary_does_not_return_after_a_promotion_with_an_unknown_outcome() {
+    let mut lost_fixture = cluster_during_promotion_of_n2();
+    lost_fixture.fence_off("n2");
+    assert!(!lost_fixture.may_promote("drbd", "n1"));
+
+    let mut stopped_fixture = cluster_during_promotion_of_n2();
+    stopped_fixture.advance("drbd:1@n2", Phase::Stopping).unwrap();
+    assert!(!stopped_fixture.may_promote("drbd", "n1"));
+    assert!(stopped_fixture.may_promote("drbd", "n2"));
+}
+
+#[test]
+fn the_previous_primary_returns_after_a_promotion_that_failed() {
+    let mut fixture = cluster_during_promotion_of_n2();
+    fixture.report("drbd:1@n2", ActionKind::Promote, 1).unwrap();
+    fixture.advance("drbd:1@n2", Phase::Stopping).unwrap();
+    assert!(fixture.may_promote("drbd", "n1"));
+}
