@@ -140,6 +140,12 @@ fn an_unreported_promotion_keeps_the_previous_primary_from_returning() {
     assert_eq!(run(&Schedule::from_seed(30_087_528)).err(), None);
 }
 
+/// With this seed, a commit adds an order between the grant of a claim and its start.
+#[test]
+fn a_start_follows_the_orders_under_which_it_was_granted() {
+    assert_eq!(run(&Schedule::from_seed(30_080_481)).err(), None);
+}
+
 /// With this seed, a rollback restores an order constraint while a node proposes a claim.
 #[test]
 fn a_claim_from_before_a_new_target_is_refused() {

@@ -50,6 +50,14 @@ fn start_prerequisites(spec: &Spec, resource: &ResourceId) -> Vec<StartPrerequis
     prerequisites
 }
 
+impl CheckedAction<'_> {
+    /// Whether the log allowed this action before the current target, whose order constraints may be different.
+    fn was_allowed_under_previous_target(&self, state: &State) -> bool {
+        let (Some(claim), Some(target)) = (state.claims.get(&self.key), &state.target) else { return false };
+        claim.changed_at < target.accepted_at
+    }
+}
+
 impl Sim {
     fn is_prerequisite_met(&self, spec: &Spec, prerequisite: &StartPrerequisite) -> bool {
         let Some(document) = spec.resources.get(&prerequisite.resource) else { return true };
@@ -64,6 +72,9 @@ impl Sim {
         // A node without a quorum may restart a service in place, and cannot ask other nodes whether the needed
         // services run.
         if action.is_isolated {
+            return;
+        }
+        if action.was_allowed_under_previous_target(&action.local_state) {
             return;
         }
         for prerequisite in start_prerequisites(spec, &action.request.instance.resource) {
@@ -95,11 +106,7 @@ impl Sim {
         if self.checker.migrated_away.contains(&(action.host, action.service_id())) {
             return;
         }
-        // Skip the check if the action was granted under a previous target, whose order constraints may have been
-        // different.
-        if let Some(claim) = state.claims.get(&action.key)
-            && state.target.as_ref().is_some_and(|target| claim.changed_at < target.accepted_at)
-        {
+        if action.was_allowed_under_previous_target(state) {
             return;
         }
         let is_stop = action.request.kind != ActionKind::Demote;
