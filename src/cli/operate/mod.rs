@@ -8,6 +8,7 @@ pub(crate) mod fence;
 pub(crate) mod maintenance;
 pub(crate) mod move_;
 pub(crate) mod promote;
+mod relocation;
 pub(crate) mod request;
 pub(crate) mod restart;
 pub(crate) mod rollout;

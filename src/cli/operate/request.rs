@@ -2,13 +2,14 @@
 //! and its options, and call [`run_operation`].
 
 use super::effect::OperationEffectWaiter;
+use super::relocation;
 use crate::CliContext;
 use crate::author::plan;
 use crate::error::{CliError, Exit};
 use crate::print::changes::Detail;
 use crate::print::term;
-use hafen_api::types::{OperateRequest, Operation, OperationView, PlanView};
-use std::time::Duration;
+use hafen_api::types::{OperateRequest, Operation, OperationView, PlanView, StatusView};
+use std::time::{Duration, Instant};
 
 /// The options for an operation that creates an override, such as a drain. The override lasts until it is cleared or
 /// expires.
@@ -115,6 +116,12 @@ pub async fn run_operation(
         // machine.
         request.lasts_ms = term::parse_duration(until).ok().map(|duration| duration.as_millis() as u64);
     }
+    let relocates_services =
+        matches!(request.operation, Operation::Move { .. } | Operation::Ban { .. } | Operation::Drain { .. });
+    let mut status_before: Option<StatusView> = None;
+    if relocates_services && options.wait_timeout.is_some() && !options.dry_run {
+        status_before = Some(client.get("/v1/status", &[]).await?);
+    }
     let response: OperationView = client.post("/v1/operate", &request).await?;
     warn_about_stopped_services(&response);
     if let Some(plan_view) = &response.plan {
@@ -122,11 +129,15 @@ pub async fn run_operation(
         return Ok(Exit::Ok);
     }
     term::print_stderr(&response.summary);
-    if let Some(timeout) = options.wait_timeout {
-        OperationEffectWaiter::for_response(&client, &response)
-            .fail_if_move_abandoned(&request.operation)
-            .wait(timeout)
-            .await?;
+    let Some(timeout) = options.wait_timeout else { return Ok(Exit::Ok) };
+    let started_at = Instant::now();
+    OperationEffectWaiter::for_response(&client, &response)
+        .fail_if_move_abandoned(&request.operation)
+        .wait(timeout)
+        .await?;
+    if let Some(status_before) = &status_before {
+        let status = relocation::wait_for_dependants(&client, status_before, started_at, timeout).await?;
+        term::print_stderr(&relocation::describe_result(status_before, &status));
     }
     Ok(Exit::Ok)
 }
