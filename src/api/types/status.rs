@@ -52,6 +52,9 @@ pub struct StatusView {
     /// One message for each file set and node where the configuration files of the target are not in effect yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending_files: Vec<String>,
+    /// Those of `pendingFiles` that stay out of date until an operator acts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocked_files: Vec<String>,
     /// The virtual machines.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guests: Vec<super::GuestView>,

@@ -71,7 +71,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
             Err(error) => error.message.clone(),
         };
         printer.print(&pending_reason);
-        if blocked_timer.has_expired(response.as_ref().is_ok_and(has_blocked_resource)) {
+        if blocked_timer.has_expired(response.as_ref().is_ok_and(is_blocked)) {
             return Err(CliError::new(CliErrorKind::Failed, pending_reason).hint("`hafen status` shows all of it"));
         }
         if idle_timer.has_expired(response.as_ref().is_ok_and(|status| is_cluster_idle(status, revision))) {
@@ -108,8 +108,9 @@ fn is_cluster_idle(status: &StatusView, revision: Option<&str>) -> bool {
         && status.nodes.iter().flat_map(|node| &node.links).all(|link| link.up)
 }
 
-fn has_blocked_resource(status: &StatusView) -> bool {
-    status.resources.iter().any(|row| row.verdict.verdict == Verdict::Blocked)
+/// Whether a resource or a file set cannot reach its desired state without an operator.
+fn is_blocked(status: &StatusView) -> bool {
+    !status.blocked_files.is_empty() || status.resources.iter().any(|row| row.verdict.verdict == Verdict::Blocked)
 }
 
 /// Why the cluster rolled back from this commit. `None` if there was no rollback, or if the commit has become the
@@ -137,7 +138,7 @@ fn describe_unmet_condition(
     wait_conditions: &[WaitCondition],
     revision: Option<&str>,
 ) -> Option<String> {
-    if status.health == Health::NoQuorum || has_blocked_resource(status) {
+    if status.health == Health::NoQuorum || is_blocked(status) {
         return Some(status.summary.clone());
     }
     let Some(target) = &status.target else { return Some("no manifests were pushed yet".to_owned()) };
@@ -196,6 +197,14 @@ mod tests {
     use hafen_api::types::HeldView;
 
     #[test]
+    fn files_that_need_an_operator_block_and_pending_files_do_not() {
+        let mut status = StatusView { pending_files: vec!["app on n1".into()], ..healthy_status() };
+        assert!(!is_blocked(&status));
+        status.blocked_files.clone_from(&status.pending_files);
+        assert!(is_blocked(&status));
+    }
+
+    #[test]
     fn synced_waits_for_resources_with_pending_actions() {
         assert_eq!(
             describe_unmet_condition(&healthy_status(), &[WaitCondition::Synced, WaitCondition::Healthy], None),
@@ -230,7 +239,7 @@ mod tests {
     #[test]
     fn a_blocked_resource_is_reported_first_for_any_condition() {
         let status = degraded_status();
-        assert!(has_blocked_resource(&status));
+        assert!(is_blocked(&status));
         assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap(), status.summary);
     }
 

@@ -88,6 +88,11 @@ impl OutOfDateFileSet<'_> {
         matches!(self.status, None | Some(FileStatus::Outdated | FileStatus::OnTrial))
     }
 
+    /// Whether the files cannot be used or were rejected, which no waiting changes.
+    pub fn needs_operator(&self) -> bool {
+        matches!(self.status, Some(FileStatus::Unfit(_) | FileStatus::Refused(_)))
+    }
+
     /// Whether these files keep the target from counting as fully applied.
     pub fn is_behind(&self) -> bool {
         self.is_under_way() || (self.in_use && !matches!(self.status, Some(FileStatus::Edited(_))))

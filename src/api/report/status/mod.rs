@@ -105,7 +105,9 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
     let problems = detector.detect();
     let root_cause_problems =
         problems.iter().filter(|problem| problem.kind.lost_node().is_some() || problem.kind.instance().is_some());
-    let outdated_file_sets = state.out_of_date_file_sets().into_iter().filter(|files| files.is_behind());
+    let mut outdated_file_sets = state.out_of_date_file_sets();
+    outdated_file_sets.retain(|files| files.is_behind());
+    let blocked_file_sets = outdated_file_sets.iter().filter(|files| files.needs_operator());
     let mut status = StatusView {
         api_version: ApiVersion::default(),
         kind: StatusKind::default(),
@@ -127,7 +129,8 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         nodes,
         resources,
         fencing: fencing_attempts,
-        pending_files: outdated_file_sets.map(|files| files.to_string()).collect(),
+        pending_files: outdated_file_sets.iter().map(ToString::to_string).collect(),
+        blocked_files: blocked_file_sets.map(ToString::to_string).collect(),
         guests: guests::guest_views(state),
         disks,
         devices,

@@ -73,6 +73,7 @@ pub fn healthy_status() -> StatusView {
         detected_problems: Vec::new(),
         causes: Vec::new(),
         pending_files: Vec::new(),
+        blocked_files: Vec::new(),
         guests: Vec::new(),
         disks: Vec::new(),
         api_version: Default::default(),
