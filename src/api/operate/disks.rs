@@ -36,8 +36,7 @@ pub(super) fn prepare_disk_decision(
             format!("the copy on {node} {verb}; {}", describe_data_loss(disk_record, node, state.now_ms))
         }
     };
-    let commands =
-        vec![Command::Disk(DiskCommand::Decision { disk: disk.into(), by: operator.to_owned(), decision: decision })];
+    let commands = vec![Command::Disk(DiskCommand::Decision { disk: disk.into(), by: operator.to_owned(), decision })];
     // Apply the command to a copy of the state, so that a dry run fails with the same refusal as a real run.
     state_after_commands(state, &commands)?;
     Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
