@@ -319,21 +319,21 @@ mod tests {
         let sets_within_limit = required_order_of(vec![large_set(true, true), large_set(true, true)]);
         assert_eq!((sets_within_limit.max_pair_count(), sets_within_limit.pairs().len()), (1_499, 1_499));
         // One order with 750 alternatives for each of 750 resources needs as much memory as 562,500 orders.
-        assert!(sets(vec![large_set(false, false), large_set(false, true)]).pairs().is_empty());
+        assert!(required_order_of(vec![large_set(false, false), large_set(false, true)]).pairs().is_empty());
         let set = |sequential| ColocationSet {
             members: members.iter().map(|name| name.as_str().into()).collect(),
             sequential,
             role: None,
             strength: None,
         };
-        let sets =
+        let colocation_of =
             |sets| ColocationSets { sets, strength: Strength::Required, weight: 1, node_label: None, influence: None };
-        let sets_over_limit = required_order_of(vec![set(false), set(false)]);
+        let sets_over_limit = colocation_of(vec![set(false), set(false)]);
         assert_eq!(
             (sets_over_limit.max_pair_count(), sets_over_limit.pairs(|_| Influence::Always).len()),
             (562_500, 0)
         );
-        let sets_within_limit = required_order_of(vec![set(true), set(false)]);
+        let sets_within_limit = colocation_of(vec![set(true), set(false)]);
         assert_eq!(
             (sets_within_limit.max_pair_count(), sets_within_limit.pairs(|_| Influence::Always).len()),
             (1_499, 1_499)
