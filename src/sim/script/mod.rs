@@ -6,9 +6,19 @@
 //! lines are the trace: they list what happened during the run. `UPDATE_EXPECT=1` rewrites these lines in the script
 //! files; review the changes before you commit them.
 //!
-//! ```text # a lost node is fenced before its service starts elsewhere nodes n1 n2 n3 resources db db rather on n1
-//! begin expect db on n1 n1 loses its power within 8 s expect db on n2 or n3 ``` The checkers of all invariants run
-//! during every script. A script always runs with the same seed, so its trace is always the same.
+//! ```text
+//! # a lost node is fenced before its service starts elsewhere
+//! nodes n1 n2 n3
+//! resources db
+//! db rather on n1
+//! begin
+//! expect db on n1
+//! n1 loses its power
+//! within 8 s expect db on n2 or n3
+//! ```
+//!
+//! The checkers of all invariants run during every script. A script always runs with the same seed, so its trace is
+//! always the same.
 
 mod actions;
 mod error;
