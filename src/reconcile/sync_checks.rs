@@ -126,6 +126,9 @@ impl ReplicaSyncState {
         if self.last_run.is_some_and(|run| run.is_running && now >= run.started_at + timing.overdue_after) {
             self.record_result(false, now);
         }
+        // No checks run while a commit has removed `promoteIf`, so a success may be arbitrarily old when it returns.
+        self.last_result
+            .take_if(|result| result.is_in_sync && now > result.finished_at + timing.interval + timing.overdue_after);
         self.last_result.take_if(|result| {
             result.log_index_at_start < min_valid_index || (result.is_in_sync && result.log_index_at_start < doubted_at)
         });

@@ -146,6 +146,12 @@ fn a_start_follows_the_orders_under_which_it_was_granted() {
     assert_eq!(run(&Schedule::from_seed(30_080_481)).err(), None);
 }
 
+/// With this seed, one commit removes `promoteIf`, the replica falls behind, and another commit restores it.
+#[test]
+fn an_old_success_of_promote_if_is_not_reported_again() {
+    assert_eq!(run(&Schedule::from_seed(31_037_019)).err(), None);
+}
+
 /// With this seed, a rollback restores an order constraint while a node proposes a claim.
 #[test]
 fn a_claim_from_before_a_new_target_is_refused() {
