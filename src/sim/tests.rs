@@ -152,6 +152,12 @@ fn an_old_success_of_promote_if_is_not_reported_again() {
     assert_eq!(run(&Schedule::from_seed(31_037_019)).err(), None);
 }
 
+/// With this seed, the stop of a service must wait for the failed stop of another one.
+#[test]
+fn the_advice_names_the_resource_that_has_failed() {
+    assert_eq!(run(&Schedule::from_seed(31_032_804)).err(), None);
+}
+
 /// With this seed, a rollback restores an order constraint while a node proposes a claim.
 #[test]
 fn a_claim_from_before_a_new_target_is_refused() {

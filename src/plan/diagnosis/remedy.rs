@@ -51,7 +51,7 @@ pub(super) fn find_remedies(
     for (instance, verdict) in verdicts {
         let (InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason)) = verdict else { continue };
         if let Reason::FailedBlocked { .. } | Reason::Backoff { .. } = reason {
-            remedies.insert(instance.clone(), Remedy::Cleanup(instance.resource.clone()));
+            remedies.insert(instance.clone(), Remedy::Cleanup(failed_resource(state, verdicts, instance).clone()));
         } else if needs_a_node(state, instance, reason) {
             stuck_instances.insert(instance);
         }
@@ -92,6 +92,24 @@ pub(super) fn find_remedies(
         }
     }
     remedies
+}
+
+/// The resource whose failure blocks an instance. An instance that must wait for a blocked one has the same verdict as
+/// that one, although it has not failed itself.
+fn failed_resource<'a>(
+    state: &'a State,
+    verdicts: &BTreeMap<InstanceId, InstanceVerdict>,
+    instance: &'a InstanceId,
+) -> &'a ResourceId {
+    for (key, claim) in &state.claims {
+        if claim.failure.as_ref().is_some_and(|failure| failure.blocked || failure.fence)
+            && verdicts.get(&key.instance) == verdicts.get(instance)
+            && matches!(verdicts.get(instance), Some(InstanceVerdict::Blocked(_)))
+        {
+            return &key.instance.resource;
+        }
+    }
+    &instance.resource
 }
 
 /// Whether an instance is down because no node may start it, and not because it waits for another instance.
