@@ -366,7 +366,7 @@ fn build_spec<'a>(
 ) -> Spec {
     let ImportContext { configuration, options, cib_resources, scope, .. } = *context;
     // A device that appears only in an operation history has no parameters, so it cannot run.
-    let status = context.status.filter(|_| !scope.is_for_running());
+    let status = if scope.is_for_running() { None } else { context.status };
     // A fence device may name nodes that appear only in the status section. Ignore those nodes, because they get no
     // Node document.
     let configured_nodes = nodes.iter().filter(|node| node.is_configured);

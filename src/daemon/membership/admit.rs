@@ -76,8 +76,7 @@ fn describe_replaced_machine(state: &State, name: &NodeId) -> String {
 /// `this_node`.
 fn name_taken_error(state: &State, name: &NodeId, this_node: &NodeId) -> ApiError {
     let membership = state.nodes.get(name).map(|node| node.membership);
-    let membership_suffix =
-        membership.map_or_else(String::new, |membership| format!(" ({})", membership_name(membership)));
+    let membership_suffix = membership.map_or_else(String::new, |membership| format!(" ({})", membership.as_str()));
     let message =
         format!("there is a node {name} already{membership_suffix}, and nothing proves that its machine is off");
     let mut error = ApiError::new(ErrorCode::Unsafe, message);
@@ -105,16 +104,6 @@ fn name_taken_error(state: &State, name: &NodeId, this_node: &NodeId) -> ApiErro
         _ => format!("without a device: switch it off by hand, then on {this_node} {confirm_command}"),
     };
     error.hint(manual_hint).hint("then repeat this command: the token still works; or choose another name")
-}
-
-fn membership_name(membership: Membership) -> &'static str {
-    match membership {
-        Membership::Joining => "Joining",
-        Membership::Online => "Online",
-        Membership::Suspect => "Suspect",
-        Membership::Fenced => "Fenced",
-        Membership::Left => "Left",
-    }
 }
 
 #[cfg(test)]

@@ -71,6 +71,19 @@ pub enum Membership {
     Left,
 }
 
+impl Membership {
+    /// The name of this membership in messages.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Joining => "Joining",
+            Self::Online => "Online",
+            Self::Suspect => "Suspect",
+            Self::Fenced => "Fenced",
+            Self::Left => "Left",
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspicion {
     pub number: u64,

@@ -176,8 +176,7 @@ pub(crate) fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), 
 /// it is complete only when the node comes back.
 fn ensure_ready_for_fence_test(state: &State, name: &NodeId, node: &NodeState) -> Result<(), ApiError> {
     if node.membership != Membership::Online {
-        let message =
-            format!("{name} is {}, not Online: a test ends with its return", membership_name(node.membership));
+        let message = format!("{name} is {}, not Online: a test ends with its return", node.membership.as_str());
         return Err(ApiError::new(ErrorCode::Unsafe, message).hint("`hafen fence NODE` powers it off all the same"));
     }
     if let Some((key, _)) = state.claims_on(name).next() {
@@ -192,16 +191,6 @@ fn ensure_ready_for_fence_test(state: &State, name: &NodeId, node: &NodeState) -
         .hint(format!("drain it first: hafen drain {name}")));
     }
     Ok(())
-}
-
-fn membership_name(membership: Membership) -> &'static str {
-    match membership {
-        Membership::Joining => "Joining",
-        Membership::Online => "Online",
-        Membership::Suspect => "Suspect",
-        Membership::Fenced => "Fenced",
-        Membership::Left => "Left",
-    }
 }
 
 /// Refuses to test a fencing level that contains the node's own watchdog, which no other node can trigger.

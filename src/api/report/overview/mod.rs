@@ -71,8 +71,8 @@ fn pending_plan(state: &State, status: &StatusView) -> PlanView {
     PlanView::default()
 }
 
-/// The latest failed start that is being retried, as a problem. The status does not list it, because the instance is
-/// neither blocked nor waiting.
+/// The latest failed start that is being retried on another node, as a problem. The status lists a failed start only
+/// while no other node is left to try.
 fn retried_start_problem(state: &State, map: &MapView) -> Option<Problem> {
     let failed_starts =
         state.history.iter().filter(|(key, history)| history.start_failed && is_start_being_retried(state, key));
