@@ -193,12 +193,19 @@ impl Spec {
     /// Whether a resource runs in the same way under both specs: with the same settings, files and guest. If it does
     /// not, its failures under one spec say nothing about the other. False if a spec lacks the resource.
     pub fn runs_resource_identically(&self, other: &Self, name: &ResourceId) -> bool {
-        let (Some(resource), Some(other_resource)) = (self.resources.get(name), other.resources.get(name)) else {
+        self.runs_renamed_resource_identically(name, other, name)
+    }
+
+    /// Like [`Self::runs_resource_identically`], for a resource that is called `other_name` in the other spec. The
+    /// version of a file set depends on the name of its service, so a renamed service with files counts as changed.
+    pub fn runs_renamed_resource_identically(&self, name: &ResourceId, other: &Self, other_name: &ResourceId) -> bool {
+        let (Some(resource), Some(other_resource)) = (self.resources.get(name), other.resources.get(other_name)) else {
             return false;
         };
         resource.has_same_run_settings(other_resource)
-            && self.has_same_extension_settings(other, name)
-            && self.files.versions_read_by(name) == other.files.versions_read_by(name)
+            && self.depths.get(name) == other.depths.get(other_name)
+            && self.guests.all.get(name) == other.guests.all.get(other_name)
+            && self.files.versions_read_by(name) == other.files.versions_read_by(other_name)
     }
 
     /// Whether a resource has the same monitor depths, file set and guest settings in both specs. These are not a part

@@ -149,10 +149,7 @@ impl State {
             if let Some(node) = self.fenced_for_stop.remove(old_name) {
                 self.fenced_for_stop.insert(new_name.clone(), node);
             }
-            if let Some(old_resource) = spec.resources.get(old_name)
-                && let Some(new_resource) = next_spec.resources.get(new_name)
-                && old_resource.has_same_run_settings(new_resource)
-            {
+            if spec.runs_renamed_resource_identically(old_name, next_spec, new_name) {
                 self.rename_history(old_name, new_name);
             }
         }

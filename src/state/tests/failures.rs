@@ -161,6 +161,31 @@ fn a_push_that_changes_the_files_of_a_resource_clears_its_failures() {
     assert_eq!(has_failure_after_file_change(FEATURE_LEVEL, &files_document, "web"), (true, true));
 }
 
+/// Whether a failure of `db` is carried over by a push that renames it, and gives its files this version.
+fn has_failure_after_rename(version_of_files: Digest) -> bool {
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    let (old_name, new_name) = (ResourceId::new("db"), ResourceId::new("database"));
+    Arc::make_mut(&mut fixture.manifests.spec.files).sets.insert(FileSetId::from(&old_name), FileSet::default());
+    fixture.push("2");
+    fixture.run("db@n1");
+    fixture.monitor("db@n1", MonitorResult::Failed).unwrap();
+
+    let spec = &mut fixture.manifests.spec;
+    let resource = spec.resources.remove(&old_name).unwrap();
+    spec.resources.insert(new_name.clone(), resource);
+    let file_set = FileSet { inputs_digest: version_of_files, ..FileSet::default() };
+    Arc::make_mut(&mut spec.files).sets = [(FileSetId::from(&new_name), file_set)].into();
+    fixture.push("3");
+    fixture.state.history.contains_key(&claim_key("database@n1"))
+}
+
+#[test]
+fn failures_follow_a_rename_unless_the_files_change_too() {
+    assert!(has_failure_after_rename(Digest::default()));
+    assert!(!has_failure_after_rename(Digest::of(b"fixed")));
+}
+
 #[test]
 fn changed_files_clear_no_failures_while_nodes_of_the_previous_release_take_part() {
     let own_files = FileSetId::from(&ResourceId::new("db"));
