@@ -152,6 +152,12 @@ fn an_old_success_of_promote_if_is_not_reported_again() {
     assert_eq!(run(&Schedule::from_seed(31_037_019)).err(), None);
 }
 
+/// With this seed, a replica that does not follow the primary passes `promoteIf`, and an operator accepts the loss.
+#[test]
+fn an_accepted_loss_protects_the_primary_whatever_promote_if_said() {
+    assert_eq!(run(&Schedule::from_seed(32_087_409)).err(), None);
+}
+
 /// With this seed, the stop of a service must wait for the failed stop of another one.
 #[test]
 fn the_advice_names_the_resource_that_has_failed() {

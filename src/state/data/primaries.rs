@@ -270,6 +270,7 @@ impl State {
 
     /// Starts a new record with this node as the primary.
     pub(crate) fn record_promotion(&mut self, spec: &Spec, resource: &ResourceId, node: &NodeId) {
+        let had_all_writes = self.has_all_writes(spec, resource, node);
         let old_record = self.primaries.remove(resource);
         let mut new_record = PrimaryRecord { node: Some(node.clone()), since: self.index, ..PrimaryRecord::default() };
         for (key, claim) in self.claims_of(resource).filter(|(_, claim)| claim.failure.is_none()) {
@@ -286,10 +287,20 @@ impl State {
         if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
             new_record.definition = self.current_definitions.get(resource).copied();
             if let Some(old_record) = old_record {
-                inherit_primary_record(&mut new_record, old_record, spec, resource);
+                inherit_primary_record(&mut new_record, old_record, had_all_writes, spec, resource);
             }
         }
         self.primaries.insert(resource.clone(), new_record);
+    }
+
+    /// Whether the replica on this node is known to have all writes. A successful `promoteIf` does not prove that for a
+    /// replica that has diverged or has not rejoined, because it does not follow the primary.
+    fn has_all_writes(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
+        let is_detached = matches!(
+            self.replica_behind_reason(spec, resource, node),
+            Some(ReplicaBehindReason::Diverged | ReplicaBehindReason::NeedsRejoin)
+        );
+        !is_detached && self.primaries.get(resource).is_some_and(|primary_record| primary_record.is_current(node))
     }
 
     /// Called before a claim ends or changes its phase. If the outcome of its promotion is unknown, the replica may have
@@ -529,10 +540,10 @@ fn mark_out_of_sync(
 fn inherit_primary_record(
     new_record: &mut PrimaryRecord,
     old_record: PrimaryRecord,
+    had_all_writes: bool,
     spec: &Spec,
     resource: &ResourceId,
 ) {
-    let had_all_writes = new_record.node.as_ref().is_some_and(|node| old_record.is_current(node));
     let is_newest_data_unknown = old_record.is_newest_data_unknown();
     let mut earlier_primaries = old_record.earlier_primaries;
     earlier_primaries.retain(|node| !old_record.joined.contains(node));

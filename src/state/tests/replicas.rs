@@ -150,6 +150,16 @@ fn an_accepted_loss_keeps_the_data_of_an_earlier_primary_that_has_not_rejoined()
     }
 }
 
+#[test]
+fn an_accepted_loss_keeps_the_data_of_the_primary_even_if_a_diverged_replica_passed_promote_if() {
+    let mut fixture = replicated_cluster();
+    fixture.state.primaries.get_mut("drbd").unwrap().diverged.insert("n2".into());
+    fixture.fence_off("n1");
+    let (resource, node) = (ResourceId::new("drbd"), NodeId::new("n2"));
+    fixture.apply_ok(Command::AcceptLoss { resource: resource.clone(), node, by: "ann".into(), reason: String::new() });
+    assert!(fixture.state.has_replica_diverged(fixture.state.spec().unwrap(), &resource, &"n1".into()));
+}
+
 /// Like [`give_promote_if`], but the resource may also run on n3.
 fn give_promote_if_on_all_nodes(spec: &mut Spec, resource: &str) {
     give_promote_if(spec, resource);
