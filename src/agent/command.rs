@@ -5,10 +5,11 @@
 use crate::ocf::SEARCH_PATH;
 use crate::process::{self, OutputCapture, Program, ProgramResult};
 use hafen_model::ExecStatus;
+use hafen_model::text::excerpt;
 use nix::sys::signal::Signal;
 use std::time::Duration;
 
-/// How many of the last lines of output an error quotes. Programs name the cause first, and then say that they failed.
+/// How many of the last lines of output an error quotes, besides earlier lines that look like the cause.
 const MAX_ERROR_LINES: usize = 3;
 
 /// Why a program failed, in one line.
@@ -19,18 +20,18 @@ pub enum CommandFailure {
     /// The program printed nothing. Holds its exit code.
     #[error("it exited with {0}")]
     ExitCode(i32),
-    /// The last lines that the program printed.
+    /// The likely cause and the last lines that the program printed. No line is cut, so secrets can still be removed.
     #[error("{0}")]
     Output(String),
 }
 
 impl CommandFailure {
     pub fn new(status: ExecStatus, output: &str) -> Self {
-        let lines: Vec<&str> = output.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        let lines = excerpt::cause_and_last_lines(output, MAX_ERROR_LINES);
         match status {
             ExecStatus::TimedOut => Self::TimedOut,
             ExecStatus::Exited(code) if lines.is_empty() => Self::ExitCode(code),
-            _ => Self::Output(lines[lines.len().saturating_sub(MAX_ERROR_LINES)..].join("; ")),
+            _ => Self::Output(excerpt::join(&lines)),
         }
     }
 }

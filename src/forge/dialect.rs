@@ -4,6 +4,7 @@
 //! Gitea API v1 (swagger `repoCreateStatus`, `issueCreateComment`).
 
 use super::ForgeError;
+use hafen_model::text::excerpt::shorten;
 use hafen_model::{CommitState, CommitStatus, Provider, Revision};
 use reqwest::Url;
 use serde_json::{Value, json};
@@ -75,7 +76,8 @@ pub(super) fn commit_status_json(
     target_url: Option<&str>,
 ) -> Value {
     let state = commit_state_name(provider, status.state);
-    let mut body = json!({ "state": state, "context": context, "description": truncate(&status.description, MAX_STATUS_DESCRIPTION_CHARS) });
+    let description = shorten(&status.description, MAX_STATUS_DESCRIPTION_CHARS);
+    let mut body = json!({ "state": state, "context": context, "description": description });
     if let Some(url) = target_url {
         body["target_url"] = json!(url);
     }
@@ -159,12 +161,4 @@ pub(super) fn update_comment_method(provider: Provider) -> reqwest::Method {
         Provider::GitHub | Provider::Gitea => reqwest::Method::PATCH,
         Provider::GitLab => reqwest::Method::PUT,
     }
-}
-
-/// Shortens a string to `max_chars` characters. An ellipsis replaces the rest.
-pub(super) fn truncate(text: &str, max_chars: usize) -> String {
-    if text.chars().count() <= max_chars {
-        return text.to_owned();
-    }
-    text.chars().take(max_chars - 1).chain(['…']).collect()
 }

@@ -1,8 +1,9 @@
 //! Sends one request to a forge and reads the answer, with limits on time and size.
 
-use super::dialect::{self, truncate};
+use super::dialect;
 use super::{ForgeError, ForgeToken};
 use hafen_model::Provider;
+use hafen_model::text::excerpt::shorten;
 use reqwest::header::{HeaderMap, HeaderValue, LOCATION, RETRY_AFTER};
 use reqwest::{Certificate, Client, Method, StatusCode, Url};
 use serde_json::Value;
@@ -142,7 +143,7 @@ impl ForgeHttpClient {
             None => String::new(),
         };
         let line: String = message.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-        truncate(&self.redact_token(line.trim()), MAX_ERROR_MESSAGE_CHARS)
+        shorten(&self.redact_token(line.trim()), MAX_ERROR_MESSAGE_CHARS)
     }
 
     fn redact_token(&self, text: &str) -> String {
@@ -154,7 +155,7 @@ impl ForgeHttpClient {
             return ForgeError::TimedOut;
         }
         ForgeError::Unreachable {
-            reason: truncate(&self.redact_token(&root_cause_message(error)), MAX_ERROR_MESSAGE_CHARS),
+            reason: shorten(&self.redact_token(&root_cause_message(error)), MAX_ERROR_MESSAGE_CHARS),
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use crate::{DrbdDiskState, DrbdStatus, GuestResult, GuestVolume, LibvirtRequest, MigrationProgress, Work};
 use hafen_model::spec::guest::Guest;
+use hafen_model::text::excerpt;
 use hafen_state::{Claim, DiskReplicaState, DiskReport, State};
 use std::time::Duration;
 
@@ -89,6 +90,7 @@ impl Work<'_> {
 
         let replica_state = drbd_status.map_or(DiskReplicaState::Down, |status| replica_state(status.disk_state));
         let error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
+        let error = excerpt::shorten(&error, hafen_state::MAX_DISK_ERROR_CHARS);
         let boot = state.nodes.get(self.node).map(|node| &node.incarnation.boot);
         let has_changed =
             match disk_record.replicas.get(self.node).filter(|reported_replica| Some(&reported_replica.boot) == boot) {

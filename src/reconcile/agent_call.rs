@@ -12,9 +12,6 @@ use hafen_state::{Claim, ClaimKey, CloneNotificationStage, State};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The last line of an agent's output is cut to this many characters in the log.
-const MAX_OUTPUT_CHARS: usize = 200;
-
 /// One action of an agent on one instance.
 pub(crate) struct AgentCall<'a> {
     pub key: &'a ClaimKey,
@@ -175,10 +172,4 @@ fn promoted_monitor(definition: &InstanceDefinition, role: Role) -> Option<&Oper
 /// The check levels (`OCF_CHECK_LEVEL`) that the target commit sets for the monitors of an instance.
 pub(crate) fn monitor_depths(state: &State, key: &ClaimKey) -> MonitorDepths {
     state.spec().and_then(|spec| spec.depths.get(&key.instance.resource)).copied().unwrap_or_default()
-}
-
-/// The last line of an agent's output that is not empty, shortened for the log.
-pub(crate) fn last_line(output: &str) -> String {
-    let line = output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
-    line.trim().chars().take(MAX_OUTPUT_CHARS).collect()
 }

@@ -61,7 +61,7 @@ pub use command::{
     AssignedPlacement, AssignmentChange, Command, Entry, FailureKind, FenceDeviceCheckVerdict, FenceOutcome,
     NodeJoinInfo, OperationReport, Precondition, ProbeReport, RequiredInstanceState, STALE_COMMAND_CHECK_FEATURE_LEVEL,
 };
-pub use data::disk_commands::{DiskCommand, DiskReport, OperatorDiskDecision};
+pub use data::disk_commands::{DiskCommand, DiskReport, MAX_DISK_ERROR_CHARS, OperatorDiskDecision};
 pub use data::disks::{DiskRecord, DiskReplicaRecord, DiskReplicaState, DiskUnusableReason, OutdatedDiskReplica};
 pub use data::file_reports::{
     FileReport, FileReportInvalidation, FileReportRecord, FileReports, NodeFileReport, OutOfDateFileSet,
@@ -79,6 +79,7 @@ pub use deploy::upload::SpecUpload;
 pub use durations::Durations;
 pub use event::{Event, EventKind};
 pub use nodes::admission::{AdmittedNode, StoredToken, StoredTokenRole};
+pub use nodes::devices::MAX_REASON_CHARS as MAX_DEVICE_ERROR_CHARS;
 pub use nodes::fencing::FENCING_RETRY_PAUSE_MS;
 pub use nodes::types::{
     BootWithDiskRollback, FenceAttempt, FencingLevelVerification, FencingLevelVerificationKey, Leader, Membership,

@@ -8,6 +8,7 @@ use crate::ocf::{SEARCH_PATH, inherited_env_variables};
 use crate::process::{self, OutputCapture, Program, ProgramResult};
 use crate::redact::{redact, secret_values};
 use crate::secrets::{self, DecryptedSecrets};
+use hafen_model::text::excerpt;
 use hafen_model::{AgentMetadata, ExecStatus, non_power_fencing_method};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -268,14 +269,12 @@ impl<'a> FenceAgentSession<'a> {
     }
 }
 
-/// The line of an agent's output that says why it failed: its first error, else its last line. Agents of ClusterLabs
-/// put the time and `ERROR: ` before an error, and end with a hint about `-h`.
+/// Why an agent failed, in one line. Agents of ClusterLabs put the time and `ERROR: ` before each error. If there are
+/// such lines, only they count.
 fn error_line_of_output(output: &str) -> String {
-    let line = match output.lines().find_map(|line| line.split_once("ERROR: ")) {
-        Some((_, error)) => error,
-        None => output.lines().rfind(|line| !line.trim().is_empty() && !line.contains("use '-h'")).unwrap_or_default(),
-    };
-    line.trim().chars().take(MAX_ERROR_CHARS).collect()
+    let errors: Vec<&str> = output.lines().filter_map(|line| Some(line.split_once("ERROR: ")?.1)).collect();
+    let errors = errors.join("\n");
+    excerpt::summarize(if errors.trim().is_empty() { output } else { &errors }, MAX_ERROR_CHARS)
 }
 
 /// Whether an agent accepts a parameter. An agent without metadata is assumed to accept every parameter.

@@ -20,6 +20,7 @@ use super::fence::{FenceAgentAction, FenceAgentRequest, FenceDeviceResult};
 use super::redact::redact;
 use super::secrets::{DecryptedSecrets, values_to_redact};
 use error::{BmcErrorMessage, ConfigError, PermanentError, RedfishError, StatusError, TransientError};
+use hafen_model::text::excerpt;
 use hafen_model::{FencingDevice, NodeId};
 use reqwest::{Client, Method, StatusCode, Url};
 use serde_json::Value;
@@ -39,8 +40,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The largest HTTP response body that is read. A Redfish system or the list of systems has only a few KiB.
 const MAX_BODY_BYTES: usize = 1 << 20;
-/// How many characters of a BMC's error message are kept.
-const MAX_ERROR_CHARS: usize = 200;
+/// The most characters of an error, which may quote the BMC. The error is stored in the Raft log.
+const MAX_ERROR_CHARS: usize = 300;
 /// How many redirects one request follows. BMCs send one for HTTPS, and one for a trailing slash.
 const MAX_REDIRECTS: usize = 5;
 
@@ -54,7 +55,9 @@ pub(super) async fn run(request: &FenceAgentRequest, secrets: &DecryptedSecrets)
     let reading = match bmc.execute(request.action).await {
         Ok(reading) => reading,
         Err(RedfishError::TimedOut) => FenceDeviceResult::TimedOut,
-        Err(error) => FenceDeviceResult::Failed(redact(error.to_string(), &redacted_values)),
+        Err(error) => {
+            FenceDeviceResult::Failed(excerpt::shorten(&redact(error.to_string(), &redacted_values), MAX_ERROR_CHARS))
+        }
     };
     (reading, redact(bmc.request_log, &redacted_values))
 }
@@ -442,12 +445,12 @@ fn system_id(path: &str) -> &str {
     path.trim_end_matches('/').rsplit('/').next().unwrap_or(path)
 }
 
-/// The message of a Redfish error (DSP0266, "Error responses"), as one short line.
+/// The message of a Redfish error (DSP0266, "Error responses"), as one line.
 fn redfish_error_message(body: &Value) -> Option<String> {
     let error = body.get("error")?;
     let message =
         error.pointer("/@Message.ExtendedInfo/0/Message").or_else(|| error.get("message")).and_then(Value::as_str)?;
-    Some(message.chars().take(MAX_ERROR_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect())
+    Some(message.chars().map(|c| if c.is_control() { ' ' } else { c }).collect())
 }
 
 /// The innermost cause of an error, which says more than the error itself.

@@ -106,8 +106,7 @@ impl FailureDetails {
             Ok(output) => output,
             Err(error) => return error_section("What it said", error),
         };
-        let lines: Vec<&str> = output.output.trim().lines().collect();
-        let last_lines = lines[lines.len().saturating_sub(MAX_OUTPUT_LINES)..].join("\n");
+        let last_lines = hafen_model::text::excerpt::cause_and_last_lines(&output.output, MAX_OUTPUT_LINES).join("\n");
         let subtitle =
             html! { (output.action) " on " (output.node) ", " (ctx.time_element(output.at_ms)) ": " (output.status) };
         let body = html! {

@@ -160,8 +160,8 @@ impl ExecStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentOutcome {
     pub status: ExecStatus,
-    /// The last lines of the agent's standard error and output, limited in length and without secrets. Only the last
-    /// line is sent to other nodes, in a report.
+    /// The last lines of the agent's standard error and output, limited in length and without secrets. Only a
+    /// summary of one line is sent to other nodes, in a report.
     pub output: String,
     pub duration: Duration,
 }

@@ -2,6 +2,7 @@
 //! others.
 
 pub mod error;
+pub mod excerpt;
 pub(crate) mod parse_error;
 pub mod redact;
 pub mod suggest;

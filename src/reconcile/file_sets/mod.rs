@@ -21,6 +21,7 @@ use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::proposals::{ProposalTag, Proposals};
 use hafen_files::{FileJobResult, Job, JobKind, ServiceActivity};
+use hafen_model::text::excerpt;
 use hafen_model::{Epoch, FileSet, FileSetId, FileStatus, LogIndex, OnChange, ResourceId, ServicePlacements, Spec};
 use hafen_plan::StepKind;
 use hafen_state::{Command, FileReportInvalidation, FileReportRecord, NodeFileReport};
@@ -108,9 +109,9 @@ impl FileSetScheduler {
 
     pub fn on_job_finished(&mut self, mut result: FileJobResult, now: Duration) {
         let Some((id, start_info)) = self.running_job.take() else { return };
-        truncate_for_report(&mut result.note);
+        shorten_for_report(&mut result.note);
         if let FileStatus::Unfit(reason) | FileStatus::Refused(reason) = &mut result.status {
-            truncate_for_report(reason);
+            shorten_for_report(reason);
         }
         let next_check_delay = if result.status == FileStatus::OnTrial {
             NEW_FILES_OBSERVATION_TIME
@@ -383,6 +384,6 @@ fn job_kind(
     }
 }
 
-fn truncate_for_report(text: &mut String) {
-    *text = text.chars().take(MAX_REPORT_CHARS).collect();
+fn shorten_for_report(text: &mut String) {
+    *text = excerpt::shorten(text, MAX_REPORT_CHARS);
 }

@@ -17,6 +17,7 @@ use super::health::ClusterHealth;
 use crate::Effect;
 use crate::context::Context;
 use crate::output::Output;
+use hafen_model::text::excerpt;
 use hafen_model::{CommitState, CommitStatus, Revision, StatusDelivery};
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{COMMIT_STATUS_FEATURE_LEVEL, Command, MAX_COMMIT_STATUS_CHARS, StatusDeliveryState};
@@ -99,7 +100,7 @@ impl CommitStatusSender {
         }
         // Cut the reason to the length that the state stores, so that the two can be compared.
         if let StatusDelivery::GivenUp(reason) | StatusDelivery::Failing(reason) = &mut delivery {
-            *reason = reason.chars().take(MAX_COMMIT_STATUS_CHARS).collect();
+            *reason = excerpt::shorten(reason, MAX_COMMIT_STATUS_CHARS);
         }
         self.unreported_result = Some(SendResult { revision: status.revision, status_number, delivery });
     }
@@ -189,6 +190,7 @@ impl SendResult {
 fn target_status_command(cx: &Context, health: &ClusterHealth<'_>) -> Option<Command> {
     let revision = &cx.state.target.as_ref()?.revision;
     let (state, text) = changed_status(cx, revision, health)?;
+    let text = excerpt::shorten(&text, MAX_COMMIT_STATUS_CHARS);
     Some(Command::QueueCommitStatus { leader: cx.incarnation().clone(), revision: revision.clone(), state, text })
 }
 

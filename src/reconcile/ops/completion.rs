@@ -4,11 +4,12 @@
 use super::monitors::is_running_in_claimed_role;
 use super::{InstanceOperation, InstanceOperations, OpStage, release_command};
 use crate::OpId;
-use crate::agent_call::{AgentCall, last_line};
+use crate::agent_call::AgentCall;
 use crate::context::Context;
 use crate::file_sets::FileSetScheduler;
 use crate::output::Output;
 use hafen_model::planted::{Planted, planted};
+use hafen_model::text::excerpt;
 use hafen_model::{ActionKind, AgentOutcome, ExecStatus};
 use hafen_state::{
     Claim, ClaimKey, CloneNotificationResult, Command, FailureKind, OperationReport, Phase,
@@ -113,9 +114,9 @@ impl InstanceOperations {
         finished_op: &FinishedOp<'_>,
         out: &mut Output,
     ) -> bool {
-        let FinishedOp { key, op, claim, outcome } = finished_op;
-        let error = outcome.output.lines().last().unwrap_or_default();
-        let failing_since = self.exec_retries.record_failure(key, op.kind, claim.epoch, error, cx.now);
+        let FinishedOp { key, op, claim, .. } = finished_op;
+        let error = finished_op.output_summary();
+        let failing_since = self.exec_retries.record_failure(key, op.kind, claim.epoch, &error, cx.now);
         if failing_since == cx.now {
             out.log_instance(key, format!("{} could not be run, and is tried again: {error}", op.kind));
         }
@@ -221,6 +222,11 @@ impl InstanceOperation {
 }
 
 impl FinishedOp<'_> {
+    /// The cause in the agent's output, short enough that the log stores all of it.
+    fn output_summary(&self) -> String {
+        excerpt::summarize(&self.outcome.output, OperationReport::max_text_chars(&self.key))
+    }
+
     fn to_op_without_quorum(&self, succeeded: bool) -> OpWithoutQuorum {
         OpWithoutQuorum { key: self.key.clone(), claim: self.claim.clone(), succeeded }
     }
@@ -242,7 +248,7 @@ impl FinishedOp<'_> {
             epoch: self.op.epoch,
             incarnation: cx.incarnation().clone(),
             status: backward_compatible_status(cx, self.outcome.status),
-            text: last_line(&self.outcome.output),
+            text: self.output_summary(),
         }))
     }
 
@@ -257,7 +263,7 @@ impl FinishedOp<'_> {
             reading: None,
             began: op.log_index_at_start,
             duration_ms: outcome.duration.as_millis() as u64,
-            text: last_line(&outcome.output),
+            text: self.output_summary(),
         };
         if matches!(op.kind, ActionKind::Monitor | ActionKind::Probe) {
             report.reading = Some(outcome.monitor_result());

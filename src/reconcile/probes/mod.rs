@@ -7,13 +7,14 @@
 pub(crate) mod reprobes;
 
 use crate::OpId;
-use crate::agent_call::{AgentCall, last_line};
+use crate::agent_call::AgentCall;
 use crate::context::Context;
 use crate::file_sets::FileSetScheduler;
 use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::planted::{Planted, planted};
+use hafen_model::text::excerpt;
 use hafen_model::{AgentOutcome, Digest, ExecStatus, InstanceDefinition, LogIndex, MonitorResult, ResourceId, compat};
 use hafen_plan::StepKind;
 use hafen_state::{ClaimKey, Command, ProbeReport};
@@ -73,7 +74,8 @@ impl ProbeStartInfo {
 
 impl ProbeResult {
     fn new(outcome: &AgentOutcome) -> Self {
-        Self { reading: outcome.monitor_result(), text: compat::probe_text(last_line(&outcome.output)) }
+        let summary = excerpt::summarize(&outcome.output, hafen_state::claims::MAX_AGENT_OUTPUT_CHARS);
+        Self { reading: outcome.monitor_result(), text: compat::probe_text(summary) }
     }
 
     /// Proposes the report of this result. Returns whether it was proposed.

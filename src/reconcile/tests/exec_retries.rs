@@ -264,3 +264,18 @@ fn missing_agent_is_probed_again_automatically() {
     fixture.advance(Duration::from_secs(61), agent_succeeds);
     assert_eq!(probe_reading_of_n1(&fixture), Some(MonitorResult::Stopped));
 }
+
+#[test]
+fn the_stored_failure_holds_the_cause_at_the_end_of_a_long_line() {
+    const CAUSE: &str = "Permission denied";
+    let mut fixture = NodeFixture::new(|_| {});
+    fixture.add_assignment("db@n1");
+    fixture.sync_state();
+    let (op, request) = fixture.running_ops.pop().expect("the start has begun");
+    assert_eq!(request.kind, ActionKind::Start);
+    let output = format!("cannot open {}: {CAUSE}\ngiving up", "/directory".repeat(40));
+    let outcome = AgentOutcome { status: ExecStatus::Exited(1), output, duration: Duration::ZERO };
+    fixture.step(NodeEvent::OpFinished { op, outcome });
+    let stored_failure = &fixture.state.history[&claim_key("db@n1")].last_failure;
+    assert!(stored_failure.ends_with(&format!("{CAUSE}; giving up")), "{stored_failure}");
+}

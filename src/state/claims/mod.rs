@@ -30,8 +30,9 @@ use hafen_model::compat::CLAIM_RELEASED_PROBE_TEXT;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Digest, Epoch, Incarnation, InstanceDefinition, LogIndex, MonitorResult, Role};
 
-/// Output of agents is cut to this many characters in the log.
-const MAX_AGENT_OUTPUT_CHARS: usize = 240;
+/// Output of agents is cut to this many characters in the log. All versions must cut it in the same way, so a node
+/// shortens its text before it reports it.
+pub const MAX_AGENT_OUTPUT_CHARS: usize = 240;
 
 /// What a claim that has passed all checks is granted with.
 struct ClaimGrant<'a> {

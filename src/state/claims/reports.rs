@@ -9,7 +9,9 @@
 
 use super::MAX_AGENT_OUTPUT_CHARS;
 use crate::apply::{ApplyContext, truncate};
-use crate::{Claim, ClaimFailure, EventKind, FailureKind, OperationHistory, OperationReport, Phase, Refusal, State};
+use crate::{
+    Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, OperationHistory, OperationReport, Phase, Refusal, State,
+};
 use hafen_model::compat::FailureText;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, ExecStatus, InstanceDefinition, MonitorResult, OnFail, OpName, Role};
@@ -226,6 +228,15 @@ impl State {
         if matches!(report.action, ActionKind::MigrateTo | ActionKind::MigrateFrom) {
             self.fail_other_migration_claim(ctx, key, &failure);
         }
+    }
+}
+
+impl OperationReport {
+    /// How long the text of a report about this claim may be, so that the failure message holds all of it.
+    pub fn max_text_chars(key: &ClaimKey) -> usize {
+        let outcome = format!("{}: ", describe_failure(FailureKind::NotInstalled));
+        let longest_prefix = FailureText { action: ActionKind::MigrateFrom, outcome: &outcome }.format(key);
+        MAX_AGENT_OUTPUT_CHARS.saturating_sub(longest_prefix.chars().count())
     }
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// A node's error message about a disk is cut to this many characters.
-const MAX_ERROR_CHARS: usize = 300;
+pub const MAX_DISK_ERROR_CHARS: usize = 300;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskCommand {
@@ -241,7 +241,7 @@ impl State {
                 Some(format!("the disk {disk} is made: {size} {}", disk_record.location))
             }
             DiskReport::ReplicaState { state, error } => {
-                let error = truncate(error, MAX_ERROR_CHARS);
+                let error = truncate(error, MAX_DISK_ERROR_CHARS);
                 let replica = DiskReplicaRecord { boot: boot.clone(), state: *state, error: error.clone() };
                 let previous_replica = disk_record.replicas.insert(reporter.clone(), replica);
                 if error.is_empty() || previous_replica.is_some_and(|previous_replica| previous_replica.error == error)

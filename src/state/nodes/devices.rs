@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 /// The maximum length, in characters, of a device's error message and of an operator's reason for vouching that a
 /// fencing level works.
-const MAX_REASON_CHARS: usize = 300;
+pub const MAX_REASON_CHARS: usize = 300;
 
 impl State {
     /// Records the result of a scheduled check. A node proposes this only when the result changes, so that an idle

@@ -2,7 +2,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod attributes;
-mod devices;
+pub(crate) mod devices;
 mod evidence;
 pub(crate) mod failure_fencing;
 pub(crate) mod fencing;

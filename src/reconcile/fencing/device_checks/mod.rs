@@ -21,6 +21,7 @@ use crate::Effect;
 use crate::context::Context;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
+use hafen_model::text::excerpt;
 use hafen_model::{BootId, DeviceId, Digest, FencingDevice, NodeId, Spec};
 use hafen_state::node_local::{DeviceCheckResult, PowerQueryResult, PowerQueryResults, PowerReading};
 use hafen_state::{Command, FenceDeviceCheckVerdict, Membership, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
@@ -171,6 +172,7 @@ impl DeviceChecks {
             // attempt that follows will show whether the device works.
             PowerReading::Failed(_) if check.is_for_silent_node => {}
             PowerReading::Failed(reason) => {
+                let reason = excerpt::shorten(&reason, hafen_state::MAX_DEVICE_ERROR_CHARS);
                 schedule.record_verdict(cx, check, FenceDeviceCheckVerdict::Unusable(reason))
             }
         }
