@@ -72,6 +72,16 @@ impl FileSetStore {
         Ok(self.lock_cache().entry(file_set.clone()).or_insert(records).clone())
     }
 
+    /// Removes the secrets of all file sets on this node from a text.
+    pub fn redact(&self, mut text: String) -> String {
+        if !text.is_empty() {
+            for records in self.lock_cache().values() {
+                text = records.ledger.redact(text);
+            }
+        }
+        text
+    }
+
     pub(super) fn records_of_other_file_sets(&self, file_set: &FileSetId) -> Vec<Arc<FileLedger>> {
         self.lock_cache()
             .iter()

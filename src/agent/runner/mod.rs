@@ -27,7 +27,7 @@ use super::process::{self, OutputCapture, Program};
 use super::process_info::ProcessInfo;
 use super::redact::{redact, secret_values};
 use super::secrets::{self, DecryptedSecrets, SecretError};
-use super::systemd::{ReloadMethod, Systemd};
+use super::systemd::{ReloadMethod, Systemd, UnitLogEntry, UnitLogError};
 use crate::exit_watcher::{ExitWatchers, ProcessDeath};
 use hafen_model::compat::THIS_NODE_PHRASE;
 use hafen_model::{
@@ -261,6 +261,15 @@ impl AgentRunner {
         self.inner.exit_watchers.unwatch(instance);
     }
 
+    /// The last `count` entries of a unit's journal, without the secrets of the files on this node.
+    pub async fn unit_log(&self, unit: &str, count: usize) -> Result<Vec<UnitLogEntry>, UnitLogError> {
+        let mut entries = self.inner.systemd.log_entries(unit, count).await?;
+        for entry in &mut entries {
+            entry.message = self.inner.file_host.store.redact(std::mem::take(&mut entry.message));
+        }
+        Ok(entries)
+    }
+
     /// The installed agents and their metadata, which this runner caches.
     pub fn catalogue(&self) -> &Catalogue {
         &self.inner.catalogue
@@ -298,7 +307,9 @@ impl RunnerInner {
         };
         let (status, output) = self.handle_leftover_processes(&request, agent, result).await;
         redacted_values.extend(secret_values(&request.definition.resource.params));
-        let outcome = AgentOutcome { status, output: redact(output, &redacted_values), duration: started_at.elapsed() };
+        // A service may print the secrets of its files at any time, not only in an action that installs them.
+        let output = self.file_host.store.redact(redact(output, &redacted_values));
+        let outcome = AgentOutcome { status, output, duration: started_at.elapsed() };
         if action_changes_service_state(request.kind) {
             self.update_exit_watcher(&request, agent, &outcome, was_watched);
         }

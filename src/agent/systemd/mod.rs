@@ -10,12 +10,19 @@
 //! boot without asking the cluster. To keep the cluster from using such a node, a stopped unit that is enabled at boot
 //! is reported as not installed. If such an enabled unit does run, the output of its monitor contains a warning.
 //!
+//! The output of a failed action says how the unit ended, and has the last lines of its journal (`explain`).
+//!
 //! Units cannot be migrated. A unit is promoted by loading other configuration files, which `runner` handles.
 
 mod dbus;
 mod drop_in;
 mod error;
+mod explain;
+mod failure;
+mod journal;
 mod unit_state;
+
+pub use journal::{UnitLogEntry, UnitLogError};
 
 use crate::exit_watcher::ProcessDeath;
 use dbus::{
@@ -24,11 +31,12 @@ use dbus::{
 };
 use drop_in::DaemonReloadState;
 use error::SystemdError;
+use explain::FailedAction;
 use futures_util::StreamExt;
 use hafen_model::compat::THIS_NODE_PHRASE;
 use hafen_model::{ActionKind, ExecStatus, InstanceId, OperationSettings};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::sync::{Mutex, mpsc};
 use unit_state::SystemdUnitState;
 use zbus::{Connection, MatchRule, MessageStream, OwnedObjectPath, OwnedVariant};
@@ -79,6 +87,7 @@ impl Systemd {
             }
             _ => timeout,
         };
+        let began = SystemTime::now();
         let work = async {
             match kind {
                 ActionKind::Probe | ActionKind::Monitor => self.probe(&unit, kind).await,
@@ -94,26 +103,45 @@ impl Systemd {
                 ActionKind::Notify => Ok((ExecStatus::Exited(0), String::new())),
             }
         };
-        self.run_with_timeout(&unit, timeout, work).await
+        let result = self.run_with_timeout(&unit, timeout, work).await;
+        match kind {
+            ActionKind::Start | ActionKind::Stop => self.explain(&unit, FailedAction::Job { began }, result).await,
+            ActionKind::Monitor => self.explain(&unit, FailedAction::Monitor, result).await,
+            // No result of a probe is a failure, and the other actions do nothing to a unit.
+            ActionKind::Probe
+            | ActionKind::Promote
+            | ActionKind::Demote
+            | ActionKind::MigrateTo
+            | ActionKind::MigrateFrom
+            | ActionKind::Reload
+            | ActionKind::Notify => result,
+        }
     }
 
     /// Makes a running unit read its files again, by a reload or by a restart.
     pub async fn reload_or_restart(&self, unit: &str, method: ReloadMethod, timeout: Duration) -> UnitActionResult {
         let unit = full_unit_name(unit);
+        let began = SystemTime::now();
         let work = async {
             let bus = self.bus().await?;
-            let (action, method) = match method {
-                ReloadMethod::Reload => ("reload", "ReloadUnit"),
-                ReloadMethod::Restart => ("restart", "RestartUnit"),
+            let method = match method {
+                ReloadMethod::Reload => "ReloadUnit",
+                ReloadMethod::Restart => "RestartUnit",
             };
             // Reset systemd's start rate limit (`StartLimitBurst`), so that restarts for a promotion or demotion cannot
             // hit it.
             reset_failed(&bus, &unit).await;
             let job_result = self.run_job(&bus, method, &unit, "replace").await?;
             let state = SystemdUnitState::load(&bus, &unit).await.map_err(SystemdError::mark_job_request_sent)?;
-            Ok(state.action_result_after_job(action, &unit, &job_result))
+            Ok(self.result_of_job(&unit, &job_result, &state).await)
         };
-        self.run_with_timeout(&unit, timeout, work).await
+        let result = self.run_with_timeout(&unit, timeout, work).await;
+        self.explain(&unit, FailedAction::Job { began }, result).await
+    }
+
+    /// The last `count` entries of a unit's journal.
+    pub async fn log_entries(&self, unit: &str, count: usize) -> Result<Vec<UnitLogEntry>, UnitLogError> {
+        journal::last_entries(&full_unit_name(unit), count).await
     }
 
     /// The `InvocationID` of a unit, which changes with every start. None if the unit does not run.
@@ -224,7 +252,7 @@ impl Systemd {
         self.install_drop_in(unit).await?;
         let job_result = self.run_job(&bus, "StartUnit", unit, "replace").await?;
         let state = SystemdUnitState::read(&bus, &path).await.map_err(SystemdError::mark_job_request_sent)?;
-        Ok(state.action_result_after_job("start", unit, &job_result))
+        Ok(self.result_of_job(unit, &job_result, &state).await)
     }
 
     async fn stop(&self, unit: &str) -> Result<UnitActionResult, SystemdError> {
@@ -247,7 +275,9 @@ impl Systemd {
         let state = SystemdUnitState::read(&bus, &path).await?;
         Ok(match state.active_state.as_str() {
             "inactive" | "failed" => (ExecStatus::Exited(0), String::new()),
-            _ => (ExecStatus::Exited(1), format!("stop of {unit}: job {job_result}, now {state}")),
+            _ => {
+                (ExecStatus::Exited(1), format!("{unit} is still {state}, and its job ended with result {job_result}"))
+            }
         })
     }
 

@@ -3,6 +3,7 @@
 use super::UnitActionResult;
 use super::dbus::{PROPERTIES_INTERFACE, SYSTEMD_BUS_NAME, UNIT_INTERFACE, load_unit};
 use super::error::SystemdError;
+use super::failure::{UnitRunResult, take_property};
 use hafen_model::compat::{ProblemWithFix, THIS_NODE_PHRASE};
 use hafen_model::{ActionKind, ExecStatus};
 use std::collections::HashMap;
@@ -17,6 +18,8 @@ pub(super) struct SystemdUnitState {
     unit_file_state: String,
     wanted_by: Vec<String>,
     pub invocation_id: String,
+    /// When systemd last began to start the unit, in µs since 1970. It is 0 if systemd has unloaded the unit since.
+    pub start_requested_micros: u64,
 }
 
 impl std::fmt::Display for SystemdUnitState {
@@ -35,24 +38,52 @@ impl SystemdUnitState {
             .call_method(Some(SYSTEMD_BUS_NAME), path, Some(PROPERTIES_INTERFACE), "GetAll", &(UNIT_INTERFACE,))
             .await?;
         let mut properties: HashMap<String, OwnedVariant> = reply.body().deserialize()?;
-        let wanted_by = properties.remove("WantedBy").and_then(|value| Vec::try_from(value).ok()).unwrap_or_default();
-        let invocation_id_bytes: Vec<u8> =
-            properties.remove("InvocationID").and_then(|value| Vec::try_from(value).ok()).unwrap_or_default();
+        let invocation_id_bytes: Vec<u8> = take_property(&mut properties, "InvocationID");
         Ok(Self {
-            load_state: take_string_property(&mut properties, "LoadState"),
-            active_state: take_string_property(&mut properties, "ActiveState"),
-            sub_state: take_string_property(&mut properties, "SubState"),
-            unit_file_state: take_string_property(&mut properties, "UnitFileState"),
-            wanted_by,
+            load_state: take_property(&mut properties, "LoadState"),
+            active_state: take_property(&mut properties, "ActiveState"),
+            sub_state: take_property(&mut properties, "SubState"),
+            unit_file_state: take_property(&mut properties, "UnitFileState"),
+            wanted_by: take_property(&mut properties, "WantedBy"),
+            start_requested_micros: take_property(&mut properties, "ConditionTimestamp"),
             invocation_id: invocation_id_bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
         })
     }
 
-    /// The result of an action whose systemd job (start, reload or restart) should have left the unit running.
-    pub(super) fn action_result_after_job(&self, action: &str, unit: &str, job_result: &str) -> UnitActionResult {
-        match (job_result, self.active_state.as_str()) {
-            ("done", "active" | "reloading") => (ExecStatus::Exited(0), String::new()),
-            _ => (ExecStatus::Exited(1), format!("{action} of {unit}: job {job_result}, now {self}")),
+    /// Whether a job that should have left the unit running (start, reload or restart) has done so.
+    pub(super) fn is_running_after_job(&self, job_result: &str) -> bool {
+        job_result == "done" && self.is_running()
+    }
+
+    fn is_running(&self) -> bool {
+        matches!(self.active_state.as_str(), "active" | "reloading")
+    }
+
+    /// Why a job has not left the unit running.
+    pub(super) fn describe_failed_job(&self, unit: &str, job_result: &str, run: &UnitRunResult) -> String {
+        // These jobs have not run the unit, so its recorded result is that of an earlier run.
+        match job_result {
+            "dependency" => return format!("{unit} was not started because a unit that it requires has failed"),
+            "assert" => return format!("{unit} was not started because one of its Assert…= settings is not met"),
+            "canceled" => return format!("the job of {unit} was canceled by another job of systemd"),
+            _ => {}
+        }
+        let failure = if self.is_running() { run.describe_failed_reload(unit) } else { run.describe(unit) };
+        match failure {
+            Some(failure) => failure,
+            None if job_result == "done" && self.active_state == "inactive" => {
+                format!("{unit} exited with status 0 right after its start, or a Condition…= is not met")
+            }
+            None => format!("{unit} is {self}, and its job ended with result {job_result}"),
+        }
+    }
+
+    /// Why a unit that should be running is not.
+    pub(super) fn describe_end(&self, unit: &str, run: &UnitRunResult) -> String {
+        match run.describe(unit) {
+            Some(failure) => failure,
+            None if self.active_state == "inactive" => format!("{unit} exited cleanly, or was stopped outside hafen"),
+            None => format!("{unit} is {self}"),
         }
     }
 
@@ -95,11 +126,6 @@ impl SystemdUnitState {
                 .or_else(|| Some((ExecStatus::Exited(7), format!("unit {unit} is {self}")))),
         }
     }
-}
-
-/// Removes a property from the map, and returns its text. Empty if the property is missing or is not a string.
-fn take_string_property(properties: &mut HashMap<String, OwnedVariant>, name: &str) -> String {
-    properties.remove(name).and_then(|value| String::try_from(value).ok()).unwrap_or_default()
 }
 
 #[cfg(test)]
