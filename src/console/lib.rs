@@ -16,6 +16,8 @@ mod guests;
 mod live;
 mod pages;
 
+pub use auth::find_session;
+
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::header;
 use axum::middleware::{from_fn, from_fn_with_state};

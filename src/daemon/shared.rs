@@ -8,6 +8,7 @@ use crate::serve::cache::{BlameCache, SignatureCache};
 use crate::serve::outputs::AgentOutputs;
 use hafen_agent::AgentRunner;
 use hafen_agent::shim::Dampening;
+use hafen_api::report::redaction::redacted_event;
 use hafen_api::transport::cache::ApiCache;
 use hafen_api::transport::events::EventStore;
 pub(super) use hafen_api::transport::lock;
@@ -47,6 +48,8 @@ pub(super) struct DaemonParts {
 pub(super) struct Daemon {
     pub(super) parts: DaemonParts,
     pub(super) event_store: EventStore,
+    /// The same events without the output of agents.
+    pub(super) viewer_event_store: EventStore,
     /// The current problems that `hafen status` shows, as one message per topic.
     pub(super) status_problems: Mutex<BTreeMap<&'static str, String>>,
     push_lock: tokio::sync::Mutex<()>,
@@ -68,6 +71,7 @@ impl Daemon {
         Self {
             parts,
             event_store: EventStore::default(),
+            viewer_event_store: EventStore::default(),
             status_problems: Mutex::default(),
             push_lock: tokio::sync::Mutex::default(),
             fetch_request_sender: OnceLock::new(),
@@ -196,6 +200,8 @@ pub(super) async fn collect_events(daemon: Arc<Daemon>) {
                 for event in batch.events.iter() {
                     tracing::info!(index = event.index.0, kind = ?event.kind, "{}", event.text);
                 }
+                let redacted_events: Vec<_> = batch.events.iter().map(redacted_event).collect();
+                daemon.viewer_event_store.append(&redacted_events, batch.state.index);
                 daemon.event_store.append(&batch.events, batch.state.index);
             }
             Err(tokio::sync::broadcast::error::RecvError::Lagged(lost_count)) => {

@@ -19,13 +19,13 @@ mod target;
 
 pub use crate::clock::{advance_log_clock, convert_expiries_to_log_clock, estimate_log_clock_ms};
 pub(crate) use names::find_stopped_by_manifest;
-pub use names::resolve_resource;
+pub use names::{resolve_node, resolve_resource};
 
 use crate::error::ApiError;
 use crate::types::{OperateRequest, Operation, WaitFor};
 use hafen_model::{LogIndex, ResourceId};
 use hafen_state::{Command, Entry, OperatorDiskDecision, Refusal, State};
-use names::{member_resources, resolve_node, resolve_override_scope};
+use names::{member_resources, resolve_override_scope};
 use overrides::OverrideRequest;
 use preflight::preflight;
 use replicas::ReplicasOnNode;

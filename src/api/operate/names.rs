@@ -6,7 +6,7 @@ use hafen_state::{OverrideScope, State};
 use std::collections::BTreeSet;
 
 /// Looks up a node by name. It must be listed in the manifests, or have joined the cluster.
-pub(super) fn resolve_node(state: &State, name: &str) -> Result<NodeId, ApiError> {
+pub fn resolve_node(state: &State, name: &str) -> Result<NodeId, ApiError> {
     let listed_nodes = state.spec().into_iter().flat_map(|spec| spec.nodes.keys());
     let names: BTreeSet<&str> = listed_nodes.chain(state.nodes.keys()).map(NodeId::as_str).collect();
     if names.contains(name) { Ok(NodeId::new(name)) } else { Err(not_found_error("node", name, names)) }

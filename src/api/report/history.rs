@@ -1,5 +1,6 @@
 //! What a node remembers of the last 30 days: the events, and what ran where. This module does no I/O.
 
+use super::redaction::redacted_event;
 use crate::types::{MapView, Marks, OverviewView};
 use crate::{ApiError, ErrorCode};
 use hafen_state::Event;
@@ -95,6 +96,15 @@ impl History {
             self.deltas[0].apply_to(&mut resource_statuses);
             self.deltas[0].marks = resource_statuses;
         }
+    }
+
+    /// The history as a viewer may read it.
+    pub fn redacted(&self) -> Self {
+        let mut history = Self::default();
+        for delta in &self.deltas {
+            history.add(HistoryDelta { events: delta.events.iter().map(redacted_event).collect(), ..delta.clone() });
+        }
+        history
     }
 
     /// The time since which a resource has run on no node. None if it runs.

@@ -4,9 +4,11 @@
 
 pub mod guests;
 pub mod history;
+pub mod logs;
 pub mod overview;
 pub mod planned;
 mod problems;
+pub mod redaction;
 pub mod status;
 pub mod text;
 pub mod verdicts;

@@ -7,7 +7,7 @@
 //! the daemon adds them, and they need a node certificate.
 
 use crate::error::{ApiError, ErrorCode};
-use axum::http::Method;
+use axum::http::{HeaderMap, Method, header};
 use hafen_net::TokenError;
 
 /// The access that a route needs, from the least to the most.
@@ -73,6 +73,7 @@ pub enum Route {
     Check,
     Push,
     Output,
+    Logs,
     Shim,
     Shutdown,
     Join,
@@ -91,7 +92,7 @@ pub enum Route {
 
 impl Route {
     /// Route, method, path and the access that is needed.
-    pub const TABLE: [(Self, Method, &'static str, Access); 31] = [
+    pub const TABLE: [(Self, Method, &'static str, Access); 32] = [
         (Self::Status, Method::GET, "/v1/status", Access::Viewer),
         (Self::Events, Method::GET, "/v1/events", Access::Viewer),
         (Self::FollowEvents, Method::GET, "/v1/events/follow", Access::Viewer),
@@ -111,6 +112,7 @@ impl Route {
         (Self::Check, Method::POST, "/v1/check", Access::Local),
         (Self::Push, Method::POST, "/v1/push", Access::Local),
         (Self::Output, Method::GET, "/v1/output/{instance}", Access::Operator),
+        (Self::Logs, Method::GET, "/v1/logs/{instance}", Access::Operator),
         (Self::Shim, Method::POST, "/v1/shim", Access::Local),
         (Self::Shutdown, Method::POST, "/v1/shutdown", Access::Local),
         (Self::Join, Method::POST, "/v1/join", Access::Anyone),
@@ -129,6 +131,11 @@ impl Route {
         (Self::OpenConsole, Method::POST, "/v1/guests/{guest}/console", Access::Operator),
         (Self::SendKeys, Method::POST, "/v1/consoles/{id}", Access::Operator),
     ];
+}
+
+/// The token in the `Authorization` header of a request.
+pub fn bearer_token(headers: &HeaderMap) -> Option<String> {
+    headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ").map(|token| token.trim().to_owned())
 }
 
 /// Whether a caller may use a route that needs `required_access`. `caller` is None if the request has no valid token.

@@ -16,8 +16,8 @@ use crate::report::status::UnreplicatedLocalState;
 use crate::transport::guest_console::OpenConsole;
 use crate::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
-    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall,
-    ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
+    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, PushRequest, PushView,
+    ShimCall, ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
 use axum::body::Bytes;
 use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
@@ -94,12 +94,20 @@ pub trait InspectBackend: ClusterBackend {
     /// Runs `git blame` for these positions (`file:line:column`) in the target. The result may be incomplete if that
     /// takes too long.
     fn blame_lines(&self, locations: BTreeSet<String>) -> impl Future<Output = Vec<LineCommit>> + Send;
-    /// The last output of the instance's agent on a node. If `node` is None, the local node is meant.
+    /// The last output of the instance's agent on a node. If `node` is None, the local node is meant, unless the
+    /// instance has failed on another node and was only probed here.
     fn output(
         &self,
         instance: InstanceId,
         node: Option<NodeId>,
     ) -> impl Future<Output = BackendResult<OutputView>> + Send;
+    /// The last lines of a service's logs. If `node` is None, they come from the nodes on which it runs or last ran.
+    fn logs(
+        &self,
+        name: InstanceId,
+        node: Option<NodeId>,
+        line_count: u16,
+    ) -> impl Future<Output = BackendResult<LogsView>> + Send;
     /// The replicated state without secrets, as a State document for `hafen plan --state` and bug reports.
     fn export(&self) -> impl Future<Output = BackendResult<Vec<u8>>> + Send;
 }

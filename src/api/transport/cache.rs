@@ -24,12 +24,21 @@ pub struct ApiCache {
     /// Incremented whenever the status may have changed.
     change_counter: watch::Sender<u64>,
     /// The web console sessions that this node could not store in the Raft log.
-    pub(super) local_sessions: Mutex<Sessions>,
+    pub(super) local_sessions: Arc<Mutex<Sessions>>,
     failure_simulations: tokio::sync::Mutex<FailureSimulationCache>,
     status: tokio::sync::Mutex<Option<Arc<CachedStatus>>>,
 }
 
 impl ApiCache {
+    /// A cache for another view of the same node. It shares the sessions and the invalidations, but no responses.
+    pub fn sibling(&self) -> Self {
+        Self {
+            change_counter: self.change_counter.clone(),
+            local_sessions: Arc::clone(&self.local_sessions),
+            ..Self::default()
+        }
+    }
+
     /// Marks the cached status as stale, and wakes the open pages and streams.
     pub fn invalidate(&self) {
         self.change_counter.send_modify(|count| *count += 1);

@@ -133,6 +133,9 @@ impl InspectBackend for FakeBackend {
     async fn output(&self, _instance: InstanceId, _: Option<NodeId>) -> Result<OutputView, ApiError> {
         unsupported()
     }
+    async fn logs(&self, _: InstanceId, _: Option<NodeId>, _: u16) -> Result<LogsView, ApiError> {
+        unsupported()
+    }
     async fn export(&self) -> Result<Vec<u8>, ApiError> {
         Ok(vec![0, 255])
     }

@@ -18,6 +18,7 @@ mod edit;
 mod fmt;
 mod guests;
 mod history;
+mod logs;
 mod overview;
 mod plan;
 mod problem;
@@ -38,6 +39,7 @@ pub use edit::{EditRequest, EditView, TextView};
 pub use fmt::{FormattedFile, FormattedResult, FormattedView};
 pub use guests::{DiskView, GuestView, GuestsView};
 pub use history::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
+pub use logs::{LogLine, LogsView, ResourceLog};
 pub use overview::{
     CapacityView, LossAnswer, LossesView, MapNode, MapRow, MapView, Mark, Marks, OverviewView, ProblemView, StepView,
     TimedAction,
@@ -107,6 +109,7 @@ kinds!(
     CommentKind = Comment,
     PushKind = Push,
     OutputKind = Output,
+    LogsKind = Logs,
     ErrorKind = Error,
     SimulationKind = Simulation,
     SurvivalKind = Survival,
@@ -144,6 +147,7 @@ pub fn schemas() -> Vec<(&'static str, schemars::Schema)> {
         ("key", schemars::schema_for!(KeyView)),
         ("push", schemars::schema_for!(PushView)),
         ("output", schemars::schema_for!(OutputView)),
+        ("logs", schemars::schema_for!(LogsView)),
         ("simulation", schemars::schema_for!(SimulationView)),
         ("survival", schemars::schema_for!(SurvivalView)),
         ("formatted", schemars::schema_for!(FormattedView)),

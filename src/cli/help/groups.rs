@@ -18,6 +18,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
             "events",
             "history",
             "output",
+            "logs",
             "wait",
             "restart",
             "stop",

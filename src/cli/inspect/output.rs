@@ -8,8 +8,9 @@ use hafen_api::types::OutputView;
 
 /// Show what a resource's agent printed last on this node
 ///
-/// Only the node that ran the agent has its output. For a group or clone, the command shows the member or replica that
-/// failed last.
+/// If the resource has failed on another node and has not run on this one, the output comes from that node. For a group
+/// or clone, the command shows the member or replica that failed last. For a systemd unit that failed, it shows the
+/// exit status and the last lines of the journal.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen output db

@@ -9,6 +9,7 @@ use super::refusal::PushRefusal;
 use super::revision::read_manifests;
 use crate::shared::Daemon;
 use hafen_api::report::planned::{plan_id, plan_view};
+use hafen_api::transport::backend::ClusterBackend;
 use hafen_api::types::{CheckView, PlanView, PushRequest};
 use hafen_api::{ApiError, ErrorCode};
 use hafen_manifest::codes::Code;
@@ -61,15 +62,20 @@ impl CheckedManifests {
     }
 }
 
-/// Checks manifests as if they were pushed now.
-pub(crate) async fn check_manifest_tree(daemon: &Daemon, tree: SourceTree, options: &PushOptions) -> CheckedManifests {
+/// Checks manifests as if they were pushed now. `backend` has the state that the caller may read.
+pub(crate) async fn check_manifest_tree(
+    daemon: &Daemon,
+    backend: &impl ClusterBackend,
+    tree: SourceTree,
+    options: &PushOptions,
+) -> CheckedManifests {
     let agent_names = manifest::referenced_agents(&tree.files);
     let catalogue = daemon.runner().catalogue().read(&agent_names).await;
     let loaded_manifests = check_availability_requirements(manifest::load_source_tree(&tree, &catalogue)).await;
     let Some(spec) = loaded_manifests.spec else {
         return CheckedManifests { diagnostics: loaded_manifests.diagnostics, ..CheckedManifests::default() };
     };
-    let state = daemon.log().state();
+    let state = backend.state();
     let mut plan = plan_view(&spec, &state);
     match diff_with_target(daemon, &tree.files).await {
         Ok(diff) => plan.changes = diff.changes,
@@ -107,7 +113,7 @@ pub(crate) async fn check_pushed_revision(daemon: &Daemon, request: &PushRequest
         Err(GitError::Aborted(error)) => return Err(ApiError::internal(error)),
     };
 
-    let mut manifests = check_manifest_tree(daemon, content.tree, &options).await;
+    let mut manifests = check_manifest_tree(daemon, daemon, content.tree, &options).await;
     if manifests.refusal.is_none()
         && let Some(spec) = &manifests.spec
     {

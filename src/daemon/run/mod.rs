@@ -172,7 +172,7 @@ fn start_heartbeats(
 fn serve_network(daemon: &Arc<Daemon>, data_dir: &Path, listeners: Vec<TcpListener>) -> Result<(), DaemonError> {
     let bound_addresses = listeners.iter().filter_map(|listener| Some(listener.local_addr().ok()?.ip())).collect();
     let tls_config = net::tls::server_config(&daemon.parts.identity)?;
-    let router = routes::node_routes(daemon.clone()).merge(backend::remote_routes(daemon.clone()));
+    let router = routes::node_routes(daemon.clone()).merge(crate::serve::viewer::remote_routes(daemon.clone()));
     let shutdown = daemon.shutdown_token().clone();
     let serve_listener = move |listener| {
         tokio::spawn(net::serve(listener, tls_config.clone(), router.clone(), shutdown.clone()));

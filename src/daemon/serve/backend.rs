@@ -12,7 +12,6 @@ use hafen_api::transport::secrets::{self, GitServerSecretError};
 
 use crate::DaemonError;
 use crate::shared::{Daemon, lock};
-use axum::Router;
 use hafen_api::operate::{self, fence_check, fencing};
 use hafen_api::report::planned::predict;
 use hafen_api::report::verdicts;
@@ -22,10 +21,10 @@ use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::transport::socket;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
-    FenceView, HistoryView, LineCommit, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall, ShimView,
-    ShutdownKind, SignatureView, TextView, VerdictView, WhyView,
+    FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, PushRequest, PushView, ShimCall,
+    ShimView, ShutdownKind, SignatureView, TextView, VerdictView, WhyView,
 };
-use hafen_api::{ApiError, ApiListener, Caller, ErrorCode, UnreplicatedLocalState, Webhooks, router};
+use hafen_api::{ApiError, Caller, ErrorCode, UnreplicatedLocalState, Webhooks};
 use hafen_manifest::{SourceFile, SourceTree};
 use hafen_model::{DeviceId, InstanceId, LogIndex, NodeId, ResourceId, Revision};
 use hafen_net::{self as net};
@@ -45,11 +44,6 @@ use tokio_util::sync::CancellationToken;
 const FENCE_CHECK_TIMEOUT: Duration = Duration::from_secs(50);
 
 type BackendResult<T> = Result<T, ApiError>;
-
-/// The routes on the cluster's port that need a token or a session.
-pub(crate) fn remote_routes(daemon: Arc<Daemon>) -> Router {
-    router(Arc::clone(&daemon), ApiListener::Network).merge(hafen_console::router(daemon))
-}
 
 /// Opens the local socket and serves it in the background.
 pub(crate) async fn serve_socket(
@@ -112,6 +106,31 @@ impl ClusterBackend for Daemon {
     }
 }
 
+impl Daemon {
+    /// The problems that only this node's reconciler knows. They may quote an agent.
+    pub(super) fn reconciler_problems(&self) -> Vec<String> {
+        self.parts.reconciler_status.borrow().problem_messages.clone()
+    }
+
+    /// What degrades the cluster's health. The arguments are all inputs that may quote an agent.
+    pub(super) fn conditions_of(&self, state: &State, reconciler_problems: Vec<String>) -> Vec<String> {
+        let mut conditions: Vec<String> = lock(&self.status_problems).values().cloned().collect();
+        let now_ms = {
+            let reconciler_status = self.parts.reconciler_status.borrow();
+            conditions.extend(reconciler_problems);
+            conditions.extend(
+                reconciler_status.lagging_nodes.iter().map(|lag| lag.status_message(net::clock::time_since_boot())),
+            );
+            conditions.extend(reconciler_status.clock_warnings.iter().cloned());
+            let (log_clock_ms, seen_at) = reconciler_status.log_clock_sample;
+            hafen_api::operate::advance_log_clock(log_clock_ms, net::clock::time_since_boot().saturating_sub(seen_at))
+        };
+        conditions.extend(verdicts::degraded_health_messages(state, now_ms));
+        conditions.extend(self.parts.agent_outputs.warnings());
+        conditions
+    }
+}
+
 impl StatusBackend for Daemon {
     fn links(&self) -> Vec<LinkView> {
         let contacts = self.parts.heartbeats.contacts();
@@ -140,20 +159,7 @@ impl StatusBackend for Daemon {
     }
 
     fn conditions(&self) -> Vec<String> {
-        let mut conditions: Vec<String> = lock(&self.status_problems).values().cloned().collect();
-        let now_ms = {
-            let reconciler_status = self.parts.reconciler_status.borrow();
-            conditions.extend(reconciler_status.problem_messages.iter().cloned());
-            conditions.extend(
-                reconciler_status.lagging_nodes.iter().map(|lag| lag.status_message(net::clock::time_since_boot())),
-            );
-            conditions.extend(reconciler_status.clock_warnings.iter().cloned());
-            let (log_clock_ms, seen_at) = reconciler_status.log_clock_sample;
-            hafen_api::operate::advance_log_clock(log_clock_ms, net::clock::time_since_boot().saturating_sub(seen_at))
-        };
-        conditions.extend(verdicts::degraded_health_messages(&self.log().state(), now_ms));
-        conditions.extend(self.parts.agent_outputs.warnings());
-        conditions
+        self.conditions_of(&self.log().state(), self.reconciler_problems())
     }
 
     fn device_checks(&self) -> Arc<BTreeMap<DeviceId, reconcile::DeviceCheckResult>> {
@@ -178,11 +184,13 @@ impl StatusBackend for Daemon {
 
 impl InspectBackend for Daemon {
     async fn why(&self, resource: ResourceId, why_not_node: Option<NodeId>) -> BackendResult<WhyView> {
-        super::why::why(self, resource, why_not_node).await
+        let reconciler_status = self.parts.reconciler_status.clone();
+        let graph = move || reconciler_status.borrow().action_graph.clone();
+        super::why::why(self, self, graph, resource, why_not_node).await
     }
 
     async fn why_event(&self, index: LogIndex) -> BackendResult<EventWhyView> {
-        super::why::why_event(self, index).await
+        super::why::why_event(self, self, index).await
     }
 
     async fn blame_lines(&self, locations: BTreeSet<String>) -> Vec<LineCommit> {
@@ -190,10 +198,14 @@ impl InspectBackend for Daemon {
     }
 
     async fn output(&self, instance: InstanceId, node: Option<NodeId>) -> BackendResult<OutputView> {
-        match node.filter(|node| *node != self.node_config().name) {
-            Some(node) => outputs::fetch_remote_agent_output(self, &instance, &node).await,
-            None => outputs::local_agent_output(self, instance),
+        match node {
+            Some(node) => outputs::agent_output_on(self, instance, &node).await,
+            None => outputs::most_relevant_agent_output(self, instance).await,
         }
+    }
+
+    async fn logs(&self, name: InstanceId, node: Option<NodeId>, line_count: u16) -> BackendResult<LogsView> {
+        super::logs::logs(self, name, node, line_count).await
     }
 
     async fn export(&self) -> BackendResult<Vec<u8>> {
@@ -259,8 +271,7 @@ impl OperateBackend for Daemon {
 
 impl DeployBackend for Daemon {
     async fn check(&self, request: CheckRequest) -> BackendResult<CheckView> {
-        let tree = SourceTree { files: source_files(request), ..SourceTree::default() };
-        Ok(check::check_manifest_tree(self, tree, &PushOptions::default()).await.view())
+        Ok(check::check_manifest_tree(self, self, source_tree(request), &PushOptions::default()).await.view())
     }
 
     async fn diff(&self, request: CheckRequest) -> BackendResult<DiffView> {
@@ -341,6 +352,10 @@ impl LocalBackend for Daemon {
         let result = self.parts.events.send(reconcile::NodeEvent::Stop);
         result.map_err(|_| ApiError::new(ErrorCode::Internal, "the daemon is ending already"))
     }
+}
+
+pub(super) fn source_tree(request: CheckRequest) -> SourceTree {
+    SourceTree { files: source_files(request), ..SourceTree::default() }
 }
 
 fn source_files(request: CheckRequest) -> Vec<SourceFile> {

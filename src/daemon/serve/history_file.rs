@@ -32,7 +32,9 @@ pub(crate) async fn record_history(daemon: Arc<Daemon>, data_dir: PathBuf) {
     let file =
         HistoryFile { daemon: Arc::clone(&daemon), path: data_dir.join(HISTORY_FILE_NAME), stored_delta_count: None };
     let mut task = tokio::task::spawn_blocking(move || {
-        file.daemon.event_store.restore(file.load());
+        let history = file.load();
+        file.daemon.viewer_event_store.restore(history.redacted());
+        file.daemon.event_store.restore(history);
         file
     });
     while let Ok(mut file) = task.await {
@@ -69,7 +71,9 @@ impl HistoryFile {
         let event_store = &self.daemon.event_store;
         let index = event_store.applied_index();
         let resource_statuses = map::resource_statuses_by_node(&self.daemon.log().state());
-        if !event_store.record_history(index, &resource_statuses, self.daemon.log_clock_ms()) {
+        let now_ms = self.daemon.log_clock_ms();
+        self.daemon.viewer_event_store.record_history(index, &resource_statuses, now_ms);
+        if !event_store.record_history(index, &resource_statuses, now_ms) {
             return;
         }
         self.daemon.api_cache.invalidate();

@@ -9,8 +9,8 @@ use hafen_api::{ApiError, ErrorCode, operate};
 use hafen_model::compat;
 use hafen_model::duration;
 use hafen_model::{ActionKind, AgentOutcome, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, ResourceId};
-use hafen_state::State;
 use hafen_state::port::Log;
+use hafen_state::{ClaimKey, OperationHistory, State};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -104,17 +104,50 @@ impl AgentOutputs {
     }
 }
 
+/// The last output of an instance's agent on a node.
+pub(crate) async fn agent_output_on(
+    daemon: &Daemon,
+    instance: InstanceId,
+    node: &NodeId,
+) -> Result<OutputView, ApiError> {
+    if *node == daemon.node_config().name {
+        return local_agent_output(daemon, instance);
+    }
+    fetch_remote_agent_output(daemon, &instance, node).await
+}
+
+/// The last output on this node. If the agent has at most probed here, and the instance has failed on another node, it
+/// is the output of that node: a probe says nothing about the failure.
+pub(crate) async fn most_relevant_agent_output(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, ApiError> {
+    let state = daemon.log().state();
+    let members = members_of(&state, &instance.resource);
+    let local_run = daemon.parts.agent_outputs.find(&instance, &members);
+    if local_run.is_none_or(|(run, _)| run.request.kind == ActionKind::Probe)
+        && let Some((key, record)) = latest_remote_record(&state, &instance, &members, &daemon.node_config().name)
+        && record.fail_count > 0
+        && let Ok(view) = fetch_remote_agent_output(daemon, &key.instance, &key.node).await
+    {
+        return Ok(view);
+    }
+    local_agent_output(daemon, instance)
+}
+
+fn members_of<'a>(state: &'a State, resource: &'a ResourceId) -> Vec<&'a ResourceId> {
+    state.spec().map_or_else(|| vec![resource], |spec| spec.primitives_of(resource))
+}
+
 /// The last output of an instance's agent on this node.
 pub(crate) fn local_agent_output(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, ApiError> {
     let state = daemon.log().state();
-    let members = match state.spec() {
-        Some(spec) => spec.primitives_of(&instance.resource),
-        None => vec![&instance.resource],
-    };
+    let members = members_of(&state, &instance.resource);
     let Some((run, others)) = daemon.parts.agent_outputs.find(&instance, &members) else {
         return Err(no_output_error(&state, &instance, &members, &daemon.node_config().name));
     };
+    let is_unit = matches!(run.request.definition.resource.agent, AgentRef::Systemd { .. });
     let status_text = match run.outcome.status {
+        // These OCF codes are hafen's own. They would be mistaken for the unit's exit status, which is in the output.
+        ExecStatus::Exited(1) if is_unit => "failed".into(),
+        ExecStatus::Exited(7) if is_unit => "not running".into(),
         ExecStatus::Exited(code) => format!("exit status {code}"),
         ExecStatus::TimedOut => format!("timed out after {}", duration::format(run.request.timeout)),
         ExecStatus::NotInstalled => "not installed".into(),
@@ -136,7 +169,7 @@ pub(crate) fn local_agent_output(daemon: &Daemon, instance: InstanceId) -> Resul
 }
 
 /// Asks another node for the output of an agent.
-pub(crate) async fn fetch_remote_agent_output(
+async fn fetch_remote_agent_output(
     daemon: &Daemon,
     instance: &InstanceId,
     node: &NodeId,
@@ -159,17 +192,27 @@ pub(crate) fn no_output_error(
     if let Err(error) = operate::resolve_resource(state, name.resource.as_str()) {
         return error;
     }
-    let remote_records =
-        state.history.iter().filter(|(key, _)| &key.node != this_node).filter(|(key, _)| match name.number {
-            Some(_) => key.instance == *name,
-            None => members.contains(&&key.instance.resource),
-        });
-    let latest_record = remote_records.max_by_key(|(_, record)| (record.fail_count > 0, record.at_ms));
+    let latest_record = latest_remote_record(state, name, members, this_node);
     let message = format!("no agent of `{name}` ran on {this_node} since its daemon started");
     ApiError::new(ErrorCode::NoSuchObject, message).hint(match latest_record {
         Some((key, _)) => format!("`hafen output {}` on {} may have it", key.instance, key.node),
         None => "`hafen status` shows on which node it runs".to_owned(),
     })
+}
+
+/// The record of the last failure on another node, or else of the last operation there.
+fn latest_remote_record<'a>(
+    state: &'a State,
+    name: &InstanceId,
+    members: &[&ResourceId],
+    this_node: &NodeId,
+) -> Option<(&'a ClaimKey, &'a OperationHistory)> {
+    let remote_records =
+        state.history.iter().filter(|(key, _)| &key.node != this_node).filter(|(key, _)| match name.number {
+            Some(_) => key.instance == *name,
+            None => members.contains(&&key.instance.resource),
+        });
+    remote_records.max_by_key(|(_, record)| (record.fail_count > 0, record.at_ms))
 }
 
 #[cfg(test)]

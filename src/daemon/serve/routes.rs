@@ -1,7 +1,7 @@
 //! The HTTP routes that other nodes call, for example for Raft and git objects. Only members of the cluster may use
 //! them.
 
-use super::{consoles, guests, outputs};
+use super::{consoles, guests, logs, outputs};
 use crate::compat;
 use crate::deploy::git::{GitError, run_git};
 use crate::deploy::{check_files, source_poller};
@@ -41,6 +41,7 @@ pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
         .route(consoles::OPEN_CONSOLE_ROUTE, post(open_console))
         .route(consoles::CONSOLE_INPUT_ROUTE, post(receive_console_input))
         .route(outputs::AGENT_OUTPUT_ROUTE, get(serve_agent_output))
+        .route(logs::JOURNAL_ROUTE, get(serve_journal))
         .route(source_poller::FETCH_REQUEST_ROUTE, post(receive_fetch_request))
         .route(
             source_poller::SOURCE_PROBLEM_ROUTE,
@@ -222,6 +223,10 @@ async fn serve_agent_output(State(daemon): State<Arc<Daemon>>, Path(instance): P
     let Ok(instance) = instance.parse() else { return StatusCode::BAD_REQUEST.into_response() };
     let result = outputs::local_agent_output(&daemon, instance);
     axum::Json(result.map_err(|error| outputs::NoOutputMessage(error.message))).into_response()
+}
+
+async fn serve_journal(State(daemon): State<Arc<Daemon>>, Path((resource, lines)): Path<(String, u16)>) -> Response {
+    axum::Json(logs::local_journal(&daemon, &resource.into(), lines).await).into_response()
 }
 
 fn git_error_response(error: GitError) -> Response {

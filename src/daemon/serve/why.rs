@@ -17,6 +17,7 @@ use crate::shared::Daemon;
 use hafen_api::report::text::parse_file_and_line;
 use hafen_api::report::verdicts;
 use hafen_api::report::why::chain;
+use hafen_api::transport::backend::ClusterBackend;
 use hafen_api::types::{ChainLink, EventWhyView, LineCommit, WhyView};
 use hafen_api::{ApiError, ErrorCode};
 use hafen_model::{LogIndex, NodeId, ResourceId, Revision};
@@ -24,6 +25,7 @@ use hafen_source::{CommitInfo, Repo};
 use hafen_state::port::Log;
 use hafen_state::{Event, EventKind};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The total time for computing the hypothetical plans that show what would make a service run on another node. One
@@ -38,13 +40,20 @@ const MAX_BLAMED_FILES: usize = 16;
 
 type WhyResult<T> = Result<T, ApiError>;
 
-/// All reasons for the placement of a resource.
-pub(crate) async fn why(daemon: &Daemon, resource: ResourceId, why_not_node: Option<NodeId>) -> WhyResult<WhyView> {
+/// All reasons for the placement of a resource. `backend` has the state and the events that the caller may read, and
+/// `graph` returns the plan for that state.
+pub(crate) async fn why(
+    daemon: &Daemon,
+    backend: &impl ClusterBackend,
+    graph: impl FnOnce() -> Arc<hafen_plan::Graph> + Send + 'static,
+    resource: ResourceId,
+    why_not_node: Option<NodeId>,
+) -> WhyResult<WhyView> {
     let mut cache = lock_blame_cache(daemon).await?;
-    let state = daemon.log().state();
-    let graph = daemon.graph();
-    let events = daemon.event_store.newest(usize::MAX);
+    let state = backend.state();
+    let events = backend.events().newest(usize::MAX);
     let task = tokio::task::spawn_blocking(move || {
+        let graph = graph();
         let spec = state.spec().ok_or_else(ApiError::no_manifests)?;
         let deadline = Instant::now() + WHAT_IF_PLANNING_BUDGET;
 
@@ -63,10 +72,14 @@ pub(crate) async fn why(daemon: &Daemon, resource: ResourceId, why_not_node: Opt
 }
 
 /// The causes of the events in one log entry.
-pub(crate) async fn why_event(daemon: &Daemon, index: LogIndex) -> WhyResult<EventWhyView> {
+pub(crate) async fn why_event(
+    daemon: &Daemon,
+    backend: &impl ClusterBackend,
+    index: LogIndex,
+) -> WhyResult<EventWhyView> {
     let mut cache = lock_blame_cache(daemon).await?;
-    let events = daemon.event_store.newest(usize::MAX);
-    let state = daemon.log().state();
+    let events = backend.events().newest(usize::MAX);
+    let state = backend.state();
     let spec = state.spec();
     let positions = events.iter().enumerate().filter(|(_, event)| event.index == index).map(|(position, _)| position);
     let cause_chains: Vec<Vec<ChainLink>> =

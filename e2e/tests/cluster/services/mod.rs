@@ -3,6 +3,7 @@
 mod clones;
 mod databases;
 mod files;
+mod logs;
 mod migration;
 mod notify;
 mod reload;

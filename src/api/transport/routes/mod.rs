@@ -4,7 +4,7 @@
 
 mod console;
 
-use super::access::{Access, ApiListener, AuthError, Caller, Route, forbidden_error, is_allowed};
+use super::access::{Access, ApiListener, AuthError, Caller, Route, bearer_token, forbidden_error, is_allowed};
 use super::backend::{
     AuthBackend, Backend, ClusterBackend, DeployBackend, InspectBackend, LocalBackend, OperateBackend, StatusBackend,
     WebhookBackend,
@@ -17,13 +17,13 @@ use crate::operate::confirm_off::ensure_node_is_silent;
 use crate::report::status;
 use crate::types::{
     ApiVersion, CheckRequest, CheckView, DiffView, EventView, EventWhyView, EventsKind, EventsView, FenceCheckRequest,
-    FenceCheckView, FenceRequest, FenceView, FileWhyView, HistoryView, OperateRequest, OperationKind, OperationView,
-    OutputView, PushRequest, PushView, ShimCall, ShimView, ShutdownRequest, StatusView, TokenRequest, TokenView,
-    WhyView,
+    FenceCheckView, FenceRequest, FenceView, FileWhyView, HistoryView, LogsView, OperateRequest, OperationKind,
+    OperationView, OutputView, PushRequest, PushView, ShimCall, ShimView, ShutdownRequest, StatusView, TokenRequest,
+    TokenView, WhyView,
 };
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Extension, Path, Query, Request, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
@@ -85,6 +85,7 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
         Route::Token => post(create_token::<B>),
         Route::Push => post(push::<B>),
         Route::Output => get(output::<B>),
+        Route::Logs => get(logs::<B>),
         Route::Shim => post(shim::<B>),
         Route::Shutdown => post(shutdown::<B>),
         Route::Join => post(join::<B>),
@@ -152,10 +153,6 @@ async fn wait_until_token_invalid<B: AuthBackend>(backend: Arc<B>, token: String
     while backend.authenticate_bearer(&token).await.is_ok() {
         tokio::time::sleep(TOKEN_REVALIDATION_INTERVAL).await;
     }
-}
-
-fn bearer_token(headers: &HeaderMap) -> Option<String> {
-    headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ").map(|token| token.trim().to_owned())
 }
 
 /// The present status, as this node knows it.
@@ -399,10 +396,28 @@ async fn output<B: InspectBackend>(
     Path(instance): Path<String>,
     Query(query): Query<OutputQuery>,
 ) -> Result<Json<OutputView>, ApiError> {
-    let instance_id: InstanceId = instance.parse().map_err(|_| {
-        ApiError::new(ErrorCode::Usage, format!("`{instance}` is not a resource or a copy like `web:0`"))
-    })?;
-    backend.output(instance_id, query.node).await.map(Json)
+    backend.output(parse_instance(&instance)?, query.node).await.map(Json)
+}
+
+#[derive(Deserialize)]
+struct LogsQuery {
+    node: Option<NodeId>,
+    lines: Option<u16>,
+}
+
+async fn logs<B: InspectBackend>(
+    State(backend): State<Arc<B>>,
+    Path(instance): Path<String>,
+    Query(query): Query<LogsQuery>,
+) -> Result<Json<LogsView>, ApiError> {
+    let line_count = query.lines.unwrap_or(LogsView::DEFAULT_LINE_COUNT).clamp(1, LogsView::MAX_LINE_COUNT);
+    backend.logs(parse_instance(&instance)?, query.node, line_count).await.map(Json)
+}
+
+fn parse_instance(instance: &str) -> Result<InstanceId, ApiError> {
+    instance
+        .parse()
+        .map_err(|_| ApiError::new(ErrorCode::Usage, format!("`{instance}` is not a resource or a copy like `web:0`")))
 }
 
 async fn shim<B: LocalBackend>(

@@ -1,0 +1,300 @@
+//! Serves viewers from a copy of the cluster's data that holds no output of agents.
+//!
+//! The API and the console are built twice: on the [`Daemon`] for operators, and on [`ViewerBackend`] for everybody
+//! else. A handler cannot show a viewer what its backend does not have, so a new route or page needs no filter.
+//!
+//! Invariant: a request reaches the daemon's own routes only with an operator's token or session. Both sets of routes
+//! still check the access that each route needs.
+
+use super::why;
+use crate::deploy::check;
+use crate::shared::{Daemon, lock};
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::Request;
+use axum::http::HeaderMap;
+use hafen_api::report::redaction::{redact_message, redact_output, redacted_state};
+use hafen_api::report::verdicts;
+use hafen_api::transport::access::{AuthError, bearer_token};
+use hafen_api::transport::backend::{
+    AuthBackend, ClusterBackend, DeployBackend, EditOutcome, GuestBackend, GuestConsoleKind, InspectBackend,
+    LocalBackend, OperateBackend, StatusBackend, WebhookBackend,
+};
+use hafen_api::transport::cache::ApiCache;
+use hafen_api::transport::events::EventStore;
+use hafen_api::transport::guest_console::OpenConsole;
+use hafen_api::transport::secrets::GitServerSecretError;
+use hafen_api::types::{
+    CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
+    FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, PushRequest, PushView, ShimCall,
+    ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
+};
+use hafen_api::{Access, ApiError, ApiListener, Caller, UnreplicatedLocalState, Webhooks};
+use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
+use hafen_plan::Graph;
+use hafen_state::node_local::DeviceCheckResult;
+use hafen_state::port::{Applied, Leadership, ProposeError};
+use hafen_state::{Command, State};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, OnceLock};
+use tower::ServiceExt;
+
+type BackendResult<T> = Result<T, ApiError>;
+
+/// The routes on the cluster's port that need a token or a session.
+pub(crate) fn remote_routes(daemon: Arc<Daemon>) -> Router {
+    let viewer_backend =
+        ViewerBackend { cache: daemon.api_cache.sibling(), snapshot: Mutex::default(), daemon: Arc::clone(&daemon) };
+    let viewer_routes = api_and_console(Arc::new(viewer_backend));
+    let operator_routes = api_and_console(Arc::clone(&daemon));
+    Router::new().fallback(move |request: Request| async move {
+        let routes = if is_operator(&daemon, request.headers()).await { operator_routes } else { viewer_routes };
+        routes.oneshot(request).await
+    })
+}
+
+fn api_and_console<B: hafen_api::Backend>(backend: Arc<B>) -> Router {
+    hafen_api::router(Arc::clone(&backend), ApiListener::Network).merge(hafen_console::router(backend))
+}
+
+async fn is_operator(daemon: &Daemon, headers: &HeaderMap) -> bool {
+    if let Some(token) = bearer_token(headers)
+        && daemon.authenticate_bearer(&token).await.is_ok_and(|caller| caller.access >= Access::Operator)
+    {
+        return true;
+    }
+    hafen_console::find_session(daemon, headers).is_some_and(|session| session.may_act)
+}
+
+/// The daemon as viewers see it. It also serves requests without a token, such as a join or a sign-in.
+struct ViewerBackend {
+    daemon: Arc<Daemon>,
+    cache: ApiCache,
+    snapshot: Mutex<Option<Arc<RedactedSnapshot>>>,
+}
+
+/// One state without the output of agents, and the plan for it.
+struct RedactedSnapshot {
+    original: Arc<State>,
+    state: Arc<State>,
+    graph: OnceLock<Arc<Graph>>,
+}
+
+impl RedactedSnapshot {
+    /// The daemon's own plan quotes failures in its reasons, so viewers get a plan that is computed from their state.
+    fn graph(&self) -> Arc<Graph> {
+        let plan = || self.state.spec().map(|spec| hafen_plan::order(spec, &self.state)).unwrap_or_default();
+        Arc::clone(self.graph.get_or_init(|| Arc::new(plan())))
+    }
+}
+
+impl ViewerBackend {
+    fn snapshot(&self) -> Arc<RedactedSnapshot> {
+        let mut cached_snapshot = lock(&self.snapshot);
+        let original = self.daemon.state();
+        cached_snapshot.take_if(|snapshot| !Arc::ptr_eq(&snapshot.original, &original));
+        Arc::clone(cached_snapshot.get_or_insert_with(|| {
+            Arc::new(RedactedSnapshot { state: Arc::new(redacted_state(&original)), original, graph: OnceLock::new() })
+        }))
+    }
+}
+
+fn forbidden<T>() -> BackendResult<T> {
+    Err(hafen_api::transport::access::forbidden_error(Access::Operator, None))
+}
+
+impl ClusterBackend for ViewerBackend {
+    fn node(&self) -> NodeId {
+        self.daemon.node()
+    }
+
+    fn state(&self) -> Arc<State> {
+        Arc::clone(&self.snapshot().state)
+    }
+
+    fn leadership(&self) -> Leadership {
+        self.daemon.leadership()
+    }
+
+    fn contacts(&self) -> hafen_net::HeartbeatContacts {
+        self.daemon.contacts()
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.daemon.wall_ms()
+    }
+
+    fn log_clock_ms(&self) -> u64 {
+        self.daemon.log_clock_ms()
+    }
+
+    fn cache(&self) -> &ApiCache {
+        &self.cache
+    }
+
+    fn events(&self) -> &EventStore {
+        &self.daemon.viewer_event_store
+    }
+
+    /// Signing in and signing out need this.
+    async fn propose(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
+        self.daemon.propose(commands).await
+    }
+}
+
+impl StatusBackend for ViewerBackend {
+    fn links(&self) -> Vec<LinkView> {
+        self.daemon.links()
+    }
+
+    fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
+        let snapshot = self.snapshot();
+        let Some(spec) = snapshot.state.spec() else { return BTreeMap::new() };
+        verdicts::verdict_views(spec, &snapshot.state, &snapshot.graph())
+    }
+
+    fn conditions(&self) -> Vec<String> {
+        let mut reconciler_problems = self.daemon.reconciler_problems();
+        reconciler_problems.iter_mut().for_each(redact_message);
+        self.daemon.conditions_of(&self.state(), reconciler_problems)
+    }
+
+    fn device_checks(&self) -> Arc<BTreeMap<DeviceId, DeviceCheckResult>> {
+        let mut checks = Arc::unwrap_or_clone(self.daemon.device_checks());
+        checks.values_mut().filter_map(|check| check.error.as_mut()).for_each(redact_output);
+        Arc::new(checks)
+    }
+
+    fn unreplicated_state(&self) -> UnreplicatedLocalState {
+        self.daemon.unreplicated_state()
+    }
+
+    fn signature(&self, revision: &Revision) -> Option<SignatureView> {
+        self.daemon.signature(revision)
+    }
+}
+
+impl InspectBackend for ViewerBackend {
+    async fn why(&self, resource: ResourceId, why_not_node: Option<NodeId>) -> BackendResult<WhyView> {
+        let snapshot = self.snapshot();
+        why::why(&self.daemon, self, move || snapshot.graph(), resource, why_not_node).await
+    }
+
+    async fn why_event(&self, index: LogIndex) -> BackendResult<EventWhyView> {
+        why::why_event(&self.daemon, self, index).await
+    }
+
+    async fn blame_lines(&self, locations: BTreeSet<String>) -> Vec<LineCommit> {
+        self.daemon.blame_lines(locations).await
+    }
+
+    async fn output(&self, _: InstanceId, _: Option<NodeId>) -> BackendResult<OutputView> {
+        forbidden()
+    }
+
+    async fn logs(&self, _: InstanceId, _: Option<NodeId>, _: u16) -> BackendResult<LogsView> {
+        forbidden()
+    }
+
+    async fn export(&self) -> BackendResult<Vec<u8>> {
+        forbidden()
+    }
+}
+
+impl DeployBackend for ViewerBackend {
+    async fn check(&self, request: CheckRequest) -> BackendResult<CheckView> {
+        let tree = super::backend::source_tree(request);
+        Ok(check::check_manifest_tree(&self.daemon, self, tree, &Default::default()).await.view())
+    }
+
+    async fn history(&self, limit: usize) -> BackendResult<HistoryView> {
+        self.daemon.history(limit).await
+    }
+
+    async fn diff(&self, _: CheckRequest) -> BackendResult<DiffView> {
+        forbidden()
+    }
+
+    async fn check_push(&self, _: PushRequest) -> BackendResult<CheckView> {
+        forbidden()
+    }
+
+    async fn push(&self, _: PushRequest, _: Caller) -> BackendResult<PushView> {
+        forbidden()
+    }
+
+    async fn read_file(&self, _: Revision, _: String) -> BackendResult<TextView> {
+        forbidden()
+    }
+
+    async fn edit(&self, _: EditRequest, _: Caller) -> BackendResult<EditOutcome> {
+        forbidden()
+    }
+}
+
+impl AuthBackend for ViewerBackend {
+    async fn create_token(&self, _: TokenRequest, _: Caller) -> BackendResult<TokenView> {
+        forbidden()
+    }
+
+    async fn authenticate_bearer(&self, token: &str) -> Result<Caller, AuthError> {
+        self.daemon.authenticate_bearer(token).await
+    }
+
+    async fn join(&self, request: Vec<u8>) -> BackendResult<Vec<u8>> {
+        self.daemon.join(request).await
+    }
+
+    fn address_and_fingerprint(&self) -> BackendResult<(SocketAddr, Digest)> {
+        self.daemon.address_and_fingerprint()
+    }
+}
+
+impl WebhookBackend for ViewerBackend {
+    fn notify_git_source_changed(&self) {
+        self.daemon.notify_git_source_changed();
+    }
+
+    fn webhooks(&self) -> &Webhooks {
+        self.daemon.webhooks()
+    }
+
+    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, GitServerSecretError> {
+        self.daemon.webhook_secret().await
+    }
+}
+
+impl OperateBackend for ViewerBackend {
+    async fn predict(&self, _: Vec<Command>) -> BackendResult<PlanView> {
+        forbidden()
+    }
+
+    async fn fence(&self, _: FenceRequest, _: Caller) -> BackendResult<FenceView> {
+        forbidden()
+    }
+
+    async fn fence_check(&self, _: FenceCheckRequest) -> BackendResult<FenceCheckView> {
+        forbidden()
+    }
+}
+
+impl GuestBackend for ViewerBackend {
+    async fn open_console(&self, _: ResourceId, _: GuestConsoleKind, _: Caller) -> BackendResult<OpenConsole> {
+        forbidden()
+    }
+
+    async fn send_keys(&self, _: String, _: Bytes) -> BackendResult<()> {
+        forbidden()
+    }
+}
+
+impl LocalBackend for ViewerBackend {
+    async fn shim(&self, _: ShimCall) -> BackendResult<ShimView> {
+        forbidden()
+    }
+
+    async fn shutdown(&self, _: ShutdownKind) -> BackendResult<()> {
+        forbidden()
+    }
+}
