@@ -5,6 +5,7 @@
 
 use hafen_api::client::ClientError;
 use hafen_api::{ApiError, ErrorCode};
+use hafen_model::{Diagnostic, Severity};
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
@@ -60,8 +61,13 @@ pub const EXIT_CODES_HELP: &str = "Exit codes:
 
 The manual: /usr/share/doc/hafen/install.md and the pages beside it.";
 
-/// The hint that follows a list of findings.
-pub const EXPLAIN_COMMAND_HINT: &str = "`hafen explain CODE` says more about a finding";
+/// The hint that follows a list of findings. It names the code of the first error.
+pub fn explain_command_hint(findings: &[Diagnostic]) -> String {
+    match findings.iter().min_by_key(|finding| finding.severity != Severity::Error) {
+        Some(finding) => format!("`hafen explain {}` says more about this finding", finding.code),
+        None => "`hafen validate` lists the findings".to_owned(),
+    }
+}
 
 /// The reason why a command failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,8 +109,9 @@ impl CliError {
         Self::result_unknown(format!("failed to write `{}`: {error}", path.display()))
     }
     /// The error for invalid manifests. `consequence` completes the sentence "the manifests are not valid, so …".
-    pub fn invalid_manifests(consequence: &str) -> Self {
-        Self::result_unknown(format!("the manifests are not valid, so {consequence}")).hint(EXPLAIN_COMMAND_HINT)
+    pub fn invalid_manifests(consequence: &str, findings: &[Diagnostic]) -> Self {
+        Self::result_unknown(format!("the manifests are not valid, so {consequence}"))
+            .hint(explain_command_hint(findings))
     }
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hints.push(hint.into());

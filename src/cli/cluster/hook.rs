@@ -10,7 +10,7 @@
 
 use crate::CliContext;
 use crate::author::plan;
-use crate::error::{CliError, CliErrorKind, EXPLAIN_COMMAND_HINT, Exit};
+use crate::error::{CliError, CliErrorKind, Exit, explain_command_hint};
 use crate::print::{changes, diagnostics, term};
 use hafen_api::client::{Client, ClientError};
 use hafen_api::types::{CheckView, PushAnswer, PushRequest, PushView};
@@ -75,7 +75,9 @@ async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
     let check_result = check_pushed_commit(client, revision, update.old.as_ref(), &options, &repo).await?;
     show_findings(&check_result, &repo, revision);
     if check_result.has_errors() {
-        return Err(push_refused_error("the manifests are not valid").hint(EXPLAIN_COMMAND_HINT));
+        return Err(
+            push_refused_error("the manifests are not valid").hint(explain_command_hint(&check_result.diagnostics))
+        );
     }
     if let Some(plan_view) = &check_result.plan {
         term::print_stderr(plan::format_text(plan_view, changes::Detail::Concise).trim_end());

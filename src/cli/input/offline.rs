@@ -109,7 +109,7 @@ pub fn load_for_planning(
     let loaded = manifest::load_for_purpose(Purpose::Plan, files, &AgentCatalogue::default());
     let Some(spec) = loaded.spec else {
         diagnostics::print_errors(&loaded.diagnostics);
-        return Err(CliError::invalid_manifests(consequence));
+        return Err(CliError::invalid_manifests(consequence, &loaded.diagnostics));
     };
     let warning_count = diagnostics::count_with_severity(&loaded.diagnostics, Severity::Warning);
     if warning_count > 0 {

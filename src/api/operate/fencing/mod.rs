@@ -177,7 +177,9 @@ pub(crate) fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), 
 fn ensure_ready_for_fence_test(state: &State, name: &NodeId, node: &NodeState) -> Result<(), ApiError> {
     if node.membership != Membership::Online {
         let message = format!("{name} is {}, not Online: a test ends with its return", node.membership.as_str());
-        return Err(ApiError::new(ErrorCode::Unsafe, message).hint("`hafen fence NODE` powers it off all the same"));
+        return Err(
+            ApiError::new(ErrorCode::Unsafe, message).hint(format!("`hafen fence {name}` powers it off all the same"))
+        );
     }
     if let Some((key, _)) = state.claims_on(name).next() {
         return Err(ApiError::new(ErrorCode::Unsafe, format!("{name} still runs {}", key.instance))

@@ -55,7 +55,7 @@ fn a_test_needs_a_drained_node_that_is_up() {
     cluster.suspect("n2");
     expect![[r#"
         Unsafe: n2 is Suspect, not Online: a test ends with its return
-        hint: `hafen fence NODE` powers it off all the same"#]]
+        hint: `hafen fence n2` powers it off all the same"#]]
     .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Test, None)));
 }
 

@@ -101,7 +101,7 @@ pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError
         if args.output == PlanFormat::Json {
             term::print_json(&check_result)?;
         }
-        return Err(CliError::invalid_manifests("there is no plan"));
+        return Err(CliError::invalid_manifests("there is no plan", &check_result.diagnostics));
     };
     write_plan(args, plan)?;
     exit_code_for_daemon_plan(&check_result, plan, &args.fail_on)

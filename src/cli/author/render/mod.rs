@@ -5,7 +5,7 @@
 
 mod node;
 
-use crate::error::{CliError, EXPLAIN_COMMAND_HINT, Exit};
+use crate::error::{CliError, Exit, explain_command_hint};
 use crate::input::manifest_dir;
 use crate::print::{diagnostics, term};
 use crate::{OutputFormat, OutputFormatArgs};
@@ -72,7 +72,8 @@ fn print_documents(args: &RenderArgs, sources: &[SourceFile]) -> Result<(), CliE
     let mut rendered = manifest::render_manifests(sources);
     if rendered.diagnostics.iter().any(diagnostics::is_error) {
         diagnostics::print_errors(&rendered.diagnostics);
-        return Err(CliError::result_unknown("the manifests cannot be put together").hint(EXPLAIN_COMMAND_HINT));
+        return Err(CliError::result_unknown("the manifests cannot be put together")
+            .hint(explain_command_hint(&rendered.diagnostics)));
     }
     if let Some(name) = &args.of {
         retain_documents_generated_from(&mut rendered.documents, name)?;
