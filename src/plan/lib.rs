@@ -31,7 +31,7 @@ mod target_checks;
 #[cfg(test)]
 mod testing;
 
-pub use diagnosis::{Diagnosis, Remedy, diagnose, failed_replicas};
+pub use diagnosis::{Diagnosis, Remedy, Setting, diagnose, failed_replicas};
 pub use explain::dry_run::{DryRun, DryRunRound};
 pub use explain::obstacles::{
     MissingAgent, ObstacleCause, ObstacleFinder, ObstacleHint, PlacementObstacle, can_fail_over, missing_agents,
@@ -43,7 +43,8 @@ pub use explain::suggestions::{SearchCoverage, SuggestedChange, changes_to_run_o
 pub use explain::timeline::{EstimateSource, PredictedOutage, TimeEstimate};
 pub use explain::unplaced::{UnpromotedResource, unplaced_instances, unpromoted_resources};
 pub use explain::{
-    Explanation, InstanceExplanation, NodeExplanation, PromotionExplanation, ScoreContribution, explain,
+    Explanation, InstanceExplanation, NodeExplanation, PromotionExplanation, ScoreContribution, describe_override,
+    explain,
 };
 pub use operator_stops::{OperatorStop, OperatorStops, is_target_delayed_by_override, operator_stops};
 pub use order::graph::{Graph, PendingCloneNotification, Step, StepKind};

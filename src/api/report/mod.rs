@@ -9,6 +9,7 @@ pub mod overview;
 pub mod planned;
 mod problems;
 pub mod redaction;
+mod remedies;
 pub mod status;
 pub mod text;
 pub mod verdicts;

@@ -6,14 +6,14 @@
 pub use super::problems::degraded_health_messages;
 pub use super::why::resource::why_view;
 
-use super::overview::operation_that_ends_override;
-use super::problems::text::{cleanup_command_hint, start_node_hint};
+use super::problems::text::cleanup_command_hint;
+use super::remedies::describe_remedy;
 use super::status::blockers;
-use super::text::button_label_and_cli_command;
+use super::text::join_names;
 use crate::types::{HeldUp, Verdict, VerdictView};
 use hafen_model::{InstanceId, Kind, Reason, Spec};
-use hafen_plan::{self as plan, Diagnosis, Graph, InstanceVerdict, ObstacleHint, OperatorStop, Remedy};
-use hafen_state::State;
+use hafen_plan::{self as plan, Diagnosis, Graph, InstanceVerdict, OperatorStop, Remedy};
+use hafen_state::{Override, OverrideKind, State};
 use std::collections::BTreeMap;
 
 /// The verdict for each instance, with its cause and the next step.
@@ -31,7 +31,8 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
             view_hiding_harmless_waits(state, &verdicts, instance)
         };
         if let Some(remedy) = remedies.get(instance) {
-            add_remedy(&mut view, state, instance, remedy);
+            add_cause_from_remedy(&mut view, state, instance, verdict, remedy);
+            view.next = describe_remedy(spec, state, remedy);
         }
         view.at = spec.origin(Kind::Resource, instance.resource.as_str()).map(ToString::to_string);
         views.insert(instance.clone(), view);
@@ -90,36 +91,60 @@ pub(crate) fn verdict_view(instance: &InstanceId, verdict: &InstanceVerdict) -> 
         InstanceVerdict::Wait(reason) => (Verdict::Wait, reason),
         InstanceVerdict::Blocked(reason) => (Verdict::Blocked, reason),
     };
-    let next_step = match reason {
-        Reason::FailedBlocked { .. } => Some(cleanup_command_hint(&instance.resource)),
-        _ => None,
+    // The text of a blocking failure ends with a command that lacks the name of the resource, so it is not used here.
+    let (text, next_step) = match reason {
+        Reason::FailedBlocked { what } => (what.clone(), Some(cleanup_command_hint(&instance.resource))),
+        _ => (reason.to_string(), None),
     };
-    VerdictView {
-        next: next_step,
-        held_up: blockers::classify_blocking_reason(reason),
-        ..VerdictView::new(kind, reason.to_string())
+    VerdictView { next: next_step, held_up: blockers::classify_blocking_reason(reason), ..VerdictView::new(kind, text) }
+}
+
+/// Adds what the remedy tells about the cause of an instance that cannot run: what the instance waits for, and the
+/// details that the planner's reason lacks.
+fn add_cause_from_remedy(
+    view: &mut VerdictView,
+    state: &State,
+    instance: &InstanceId,
+    verdict: &InstanceVerdict,
+    remedy: &Remedy,
+) {
+    match remedy {
+        Remedy::Cleanup(resource) => {
+            if *resource == instance.resource && view.held_up == HeldUp::NoNode {
+                view.held_up = HeldUp::Failure(view.reason.clone());
+            } else if *resource != instance.resource && matches!(view.held_up, HeldUp::Failure(_)) {
+                view.held_up = HeldUp::Dependency(resource.to_string());
+            }
+        }
+        Remedy::StopByHand { resource, node: None } => {
+            let nodes: Vec<&str> = state.claims_of(resource).map(|(key, _)| key.node.as_str()).collect();
+            view.reason = format!("too many instances are active, on {}", join_names(&nodes));
+        }
+        Remedy::EndOverride(id) => {
+            if let Some(maintenance) = state.overrides.get(id)
+                && maintenance.kind == OverrideKind::Maintenance
+                && *verdict == InstanceVerdict::Blocked(Reason::Unmanaged)
+            {
+                view.reason = describe_outage_in_maintenance(state, instance, maintenance);
+            }
+        }
+        Remedy::ReturnNode(node) => view.held_up = HeldUp::Node { name: node.to_string(), unproven_reason: None },
+        Remedy::RepairNodes { .. }
+        | Remedy::StopByHand { node: Some(_), .. }
+        | Remedy::ChangeManifests(_)
+        | Remedy::ChangeSetting { .. }
+        | Remedy::RepairDisk(_) => {}
     }
 }
 
-/// Adds the next step to the verdict of an instance that cannot run, and records what the instance waits for.
-fn add_remedy(view: &mut VerdictView, state: &State, instance: &InstanceId, remedy: &Remedy) {
-    match remedy {
-        Remedy::Cleanup(resource) => {
-            if view.held_up == HeldUp::NoNode && *resource == instance.resource {
-                view.held_up = HeldUp::Failure(view.reason.clone());
-            }
-            view.next = Some(cleanup_command_hint(resource));
+fn describe_outage_in_maintenance(state: &State, instance: &InstanceId, maintenance: &Override) -> String {
+    let cause = format!("{} is in maintenance ({})", maintenance.scope, plan::describe_override(maintenance));
+    for (key, claim) in state.claims_of(&instance.resource) {
+        if key.instance == *instance
+            && let Some(failure) = &claim.failure
+        {
+            return format!("{}; not restarted, because {cause}", failure.text.trim_end_matches([' ', ':', '.']));
         }
-        Remedy::EndOverride(id) => {
-            if let Some(operation) = state.overrides.get(id).and_then(operation_that_ends_override) {
-                let (_, command) = button_label_and_cli_command(&operation);
-                view.next = Some(format!("`{command}`"));
-            }
-        }
-        Remedy::ReturnNode(node) => {
-            view.held_up = HeldUp::Node { name: node.to_string(), unproven_reason: None };
-            view.next = Some(start_node_hint(node.as_str()));
-        }
-        Remedy::ChangeManifests(origin) => view.next = Some(ObstacleHint::ChangeManifests(origin.clone()).to_string()),
     }
+    format!("not started, because {cause}")
 }

@@ -14,7 +14,7 @@ mod remedy;
 mod tests;
 mod verdicts;
 
-pub use remedy::Remedy;
+pub use remedy::{Remedy, Setting};
 pub use verdicts::failed_replicas;
 
 use crate::{Graph, InstanceVerdict};

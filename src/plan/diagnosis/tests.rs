@@ -3,9 +3,11 @@
 use super::*;
 use crate::testing::{TestCluster, TestClusterPlanning};
 use expect_test::expect;
-use hafen_model::{MonitorResult, OverrideId, Reason, Requires, Strength, TargetRole};
+use hafen_model::{
+    MonitorResult, MultipleActive, OverrideId, Promotable, Reason, Requires, Role, Strength, TargetRole,
+};
 use hafen_state::testing::instance_id;
-use hafen_state::{OverrideKind, OverrideScope};
+use hafen_state::{FailureKind, OverrideKind, OverrideScope};
 
 fn diagnosis_of(cluster: &mut TestCluster) -> Diagnosis {
     cluster.commit();
@@ -34,7 +36,9 @@ fn a_clone_that_no_node_can_run_has_a_cause() {
     cluster.add_resources(&["ntp"]).add_clone("ntp-all", "ntp");
     cluster.set_probe("ntp", "n1", MonitorResult::NotInstalled).set_probe("ntp", "n2", MonitorResult::NotInstalled);
     assert!(matches!(reason_for(&mut cluster, "ntp"), Reason::NoNode { .. }));
-    assert_eq!(remedy_for(&mut cluster, "ntp"), Some(Remedy::Cleanup("ntp".into())));
+    cluster.add_location("ntp-all", "n1", Strength::Forbidden, 1);
+    let Some(Remedy::RepairNodes { nodes, .. }) = remedy_for(&mut cluster, "ntp") else { panic!("no repair") };
+    assert_eq!(Vec::from_iter(nodes.iter().map(|missing| missing.node.as_str())), ["n2"]);
 }
 
 #[test]
@@ -146,4 +150,66 @@ fn a_replica_that_failed_is_missed_only_if_no_other_node_takes_it() {
     assert_eq!(failed_replicas(&cluster.spec, &cluster.state), [("ntp".into(), "n3".into())]);
     cluster.spec.clones.get_mut("ntp-all").unwrap().max = Some(2);
     assert_eq!(failed_replicas(&cluster.spec, &cluster.state), []);
+}
+
+#[test]
+fn a_failed_service_needs_the_end_of_its_own_maintenance() {
+    for scope in [OverrideScope::Cluster, OverrideScope::Node("n1".into()), OverrideScope::Resource("db".into())] {
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.add_resources(&["db", "web"]).probe_all().add_running(&["db@n1", "web@n2"]);
+        cluster.add_override(OverrideScope::Resource("web".into()), OverrideKind::Maintenance);
+        cluster.add_override(scope, OverrideKind::Maintenance);
+        assert_eq!(remedy_for(&mut cluster, "db"), None, "it runs");
+        cluster.add_failure("db@n1", FailureKind::Died);
+        assert_eq!(remedy_for(&mut cluster, "db"), Some(Remedy::EndOverride(latest_override(&cluster))));
+    }
+}
+
+#[test]
+fn a_service_that_needs_a_stopped_one_is_blocked_until_the_manifests_start_that() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["db", "web", "cache"]).probe_all().add_order("db", "web");
+    cluster.colocate("cache", "db", Strength::Required, 1);
+    cluster.resource_mut("db").target_role = TargetRole::Stopped;
+    let diagnosis = diagnosis_of(&mut cluster);
+    for instance in ["web", "cache"].map(instance_id) {
+        assert!(matches!(diagnosis.verdicts[&instance], InstanceVerdict::Blocked(_)));
+        let remedy = Remedy::ChangeSetting { resource: "db".into(), setting: Setting::Started };
+        assert_eq!(diagnosis.remedies[&instance], remedy);
+    }
+}
+
+#[test]
+fn a_start_is_not_said_to_be_retried_on_a_banned_node() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["db"]).probe_all();
+    let threshold = cluster.resource_mut("db").failure.threshold;
+    for (key, fail_count, pause_ms) in [("db@n1", threshold, 1_000), ("db@n2", 1, 2_000)] {
+        let retry_ms = cluster.state.now_ms + pause_ms;
+        let history = cluster.add_history(key, fail_count);
+        history.start_failed = true;
+        history.retry_ms = retry_ms;
+    }
+    assert!(matches!(reason_for(&mut cluster, "db"), Reason::Backoff { node, .. } if node.as_str() == "n2"));
+    cluster.drain("n2");
+    let verdict = diagnosis_of(&mut cluster).verdicts.remove(&instance_id("db"));
+    assert!(matches!(verdict, Some(InstanceVerdict::Blocked(Reason::NoNode { .. }))), "{verdict:?}");
+}
+
+#[test]
+fn a_service_that_needs_the_primary_waits_for_a_promotion() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["db", "vip"]).add_clone("dbs", "db").promotable = Some(Promotable { max: 1, per_node: 1 });
+    cluster.probe_all().add_running(&["db:0@n1"]);
+    cluster.colocate("vip", "dbs", Strength::Required, 1).with.role = Some(Role::Promoted);
+    let reason = Reason::After { instance: instance_id("db"), role: Some(Role::Promoted) };
+    assert_eq!(reason_for(&mut cluster, "vip"), reason);
+}
+
+#[test]
+fn instances_that_hafen_may_not_touch_are_stopped_by_hand() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["db"]).add_running(&["db@n1", "db@n2"]);
+    cluster.resource_mut("db").multiple_active = MultipleActive::Block;
+    assert_eq!(remedy_for(&mut cluster, "db"), Some(Remedy::StopByHand { resource: "db".into(), node: None }));
 }

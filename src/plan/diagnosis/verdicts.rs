@@ -9,7 +9,7 @@ use crate::place::placer::Placer;
 use crate::place::score::{ScoreSource, visit_score_parts};
 use crate::{Graph, InstanceVerdict, StepKind};
 use hafen_model::compat::ColocationPartnerState;
-use hafen_model::{InstanceId, NodeId, Reason, ResourceId, Spec};
+use hafen_model::{InstanceId, NodeId, Reason, ResourceId, Role, Spec, TargetRole};
 use hafen_state::State;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,9 @@ pub(super) fn all_verdicts(spec: &Spec, state: &State, graph: &Graph) -> Verdict
     merge_graph_verdicts(graph, &mut verdicts);
     add_resources_without_instances(&ctx, &assignment, &mut verdicts);
     mark_refused_starts(state, graph, &assignment, &mut verdicts);
+    correct_retries_on_banned_nodes(&ctx, &mut verdicts);
     mark_retried_starts(&ctx, &assignment, &mut verdicts);
+    correct_waits_for_prerequisites(&ctx, &assignment, &mut verdicts);
     verdicts
 }
 
@@ -138,6 +140,57 @@ fn mark_refused_starts(state: &State, graph: &Graph, assignment: &ProposedAssign
     }
 }
 
+/// Corrects the verdict that a start is going to be retried, if something else bans that node too, such as the failure
+/// threshold or a drain. The instance then waits for the retry on another node, or is blocked.
+fn correct_retries_on_banned_nodes(ctx: &PlanContext<'_>, verdicts: &mut Verdicts) {
+    let mut placer = None;
+    for (instance, verdict) in verdicts.iter_mut() {
+        let InstanceVerdict::Wait(Reason::Backoff { node, .. }) = verdict else { continue };
+        let Some(&resource) = ctx.resource_indexes.get(&instance.resource) else { continue };
+        let Some(&node) = ctx.node_indexes.get(node) else { continue };
+        let mut retry_times_ms = BTreeMap::new();
+        let mut banned_nodes = BTreeSet::new();
+        visit_score_parts(ctx, resource, &mut |node, delta, source| {
+            if let ScoreSource::StartFailed { retry_ms } = source {
+                retry_times_ms.insert(node, retry_ms);
+            } else if delta.is_never() {
+                banned_nodes.insert(node);
+            }
+        });
+        if !retry_times_ms.contains_key(&node) || !banned_nodes.contains(&node) {
+            continue;
+        }
+        retry_times_ms.retain(|node, _| !banned_nodes.contains(node));
+        let next_retry = retry_times_ms.into_iter().min_by_key(|(_, retry_ms)| *retry_ms);
+        let placer = placer.get_or_insert_with(|| solve_placement(ctx, &order_edges(ctx), None));
+        placer.base_scores[resource].next_start_retry = next_retry;
+        let reason = placer.unplaced_reason(ctx.placement_unit_of[resource], resource);
+        *verdict = if next_retry.is_some() { InstanceVerdict::Wait(reason) } else { InstanceVerdict::Blocked(reason) };
+    }
+}
+
+/// Corrects two verdicts on instances that need another resource. No waiting starts a resource that the manifests stop.
+/// And the partner of a colocation that runs, but has no primary, lacks a promotion and not a node.
+fn correct_waits_for_prerequisites(ctx: &PlanContext<'_>, assignment: &ProposedAssignment, verdicts: &mut Verdicts) {
+    for verdict in verdicts.values_mut() {
+        let (InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason)) = verdict else { continue };
+        let Some(prerequisite) = reason.prerequisite() else { continue };
+        let Some(&resource) = ctx.resource_indexes.get(&prerequisite.resource) else { continue };
+        if ctx.resources[resource].spec.target_role == TargetRole::Stopped {
+            *verdict = InstanceVerdict::Blocked(reason.clone());
+        } else if matches!(reason, Reason::NoNode { .. }) && is_placed_only_unpromoted(assignment, &prerequisite) {
+            *reason = Reason::After { instance: prerequisite, role: Some(Role::Promoted) };
+        }
+    }
+}
+
+fn is_placed_only_unpromoted(assignment: &ProposedAssignment, instance: &InstanceId) -> bool {
+    let placements = assignment.placements.range(InstanceId::plain(instance.resource.clone())..);
+    let own_placements = placements.take_while(|(other, _)| other.resource == instance.resource);
+    let mut roles = own_placements.filter_map(|(_, placement)| Some(placement.as_ref()?.role)).peekable();
+    roles.peek().is_some() && roles.all(|role| role == Role::Unpromoted)
+}
+
 /// Lets an instance keep the verdict of its failed start while the start is retried on the same node. Otherwise the
 /// cause would disappear from the status during each try.
 fn mark_retried_starts(ctx: &PlanContext<'_>, assignment: &ProposedAssignment, verdicts: &mut Verdicts) {
@@ -181,7 +234,7 @@ pub fn failed_replicas(spec: &Spec, state: &State) -> Vec<(ResourceId, NodeId)> 
     failed_replicas
 }
 
-fn nodes_banned_only_by_failures(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Vec<NodeIdx> {
+pub(super) fn nodes_banned_only_by_failures(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Vec<NodeIdx> {
     let mut banned_by_failures = BTreeSet::new();
     let mut banned_otherwise = BTreeSet::new();
     visit_score_parts(ctx, resource, &mut |node, delta, source| {

@@ -25,6 +25,7 @@ use crate::place::nodes::{NodeAvailability, UnavailableReason};
 use crate::place::order_edges::order_edges;
 use crate::place::placer::Placer;
 use crate::place::score::{ScoreSource, visit_score_parts};
+use hafen_model::compat::{self, ProblemWithFix};
 use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Role, Score, Spec};
 use hafen_state::{Override, State};
 use serde::{Deserialize, Serialize};
@@ -115,8 +116,10 @@ pub fn explain(spec: &Spec, state: &State, resource: &ResourceId) -> Option<Expl
             ScoreSource::Dependant(name) => scores_from_colocated_resources(&placer, unit, first_member, name, node),
             _ => Vec::new(),
         };
-        entry.contributions.push(ScoreContribution { causes, ..to_score_contribution(spec, first_id, score, &source) });
+        let contribution = to_score_contribution(spec, first_id, ctx.nodes[node].id, score, &source);
+        entry.contributions.push(ScoreContribution { causes, ..contribution });
     }
+    add_last_failures(&ctx, first_member, &mut nodes);
     let instances = explain_instances(spec, state, &ctx, resource);
     for instance in instances.iter().filter(|explained| &explained.instance.resource == ctx.resources[first_member].id)
     {
@@ -130,15 +133,34 @@ pub fn explain(spec: &Spec, state: &State, resource: &ResourceId) -> Option<Expl
     Some(Explanation { resource: resource.clone(), origin, instances, nodes, promotion })
 }
 
+/// Lists the last failure on each node. The bans say only that something failed, and not what.
+fn add_last_failures(ctx: &PlanContext<'_>, resource: ResourceIdx, nodes: &mut BTreeMap<NodeId, NodeExplanation>) {
+    for (node, history) in &ctx.resources[resource].history {
+        if history.fail_count > 0
+            && !history.last_failure.is_empty()
+            && let Some(entry) = nodes.get_mut(ctx.nodes[*node].id)
+        {
+            let description = format!("last failure: {}", history.last_failure);
+            entry.contributions.push(ScoreContribution {
+                score: Score::ZERO,
+                description,
+                origin: None,
+                causes: Vec::new(),
+            });
+        }
+    }
+}
+
 fn to_score_contribution(
     spec: &Spec,
     resource: &ResourceId,
+    node: &NodeId,
     score: Score,
     source: &ScoreSource<'_>,
 ) -> ScoreContribution {
     ScoreContribution {
         score,
-        description: describe_score_source(source),
+        description: describe_score_source(source, node),
         origin: origin_of_score_source(spec, resource, source).cloned(),
         causes: Vec::new(),
     }
@@ -171,7 +193,7 @@ fn scores_from_colocated_resources(
         visit_score_parts(ctx, dependant, &mut |scored_node, score, source| {
             // Skip the bans of unavailable nodes. The scores of the explained resource already list them.
             if scored_node == node && !matches!(source, ScoreSource::Unavailable(_)) {
-                let contribution = to_score_contribution(ctx.spec, resource, score, &source);
+                let contribution = to_score_contribution(ctx.spec, resource, ctx.nodes[node].id, score, &source);
                 contributions.push(ScoreContribution {
                     description: format!("{resource}: {}", contribution.description),
                     ..contribution
@@ -204,7 +226,7 @@ fn explain_promotion(spec: &Spec, placer: &Placer<'_, '_>, unit: PlacementUnitId
             promoted: instance.is_promoted,
             contributions: score_parts
                 .iter()
-                .map(|(delta, source)| to_score_contribution(spec, id, *delta, source))
+                .map(|(delta, source)| to_score_contribution(spec, id, ctx.nodes[node].id, *delta, source))
                 .collect(),
         });
     }
@@ -243,7 +265,7 @@ fn explain_instances(
 }
 
 /// Describes the cause of a score part for the operator. The text can follow a node's name, as in "n1 is a witness".
-pub fn describe_score_source(source: &ScoreSource<'_>) -> String {
+pub fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId) -> String {
     match source {
         ScoreSource::Unavailable(UnavailableReason::NoNodeDocument) => "has no Node document".into(),
         ScoreSource::Unavailable(UnavailableReason::Witness) => "is a witness".into(),
@@ -270,7 +292,7 @@ pub fn describe_score_source(source: &ScoreSource<'_>) -> String {
         ScoreSource::StartFailed { .. } => "a start failed".into(),
         ScoreSource::MovedAfterFailure => "failed (onFail: Move)".into(),
         ScoreSource::NotInstalled("") => "lacks what the agent needs".into(),
-        ScoreSource::NotInstalled(reason) => format!("cannot run it: {reason}"),
+        ScoreSource::NotInstalled(probe_text) => format!("cannot run it: {}", describe_probe(probe_text, node)),
         ScoreSource::FilesInvalid(reason) => format!("its files cannot be used there: {reason}"),
         ScoreSource::RejoinAwaitsPrimary => "its copy is behind, and its `rejoin` needs a promoted one".into(),
         ScoreSource::Diverged => {
@@ -288,6 +310,11 @@ pub fn describe_score_source(source: &ScoreSource<'_>) -> String {
         ScoreSource::Dependant(Some(name)) => format!("what is placed with it by Colocation {name}"),
         ScoreSource::Dependant(None) => "the members after it in its group".into(),
     }
+}
+
+/// What a probe has found on a node, for readers on any node. The command that fixes it is left to the advice.
+fn describe_probe(probe_text: &str, node: &NodeId) -> String {
+    compat::with_node_name(ProblemWithFix::parse(probe_text).problem, node)
 }
 
 /// Who set an override, and their reason if they gave one.

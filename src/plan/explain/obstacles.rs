@@ -8,15 +8,16 @@
 //!
 //! Deliberately absent: the choice of a node (see `assign`).
 
-use crate::explain::{describe_override, describe_score_source, origin_of_score_source};
+use crate::explain::{describe_override, describe_probe, describe_score_source, origin_of_score_source};
 use crate::index::{NodeIdx, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::evictions::solve_placement;
 use crate::place::nodes::UnavailableReason;
 use crate::place::order_edges::order_edges;
 use crate::place::score::{ScoreSource, has_several_eligible_nodes, visit_score_parts};
+use hafen_model::compat::ProblemWithFix;
 use hafen_model::{MonitorResult, NodeId, Origin, ResourceId, Spec};
-use hafen_state::{DiskBusyReason, State};
+use hafen_state::{DiskBusyReason, OverrideScope, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -176,14 +177,23 @@ pub fn missing_agents(spec: &Spec, state: &State) -> Vec<MissingAgent> {
     let ctx = PlanContext::new(spec, state);
     let mut nodes_missing_agent = Vec::new();
     for (resource, resource_info) in ctx.resources.iter_enumerated() {
-        if resource_info.missing_agent_probes.is_empty() || !resource_info.is_managed || resource_info.claims.is_empty()
-        {
-            continue;
+        if resource_info.is_managed && !resource_info.claims.is_empty() {
+            nodes_missing_agent.extend(missing_agents_of(&ctx, resource));
         }
-        let banned_node_indexes = banned_nodes(&ctx, resource);
-        for (node, probe) in
-            resource_info.missing_agent_probes.iter().filter(|(node, _)| !banned_node_indexes.contains(node))
-        {
+    }
+    nodes_missing_agent
+}
+
+/// The nodes that may not run a resource only because its agent is not installed there.
+pub(crate) fn missing_agents_of(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Vec<MissingAgent> {
+    let resource_info = &ctx.resources[resource];
+    if resource_info.missing_agent_probes.is_empty() {
+        return Vec::new();
+    }
+    let banned_node_indexes = banned_nodes(ctx, resource);
+    let mut nodes_missing_agent = Vec::new();
+    for (node, probe) in &resource_info.missing_agent_probes {
+        if !banned_node_indexes.contains(node) {
             nodes_missing_agent.push(MissingAgent {
                 resource: resource_info.id.clone(),
                 node: ctx.nodes[*node].id.clone(),
@@ -246,7 +256,7 @@ fn to_obstacle(
 
 fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &ScoreSource<'_>) -> String {
     match source {
-        ScoreSource::Unavailable(_) => format!("{node} {}", describe_score_source(source)),
+        ScoreSource::Unavailable(_) => format!("{node} {}", describe_score_source(source, node)),
         ScoreSource::NotOptedIn => {
             format!("no Location of {resource} names {node}, and the cluster is not `symmetric`")
         }
@@ -258,7 +268,7 @@ fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &ScoreSource<
         ScoreSource::StartFailed { .. } => format!("a start of {resource} failed on {node}"),
         ScoreSource::MovedAfterFailure => format!("{resource} failed on {node} (onFail: Move)"),
         ScoreSource::NotInstalled("") => format!("{node} lacks what the agent of {resource} needs"),
-        ScoreSource::NotInstalled(text) => format!("{node} cannot run {resource}: {text}"),
+        ScoreSource::NotInstalled(text) => format!("{node} cannot run {resource}: {}", describe_probe(text, node)),
         ScoreSource::Diverged => format!("{resource} on {node} may have writes that the primary lacks"),
         ScoreSource::DiskBusy(disk_busy_reason) => disk_busy_reason.to_string(),
         ScoreSource::RejoinAwaitsPrimary => format!("{resource} is behind on {node}, and no copy is promoted"),
@@ -278,7 +288,7 @@ fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &ScoreSource<
     }
 }
 
-fn obstacle_hint(
+pub(crate) fn obstacle_hint(
     resource: &ResourceId,
     node: &NodeId,
     source: &ScoreSource<'_>,
@@ -289,11 +299,18 @@ fn obstacle_hint(
             return ObstacleHint::ChangeManifests(origin.cloned());
         }
         ScoreSource::Unavailable(unavailability) => unavailability_hint(node, unavailability),
-        ScoreSource::Override(_) => format!("`hafen move {resource} --clear` ends that"),
+        ScoreSource::Override(override_entry) => {
+            // The override may be on the group or clone of the resource.
+            let moved_name = if let OverrideScope::Resource(name) = &override_entry.scope { name } else { resource };
+            format!("`hafen move {moved_name} --clear` ends that")
+        }
         ScoreSource::FailureThreshold(_) | ScoreSource::StartFailed { .. } | ScoreSource::MovedAfterFailure => {
             format!("`hafen cleanup {resource}` forgets its failures")
         }
-        ScoreSource::NotInstalled(_) => format!("install it there, then `hafen cleanup {resource}`"),
+        ScoreSource::NotInstalled(probe_text) => match ProblemWithFix::parse(probe_text).command {
+            Some(command) => format!("run `{command}` on {node}, then `hafen cleanup {resource}`"),
+            None => format!("install it there, then `hafen cleanup {resource}`"),
+        },
         ScoreSource::Diverged => format!("`hafen rejoin {resource} --on {node}` drops them"),
         ScoreSource::DiskBusy(DiskBusyReason::InUse { user, .. }) => {
             format!("`hafen vm reboot {user}` starts it with the disks of its document")
@@ -327,9 +344,7 @@ fn unavailability_hint(node: &NodeId, unavailability: &UnavailableReason<'_>) ->
             format!("`hafen why` its connection tells why {node} is not reached")
         }
         UnavailableReason::Remote => "let a node of the cluster itself run it".to_owned(),
-        UnavailableReason::Maintenance => {
-            "`hafen maintenance off` ends it (`--node` and `--resource` as it was begun)".to_owned()
-        }
+        UnavailableReason::Maintenance => format!("`hafen maintenance off --node {node}` ends it"),
     }
 }
 

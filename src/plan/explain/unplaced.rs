@@ -2,6 +2,10 @@
 
 use crate::InstanceVerdict;
 use crate::place::assign::ProposedAssignment;
+use crate::place::context::PlanContext;
+use crate::place::evictions::solve_placement;
+use crate::place::order_edges::order_edges;
+use crate::place::score::ScoreSource;
 use hafen_model::{InstanceId, Reason, ResourceId, Role, Score, Spec, TargetRole};
 use hafen_state::{Phase, State};
 use std::collections::BTreeMap;
@@ -18,6 +22,8 @@ pub struct UnpromotedResource {
     /// When the oldest running replica started, in ms of the log's clock. An agent may need a moment after the start
     /// before it allows a promotion.
     pub since_ms: u64,
+    /// Whether Locations forbid the promotion of every replica, so that waiting for the agent does not help.
+    pub is_forbidden_by_location: bool,
 }
 
 /// The resources of promotable clones that run, and that this assignment promotes nowhere.
@@ -38,6 +44,7 @@ pub fn unpromoted_resources(spec: &Spec, state: &State, assignment: &ProposedAss
                 resource: resource.clone(),
                 reason: describe_why_not_promoted(spec, state, resource),
                 since_ms,
+                is_forbidden_by_location: is_promotion_forbidden_by_location(spec, state, resource),
             });
         }
     }
@@ -56,6 +63,19 @@ fn is_promoted_somewhere(state: &State, assignment: &ProposedAssignment, resourc
     let mut placements = assignment.placements.iter().filter(|(id, _)| &id.resource == resource);
     state.claims_of(resource).any(|(key, claim)| claim.role == Role::Promoted && !state.is_online(&key.node))
         || placements.any(|(_, assigned)| assigned.as_ref().is_some_and(|assigned| assigned.role == Role::Promoted))
+}
+
+fn is_promotion_forbidden_by_location(spec: &Spec, state: &State, resource: &ResourceId) -> bool {
+    let ctx = PlanContext::new(spec, state);
+    let Some(&resource) = ctx.resource_indexes.get(resource) else { return false };
+    let placer = solve_placement(&ctx, &order_edges(&ctx), Some(ctx.placement_unit_of[resource]));
+    let Some(score_breakdown) = &placer.score_breakdown else { return false };
+    for (_, score_parts) in &score_breakdown.promotion_score_parts {
+        if !score_parts.iter().any(|(score, source)| score.is_never() && matches!(source, ScoreSource::Location(_))) {
+            return false;
+        }
+    }
+    !score_breakdown.promotion_score_parts.is_empty()
 }
 
 fn describe_why_not_promoted(spec: &Spec, state: &State, resource: &ResourceId) -> String {
@@ -112,8 +132,11 @@ mod tests {
         let unpromoted = unpromoted_in(&cluster);
         assert_eq!(unpromoted.len(), 1);
         expect!["n1: no promotion score; n2: no promotion score"].assert_eq(&unpromoted[0].reason);
+        assert!(!unpromoted[0].is_forbidden_by_location);
         cluster.set_attribute("n2", "master-db", "10");
         assert_eq!(unpromoted_in(&cluster), []);
+        cluster.add_location("dbs", "n3", Strength::Required, 1).role = Some(Role::Promoted);
+        assert!(unpromoted_in(&cluster)[0].is_forbidden_by_location);
     }
 
     #[test]

@@ -47,7 +47,8 @@ impl Placer<'_, '_> {
         visit_score_parts(self.ctx, resource, &mut |node, delta, source| {
             if delta.is_never() && !has_reason[node] {
                 has_reason[node] = true;
-                node_reasons.push(format!("{} {}", self.ctx.nodes[node].id, describe_score_source(&source)));
+                let node = self.ctx.nodes[node].id;
+                node_reasons.push(format!("{node} {}", describe_score_source(&source, node)));
             }
         });
         for (node, has_reason) in has_reason.iter_enumerated() {

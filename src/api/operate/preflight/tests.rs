@@ -112,7 +112,7 @@ fn a_move_to_an_unavailable_node_is_refused_with_reason_and_hint() {
     cluster.add_override(OverrideScope::Node("n2".into()), OverrideKind::Maintenance);
     expect![[r#"
         Unsafe: g cannot go to n2: n2 is in maintenance
-        hint: `hafen maintenance off` ends it (`--node` and `--resource` as it was begun)"#]]
+        hint: `hafen maintenance off --node n2` ends it"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     let mut cluster = group_on_n1();
     cluster.state.nodes.get_mut("n2").unwrap().membership = Membership::Fenced;
@@ -124,7 +124,7 @@ fn a_move_to_an_unavailable_node_is_refused_with_reason_and_hint() {
     cluster.add_override(OverrideScope::Cluster, OverrideKind::Maintenance);
     expect![[r#"
         Unsafe: g cannot go to n2: n2 is in maintenance
-        hint: `hafen maintenance off` ends it (`--node` and `--resource` as it was begun)"#]]
+        hint: `hafen maintenance off --node n2` ends it"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
 }
 

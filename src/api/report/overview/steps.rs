@@ -1,13 +1,12 @@
 //! Suggests what an operator can do about a problem. Each operation is tried with the planner before it is suggested.
 
 use crate::report::planned::predict;
+use crate::report::remedies::{remedy_operation, remedy_origin};
 use crate::report::text::{button_label_and_cli_command, describe_impact, resource_of};
 use crate::types::{Impact, OperateRequest, Operation, PlanView, ProblemKind, StatusView, StepView, TrialView};
-use hafen_model::Kind;
+use hafen_model::{InstanceId, Kind, Origin};
+use hafen_plan as plan;
 use hafen_state::{Command, Override, OverrideKind, OverrideScope, State};
-
-/// The maximum number of overrides that are tested as the possible cause of a problem. Each test runs the planner.
-const MAX_OVERRIDES_TESTED_AS_CAUSE: usize = 3;
 
 /// Returns the commands that a request would become, or None if it would be refused. The caller provides this, because
 /// reports do not depend on `operate`.
@@ -47,7 +46,7 @@ impl RemedyAdviser<'_> {
         {
             return match problem.failed_on() {
                 Some(_) => self.remedies_for_failed_resource(resource_of(instance)),
-                None => self.remedies_for_blocked_resource(resource_of(instance)),
+                None => self.remedies_for_blocked_instance(instance),
             };
         }
         let mut steps = Vec::new();
@@ -81,16 +80,23 @@ impl RemedyAdviser<'_> {
         [retry_step, edit_step].into_iter().flatten().collect()
     }
 
-    /// Suggests what an operator can do about a resource that cannot run although it has not failed.
-    fn remedies_for_blocked_resource(&self, resource: &str) -> Vec<StepView> {
+    /// Suggests what an operator can do about an instance that cannot run although it has not failed. The steps follow
+    /// the diagnosis, as the advice in the status does.
+    fn remedies_for_blocked_instance(&self, instance: &str) -> Vec<StepView> {
+        let (Some(spec), Ok(id)) = (self.state.spec(), instance.parse::<InstanceId>()) else { return Vec::new() };
+        let remedy = plan::diagnose(spec, self.state, &plan::order(spec, self.state)).remedies.remove(&id);
+        let resource = resource_of(instance);
         let mut steps = Vec::new();
-        for operation in
-            self.state.overrides.values().filter_map(operation_that_ends_override).take(MAX_OVERRIDES_TESTED_AS_CAUSE)
-        {
-            steps.extend(self.suggest_if_it_starts_resource(operation, resource));
+        if let Some(operation) = remedy.as_ref().and_then(|remedy| remedy_operation(self.state, remedy)) {
+            let preface =
+                if let Operation::Cleanup { .. } = operation { "After you have fixed the cause: " } else { "" };
+            steps.extend(self.suggest_operation(operation, preface));
         }
         steps.extend(self.suggest_if_it_starts_resource(Operation::Rollback, resource));
-        steps.extend(self.edit_step(resource));
+        steps.extend(match remedy.as_ref().and_then(|remedy| remedy_origin(spec, remedy)) {
+            Some(origin) => Some(edit_step_at(resource, origin)),
+            None => self.edit_step(resource),
+        });
         steps
     }
 
@@ -103,14 +109,7 @@ impl RemedyAdviser<'_> {
 
     /// Suggests editing the manifest of a resource. None if no manifest defines the resource.
     fn edit_step(&self, resource: &str) -> Option<StepView> {
-        let origin = self.state.spec()?.origin(Kind::Resource, resource)?;
-        Some(StepView {
-            label: format!("Edit {resource}"),
-            result: format!("Opens {}. You see the plan before it counts", origin.file),
-            command: "git push".into(),
-            operation: None,
-            at: Some(origin.to_string()),
-        })
+        Some(edit_step_at(resource, self.state.spec()?.origin(Kind::Resource, resource)?))
     }
 
     /// Suggests an operation to the operator, with `preface` before its predicted result. None if the operation would
@@ -141,6 +140,16 @@ impl RemedyAdviser<'_> {
         };
         let commands = (self.prepare_commands)(&request)?;
         predict(self.state, commands, self.status.now_ms).ok()
+    }
+}
+
+fn edit_step_at(resource: &str, origin: &Origin) -> StepView {
+    StepView {
+        label: format!("Edit {resource}"),
+        result: format!("Opens {}. You see the plan before it counts", origin.file),
+        command: "git push".into(),
+        operation: None,
+        at: Some(origin.to_string()),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Traces blocked and waiting instances to their root causes. A root cause is a lost node, or an instance that does not
-//! itself wait for another one.
+//! Traces blocked and waiting instances to their root causes. A root cause is a lost node, a resource without a
+//! primary, or an instance that does not itself wait for another one.
 //!
 //! The input is the nodes and resource rows of a status. The result has one [`Problem`] for each root cause. This
 //! module does no I/O.
@@ -8,20 +8,31 @@
 //! of its own.
 
 use super::ProblemDetector;
+use crate::report::text::resource_of;
 use crate::types::{
     AttemptOutcome, FencingView, HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind,
     ResourceView, Verdict,
 };
 use hafen_model::compat::FailureText;
-use hafen_model::{InstanceId, Role};
-use hafen_plan as plan;
+use hafen_model::{InstanceId, ResourceId, Role};
+use hafen_plan::{self as plan, UnpromotedResource};
 use hafen_state::{ClaimKey, OperationHistory, State};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// How long a promotable resource may run without a primary before that counts as a problem. Its agent needs time to
+/// allow a promotion.
+const PROMOTION_GRACE_MS: u64 = 60_000;
+
 /// The root causes, the worst first.
 pub(super) fn root_causes(detector: &ProblemDetector<'_>) -> Vec<Problem> {
-    let mut finder =
-        RootCauseFinder { detector, lost_nodes: BTreeMap::new(), blocked_or_waiting_rows: BTreeMap::new() };
+    let state = detector.input.state;
+    let unpromoted_resources = unpromoted_resources(state);
+    let mut finder = RootCauseFinder {
+        detector,
+        lost_nodes: BTreeMap::new(),
+        unpromoted_resources: &unpromoted_resources,
+        blocked_or_waiting_rows: BTreeMap::new(),
+    };
     for node in detector.nodes.iter().filter(|node| is_lost(node)) {
         finder.lost_nodes.insert(&node.name, node);
     }
@@ -44,6 +55,13 @@ pub(super) fn root_causes(detector: &ProblemDetector<'_>) -> Vec<Problem> {
         causes.push(RootCause::Node(name));
         rows_by_cause.entry(RootCause::Node(name)).or_default();
     }
+    for (position, unpromoted) in unpromoted_resources.iter().enumerate() {
+        if unpromoted.is_forbidden_by_location || state.now_ms.saturating_sub(unpromoted.since_ms) >= PROMOTION_GRACE_MS
+        {
+            causes.push(RootCause::Unpromoted(position));
+            rows_by_cause.entry(RootCause::Unpromoted(position)).or_default();
+        }
+    }
 
     let mut problems = Vec::new();
     for cause in causes {
@@ -52,6 +70,20 @@ pub(super) fn root_causes(detector: &ProblemDetector<'_>) -> Vec<Problem> {
         }
     }
     problems
+}
+
+fn unpromoted_resources(state: &State) -> Vec<UnpromotedResource> {
+    let Some(spec) = state.spec() else { return Vec::new() };
+    // Planning is expensive, so skip it in the usual case that everything is promoted.
+    let promotable_clones = spec.clones.iter().filter(|(_, clone)| clone.promotable.is_some());
+    if promotable_clones.flat_map(|(name, _)| spec.primitives_of(name)).all(|name| is_promoted(state, name)) {
+        return Vec::new();
+    }
+    plan::unpromoted_resources(spec, state, &plan::assign(spec, state))
+}
+
+fn is_promoted(state: &State, resource: &ResourceId) -> bool {
+    state.claims_of(resource).any(|(_, claim)| claim.role == Role::Promoted)
 }
 
 /// Whether a node that should be online is not, or is about to be fenced.
@@ -74,6 +106,8 @@ pub fn are_all_links_down(node: &NodeView) -> bool {
 enum RootCause<'a> {
     /// A lost node, by its name in [`RootCauseFinder::lost_nodes`].
     Node(&'a str),
+    /// A resource without a primary, by its position in [`RootCauseFinder::unpromoted_resources`].
+    Unpromoted(usize),
     /// An instance that is blocked or waits, by its name in [`RootCauseFinder::blocked_or_waiting_rows`].
     Instance(&'a str),
 }
@@ -81,6 +115,7 @@ enum RootCause<'a> {
 struct RootCauseFinder<'a> {
     detector: &'a ProblemDetector<'a>,
     lost_nodes: BTreeMap<&'a str, &'a NodeView>,
+    unpromoted_resources: &'a [UnpromotedResource],
     /// The status rows of blocked or waiting instances. Each is stored under its instance name and its resource name;
     /// the most urgent row wins.
     blocked_or_waiting_rows: BTreeMap<&'a str, &'a ResourceView>,
@@ -119,6 +154,14 @@ impl<'a> RootCauseFinder<'a> {
         {
             current_row = blocker;
         }
+        if let HeldUp::Dependency(name) = &current_row.verdict.held_up
+            && let Some(position) = self
+                .unpromoted_resources
+                .iter()
+                .position(|unpromoted| unpromoted.resource.as_str() == resource_of(name))
+        {
+            return RootCause::Unpromoted(position);
+        }
         let lost_node = match &current_row.verdict.held_up {
             HeldUp::Node { name, .. } => self.lost_nodes.get(name.as_str()),
             HeldUp::Unrelated | HeldUp::Dependency(_) | HeldUp::NoNode | HeldUp::Failure(_) | HeldUp::NoQuorum => None,
@@ -136,6 +179,10 @@ impl<'a> RootCauseFinder<'a> {
             RootCause::Node(name) => {
                 waiting_instances.extend(self.sole_instances_on(name));
                 self.lost_node_problem(self.lost_nodes[name], rows)
+            }
+            RootCause::Unpromoted(position) => {
+                let UnpromotedResource { resource, reason, .. } = self.unpromoted_resources[position].clone();
+                ProblemKind::NotPromoted { resource, reason }.into()
             }
             RootCause::Instance(name) => {
                 waiting_instances.remove(name);

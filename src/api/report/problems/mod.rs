@@ -12,19 +12,15 @@ pub use conditions::degraded_health_messages;
 
 use super::status::StatusInput;
 use crate::types::{DeviceView, DiskView, FencingView, MembershipView, NodeView, Problem, ProblemKind, ResourceView};
-use hafen_model::{ResourceId, Role};
+use hafen_model::ResourceId;
 use hafen_plan as plan;
+use hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL;
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::collections::BTreeSet;
 
 /// How long an open alarm keeps the cluster's health `Degraded`. It is a day, so that an operator who looks once a day
 /// sees the alarm.
 pub(crate) const ALARM_DEGRADES_HEALTH_FOR_MS: u64 = 24 * 3600 * 1000;
-
-/// How long a promotable resource may run without a primary before that counts as a problem. Its agent needs time to
-/// allow a promotion.
-const PROMOTION_GRACE_MS: u64 = 60_000;
 
 /// Detects the problems of a cluster. Its fields are the parts of the status that it examines.
 #[derive(Debug, Clone, Copy)]
@@ -43,7 +39,6 @@ impl ProblemDetector<'_> {
     pub fn detect(&self) -> Vec<Problem> {
         let mut problem_kinds = Vec::new();
         problem_kinds.extend(self.rebooted_nodes());
-        problem_kinds.extend(self.unpromoted_resources());
         problem_kinds.extend(self.missing_agents());
         problem_kinds.extend(self.failed_fencing_problem());
         problem_kinds.extend(self.unusable_devices());
@@ -70,23 +65,6 @@ impl ProblemDetector<'_> {
     fn rebooted_nodes(&self) -> Vec<ProblemKind> {
         let rebooted_nodes = self.nodes.iter().filter(|node| self.input.has_rebooted(&node.name));
         rebooted_nodes.map(|node| ProblemKind::NodeRebooted { node: node.name.clone() }).collect()
-    }
-
-    fn unpromoted_resources(&self) -> Vec<ProblemKind> {
-        let state = self.input.state;
-        let Some(spec) = self.input.spec() else { return Vec::new() };
-        // Planning is expensive, so skip it in the usual case that everything is promoted.
-        let promotable_clones = spec.clones.iter().filter(|(_, clone)| clone.promotable.is_some());
-        if promotable_clones.flat_map(|(name, _)| spec.primitives_of(name)).all(|name| is_promoted(state, name)) {
-            return Vec::new();
-        }
-        let mut problems = Vec::new();
-        for unpromoted in plan::unpromoted_resources(spec, state, &plan::assign(spec, state)) {
-            if state.now_ms.saturating_sub(unpromoted.since_ms) >= PROMOTION_GRACE_MS {
-                problems.push(ProblemKind::NotPromoted { resource: unpromoted.resource, reason: unpromoted.reason });
-            }
-        }
-        problems
     }
 
     fn missing_agents(&self) -> Vec<ProblemKind> {
@@ -191,8 +169,4 @@ impl ProblemDetector<'_> {
             .map(|disk| ProblemKind::DiskFaulty { disk: disk.name.clone(), faults: disk.troubles.clone() })
             .collect()
     }
-}
-
-fn is_promoted(state: &State, resource: &ResourceId) -> bool {
-    state.claims_of(resource).any(|(_, claim)| claim.role == Role::Promoted)
 }

@@ -4,11 +4,13 @@
 //! that it produces.
 
 use crate::format::format_timestamp;
+use crate::report::remedies::repair_nodes_hint;
 use crate::report::text::{join_names, join_names_with_verb};
 use crate::types::compat::{resource_of, without_details};
 use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, ProblemView};
 use hafen_model::compat::{self, ProblemWithFix};
 use hafen_model::{NodeId, ResourceId, duration};
+use hafen_plan::MissingAgent;
 
 /// The line of a problem in `hafen status`, such as "n2 is not heard; db waits for it. Next: `hafen events`".
 pub fn line(problem: &Problem) -> String {
@@ -100,7 +102,8 @@ fn describe(kind: &ProblemKind) -> Description {
                 }
                 InstanceFailure::Other { message } => format!("{} failed on {}: {message}", key.instance, key.node),
             };
-            let next_step = format!("read `hafen output {instance}`, {}", cleanup_command_hint(&key.instance.resource));
+            let cleanup_hint = cleanup_command_hint(&key.instance.resource);
+            let next_step = format!("read `hafen output {instance} --node {}`, {cleanup_hint}", key.node);
             Description::new(without_full_stop(&summary)).next_step(next_step)
         }
         ProblemKind::InstanceBlocked { instance, reason, suggestion } => {
@@ -128,10 +131,13 @@ fn describe(kind: &ProblemKind) -> Description {
              them with `hafen rejoin {resource} --on {node}`"
         )),
         ProblemKind::ReplicaBehind { resource, node, reason } => {
-            Description::new(format!("{resource} on {node} could not be promoted")).detail(reason.as_str())
+            Description::new(format!("{resource} on {node} could not be promoted")).detail(reason.as_str()).next_step(
+                format!("check the replication on {node}; `hafen why {resource}` shows the state of each replica"),
+            )
         }
         ProblemKind::NoReplica { resource, primary } => {
             Description::new(format!("no replica of {resource} runs that could take over from {primary}"))
+                .next_step(why_command_hint(resource.as_str()))
         }
         ProblemKind::NoCurrentReplica { resource, newest_data_on, candidate } => {
             let newest_data_clause = match newest_data_on {
@@ -143,17 +149,17 @@ fn describe(kind: &ProblemKind) -> Description {
                 .detail(format!("{newest_data_clause}; `{command}` shows what would be lost"))
         }
 
-        ProblemKind::FencingFailed { node } => Description::new(format!("the last fencing of {node} did not succeed")),
+        ProblemKind::FencingFailed { node } => Description::new(format!("the last fencing of {node} did not succeed"))
+            .next_step(format!("repair its fencing device, then run {}", fence_test_hint(node, 1))),
         ProblemKind::DeviceUnusable { device, nodes, reason } => {
-            Description::new(format!("fencing device {device} cannot be used by {}", nodes.join(", "))).detail(reason)
+            Description::new(format!("fencing device {device} cannot be used by {}", nodes.join(", ")))
+                .detail(reason)
+                .next_step("repair the device, then run `hafen fence check` on those nodes")
         }
         ProblemKind::FencingDisabled => {
             Description::new("fencing is disabled").detail("a lost node blocks what it ran")
         }
-        ProblemKind::FencingUntested { levels } => {
-            let levels: Vec<String> = levels.iter().map(|(node, level)| format!("{node} level {level}")).collect();
-            Description::new("fencing never tested").detail(format!("{} (hafen fence test NODE)", levels.join(", ")))
-        }
+        ProblemKind::FencingUntested { levels } => describe_untested_fencing(levels),
 
         ProblemKind::TargetUnconfirmed { reason } => Description::new("the target is not confirmed")
             .detail(format!("{reason}; push a fix, or see what `hafen rollback --force --dry-run` would do")),
@@ -209,6 +215,22 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
     }
 }
 
+/// Advises only the first test, because nodes are tested one after the other.
+fn describe_untested_fencing(levels: &[(NodeId, u32)]) -> Description {
+    let names: Vec<String> = levels.iter().map(|(node, level)| format!("{node} level {level}")).collect();
+    let description = Description::new("fencing never tested").detail(names.join(", "));
+    let Some((node, level)) = levels.first() else { return description };
+    description.next_step(fence_test_hint(node.as_str(), *level))
+}
+
+/// The advice to test a fencing level, counted from 1.
+fn fence_test_hint(node: &str, level: u32) -> String {
+    let level_option = if level == 1 { String::new() } else { format!(" --level {level}") };
+    format!(
+        "`hafen drain {node} && hafen fence test {node}{level_option} && hafen undrain {node}` on another node; it reboots {node}"
+    )
+}
+
 fn describe_missing_agent(resource: &ResourceId, node: &NodeId, probe_text: &str) -> Description {
     let probe_message = ProblemWithFix::parse(probe_text);
     let detail = if probe_message.problem.is_empty() {
@@ -216,10 +238,8 @@ fn describe_missing_agent(resource: &ResourceId, node: &NodeId, probe_text: &str
     } else {
         without_full_stop(probe_message.problem)
     };
-    let next_step = match probe_message.command {
-        Some(command) => format!("`{command}` on {node}"),
-        None => cleanup_command_hint(resource),
-    };
+    let missing_agent = MissingAgent { resource: resource.clone(), node: node.clone(), reason: probe_text.to_owned() };
+    let next_step = repair_nodes_hint(resource, &[missing_agent]);
     Description::new(format!("{node} could not take over {resource}"))
         .detail(compat::with_node_name(detail, node))
         .next_step(next_step)
@@ -268,11 +288,11 @@ mod tests {
         expect![[r#"
             n2 was not heard since the recovery. Next: `hafen status -w`
             n2 is not heard and could not be powered off (unknown). Next: `hafen fence confirm n2 --reason 'unplugged it'`, if it is off
-            stop of db:1 on n1 and n2 failed: busy. Next: read `hafen output db:1`, fix the cause, then run `hafen cleanup db`
-            db:1 failed on n2: it has not moved. Next: read `hafen output db:1`, fix the cause, then run `hafen cleanup db`
+            stop of db:1 on n1 and n2 failed: busy. Next: read `hafen output db:1 --node n2`, fix the cause, then run `hafen cleanup db`
+            db:1 failed on n2: it has not moved. Next: read `hafen output db:1 --node n2`, fix the cause, then run `hafen cleanup db`
             db:1 is blocked: no node. Next: `hafen why db`
             db is not promoted: it is not known which node has the newest data; `hafen promote db --on n1 --accept-loss --dry-run` shows what would be lost
-            fencing never tested: n1 level 1, n2 level 2 (hafen fence test NODE)
+            fencing never tested: n1 level 1, n2 level 2. Next: `hafen drain n1 && hafen fence test n1 && hafen undrain n1` on another node; it reboots n1
             the cluster returned from aaaaaaaaaa, which is still `main`: db is down
             the disk root: on n1: full; on n2: gone. Next: `hafen vm disk list`
             alarm: db ran twice: on n1 and n2. Next: `hafen ack --all`, once you have seen it

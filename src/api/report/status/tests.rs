@@ -172,8 +172,8 @@ fn a_spare_node_without_the_agent_is_reported_with_the_next_command() {
     let state = state_with_target(&cluster);
     let problems = status_of(&state, DEFAULT_CONTEXT).problems;
     expect![[r#"
-        n2 could not take over db: agent `pgsql` is not on n2. Next: fix the cause, then run `hafen cleanup db`
-        n3 could not take over web: unit web is enabled at boot. Next: `systemctl disable web` on n3"#]]
+        n2 could not take over db: agent `pgsql` is not on n2. Next: fix the cause on n2, then run `hafen cleanup db`
+        n3 could not take over web: unit web is enabled at boot. Next: run `systemctl disable web` on n3, then `hafen cleanup web`"#]]
     .assert_eq(&problems.join("\n"));
 }
 
@@ -234,8 +234,8 @@ fn a_failure_line_has_the_agent_message_and_the_waiting_services() {
         history.last_failure = format!("start of fs@{node} failed: Couldn't mount device [/dev/sdb1] as /srv");
     }
     let status = planned_status(&cluster, DEFAULT_CONTEXT);
-    expect!["start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip wait for it. Next: read `hafen output fs`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.problems[0]);
-    expect!["degraded: start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip wait for it. Next: read `hafen output fs`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.summary);
+    expect!["start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip wait for it. Next: read `hafen output fs --node n2`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.problems[0]);
+    expect!["degraded: start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip wait for it. Next: read `hafen output fs --node n2`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.summary);
 }
 
 #[test]
@@ -574,7 +574,7 @@ fn an_unusable_device_degrades_and_shows_its_last_check() {
         BTreeMap::from([(DeviceId::new("pdu-n2"), DeviceCheckResult { at_ms: NOW_MS - 60_000, error: None })]);
     let status = status_of(&state, StatusContext { device_checks, ..DEFAULT_CONTEXT });
     assert_eq!(status.health, Health::Degraded);
-    expect!["fencing device pdu-n1 cannot be used by n2: no answer"].assert_eq(&status.problems.join("\n"));
+    expect!["fencing device pdu-n1 cannot be used by n2: no answer. Next: repair the device, then run `hafen fence check` on those nodes"].assert_eq(&status.problems.join("\n"));
     let [n1, n2] = status.devices.as_slice() else { panic!("{:?}", status.devices) };
     assert_eq!((n1.failing[0].node.as_str(), n1.checked_ms), ("n2", None));
     assert_eq!((n2.failing.len(), n2.checked_ms), (0, Some(NOW_MS - 60_000)));
