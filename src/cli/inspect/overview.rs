@@ -4,7 +4,7 @@ use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::report::text::format_estimate;
-use hafen_api::types::{LossesView, MapRow, OverviewView, StepView, TimedAction};
+use hafen_api::types::{LossesView, MapRow, OverviewView, ProblemView, StepView, TimedAction};
 
 /// Say what is wrong, what helps, and what runs where
 #[derive(Debug, clap::Args)]
@@ -56,7 +56,7 @@ fn format_text(view: OverviewView) -> String {
     let log_position = format!("entry {}, {}", view.index, term::format_time(view.at_ms));
     let sections: [Vec<Vec<String>>; 5] = [
         vec![vec![term::bold(&view.verdict), term::dim(&log_position)]],
-        view.problems.into_iter().map(|problem| vec![problem.what]).collect(),
+        view.problems.into_iter().map(problem_row).collect(),
         view.steps.into_iter().map(suggested_command_row).collect(),
         view.under_way.into_iter().map(action_row).collect(),
         view.map.rows.into_iter().map(placement_row).collect(),
@@ -64,6 +64,13 @@ fn format_text(view: OverviewView) -> String {
     let tables: Vec<String> =
         sections.iter().filter(|rows| !rows.is_empty()).map(|rows| term::format_table(rows)).collect();
     tables.join("\n")
+}
+
+fn problem_row(problem: ProblemView) -> Vec<String> {
+    match problem.next {
+        Some(next_step) => vec![format!("{}. Next: {next_step}", problem.what)],
+        None => vec![problem.what],
+    }
 }
 
 fn suggested_command_row(step: StepView) -> Vec<String> {

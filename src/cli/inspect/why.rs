@@ -217,6 +217,9 @@ fn format_instance_explanation(instance: &WhyInstance, commits: &CommitsByManife
         text += &format!(" ({})", commits.format_position_with_commit(location));
     }
     text += "\n";
+    if let Some(next_step) = &instance.verdict.next {
+        text += &format!("  next: {next_step}\n");
+    }
     text += &format_score_contributions(&instance.contributions, commits);
     if !instance.promotion.is_empty() {
         text += "  promotion\n";
