@@ -1,5 +1,6 @@
 //! What operators do and see.
 
+mod advice;
 mod commands;
 mod console;
 mod errors;
