@@ -6,6 +6,8 @@
 
 pub(crate) mod causes;
 mod conditions;
+#[cfg(test)]
+mod tests;
 pub(crate) mod text;
 
 pub use conditions::degraded_health_messages;

@@ -196,4 +196,4 @@ fn alarm_views(state: &State) -> Vec<AlarmView> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

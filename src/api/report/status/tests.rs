@@ -5,11 +5,10 @@ use crate::report::overview::overview;
 use crate::report::problems::ALARM_DEGRADES_HEALTH_FOR_MS;
 use crate::report::verdicts;
 use crate::testing::{MEMBER_BOOT, claim, db_on_n1, drain_override, member, state_with_target};
-use crate::types::{Health, InstanceFailure, LevelView, NodeLoss, Problem, ProblemKind, TrustView, Verdict};
+use crate::types::{Health, LevelView, ProblemKind, TrustView, Verdict};
 use expect_test::expect;
 use hafen_model::{
-    ActionKind, AttemptId, BootId, Digest, ExecStatus, FencingAction, Incarnation, InstanceDefinition, LogIndex,
-    Reason, Role, Strength,
+    ActionKind, AttemptId, BootId, Digest, FencingAction, Incarnation, InstanceDefinition, LogIndex, Reason,
 };
 use hafen_plan as plan;
 use hafen_plan::InstanceVerdict::{Act, Blocked, Keep, Wait};
@@ -20,26 +19,26 @@ use hafen_state::{
 };
 use std::sync::Arc;
 
-const NOW_MS: u64 = 100 * 3600 * 1000;
+pub(crate) const NOW_MS: u64 = 100 * 3600 * 1000;
 
 /// n1 and n2 are online, and db runs on n1.
-fn healthy_state() -> State {
+pub(crate) fn healthy_state() -> State {
     State { now_ms: NOW_MS, ..db_on_n1(Membership::Online) }
 }
 
 /// The inputs of a status that do not come from the state.
-struct StatusContext {
-    leader: Option<&'static str>,
-    verdicts: Vec<(&'static str, plan::InstanceVerdict)>,
-    links: Vec<LinkView>,
-    boots: BTreeMap<NodeId, BootId>,
-    conditions: Vec<String>,
-    device_checks: BTreeMap<DeviceId, DeviceCheckResult>,
-    unreplicated_state: UnreplicatedLocalState,
-    wall_ms: u64,
+pub(crate) struct StatusContext {
+    pub leader: Option<&'static str>,
+    pub verdicts: Vec<(&'static str, plan::InstanceVerdict)>,
+    pub links: Vec<LinkView>,
+    pub boots: BTreeMap<NodeId, BootId>,
+    pub conditions: Vec<String>,
+    pub device_checks: BTreeMap<DeviceId, DeviceCheckResult>,
+    pub unreplicated_state: UnreplicatedLocalState,
+    pub wall_ms: u64,
 }
 
-const DEFAULT_CONTEXT: StatusContext = StatusContext {
+pub(crate) const DEFAULT_CONTEXT: StatusContext = StatusContext {
     leader: Some("n1"),
     verdicts: vec![],
     links: vec![],
@@ -50,11 +49,11 @@ const DEFAULT_CONTEXT: StatusContext = StatusContext {
     wall_ms: 0,
 };
 
-fn link_to_n2(link: u32, up: bool, last_heard_ms: Option<u64>) -> LinkView {
+pub(crate) fn link_to_n2(link: u32, up: bool, last_heard_ms: Option<u64>) -> LinkView {
     LinkView { node: "n2".into(), link, address: "192.0.2.2".into(), up, last_heard_ms }
 }
 
-fn status_of(state: &State, context: StatusContext) -> StatusView {
+pub(crate) fn status_of(state: &State, context: StatusContext) -> StatusView {
     let to_verdict_view = |(instance, verdict): (&str, plan::InstanceVerdict)| {
         let instance: InstanceId = instance.parse().unwrap();
         (instance.clone(), verdicts::verdict_view(&instance, &verdict))
@@ -64,7 +63,7 @@ fn status_of(state: &State, context: StatusContext) -> StatusView {
 }
 
 /// The status with the verdicts that the planner gives for this state.
-fn planned_status(cluster: &TestCluster, context: StatusContext) -> StatusView {
+pub(crate) fn planned_status(cluster: &TestCluster, context: StatusContext) -> StatusView {
     let state = state_with_target(cluster);
     let verdicts = verdicts::verdict_views(&cluster.spec, &state, &plan::order(&cluster.spec, &state));
     status_with_verdicts(&state, &verdicts, context)
@@ -224,151 +223,6 @@ fn rows_are_sorted_blocked_then_waiting_then_acting() {
         .assert_eq(&status.summary);
 }
 
-#[test]
-fn a_failure_line_has_the_agent_message_and_the_waiting_services() {
-    let mut cluster = TestCluster::new(&["n1", "n2"]);
-    cluster.add_resources(&["fs", "ip", "db"]).colocate("ip", "fs", Strength::Required, 0);
-    cluster.add_order("ip", "db");
-    for node in ["n1", "n2"] {
-        let history = cluster.add_history(&format!("fs@{node}"), 3);
-        history.last_failure = format!("start of fs@{node} failed: Couldn't mount device [/dev/sdb1] as /srv");
-    }
-    let status = planned_status(&cluster, DEFAULT_CONTEXT);
-    expect!["start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip wait for it. Next: read `hafen output fs --node n2`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.problems[0]);
-    expect!["degraded: start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip wait for it. Next: read `hafen output fs --node n2`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.summary);
-}
-
-#[test]
-fn a_failed_replica_degrades_the_cluster_whether_or_not_others_run() {
-    let mut cluster = TestCluster::new(&["n1", "n2"]);
-    cluster.add_resources(&["ntp"]).add_clone("ntp-all", "ntp");
-    cluster.add_running(&["ntp:0@n1"]);
-    let failed_nodes_after_failure_of = |cluster: &mut TestCluster, key: &str| {
-        let history = cluster.add_history(key, 3);
-        history.last_failure = format!("start of {key} failed: no such user");
-        let problems = planned_status(cluster, DEFAULT_CONTEXT).detected_problems;
-        let [
-            Problem {
-                kind: ProblemKind::InstanceFailed { failure: InstanceFailure::Action { nodes, .. }, .. }, ..
-            },
-        ] = problems.as_slice()
-        else {
-            panic!("{problems:?}");
-        };
-        nodes.clone()
-    };
-    assert_eq!(failed_nodes_after_failure_of(&mut cluster, "ntp:1@n2"), ["n2"]);
-    cluster.state.claims.clear();
-    cluster.state.assignment.clear();
-    assert_eq!(failed_nodes_after_failure_of(&mut cluster, "ntp:0@n1"), ["n1", "n2"]);
-}
-
-#[test]
-fn why_explains_a_clone_that_runs_nowhere() {
-    let mut cluster = TestCluster::new(&["n1"]);
-    cluster.add_resources(&["ntp"]).add_clone("ntp-all", "ntp");
-    cluster.set_probe("ntp", "n1", hafen_model::MonitorResult::NotInstalled);
-    let graph = plan::order(&cluster.spec, &cluster.state);
-    for name in ["ntp", "ntp-all"] {
-        let view = verdicts::why_view(&cluster.spec, &cluster.state, &graph, &name.into(), None, &|| true).unwrap();
-        assert_eq!(view.instances.len(), 1);
-        assert!(!view.as_desired());
-    }
-}
-
-#[test]
-fn a_lost_node_is_not_blamed_for_a_service_that_it_may_not_run() {
-    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
-    cluster.add_resources(&["db"]).probe_all().suspect("n2");
-    cluster.add_location("db", "n1", Strength::Required, 1);
-    cluster.add_location("db", "n1", Strength::Forbidden, 1);
-    let problems = planned_status(&cluster, DEFAULT_CONTEXT).detected_problems;
-    assert_eq!(problems[0].kind.instance(), Some("db"));
-    assert_eq!((problems[1].kind.lost_node(), problems[1].waiting.len()), (Some("n2"), 0));
-}
-
-#[test]
-fn a_service_on_a_silent_node_counts_as_down_before_the_node_is_suspect() {
-    let mut state = healthy_state();
-    state.nodes.insert("n2".into(), member(Membership::Online));
-    state.claims.insert(claim_key("web@n2"), claim(Phase::Running));
-    let status = status_of(&state, StatusContext { links: vec![link_to_n2(0, false, Some(900))], ..DEFAULT_CONTEXT });
-    assert_eq!(status.detected_problems[0].waiting, ["web"]);
-}
-
-#[test]
-fn a_failed_fencing_stays_the_cause_while_it_is_retried_but_not_while_the_next_level_is_tried() {
-    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
-    cluster.add_resources(&["db"]).add_running(&["db@n2"]).set_fencing_levels("n2", 2).suspect("n2");
-    let mut needs_confirmation_during_level = |level: u32| {
-        cluster.add_fence_attempt("n2", level, "n1");
-        let problems = planned_status(&cluster, DEFAULT_CONTEXT).detected_problems;
-        for attempt in cluster.state.attempts.values_mut() {
-            attempt.outcome = Some(FenceOutcome::Failed("no route".into()));
-        }
-        problems[0].kind.needs_fence_confirmation()
-    };
-    assert_eq!([0, 1, 0, 1].map(&mut needs_confirmation_during_level), [false, false, true, true]);
-}
-
-/// `State::apply` stores a failure as text. The detection of problems must be able to parse that text.
-#[test]
-fn the_stored_text_of_a_failure_is_understood() {
-    let mut cluster = TestCluster::new(&["n1"]);
-    cluster.add_resources(&["db"]).add_claim("db@n1", Phase::Starting, Role::Started);
-    let claim = &cluster.state.claims[&claim_key("db@n1")];
-    let report = hafen_state::OperationReport {
-        key: claim_key("db@n1"),
-        epoch: claim.epoch,
-        incarnation: claim.incarnation.clone(),
-        action: ActionKind::Start,
-        status: ExecStatus::Exited(1),
-        reading: None,
-        began: cluster.state.index,
-        duration_ms: 5,
-        text: "no such device".into(),
-    };
-    let entry = hafen_state::Entry { at_ms: 0, commands: vec![hafen_state::Command::Report(report)] };
-    let (results, _) = cluster.state.apply(LogIndex(cluster.state.index.0 + 1), &entry);
-    assert!(results.iter().all(Result::is_ok), "{results:?}");
-    let text = &cluster.state.history[&claim_key("db@n1")].last_failure;
-    let failure = hafen_model::compat::FailureText::parse(text, &claim_key("db@n1")).unwrap();
-    assert_eq!(failure.action, ActionKind::Start);
-    expect!["failed: no such device"].assert_eq(failure.outcome);
-}
-
-#[test]
-fn a_resource_that_only_a_drained_node_may_run_suggests_undrain() {
-    let mut cluster = TestCluster::new(&["n1", "n2"]);
-    cluster.add_resources(&["ip", "db"]).add_group("g", &["ip", "db"]).add_location("g", "n1", Strength::Required, 0);
-    cluster.drain("n1");
-    let first_problem = |cluster: &TestCluster| planned_status(cluster, DEFAULT_CONTEXT).problems[0].clone();
-    expect!["ip is blocked: no node may run it: n1 is drained by root: a test, n2 Location g-n1-0; db waits for it. Next: `hafen undrain n1`"].assert_eq(&first_problem(&cluster));
-    // With this Location, ending the drain would not help any more.
-    cluster.add_location("g", "n1", Strength::Forbidden, 0);
-    expect!["ip is blocked: no node may run it: n1 is drained by root: a test, n2 Location g-n1-0; db waits for it. Next: change the manifests, and push"].assert_eq(&first_problem(&cluster));
-}
-
-#[test]
-fn a_dead_node_is_one_line_whatever_it_ran() {
-    let mut state = healthy_state();
-    state.nodes.insert("n2".into(), member(Membership::Suspect));
-    state.claims.insert(claim_key("web@n2"), claim(Phase::Running));
-    let status_with = |leader, verdict| {
-        let waits_for_web = Reason::After { instance: "web".parse().unwrap(), role: None };
-        let verdicts = vec![("db", Keep), ("web", verdict), ("app", Wait(waits_for_web))];
-        let links = vec![link_to_n2(0, false, Some(9000)), link_to_n2(1, false, Some(9000))];
-        status_of(&state, StatusContext { leader, verdicts, links, ..DEFAULT_CONTEXT })
-    };
-    let status = status_with(Some("n1"), Wait(Reason::Fencing { node: "n2".into() }));
-    expect!["n2 is not heard; app and web wait for it. Next: `hafen events`"].assert_eq(&status.problems.join("\n"));
-    let not_proven_off = Reason::NotProvenOff { node: "n2".into(), why: "it has no fencing device".into() };
-    let status = status_with(Some("n1"), Blocked(not_proven_off));
-    expect!["n2 is not heard and is not proven off: it has no fencing device; app and web wait for it. Next: `hafen fence confirm n2 --reason 'unplugged it'`, if it is off"].assert_eq(&status.problems.join("\n"));
-    let status = status_with(None, Keep);
-    expect!["no quorum: n2 is not heard, nothing can be decided. Next: switch on what is off, then `systemctl start hafen` there"].assert_eq(&status.summary);
-}
-
 /// After `hafen recover`, the log counts an excluded node as online for some time, although its heartbeats are ignored.
 #[test]
 fn a_node_that_a_recovery_left_behind_is_not_shown_as_heard() {
@@ -526,22 +380,6 @@ fn override_expiry_is_shown_by_the_clock_of_the_answering_node() {
 }
 
 #[test]
-fn a_suspect_that_is_heard_is_not_called_silent() {
-    let mut state = healthy_state();
-    let mut suspect_node = member(Membership::Suspect);
-    let boot = BootId::new("b");
-    let reason = "its port is closed".to_owned();
-    suspect_node.suspicion = Some(hafen_state::Suspicion { number: 1, boot, since_ms: 0, reason });
-    state.nodes.insert("n2".into(), suspect_node);
-    let first_problem = |up| {
-        status_of(&state, StatusContext { links: vec![link_to_n2(0, up, Some(9))], ..DEFAULT_CONTEXT }).problems[0]
-            .clone()
-    };
-    expect!["n2 is suspect: its port is closed. Next: `hafen events`"].assert_eq(&first_problem(true));
-    expect!["n2 is not heard. Next: `hafen events`"].assert_eq(&first_problem(false));
-}
-
-#[test]
 fn the_agent_of_a_claim_is_the_one_that_started_it() {
     let mut state = healthy_state();
     let spec = hafen_manifest::load(
@@ -605,29 +443,6 @@ fn fencing_levels_show_their_trust_and_a_quarantined_node_has_a_note() {
     state.nodes.get_mut("n2").unwrap().fence_times_ms.push(cluster.state.now_ms);
     expect!["quarantined: fenced 4 times within an hour, it stays off until you switch it on"]
         .assert_eq(&notes_of_n2(&state).join(", "));
-}
-
-#[test]
-fn the_overview_offers_to_confirm_only_a_node_that_nothing_proves_off() {
-    let mut state = healthy_state();
-    state.nodes.insert("n2".into(), member(Membership::Suspect));
-    state.claims.insert(claim_key("web@n2"), claim(Phase::Running));
-    let status_with =
-        |verdict| status_of(&state, StatusContext { verdicts: vec![("web", verdict)], ..DEFAULT_CONTEXT });
-    let suggested_commands = |status: &StatusView| -> Vec<String> {
-        overview(&state, status, &|_| Some(Vec::new())).steps.into_iter().map(|step| step.command).collect()
-    };
-
-    let fencing_status = status_with(Wait(Reason::Fencing { node: "n2".into() }));
-    let expected_problem = ProblemKind::NodeLost { node: "n2".into(), loss: NodeLoss::NotHeard };
-    assert_eq!(fencing_status.detected_problems[0].kind, expected_problem);
-    assert_eq!(fencing_status.detected_problems[0].waiting, ["web"]);
-    assert_eq!(suggested_commands(&fencing_status), [] as [&str; 0]);
-
-    let unproven_status = status_with(Blocked(Reason::NotProvenOff { node: "n2".into(), why: "no device".into() }));
-    assert!(unproven_status.detected_problems[0].kind.needs_fence_confirmation());
-    expect!["hafen fence confirm n2 --reason 'unplugged it'"]
-        .assert_eq(&suggested_commands(&unproven_status).join("\n"));
 }
 
 #[test]
