@@ -43,8 +43,6 @@ pub enum ProblemKind {
     InstanceBlocked { instance: String, reason: String, suggestion: Option<String> },
     /// An instance does not run. What it waits for is not reported as a separate problem.
     InstanceWaiting { instance: String, reason: String, suggestion: Option<String> },
-    /// An instance is being started again after a failure. Only the overview lists this.
-    StartRetried { instance: String, node: NodeId, action: Option<ActionKind>, message: String },
     /// Instances of a promotable clone run, but none is promoted.
     NotPromoted { resource: ResourceId, reason: String },
     /// A node lacks the agent of a resource, or something that the agent needs, so it could not take the resource over.
@@ -129,8 +127,7 @@ impl ProblemKind {
         match self {
             Self::InstanceFailed { instance, .. }
             | Self::InstanceBlocked { instance, .. }
-            | Self::InstanceWaiting { instance, .. }
-            | Self::StartRetried { instance, .. } => Some(instance),
+            | Self::InstanceWaiting { instance, .. } => Some(instance),
             _ => None,
         }
     }
@@ -139,7 +136,6 @@ impl ProblemKind {
     pub fn failed_on(&self) -> Option<&NodeId> {
         match self {
             Self::InstanceFailed { key, .. } => Some(&key.node),
-            Self::StartRetried { node, .. } => Some(node),
             _ => None,
         }
     }
@@ -148,7 +144,6 @@ impl ProblemKind {
     pub fn failed_action(&self) -> Option<ActionKind> {
         match self {
             Self::InstanceFailed { failure: InstanceFailure::Action { action, .. }, .. } => Some(*action),
-            Self::StartRetried { action, .. } => *action,
             _ => None,
         }
     }

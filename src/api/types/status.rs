@@ -346,6 +346,9 @@ pub struct VerdictView {
     /// then shows more.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub next: Option<String>,
+    /// Whether a start has failed, and hafen tries it again by itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub retrying: bool,
     /// What blocks or delays the instance. It is not serialized: only the daemon that builds the status uses it.
     #[serde(skip)]
     pub held_up: HeldUp,
@@ -372,7 +375,7 @@ pub enum HeldUp {
 
 impl VerdictView {
     pub fn new(verdict: Verdict, reason: impl Into<String>) -> Self {
-        Self { verdict, reason: reason.into(), at: None, next: None, held_up: HeldUp::default() }
+        Self { verdict, reason: reason.into(), at: None, next: None, retrying: false, held_up: HeldUp::default() }
     }
 }
 

@@ -48,11 +48,20 @@ fn moving_resources<'a>(status_before: &StatusView, status: &'a StatusView) -> B
     let resources_before = running_resources(status_before);
     let mut resources = BTreeSet::new();
     for row in &status.resources {
-        if row.verdict.verdict == Verdict::Act && resources_before.contains(row.resource()) {
+        if is_being_acted_on(row) && resources_before.contains(row.resource()) {
             resources.insert(row.resource());
         }
     }
     resources
+}
+
+/// Whether an action on an instance is due or in progress. After a failed start, that includes the first try on each
+/// further node, but not the pause before a node is tried again.
+fn is_being_acted_on(row: &ResourceView) -> bool {
+    if row.verdict.retrying {
+        return row.phase.is_some() || (row.node.is_some() && row.fail_count == 0);
+    }
+    row.verdict.verdict == Verdict::Act
 }
 
 /// One line that names the services which have a new node or were promoted, and those that no longer run.
@@ -97,6 +106,15 @@ mod tests {
             });
         }
         status
+    }
+
+    #[test]
+    fn a_move_waits_while_a_failed_start_is_tried_on_another_node() {
+        let mut row = status_with(&[("db", "n3", None, Verdict::Wait)]).resources.remove(0);
+        row.verdict.retrying = true;
+        assert!(is_being_acted_on(&row));
+        row.fail_count = 1;
+        assert!(!is_being_acted_on(&row));
     }
 
     #[test]

@@ -10,6 +10,7 @@
 //! Deliberately absent: decisions. Nothing that the cluster does depends on this module.
 
 mod remedy;
+mod retries;
 #[cfg(test)]
 mod tests;
 mod verdicts;

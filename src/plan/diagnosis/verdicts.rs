@@ -1,5 +1,6 @@
 //! Gives every resource a verdict, also where the placement and the steps alone would not show that it is down.
 
+use super::retries::retried_start;
 use crate::index::{NodeIdx, ResourceIdx};
 use crate::place::assign::{ProposedAssignment, assign_with_context};
 use crate::place::context::{CloneInfo, PlanContext};
@@ -191,7 +192,7 @@ fn is_placed_only_unpromoted(assignment: &ProposedAssignment, instance: &Instanc
     roles.peek().is_some() && roles.all(|role| role == Role::Unpromoted)
 }
 
-/// Lets an instance keep the verdict of its failed start while the start is retried on the same node. Otherwise the
+/// Lets an instance keep the verdict of its failed start while the start is retried, on any node. Otherwise the
 /// cause would disappear from the status during each try.
 fn mark_retried_starts(ctx: &PlanContext<'_>, assignment: &ProposedAssignment, verdicts: &mut Verdicts) {
     for (instance, verdict) in verdicts.iter_mut() {
@@ -203,11 +204,8 @@ fn mark_retried_starts(ctx: &PlanContext<'_>, assignment: &ProposedAssignment, v
         if ctx.claims_of(resource, instance.number).iter().any(|live_claim| live_claim.claim.is_running()) {
             continue;
         }
-        for (node, history) in &ctx.resources[resource].history {
-            if history.start_failed && *ctx.nodes[*node].id == placement.node {
-                let reason = Reason::Backoff { node: placement.node.clone(), until_ms: history.retry_ms };
-                *verdict = InstanceVerdict::Wait(reason);
-            }
+        if let Some(reason) = retried_start(ctx.state, instance, &placement.node) {
+            *verdict = InstanceVerdict::Wait(reason);
         }
     }
 }

@@ -11,10 +11,8 @@ pub use steps::{OperationToCommandsFn, operation_that_ends_override};
 use super::planned::plan_view;
 use super::problems;
 use super::text::{actions_with_time_estimates, resource_of};
-use crate::types::{MapView, OverviewView, PlanView, Problem, ProblemKind, StatusView};
-use hafen_model::ActionKind;
-use hafen_model::compat::FailureText;
-use hafen_state::{ClaimKey, OperationHistory, State};
+use crate::types::{OverviewView, PlanView, StatusView};
+use hafen_state::State;
 use std::collections::BTreeSet;
 use steps::RemedyAdviser;
 
@@ -22,12 +20,7 @@ use steps::RemedyAdviser;
 /// that are not serialized.
 pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationToCommandsFn<'_>) -> OverviewView {
     let mut map = map::placement_table_view(state, status);
-    let mut problems = status.detected_problems.clone();
-    if problems.iter().all(|problem| problem.kind.failed_on().is_none())
-        && let Some(problem) = retried_start_problem(state, &map)
-    {
-        problems.insert(0, problem);
-    }
+    let problems = &status.detected_problems;
     let resources_causing_problems: BTreeSet<&str> =
         problems.iter().filter_map(|problem| problem.kind.instance()).map(resource_of).collect();
     for row in &mut map.rows {
@@ -69,53 +62,4 @@ fn pending_plan(state: &State, status: &StatusView) -> PlanView {
         return plan_view(spec, state);
     }
     PlanView::default()
-}
-
-/// The latest failed start that is being retried on another node, as a problem. The status lists a failed start only
-/// while no other node is left to try.
-fn retried_start_problem(state: &State, map: &MapView) -> Option<Problem> {
-    let failed_starts =
-        state.history.iter().filter(|(key, history)| history.start_failed && is_start_being_retried(state, key));
-    let (key, history) = failed_starts.max_by_key(|(_, history)| history.last_failure_ms)?;
-    Some(Problem {
-        kind: ProblemKind::StartRetried {
-            instance: key.instance.to_string(),
-            node: key.node.clone(),
-            action: failed_action(state, key, history),
-            message: history.last_failure.clone(),
-        },
-        since_ms: Some(history.last_failure_ms),
-        waiting: stopped_dependents(map, key.instance.resource.as_str()),
-    })
-}
-
-/// Whether the instance is to be started, and its resource does not run anywhere yet.
-fn is_start_being_retried(state: &State, key: &ClaimKey) -> bool {
-    let is_placed = state.assignment.contains_key(&key.instance) || state.claims.contains_key(key);
-    is_placed && !state.claims_of(&key.instance.resource).any(|(_, claim)| claim.is_running())
-}
-
-/// The agent action that failed, parsed from the failure text in `history`. The text names a node. After a failed
-/// migration that is the source node and not the node of `key`, so all nodes are tried.
-fn failed_action(state: &State, key: &ClaimKey, history: &OperationHistory) -> Option<ActionKind> {
-    for node in std::iter::once(&key.node).chain(state.nodes.keys()) {
-        let key = ClaimKey { instance: key.instance.clone(), node: node.clone() };
-        if let Some(failure) = FailureText::parse(&history.last_failure, &key) {
-            return Some(failure.action);
-        }
-    }
-    None
-}
-
-/// The resources that do not run and that start after `resource`, directly or indirectly.
-fn stopped_dependents(map: &MapView, resource: &str) -> Vec<String> {
-    let mut dependents = Vec::new();
-    // The rows are in their order of start, so one pass also finds the indirect dependents.
-    for row in &map.rows {
-        let is_stopped = !row.marks.values().any(|mark| mark.serves());
-        if is_stopped && row.after.iter().any(|name| name == resource || dependents.contains(name)) {
-            dependents.push(row.name.clone());
-        }
-    }
-    dependents
 }

@@ -5,7 +5,7 @@ use crate::report::status::tests::{
     DEFAULT_CONTEXT, StatusContext, healthy_state, link_to_n2, planned_status, status_of,
 };
 use crate::report::verdicts;
-use crate::testing::{claim, member};
+use crate::testing::{claim, member, state_with_target};
 use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, StatusView};
 use expect_test::expect;
 use hafen_model::{ActionKind, BootId, ExecStatus, LogIndex, Reason, Role, Strength};
@@ -196,4 +196,20 @@ fn the_overview_offers_to_confirm_only_a_node_that_nothing_proves_off() {
     assert!(unproven_status.detected_problems[0].kind.needs_fence_confirmation());
     expect!["hafen fence confirm n2 --reason 'unplugged it'"]
         .assert_eq(&suggested_commands(&unproven_status).join("\n"));
+}
+
+#[test]
+fn the_status_and_the_overview_name_a_failed_start_while_another_node_tries() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["db", "web"]).probe_all().add_order("db", "web");
+    let history = cluster.add_history("db@n1", 1);
+    history.start_failed = true;
+    history.retry_ms = u64::MAX;
+    history.last_failure = "start of db@n1 failed: no such user".into();
+    plan::assign(&cluster.spec, &cluster.state).commit(&mut cluster.state);
+    let status = planned_status(&cluster, DEFAULT_CONTEXT);
+    let [problem] = status.detected_problems.as_slice() else { panic!("{:?}", status.problems) };
+    assert_eq!(problem.kind.failed_action(), Some(ActionKind::Start));
+    assert_eq!(problem.waiting, ["web"]);
+    assert_eq!(overview(&state_with_target(&cluster), &status, &|_| None).problems, status.causes);
 }

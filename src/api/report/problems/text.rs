@@ -116,9 +116,6 @@ fn describe(kind: &ProblemKind) -> Description {
                 .detail(without_full_stop(reason))
                 .next_step(suggestion.clone().unwrap_or_else(|| why_command_hint(instance)))
         }
-        ProblemKind::StartRetried { message, .. } => {
-            Description::new(format!("{}. It is being tried again", message.trim_end_matches([' ', ':', '.'])))
-        }
         ProblemKind::NotPromoted { resource, reason } => {
             Description::new(format!("{resource} runs, but is promoted nowhere"))
                 .detail(reason)

@@ -1,0 +1,53 @@
+//! Decides whether the start of an instance is a retry after a failed start.
+
+use hafen_model::{InstanceId, NodeId, Reason};
+use hafen_state::{ClaimKey, OperationHistory, State};
+
+/// The failed start after which an instance that does not run is started on `next_node`. None if it is an ordinary
+/// start.
+pub(super) fn retried_start(state: &State, instance: &InstanceId, next_node: &NodeId) -> Option<Reason> {
+    let mut histories: Vec<(&NodeId, &OperationHistory)> = Vec::new();
+    for node in state.nodes.keys() {
+        if let Some(history) = state.history.get(&ClaimKey { instance: instance.clone(), node: node.clone() }) {
+            histories.push((node, history));
+        }
+    }
+    let failed_starts = histories.iter().filter(|(_, history)| history.start_failed);
+    let (node, failed_start) = failed_starts.max_by_key(|(_, history)| history.last_failure_ms)?;
+    // If the instance has run on another node since then, the old failure is not why it is down.
+    let has_run_since =
+        histories.iter().any(|(_, history)| !history.start_failed && history.at_ms > failed_start.last_failure_ms);
+    if has_run_since && *node != next_node {
+        return None;
+    }
+    Some(Reason::Backoff { node: (*node).clone(), until_ms: failed_start.retry_ms })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{TestCluster, TestClusterPlanning};
+    use crate::{InstanceVerdict, diagnose};
+    use hafen_model::Reason;
+    use hafen_state::testing::instance_id;
+
+    fn verdict_on_db(cluster: &mut TestCluster) -> InstanceVerdict {
+        cluster.commit();
+        diagnose(&cluster.spec, &cluster.state, &cluster.graph()).verdicts[&instance_id("db")].clone()
+    }
+
+    #[test]
+    fn a_failed_start_stays_the_cause_on_the_next_node_until_the_instance_has_run() {
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.add_resources(&["db"]).probe_all();
+        let until_ms = cluster.state.now_ms + 60_000;
+        let history = cluster.add_history("db@n1", 1);
+        history.start_failed = true;
+        history.retry_ms = until_ms;
+        assert_eq!(verdict_on_db(&mut cluster), InstanceVerdict::Wait(Reason::Backoff { node: "n1".into(), until_ms }));
+        assert_eq!(cluster.placement_text(), "db@n2");
+
+        cluster.state.now_ms += 1_000;
+        cluster.add_history("db@n2", 0);
+        assert_eq!(verdict_on_db(&mut cluster), InstanceVerdict::Act);
+    }
+}
