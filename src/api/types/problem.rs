@@ -59,8 +59,8 @@ pub enum ProblemKind {
     /// the fewest writes.
     NoCurrentReplica { resource: ResourceId, newest_data_on: Option<NodeId>, candidate: NodeId },
 
-    /// The latest fencing attempt failed, or its outcome is unknown.
-    FencingFailed { node: String },
+    /// The latest fencing attempt failed, or its outcome is unknown. The node is not lost. `level` counts from 1.
+    FencingFailed { node: String, level: u32, error: Option<String> },
     /// The listed nodes cannot use a fencing device. `reason` is the error that the first of them reported.
     DeviceUnusable { device: String, nodes: Vec<String>, reason: String },
     /// Fencing is disabled in a cluster with several nodes that run resources.

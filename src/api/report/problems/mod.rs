@@ -86,12 +86,25 @@ impl ProblemDetector<'_> {
         self.resources.iter().any(|row| row.resource() == resource.as_str() && row.phase.is_none() && !row.is_settled())
     }
 
+    /// A failed attempt shows that a fencing level does not work. That ends when the level is verified again or gets
+    /// other devices.
     fn failed_fencing_problem(&self) -> Option<ProblemKind> {
-        let last_attempt = self.fencing_attempts.first()?;
-        if !last_attempt.outcome.is_unsuccessful() || self.is_lost(&last_attempt.node) {
+        let attempt = self.fencing_attempts.first()?;
+        if !attempt.outcome.is_unsuccessful() || self.is_lost(&attempt.node) {
             return None;
         }
-        Some(ProblemKind::FencingFailed { node: last_attempt.node.clone() })
+        let node =
+            self.nodes.iter().find(|node| node.name == attempt.node && node.membership != MembershipView::Left)?;
+        let level =
+            node.fencing.iter().find(|level| level.level == attempt.level && level.devices == attempt.devices)?;
+        if level.trust.as_ref().is_some_and(|trust| Some(trust.at_ms) > attempt.ended_ms) {
+            return None;
+        }
+        Some(ProblemKind::FencingFailed {
+            node: attempt.node.clone(),
+            level: attempt.level,
+            error: attempt.error.clone(),
+        })
     }
 
     fn unusable_devices(&self) -> Vec<ProblemKind> {

@@ -146,8 +146,14 @@ fn describe(kind: &ProblemKind) -> Description {
                 .detail(format!("{newest_data_clause}; `{command}` shows what would be lost"))
         }
 
-        ProblemKind::FencingFailed { node } => Description::new(format!("the last fencing of {node} did not succeed"))
-            .next_step(format!("repair its fencing device, then run {}", fence_test_hint(node, 1))),
+        ProblemKind::FencingFailed { node, level, error } => {
+            Description::new(format!("the last fencing of {node} did not succeed"))
+                .detail(without_full_stop(error.as_deref().unwrap_or("unknown")))
+                .next_step(format!(
+                    "fix the fencing device until `hafen fence check {node}` passes on another node, then run \
+                     `hafen fence trust {node} --level {level} --reason 'device fixed'`"
+                ))
+        }
         ProblemKind::DeviceUnusable { device, nodes, reason } => {
             Description::new(format!("fencing device {device} cannot be used by {}", nodes.join(", ")))
                 .detail(reason)

@@ -5,18 +5,13 @@ use crate::report::overview::overview;
 use crate::report::problems::ALARM_DEGRADES_HEALTH_FOR_MS;
 use crate::report::verdicts;
 use crate::testing::{MEMBER_BOOT, claim, db_on_n1, drain_override, member, state_with_target};
-use crate::types::{Health, LevelView, ProblemKind, TrustView, Verdict};
+use crate::types::{FenceKind, FenceRequest, Health, LevelView, ProblemKind, TrustView, Verdict};
 use expect_test::expect;
-use hafen_model::{
-    ActionKind, AttemptId, BootId, Digest, FencingAction, Incarnation, InstanceDefinition, LogIndex, Reason,
-};
+use hafen_model::{ActionKind, AttemptId, BootId, Digest, InstanceDefinition, LogIndex, Reason};
 use hafen_plan as plan;
 use hafen_plan::InstanceVerdict::{Act, Blocked, Keep, Wait};
 use hafen_state::testing::{TestCluster, claim_key};
-use hafen_state::{
-    Alarm, ClaimFailure, FailureKind, FenceAttempt, FenceOutcome, FencingLevelVerificationKey, Phase,
-    PowerOnAfterFenceState,
-};
+use hafen_state::{Alarm, ClaimFailure, FailureKind, FenceOutcome, FencingLevelVerificationKey, Phase};
 use std::sync::Arc;
 
 pub(crate) const NOW_MS: u64 = 100 * 3600 * 1000;
@@ -327,32 +322,43 @@ fn an_alarm_degrades_for_a_day() {
     expect!["acknowledged by ann"].assert_eq(status.alarms[0].over.as_ref().unwrap());
 }
 
+/// n2 is online, and an attempt to fence it has failed.
+fn cluster_after_failed_fencing() -> TestCluster {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    let attempt = cluster.add_fence_attempt("n2", 0, "n1");
+    attempt.devices = vec!["pdu-n2".into()];
+    attempt.outcome = Some(FenceOutcome::Failed("timeout".into()));
+    cluster
+}
+
 #[test]
 fn a_failed_attempt_degrades_until_one_succeeds() {
-    let mut state = healthy_state();
-    let attempt_with = |outcome| FenceAttempt {
-        node: "n3".into(),
-        boot: BootId::new("b"),
-        level: 0,
-        devices: vec!["ipmi".into()],
-        executor: Incarnation::default(),
-        executor_node: "n1".into(),
-        action: FencingAction::Off,
-        started_ms: 1,
-        deadline_ms: 2,
-        reason: "not heard".into(),
-        outcome,
-        ended_ms: 2,
-        switch_on: PowerOnAfterFenceState::NotWanted,
-    };
-    state.attempts.insert(AttemptId(1), attempt_with(Some(FenceOutcome::Failed("timeout".into()))));
-    let status = status_of(&state, DEFAULT_CONTEXT);
+    let mut cluster = cluster_after_failed_fencing();
+    let status = planned_status(&cluster, DEFAULT_CONTEXT);
     assert_eq!((status.health, status.fencing[0].level), (Health::Degraded, 1));
-    state.attempts.insert(AttemptId(2), attempt_with(None));
-    let status = status_of(&state, DEFAULT_CONTEXT);
+    cluster.add_fence_attempt("n2", 0, "n1");
+    let status = planned_status(&cluster, DEFAULT_CONTEXT);
     assert_eq!((status.health, status.fencing[0].ended_ms), (Health::Converging, None), "an open attempt is work");
-    state.attempts.insert(AttemptId(2), attempt_with(Some(FenceOutcome::Off)));
-    assert_eq!(status_of(&state, DEFAULT_CONTEXT).health, Health::Healthy);
+    cluster.state.attempts.get_mut(&AttemptId(2)).unwrap().outcome = Some(FenceOutcome::Off);
+    assert_eq!(planned_status(&cluster, DEFAULT_CONTEXT).health, Health::Healthy);
+}
+
+#[test]
+fn the_advised_trust_ends_a_failed_attempt_and_an_earlier_trust_does_not() {
+    let mut cluster = cluster_after_failed_fencing();
+    let digest = State::fencing_level_digest(&cluster.state.nodes["n2"], 0).unwrap();
+    let old_verification =
+        hafen_state::FencingLevelVerification { by: "ann".into(), reason: "tested".into(), at_ms: 7 };
+    let key = FencingLevelVerificationKey { node: "n2".into(), level: 0, digest };
+    cluster.state.verified_fencing_levels.insert(key, old_verification);
+    expect!["the last fencing of n2 did not succeed: timeout. Next: fix the fencing device until `hafen fence check n2` passes on another node, then run `hafen fence trust n2 --level 1 --reason 'device fixed'`"].assert_eq(&planned_status(&cluster, DEFAULT_CONTEXT).problems.join("\n"));
+
+    let request =
+        FenceRequest { node: "n2".into(), what: FenceKind::Trust, reason: "fixed".into(), level: Some(1), boot: None };
+    let commands = crate::operate::fencing::prepare(&state_with_target(&cluster), &request, "ann").unwrap().commands;
+    let entry = hafen_state::Entry { at_ms: cluster.state.now_ms, commands };
+    cluster.state.apply(LogIndex(cluster.state.index.0 + 1), &entry);
+    assert_eq!(planned_status(&cluster, DEFAULT_CONTEXT).health, Health::Healthy);
 }
 
 #[test]
