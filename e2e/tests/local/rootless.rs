@@ -8,6 +8,8 @@ use hafen_harness::lab::{Probe, ProbeKind};
 use hafen_harness::rootless::Rootless;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The leader sends a request to every member within this time.
+const RAFT_HEARTBEAT_WAIT: Duration = Duration::from_secs(1);
 
 fn status(demo: &Rootless, node: &str) -> Value {
     serde_json::from_str(&demo.sh(node, "hafen status -o json").stdout).unwrap_or_default()
@@ -123,10 +125,16 @@ fn a_machine_takes_the_place_of_a_dead_one_which_is_not_let_in_again() {
         demo.sh("n3", "hafen status 2>&1").stdout.contains("without this node")
     });
     assert_ne!(membership(&demo, "n3").as_deref(), Some("Online"));
+    std::thread::sleep(RAFT_HEARTBEAT_WAIT);
     demo.off("n3");
     demo.sh("n3", "mv data old && mv new data").ok();
     demo.on("n3");
     wait_until("the new machine is back", all_vote);
+    // The old machine has told the leader that it is out. The leader must not take that for news about itself.
+    wait_until("all nodes see the same problems", || {
+        let problems = ["n1", "n2", "n3"].map(|node| status(&demo, node)["problems"].clone());
+        problems[0] == problems[1] && problems[0] == problems[2]
+    });
 }
 
 #[test]

@@ -11,10 +11,12 @@
 //! Invariants: the statement is not committed while heartbeats arrive from a node that it declares off. Until the
 //! commit, no node is admitted to the log again, and this node starts and promotes nothing.
 
+use super::retired::is_excluded_by_recovery;
 use super::setup::{LocalNodeConfig, log_identity};
 use crate::DaemonError;
 use crate::run::transport::RecoveryExclusionNotice;
 use crate::shared::Daemon;
+use hafen_api::transport::backend::ClusterBackend;
 use hafen_log::{self as log, RaftNode};
 use hafen_model::NodeId;
 use hafen_net::{HeartbeatContacts, NodeIdentity};
@@ -37,6 +39,10 @@ const REQUIRED_HEARTBEAT_SILENCE: Duration = Duration::from_secs(2);
 /// The key under which `hafen status` shows a problem with `hafen recover`: this node was excluded, or a node that was
 /// declared off still runs.
 pub(crate) const RECOVERY_PROBLEM_KEY: &str = "recover";
+/// The key under which `hafen status` shows a peer's report that this node is no longer a member.
+const EXCLUSION_NOTICE_PROBLEM_KEY: &str = "exclusion notice";
+/// How often such a report is compared with what this node knows itself.
+const EXCLUSION_NOTICE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The arguments of `hafen recover`, with which an operator declares that the other nodes are off.
 #[derive(Debug, Clone)]
@@ -153,16 +159,29 @@ fn has_recent_heartbeat(state: &State, contacts: &HeartbeatContacts, name: &Node
 /// Shows in `hafen status` when a peer reports that a `hafen recover` has excluded this node. Each report has a
 /// generation, a counter of recoveries. It is shown only if that equals the generation of this node's log. If it is
 /// newer, the log halts and reports the exclusion itself. If it is older, the peer is the excluded node.
+///
+/// The peer may have an outdated list of members. So its report is hidden while this node has a leader, and is dropped
+/// when this node applies another log entry.
 pub(crate) async fn report_exclusion_by_recovery(
     daemon: Arc<Daemon>,
-    mut notices: watch::Receiver<Option<RecoveryExclusionNotice>>,
+    notices: watch::Sender<Option<RecoveryExclusionNotice>>,
 ) {
-    while notices.changed().await.is_ok() {
-        let notice = notices.borrow_and_update().clone();
-        if let Some(notice) = notice
-            && notice.generation == daemon.log().identity().generation
+    let mut new_notices = notices.subscribe();
+    loop {
+        let Ok(Some(notice)) = new_notices.wait_for(Option::is_some).await.map(|notice| notice.clone()) else { return };
+        let index_at_notice = daemon.log().state().index;
+        while notice.generation == daemon.log().identity().generation
+            && daemon.log().state().index == index_at_notice
+            && !is_excluded_by_recovery(&daemon)
         {
-            daemon.set_status_problem(RECOVERY_PROBLEM_KEY, Some(notice.message));
+            let message = daemon.leadership().leader.is_none().then(|| notice.message.clone());
+            daemon.set_status_problem(EXCLUSION_NOTICE_PROBLEM_KEY, message);
+            tokio::select! {
+                () = daemon.shutdown_token().cancelled() => return,
+                () = tokio::time::sleep(EXCLUSION_NOTICE_CHECK_INTERVAL) => {}
+            }
         }
+        daemon.set_status_problem(EXCLUSION_NOTICE_PROBLEM_KEY, None);
+        notices.send_replace(None);
     }
 }

@@ -59,7 +59,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     // Starting the log takes the lock that allows one daemon per data directory. Do this before anything else is
     // changed.
     let transport = PeerTransport::new(peers.clone(), node_config.machine);
-    let exclusion_notice = transport.exclusion_notice.subscribe();
+    let exclusion_notice = transport.exclusion_notice.clone();
     let log = start_log(&data_dir, &identity, &node_config, transport).await?;
     let incarnation = clock::next_incarnation(&data_dir, boot.clone())?;
     tracing::info!(node = %node_config.name, %incarnation, version = env!("CARGO_PKG_VERSION"), "starting");
@@ -193,7 +193,7 @@ fn serve_network(daemon: &Arc<Daemon>, data_dir: &Path, listeners: Vec<TcpListen
 fn spawn_background_tasks(
     daemon: &Arc<Daemon>,
     data_dir: &Path,
-    exclusion_notices: watch::Receiver<Option<RecoveryExclusionNotice>>,
+    exclusion_notices: watch::Sender<Option<RecoveryExclusionNotice>>,
 ) {
     let DaemonParts { log, heartbeats, events, shutdown, .. } = &daemon.parts;
     tokio::spawn(shared::collect_events(daemon.clone()));

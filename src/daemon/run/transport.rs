@@ -4,6 +4,7 @@ use crate::compat::NodeExclusionReason;
 use hafen_log::{RpcKind, Transport, TransportError};
 use hafen_model::NodeId;
 use hafen_net::{NetError, PeerClients, RequestRetryPolicy};
+use hyper::StatusCode;
 use hyper::body::Bytes;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -48,12 +49,16 @@ impl PeerTransport {
         if let NetError::NotSent { .. } = error {
             return TransportError::NotSent(error.to_string());
         }
-        let NetError::Status { body, .. } = &error else { return TransportError::Unknown(error.to_string()) };
+        let NetError::Status { code, body } = &error else { return TransportError::Unknown(error.to_string()) };
         let message = String::from_utf8_lossy(body);
         match NodeExclusionReason::parse(&message) {
             Some(NodeExclusionReason::Replaced) => TransportError::Replaced,
             Some(NodeExclusionReason::LeftBehind { generation }) => {
-                self.record_exclusion_by_recovery(generation, &message);
+                // A peer that is excluded itself sends the same words with another status. They say nothing about a
+                // node of the generation that they name.
+                if *code == StatusCode::GONE {
+                    self.record_exclusion_by_recovery(generation, &message);
+                }
                 TransportError::LeftBehind { generation }
             }
             None => TransportError::Unknown(error.to_string()),
@@ -79,5 +84,26 @@ impl Transport for PeerTransport {
         };
         let path = format!("/node/raft/{}?machine={}", kind.as_str(), self.machine_number);
         self.peers.post(peer, &path, body, timeout, retry_policy).await.map_err(|error| self.classify_error(error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::compat;
+    use hafen_net::NodeIdentity;
+
+    #[test]
+    fn the_answer_of_an_excluded_peer_does_not_exclude_this_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let identity = NodeIdentity::init(dir.path(), "test", &"n1".into(), 0).unwrap();
+        let transport = PeerTransport::new(PeerClients::new(&identity, Vec::new()).unwrap(), 0);
+        let is_excluded_after = |code: StatusCode, body: String| {
+            let error = transport.classify_error(NetError::Status { code: code.as_u16(), body: body.into_bytes() });
+            assert!(matches!(error, TransportError::LeftBehind { generation: 1 }), "{error}");
+            transport.exclusion_notice.borrow().is_some()
+        };
+        assert!(!is_excluded_after(StatusCode::SERVICE_UNAVAILABLE, compat::short_excluded_by_recovery_body(1)));
+        assert!(is_excluded_after(StatusCode::GONE, compat::excluded_by_recovery_body(1)));
     }
 }
