@@ -3,7 +3,7 @@
 //! Each resource that the caller asks about gets an [`UnplacedResource`] with its reasons. The work that is the same
 //! for all resources is done only once.
 
-use crate::connectivity::Connectivity;
+use crate::connectivity::{Connectivity, UnfenceableReason};
 use crate::unplaced::{AvailabilityShortfall, PlacementBlocker, UnplacedResource};
 use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Score, Spec};
 use hafen_plan::{self as plan, InstanceVerdict, ObstacleCause, ObstacleFinder, ObstacleHint};
@@ -31,6 +31,18 @@ impl<'a> PlacementBlockerFinder<'a> {
         UnplacedResource { resource: resource.clone(), shortfall, blockers: self.blockers_of(resource, shortfall) }
     }
 
+    /// The cause that `hafen status` would show for a resource that is down. None if no instance of it waits.
+    pub fn cause(&self, resource: &ResourceId) -> Option<Reason> {
+        let reason = self.wait_reasons.get_or_init(|| collect_wait_reasons(self.spec, self.state)).get(resource)?;
+        // The simulation hides devices that do not answer from the planner. A real cluster would try them, and fail.
+        if let Reason::NotProvenOff { node, .. } = reason
+            && let Some(devices_down @ UnfenceableReason::DevicesDown(_)) = self.connectivity.unfenceable.get(node)
+        {
+            return Some(Reason::FencingFailed { node: node.clone(), why: devices_down.to_string() });
+        }
+        Some(reason.clone())
+    }
+
     fn blockers_of(&self, resource: &ResourceId, shortfall: AvailabilityShortfall) -> Vec<PlacementBlocker> {
         let Self { spec, state, connectivity, .. } = self;
         let mut blockers: BTreeSet<PlacementBlocker> = BTreeSet::new();
@@ -49,20 +61,18 @@ impl<'a> PlacementBlockerFinder<'a> {
             }
         }
         if blockers.is_empty() {
-            let wait_reason = self.wait_reasons.get_or_init(|| collect_wait_reasons(spec, state)).get(resource);
-            let wait_blocker = wait_reason.map(|reason| blocker_from_reason(spec, resource, reason));
+            let wait_blocker = self.cause(resource).map(|reason| blocker_from_reason(spec, resource, &reason));
             blockers.insert(wait_blocker.unwrap_or_else(|| too_few_nodes_blocker(spec, resource, shortfall)));
         }
         blockers.into_iter().collect()
     }
 }
 
-/// What each resource waits for, according to the planner. This is reported if no constraint bans the surviving nodes.
+/// What each resource waits for, according to the diagnosis.
 fn collect_wait_reasons(spec: &Spec, state: &State) -> BTreeMap<ResourceId, Reason> {
-    let assignment = plan::assign(spec, state);
     let graph = plan::order_without_notifications(spec, state);
     let mut reasons = BTreeMap::new();
-    for (id, verdict) in assignment.verdicts.iter().chain(graph.verdicts()) {
+    for (id, verdict) in &plan::diagnose(spec, state, &graph).verdicts {
         if let InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason) = verdict {
             reasons.entry(id.resource.clone()).or_insert_with(|| reason.clone());
         }

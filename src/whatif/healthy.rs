@@ -18,7 +18,7 @@ const MAX_ATTRIBUTE_UPDATE_ROUNDS: usize = 10;
 
 /// The state of a healthy cluster, with everything placed and started.
 pub fn healthy_state(spec: &Spec) -> State {
-    let mut state = State { index: LogIndex(1), ..State::default() };
+    let mut state = State { index: LogIndex(1), feature_level: hafen_state::FEATURE_LEVEL, ..State::default() };
     let scores = promotion_scores(spec);
     for (name, node) in cluster_nodes(spec) {
         let document = StoredNodeManifest { node: node.clone(), devices: spec.devices.clone() };

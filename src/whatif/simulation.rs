@@ -122,6 +122,8 @@ pub struct SimulationResult {
     pub newly_unplaced: Vec<UnplacedResource>,
     /// The resources that were unplaced at the beginning and still are at the end.
     pub never_placed: Vec<UnplacedResource>,
+    /// For each of these resources that is down, the cause that `hafen status` would show at the end.
+    pub causes: BTreeMap<ResourceId, Reason>,
     /// The nodes that were proven off during the steps.
     pub fenced: BTreeSet<NodeId>,
     /// The node attributes that Location rules read but nothing sets. Maps each attribute to the first Location that
@@ -222,23 +224,28 @@ impl FaultSimulation {
     pub fn result(&self) -> SimulationResult {
         let running = RunningResources::from_state(&self.state);
         let shortfalls = running.shortfalls_since(&self.original_spec, &self.initially_running);
+        let never_placed: Vec<UnplacedResource> =
+            self.initially_unplaced.iter().filter(|unplaced| is_still_unplaced(unplaced, &running)).cloned().collect();
         let mut newly_unplaced = Vec::new();
+        let mut causes = BTreeMap::new();
         if self.connectivity.has_quorum {
             let finder = PlacementBlockerFinder::new(&self.effective_spec, &self.state, &self.connectivity);
             for (resource, shortfall) in shortfalls {
                 newly_unplaced.push(finder.explain_unplaced(&resource, shortfall));
+            }
+            for UnplacedResource { resource, .. } in newly_unplaced.iter().chain(&never_placed) {
+                causes.extend(finder.cause(resource).map(|cause| (resource.clone(), cause)));
             }
         } else {
             for (resource, shortfall) in shortfalls {
                 newly_unplaced.push(UnplacedResource { resource, shortfall, blockers: Vec::new() });
             }
         }
-        let never_placed =
-            self.initially_unplaced.iter().filter(|unplaced| is_still_unplaced(unplaced, &running)).cloned().collect();
         let unset_attributes = unset_attributes(&self.original_spec, &self.state);
         SimulationResult {
             newly_unplaced,
             never_placed,
+            causes,
             connectivity: self.connectivity.clone(),
             running,
             fenced: self.fenced_nodes.clone(),

@@ -107,6 +107,10 @@ pub struct HomelessView {
     pub lack: LackView,
     /// The position of the resource's manifest, as `file:line:column`.
     pub at: Option<String>,
+    /// The cause that `hafen status` would show for the resource at the end of a simulation. None without a quorum, and
+    /// in the results of `--survive`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
     /// What keeps the resource from running. Empty if the reason is the lost quorum.
     pub bars: Vec<BarView>,
 }

@@ -39,8 +39,8 @@ pub fn simulation_view(
         },
         fenced: result.fenced.iter().map(ToString::to_string).collect(),
         homes: placements,
-        homeless: result.newly_unplaced.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect(),
-        homeless_before: result.never_placed.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect(),
+        homeless: unplaced_views_with_causes(spec, &result.newly_unplaced, result),
+        homeless_before: unplaced_views_with_causes(spec, &result.never_placed, result),
         notes: result
             .unset_attributes
             .iter()
@@ -54,6 +54,19 @@ fn unset_node_attribute_note(name: &str, location: &str) -> String {
     format!("no label or agent sets `{name}`, which Location {location} asks for: `--attribute {name}=VALUE@NODE` does")
 }
 
+fn unplaced_views_with_causes(
+    spec: &Spec,
+    resources: &[UnplacedResource],
+    result: &SimulationResult,
+) -> Vec<HomelessView> {
+    let mut views = Vec::new();
+    for unplaced in resources {
+        let cause = result.causes.get(&unplaced.resource).map(ToString::to_string);
+        views.push(HomelessView { cause, ..unplaced_view(spec, unplaced) });
+    }
+    views
+}
+
 /// A resource that lacks a node, with what keeps it from running.
 pub fn unplaced_view(spec: &Spec, unplaced: &UnplacedResource) -> HomelessView {
     HomelessView {
@@ -64,6 +77,7 @@ pub fn unplaced_view(spec: &Spec, unplaced: &UnplacedResource) -> HomelessView {
             AvailabilityShortfall::NotPromoted => LackView::NotPromoted,
         },
         at: spec.origin(Kind::Resource, unplaced.resource.as_str()).map(ToString::to_string),
+        cause: None,
         bars: unplaced.blockers.iter().map(placement_blocker_view).collect(),
     }
 }

@@ -70,6 +70,24 @@ fn a_lost_primary_has_a_successor() {
     expect_simulation("promoted", &example_spec("drbd"), &["--node-down", "n1"]);
 }
 
+#[test]
+fn a_guest_leaves_a_healthy_host_by_live_migration() {
+    let cluster = OVERPROMISING_MANIFESTS.split("\n---\n").take(5).collect::<Vec<_>>().join("\n---\n");
+    let guest = "
+---
+apiVersion: hafen/v1alpha1
+kind: VirtualMachine
+metadata: { name: wiki }
+spec: { memory: 1GiB, disks: { root: { size: 1GiB, folder: /srv/images } } }
+---
+apiVersion: hafen/v1alpha1
+kind: Location
+metadata: { name: needs-uplink }
+spec: { resource: wiki, strength: Forbidden, nodes: { rule: { key: uplink, operator: Equal, value: lost } } }
+";
+    expect_simulation("live-migration", &load_spec(&(cluster + guest)), &["--attribute", "uplink=lost@n1"]);
+}
+
 /// Manifests that promise more than the cluster can keep: `survive: 1`, and short outages.
 const OVERPROMISING_MANIFESTS: &str = "\
 apiVersion: hafen/v1alpha1

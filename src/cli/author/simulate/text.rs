@@ -20,6 +20,8 @@ fn event_row(line: &StoryLine, has_several_steps: bool) -> Vec<String> {
     let round_label = if has_several_steps { format!("{}.{}", line.step, line.round) } else { line.round.to_string() };
     let node_text = match (line.what, &line.node) {
         (StoryWord::Fence, Some(executor)) => format!("by {executor}"),
+        (StoryWord::Leave, Some(node)) => format!("from {node}"),
+        (StoryWord::Arrive, Some(node)) => format!("to {node}"),
         (_, Some(node)) => format!("on {node}"),
         (_, None) => String::new(),
     };
@@ -41,8 +43,7 @@ fn event_label(kind: StoryWord) -> String {
         StoryWord::Promote => term::style_success("promote"),
         StoryWord::Demote => term::style_warning("demote"),
         StoryWord::Reload => term::style_progress("reload"),
-        StoryWord::Leave => term::style_progress("leave"),
-        StoryWord::Arrive => term::style_progress("arrive"),
+        StoryWord::Leave | StoryWord::Arrive => term::style_progress("migrate live"),
         StoryWord::Fail => term::style_error("fail"),
         StoryWord::NoEnd => term::style_error("no end"),
     }
@@ -128,6 +129,11 @@ pub fn format_unplaced_resources(resources: &[HomelessView], indent: &str) -> St
         };
         let location = unplaced.at.as_ref().map(|location| term::dim(&format!("  {location}"))).unwrap_or_default();
         text += &format!("{indent}{} {shortfall}{location}\n", term::bold(&unplaced.resource));
+        if let Some(cause) = &unplaced.cause
+            && unplaced.bars.iter().all(|blocker| blocker.why != *cause)
+        {
+            text += &format!("{indent}  cause: {cause}\n");
+        }
         for blocker in &unplaced.bars {
             let location = blocker.at.as_ref().map(|location| term::dim(&format!("  {location}"))).unwrap_or_default();
             text += &format!("{indent}  - {}{location}\n", blocker.why);
