@@ -59,9 +59,10 @@ pub enum TargetRefusal {
     #[error("it disturbs {} and no change window is open: {}", abbreviated_list(disturbed), describe_next_change_window(opens.as_ref()))]
     OutsideWindow { disturbed: Vec<String>, opens: Option<Zoned> },
     #[error(
-        "`files` and guests need this version of hafen on every node: an older one would start services without them"
+        "`files` and guests need this version of hafen on every node: an older one would start services without them{}",
+        upgrade_advice(.0)
     )]
-    FileSetsNeedUpgradedNodes,
+    FileSetsNeedUpgradedNodes(Vec<NodeId>),
     #[error(transparent)]
     RefusedByState(Refusal),
     #[error("it stops {} resources ({})", .0.len(), abbreviated_list(.0))]
@@ -70,16 +71,19 @@ pub enum TargetRefusal {
     StopsPreexistingServices(Vec<ResourceId>),
     #[error("it removes {0}, which is unmanaged and runs")]
     RemovesUnmanaged(ClaimKey),
-    #[error("it may rename {0}, whose replicas differ; that needs this version of hafen on every node")]
-    RenameNeedsUpgradedNodes(ResourceId),
+    #[error("it may rename {0}, whose replicas differ; that needs this version of hafen on every node{advice}", advice = upgrade_advice(.1))]
+    RenameNeedsUpgradedNodes(ResourceId, Vec<NodeId>),
     #[error("it lets {0} run only on nodes that are not known to have all writes, so that nothing is promoted")]
     LeavesNoPrimary(ResourceId),
     #[error("it removes the `promoteIf` of {resource} while {node} waits; `hafen rejoin {resource} --on {node}` first")]
     ForgetsDivergedReplica { resource: ResourceId, node: NodeId },
     #[error("no node would have a vote: at least one Node needs `role: Voter`")]
     NoVoter,
-    #[error("only {reachable} of the {voters} voters it names are reachable: no quorum")]
-    NoQuorum { reachable: usize, voters: usize },
+    #[error(
+        "only {reachable} of the {voters} voters it names are reachable: no quorum without {}",
+        join_nodes(unreachable)
+    )]
+    NoQuorum { reachable: usize, voters: usize, unreachable: Vec<NodeId> },
     #[error("it names none of the nodes that have joined")]
     NoJoinedNode,
 }
@@ -95,8 +99,8 @@ impl TargetRefusal {
             | Self::LeavesNoPrimary(_)
             | Self::RemovesUnmanaged(_) => true,
             Self::Suspended(_)
-            | Self::FileSetsNeedUpgradedNodes
-            | Self::RenameNeedsUpgradedNodes(_)
+            | Self::FileSetsNeedUpgradedNodes(_)
+            | Self::RenameNeedsUpgradedNodes(..)
             | Self::ForgetsDivergedReplica { .. }
             | Self::RefusedByState(_)
             | Self::NoVoter
@@ -118,7 +122,10 @@ pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), T
         return Err(TargetRefusal::Held { revision: hold.revision.clone(), why: hold.reason.clone() });
     }
     if !spec.files.is_empty() && state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
-        return Err(TargetRefusal::FileSetsNeedUpgradedNodes);
+        return Err(TargetRefusal::FileSetsNeedUpgradedNodes(nodes_below_feature_level(
+            state,
+            STORAGE_FORMAT_3_FEATURE_LEVEL,
+        )));
     }
     state.check_acceptable_as_target(spec).map_err(TargetRefusal::RefusedByState)?;
     if let Some(current_spec) = state.spec() {
@@ -166,7 +173,8 @@ fn check_replicated_data_safety(
         let name = renames.get(resource).unwrap_or(resource);
         if !next_spec.resources.contains_key(name) {
             if state.feature_level < STRICT_CHECKS_FEATURE_LEVEL && adds_replicated_resource {
-                return Err(TargetRefusal::RenameNeedsUpgradedNodes(resource.clone()));
+                let outdated_nodes = nodes_below_feature_level(state, STRICT_CHECKS_FEATURE_LEVEL);
+                return Err(TargetRefusal::RenameNeedsUpgradedNodes(resource.clone(), outdated_nodes));
             }
             continue;
         }
@@ -310,11 +318,27 @@ fn check_voters_have_quorum(next_spec: &Spec, state: &State, proposer: Option<&N
             .is_some_and(|node| node.role != NodeRole::Agent);
         return if stays_voter { Ok(()) } else { Err(TargetRefusal::NoJoinedNode) };
     }
-    let reachable_count = member_voters.iter().filter(|name| proposer == Some(**name) || state.is_online(name)).count();
-    if reachable_count <= member_voters.len() / 2 {
-        return Err(TargetRefusal::NoQuorum { reachable: reachable_count, voters: member_voters.len() });
+    let is_unreachable = |name: &&NodeId| proposer != Some(*name) && !state.is_online(name);
+    let unreachable: Vec<NodeId> = member_voters.iter().copied().filter(is_unreachable).cloned().collect();
+    let reachable = member_voters.len() - unreachable.len();
+    if reachable <= member_voters.len() / 2 {
+        return Err(TargetRefusal::NoQuorum { reachable, voters: member_voters.len(), unreachable });
     }
     Ok(())
+}
+
+fn nodes_below_feature_level(state: &State, level: u32) -> Vec<NodeId> {
+    let members = state.nodes.iter().filter(|(_, node)| node.membership != hafen_state::Membership::Left);
+    members.filter(|(_, node)| node.feature_level < level).map(|(name, _)| name.clone()).collect()
+}
+
+/// The end of a refusal that names the nodes to upgrade. Empty in the moment after the last upgrade.
+fn upgrade_advice(outdated_nodes: &[NodeId]) -> String {
+    if outdated_nodes.is_empty() { String::new() } else { format!("; upgrade {}", join_nodes(outdated_nodes)) }
+}
+
+fn join_nodes(nodes: &[NodeId]) -> String {
+    nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
 }
 
 fn abbreviated_list(names: &[impl ToString]) -> String {

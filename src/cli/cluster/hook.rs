@@ -16,7 +16,7 @@ use hafen_api::client::{Client, ClientError};
 use hafen_api::types::{CheckView, PushAnswer, PushRequest, PushView};
 use hafen_manifest::SourceFile;
 use hafen_model::git::files::MAX_FILE_BYTES;
-use hafen_model::{Revision, Severity};
+use hafen_model::{Diagnostic, Revision, Severity};
 use hafen_source::Repo;
 use hafen_source::receive::{
     PLAN_ANSWER_PREFIX, PlanQuery, PushOptions, REPLY_IF_PLAN_QUERY_IS_SUPPORTED, RefUpdateResult, parse_ref_updates,
@@ -75,9 +75,9 @@ async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
     let check_result = check_pushed_commit(client, revision, update.old.as_ref(), &options, &repo).await?;
     show_findings(&check_result, &repo, revision);
     if check_result.has_errors() {
-        return Err(
-            push_refused_error("the manifests are not valid").hint(explain_command_hint(&check_result.diagnostics))
-        );
+        // The hint comes first, because people look for the reason in the last line.
+        term::print_stderr(&format!("{}: {}", term::bold("hint"), explain_command_hint(&check_result.diagnostics)));
+        return Err(push_refused_error(invalid_manifests_reason(&check_result.diagnostics)));
     }
     if let Some(plan_view) = &check_result.plan {
         term::print_stderr(plan::format_text(plan_view, changes::Detail::Concise).trim_end());
@@ -86,6 +86,19 @@ async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
         Some(refusal) => Err(push_refused_error(refusal)),
         None if options.dry_run => Err(push_refused_error("it was a dry run")),
         None => Ok(Exit::Ok),
+    }
+}
+
+/// Repeats the first error, which many later findings may have pushed off the screen.
+fn invalid_manifests_reason(diagnostics: &[Diagnostic]) -> String {
+    let mut reason = "the manifests are not valid".to_owned();
+    let mut errors = diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error);
+    if let Some(first) = errors.next() {
+        reason += &format!(": {}:{}:{}: {}", first.file, first.line, first.column, first.message);
+    }
+    match errors.count() {
+        0 => reason,
+        count => format!("{reason} (and {})", term::pluralize(count, "more error", "more errors")),
     }
 }
 
@@ -185,6 +198,10 @@ async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
             for warning in answer.iter().flat_map(|view| &view.warnings) {
                 term::print_warning(warning);
             }
+            // git repeats the reason in its own last line, but only the beginning of a long one.
+            if let Ok(PushView { answer: PushAnswer::Refused, reason: Some(reason), .. }) = &answer {
+                push_refused_error(reason).report();
+            }
             vec![push_result_for_git(&update.name, revision, answer)]
         }
     };
@@ -276,6 +293,14 @@ mod tests {
             UNKNOWN, it may have been accepted: run `hafen status --revision aaaaaaaaaa` (no answer from the cluster)
             UNKNOWN, it may have been accepted: run `hafen status --revision aaaaaaaaaa` (the daemon did not answer within 60 s)
             UNKNOWN, it may have been accepted: run `hafen status --revision aaaaaaaaaa` (the outcome is unknown)"#]].assert_eq(&reasons.join("\n"));
+    }
+
+    #[test]
+    fn the_last_line_of_a_refusal_repeats_the_first_error() {
+        let text = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: c }\nspec: { survive: many }\n---\nkind: Nod\n";
+        let file = SourceFile { path: "cluster.yaml".into(), bytes: text.into() };
+        let loaded = hafen_manifest::load(&[file], &hafen_model::AgentCatalogue::default());
+        expect!["the manifests are not valid: cluster.yaml:4:18: `survive` must be a whole number, not a string (and 2 more errors)"].assert_eq(&invalid_manifests_reason(&loaded.diagnostics));
     }
 
     #[test]

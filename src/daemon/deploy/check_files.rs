@@ -8,12 +8,13 @@
 use crate::shared::Daemon;
 use futures_util::future::join_all;
 use hafen_api::report::planned::file_changes::planned_placements;
+use hafen_api::report::text::join_names;
 use hafen_files::{FileSetProblem, placements_for_test_rendering};
 use hafen_model::{FileSetId, FileSets, NodeId, ServicePlacements, Spec};
 use hafen_net::{NetError, RequestRetryPolicy};
 use hafen_state::{Membership, State};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,13 +37,31 @@ pub(crate) struct CheckFileSetsRequest {
     placements: Arc<ServicePlacements>,
 }
 
-/// A file set that a node needs but cannot use.
-#[derive(Debug, thiserror::Error)]
-#[error("the files of {} cannot be used on {node}: {reason}", file_set.name())]
+/// The file sets that nodes cannot use.
+#[derive(Debug, Default, thiserror::Error)]
+#[error("{}", self.messages().join("; "))]
 pub(crate) struct UnusableFiles {
-    file_set: FileSetId,
-    node: NodeId,
-    reason: String,
+    /// The nodes that report a problem, by file set and reason.
+    nodes_by_problem: BTreeMap<(FileSetId, String), Vec<NodeId>>,
+}
+
+impl UnusableFiles {
+    fn add(&mut self, node: &NodeId, problem: FileSetProblem) {
+        self.nodes_by_problem.entry((problem.set, problem.reason)).or_default().push(node.clone());
+    }
+
+    fn messages(&self) -> Vec<String> {
+        let mut messages = Vec::new();
+        for ((file_set, reason), nodes) in &self.nodes_by_problem {
+            let nodes: Vec<&str> = nodes.iter().map(NodeId::as_str).collect();
+            messages.push(format!(
+                "the files of {} cannot be used on {}: {reason}",
+                file_set.name(),
+                join_names(&nodes)
+            ));
+        }
+        messages
+    }
 }
 
 /// Why a node has not checked the files.
@@ -83,27 +102,34 @@ pub(crate) async fn check_files_on_all_nodes(
     let results = join_all(nodes.iter().map(|node| check_files_on_node(daemon, state, node, &request))).await;
 
     let mut warnings = Vec::new();
+    let mut problems = Vec::new();
     for (node, result) in nodes.into_iter().zip(results) {
-        let problems = match result {
-            Ok(problems) => problems,
-            Err(error) => {
-                warnings.push(format!("the files were not tried on {node}: {error}"));
-                continue;
-            }
-        };
-        for problem in problems {
-            let is_needed_on_node = match problem.set.resource() {
-                Some(resource) => new_placements.get(resource).is_some_and(|placement| placement.nodes.contains(node)),
-                None => true,
-            };
-            let error = UnusableFiles { file_set: problem.set, node: node.clone(), reason: problem.reason };
-            if problem.is_path_conflict || is_needed_on_node {
-                return Err(error);
-            }
-            warnings.push(error.to_string());
+        match result {
+            Ok(node_problems) => problems.extend(node_problems.into_iter().map(|problem| (node, problem))),
+            Err(error) => warnings.push(format!("the files were not tried on {node}: {error}")),
         }
     }
+    let is_needed_on = |file_set: &FileSetId, node: &NodeId| match file_set.resource() {
+        Some(resource) => new_placements.get(resource).is_some_and(|placement| placement.nodes.contains(node)),
+        None => true,
+    };
+    warnings.extend(judge_problems(problems, is_needed_on)?);
     Ok(warnings)
+}
+
+/// Turns the problems that the nodes have found into a refusal or into warnings. A refusal names every node that has a
+/// problem, so that one fix is enough.
+fn judge_problems(
+    problems: Vec<(&NodeId, FileSetProblem)>,
+    is_needed_on: impl Fn(&FileSetId, &NodeId) -> bool,
+) -> Result<Vec<String>, UnusableFiles> {
+    let is_refused =
+        problems.iter().any(|(node, problem)| problem.is_path_conflict || is_needed_on(&problem.set, node));
+    let mut unusable_files = UnusableFiles::default();
+    for (node, problem) in problems {
+        unusable_files.add(node, problem);
+    }
+    if is_refused { Err(unusable_files) } else { Ok(unusable_files.messages()) }
 }
 
 /// The file sets that are new or changed, or whose resource will move.
@@ -141,4 +167,26 @@ async fn check_files_on_node(
         return Err(NodeFileCheckError::Offline);
     };
     result.ok_or(NodeFileCheckError::TimedOut)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::expect;
+
+    #[test]
+    fn a_refusal_names_every_node_with_a_problem() {
+        let nodes = ["n1", "n2", "n3"].map(NodeId::new);
+        let problems = || {
+            let problem = |reason: &str| FileSetProblem {
+                set: FileSetId::Resource("app".into()),
+                reason: reason.into(),
+                is_path_conflict: false,
+            };
+            nodes.iter().zip(["no such user", "disk full", "no such user"].map(problem)).collect()
+        };
+        let refusal = judge_problems(problems(), |_, node| node.as_str() == "n2").unwrap_err();
+        expect!["the files of app cannot be used on n2: disk full; the files of app cannot be used on n1 and n3: no such user"].assert_eq(&refusal.to_string());
+        assert_eq!(judge_problems(problems(), |_, _| false).unwrap(), refusal.messages());
+    }
 }

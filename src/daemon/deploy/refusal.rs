@@ -117,8 +117,8 @@ fn push_option_overriding(refusal: &TargetRefusal) -> Option<PushCheckWaiver> {
         | TargetRefusal::LeavesNoPrimary(_) => Some(PushCheckWaiver::AllowRemovals),
         TargetRefusal::RemovesUnmanaged(_) => Some(PushCheckWaiver::AbandonUnmanagedServices),
         TargetRefusal::Suspended(_)
-        | TargetRefusal::FileSetsNeedUpgradedNodes
-        | TargetRefusal::RenameNeedsUpgradedNodes(_)
+        | TargetRefusal::FileSetsNeedUpgradedNodes(_)
+        | TargetRefusal::RenameNeedsUpgradedNodes(..)
         | TargetRefusal::ForgetsDivergedReplica { .. }
         | TargetRefusal::RefusedByState(_)
         | TargetRefusal::NoVoter

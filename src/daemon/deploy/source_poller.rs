@@ -328,7 +328,11 @@ mod tests {
             }),
             PushRefusal::SpecUploadFailed(ProposeError::NoLeader),
             PushRefusal::NotProposed(ProposeError::NoLeader),
-            PushRefusal::Target(TargetRefusal::NoQuorum { reachable: 1, voters: 3 }),
+            PushRefusal::Target(TargetRefusal::NoQuorum {
+                reachable: 1,
+                voters: 3,
+                unreachable: vec!["n2".into(), "n3".into()],
+            }),
         ] {
             let mut poller = GitSourcePoller::default();
             let first_status = poller.record_refusal(&state, &revision, &refusal, "refused");
