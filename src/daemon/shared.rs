@@ -3,6 +3,7 @@
 
 use crate::membership::setup::LocalNodeConfig;
 use crate::run::event_loop::ReconcilerStatus;
+use crate::run::port_probes::PortProbes;
 use crate::run::transport::PeerTransport;
 use crate::serve::cache::{BlameCache, SignatureCache};
 use crate::serve::outputs::AgentOutputs;
@@ -52,6 +53,7 @@ pub(super) struct Daemon {
     pub(super) viewer_event_store: EventStore,
     /// The current problems that `hafen status` shows, as one message per topic.
     pub(super) status_problems: Mutex<BTreeMap<&'static str, String>>,
+    pub(super) port_probes: Mutex<PortProbes>,
     push_lock: tokio::sync::Mutex<()>,
     /// Wakes the task that fetches `source.url`.
     fetch_request_sender: OnceLock<mpsc::Sender<()>>,
@@ -73,6 +75,7 @@ impl Daemon {
             event_store: EventStore::default(),
             viewer_event_store: EventStore::default(),
             status_problems: Mutex::default(),
+            port_probes: Mutex::default(),
             push_lock: tokio::sync::Mutex::default(),
             fetch_request_sender: OnceLock::new(),
             blame_cache: tokio::sync::Mutex::default(),

@@ -22,6 +22,7 @@ pub mod identity;
 pub mod join;
 pub mod listener;
 pub mod peers;
+pub mod probe;
 pub mod tls;
 pub mod token;
 
@@ -40,4 +41,5 @@ pub use identity::NodeIdentity;
 pub use join::{CaPinnedClient, JoinGrant, JoinRequest, JoiningNodeKey};
 pub use listener::{EndlessStreamMarker, PeerCert, serve};
 pub use peers::{PeerAddr, PeerClients, RequestRetryPolicy};
+pub use probe::PortState;
 pub use token::{JoinToken, TokenError, TokenRecord, TokenRole};

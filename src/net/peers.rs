@@ -12,6 +12,7 @@
 //! request that may not be repeated is sent at most once. The peer must show the certificate of the intended node,
 //! whatever its address.
 
+use super::probe::{PROBE_ROUTE, PortProbe, PortState};
 use super::{HeartbeatContacts, LinkState, NetError, NodeIdentity, certificate, clock, tls};
 use axum::body::Bytes;
 use axum::http::Method;
@@ -205,6 +206,19 @@ impl PeerClients {
         with_timeout(node, timeout, begin_response(node, request)).await
     }
 
+    /// Finds out how the port of a peer responds on one link. None if the link is unknown, or the probe shows nothing.
+    pub async fn probe(&self, node: &NodeId, link: usize, timeout: Duration) -> Option<PortState> {
+        let probe = {
+            let links_by_peer = self.read_table();
+            let peer = links_by_peer.get(node)?;
+            let remote_address = SocketAddr::new(*peer.address.addresses.get(link)?, peer.address.port);
+            let url = format!("https://{}:{}{PROBE_ROUTE}", certificate::server_name(node), peer.address.port);
+            let local_address = self.0.local_address(link, remote_address.ip());
+            PortProbe { request: peer.links.get(link)?.client.get(url), local_address, remote_address }
+        };
+        probe.run(timeout).await
+    }
+
     async fn send(
         &self,
         node: &NodeId,
@@ -290,17 +304,20 @@ impl PeerClients {
 }
 
 impl PeerClientsInner {
+    /// This node's address on a link. None if it has none of the same family as `remote_address`.
+    fn local_address(&self, link: usize, remote_address: IpAddr) -> Option<IpAddr> {
+        let local_address = self.local_addresses.read().unwrap_or_else(PoisonError::into_inner).get(link).copied();
+        local_address.filter(|local_address| local_address.is_ipv4() == remote_address.is_ipv4())
+    }
+
     fn build_client(&self, node: &NodeId, peer: &PeerAddr, link: usize) -> Result<reqwest::Client, NetError> {
         let link_address = peer.link_addresses().get(link).copied();
         let (local_index, remote_address) =
             link_address.ok_or_else(|| NetError::Tls(format!("`{node}` has no link {link}")))?;
-        let local_address =
-            self.local_addresses.read().unwrap_or_else(PoisonError::into_inner).get(local_index).copied();
-        let local_address = local_address.filter(|local_address| local_address.is_ipv4() == remote_address.is_ipv4());
         reqwest::Client::builder()
             .tls_backend_preconfigured(self.tls.clone())
             .resolve(&certificate::server_name(node), SocketAddr::new(remote_address, peer.port))
-            .local_address(local_address)
+            .local_address(self.local_address(local_index, remote_address))
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)

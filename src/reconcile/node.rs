@@ -512,7 +512,6 @@ impl Node {
         let mut problems = Vec::new();
         problems.extend(self.fenced_boot.problem(cx));
         problems.extend(self.lease.problem(cx));
-        problems.extend(self.log_progress.no_leader_problem(cx));
         problems.extend(self.ops.problems(cx));
         for step in cx.graph.ready(cx.node()) {
             if let Some(refusal) = self.out.proposals.persistent_refusal(&step.key) {

@@ -14,9 +14,6 @@ pub(crate) enum LocalProblem {
     WatchdogNotArmed { node: NodeId, reason: String, disarm_error: Option<String> },
     /// The watchdog still runs although it should be closed.
     WatchdogNotDisarmed { node: NodeId, error: String },
-    /// Heartbeats arrive from a majority of the voters, but there is no leader. So a closed TCP port is the likely
-    /// cause, not a lost machine.
-    NoLeader { port: u16 },
     /// The agent of an instance cannot be run.
     AgentNotRun { key: ClaimKey, action: ActionKind, error: String },
     /// The log keeps refusing the command for a planned step of this node. The planner does not know the cause.
@@ -46,9 +43,6 @@ impl fmt::Display for LocalProblem {
                 Ok(())
             }
             Self::WatchdogNotDisarmed { node, error } => write!(f, "{node}: {error}"),
-            Self::NoLeader { port } => {
-                write!(f, "most voters are heard, but none of them leads: is TCP port {port} open between them?")
-            }
             Self::AgentNotRun { key, action: ActionKind::Monitor, error } => {
                 write!(f, "{key} is not monitored: {error}")
             }

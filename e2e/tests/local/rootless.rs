@@ -100,6 +100,9 @@ fn a_machine_takes_the_place_of_a_dead_one_which_is_not_let_in_again() {
     demo.sh("n1", "hafen drain n3").ok();
     demo.off("n3");
     wait_until("n3 is missed", || membership(&demo, "n3").as_deref() == Some("Suspect"));
+    wait_until("the port of n3 is seen to be closed", || {
+        status(&demo, "n1")["nodes"][2]["links"][0]["tcp"] == "Refused"
+    });
     demo.sh("n3", "mv data old").ok();
     let token = demo.sh("n1", "hafen token").ok();
     let address = demo.address("n3");

@@ -48,7 +48,7 @@ pub use plan::{
     CheckView, Contribution, EstimateBasis, EstimateView, FailOn, FileChange, Impact, Otherwise, OtherwiseChange,
     OutageView, PlanView, PlannedAction, Unplaced, Untouched, WhyInstance, WhyView,
 };
-pub use problem::{InstanceFailure, NodeLoss, Problem, ProblemKind};
+pub use problem::{InstanceFailure, NoLeaderCause, NodeLag, NodeLoss, PortFinding, Problem, ProblemKind};
 pub use progress::Progress;
 pub use render::{RenderedDocumentView, RenderedFileView, RenderedView};
 pub use request::{
@@ -59,8 +59,8 @@ pub use request::{
 pub use sessions::{LoginRequest, LoginView, SessionView, SessionsView};
 pub use status::{
     AlarmView, AttemptOutcome, DeviceFault, DeviceView, EventView, EventsView, FencingView, GroupView, Health, HeldUp,
-    HeldView, LevelView, LinkView, MembershipView, NodeView, OverrideView, ResourceView, RolloutView, StatusView,
-    TargetView, TrialView, TrustView, Verdict, VerdictView, WebhookRefusalView, WebhookView,
+    HeldView, LevelView, LinkView, MembershipView, NodeView, OverrideView, PortView, ResourceView, RolloutView,
+    StatusView, TargetView, TrialView, TrustView, Verdict, VerdictView, WebhookRefusalView, WebhookView,
 };
 pub use whatif::{
     BarView, HomeView, HomelessView, LackView, LossView, OutagesView, QuorumView, ScenarioView, SimulationView,

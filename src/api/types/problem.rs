@@ -3,6 +3,7 @@
 //! To add a kind of problem: add a variant to [`ProblemKind`], write its text in `report/problems/text.rs`, and detect
 //! it in `report/problems/mod.rs`. These types are never serialized; the documents of the API carry their text.
 
+use super::PortView;
 use hafen_model::{ActionKind, NodeId, Provider, ResourceId, Revision};
 use hafen_state::{ClaimKey, ReplicaBehindReason};
 use std::time::Duration;
@@ -15,11 +16,13 @@ pub struct Problem {
     pub since_ms: Option<u64>,
     /// The instances that cannot run until this problem is solved. They are not reported as separate problems.
     pub waiting: Vec<String>,
+    /// What a probe has found out about the node that causes this problem.
+    pub port: Option<PortFinding>,
 }
 
 impl From<ProblemKind> for Problem {
     fn from(kind: ProblemKind) -> Self {
-        Self { kind, since_ms: None, waiting: Vec::new() }
+        Self { kind, since_ms: None, waiting: Vec::new(), port: None }
     }
 }
 
@@ -27,6 +30,10 @@ impl From<ProblemKind> for Problem {
 pub enum ProblemKind {
     /// A node that should be online is not, or is about to be fenced.
     NodeLost { node: String, loss: NodeLoss },
+    /// `node`, which builds the status, has no leader, and silent voters are not the reason.
+    NoLeader { node: String, cause: NoLeaderCause },
+    /// A node sends heartbeats, but does not keep up with the log.
+    NodeLagging(NodeLag),
     /// A node has a new boot, and the log still counts the previous one as online.
     NodeRebooted { node: String },
     /// Some links to an online node are down.
@@ -85,6 +92,39 @@ pub enum ProblemKind {
     Condition { message: String },
 }
 
+/// Why a node has no leader, if silent voters are not the reason.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NoLeaderCause {
+    /// Another machine has replaced this node, or `hafen recover` has continued the cluster without it.
+    Excluded,
+    /// The other voters have a leader, which this node does not follow. `port` is this node's own.
+    NotFollowing { port: u16 },
+    /// A majority of the voters is heard, but has elected nobody. `faulty_ports` are those that do not answer.
+    NotElected { heard_voters: usize, voters: usize, faulty_ports: Vec<PortFinding> },
+}
+
+/// A node that sends heartbeats, but does not keep up with the log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeLag {
+    pub node: String,
+    /// What the node fails to do, and for how long.
+    pub description: String,
+    /// To keep up, the node needs connections from `from_node` to this TCP port of `to_node`.
+    pub port: u16,
+    pub from_node: String,
+    pub to_node: String,
+}
+
+/// How the TCP port of a node responds to the node that builds the status.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PortFinding {
+    pub node: String,
+    pub port: u16,
+    pub state: PortView,
+    /// Whether the node's heartbeats arrive, which shows that its host is up and its daemon runs.
+    pub is_heard: bool,
+}
+
 /// What is known about a lost node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeLoss {
@@ -114,6 +154,11 @@ pub enum InstanceFailure {
 }
 
 impl ProblemKind {
+    /// Whether this problem is the reason why there is no quorum.
+    pub fn explains_lost_quorum(&self) -> bool {
+        matches!(self, Self::NoLeader { .. })
+    }
+
     /// The lost node that causes this problem. None if the cause is not a lost node.
     pub fn lost_node(&self) -> Option<&str> {
         match self {

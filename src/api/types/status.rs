@@ -229,8 +229,7 @@ impl NodeView {
     /// Whether `answering_node`, which built this status, currently receives heartbeats from this node. Always true for
     /// `answering_node` itself.
     pub fn is_heard(&self, answering_node: &str) -> bool {
-        // A new link counts as up until it has been silent for too long, so also check that it was ever heard.
-        self.name == answering_node || self.links.iter().any(|link| link.up && link.last_heard_ms.is_some())
+        self.name == answering_node || self.links.iter().any(LinkView::is_heard)
     }
 }
 
@@ -279,6 +278,33 @@ pub struct LinkView {
     pub up: bool,
     /// Milliseconds since the node was last heard on this link. None if it never was.
     pub last_heard_ms: Option<u64>,
+    /// How the node's TCP port responds on this link. It is probed only while the node is silent or lags behind the
+    /// log, or while there is no leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tcp: Option<PortView>,
+}
+
+impl LinkView {
+    /// Whether heartbeats arrive on this link.
+    pub fn is_heard(&self) -> bool {
+        // A new link counts as up until it has been silent for too long, so also check that it was ever heard.
+        self.up && self.last_heard_ms.is_some()
+    }
+}
+
+/// How the TCP port of a node responds. Earlier values show more signs of life.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub enum PortView {
+    /// The daemon answers.
+    Open,
+    /// The host accepts connections, but the daemon does not answer in time.
+    NoAnswer,
+    /// The host refuses connections.
+    Refused,
+    /// An attempt to connect gets no response.
+    TimedOut,
+    /// The network or a firewall reports that the host cannot be reached.
+    Unreachable,
 }
 
 /// The status of one instance on one node. An instance that has no node is listed without one.

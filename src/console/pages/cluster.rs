@@ -193,6 +193,7 @@ fn headline(ctx: PageContext<'_>) -> Markup {
         if has_details { None } else { overview.problems.first().and_then(|problem| problem.next.as_deref()) };
     let explanation = html! {
         @match (status.health, overview.problems.first()) {
+            (Health::NoQuorum, Some(problem)) if lacks_leader_only(ctx) => (problem_text(ctx, problem, None)),
             (Health::NoQuorum, _) => "It hears too few of the others to decide anything. They may go on without it.",
             (Health::Unconfigured, _) => {
                 "Push them with git to " code { (status.node) ":/var/lib/hafen/repo.git" } "."
@@ -265,6 +266,20 @@ fn suggested_steps_list(ctx: PageContext<'_>) -> Markup {
     }
 }
 
+/// Whether this node has no leader for another reason than silent voters. Cables and `hafen recover` do not help then.
+fn lacks_leader_only(ctx: PageContext<'_>) -> bool {
+    ctx.cached_status.status.detected_problems.first().is_some_and(|problem| problem.kind.explains_lost_quorum())
+}
+
+fn missing_leader_step(ctx: PageContext<'_>) -> Markup {
+    let next_step = ctx.cached_status.overview.problems.first().and_then(|problem| problem.next.as_deref());
+    html! {
+        ol.steps #no-leader aria-label="What to do" {
+            @if let Some(next_step) = next_step { li { b { "Next" } p { (render_backticks_as_code(next_step)) } } }
+        }
+    }
+}
+
 /// Renders the advice for an operator when this node has no quorum.
 fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
     let CachedStatus { status, state, .. } = ctx.cached_status;
@@ -299,7 +314,8 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
     };
     html! {
         .half {
-            ol.steps aria-label="What to do" {
+            @if lacks_leader_only(ctx) { (missing_leader_step(ctx)) }
+            @else { ol.steps aria-label="What to do" {
                 @if let Some((name, address)) = silent_voter {
                     li {
                         a.b.main href={ "https://" (address) "/" } { "Ask " (name) }
@@ -320,7 +336,7 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
                         small { code.cmd { "hafen recover --help" } }
                     }
                 }
-            }
+            } }
             @let title = format!("{} hears {heard_voter_count} of {} votes", status.node, status.voters.len());
             (section(&title, html! { (status.voters.len() / 2 + 1) " are needed" }, link_status_table))
         }

@@ -5,6 +5,7 @@ pub(crate) mod effects;
 pub(crate) mod event_loop;
 pub(crate) mod fencing;
 pub(crate) mod lease_rounds;
+pub(crate) mod port_probes;
 pub(crate) mod transport;
 
 use crate::deploy::{history, source_poller, sync};
@@ -210,6 +211,7 @@ fn spawn_background_tasks(
     tokio::spawn(retired::show_nodes_awaited_at_startup(daemon.clone()));
     tokio::spawn(retired::forward_disk_rollback_reports(daemon.clone(), events.clone()));
     tokio::spawn(lease_rounds::confirm_leadership_periodically(log.clone(), heartbeats.clone(), events.clone()));
+    tokio::spawn(port_probes::probe_ports_periodically(daemon.clone()));
     tokio::spawn(disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
 
     let (local_revision_sender, local_revision) = watch::channel(None);

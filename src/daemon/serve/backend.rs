@@ -11,6 +11,7 @@ use hafen_api::transport::backend::{
 use hafen_api::transport::secrets::{self, GitServerSecretError};
 
 use crate::DaemonError;
+use crate::membership::retired::is_excluded_by_recovery;
 use crate::shared::{Daemon, lock};
 use hafen_api::operate::{self, fence_check, fencing};
 use hafen_api::report::planned::predict;
@@ -21,7 +22,7 @@ use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::transport::socket;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
-    FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, PushRequest, PushView, ShimCall,
+    FenceView, HistoryView, LineCommit, LinkView, LogsView, NodeLag, OutputView, PlanView, PushRequest, PushView, ShimCall,
     ShimView, ShutdownKind, SignatureView, TextView, VerdictView, WhyView,
 };
 use hafen_api::{ApiError, Caller, ErrorCode, UnreplicatedLocalState, Webhooks};
@@ -118,9 +119,6 @@ impl Daemon {
         let now_ms = {
             let reconciler_status = self.parts.reconciler_status.borrow();
             conditions.extend(reconciler_problems);
-            conditions.extend(
-                reconciler_status.lagging_nodes.iter().map(|lag| lag.status_message(net::clock::time_since_boot())),
-            );
             conditions.extend(reconciler_status.clock_warnings.iter().cloned());
             let (log_clock_ms, seen_at) = reconciler_status.log_clock_sample;
             hafen_api::operate::advance_log_clock(log_clock_ms, net::clock::time_since_boot().saturating_sub(seen_at))
@@ -146,8 +144,13 @@ impl StatusBackend for Daemon {
                     address: address.to_string(),
                     up: link.state == net::LinkState::Up,
                     last_heard_ms: heartbeat_age_ms,
+                    tcp: None,
                 });
             }
+        }
+        let probes = lock(&self.port_probes);
+        for link in &mut links {
+            link.tcp = probes.result_for(link);
         }
         links
     }
@@ -174,6 +177,8 @@ impl StatusBackend for Daemon {
         UnreplicatedLocalState {
             log_stalled_since_ms: stale_for_ms.map(|elapsed_ms| self.wall_ms().saturating_sub(elapsed_ms)),
             uncommitted: reconciler_status.uncommitted_phases.clone(),
+            lags: reconciler_status.lagging_nodes.iter().map(node_lag).collect(),
+            is_excluded: is_excluded_by_recovery(self),
         }
     }
 
@@ -356,6 +361,16 @@ impl LocalBackend for Daemon {
 
 pub(super) fn source_tree(request: CheckRequest) -> SourceTree {
     SourceTree { files: source_files(request), ..SourceTree::default() }
+}
+
+fn node_lag(lag: &reconcile::LogLag) -> NodeLag {
+    NodeLag {
+        node: lag.node.to_string(),
+        description: lag.status_message(net::clock::time_since_boot()),
+        port: lag.port,
+        from_node: lag.from_node.clone(),
+        to_node: lag.to_node.clone(),
+    }
 }
 
 fn source_files(request: CheckRequest) -> Vec<SourceFile> {

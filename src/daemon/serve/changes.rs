@@ -5,6 +5,7 @@
 
 use crate::shared::Daemon;
 use hafen_api::transport::backend::{ClusterBackend, StatusBackend};
+use hafen_api::types::{NodeLag, PortView};
 use hafen_model::{LogIndex, NodeId};
 use hafen_reconcile::UncommittedInstancePhase;
 use hafen_state::ClaimKey;
@@ -21,7 +22,8 @@ const STATUS_CHANGE_DEBOUNCE: Duration = Duration::from_millis(25);
 /// The inputs of the status, in a form that is cheap to read and to compare.
 #[derive(PartialEq)]
 struct StatusInputs {
-    links_up: Vec<bool>,
+    /// For each link: whether it is up, and how its port responds.
+    links: Vec<(bool, Option<PortView>)>,
     event_index: LogIndex,
     state_index: LogIndex,
     /// The memory address of the action graph. The event loop allocates a new graph whenever it publishes one, so
@@ -30,18 +32,21 @@ struct StatusInputs {
     leader: Option<NodeId>,
     problem_messages: Vec<String>,
     uncommitted_phases: BTreeMap<ClaimKey, UncommittedInstancePhase>,
+    lags: Vec<NodeLag>,
 }
 
 impl StatusInputs {
     fn read(daemon: &Daemon) -> Self {
+        let local_state = daemon.unreplicated_state();
         Self {
-            links_up: daemon.links().iter().map(|link| link.up).collect(),
+            links: daemon.links().iter().map(|link| (link.up, link.tcp)).collect(),
             event_index: daemon.event_store.applied_index(),
             state_index: daemon.log().state().index,
             action_graph_pointer: Arc::as_ptr(&daemon.graph()).addr(),
             leader: daemon.leadership().leader,
             problem_messages: daemon.conditions(),
-            uncommitted_phases: daemon.unreplicated_state().uncommitted,
+            uncommitted_phases: local_state.uncommitted,
+            lags: local_state.lags,
         }
     }
 }

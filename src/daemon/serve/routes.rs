@@ -29,6 +29,7 @@ const MAX_SOURCE_PROBLEM_BYTES: usize = 64 * 1024;
 pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
     Router::new()
         .route("/node/raft/{kind}", post(handle_raft_rpc))
+        .route(hafen_net::probe::PROBE_ROUTE, get(StatusCode::NO_CONTENT))
         .route(
             "/node/git/pack",
             get(serve_pack).post(receive_pack.layer(DefaultBodyLimit::max(hafen_source::MAX_PACK_BYTES as usize))),

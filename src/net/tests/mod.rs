@@ -227,6 +227,26 @@ async fn a_refused_connection_and_a_timeout_are_different_errors() {
 }
 
 #[tokio::test]
+async fn a_probe_tells_a_daemon_that_hangs_from_a_closed_port_and_from_silence() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let probe = async |port: u16, timeout: Duration| {
+        peer_clients(&n1, "n2", &[FIRST_LINK_IP], port).probe(&"n2".into(), 0, timeout).await
+    };
+    let (address, _shutdown) = listen(&join_member(&n1, "n2"), SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    assert_eq!(probe(address.port(), TIMEOUT).await, Some(PortState::Open), "also without the route");
+
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(SocketAddr::new(FIRST_LINK_IP, 0)).unwrap();
+    let port = socket.local_addr().unwrap().port();
+    assert_eq!(probe(port, TIMEOUT).await, Some(PortState::Refused));
+
+    // Nothing takes connections from this queue. It holds the two of the first probe, and the kernel ignores the rest.
+    let _listener = socket.listen(1).unwrap();
+    assert_eq!(probe(port, TIMEOUT).await, Some(PortState::NoAnswer));
+    assert_eq!(probe(port, Duration::from_millis(100)).await, Some(PortState::TimedOut));
+}
+
+#[tokio::test]
 async fn a_stream_request_counts_as_not_sent_only_if_it_cannot_have_arrived() {
     let n1 = init_cluster("n1", clock::wall_ms());
     let (address, _shutdown) = listen(&join_member(&n1, "n2"), SocketAddr::new(FIRST_LINK_IP, 0)).await;

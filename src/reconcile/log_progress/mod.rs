@@ -17,7 +17,6 @@ mod clocks;
 
 use crate::context::Context;
 use crate::output::Output;
-use crate::problems::LocalProblem;
 use hafen_heartbeat::contacts;
 use hafen_heartbeat::contacts::LocalLogProgress;
 use hafen_heartbeat::datagram::ReportedLogProgress;
@@ -129,20 +128,17 @@ impl LogLag {
         *self == Self { since: self.since, ..other.clone() }
     }
 
-    /// The message for `hafen status`. `now` is on the same monotonic clock as [`LogLag::since`].
+    /// Says what the node fails to do, without a guess at the cause. `now` is on the same monotonic clock as
+    /// [`LogLag::since`].
     pub fn status_message(&self, now: Duration) -> String {
-        let Self { node, port, from_node: from, to_node: to, .. } = self;
-        format!(
-            "{node} is heard, but {}: is TCP port {port} open from {from} to {to}?",
-            self.describe_cause_and_duration(now)
-        )
+        format!("{} is heard, but {}", self.node, self.describe_cause_and_duration(now))
     }
 
     /// Describes this lag as the reason in a `Suspect` command.
     pub fn suspicion_reason(&self, now: Duration) -> String {
         let Self { port, from_node: from, to_node: to, .. } = self;
         format!(
-            "it is heard, but {} (TCP port {port} from {from} to {to} may be closed)",
+            "it is heard, but {} ({to} is overloaded, or TCP port {port} from {from} to {to} is closed)",
             self.describe_cause_and_duration(now)
         )
     }
@@ -325,15 +321,6 @@ impl LogProgressTracker {
             return None;
         }
         [cx.quorum_lost_at, self.leaderless_since].into_iter().flatten().min()
-    }
-
-    /// Returns a problem if heartbeats arrive from a majority of the voters but there is no leader.
-    pub fn no_leader_problem(&self, cx: &Context) -> Option<LocalProblem> {
-        let hears_majority = cx.leadership.voters.len() > 1 && cx.is_majority(cx.heard_voter_count());
-        if self.is_leaderless(cx) && hears_majority && self.majority_has_leader_since.is_none() {
-            return Some(LocalProblem::NoLeader { port: port_of(cx, cx.node()) });
-        }
-        None
     }
 
     /// The nodes whose heartbeats arrive but that do not keep up with the log, for `hafen status`.

@@ -34,6 +34,9 @@ impl fmt::Display for Headline {
 
 pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, plan: &PlanView) -> Headline {
     match status.health {
+        Health::NoQuorum if worst_problem.is_some_and(|problem| problem.kind.explains_lost_quorum()) => {
+            return Headline::without_estimate(format!("{} has no leader", status.node));
+        }
         Health::NoQuorum => return Headline::without_estimate(format!("{} has no quorum", status.node)),
         Health::Unconfigured => return Headline::without_estimate("No manifests were pushed yet"),
         Health::Healthy | Health::Converging | Health::Degraded => {}

@@ -207,7 +207,8 @@ impl<'a> RootCauseFinder<'a> {
 
     fn lost_node_problem(&self, node: &NodeView, rows: &[&ResourceView]) -> Problem {
         let kind = ProblemKind::NodeLost { node: node.name.clone(), loss: self.classify_node_loss(node, rows) };
-        Problem { since_ms: node.last_known_ms.or(node.since_ms), ..kind.into() }
+        let port = self.detector.port_finding_of_lost_node(node);
+        Problem { since_ms: node.last_known_ms.or(node.since_ms), port, ..kind.into() }
     }
 
     fn classify_node_loss(&self, node: &NodeView, rows: &[&ResourceView]) -> NodeLoss {

@@ -6,6 +6,7 @@
 
 pub(crate) mod causes;
 mod conditions;
+mod connections;
 #[cfg(test)]
 mod tests;
 pub(crate) mod text;
@@ -50,7 +51,9 @@ impl ProblemDetector<'_> {
         problem_kinds.extend(self.daemon_warning_problems());
         problem_kinds.extend(self.faulty_disks());
 
-        let mut problems = causes::root_causes(self);
+        let mut problems = Vec::from_iter(self.missing_leader());
+        problems.extend(causes::root_causes(self));
+        problems.extend(self.lagging_nodes());
         problems.extend(causes::failed_replica_problems(self.input.state));
         problems.extend(problem_kinds.into_iter().map(Problem::from));
         // An alarm may be raised repeatedly, and several parts of the daemon may report the same condition.

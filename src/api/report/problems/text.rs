@@ -3,6 +3,7 @@
 //! [`describe`] has one arm for each kind of problem. `hafen status`, the overview and the console all show the text
 //! that it produces.
 
+use super::connections::{CauseAndStep, describe_missing_leader, describe_port, describe_unprobed_lag};
 use crate::format::format_timestamp;
 use crate::report::remedies::repair_nodes_hint;
 use crate::report::text::{join_names, join_names_with_verb};
@@ -27,7 +28,7 @@ pub fn line(problem: &Problem) -> String {
 /// The problem as the overview lists it.
 pub fn view(problem: &Problem) -> ProblemView {
     let kind = &problem.kind;
-    let Description { mut summary, detail, next_step } = describe(kind);
+    let Description { mut summary, detail, next_step } = describe_with_port(problem);
     if let Some(detail) = detail {
         summary += &format!(": {detail}");
     }
@@ -83,9 +84,30 @@ impl Description {
     }
 }
 
+/// Adds what is known about the port of a node to the description of a problem.
+fn describe_with_port(problem: &Problem) -> Description {
+    let mut description = describe(&problem.kind);
+    let CauseAndStep { cause, step } = match (&problem.port, &problem.kind) {
+        (Some(finding), _) => describe_port(finding),
+        (None, ProblemKind::NodeLagging(lag)) => describe_unprobed_lag(lag),
+        (None, _) => return description,
+    };
+    description.detail = Some(match description.detail {
+        Some(detail) => format!("{detail}; {cause}"),
+        None => cause,
+    });
+    // Services wait for the confirmation, so it stays the first thing to do.
+    if problem.kind.needs_fence_confirmation() { description } else { description.next_step(step) }
+}
+
 fn describe(kind: &ProblemKind) -> Description {
     match kind {
         ProblemKind::NodeLost { node, loss } => describe_node_loss(node, loss),
+        ProblemKind::NoLeader { node, cause } => {
+            let CauseAndStep { cause, step } = describe_missing_leader(node, cause);
+            Description::new(cause).next_step(step)
+        }
+        ProblemKind::NodeLagging(lag) => Description::new(&lag.description),
         ProblemKind::NodeRebooted { node } => {
             Description::new(format!("{node} has booted anew, and has not joined yet"))
         }

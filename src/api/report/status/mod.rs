@@ -19,8 +19,8 @@ use super::guests;
 use super::problems::{self, ProblemDetector};
 use crate::clock::estimate_log_clock_ms;
 use crate::types::{
-    AlarmView, ApiVersion, GroupView, LinkView, OverrideView, SignatureView, StatusKind, StatusView, TargetView,
-    VerdictView, compat,
+    AlarmView, ApiVersion, GroupView, LinkView, NodeLag, OverrideView, SignatureView, StatusKind, StatusView,
+    TargetView, VerdictView, compat,
 };
 use hafen_model::{BootId, DeviceId, InstanceId, NodeId, ResourceId, Spec};
 use hafen_state::node_local::{DeviceCheckResult, UncommittedInstancePhase};
@@ -38,6 +38,10 @@ pub struct UnreplicatedLocalState {
     pub log_stalled_since_ms: Option<u64>,
     /// The phase changes of local instances that this node could not commit to the log.
     pub uncommitted: BTreeMap<ClaimKey, UncommittedInstancePhase>,
+    /// The nodes that send heartbeats, but do not keep up with the log. They may include this node.
+    pub lags: Vec<NodeLag>,
+    /// Whether this node has learnt that the cluster continues without it.
+    pub is_excluded: bool,
 }
 
 /// The data from which the status of the cluster is built.
@@ -105,6 +109,8 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
     let problems = detector.detect();
     let root_cause_problems =
         problems.iter().filter(|problem| problem.kind.lost_node().is_some() || problem.kind.instance().is_some());
+    // The summary line already says why there is no quorum.
+    let listed_problems = problems.iter().filter(|problem| !problem.kind.explains_lost_quorum());
     let mut outdated_file_sets = state.out_of_date_file_sets();
     outdated_file_sets.retain(|files| files.is_behind());
     let blocked_file_sets = outdated_file_sets.iter().filter(|files| files.needs_operator());
@@ -115,7 +121,7 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         node: input.node.to_string(),
         health: summary::overall_health(input, &problems, &resources, &fencing_attempts),
         summary: String::new(),
-        problems: problems.iter().map(problems::text::line).collect(),
+        problems: listed_problems.map(problems::text::line).collect(),
         causes: root_cause_problems.map(problems::text::view).collect(),
         detected_problems: problems,
         target: state.target.as_ref().map(|target| target_view(target, input.signature)),

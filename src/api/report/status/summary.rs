@@ -1,6 +1,7 @@
 //! The overall health of a cluster, and the first line of its status.
 
 use super::StatusInput;
+use crate::report::problems;
 use crate::report::problems::causes::{are_all_links_down, is_lost};
 use crate::report::text::join_names;
 use crate::types::{AttemptOutcome, FencingView, Health, MembershipView, NodeView, Problem, ResourceView, StatusView};
@@ -55,7 +56,10 @@ pub fn summary_details(status: &StatusView) -> String {
             [only] => only.clone(),
             [first, others @ ..] => format!("{first} (and {} more)", others.len()),
         },
-        Health::NoQuorum => no_quorum_reason(&status.nodes),
+        Health::NoQuorum => match status.detected_problems.iter().find(|problem| problem.kind.explains_lost_quorum()) {
+            Some(problem) => problems::text::line(problem),
+            None => no_quorum_reason(&status.nodes),
+        },
     };
     if !status.overrides.is_empty() {
         details += &format!(" [{}]", pluralize(status.overrides.len(), "override"));

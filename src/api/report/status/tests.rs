@@ -24,6 +24,7 @@ pub(crate) fn healthy_state() -> State {
 /// The inputs of a status that do not come from the state.
 pub(crate) struct StatusContext {
     pub leader: Option<&'static str>,
+    pub voters: &'static [&'static str],
     pub verdicts: Vec<(&'static str, plan::InstanceVerdict)>,
     pub links: Vec<LinkView>,
     pub boots: BTreeMap<NodeId, BootId>,
@@ -35,17 +36,23 @@ pub(crate) struct StatusContext {
 
 pub(crate) const DEFAULT_CONTEXT: StatusContext = StatusContext {
     leader: Some("n1"),
+    voters: &[],
     verdicts: vec![],
     links: vec![],
     conditions: vec![],
     boots: BTreeMap::new(),
     device_checks: BTreeMap::new(),
-    unreplicated_state: UnreplicatedLocalState { log_stalled_since_ms: None, uncommitted: BTreeMap::new() },
+    unreplicated_state: UnreplicatedLocalState {
+        log_stalled_since_ms: None,
+        uncommitted: BTreeMap::new(),
+        lags: Vec::new(),
+        is_excluded: false,
+    },
     wall_ms: 0,
 };
 
 pub(crate) fn link_to_n2(link: u32, up: bool, last_heard_ms: Option<u64>) -> LinkView {
-    LinkView { node: "n2".into(), link, address: "192.0.2.2".into(), up, last_heard_ms }
+    LinkView { node: "n2".into(), link, address: "192.0.2.2".into(), up, last_heard_ms, tcp: None }
 }
 
 pub(crate) fn status_of(state: &State, context: StatusContext) -> StatusView {
@@ -71,7 +78,11 @@ fn status_with_verdicts(
 ) -> StatusView {
     status_view(&StatusInput {
         state,
-        leadership: &Leadership { leader: context.leader.map(Into::into), ..Leadership::default() },
+        leadership: &Leadership {
+            leader: context.leader.map(Into::into),
+            voters: context.voters.iter().copied().map(Into::into).collect(),
+            ..Leadership::default()
+        },
         node: &"n1".into(),
         links: &context.links,
         boots: &context.boots,
@@ -126,6 +137,7 @@ fn without_a_leader_local_phases_are_current_and_remote_ones_are_marked_stale() 
     let unreplicated_state = || UnreplicatedLocalState {
         log_stalled_since_ms: Some(NOW_MS - 12_000),
         uncommitted: BTreeMap::clone(&uncommitted),
+        ..UnreplicatedLocalState::default()
     };
     let status = status_of(
         &state,

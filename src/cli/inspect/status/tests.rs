@@ -49,7 +49,7 @@ fn fencing_levels(name: &str, up: bool) -> Vec<LevelView> {
 
 fn link(node: &str, link: u32, up: bool) -> LinkView {
     let address = format!("192.0.2.{link}");
-    LinkView { node: node.into(), link, address, up, last_heard_ms: Some(if up { 50 } else { 130_000 }) }
+    LinkView { node: node.into(), link, address, up, last_heard_ms: Some(if up { 50 } else { 130_000 }), tcp: None }
 }
 
 fn resource(instance: &str, node: Option<&str>, phase: Option<&str>, verdict: Verdict, reason: &str) -> ResourceView {
