@@ -55,6 +55,9 @@ pub struct StatusView {
     /// Those of `pendingFiles` that stay out of date until an operator acts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blocked_files: Vec<String>,
+    /// The problems that certainly last until an operator acts. `hafen wait` gives up on them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needs_operator: Vec<OperatorTask>,
     /// The virtual machines.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guests: Vec<super::GuestView>,
@@ -76,6 +79,16 @@ pub struct StatusView {
     /// The webhooks that the answering node got since its daemon started. None if there were none.
     #[serde(default)]
     pub webhook: Option<WebhookView>,
+}
+
+/// A problem that lasts until an operator acts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct OperatorTask {
+    /// The problem with its next step, as the status words it.
+    pub problem: String,
+    /// Whether it keeps services from running as desired. Otherwise it only degrades the cluster.
+    pub blocks_services: bool,
 }
 
 /// Whether the target has passed its trial (`Cluster.spec.confirmation`).

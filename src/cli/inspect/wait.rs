@@ -8,11 +8,17 @@ use crate::print::term;
 use hafen_api::types::{AttemptOutcome, Health, MembershipView, StatusView, TrialView, Verdict};
 use std::time::{Duration, Instant};
 
+/// How long a status must say that only an operator can help. One status alone may show a state that the cluster is
+/// about to leave, such as the moment between two fencing levels.
+const OPERATOR_NEEDED_CONFIRMATION: Duration = Duration::from_millis(600);
 /// `hafen wait` fails if the cluster has been idle but unhealthy for this long, because waiting longer does not help.
 const IDLE_UNHEALTHY_TIMEOUT: Duration = Duration::from_secs(10);
-/// `hafen wait` fails if a resource has been blocked for this long. It does not fail at once, because the status may
-/// still show an outdated planner result.
+/// `hafen wait` fails if a resource has been blocked for this long, even if the daemon is not certain that only an
+/// operator can help. Daemons of earlier versions never say so.
 const BLOCKED_RESOURCE_TIMEOUT: Duration = Duration::from_secs(5);
+const STATUS_HINT: &str = "`hafen status` shows all of it";
+const SYNCED_HINT: &str =
+    "everything runs, and the rest needs an operator; `hafen wait --for synced` does not wait for it";
 
 /// Wait until the cluster runs what the manifests ask for
 #[derive(Debug, clap::Args)]
@@ -53,6 +59,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
     let client = context.client()?;
     let deadline = Instant::now() + args.timeout;
     let mut printer = ProgressPrinter::default();
+    let mut operator_timer = SustainedConditionTimer::new(OPERATOR_NEEDED_CONFIRMATION);
     let mut blocked_timer = SustainedConditionTimer::new(BLOCKED_RESOURCE_TIMEOUT);
     let mut idle_timer = SustainedConditionTimer::new(IDLE_UNHEALTHY_TIMEOUT);
     loop {
@@ -71,13 +78,19 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
             Err(error) => error.message.clone(),
         };
         printer.print(&pending_reason);
-        if blocked_timer.has_expired(response.as_ref().is_ok_and(is_blocked)) {
-            return Err(CliError::new(CliErrorKind::Failed, pending_reason).hint("`hafen status` shows all of it"));
+        // A commit that is still to come may fix what is wrong now.
+        let current_status = response.as_ref().ok().filter(|status| is_awaited_target(status, revision));
+        let hopeless_error = current_status.and_then(|status| error_if_operator_needed(status, &args.conditions));
+        if operator_timer.has_expired(hopeless_error.is_some())
+            && let Some(error) = hopeless_error
+        {
+            return Err(error);
+        }
+        if blocked_timer.has_expired(current_status.is_some_and(is_blocked)) {
+            return Err(CliError::new(CliErrorKind::Failed, pending_reason).hint(STATUS_HINT));
         }
         if idle_timer.has_expired(response.as_ref().is_ok_and(|status| is_cluster_idle(status, revision))) {
-            return Err(CliError::new(CliErrorKind::Failed, pending_reason).hint(
-                "everything runs, and the rest needs an operator; `hafen wait --for synced` does not wait for it",
-            ));
+            return Err(CliError::new(CliErrorKind::Failed, pending_reason).hint(SYNCED_HINT));
         }
         if Instant::now() >= deadline {
             return Err(match response {
@@ -94,6 +107,33 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
 
 fn is_commit_id(revision: &str) -> bool {
     !revision.is_empty() && revision.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Whether the awaited commit is the target. Always true if no commit is awaited.
+fn is_awaited_target(status: &StatusView, revision: Option<&str>) -> bool {
+    revision.is_none_or(|prefix| status.target.as_ref().is_some_and(|target| target.revision.starts_with(prefix)))
+}
+
+/// The error with which the wait ends, if one of the conditions cannot be met without an operator.
+fn error_if_operator_needed(status: &StatusView, conditions: &[WaitCondition]) -> Option<CliError> {
+    let blocking_task = status.needs_operator.iter().find(|task| task.blocks_services);
+    if let Some(problem) = blocking_task.map(|task| &task.problem).or(status.blocked_files.first()) {
+        let kind = if status.health == Health::NoQuorum { CliErrorKind::NoQuorum } else { CliErrorKind::Failed };
+        return Some(CliError::new(kind, problem).hint(STATUS_HINT));
+    }
+    if conditions.contains(&WaitCondition::Confirmed) && status.rollout.trial == TrialView::Failed {
+        return Some(
+            CliError::new(CliErrorKind::Failed, WaitCondition::Confirmed.why_unmet(status)?).hint(STATUS_HINT),
+        );
+    }
+    // Scripts expect that the services run when the wait ends, so a problem that only degrades does not cut it short.
+    if conditions.contains(&WaitCondition::Healthy)
+        && status.health == Health::Degraded
+        && WaitCondition::Synced.why_unmet(status).is_none()
+    {
+        return Some(CliError::new(CliErrorKind::Failed, &status.needs_operator.first()?.problem).hint(SYNCED_HINT));
+    }
+    None
 }
 
 /// Whether the cluster will not change without an operator. That is so if everything runs where it should for this
@@ -142,7 +182,7 @@ fn describe_unmet_condition(
         return Some(status.summary.clone());
     }
     let Some(target) = &status.target else { return Some("no manifests were pushed yet".to_owned()) };
-    if revision.is_some_and(|revision_prefix| !target.revision.starts_with(revision_prefix)) {
+    if !is_awaited_target(status, revision) {
         return Some(format!("the target is still {}", short_revision(&target.revision)));
     }
     wait_conditions.iter().find_map(|condition| condition.why_unmet(status))
@@ -194,7 +234,26 @@ mod tests {
     use super::*;
     use crate::inspect::status::tests::{degraded_status, healthy_status};
     use expect_test::expect;
-    use hafen_api::types::HeldView;
+    use hafen_api::types::{HeldView, OperatorTask};
+
+    #[test]
+    fn a_wait_ends_only_on_what_keeps_its_conditions_from_being_met() {
+        let conditions = [WaitCondition::Synced, WaitCondition::Healthy, WaitCondition::Confirmed];
+        let ends =
+            |status: &StatusView| conditions.map(|condition| error_if_operator_needed(status, &[condition]).is_some());
+        let mut status = StatusView { health: Health::Degraded, ..healthy_status() };
+        assert_eq!(ends(&status), [false, false, false]);
+        status.needs_operator.push(OperatorTask { problem: "fencing never tested".into(), blocks_services: false });
+        assert_eq!(ends(&status), [false, true, false]);
+        status.resources[0].verdict.verdict = Verdict::Act;
+        assert_eq!(ends(&status), [false, false, false], "the services start first");
+        status.rollout.trial = TrialView::Failed;
+        assert_eq!(ends(&status), [false, false, true]);
+        status.needs_operator.push(OperatorTask { problem: "db is blocked".into(), blocks_services: true });
+        assert_eq!(ends(&status), [true, true, true]);
+        assert_eq!(error_if_operator_needed(&status, &conditions).unwrap().message, status.needs_operator[1].problem);
+        assert!(!is_awaited_target(&status, Some("bbbb")), "the next commit may fix it");
+    }
 
     #[test]
     fn files_that_need_an_operator_block_and_pending_files_do_not() {

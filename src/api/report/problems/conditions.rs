@@ -14,6 +14,10 @@ const REPLICA_CATCH_UP_GRACE_MS: u64 = 15_000;
 /// Messages about everything that degrades the cluster although its services run: configuration files, replicas,
 /// fencing, and reports to the git server. `now_ms` is the current time by the clock in the Raft log.
 pub fn degraded_health_messages(state: &State, now_ms: u64) -> Vec<String> {
+    degrading_problems(state, now_ms).into_iter().map(|kind| text::line(&kind.into())).collect()
+}
+
+pub(super) fn degrading_problems(state: &State, now_ms: u64) -> Vec<ProblemKind> {
     let mut problems = Vec::new();
     for file_set in state.out_of_date_file_sets().iter().filter(|file_set| !file_set.is_under_way()) {
         problems.push(ProblemKind::Condition { message: file_set.to_string() });
@@ -23,7 +27,7 @@ pub fn degraded_health_messages(state: &State, now_ms: u64) -> Vec<String> {
         problems.extend(disabled_or_untested_fencing(spec, state));
     }
     problems.extend(unreachable_git_server_problem(state));
-    problems.into_iter().map(|kind| text::line(&kind.into())).collect()
+    problems
 }
 
 fn replica_problems(spec: &Spec, state: &State, now_ms: u64) -> Vec<ProblemKind> {

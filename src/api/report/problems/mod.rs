@@ -7,6 +7,7 @@
 pub(crate) mod causes;
 mod conditions;
 mod connections;
+mod operator_tasks;
 #[cfg(test)]
 mod tests;
 pub(crate) mod text;

@@ -107,6 +107,7 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         disks: &disks,
     };
     let problems = detector.detect();
+    let needs_operator = detector.operator_tasks(&problems);
     let root_cause_problems =
         problems.iter().filter(|problem| problem.kind.lost_node().is_some() || problem.kind.instance().is_some());
     // The summary line already says why there is no quorum.
@@ -137,6 +138,7 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         fencing: fencing_attempts,
         pending_files: outdated_file_sets.iter().map(ToString::to_string).collect(),
         blocked_files: blocked_file_sets.map(ToString::to_string).collect(),
+        needs_operator,
         guests: guests::guest_views(state),
         disks,
         devices,

@@ -74,6 +74,7 @@ pub fn healthy_status() -> StatusView {
         causes: Vec::new(),
         pending_files: Vec::new(),
         blocked_files: Vec::new(),
+        needs_operator: Vec::new(),
         guests: Vec::new(),
         disks: Vec::new(),
         api_version: Default::default(),
