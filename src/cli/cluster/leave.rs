@@ -2,7 +2,8 @@
 
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
-use crate::operate::effect::{ProgressPrinter, STATUS_POLL_INTERVAL};
+use crate::operate::effect::STATUS_POLL_INTERVAL;
+use crate::print::progress::ProgressLine;
 use crate::print::term;
 use hafen_api::client::ClientError;
 use hafen_api::types::{Progress, ShutdownKind, ShutdownRequest, StatusView, WaitFor};
@@ -33,7 +34,7 @@ pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Durati
     let client = context.client()?;
     let () = client.post("/v1/shutdown", &ShutdownRequest { what: kind }).await?;
     let deadline = Instant::now() + timeout;
-    let mut printer = ProgressPrinter::default();
+    let mut progress_line = ProgressLine::new();
     loop {
         let pending_reason = match client.get::<StatusView>("/v1/status", &[]).await {
             // The daemon closes its socket shortly before it exits. Keep waiting while it still has the Raft log open,
@@ -51,7 +52,7 @@ pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Durati
                 Progress::Missing(pending_reason) | Progress::Stuck(pending_reason) => pending_reason,
             },
         };
-        printer.print(&pending_reason);
+        progress_line.show(&pending_reason);
         if Instant::now() >= deadline {
             let timeout_text = hafen_model::duration::format(timeout);
             return Err(CliError::new(

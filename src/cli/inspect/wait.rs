@@ -3,7 +3,8 @@
 use super::status::short_revision;
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
-use crate::operate::effect::{ProgressPrinter, STATUS_POLL_INTERVAL, SustainedConditionTimer, timeout_error};
+use crate::operate::effect::{STATUS_POLL_INTERVAL, SustainedConditionTimer, timeout_error};
+use crate::print::progress::ProgressLine;
 use crate::print::term;
 use hafen_api::types::{AttemptOutcome, Health, MembershipView, StatusView, TrialView, Verdict};
 use std::time::{Duration, Instant};
@@ -58,7 +59,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
     }
     let client = context.client()?;
     let deadline = Instant::now() + args.timeout;
-    let mut printer = ProgressPrinter::default();
+    let mut progress_line = ProgressLine::new();
     let mut operator_timer = SustainedConditionTimer::new(OPERATOR_NEEDED_CONFIRMATION);
     let mut blocked_timer = SustainedConditionTimer::new(BLOCKED_RESOURCE_TIMEOUT);
     let mut idle_timer = SustainedConditionTimer::new(IDLE_UNHEALTHY_TIMEOUT);
@@ -77,7 +78,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
             // The daemon may still be starting, so keep waiting after an error.
             Err(error) => error.message.clone(),
         };
-        printer.print(&pending_reason);
+        progress_line.show(&pending_reason);
         // A commit that is still to come may fix what is wrong now.
         let current_status = response.as_ref().ok().filter(|status| is_awaited_target(status, revision));
         let hopeless_error = current_status.and_then(|status| error_if_operator_needed(status, &args.conditions));

@@ -1,9 +1,9 @@
 //! Polls the status until an operation has taken effect.
 //!
-//! Prints progress on stderr, one line for each change. Ctrl-C ends the waiting, not the operation.
+//! Shows the progress on a terminal. Ctrl-C ends the waiting, not the operation.
 
 use crate::error::{CliError, CliErrorKind};
-use crate::print::term;
+use crate::print::progress::ProgressLine;
 use hafen_api::Client;
 use hafen_api::types::{EventsView, Operation, OperationView, Progress, StatusView, WaitFor, compat};
 use hafen_state::{EventKind, OverrideKind, OverrideScope};
@@ -23,11 +23,13 @@ pub struct OperationEffectWaiter<'a> {
     /// Statuses are ignored until the node has applied the log up to this index.
     min_log_index: u64,
     pending_move: Option<PendingMoveOverride<'a>>,
+    /// The time from which the progress line counts.
+    started_at: Instant,
 }
 
 impl<'a> OperationEffectWaiter<'a> {
     pub fn new(client: &'a Client, condition: &'a WaitFor) -> Self {
-        Self { client, condition, min_log_index: 0, pending_move: None }
+        Self { client, condition, min_log_index: 0, pending_move: None, started_at: Instant::now() }
     }
 
     /// Creates a waiter for the effect of an operation, from the daemon's response to that operation.
@@ -40,6 +42,11 @@ impl<'a> OperationEffectWaiter<'a> {
         Self { min_log_index: index, ..self }
     }
 
+    /// Lets the progress line count from the beginning of a command that waits several times.
+    pub fn continuing_since(self, started_at: Instant) -> Self {
+        Self { started_at, ..self }
+    }
+
     /// If `operation` is a move or a ban, makes the wait fail as soon as the cluster abandons the move.
     pub fn fail_if_move_abandoned(self, operation: &'a Operation) -> Self {
         Self { pending_move: PendingMoveOverride::of(operation), ..self }
@@ -48,7 +55,7 @@ impl<'a> OperationEffectWaiter<'a> {
     /// Returns when the condition holds. Fails if the condition cannot be met without an operator, or after `timeout`.
     pub async fn wait(&self, timeout: Duration) -> Result<(), CliError> {
         let deadline = Instant::now() + timeout;
-        let mut printer = ProgressPrinter::default();
+        let mut progress_line = ProgressLine::since(self.started_at);
         let mut unplaced_timer = SustainedConditionTimer::new(UNPLACED_RESOURCE_TIMEOUT);
         loop {
             let status: StatusView = self.client.get("/v1/status", &[]).await?;
@@ -59,7 +66,7 @@ impl<'a> OperationEffectWaiter<'a> {
                 }
                 Progress::Missing(pending_reason) => pending_reason,
             };
-            printer.print(&pending_reason);
+            progress_line.show(&pending_reason);
             let unplaced_reason = self.condition.without_node(&status);
             if unplaced_timer.has_expired(unplaced_reason.is_some())
                 && let Some(reason) = unplaced_reason
@@ -100,21 +107,6 @@ pub fn timeout_error(timeout: Duration, pending_reason: &str) -> CliError {
     let timeout_text = hafen_model::duration::format(timeout);
     CliError::new(CliErrorKind::TimedOut, format!("not done after {timeout_text}: {pending_reason}"))
         .hint("it goes on by itself; `hafen status -w` shows how far it is")
-}
-
-/// Prints messages about progress on stderr, and skips repetitions.
-#[derive(Default)]
-pub struct ProgressPrinter {
-    last_message: String,
-}
-
-impl ProgressPrinter {
-    pub fn print(&mut self, message: &str) {
-        if message != self.last_message {
-            term::print_stderr(&term::dim(message));
-            message.clone_into(&mut self.last_message);
-        }
-    }
 }
 
 /// Measures for how long a polled condition has held without a break.

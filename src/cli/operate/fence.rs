@@ -4,6 +4,7 @@
 use super::effect::OperationEffectWaiter;
 use super::request::{WaitForEffectArgs, basic_request};
 use crate::error::{CliError, Exit};
+use crate::print::progress::ProgressLine;
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use clap::Subcommand;
@@ -177,7 +178,10 @@ async fn check_devices(
     format: &OutputFormatArgs,
     context: &CliContext,
 ) -> Result<Exit, CliError> {
-    let view: FenceCheckView = context.client()?.post("/v1/fence/check", &FenceCheckRequest { node }).await?;
+    let client = context.client()?;
+    let request = FenceCheckRequest { node };
+    let response = client.post("/v1/fence/check", &request);
+    let view: FenceCheckView = ProgressLine::new().show_during("waiting for the fencing devices", response).await?;
     match format.output {
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => term::print(&format_device_check(&view))?,

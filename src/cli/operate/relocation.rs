@@ -3,8 +3,9 @@
 //! The daemon names only the instances that the operator asked for. Their addresses and dependants start later, so this
 //! module compares the status with the one from before the operation.
 
-use super::effect::{ProgressPrinter, STATUS_POLL_INTERVAL, timeout_error};
+use super::effect::{STATUS_POLL_INTERVAL, timeout_error};
 use crate::error::CliError;
+use crate::print::progress::ProgressLine;
 use hafen_api::Client;
 use hafen_api::types::{ResourceView, StatusView, Verdict};
 use hafen_model::Role;
@@ -19,7 +20,7 @@ pub async fn wait_for_dependants(
     started_at: Instant,
     timeout: Duration,
 ) -> Result<StatusView, CliError> {
-    let mut printer = ProgressPrinter::default();
+    let mut progress_line = ProgressLine::since(started_at);
     loop {
         let status: StatusView = client.get("/v1/status", &[]).await?;
         let moving_resources = Vec::from_iter(moving_resources(status_before, &status));
@@ -27,7 +28,7 @@ pub async fn wait_for_dependants(
             return Ok(status);
         }
         let pending_reason = format!("waiting for {}", moving_resources.join(", "));
-        printer.print(&pending_reason);
+        progress_line.show(&pending_reason);
         if started_at.elapsed() >= timeout {
             return Err(timeout_error(timeout, &pending_reason));
         }

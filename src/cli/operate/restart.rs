@@ -55,7 +55,7 @@ pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliEr
     let restart = RestartOperation {
         client: context.client()?,
         args,
-        deadline: Instant::now() + args.timeout,
+        started_at: Instant::now(),
         has_created_move_override: Cell::new(false),
     };
     tokio::select! {
@@ -67,7 +67,7 @@ pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliEr
 struct RestartOperation<'a> {
     client: Client,
     args: &'a RestartArgs,
-    deadline: Instant,
+    started_at: Instant,
     /// Whether this command has created a move override that keeps the service on its node.
     has_created_move_override: Cell<bool>,
 }
@@ -98,10 +98,14 @@ impl RestartOperation<'_> {
         if no_instance_will_start(&start_response) {
             return Err(CliError::new(CliErrorKind::Failed, format!("{resource} was not running, and does not start")));
         }
-        let result =
-            OperationEffectWaiter::for_response(&self.client, &start_response).wait(self.remaining_time()).await;
+        let result = OperationEffectWaiter::for_response(&self.client, &start_response)
+            .continuing_since(self.started_at)
+            .wait(self.remaining_time())
+            .await;
         self.remove_move_override().await;
-        result
+        result?;
+        term::print_stderr(&format!("done: {resource} was restarted"));
+        Ok(())
     }
 
     /// Tries for a short time to start the service again after Ctrl-C. Returns the error to report.
@@ -149,7 +153,9 @@ impl RestartOperation<'_> {
     async fn wait_until_stopped(&self, stop_response: &OperationView) -> Result<(), CliError> {
         let mut log_index = stop_response.index.unwrap_or(0);
         loop {
-            let waiter = OperationEffectWaiter::new(&self.client, &stop_response.wait_for).starting_at_index(log_index);
+            let waiter = OperationEffectWaiter::new(&self.client, &stop_response.wait_for)
+                .starting_at_index(log_index)
+                .continuing_since(self.started_at);
             match waiter.wait(self.remaining_time().min(STOP_OVERRIDE_RENEW_INTERVAL)).await {
                 Err(error) if error.kind == CliErrorKind::TimedOut => {}
                 result => return result,
@@ -192,7 +198,7 @@ impl RestartOperation<'_> {
     }
 
     fn remaining_time(&self) -> Duration {
-        self.deadline.saturating_duration_since(Instant::now())
+        self.args.timeout.saturating_sub(self.started_at.elapsed())
     }
 
     fn request(&self, operation: Operation) -> OperateRequest {

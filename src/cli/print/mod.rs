@@ -2,5 +2,6 @@
 
 pub(crate) mod changes;
 pub(crate) mod diagnostics;
+pub(crate) mod progress;
 pub(crate) mod term;
 pub(crate) mod xml;

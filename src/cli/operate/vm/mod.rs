@@ -6,6 +6,7 @@ use super::effect::STATUS_POLL_INTERVAL;
 use super::request::{OperationOptions, WaitForEffectArgs, run_operation};
 use super::{restart, stop};
 use crate::error::{CliError, CliErrorKind, Exit};
+use crate::print::progress::ProgressLine;
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::types::{DiskView, GuestView, GuestsView, Operation, StatusView};
@@ -156,6 +157,7 @@ async fn confirm_disk_destruction(context: &CliContext, name: &str) -> Result<()
 async fn wait_until_disk_destroyed(context: &CliContext, name: &str, timeout: Duration) -> Result<(), CliError> {
     let client = context.client()?;
     let deadline = Instant::now() + timeout;
+    let mut progress_line = ProgressLine::new();
     loop {
         let status: StatusView = client.get("/v1/status", &[]).await?;
         let Some(disk) = status.disks.iter().find(|disk| disk.name == name && disk.size_mib.is_some()) else {
@@ -165,6 +167,7 @@ async fn wait_until_disk_destroyed(context: &CliContext, name: &str, timeout: Du
             return Err(CliError::new(CliErrorKind::Failed, format!("{name} is in use, and is not destroyed"))
                 .hint("`hafen events` says what uses it"));
         }
+        progress_line.show(&format!("{name}: {}", disk.words()));
         if Instant::now() > deadline {
             let error = CliError::new(CliErrorKind::TimedOut, format!("{name} is still there: {}", disk.words()));
             return Err(error.hint("its nodes go on trying, also after they were away"));
