@@ -1,6 +1,7 @@
 //! Builds the API views of guests and their disks, and describes how a commit would affect them.
 
-use crate::types::{DiskView, GuestState, GuestView};
+use super::problems;
+use crate::types::{DiskView, GuestState, GuestView, Problem, ResourceView};
 use crate::{ApiError, ErrorCode};
 use hafen_model::spec::guest::DiskLocation;
 use hafen_model::{DiskId, NodeId, ResourceId, Spec};
@@ -22,10 +23,31 @@ pub fn node_running_guest(state: &State, name: &ResourceId) -> Result<NodeId, Ap
     Err(ApiError::new(ErrorCode::Refused, format!("{name} does not run")).hint(format!("`hafen why {name}`")))
 }
 
-/// The guests in the current manifests, sorted by name.
-pub fn guest_views(state: &State) -> Vec<GuestView> {
+/// The guests in the current manifests, sorted by name. `problems` and `rows` are those of the same status.
+pub fn guest_views(state: &State, problems: &[Problem], rows: &[ResourceView]) -> Vec<GuestView> {
     let Some(spec) = state.spec() else { return Vec::new() };
-    spec.guests.all.keys().filter_map(|name| guest_view(spec, state, name)).collect()
+    let mut views: Vec<GuestView> = spec.guests.all.keys().filter_map(|name| guest_view(spec, state, name)).collect();
+    for view in &mut views {
+        add_cause(view, problems, rows);
+    }
+    views
+}
+
+/// Adds why a guest does not run as desired.
+fn add_cause(guest: &mut GuestView, problems: &[Problem], rows: &[ResourceView]) {
+    let own_problem = problems.iter().find(|problem| problem.kind.instance() == Some(&guest.name));
+    let problem = own_problem.or_else(|| problems.iter().find(|problem| problem.waiting.contains(&guest.name)));
+    guest.problem = problem.map(problems::text::view);
+    // A failed start leaves no claim behind, and each retry has one only for a moment.
+    if own_problem.is_some_and(|problem| problem.kind.failed_on().is_some())
+        && guest.parsed_state() != Some(GuestState::Running)
+    {
+        guest.state = GuestState::Failed.as_str().to_owned();
+    }
+    if problem.is_none() && guest.node.is_none() {
+        let row = rows.iter().find(|row| row.instance == guest.name && !row.verdict.is_as_desired());
+        guest.reason = row.map(|row| row.verdict.reason.clone());
+    }
 }
 
 fn guest_view(spec: &Spec, state: &State, name: &ResourceId) -> Option<GuestView> {
@@ -44,6 +66,8 @@ fn guest_view(spec: &Spec, state: &State, name: &ResourceId) -> Option<GuestView
         memory_mib: guest.memory.0,
         disks: disks.collect(),
         awaits: state.pending_guest_changes(spec, name),
+        problem: None,
+        reason: None,
     })
 }
 
@@ -124,5 +148,35 @@ fn disk_change_note(next_spec: &Spec, id: &DiskId, disk_record: &DiskRecord) -> 
             let new_size = disk.size.filter(|new_size| *new_size > size)?;
             Some(format!("the disk {id} grows from {size} to {new_size}"))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::status::tests::{DEFAULT_CONTEXT, planned_status};
+    use expect_test::expect;
+    use hafen_state::testing::TestCluster;
+    use hafen_state::{OverrideKind, OverrideScope};
+
+    #[test]
+    fn a_guest_that_is_down_has_the_cause_that_the_status_names() {
+        let mut cluster = TestCluster::new(&["n1"]);
+        cluster.add_resources(&["shop", "wiki", "lab"]).probe_all().add_order("shop", "wiki");
+        cluster.add_history("shop@n1", 3).last_failure = "start of shop@n1 failed: no KVM".into();
+        cluster.add_override(OverrideScope::Resource("lab".into()), OverrideKind::Stop);
+        let status = planned_status(&cluster, DEFAULT_CONTEXT);
+        let [failed, waiting, stopped] = ["shop", "wiki", "lab"].map(|name| {
+            let mut guest = GuestView { name: name.into(), state: "stopped".into(), ..GuestView::default() };
+            add_cause(&mut guest, &status.detected_problems, &status.resources);
+            guest
+        });
+        assert_eq!(
+            (failed.parsed_state(), failed.problem.as_ref()),
+            (Some(GuestState::Failed), Some(&status.causes[0]))
+        );
+        assert_eq!((waiting.parsed_state(), &waiting.problem), (Some(GuestState::Stopped), &failed.problem));
+        assert_eq!((stopped.parsed_state(), stopped.problem), (Some(GuestState::Stopped), None));
+        expect!["stopped by root: a test; `hafen start lab` starts it"].assert_eq(&stopped.reason.unwrap());
     }
 }

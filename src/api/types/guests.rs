@@ -19,6 +19,20 @@ pub struct GuestView {
     pub disks: Vec<String>,
     /// The configuration changes that take effect only at the guest's next start, as text.
     pub awaits: Option<String>,
+    /// The root cause of why the guest is down or blocked, as the status and the overview show it. It may be another
+    /// service or a lost node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<super::ProblemView>,
+    /// Why a guest without a problem does not run, such as the operator who stopped it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+impl GuestView {
+    /// Why the guest does not run as desired, with the next step. None if it does.
+    pub fn cause(&self) -> Option<String> {
+        self.problem.as_ref().map(super::ProblemView::with_next_step).or_else(|| self.reason.clone())
+    }
 }
 
 /// A virtual machine's disk that hafen creates and manages.

@@ -47,6 +47,16 @@ pub struct ProblemView {
     pub next: Option<String>,
 }
 
+impl ProblemView {
+    /// The description, followed by the next step if there is one.
+    pub fn with_next_step(&self) -> String {
+        match &self.next {
+            Some(next_step) => format!("{}. Next: {next_step}", self.what),
+            None => self.what.clone(),
+        }
+    }
+}
+
 /// A suggested step that an operator can take to solve a problem.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

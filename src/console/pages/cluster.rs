@@ -248,7 +248,7 @@ fn notes_below_headline(ctx: PageContext<'_>) -> Markup {
     }
 }
 
-fn suggested_steps_list(ctx: PageContext<'_>) -> Markup {
+pub(super) fn suggested_steps_list(ctx: PageContext<'_>) -> Markup {
     html! {
         ol.steps aria-label="What to do" {
             @for (index, step) in ctx.cached_status.overview.steps.iter().enumerate() {

@@ -1,10 +1,11 @@
 //! The pages about guests: their list, one guest with its screen, and the form for a new one.
 
 use super::actions::{has_stop_override, move_form_url};
+use super::cluster::suggested_steps_list;
 use super::layout::Page;
 use super::widgets::{PageContext, icon, operation_button, page_header_with_icon, render_backticks_as_code, section};
 use hafen_api::transport::backend::GuestConsoleKind;
-use hafen_api::types::{DiskView, GuestState, GuestView, Operation};
+use hafen_api::types::{DiskView, GuestState, GuestView, Operation, OverviewView};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use hafen_model::{Kind, Spec};
 use maud::{DOCTYPE, Markup, html};
@@ -15,6 +16,7 @@ pub const GUESTS_PATH: &str = "/machines";
 
 fn state_icon(guest: &GuestView) -> &'static str {
     match guest.parsed_state() {
+        _ if guest.problem.is_some() => "fail",
         Some(GuestState::Running) => "run",
         Some(GuestState::Failed) => "fail",
         Some(GuestState::Stopped) => "held",
@@ -29,13 +31,42 @@ fn guest_disks<'a>(
     guest.disks.iter().map(|name| (name, ctx.cached_status.status.disks.iter().find(|disk| disk.name == *name)))
 }
 
-fn start_or_stop_button(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
+/// Whether the session may act, and the cluster can carry out an operation.
+fn may_operate(ctx: PageContext<'_>) -> bool {
+    ctx.may_act && ctx.cached_status.status.leader.is_some()
+}
+
+/// The operation that fits the state of a guest, with its label. None if the guest waits for something else.
+fn main_operation(guest: &GuestView, is_stopped_by_operator: bool) -> Option<(&'static str, Operation)> {
     let resource = guest.name.clone();
-    if has_stop_override(ctx.cached_status, &resource) {
-        operation_button("Start…", Operation::Start { resource })
-    } else {
-        operation_button("Shut down…", Operation::Stop { resource })
+    if is_stopped_by_operator {
+        return Some(("Start…", Operation::Start { resource }));
     }
+    match (&guest.problem, guest.parsed_state()) {
+        (Some(_), Some(GuestState::Failed)) => {
+            Some(("Try again…", Operation::Cleanup { resource: Some(resource), node: None }))
+        }
+        (Some(_), Some(GuestState::Stopped)) => None,
+        _ => Some(("Shut down…", Operation::Stop { resource })),
+    }
+}
+
+fn main_operation_button(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
+    match main_operation(guest, has_stop_override(ctx.cached_status, &guest.name)) {
+        Some((label, operation)) => operation_button(label, operation),
+        None => html! {},
+    }
+}
+
+/// Why a guest does not run as desired, with the next step. Empty if it does.
+fn cause_paragraph(guest: &GuestView) -> Markup {
+    html! { @if let Some(cause) = guest.cause() { p.cause { (render_backticks_as_code(&cause)) } } }
+}
+
+/// Whether the steps on the start page are those for the problem of this guest.
+fn has_suggested_steps(overview: &OverviewView, guest: &GuestView) -> bool {
+    let (Some(problem), Some(worst_problem)) = (&guest.problem, overview.problems.first()) else { return false };
+    !overview.steps.is_empty() && (&problem.node, &problem.instance) == (&worst_problem.node, &worst_problem.instance)
 }
 
 pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
@@ -67,6 +98,7 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
                         (guest.node.as_deref().unwrap_or_default()) @if guest.parsed_state() != Some(GuestState::Running) {
                             " " span.soft { (guest.state) }
                         }
+                        (cause_paragraph(guest))
                     }
                     td { (guest.cpus) " CPU, " (SizeMib(guest.memory_mib)) }
                     td {
@@ -75,7 +107,7 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
                         }
                     }
                     td { @if ctx.may_act { .row {
-                        (start_or_stop_button(ctx, guest))
+                        @if may_operate(ctx) { (main_operation_button(ctx, guest)) }
                         @if guest.node.is_some() {
                             a.b href={ (GUESTS_PATH) "/" (guest.name) "?show=screen" } { "Screen" }
                         }
@@ -94,23 +126,30 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
     let name = &guest.name;
     let placement_map = &ctx.cached_status.overview.map;
     let map_row = placement_map.rows.iter().find(|row| row.name == *name);
+    let can_move = guest.node.is_some() && guest.problem.is_none();
+    let move_href = map_row.filter(|_| can_move).and_then(|row| move_form_url(placement_map, row));
     let title = match (&guest.node, guest.parsed_state()) {
+        (Some(node), _) if guest.problem.as_ref().is_some_and(|problem| problem.node.as_ref() == Some(node)) => {
+            format!("{name} was on {node}, which is lost")
+        }
+        (_, Some(GuestState::Failed)) if guest.problem.is_some() => format!("{name} has failed"),
         (Some(node), Some(GuestState::Running)) => format!("{name} runs on {node}"),
         (Some(node), Some(GuestState::Failed)) => format!("{name} has failed on {node}"),
         (Some(node), _) => format!("{name} is {} on {node}", guest.state),
         (None, _) => format!("{name} does not run"),
     };
     let details = html! {
+        (cause_paragraph(guest))
         p {
             (guest.cpus) " CPU, " (SizeMib(guest.memory_mib)) ". "
             @if let Some(pending_changes) = &guest.awaits { "From its next start on: " (pending_changes) ". " }
             a href={ "/s/" (name) } { "Why there, and what happened" }
         }
-        @if ctx.may_act { .row {
-            @if let Some(href) = map_row.and_then(|row| move_form_url(placement_map, row)) {
+        @if may_operate(ctx) { .row {
+            @if let Some(href) = move_href {
                 a.b href=(href) { "Move…" }
             }
-            (start_or_stop_button(ctx, guest))
+            (main_operation_button(ctx, guest))
         } }
     };
     let disk_table = html! {
@@ -127,6 +166,7 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
         .map(ToString::to_string);
     let content = html! {
         (page_header_with_icon(state_icon(guest), &title, details))
+        @if has_suggested_steps(&ctx.cached_status.overview, guest) { (suggested_steps_list(ctx)) }
         .two {
             (console_section(ctx, guest))
             .stack {
@@ -291,5 +331,31 @@ fn input_with_suggestions(label: &str, name: &str, suggestions: BTreeSet<&str>, 
             input name=(name) list=(name) value=[suggestions.first()] required[required];
             datalist id=(name) { @for suggestion in &suggestions { option { (suggestion) } } }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hafen_api::types::ProblemView;
+
+    #[test]
+    fn a_guest_that_cannot_start_is_not_offered_a_shutdown() {
+        let problem =
+            ProblemView { what: "<no KVM>".into(), next: Some("`hafen why a`".into()), ..ProblemView::default() };
+        let guest = |state: GuestState, problem| GuestView {
+            name: "wiki".into(),
+            state: state.as_str().into(),
+            problem,
+            ..GuestView::default()
+        };
+        let operation = |guest: &GuestView| main_operation(guest, false).map(|(_, operation)| operation);
+        let failed_guest = guest(GuestState::Failed, Some(problem.clone()));
+        assert_eq!(operation(&failed_guest), Some(Operation::Cleanup { resource: Some("wiki".into()), node: None }));
+        assert_eq!(state_icon(&failed_guest), "fail");
+        let html = cause_paragraph(&failed_guest).into_string();
+        assert!(html.contains("&lt;no KVM&gt;") && html.contains("<code>hafen why a</code>"), "{html}");
+        assert_eq!(operation(&guest(GuestState::Stopped, Some(problem))), None);
+        assert_eq!(operation(&guest(GuestState::Running, None)), Some(Operation::Stop { resource: "wiki".into() }));
     }
 }

@@ -108,6 +108,7 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
     };
     let problems = detector.detect();
     let needs_operator = detector.operator_tasks(&problems);
+    let guests = guests::guest_views(state, &problems, &resources);
     let root_cause_problems =
         problems.iter().filter(|problem| problem.kind.lost_node().is_some() || problem.kind.instance().is_some());
     // The summary line already says why there is no quorum.
@@ -139,7 +140,7 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         pending_files: outdated_file_sets.iter().map(ToString::to_string).collect(),
         blocked_files: blocked_file_sets.map(ToString::to_string).collect(),
         needs_operator,
-        guests: guests::guest_views(state),
+        guests,
         disks,
         devices,
         groups: input.spec().map(group_views).unwrap_or_default(),

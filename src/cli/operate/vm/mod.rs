@@ -200,7 +200,13 @@ async fn print_guests_or_disks(
 
 fn format_guests(view: &GuestsView) -> String {
     let rows: Vec<Vec<String>> = view.guests.iter().map(|guest| guest_row(guest, &view.disks)).collect();
-    term::format_table(&rows)
+    let mut text = term::format_table(&rows);
+    let causes: Vec<Vec<String>> =
+        view.guests.iter().filter_map(|guest| Some(vec![guest.name.clone(), guest.cause()?])).collect();
+    if !causes.is_empty() {
+        text += &format!("\n{}\n{}", term::bold("causes"), term::format_table(&causes));
+    }
+    text
 }
 
 fn guest_row(guest: &GuestView, disks: &[DiskView]) -> Vec<String> {
@@ -227,4 +233,43 @@ fn guest_row(guest: &GuestView, disks: &[DiskView]) -> Vec<String> {
 fn format_disks(view: &GuestsView) -> String {
     let rows: Vec<Vec<String>> = view.disks.iter().map(|disk| vec![disk.name.clone(), disk.words()]).collect();
     term::format_table(&rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::expect;
+    use hafen_api::types::ProblemView;
+
+    #[test]
+    fn the_list_says_why_guests_are_down() {
+        let guest = |name: &str, state: &str| GuestView {
+            name: name.into(),
+            state: state.into(),
+            cpus: 1,
+            memory_mib: 1024,
+            ..GuestView::default()
+        };
+        let problem = ProblemView {
+            what: "start of shop on n1 failed: no KVM".into(),
+            next: Some("`hafen cleanup shop`".into()),
+            ..ProblemView::default()
+        };
+        let guests = vec![
+            GuestView { reason: Some("stopped by ann".into()), ..guest("lab", "stopped") },
+            GuestView { problem: Some(problem), ..guest("shop", "failed") },
+            GuestView { node: Some("n2".into()), ..guest("wiki", "running") },
+        ];
+        let text = format_guests(&GuestsView { guests, ..GuestsView::default() });
+        expect![[r#"
+              lab   stopped  -   1 CPU  1GiB
+              shop  failed   -   1 CPU  1GiB
+              wiki  running  n2  1 CPU  1GiB
+
+            causes
+              lab   stopped by ann
+              shop  start of shop on n1 failed: no KVM. Next: `hafen cleanup shop`
+        "#]]
+        .assert_eq(&anstream::adapter::strip_str(&text).to_string());
+    }
 }
