@@ -14,6 +14,7 @@ use hafen_model::Role;
 use hafen_state::{OverrideKind, OverrideScope};
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The lifetime of the overrides that a restart creates. They expire after this time if the command is killed.
@@ -57,6 +58,7 @@ pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliEr
         args,
         started_at: Instant::now(),
         has_created_move_override: Cell::new(false),
+        request_lock: Arc::default(),
     };
     tokio::select! {
         result = restart.run() => result.map(|()| Exit::Ok),
@@ -70,6 +72,8 @@ struct RestartOperation<'a> {
     started_at: Instant,
     /// Whether this command has created a move override that keeps the service on its node.
     has_created_move_override: Cell<bool>,
+    /// Held until the daemon has answered an operation.
+    request_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl RestartOperation<'_> {
@@ -214,8 +218,17 @@ impl RestartOperation<'_> {
         self.expiring_override_request(Operation::Stop { resource: self.args.resource.clone() })
     }
 
+    /// Sends an operation after the previous one was answered. Ctrl-C does not cancel it. Otherwise the start that
+    /// undoes a stop could overtake that stop, and the service would stay down.
     async fn send(&self, request: OperateRequest) -> Result<OperationView, CliError> {
-        Ok(self.client.post("/v1/operate", &request).await?)
+        let guard = Arc::clone(&self.request_lock).lock_owned().await;
+        let client = self.client.clone();
+        let task = tokio::spawn(async move {
+            let response = client.post("/v1/operate", &request).await;
+            drop(guard);
+            response
+        });
+        Ok(task.await.map_err(|error| CliError::new(CliErrorKind::Bug, error.to_string()))??)
     }
 
     async fn fetch_status(&self) -> Result<StatusView, CliError> {
