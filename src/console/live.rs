@@ -191,6 +191,10 @@ pub struct LiveStreamQuery {
     /// The path and the query of the page that the browser shows.
     #[serde(rename = "page")]
     page_url: String,
+    /// Whether the response ends after its first events, so that the browser asks again. Over HTTP/1.1 a browser opens
+    /// only six connections to a server, and each stream would occupy one.
+    #[serde(default, rename = "poll")]
+    is_polling: bool,
 }
 
 /// A page that is open in a browser and receives updates through the event stream.
@@ -211,7 +215,7 @@ struct PageSubscriber<B> {
 pub async fn event_stream<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     headers: HeaderMap,
-    Query(LiveStreamQuery { page_url }): Query<LiveStreamQuery>,
+    Query(LiveStreamQuery { page_url, is_polling }): Query<LiveStreamQuery>,
 ) -> Response {
     let uri = page_url.parse().ok().filter(is_live_page);
     let status_changes = console.backend.cache().subscribe();
@@ -223,9 +227,13 @@ pub async fn event_stream<B: ConsoleBackend>(
         last_sent_page: None,
         pause_between_renders: Duration::ZERO,
     };
-    let event_batches = futures_util::stream::unfold(Some(subscriber), |subscriber| async {
+    let event_batches = futures_util::stream::unfold(Some(subscriber), move |subscriber| async move {
         let mut subscriber = subscriber?;
         Some(match subscriber.next_events().await {
+            Some(mut events) if is_polling => {
+                events.push(Event::default().retry(KEEP_ALIVE_INTERVAL));
+                (events, None)
+            }
             Some(events) => (events, Some(subscriber)),
             None => (vec![Event::default().event("end").data("end")], None),
         })

@@ -9,6 +9,9 @@
 //! A client without a certificate is anonymous. Anonymous clients share [`MAX_ANONYMOUS_CONNECTIONS`] slots, and an
 //! idle one loses its slot. Cluster members have separate slots, so they are never displaced.
 //!
+//! A browser is anonymous too, and all its tabs share one HTTP/2 connection. Each open page has a stream that does not
+//! end, so such streams have their own limit, and never keep other requests waiting.
+//!
 //! If accepting a connection fails, the listener tries again. The listener does not check what a client may do; the
 //! routes check that.
 
@@ -16,6 +19,8 @@ use super::certificate;
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use hyper::body::{Frame, SizeHint};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -43,16 +48,24 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const MAX_CONCURRENT_TLS_HANDSHAKES: usize = 256;
 /// The maximum number of connections without a client certificate. People and browsers open far fewer.
 pub const MAX_ANONYMOUS_CONNECTIONS: usize = 256;
-/// The maximum number of concurrent requests on a connection without a client certificate. Further requests wait in the
-/// client. With the limits on buffers, headers and bodies, one such connection holds at most 384 KiB, and all of them
-/// together 96 MiB.
-const MAX_ANONYMOUS_STREAMS: u32 = 4;
+/// The maximum number of requests that are answered at a time on a connection without a client certificate. Further
+/// requests wait. Streams do not count if they carry [`EndlessStreamMarker`].
+pub(super) const MAX_ANONYMOUS_REQUESTS: usize = 4;
+/// The maximum number of streams with [`EndlessStreamMarker`] on a connection without a client certificate. It is enough
+/// for a dozen pages that each show the screen of a guest. Further streams are refused.
+pub(super) const MAX_ANONYMOUS_ENDLESS_STREAMS: usize = 28;
+/// The maximum number of HTTP/2 streams on a connection without a client certificate. A waiting request holds only its
+/// headers. With the limits on buffers, headers and bodies, one such connection holds at most 832 KiB, and all of them
+/// together 208 MiB.
+const MAX_ANONYMOUS_STREAMS: usize = MAX_ANONYMOUS_REQUESTS + MAX_ANONYMOUS_ENDLESS_STREAMS;
+/// A request without a client certificate is refused at once if it announces a larger body. No route accepts that much.
+const MAX_ANONYMOUS_BODY_BYTES: u64 = 2 * hafen_model::git::files::MAX_TOTAL_BYTES;
 /// The maximum number of received but unread bytes on a connection without a client certificate.
 const ANONYMOUS_BUFFER_BYTES: u32 = 64 * 1024;
 /// The maximum size of the headers of an HTTP/2 request from a client without a certificate.
 const MAX_ANONYMOUS_HEADER_BYTES: u32 = 16 * 1024;
 /// How long a connection without a client certificate may be idle before it is closed. This frees its slot for other
-/// clients.
+/// clients. The body of a request may pause for equally long.
 pub const ANONYMOUS_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for responses on a connection without a client certificate. The connection is closed if no request
 /// begins or ends for this long. That is enough for the largest response over a slow link. Streams are exempt if they
@@ -218,16 +231,20 @@ async fn serve_connection(
     let is_anonymous = peer.0.is_none();
     let open_requests = Arc::new(watch::Sender::new(OpenRequestCounts::default()));
     let open_requests_receiver = open_requests.subscribe();
+    let request_slots = Arc::new(Semaphore::new(MAX_ANONYMOUS_REQUESTS));
     let service = hyper::service::service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
         let mut request_guard = OpenRequestGuard::begin(&open_requests);
         let mut request: Request = request.map(Body::new);
         request.extensions_mut().insert(peer.clone());
-        let response = router.clone().oneshot(request);
+        let router = router.clone();
+        let request_slots = Arc::clone(&request_slots);
         async move {
-            let response = response.await?;
-            if response.extensions().get::<EndlessStreamMarker>().is_some() {
-                request_guard.mark_as_endless_stream();
-            }
+            let response = if is_anonymous {
+                answer_anonymous_request(router, request, request_slots, &mut request_guard, limits).await
+            } else {
+                let Ok(response) = router.oneshot(request).await;
+                response
+            };
             Ok::<_, std::convert::Infallible>(
                 response.map(|body| BodyWithRequestGuard { body, _request_guard: request_guard }),
             )
@@ -240,7 +257,7 @@ async fn serve_connection(
         builder.http1().max_buf_size(ANONYMOUS_BUFFER_BYTES as usize);
         builder
             .http2()
-            .max_concurrent_streams(MAX_ANONYMOUS_STREAMS)
+            .max_concurrent_streams(MAX_ANONYMOUS_STREAMS as u32)
             .max_header_list_size(MAX_ANONYMOUS_HEADER_BYTES)
             .initial_connection_window_size(ANONYMOUS_BUFFER_BYTES)
             .max_send_buf_size(ANONYMOUS_BUFFER_BYTES as usize);
@@ -262,6 +279,26 @@ async fn serve_connection(
     if let Err(error) = result {
         debug!(%address, %error, "connection ended");
     }
+}
+
+/// Passes a request to the router, within the limits for clients without a certificate.
+async fn answer_anonymous_request(
+    router: Router,
+    request: Request,
+    request_slots: Arc<Semaphore>,
+    request_guard: &mut OpenRequestGuard,
+    limits: ListenerLimits,
+) -> Response {
+    if request.body().size_hint().lower() > MAX_ANONYMOUS_BODY_BYTES {
+        return (StatusCode::PAYLOAD_TOO_LARGE, "the request is too large\n").into_response();
+    }
+    request_guard.slot = request_slots.acquire_owned().await.ok();
+    let request = request.map(|body| Body::new(BodyWithTimeout { body, timeout: limits.idle_timeout, deadline: None }));
+    let Ok(response) = router.oneshot(request).await;
+    if response.extensions().get::<EndlessStreamMarker>().is_some() && !request_guard.try_mark_as_endless_stream() {
+        return (StatusCode::TOO_MANY_REQUESTS, "too many streams are open on this connection\n").into_response();
+    }
+    response
 }
 
 /// The requests of a connection that are in progress. A request ends with the last byte of its answer.
@@ -295,18 +332,26 @@ async fn wait_until_connection_inactive(mut open_requests: watch::Receiver<OpenR
 struct OpenRequestGuard {
     open_requests: Arc<watch::Sender<OpenRequestCounts>>,
     is_endless_stream: bool,
+    /// One of the [`MAX_ANONYMOUS_REQUESTS`] slots of the connection.
+    slot: Option<OwnedSemaphorePermit>,
 }
 
 impl OpenRequestGuard {
     fn begin(open_requests: &Arc<watch::Sender<OpenRequestCounts>>) -> Self {
         open_requests.send_modify(|open_requests| open_requests.requests += 1);
-        Self { open_requests: open_requests.clone(), is_endless_stream: false }
+        Self { open_requests: open_requests.clone(), is_endless_stream: false, slot: None }
     }
 
-    fn mark_as_endless_stream(&mut self) {
-        if !std::mem::replace(&mut self.is_endless_stream, true) {
-            self.open_requests.send_modify(|open_requests| open_requests.endless_stream_requests += 1);
-        }
+    /// Counts the request as an endless stream, and frees its slot. Returns false if the connection has too many such
+    /// streams.
+    fn try_mark_as_endless_stream(&mut self) -> bool {
+        self.is_endless_stream = self.open_requests.send_if_modified(|open_requests| {
+            let has_room = open_requests.endless_stream_requests < MAX_ANONYMOUS_ENDLESS_STREAMS;
+            open_requests.endless_stream_requests += usize::from(has_room);
+            has_room
+        });
+        self.slot = None;
+        self.is_endless_stream
     }
 }
 
@@ -334,6 +379,41 @@ impl HttpBody for BodyWithRequestGuard {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         Pin::new(&mut self.body).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// A request body that fails if its next part does not arrive in time, so that the route answers with an error.
+struct BodyWithTimeout {
+    body: Body,
+    timeout: Duration,
+    /// It is set while the route waits for the next part.
+    deadline: Option<Pin<Box<tokio::time::Sleep>>>,
+}
+
+impl HttpBody for BodyWithTimeout {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
+            self.deadline = None;
+            return Poll::Ready(frame);
+        }
+        let timeout = self.timeout;
+        let deadline = self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
+        std::task::ready!(deadline.as_mut().poll(context));
+        Poll::Ready(Some(Err(axum::Error::new(std::io::Error::from(std::io::ErrorKind::TimedOut)))))
     }
 
     fn is_end_stream(&self) -> bool {

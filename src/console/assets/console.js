@@ -80,11 +80,13 @@ function showPage(page) {
   document.title = title + document.body.dataset.titleSuffix
   if (announcementKey !== previousKey) findOne('#news').textContent = title
 }
-// A hidden tab closes its stream, because a connection carries only four requests at a time.
+// Over HTTP/1.1, as behind some proxies, all tabs share six connections. Streams would use them up, so the page polls.
+const poll = performance.getEntriesByType('navigation')[0]?.nextHopProtocol === 'http/1.1'
+// A hidden tab closes its stream, because the number of streams is limited, and each costs the node time.
 function reconnectEventStream() {
   eventStream?.close()
   if (document.hidden || !findOne('#stamp')) return
-  eventStream = new EventSource('/live?' + new URLSearchParams({ page: location.pathname + location.search }))
+  eventStream = new EventSource('/live?' + new URLSearchParams({ page: location.pathname + location.search, poll }))
   eventStream.addEventListener('main', event => showPage(parseHtml(event.data)))
   // `#stamp` is the line that says how recent the page is. The server sends it every few seconds.
   eventStream.addEventListener('stamp', event => {

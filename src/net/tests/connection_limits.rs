@@ -43,6 +43,7 @@ async fn listen_with_limits(identity: &NodeIdentity) -> (SocketAddr, Cancellatio
     };
     let router = Router::new()
         .route("/who", get(client_names))
+        .route("/echo", axum::routing::post(|body: String| async { body }))
         .route("/stuck", get(std::future::pending::<()>))
         .route("/drip", get(move || async move { stalled_body() }))
         .route("/follow", get(move || async move { (axum::Extension(EndlessStreamMarker), stalled_body()) }));
@@ -120,7 +121,46 @@ async fn an_anonymous_client_gets_few_streams_and_small_headers() {
     stream.read_exact(&mut frame_header).await.unwrap();
     let mut settings = vec![0; frame_header[2].into()];
     stream.read_exact(&mut settings).await.unwrap();
-    for setting in [[0, 3, 0, 0, 0, 4], [0, 6, 0, 0, 64, 0]] {
+    for setting in [[0, 3, 0, 0, 0, 32], [0, 6, 0, 0, 64, 0]] {
         assert!(settings.chunks(6).any(|actual| actual == setting), "{settings:?}");
     }
+}
+
+#[tokio::test]
+async fn a_body_that_is_announced_and_not_sent_gets_an_answer() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen_with_limits(&n1).await;
+    for (length, expected_status_line) in [(1 << 30, b"HTTP/1.1 413"), (10, b"HTTP/1.1 400")] {
+        let mut stream = connect_anonymously(&n1, address).await;
+        let request = format!("POST /echo HTTP/1.1\r\nhost: n1\r\ncontent-length: {length}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut status_line = [0; 12];
+        stream.read_exact(&mut status_line).await.unwrap();
+        assert_eq!(&status_line, expected_status_line);
+    }
+}
+
+#[tokio::test]
+async fn endless_streams_keep_no_request_waiting_but_unanswered_requests_do() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen_with_limits(&n1).await;
+    let mut config = tls::pinned_client_config(n1.ca_fingerprint().unwrap()).unwrap();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let client = reqwest::Client::builder().use_preconfigured_tls(config).no_proxy().build().unwrap();
+    let get = async |path: &str| client.get(format!("https://{address}{path}")).send().await.unwrap();
+
+    let mut open_responses = Vec::new();
+    for _ in 0..listener::MAX_ANONYMOUS_ENDLESS_STREAMS {
+        open_responses.push(get("/follow").await.error_for_status().unwrap());
+    }
+    assert_eq!(get("/follow").await.status(), 429);
+    assert_eq!(get("/who").await.status(), 200);
+
+    open_responses.truncate(1);
+    for _ in 0..listener::MAX_ANONYMOUS_REQUESTS {
+        open_responses.push(get("/drip").await);
+    }
+    assert!(tokio::time::timeout(LOW_LIMITS.idle_timeout, get("/who")).await.is_err());
+    open_responses.pop();
+    assert_eq!(get("/who").await.status(), 200);
 }
