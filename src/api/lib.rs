@@ -30,6 +30,7 @@ pub mod types;
 
 pub use client::Client;
 pub use error::{ApiError, ErrorCode};
+pub use format::single_line;
 pub use report::planned::differences::differences;
 pub use report::status::UnreplicatedLocalState;
 pub use transport::access::{Access, ApiListener, Caller};

@@ -22,6 +22,7 @@ pub(crate) use names::find_stopped_by_manifest;
 pub use names::{resolve_node, resolve_resource};
 
 use crate::error::ApiError;
+use crate::format::single_line;
 use crate::types::{OperateRequest, Operation, WaitFor};
 use hafen_model::{LogIndex, ResourceId};
 use hafen_state::{Command, Entry, OperatorDiskDecision, Refusal, State};
@@ -48,6 +49,7 @@ impl PreparedOperation {
 
 /// Turns a request into commands, or refuses it if it can have no effect.
 pub fn prepare(state: &State, request: &OperateRequest, operator: &str) -> Result<PreparedOperation, ApiError> {
+    let request = &OperateRequest { reason: single_line(&request.reason), ..request.clone() };
     if let Operation::Promote { resource, node, .. } = &request.operation
         && ReplicasOnNode::resolve(state, resource, node)?.is_in_sync()
     {

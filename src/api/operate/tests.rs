@@ -199,3 +199,12 @@ fn an_absolute_expiry_is_unchanged_if_the_clocks_agree() {
         assert_eq!(expiry_by_log_clock_ms(wall_ms - log_clock_lag_ms, wall_ms, expiry_ms), expiry_ms);
     }
 }
+
+#[test]
+fn a_reason_is_stored_as_one_line() {
+    let state = crate::testing::state_with_target(&crate::testing::group_on_n1());
+    let request = crate::testing::operate_request(Operation::Suspend);
+    let request = OperateRequest { reason: "a\nb\rc\u{1b}d\u{2028}e".into(), ..request };
+    let commands = prepare(&state, &request, "anna").unwrap().commands;
+    assert!(matches!(&commands[..], [Command::SetOverride { reason, .. }] if reason == "a b c d e"), "{commands:?}");
+}

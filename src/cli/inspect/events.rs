@@ -119,7 +119,9 @@ pub fn format_event(event: &EventView) -> String {
         | EventKind::Leader
         | EventKind::Announced => padded_kind,
     };
-    format!("{} {:>6} {kind} {}\n", term::dim(&term::format_time_with_millis(event.at_ms)), event.index, event.text)
+    // A node of an earlier release may have stored a reason with line breaks.
+    let text = hafen_api::single_line(&event.text);
+    format!("{} {:>6} {kind} {text}\n", term::dim(&term::format_time_with_millis(event.at_ms)), event.index)
 }
 
 #[cfg(test)]
@@ -135,7 +137,7 @@ mod tests {
             kind: EventKind::Failed,
             node: Some("n1".into()),
             instance: Some("db".into()),
-            text: "db failed on n1: monitor said not running".into(),
+            text: "db failed on n1: monitor said\nnot running".into(),
         };
         let plain_text = anstream::adapter::strip_str(&format_event(&event)).to_string();
         expect![[r#"

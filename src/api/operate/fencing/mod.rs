@@ -7,6 +7,7 @@
 use super::confirm_off::ensure_boot_is_current;
 use super::resolve_node;
 use crate::error::{ApiError, ErrorCode};
+use crate::format::single_line;
 use crate::types::{FenceKind, FenceRequest};
 use hafen_model::{DeviceId, NodeId};
 use hafen_state::{Command, Membership, NodeState, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
@@ -22,6 +23,7 @@ pub struct PreparedFenceRequest {
 
 /// Turns a request into commands, or refuses it if it can have no effect.
 pub fn prepare(state: &State, request: &FenceRequest, operator: &str) -> Result<PreparedFenceRequest, ApiError> {
+    let request = &FenceRequest { reason: single_line(&request.reason), ..request.clone() };
     let name = resolve_node(state, &request.node)?;
     let Some(node) = state.nodes.get(&name) else {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} never joined: there is nothing to fence")));
