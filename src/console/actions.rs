@@ -7,12 +7,11 @@ use axum::Extension;
 use axum::extract::{RawQuery, State};
 use hafen_api as api;
 use hafen_api::operate::fencing;
+use hafen_api::report::planned::approval::approval_id;
 use hafen_api::transport::backend::PushCheckWaiver;
-use hafen_api::types::{
-    FenceKind, FenceRequest, Impact, OperateRequest, Operation, PlanView, PushAnswer, PushRequest, SessionView,
-};
+use hafen_api::types::{FenceKind, FenceRequest, OperateRequest, Operation, PushAnswer, PushRequest, SessionView};
 use hafen_api::{ApiError, ErrorCode};
-use hafen_model::{Digest, duration};
+use hafen_model::duration;
 use hafen_state::port::ProposeError;
 
 /// Shows the form of an action with its plan.
@@ -103,7 +102,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
                 }
             }
         };
-        let id = self.preview_id(&plan, &warnings);
+        let id = approval_id(&backend.state(), &plan, &(self.action.link(), &plan.from, &warnings, &self.boot));
         Ok(ActionPreview { plan, warnings, id })
     }
 
@@ -128,29 +127,6 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
             }
             _ => Vec::new(),
         })
-    }
-
-    /// A digest of what the operator agrees to: the outages, the fenced nodes and the warnings.
-    ///
-    /// The digest leaves out what changes by itself, such as the retries of a failed start and small changes of an
-    /// estimate. Otherwise the plan could differ at every submit, and the action would never be carried out.
-    fn preview_id(&self, plan: &PlanView, warnings: &[String]) -> String {
-        let mut outages = Vec::new();
-        for outage in plan.outages.iter().filter(|outage| self.is_running(&outage.object)) {
-            let duration_magnitude = outage.lasts.map(|duration| (duration.basis, duration.ms.max(1_000).ilog2()));
-            outages.push((&outage.object, outage.role, duration_magnitude));
-        }
-        let fenced_nodes: Vec<_> =
-            plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object).collect();
-        let digest_input =
-            format!("{:?}", (self.action.link(), &plan.from, outages, fenced_nodes, warnings, &self.boot));
-        Digest::of(digest_input.as_bytes()).short()
-    }
-
-    fn is_running(&self, instance: &str) -> bool {
-        let state = self.console.backend.state();
-        let name = api::report::text::resource_of(instance).into();
-        state.claims_of(&name).any(|(_, claim)| claim.is_running())
     }
 
     /// Carries out the action, and returns a summary for the operator.

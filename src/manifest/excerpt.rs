@@ -1,5 +1,5 @@
 //! Edits one document of a manifest file, either as a whole or value by value. All bytes that were not edited are
-//! preserved.
+//! preserved. Also merges edits of different documents of one file.
 
 use super::SourceFile;
 use super::yaml::parser;
@@ -29,9 +29,9 @@ impl<'a> DocumentExcerpt<'a> {
         let mut start_offset = 0;
         let mut end_offset = 0;
         for (text, line_number) in file.split_inclusive('\n').zip(1..) {
-            let is_separator =
-                text.strip_prefix("---").is_some_and(|rest| rest.chars().next().is_none_or(char::is_whitespace));
-            if is_separator && let Some(line) = line {
+            if is_separator(text)
+                && let Some(line) = line
+            {
                 if line_number > line {
                     break;
                 }
@@ -144,6 +144,67 @@ impl<'a> DocumentExcerpt<'a> {
     }
 }
 
+/// Whether a line begins a new YAML document.
+fn is_separator(line: &str) -> bool {
+    line.strip_prefix("---").is_some_and(|rest| rest.chars().next().is_none_or(char::is_whitespace))
+}
+
+/// Combines two versions of the file `base`. Returns `None` if they change the same document in different ways.
+pub fn merge_documents(base: &str, ours: &str, theirs: &str) -> Option<String> {
+    let [base, ours, theirs] = [base, ours, theirs].map(split_into_documents);
+    let mut changes = Vec::new();
+    for version in [&theirs, &ours] {
+        for diff_op in similar::capture_diff_slices(similar::Algorithm::Myers, &base, version) {
+            if diff_op.tag() != similar::DiffTag::Equal {
+                changes.push((diff_op.old_range(), &version[diff_op.new_range()]));
+            }
+        }
+    }
+    changes.sort_by_key(|(range, _)| (range.start, range.end));
+    changes.dedup();
+
+    let mut documents: Vec<&str> = Vec::new();
+    let mut next_unmerged = 0;
+    for (range, new_documents) in changes {
+        if range.start < next_unmerged {
+            return None;
+        }
+        documents.extend(&base[next_unmerged..range.start]);
+        documents.extend(new_documents);
+        next_unmerged = range.end;
+    }
+    documents.extend(&base[next_unmerged..]);
+
+    let mut text = String::new();
+    for document in documents {
+        // A document that was the last or the first one of its version may lack what separates it from its neighbour.
+        if !text.is_empty() && !text.ends_with('\n') {
+            text.push('\n');
+        }
+        if !text.is_empty() && !is_separator(document) {
+            text.push_str("---\n");
+        }
+        text.push_str(document);
+    }
+    Some(text)
+}
+
+/// Splits a file before each line that begins a new document.
+fn split_into_documents(file: &str) -> Vec<&str> {
+    let mut documents = Vec::new();
+    let mut start_offset = 0;
+    let mut end_offset = 0;
+    for line in file.split_inclusive('\n') {
+        if is_separator(line) && end_offset > 0 {
+            documents.push(&file[start_offset..end_offset]);
+            start_offset = end_offset;
+        }
+        end_offset += line.len();
+    }
+    documents.push(&file[start_offset..]);
+    documents
+}
+
 /// Quotes a value, with single quotes if the original text has them and the value allows it.
 fn quote_in_same_style(value: &str, original: &str) -> String {
     if original.starts_with('\'') && !value.contains(char::is_control) {
@@ -174,6 +235,27 @@ mod tests {
         );
         assert_eq!(excerpt.fields().iter().map(|field| &field.name).collect::<Vec<_>>(), ["p.é", "p.b", "l[0]"]);
         assert_eq!(excerpt.file_with_edited_values(|index| (index == 0).then_some("two")), FILE.replace("one", "two"));
+    }
+
+    #[test]
+    fn changes_of_different_documents_are_merged() {
+        // Each word is a document.
+        let file = |words: &str| words.replace(' ', "\n---\n") + "\n";
+        for (ours, theirs, expected) in [
+            ("a B c", "a b c", Some("a B c")),
+            ("a B c", "A b C", Some("A B C")),
+            ("a B c", "a x b c y", Some("a x B c y")),
+            ("a b C", "a c", Some("a C")),
+            ("a b c x", "a b c y", Some("a b c y x")),
+            ("a B c", "a B c", Some("a B c")),
+            ("a B c", "a x c", None),
+            ("a B c", "a c", None),
+        ] {
+            let merged = merge_documents(&file("a b c"), &file(ours), &file(theirs));
+            assert_eq!(merged, expected.map(file), "{ours}, {theirs}");
+        }
+        assert_eq!(merge_documents("a\nb\nc\n", "A\nb\nc\n", "a\nb\nC\n"), None);
+        assert_eq!(merge_documents("a\n", "A", "a\n---\nb\n").as_deref(), Some("A\n---\nb\n"));
     }
 
     proptest! {

@@ -125,7 +125,9 @@ fn disk_faults(disk_record: &DiskRecord) -> Vec<String> {
 pub fn describe_guest_changes(next_spec: &Spec, state: &State) -> Vec<String> {
     let mut notes = Vec::new();
     for name in next_spec.guests.all.keys() {
-        if let Some(changes) = state.pending_guest_changes(next_spec, name) {
+        // A guest whose start is being retried does not keep running, and gets the changes with the next attempt.
+        let is_running = state.claims_of(name).any(|(_, claim)| claim.is_running() || claim.phase.is_migrating());
+        if is_running && let Some(changes) = state.pending_guest_changes(next_spec, name) {
             notes.push(format!("{name} runs on, and gets {changes} at its next start: `hafen vm reboot {name}`"));
         }
     }

@@ -21,7 +21,7 @@ pub struct TextView {
 #[serde(rename_all = "camelCase")]
 pub struct EditRequest {
     pub path: String,
-    /// The revision whose text was edited. The edit is refused if the file has changed since.
+    /// The revision whose text was edited. The edit is refused if one of the edited documents has changed since.
     pub base: String,
     pub text: String,
     /// The author of the commit, as `NAME <MAIL>`.
@@ -29,7 +29,7 @@ pub struct EditRequest {
     pub message: String,
     /// Push options such as `allow-removals`, the same as for `git push -o`.
     pub options: Vec<String>,
-    /// The id of the plan that the user has seen and approves. If it is None, the edit is only checked and planned.
+    /// The `approval` or the id of the plan that the user has seen. If it is None, the edit is only checked and planned.
     pub plan: Option<String>,
     /// Whether the file is a new manifest that is not in git yet.
     #[serde(default)]
@@ -45,6 +45,10 @@ pub struct EditView {
     pub revision: String,
     /// The result of checking the commit. If it has errors or a refusal, the commit was neither applied nor proposed.
     pub check: CheckView,
+    /// The value to send as `plan` to apply the commit. Unlike the id of the plan, it changes only if the commit would
+    /// change other documents or cause other outages. None if the manifests have errors.
+    #[serde(default)]
+    pub approval: Option<String>,
     /// Whether the cluster requires a signed commit for this file. hafen cannot sign, so the commit is then only
     /// proposed.
     pub needs_signature: bool,

@@ -4,6 +4,7 @@
 //! the old and the new manifests, because only the caller has their text. This module does no I/O. The daemon uses it
 //! for the live cluster, and the command line for manifests and a state that it reads from files.
 
+pub mod approval;
 pub(crate) mod differences;
 pub mod file_changes;
 pub mod simulation;
