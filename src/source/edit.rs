@@ -1,4 +1,5 @@
-//! Makes a commit that changes one file, and passes it to another repository or formats it as a patch.
+//! Makes a commit that changes one file or restores earlier files, and passes it to another repository or formats it as
+//! a patch.
 
 use super::error::SourceError;
 use super::process::{self, GitCall};
@@ -15,20 +16,24 @@ const LAST_EDIT_REF: &str = "refs/hafen/edit";
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
 static EDIT_COMMIT_LOCK: Mutex<()> = Mutex::new(());
 
-/// Describes a commit to be made, which creates or changes one file.
-pub struct FileEdit {
+/// Describes a commit to be made, apart from its files.
+pub struct CommitHeader {
     pub parent: Revision,
-    pub path: String,
-    /// Whether the edit creates the file. If true, the parent commit must have nothing at `path`. If false, it must
-    /// have a file there.
-    pub is_new: bool,
-    pub text: String,
     /// The author of the commit. Like `committer`, it has the form `NAME <MAIL>`, in one line.
     pub author: String,
     pub committer: String,
     /// The time of the commit, in seconds since 1970.
     pub unix_seconds: u64,
     pub message: String,
+}
+
+/// A file that a commit creates or changes.
+pub struct FileEdit {
+    pub path: String,
+    /// Whether the edit creates the file. If true, the parent commit must have nothing at `path`. If false, it must
+    /// have a file there.
+    pub is_new: bool,
+    pub text: String,
 }
 
 impl FileEdit {
@@ -41,21 +46,24 @@ impl FileEdit {
         }
         Ok(tree.get_path(self.path.as_ref())?.filemode())
     }
+}
 
-    /// The input for git-fast-import(1) that makes the commit and prints its id.
-    fn fast_import_script(&self, mode: i32) -> String {
-        let Self { parent, path, text, author, committer, unix_seconds, message, is_new: _ } = self;
-        let quoted_path: String = path.bytes().map(|byte| format!("\\{byte:03o}")).collect();
-        [
-            format!("commit {LAST_EDIT_REF}\nmark :1\n"),
-            format!("author {author} {unix_seconds} +0000\ncommitter {committer} {unix_seconds} +0000\n"),
-            fast_import_data_command(&format!("{}\n", message.trim())),
-            format!("from {parent}\nM {mode:o} inline \"{quoted_path}\"\n"),
-            fast_import_data_command(text),
-            "\nget-mark :1\ndone\n".to_owned(),
-        ]
-        .concat()
-    }
+/// The input for git-fast-import(1) that makes a commit and prints its id.
+fn fast_import_script(header: &CommitHeader, file_commands: &str) -> String {
+    let CommitHeader { parent, author, committer, unix_seconds, message } = header;
+    [
+        format!("commit {LAST_EDIT_REF}\nmark :1\n"),
+        format!("author {author} {unix_seconds} +0000\ncommitter {committer} {unix_seconds} +0000\n"),
+        fast_import_data_command(&format!("{}\n", message.trim())),
+        format!("from {parent}\n{file_commands}\nget-mark :1\ndone\n"),
+    ]
+    .concat()
+}
+
+/// A path as git-fast-import(1) reads it, whichever characters it has.
+fn quote_path(path: &str) -> String {
+    let escaped_path: String = path.bytes().map(|byte| format!("\\{byte:03o}")).collect();
+    format!("\"{escaped_path}\"")
 }
 
 /// The `data` command of git-fast-import(1) for this text.
@@ -82,12 +90,50 @@ fn check_new_manifest_path(tree: &git2::Tree<'_>, path: &str) -> Result<(), git2
 
 impl Repo {
     /// Makes the commit for an edit, and returns its revision. `main` does not move.
-    pub fn commit_edit(&self, edit: &FileEdit) -> Result<Revision, SourceError> {
+    pub fn commit_edit(&self, header: &CommitHeader, edit: &FileEdit) -> Result<Revision, SourceError> {
         let operation = "committing an edit";
         let git = self.open_libgit2()?;
-        let parent = self.find_commit(&git, &edit.parent)?;
+        let parent = self.find_commit(&git, &header.parent)?;
         let mode = edit.file_mode(&parent).map_err(|error| self.git_error(operation, error))?;
-        let script = edit.fast_import_script(mode);
+        let file_command =
+            format!("M {mode:o} inline {}\n{}", quote_path(&edit.path), fast_import_data_command(&edit.text));
+        self.run_fast_import(operation, fast_import_script(header, &file_command))
+    }
+
+    /// Makes a commit in which these files are as in `source`, and returns its revision. A file that `source` lacks is
+    /// deleted. `main` does not move.
+    pub fn commit_restored_files(
+        &self,
+        header: &CommitHeader,
+        source: &Revision,
+        paths: &[String],
+    ) -> Result<Revision, SourceError> {
+        let operation = "committing a revert";
+        let git = self.open_libgit2()?;
+        let tree = self.find_commit(&git, source)?.tree().map_err(|error| self.git_error(operation, error))?;
+        // All deletions come first, because a file may take the place of a directory, or the reverse.
+        let mut file_commands: String = paths.iter().map(|path| format!("D {}\n", quote_path(path))).collect();
+        for path in paths {
+            match tree.get_path(path.as_ref()) {
+                Ok(entry) if entry.kind() == Some(git2::ObjectType::Tree) => {}
+                Ok(entry) => {
+                    file_commands += &format!("M {:o} {} {}\n", entry.filemode(), entry.id(), quote_path(path))
+                }
+                Err(error) if error.code() == git2::ErrorCode::NotFound => {}
+                Err(error) => return Err(self.git_error(operation, error)),
+            }
+        }
+        self.run_fast_import(operation, fast_import_script(header, &file_commands))
+    }
+
+    /// How many commits `tip` has that `base` lacks.
+    pub fn count_commits_since(&self, base: &Revision, tip: &Revision) -> Result<usize, SourceError> {
+        let git = self.open_libgit2()?;
+        let counts = git.graph_ahead_behind(self.find_commit(&git, tip)?.id(), self.find_commit(&git, base)?.id());
+        Ok(counts.map_err(|error| self.git_error("counting commits", error))?.0)
+    }
+
+    fn run_fast_import(&self, operation: &'static str, script: String) -> Result<Revision, SourceError> {
         let (reader, mut writer) = std::io::pipe().map_err(|error| SourceError::io(operation, self.path(), error))?;
         // A write error needs no handling: git fails if the script ends without `done`.
         std::thread::spawn(move || writer.write_all(script.as_bytes()));

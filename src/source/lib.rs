@@ -36,7 +36,7 @@ mod unreadable;
 mod watch;
 mod working_tree;
 
-pub use edit::FileEdit;
+pub use edit::{CommitHeader, FileEdit};
 pub use error::{FileProblem, FileProblemKind, SourceError};
 pub use pack::MAX_PACK_BYTES;
 pub use pack_parts::{MAX_PACK_PART_BYTES, PackDownloadProgress};

@@ -83,6 +83,7 @@ pub enum Route {
     Losses,
     Text,
     Edit,
+    Revert,
     Login,
     Sessions,
     EndSession,
@@ -125,6 +126,7 @@ impl Route {
         (Self::Text, Method::GET, "/v1/text/{path}", Access::Operator),
         // Anyone who can commit manifests can run code as root on every node. An operator's token must not grant that.
         (Self::Edit, Method::POST, "/v1/edit", Access::Local),
+        (Self::Revert, Method::POST, "/v1/revert", Access::Local),
         (Self::Login, Method::POST, "/v1/login", Access::Local),
         (Self::Sessions, Method::GET, "/v1/sessions", Access::Operator),
         (Self::EndSession, Method::POST, "/v1/sessions/{id}/end", Access::Operator),

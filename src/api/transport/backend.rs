@@ -16,7 +16,7 @@ use crate::report::status::UnreplicatedLocalState;
 use crate::transport::guest_console::OpenConsole;
 use crate::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
-    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, PushRequest, PushView,
+    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, PushRequest, PushView, RevertRequest,
     ShimCall, ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
 use axum::body::Bytes;
@@ -137,6 +137,9 @@ pub trait DeployBackend: ClusterBackend {
     /// Creates a git commit with one changed file, and checks it like a push. If the request has the id of a plan, the
     /// commit is also applied or proposed.
     fn edit(&self, request: EditRequest, caller: Caller) -> impl Future<Output = BackendResult<EditOutcome>> + Send;
+    /// Like `edit`, for a commit that reverts the commits that were rolled back.
+    fn revert(&self, request: RevertRequest, caller: Caller)
+    -> impl Future<Output = BackendResult<EditOutcome>> + Send;
     /// The target and the commits before it, newest first. At most `limit` commits.
     fn history(&self, limit: usize) -> impl Future<Output = BackendResult<HistoryView>> + Send;
 }

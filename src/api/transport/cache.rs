@@ -3,12 +3,14 @@
 //! One request at a time computes each response, on a blocking thread, and all callers share the result.
 
 use super::backend::{ClusterBackend, StatusBackend};
+use super::lock;
 use super::routes::current_status_view;
 use crate::ApiError;
 use crate::operate;
-use crate::report::overview::{self, losses::FailureSimulationCache};
+use crate::report::overview::commit_steps::{self, UndoableCommits};
+use crate::report::overview::{self, fence_test_steps, losses::FailureSimulationCache};
 use crate::report::text::resource_of;
-use crate::types::{LossesView, OverviewView, StatusView};
+use crate::types::{LossesView, OperateRequest, OverviewView, StatusView};
 use hafen_state::port::ProposeError;
 use hafen_state::{Sessions, State};
 use std::sync::{Arc, Mutex};
@@ -25,6 +27,7 @@ pub struct ApiCache {
     change_counter: watch::Sender<u64>,
     /// The web console sessions that this node could not store in the Raft log.
     pub(super) local_sessions: Arc<Mutex<Sessions>>,
+    undoable_commits: Mutex<Option<UndoableCommits>>,
     failure_simulations: tokio::sync::Mutex<FailureSimulationCache>,
     status: tokio::sync::Mutex<Option<Arc<CachedStatus>>>,
 }
@@ -42,6 +45,12 @@ impl ApiCache {
     /// Marks the cached status as stale, and wakes the open pages and streams.
     pub fn invalidate(&self) {
         self.change_counter.send_modify(|count| *count += 1);
+    }
+
+    /// Stores what the daemon has read from git about the newest commits.
+    pub fn set_undoable_commits(&self, commits: Option<UndoableCommits>) {
+        *lock(&self.undoable_commits) = commits;
+        self.invalidate();
     }
 
     /// A receiver that reports a change at once, and then after every invalidation.
@@ -68,6 +77,8 @@ pub struct CachedStatus {
     pub state: Arc<State>,
     pub status: StatusView,
     pub overview: OverviewView,
+    /// None if there are none, or if this node has not read them yet.
+    pub undoable_commits: Option<UndoableCommits>,
 }
 
 /// The current status. It is computed only if something has changed since the last call.
@@ -90,9 +101,17 @@ fn compute_status<B: StatusBackend>(backend: &B) -> CachedStatus {
     let change_count = backend.cache().change_count();
     let state = backend.state();
     let status = current_status_view(backend);
-    let mut overview = overview::overview(&state, &status, &|request| {
-        Some(operate::prepare(&state, request, "operator").ok()?.commands)
-    });
+    let prepare_commands =
+        |request: &OperateRequest| Some(operate::prepare(&state, request, "operator").ok()?.commands);
+    let mut overview = overview::overview(&state, &status, &prepare_commands);
+    if overview.steps.is_empty() {
+        overview.steps = fence_test_steps::steps(&state, &status, &prepare_commands, &|node, level| {
+            operate::fencing::is_testable_after_drain(&state, node, level)
+        });
+    }
+    let undoable_commits =
+        lock(&backend.cache().undoable_commits).clone().filter(|commits| Some(&commits.tip) == state.git_tip());
+    commit_steps::complete(&mut overview.steps, &state, &status, undoable_commits.as_ref());
     // The state records only the latest failed retry of an instance. Take the real start of the outage from the
     // history.
     for problem in overview.problems.iter_mut().take(MAX_PROBLEM_START_LOOKUPS) {
@@ -102,7 +121,7 @@ fn compute_status<B: StatusBackend>(backend: &B) -> CachedStatus {
             problem.since_ms = Some(down_since_ms);
         }
     }
-    CachedStatus { change_count, state, status, overview }
+    CachedStatus { change_count, state, status, overview, undoable_commits }
 }
 
 /// Simulates the loss of each node, rack, link and fencing device until `time_budget` is used up. The component

@@ -7,7 +7,7 @@ use super::backend::{AuthBackend, ClusterBackend};
 use super::lock;
 use crate::types::{LoginRequest, LoginView, SessionView, SessionsView};
 use crate::{ApiError, ErrorCode};
-use hafen_model::Digest;
+use hafen_model::{Digest, NodeId};
 use hafen_state::{Command, STORAGE_FORMAT_3_FEATURE_LEVEL, Session, SessionChange};
 
 /// How long a login link is valid. This is enough to copy the link, and to get past the browser's warning about the
@@ -50,6 +50,11 @@ pub fn validate_git_author(author: &str) -> SessionResult<()> {
         .hint("write it as 'Ada Lovelace <ada@example.org>'"))
 }
 
+/// The author of the commits of a user who has not named one.
+pub fn default_git_author(user: &str, node: &NodeId) -> String {
+    format!("{user} <{user}@{node}>")
+}
+
 fn is_valid_author_part(part: &str) -> bool {
     !part.trim().is_empty() && !part.contains(|c: char| c.is_control() || c == '<' || c == '>')
 }
@@ -62,7 +67,7 @@ pub async fn create_login_link(
 ) -> SessionResult<LoginView> {
     let node = backend.node();
     let created_ms = backend.log_clock_ms();
-    let author = request.author.unwrap_or_else(|| format!("{user} <{user}@{node}>"));
+    let author = request.author.unwrap_or_else(|| default_git_author(&user, &node));
     validate_git_author(&author)?;
     let can_store_in_log =
         backend.leadership().leader.is_some() && backend.state().feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;

@@ -173,6 +173,9 @@ impl DeployBackend for FakeBackend {
     async fn edit(&self, _: crate::types::EditRequest, _: Caller) -> Result<EditOutcome, ApiError> {
         unsupported()
     }
+    async fn revert(&self, _: crate::types::RevertRequest, _: Caller) -> Result<EditOutcome, ApiError> {
+        unsupported()
+    }
     async fn history(&self, _limit: usize) -> Result<HistoryView, ApiError> {
         unsupported()
     }

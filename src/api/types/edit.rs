@@ -36,6 +36,20 @@ pub struct EditRequest {
     pub new: bool,
 }
 
+/// A request to revert the commits that were rolled back, with a new commit on `main`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RevertRequest {
+    /// The author of the commit, as `NAME <MAIL>`. None means the calling user at this node.
+    pub author: Option<String>,
+    /// Why the commits are reverted. It becomes the body of the commit message.
+    pub reason: String,
+    /// Push options such as `outside-window`, the same as for `git push -o`.
+    pub options: Vec<String>,
+    /// The `approval` that the user has seen. If it is None, the commit is only checked and planned.
+    pub plan: Option<String>,
+}
+
 /// The result of an edit: its commit, and whether that was applied, only proposed, or refused.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

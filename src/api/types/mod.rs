@@ -35,14 +35,14 @@ mod why;
 pub use comment::{CommentOutcome, CommentView};
 pub use compat::{ClusterComponent, GuestState, InstancePhase};
 pub use diff::{Change, ChangeKind, DiffView, FieldChange};
-pub use edit::{EditRequest, EditView, TextView};
+pub use edit::{EditRequest, EditView, RevertRequest, TextView};
 pub use fmt::{FormattedFile, FormattedResult, FormattedView};
 pub use guests::{DiskView, GuestView, GuestsView};
 pub use history::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
 pub use logs::{LogLine, LogsView, ResourceLog};
 pub use overview::{
-    CapacityView, LossAnswer, LossesView, MapNode, MapRow, MapView, Mark, Marks, OverviewView, ProblemView, StepView,
-    TimedAction,
+    CapacityView, LossAnswer, LossesView, MapNode, MapRow, MapView, Mark, Marks, OverviewView, ProblemView, StepAction,
+    StepView, TimedAction,
 };
 pub use plan::{
     CheckView, Contribution, EstimateBasis, EstimateView, FailOn, FileChange, Impact, Otherwise, OtherwiseChange,

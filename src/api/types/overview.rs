@@ -19,6 +19,9 @@ pub struct OverviewView {
     /// the overview has it.
     #[serde(skip)]
     pub verdict_without_estimate: String,
+    /// If the headline already names the first problem: the rest of its description, which may be empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict_detail: Option<String>,
     /// The problems of the cluster, the worst first.
     pub problems: Vec<ProblemView>,
     /// What an operator can do about the first problem, the best step first.
@@ -65,10 +68,23 @@ pub struct StepView {
     /// The predicted effect of the step, as text.
     pub result: String,
     pub command: String,
-    /// The operation to send to `POST /v1/operate`. None if the step is to edit the manifest at `at`.
+    /// The operation to send to `POST /v1/operate`. None if the step has an `action`, or is to edit the manifest at `at`.
     pub operation: Option<Operation>,
+    /// What the step does, if it is neither an operation nor an edit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub action: Option<StepAction>,
     /// For a step that edits a manifest: its position, as `file:line:column`.
     pub at: Option<String>,
+}
+
+/// A step that is no request to `POST /v1/operate`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", tag = "action")]
+pub enum StepAction {
+    /// Reverts the commits that were rolled back, with `POST /v1/revert`.
+    Revert,
+    /// Tests a fencing level (from 1) of a drained node, with `POST /v1/fence`.
+    TestFencing { node: String, level: u32 },
 }
 
 /// An action of a plan. Its times count from the beginning of that plan.

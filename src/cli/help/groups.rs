@@ -31,7 +31,10 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
             "confirm",
         ],
     ),
-    ("When it burns", &["cleanup", "ack", "fence", "rollback", "suspend", "resume", "recover", "promote", "rejoin"]),
+    (
+        "When it burns",
+        &["cleanup", "ack", "fence", "rollback", "revert", "suspend", "resume", "recover", "promote", "rejoin"],
+    ),
     (
         "Rarely",
         &[

@@ -4,7 +4,7 @@ use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::report::text::format_estimate;
-use hafen_api::types::{LossesView, MapRow, OverviewView, ProblemView, StepView, TimedAction};
+use hafen_api::types::{LossesView, MapRow, Operation, OverviewView, ProblemView, StepAction, StepView, TimedAction};
 
 /// Say what is wrong, what helps, and what runs where
 #[derive(Debug, clap::Args)]
@@ -54,9 +54,13 @@ fn format_component_loss_effects(view: LossesView) -> String {
 /// and what runs where. Empty tables are left out.
 fn format_text(view: OverviewView) -> String {
     let log_position = format!("entry {}, {}", view.index, term::format_time(view.at_ms));
+    let mut problems = view.problems;
+    if let (Some(detail), Some(first_problem)) = (view.verdict_detail, problems.first_mut()) {
+        first_problem.what = detail;
+    }
     let sections: [Vec<Vec<String>>; 5] = [
         vec![vec![term::bold(&view.verdict), term::dim(&log_position)]],
-        view.problems.into_iter().map(problem_row).collect(),
+        problems.iter().filter_map(problem_row).collect(),
         view.steps.into_iter().map(suggested_command_row).collect(),
         view.under_way.into_iter().map(action_row).collect(),
         view.map.rows.into_iter().map(placement_row).collect(),
@@ -66,16 +70,21 @@ fn format_text(view: OverviewView) -> String {
     tables.join("\n")
 }
 
-fn problem_row(problem: ProblemView) -> Vec<String> {
-    match problem.next {
-        Some(next_step) => vec![format!("{}. Next: {next_step}", problem.what)],
-        None => vec![problem.what],
+/// A problem and its next step. The text of the problem is empty if the verdict has said all of it.
+fn problem_row(problem: &ProblemView) -> Option<Vec<String>> {
+    if problem.what.is_empty() {
+        return Some(vec![format!("Next: {}", problem.next.as_ref()?)]);
     }
+    Some(vec![problem.with_next_step()])
 }
 
 fn suggested_command_row(step: StepView) -> Vec<String> {
     match step.at {
         Some(location) => vec![step.command, format!("after fixing {location}")],
+        // Only the label names the commits that these steps undo.
+        None if step.operation == Some(Operation::Rollback) || step.action == Some(StepAction::Revert) => {
+            vec![step.command, format!("{}. {}", step.label, step.result)]
+        }
         None => vec![step.command, step.result],
     }
 }

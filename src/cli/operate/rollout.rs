@@ -22,7 +22,7 @@ pub struct ConfirmArgs {
 ///
 /// Works without git and without the remote repository, because the cluster keeps the manifests of that target. The
 /// branch `main` does not move. The cluster then refuses the commit that was rolled back, and other commits with
-/// equivalent manifests. To continue, fix or revert that commit with a new one, or push it again with
+/// equivalent manifests. To continue, push a fix, run `hafen revert`, or push the commit again with
 /// `git push -o allow-held`. A rollback is checked in the same way as a push. `--dry-run` shows what would happen.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:

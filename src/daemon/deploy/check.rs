@@ -231,7 +231,7 @@ fn manifest_dir_for_push(state: &State, options: &PushOptions) -> Result<String,
 }
 
 /// The directory of the cluster's manifests in its repository. Empty for the whole repository.
-fn manifest_dir(spec: &Spec) -> String {
+pub(crate) fn manifest_dir(spec: &Spec) -> String {
     let path = spec.cluster.source.as_ref().map(|source| source.path.as_str()).unwrap_or_default();
     let path_components: Vec<&str> = path.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
     path_components.join("/")

@@ -9,14 +9,19 @@ use super::check_files::check_files_on_all_nodes;
 use super::git::{GitError, run_git};
 use super::push::{PushOutcome, push_revision};
 use super::refusal::PushRefusal;
+use super::revert::overlap_with_rollback;
 use crate::shared::Daemon;
-use hafen_api::transport::backend::{ClusterBackend, EditOutcome, PushCheckWaiver};
+use hafen_api::report::planned::approval::approval_id;
+use hafen_api::transport::backend::{ClusterBackend, EditOutcome};
 use hafen_api::transport::sessions;
 use hafen_api::types::{EditRequest, EditView, PushRequest, TextView};
 use hafen_api::{ApiError, Caller, ErrorCode};
-use hafen_model::{Revision, Spec};
-use hafen_source::{FileEdit, SourceError};
+use hafen_manifest::excerpt::merge_documents;
+use hafen_model::{Digest, Revision, Spec};
+use hafen_source::{CommitHeader, FileEdit, SourceError};
+use hafen_state::State;
 use hafen_state::port::ProposeError;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The size limit for a file that is opened in the editor. It equals the size limit for all manifests together.
@@ -37,19 +42,51 @@ pub(crate) async fn read_file(daemon: &Daemon, revision: Revision, path: String)
     Ok(TextView { text, ..view })
 }
 
+/// A commit that this node has made on top of `main`, and what its author has agreed to.
+pub(super) struct CommitSubmission {
+    pub revision: Revision,
+    /// What the user has asked for. An approval is valid only for the same request.
+    pub request_digest: Digest,
+    pub options: Vec<String>,
+    /// The approval or the id of the plan that the user has seen. None means to only check the commit.
+    pub approval: Option<String>,
+}
+
 /// Creates a commit from an edited file, and checks it. If the request has the id of an approved plan and the checks
 /// pass, this also pushes the commit.
 pub(crate) async fn apply_edit(daemon: &Daemon, request: EditRequest, caller: Caller) -> Result<EditOutcome, ApiError> {
-    // Refuse edits while there is no leader. An isolated node would not know that the user's login session has ended,
-    // but could still push to the forge.
+    let state = state_for_commit(daemon)?;
+    let tip = state.git_tip().ok_or_else(ApiError::no_manifests)?;
+    let submission = CommitSubmission {
+        revision: create_commit(daemon, &request, tip).await?,
+        request_digest: Digest::of(format!("{}\0{}", request.path, request.text).as_bytes()),
+        options: request.options,
+        approval: request.plan,
+    };
+    submit_commit(daemon, &state, submission, caller).await
+}
+
+/// The state on which a new commit builds. Fails while there is no leader: an isolated node would not know that the
+/// user's login session has ended, but could still push to the forge.
+pub(super) fn state_for_commit(daemon: &Daemon) -> Result<Arc<State>, ApiError> {
     if daemon.leadership().leader.is_none() {
         return Err(ProposeError::NoLeader.into());
     }
-    let state = daemon.state();
-    let tip = state.git_tip().ok_or_else(ApiError::no_manifests)?;
-    let revision = create_commit(daemon, &request, tip).await?;
-    let push_request = push_request_for(&request, &revision, tip);
-    let checked_manifests = check_pushed_revision(daemon, &push_request).await?.manifests;
+    Ok(daemon.state())
+}
+
+/// Checks a commit like a push. If it is approved and passes, pushes or proposes it.
+pub(super) async fn submit_commit(
+    daemon: &Daemon,
+    state: &State,
+    submission: CommitSubmission,
+    caller: Caller,
+) -> Result<EditOutcome, ApiError> {
+    let CommitSubmission { revision, request_digest, options, approval } = submission;
+    let parent = state.git_tip().map(ToString::to_string);
+    let push_request = PushRequest { revision: revision.to_string(), parent, options, quarantine: None };
+    let checked_revision = check_pushed_revision(daemon, &push_request).await?;
+    let checked_manifests = checked_revision.manifests;
     let source = state.spec().and_then(|spec| spec.cluster.source.as_ref());
     let mut view = EditView {
         revision: revision.to_string(),
@@ -59,19 +96,30 @@ pub(crate) async fn apply_edit(daemon: &Daemon, request: EditRequest, caller: Ca
     };
 
     let mut refusal = checked_manifests.refusal;
-    let allows_rolled_back_commit =
-        request.options.iter().any(|option| option == PushCheckWaiver::AllowRolledBackCommit.option_name());
-    if refusal.is_none() && state.rollout.git_tip.is_some() && !allows_rolled_back_commit {
-        refusal = Some(PushRefusal::BuildsOnRolledBackCommit { tip: tip.clone() });
+    let mut is_approved = false;
+    if let Some(plan) = &mut view.check.plan {
+        if let Some(tip) = &state.rollout.git_tip {
+            let overlap = overlap_with_rollback(daemon, state, &revision).await.map_err(ApiError::internal)?;
+            plan.warnings.extend(overlap.warning());
+            if refusal.is_none() && overlap.applies_all_again() && !checked_revision.options.allow_held {
+                refusal = Some(PushRefusal::BuildsOnRolledBackCommit { tip: tip.clone() });
+            }
+        }
+        let changed_documents: Vec<&String> = plan.changes.iter().map(|change| &change.object).collect();
+        view.approval = Some(approval_id(state, plan, &(request_digest, changed_documents)));
+        is_approved = approval.is_some() && (approval == view.approval || approval == plan.id);
     }
     let Some(spec) = checked_manifests.spec else { return Ok(edit_outcome(view, refusal)) };
-    view.needs_signature = signature_refusal(daemon.repo(), &state, &revision, &spec).await?.is_some();
+    view.needs_signature = signature_refusal(daemon.repo(), state, &revision, &spec).await?.is_some();
     if view.needs_signature {
         // This unsigned commit is only offered to the user and not pushed, so drop the refusal. All checks run again
         // when the user signs and pushes the commit.
         refusal = None;
     }
-    if request.plan.is_none() || refusal.is_some() {
+    if approval.is_some() && !is_approved {
+        refusal = Some(PushRefusal::ApprovalOutdated);
+    }
+    if !is_approved || refusal.is_some() {
         return Ok(edit_outcome(view, refusal));
     }
 
@@ -92,41 +140,41 @@ fn edit_outcome(mut view: EditView, refusal: Option<PushRefusal>) -> EditOutcome
     EditOutcome { view, waiver: refusal.and_then(|refusal| refusal.waiver()) }
 }
 
-fn push_request_for(request: &EditRequest, revision: &Revision, tip: &Revision) -> PushRequest {
-    let mut options = request.options.clone();
-    if let Some(plan_id) = &request.plan {
-        options.push(format!("plan={plan_id}"));
-    }
-    PushRequest { revision: revision.to_string(), parent: Some(tip.to_string()), options, quarantine: None }
-}
-
-/// Creates the commit on top of `tip`. Fails if the file has changed since the editor opened it.
+/// Creates the commit on top of `tip`. Fails if an edited document has changed since the editor opened the file.
 async fn create_commit(daemon: &Daemon, request: &EditRequest, tip: &Revision) -> Result<Revision, ApiError> {
     let path = &request.path;
-    sessions::validate_git_author(&request.author)?;
+    let message = if request.message.trim().is_empty() { &format!("Change {path}") } else { &request.message };
+    let header = commit_header(daemon, tip, &request.author, message)?;
+    let mut text = request.text.clone();
     if !request.new {
         let opened_file = read_file(daemon, request.base.as_str().into(), path.clone()).await?;
         let current_file = read_file(daemon, tip.clone(), path.clone()).await?;
         if opened_file.text != current_file.text {
-            return Err(ApiError::refused(format!("somebody has changed {path} since you opened it"))
-                .hint("copy your change, and open the file anew"));
+            text = merge_documents(&opened_file.text, &text, &current_file.text).ok_or_else(|| {
+                ApiError::refused(format!("somebody has changed the same document in {path} since you opened it"))
+                    .hint("copy your change, and open the file again")
+            })?;
         }
     }
-    let mut message = request.message.replace('\0', "");
-    if message.trim().is_empty() {
-        message = format!("Change {path}");
-    }
-    let edit = FileEdit {
-        parent: tip.clone(),
-        path: path.clone(),
-        is_new: request.new,
-        text: request.text.clone(),
-        author: request.author.clone(),
+    let edit = FileEdit { path: path.clone(), is_new: request.new, text };
+    run_git(daemon.repo(), move |repo| repo.commit_edit(&header, &edit)).await.map_err(ApiError::refused)
+}
+
+/// Describes a commit that this node makes for a user. Fails if git would not accept the author.
+pub(super) fn commit_header(
+    daemon: &Daemon,
+    parent: &Revision,
+    author: &str,
+    message: &str,
+) -> Result<CommitHeader, ApiError> {
+    sessions::validate_git_author(author)?;
+    Ok(CommitHeader {
+        parent: parent.clone(),
+        author: author.to_owned(),
         committer: format!("hafen <hafen@{}>", daemon.node()),
         unix_seconds: daemon.wall_ms() / 1_000,
-        message,
-    };
-    run_git(daemon.repo(), move |repo| repo.commit_edit(&edit)).await.map_err(ApiError::refused)
+        message: message.replace('\0', ""),
+    })
 }
 
 /// Pushes the commit to this cluster.

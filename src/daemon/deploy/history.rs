@@ -8,6 +8,7 @@
 
 use super::check::{signature_rules, target_revision};
 use super::git::run_git;
+use super::revert::read_undoable_commits;
 use crate::shared::Daemon;
 use hafen_api::ApiError;
 use hafen_api::types::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
@@ -76,15 +77,16 @@ fn commit_deployment_status(state: &State, revision: &Revision) -> Standing {
     }
 }
 
-/// Verifies the signature of each new target as soon as the commit is in the local repository, so that `hafen status`
-/// can show the result.
-pub(crate) async fn verify_target_signatures(
-    daemon: Arc<Daemon>,
-    mut local_revision: watch::Receiver<Option<Revision>>,
-) {
+/// Reads the subject and verifies the signature of each new target as soon as the commit is in the local repository, so
+/// that the overview and `hafen status` can show them.
+pub(crate) async fn inspect_new_targets(daemon: Arc<Daemon>, mut local_revision: watch::Receiver<Option<Revision>>) {
     while local_revision.changed().await.is_ok() {
         let revision = local_revision.borrow_and_update().clone();
         let state = daemon.log().state();
+        match read_undoable_commits(&daemon, &state).await {
+            Ok(commits) => daemon.api_cache.set_undoable_commits(commits),
+            Err(error) => tracing::info!(%error, "the newest commits cannot be read"),
+        }
         verify_signatures(&daemon, &state, revision.into_iter().collect()).await;
     }
 }

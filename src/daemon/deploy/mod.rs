@@ -11,6 +11,7 @@ pub(crate) mod git;
 pub(crate) mod history;
 pub(crate) mod push;
 pub(crate) mod refusal;
+pub(crate) mod revert;
 pub(crate) mod revision;
 pub(crate) mod source_poller;
 pub(crate) mod sync;

@@ -33,8 +33,15 @@ pub(crate) enum PushRefusal {
     /// The commit signatures do not satisfy the signature rules. The string says why.
     #[error("{0}")]
     Signature(String),
-    /// An edit in the web console builds on a commit that was rolled back, so it would apply that commit again.
-    #[error("this also applies {}, from which the cluster has returned; if that is meant: -o allow-held", tip.short())]
+    /// An edit in the web console would now do something else than the user has approved.
+    #[error("the plan has changed since it was approved")]
+    ApprovalOutdated,
+    /// An edit in the web console builds on a commit that was rolled back, and fixes nothing in it. So it would apply
+    /// that commit again.
+    #[error(
+        "this would also apply commit {}, which was rolled back; first run `hafen revert`, or apply it again with `-o allow-held`",
+        tip.short()
+    )]
     BuildsOnRolledBackCommit { tip: Revision },
     /// Another push has changed the target in the meantime.
     #[error("{}; pull and push again", Refusal::TargetMoved { current: current.clone() })]
@@ -64,6 +71,7 @@ impl PushRefusal {
             Self::BuildsOnRolledBackCommit { .. } => Some(PushCheckWaiver::AllowRolledBackCommit),
             Self::InvalidManifests
             | Self::PlanChanged { .. }
+            | Self::ApprovalOutdated
             | Self::DirectoryMismatch { .. }
             | Self::Rewind
             | Self::Signature(_)
@@ -89,6 +97,7 @@ impl PushRefusal {
             Self::Command(refusal) => matches!(refusal, Refusal::IncompleteSpec { .. }),
             Self::InvalidManifests
             | Self::PlanChanged { .. }
+            | Self::ApprovalOutdated
             | Self::DirectoryMismatch { .. }
             | Self::Rewind
             | Self::Signature(_)

@@ -216,7 +216,7 @@ fn spawn_background_tasks(
 
     let (local_revision_sender, local_revision) = watch::channel(None);
     tokio::spawn(sync::sync_local_repo(daemon.clone(), local_revision_sender));
-    tokio::spawn(history::verify_target_signatures(daemon.clone(), local_revision));
+    tokio::spawn(history::inspect_new_targets(daemon.clone(), local_revision));
     tokio::spawn(source_poller::poll_git_source_forever(daemon.clone()));
     tokio::spawn(shut_down_on_signal(events.clone(), shutdown.clone()));
 }

@@ -3,7 +3,7 @@
 
 use super::{outputs, shims};
 use crate::deploy::git::GitError;
-use crate::deploy::{check, compare, edit, history, push};
+use crate::deploy::{check, compare, edit, history, push, revert};
 use hafen_api::transport::backend::{
     ClusterBackend, DeployBackend, EditOutcome, GuestBackend, GuestConsoleKind, InspectBackend, LocalBackend,
     OperateBackend, StatusBackend, WebhookBackend,
@@ -22,7 +22,7 @@ use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::transport::socket;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
-    FenceView, HistoryView, LineCommit, LinkView, LogsView, NodeLag, OutputView, PlanView, PushRequest, PushView, ShimCall,
+    FenceView, HistoryView, LineCommit, LinkView, LogsView, NodeLag, OutputView, PlanView, PushRequest, PushView, RevertRequest, ShimCall,
     ShimView, ShutdownKind, SignatureView, TextView, VerdictView, WhyView,
 };
 use hafen_api::{ApiError, Caller, ErrorCode, UnreplicatedLocalState, Webhooks};
@@ -297,6 +297,10 @@ impl DeployBackend for Daemon {
 
     async fn edit(&self, request: EditRequest, caller: Caller) -> BackendResult<EditOutcome> {
         edit::apply_edit(self, request, caller).await
+    }
+
+    async fn revert(&self, request: RevertRequest, caller: Caller) -> BackendResult<EditOutcome> {
+        revert::apply_revert(self, request, caller).await
     }
 
     async fn history(&self, limit: usize) -> BackendResult<HistoryView> {

@@ -1,6 +1,7 @@
 //! Tests against the installed git: repositories in temporary directories, real pushes, fetches and gc.
 
 mod disk;
+mod editing;
 mod fetching;
 mod packs;
 mod pushing;

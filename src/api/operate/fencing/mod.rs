@@ -61,6 +61,12 @@ pub fn prepare(state: &State, request: &FenceRequest, operator: &str) -> Result<
     }
 }
 
+/// Whether a test of this fencing level (from 1) is accepted once the node is drained.
+pub fn is_testable_after_drain(state: &State, name: &NodeId, level: u32) -> bool {
+    let Some(node) = state.nodes.get(name).filter(|node| node.membership == Membership::Online) else { return false };
+    refuse_impossible_fencing(state, name).is_ok() && refuse_watchdog_test(node, name, level.saturating_sub(1)).is_ok()
+}
+
 /// The index (from 0) of the fencing level that the request names by its number (from 1). Fails if the node has no
 /// fencing devices, or no such level.
 fn requested_fencing_level(

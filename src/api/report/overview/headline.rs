@@ -15,11 +15,13 @@ pub(super) struct Headline {
     pub statement: String,
     /// How long it will take until the services that `statement` names run.
     time_to_recovery: Option<EstimateView>,
+    /// If `statement` is the title of the worst problem: the rest of that problem's description.
+    pub problem_detail: Option<String>,
 }
 
 impl Headline {
     fn without_estimate(statement: impl Into<String>) -> Self {
-        Self { statement: statement.into(), time_to_recovery: None }
+        Self { statement: statement.into(), time_to_recovery: None, problem_detail: None }
     }
 }
 
@@ -53,7 +55,7 @@ pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, pla
         return recovery;
     }
     match worst_problem {
-        Some(problem) => Headline::without_estimate(warning_headline(problem)),
+        Some(problem) => warning_headline(problem),
         None if status.health == Health::Healthy => Headline::without_estimate("All is well"),
         None => Headline::without_estimate("A change is under way"),
     }
@@ -79,10 +81,15 @@ fn instance_problem_headline(instance: &str, problem: &Problem) -> String {
     format!("{instance} {verb_phrase}{}", describe_waiting_resources(problem))
 }
 
-fn warning_headline(problem: &Problem) -> String {
+fn warning_headline(problem: &Problem) -> Headline {
     let title = problems::text::title(&problem.kind);
-    let title = if title.len() <= MAX_PROBLEM_TITLE_LEN { &title } else { "something needs attention" };
-    format!("Take care: {title}")
+    if title.len() > MAX_PROBLEM_TITLE_LEN {
+        return Headline::without_estimate("Take care: something needs attention");
+    }
+    let description = problems::text::view(problem).what;
+    let problem_detail =
+        description.split_once(&title).map(|(_, rest)| rest.trim_start_matches([':', ';', ' ']).into());
+    Headline { problem_detail, ..Headline::without_estimate(format!("Take care: {title}")) }
 }
 
 /// A clause such as ", and web waits for it". It names the resources that the problem keeps from running, and is empty
@@ -107,7 +114,7 @@ fn recovery_headline(plan: &PlanView) -> Option<Headline> {
         Some(staying_off) => format!("{staying_off}; {starting_clause}"),
         None => starting_clause,
     };
-    Some(Headline { statement, time_to_recovery: Some(time_to_recovery) })
+    Some(Headline { statement, time_to_recovery: Some(time_to_recovery), problem_detail: None })
 }
 
 #[cfg(test)]

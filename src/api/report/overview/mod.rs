@@ -1,6 +1,8 @@
 //! Builds the overview: a headline about what is wrong, suggestions for the operator, and a table of what runs where.
 //! This module does no I/O.
 
+pub mod commit_steps;
+pub mod fence_test_steps;
 mod headline;
 pub(crate) mod losses;
 pub mod map;
@@ -45,6 +47,7 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationT
         at_ms: status.now_ms,
         verdict: headline.to_string(),
         verdict_without_estimate: headline.statement,
+        verdict_detail: headline.problem_detail,
         problems: problems.iter().map(problems::text::view).collect(),
         steps,
         under_way: actions_with_time_estimates(&plan),

@@ -114,7 +114,7 @@ impl RemedyAdviser<'_> {
 
     /// Suggests an operation to the operator, with `preface` before its predicted result. None if the operation would
     /// be refused.
-    fn suggest_operation(&self, operation: Operation, preface: &str) -> Option<StepView> {
+    pub fn suggest_operation(&self, operation: Operation, preface: &str) -> Option<StepView> {
         let plan = self.dry_run(&operation)?;
         Some(suggestion_view(operation, preface, &plan))
     }
@@ -156,5 +156,5 @@ fn edit_step_at(resource: &str, origin: &Origin) -> StepView {
 fn suggestion_view(operation: Operation, preface: &str, plan: &PlanView) -> StepView {
     let (label, command) = button_label_and_cli_command(&operation);
     let result = format!("{preface}{}", describe_impact(plan));
-    StepView { label, result, command, operation: Some(operation), at: None }
+    StepView { label, result, command, operation: Some(operation), action: None, at: None }
 }

@@ -90,7 +90,7 @@ fn missing_primary_problem(
 
 /// The problem that fencing is disabled although several nodes run services, or that some fencing levels were never
 /// tested.
-fn disabled_or_untested_fencing(spec: &Spec, state: &State) -> Option<ProblemKind> {
+pub(crate) fn disabled_or_untested_fencing(spec: &Spec, state: &State) -> Option<ProblemKind> {
     if !spec.cluster.fencing.enabled {
         return (spec.resource_nodes().count() > 1).then_some(ProblemKind::FencingDisabled);
     }

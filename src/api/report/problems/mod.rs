@@ -13,6 +13,7 @@ mod tests;
 pub(crate) mod text;
 
 pub use conditions::degraded_health_messages;
+pub(crate) use conditions::disabled_or_untested_fencing;
 
 use super::status::StatusInput;
 use crate::types::{DeviceView, DiskView, FencingView, MembershipView, NodeView, Problem, ProblemKind, ResourceView};

@@ -192,8 +192,9 @@ fn describe(kind: &ProblemKind) -> Description {
             Description::new("the target is not confirmed, and there was no good one to return to").detail(reason)
         }
         ProblemKind::RolledBack { revision, reason } => {
-            Description::new(format!("the cluster returned from {}, which is still `main`", revision.short()))
-                .detail(reason)
+            Description::new(format!("commit {} was rolled back, but is still in git", revision.short()))
+                .detail(without_full_stop(reason))
+                .next_step("push a fix, or run `hafen revert`")
         }
         ProblemKind::ForgeUnreachable { provider, since_ms, reason } => {
             Description::new(format!("commits are not reported to {provider} since {}", format_timestamp(*since_ms)))

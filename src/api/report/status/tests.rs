@@ -471,4 +471,5 @@ fn the_overview_offers_to_acknowledge_a_repeated_alarm_once() {
     assert_eq!(view.problems.len(), 1);
     assert_eq!(view.steps[0].operation, Some(crate::types::Operation::Acknowledge { about: None }));
     expect!["Take care: db ran twice"].assert_eq(&view.verdict);
+    assert_eq!(view.verdict_detail.as_deref(), Some("on n1 and n2"));
 }

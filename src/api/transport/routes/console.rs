@@ -6,7 +6,9 @@ use crate::transport::backend::{
 };
 use crate::transport::guest_console::OpenConsole;
 use crate::transport::{cache, sessions};
-use crate::types::{EditRequest, EditView, LoginRequest, LoginView, LossesView, OverviewView, SessionsView, TextView};
+use crate::types::{
+    EditRequest, EditView, LoginRequest, LoginView, LossesView, OverviewView, RevertRequest, SessionsView, TextView,
+};
 use crate::{ApiError, Caller};
 use axum::Json;
 use axum::body::{Body, Bytes};
@@ -75,6 +77,14 @@ pub async fn edit<B: DeployBackend>(
     Json(request): Json<EditRequest>,
 ) -> JsonResult<EditView> {
     Ok(Json(backend.edit(request, caller).await?.view))
+}
+
+pub async fn revert<B: DeployBackend>(
+    State(backend): State<Arc<B>>,
+    Extension(caller): Extension<Caller>,
+    Json(request): Json<RevertRequest>,
+) -> JsonResult<EditView> {
+    Ok(Json(backend.revert(request, caller).await?.view))
 }
 
 pub async fn login<B: AuthBackend>(

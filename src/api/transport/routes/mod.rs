@@ -95,6 +95,7 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
         Route::Losses => get(console::losses::<B>),
         Route::Text => get(console::file_text::<B>),
         Route::Edit => post(console::edit::<B>),
+        Route::Revert => post(console::revert::<B>),
         Route::Login => post(console::login::<B>),
         Route::Sessions => get(console::list_sessions::<B>),
         Route::EndSession => post(console::end_session::<B>),

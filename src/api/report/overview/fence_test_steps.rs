@@ -1,0 +1,74 @@
+//! The steps of the overview that test the fencing of a node. This module does no I/O.
+
+use super::steps::{OperationToCommandsFn, RemedyAdviser};
+use crate::report::problems::{disabled_or_untested_fencing, text};
+use crate::types::{Operation, ProblemKind, StatusView, StepAction, StepView};
+use hafen_model::NodeId;
+use hafen_state::State;
+
+/// Tells whether a fencing level (from 1) of a node can be tested once the node is drained. The caller provides this,
+/// because reports do not depend on `operate`.
+pub type IsTestableFn<'a> = &'a dyn Fn(&NodeId, u32) -> bool;
+
+/// The steps for the worst problem, if that is a failed or an untested fencing. A test needs a drained node, so the
+/// drain may come first.
+pub fn steps(
+    state: &State,
+    status: &StatusView,
+    prepare_commands: OperationToCommandsFn<'_>,
+    is_testable: IsTestableFn<'_>,
+) -> Vec<StepView> {
+    let is_drained = |node: &NodeId| state.drain_override(node).is_some() || !state.nodes[node].may_run_resources();
+    let testable_levels = levels_to_test(state, status).into_iter().filter(|(node, level)| is_testable(node, *level));
+    let Some((node, level)) =
+        testable_levels.min_by_key(|(node, _)| (!is_drained(node), state.claims_on(node).count()))
+    else {
+        return Vec::new();
+    };
+    let mut steps = Vec::new();
+    let mut result = format!("Switches {node} off and on again");
+    if !is_drained(&node) {
+        let adviser = RemedyAdviser { state, status, prepare_commands };
+        let drain = Operation::Drain { node: node.to_string() };
+        let Some(drain_step) = adviser.suggest_operation(drain, "A fencing test needs a drained node. ") else {
+            return Vec::new();
+        };
+        steps.push(drain_step);
+        result += ", after the drain";
+    }
+    steps.push(StepView {
+        label: fence_test_label(node.as_str()),
+        result,
+        command: fence_test_command(node.as_str(), level),
+        action: Some(StepAction::TestFencing { node: node.to_string(), level }),
+        ..StepView::default()
+    });
+    steps
+}
+
+pub fn fence_test_label(node: &str) -> String {
+    format!("Test the fencing of {node}")
+}
+
+pub fn fence_test_command(node: &str, level: u32) -> String {
+    if level == 1 { format!("hafen fence test {node}") } else { format!("hafen fence test {node} --level {level}") }
+}
+
+/// The nodes and levels (from 1) that the worst problem is about.
+fn levels_to_test(state: &State, status: &StatusView) -> Vec<(NodeId, u32)> {
+    let Some(worst_problem) = status.detected_problems.first().filter(|_| status.leader.is_some()) else {
+        return Vec::new();
+    };
+    if let ProblemKind::FencingFailed { node } = &worst_problem.kind {
+        let level = status.fencing.first().map_or(1, |attempt| attempt.level);
+        return vec![(node.as_str().into(), level)];
+    }
+    // Untested fencing reaches the status as a message, so detect it again and compare.
+    if let Some(problem) = state.spec().and_then(|spec| disabled_or_untested_fencing(spec, state))
+        && text::line(&problem.clone().into()) == text::line(worst_problem)
+        && let ProblemKind::FencingUntested { levels } = problem
+    {
+        return levels;
+    }
+    Vec::new()
+}

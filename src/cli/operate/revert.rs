@@ -1,0 +1,79 @@
+//! `hafen revert`: reverts in git what `hafen rollback` or a failed trial has undone in the cluster.
+
+use crate::CliContext;
+use crate::author::plan;
+use crate::error::{CliError, CliErrorKind, Exit};
+use crate::print::changes::Detail;
+use crate::print::{diagnostics, term};
+use hafen_api::types::{EditView, RevertRequest};
+
+/// Revert in git the commits that were rolled back
+///
+/// After a rollback, the branch `main` still contains the bad commits. This adds a commit that restores the files that
+/// the cluster runs with. It is checked like a push, and goes to `source.url` if the cluster follows one. If it needs a
+/// signature, or if the remote repository refuses it, it is printed as a patch for `git am`, and the exit code is 1.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen revert --dry-run
+  hafen revert --reason 'web answers 500'")]
+pub struct RevertArgs {
+    /// Your reason, added to the commit message
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+    reason: String,
+    /// The author of the commit, as `NAME <MAIL>`; by default your user at this node
+    #[arg(long, env = "HAFEN_AUTHOR")]
+    author: Option<String>,
+    /// Show what would happen, but do nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub async fn run(args: &RevertArgs, context: &CliContext) -> Result<Exit, CliError> {
+    let client = context.client()?;
+    let request =
+        RevertRequest { author: args.author.clone(), reason: args.reason.clone(), ..RevertRequest::default() };
+    let preview: EditView = client.post("/v1/revert", &request).await?;
+    ensure_not_refused(&preview)?;
+    if args.dry_run {
+        if let Some(plan_view) = &preview.check.plan {
+            term::print(&plan::format_text(plan_view, Detail::Concise))?;
+        }
+        term::print_stderr("dry run: nothing was changed");
+        return Ok(Exit::Ok);
+    }
+
+    let view: EditView = client.post("/v1/revert", &RevertRequest { plan: preview.approval, ..request }).await?;
+    ensure_not_refused(&view)?;
+    for warning in &view.warnings {
+        term::print_warning(warning);
+    }
+    if let Some(patch) = &view.patch {
+        term::print(patch)?;
+        return Err(only_proposed_error(&view));
+    }
+    let destination = view.forge.as_deref().unwrap_or("main");
+    term::print_stderr(&format!("reverted: commit {:.10} was pushed to {destination}", view.revision));
+    Ok(Exit::Ok)
+}
+
+fn ensure_not_refused(view: &EditView) -> Result<(), CliError> {
+    if view.check.has_errors() {
+        diagnostics::print_errors(&view.check.diagnostics);
+        return Err(CliError::invalid_manifests("nothing was reverted"));
+    }
+    match &view.check.refusal {
+        Some(reason) => Err(CliError::new(CliErrorKind::Unsafe, format!("the revert is refused: {reason}"))),
+        None => Ok(()),
+    }
+}
+
+fn only_proposed_error(view: &EditView) -> CliError {
+    let (cause, sign_option) =
+        if view.needs_signature { ("it needs a signature", " -S") } else { ("the remote repository refused it", "") };
+    let error = CliError::new(CliErrorKind::Failed, format!("the revert is not applied: {cause}"))
+        .hint(format!("save the patch, and run in your clone: `git am --keep-cr{sign_option} FILE && git push`"));
+    match &view.branch {
+        Some(branch) => error.hint(format!("the commit is also on the branch {branch}, ready for a merge request")),
+        None => error,
+    }
+}
