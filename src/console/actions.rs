@@ -5,9 +5,12 @@ use crate::pages::layout::FlashMessage;
 use crate::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
 use axum::Extension;
 use axum::extract::{RawQuery, State};
+use axum::http::HeaderMap;
 use hafen_api as api;
+use hafen_api::operate::drain_return::{PreparedReturn, prepare_return};
 use hafen_api::operate::fencing;
 use hafen_api::report::planned::approval::approval_id;
+use hafen_api::report::text::{button_label_and_cli_command, join_names_with_verb};
 use hafen_api::transport::backend::PushCheckWaiver;
 use hafen_api::types::{FenceKind, FenceRequest, OperateRequest, Operation, PushAnswer, PushRequest, SessionView};
 use hafen_api::{ApiError, ErrorCode};
@@ -19,8 +22,10 @@ pub async fn show_preview<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
     RawQuery(form): RawQuery,
+    headers: HeaderMap,
 ) -> PageResult {
-    let request = ActionRequest::new(&console, &session, &form.unwrap_or_default())?;
+    let mut request = ActionRequest::new(&console, &session, &form.unwrap_or_default())?;
+    request.options.previous_page = request.options.previous_page.or_referrer(&headers);
     request.show_form(request.preview_plan().await, ReasonToShowForm::Requested).await
 }
 
@@ -36,9 +41,13 @@ pub async fn execute<B: ConsoleBackend>(
         return request.show_form(preview, ReasonToShowForm::PlanChanged).await;
     }
     let cached_status = console.current_status().await?;
-    let undo_link = request.action.undo(&cached_status, &request.options).map(|action| action.link());
+    let undo_link = request.action.undo_link(&cached_status, &request.options);
     match request.commit().await {
-        Ok(text) => console.redirect_with_flash_message(&session, FlashMessage { text, undo_link }),
+        Ok(text) => console.redirect_with_flash_message(
+            &session,
+            FlashMessage { text, undo_link },
+            &request.options.previous_page,
+        ),
         Err(error) => request.show_form(Err(error), ReasonToShowForm::Requested).await,
     }
 }
@@ -59,7 +68,9 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
         let action = parse_form(form)?;
         let state = console.backend.state();
         let boot = match &action {
-            ConsoleAction::Fence { node } | ConsoleAction::Operate(Operation::ConfirmOff { node, .. }) => {
+            ConsoleAction::Fence { node }
+            | ConsoleAction::TestFencing { node, .. }
+            | ConsoleAction::Operate(Operation::ConfirmOff { node, .. }) => {
                 state.nodes.get(node.as_str()).map(|node| node.incarnation.boot.to_string())
             }
             ConsoleAction::Operate(_) | ConsoleAction::Retry { .. } => None,
@@ -80,7 +91,17 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
             return Err(ProposeError::NoLeader.into());
         }
         let mut warnings = Vec::new();
+        let mut further_commands = Vec::new();
         let plan = match &self.action {
+            ConsoleAction::Operate(Operation::Undrain { node }) if self.options.returns_services => {
+                let PreparedReturn { commands, moved, staying_away } = self.prepare_return(node)?;
+                warnings.extend(join_names_with_verb(staying_away, "does not move back.", "do not move back."));
+                for resource in moved {
+                    further_commands
+                        .push(button_label_and_cli_command(&Operation::Move { resource, to: node.clone() }).1);
+                }
+                backend.predict(commands).await?
+            }
             ConsoleAction::Operate(operation) => {
                 // The operator may not have typed a reason yet. It does not affect the plan, so use a placeholder.
                 let request =
@@ -90,8 +111,8 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
                 warnings.extend(self.warnings_not_shown_in_plan(operation, view.summary).await?);
                 view.plan.unwrap_or_default()
             }
-            ConsoleAction::Fence { node } => {
-                let prepared_request = fencing::prepare(&backend.state(), &self.fence_request(node), &caller.name)?;
+            ConsoleAction::Fence { node } | ConsoleAction::TestFencing { node, .. } => {
+                let prepared_request = fencing::prepare(&backend.state(), &self.fence_request(node)?, &caller.name)?;
                 backend.predict(prepared_request.commands).await?
             }
             ConsoleAction::Retry { revision } => {
@@ -103,7 +124,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
             }
         };
         let id = approval_id(&backend.state(), &plan, &(self.action.link(), &plan.from, &warnings, &self.boot));
-        Ok(ActionPreview { plan, warnings, id })
+        Ok(ActionPreview { plan, warnings, further_commands, id })
     }
 
     /// Warnings about consequences that the plan does not show.
@@ -134,10 +155,20 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
         let backend = &*self.console.backend;
         let caller = caller_of(self.session);
         match &self.action {
+            ConsoleAction::Operate(Operation::Undrain { node }) if self.options.returns_services => {
+                let PreparedReturn { commands, moved, .. } = self.prepare_return(node)?;
+                for answer in backend.propose(commands).await?.answers {
+                    answer?;
+                }
+                let moves = join_names_with_verb(moved, "moves back", "move back");
+                Ok(format!("the drain of {node} has ended; {}", moves.as_deref().unwrap_or("no service needs a move")))
+            }
             ConsoleAction::Operate(operation) => {
                 Ok(api::execute_operation(backend, self.operate_request(operation)?, &caller).await?.summary)
             }
-            ConsoleAction::Fence { node } => Ok(backend.fence(self.fence_request(node), caller).await?.summary),
+            ConsoleAction::Fence { node } | ConsoleAction::TestFencing { node, .. } => {
+                Ok(backend.fence(self.fence_request(node)?, caller).await?.summary)
+            }
             ConsoleAction::Retry { revision } => {
                 let view = backend.push(request_to_repush_commit(revision), caller).await?;
                 match view.answer {
@@ -164,14 +195,26 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
         Ok(OperateRequest { operation, reason, expires_ms: None, lasts_ms, dry_run: false, force })
     }
 
-    fn fence_request(&self, node: &str) -> FenceRequest {
-        FenceRequest {
+    fn prepare_return(&self, node: &str) -> Result<PreparedReturn, ApiError> {
+        let backend = &*self.console.backend;
+        let events = backend.events().newest(usize::MAX);
+        prepare_return(&backend.state(), &events, node, &self.options.reason, &caller_of(self.session).name)
+    }
+
+    fn fence_request(&self, node: &str) -> Result<FenceRequest, ApiError> {
+        let mut request = FenceRequest {
             node: node.to_owned(),
             what: FenceKind::Fence,
             reason: self.options.reason.clone(),
             level: None,
             boot: self.boot.clone(),
+        };
+        if let ConsoleAction::TestFencing { level, .. } = &self.action {
+            request.what = FenceKind::Test;
+            let invalid_level = |_| ApiError::new(ErrorCode::Usage, format!("`{level}` is not a fencing level"));
+            request.level = Some(level.parse().map_err(invalid_level)?);
         }
+        Ok(request)
     }
 }
 

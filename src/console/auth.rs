@@ -25,6 +25,11 @@ pub async fn enforce_same_origin(request: Request, next: Next) -> Response {
         let error = ApiError::new(ErrorCode::Forbidden, "this request does not come from a page of the console");
         ErrorPage(error).into_response()
     };
+    add_security_headers(&mut response);
+    response
+}
+
+pub fn add_security_headers(response: &mut Response) {
     response
         .headers_mut()
         .entry(header::CONTENT_SECURITY_POLICY)
@@ -35,7 +40,6 @@ pub async fn enforce_same_origin(request: Request, next: Next) -> Response {
         (header::CACHE_CONTROL, "no-store"),
     ];
     response.headers_mut().extend(security_headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
-    response
 }
 
 fn is_same_origin(request: &Request) -> bool {
@@ -61,8 +65,8 @@ pub fn find_session(backend: &impl ClusterBackend, headers: &HeaderMap) -> Optio
     sessions::find(backend, secret).filter(|session| session.link_ends_ms.is_none())
 }
 
-/// Redirects to the login page unless the request has a session.
-pub async fn require_session<B: ClusterBackend>(
+/// Redirects to the login page unless the request has a session. With a session, error pages get the navigation bar.
+pub async fn require_session<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     mut request: Request,
     next: Next,
@@ -70,8 +74,8 @@ pub async fn require_session<B: ClusterBackend>(
     let Some(session) = find_session(&*console.backend, request.headers()) else {
         return Redirect::to("/login").into_response();
     };
-    request.extensions_mut().insert(session);
-    next.run(request).await
+    request.extensions_mut().insert(session.clone());
+    console.with_navigation_on_error(&session, next.run(request).await).await
 }
 
 /// Refuses a session that may only read.
@@ -137,7 +141,8 @@ pub async fn list_sessions<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
 ) -> PageResult {
-    let page = auth::sessions_page(&sessions::list(&*console.backend), &session, console.backend.wall_ms());
+    let status = &console.current_status().await?.status;
+    let page = auth::sessions_page(&sessions::list(&*console.backend), &session, status, console.backend.wall_ms());
     console.respond_with_page(&session, &page).await
 }
 

@@ -1,13 +1,15 @@
-//! Opens a manifest in the editor, and submits the changed text as a commit.
+//! Opens a manifest in the editor, and submits the changed text as a commit. Also reverts what was rolled back.
 
-use super::pages::edit::{self, EditDraft, EditQuery};
+use super::pages::edit::{self, CommitDraft, EditDraft, EditQuery};
 use super::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
 use crate::pages::layout::FlashMessage;
+use crate::previous_page::PreviousPage;
 use axum::Extension;
 use axum::extract::{Path, Query, State};
+use axum::http::{HeaderMap, Method};
 use hafen_api::ApiError;
 use hafen_api::transport::backend::{EditOutcome, PushCheckWaiver};
-use hafen_api::types::{EditRequest, EditView, SessionView, TextView};
+use hafen_api::types::{EditRequest, EditView, RevertRequest, SessionView, TextView};
 use hafen_manifest::excerpt::DocumentExcerpt;
 use std::collections::BTreeMap;
 
@@ -27,9 +29,10 @@ pub async fn open_file<B: ConsoleBackend>(
     Extension(session): CurrentSession,
     Path(path): Path<String>,
     Query(query): Query<EditQuery>,
+    headers: HeaderMap,
 ) -> PageResult {
     let latest_commit = console.backend.state().git_tip().cloned().ok_or_else(ApiError::no_manifests)?;
-    let mut form_fields = BTreeMap::new();
+    let mut form_fields = initial_form_fields(&headers);
     if let Some(earlier_revision) = &query.earlier_revision {
         let earlier_file = console.backend.read_file(earlier_revision.as_str().into(), path.clone()).await?;
         form_fields.insert("text".into(), earlier_file.text);
@@ -53,6 +56,36 @@ pub async fn submit_edit<B: ConsoleBackend>(
         Some(false) | None => console.backend.read_file(revision.into(), path).await?,
     };
     console.process_edit(&session, file, query, form_fields).await
+}
+
+/// Shows the plan of reverting the commits that were rolled back. A POST with the approval of that plan reverts them.
+pub async fn revert<B: ConsoleBackend>(
+    State(console): ConsoleState<B>,
+    Extension(session): CurrentSession,
+    method: Method,
+    headers: HeaderMap,
+    form: String,
+) -> PageResult {
+    let form_fields = if method == Method::POST { parse_form(&form)? } else { initial_form_fields(&headers) };
+    let request = RevertRequest {
+        author: Some(session.author.clone()),
+        reason: form_fields.get("message").cloned().unwrap_or_default(),
+        options: selected_push_options(&form_fields),
+        plan: form_fields.get("apply").cloned(),
+    };
+    let result = console.backend.revert(request, caller_of(&session)).await;
+    let page = match &result {
+        Ok(EditOutcome { view, .. }) if view.applied => {
+            let flash = FlashMessage { text: commit_applied_text(view), undo_link: None };
+            return console.redirect_with_flash_message(&session, flash, &previous_page(&form_fields));
+        }
+        Ok(EditOutcome { view, .. }) if view.patch.is_some() => edit::proposed_commit_page(view),
+        Ok(_) | Err(_) => {
+            let draft = CommitDraft { form_fields: &form_fields, check_result: Some(&result), session: &session };
+            edit::revert_page(&*console.current_status().await?, &draft)
+        }
+    };
+    console.respond_with_page(&session, &page).await
 }
 
 impl<B: ConsoleBackend> WebConsole<B> {
@@ -88,16 +121,18 @@ impl<B: ConsoleBackend> WebConsole<B> {
             if text == file.text { None } else { Some(self.backend.edit(request, caller_of(session)).await) };
         let page = match &edit_result {
             Some(Ok(EditOutcome { view, .. })) if view.applied => {
-                return self.redirect_with_flash_message(session, edit_applied_message(view, &file, &query));
+                return self.redirect_with_flash_message(
+                    session,
+                    edit_applied_message(view, &file, &query),
+                    &previous_page(&form_fields),
+                );
             }
             Some(Ok(EditOutcome { view, .. })) if view.patch.is_some() => edit::proposed_commit_page(view),
             _ => edit::edit_page(&EditDraft {
                 file: &file,
                 query: &query,
-                form_fields: &form_fields,
                 text: &text,
-                check_result: edit_result.as_ref(),
-                session,
+                commit: CommitDraft { form_fields: &form_fields, check_result: edit_result.as_ref(), session },
             }),
         };
         self.respond_with_page(session, &page).await
@@ -109,13 +144,27 @@ fn selected_push_options(form_fields: &BTreeMap<String, String>) -> Vec<String> 
     names.into_iter().filter(|name| form_fields.contains_key(*name)).map(str::to_owned).collect()
 }
 
-/// The message after an edit was applied. `file` is the version before the edit.
-fn edit_applied_message(view: &EditView, file: &TextView, query: &EditQuery) -> FlashMessage {
+/// The fields of a form that has just been opened.
+fn initial_form_fields(headers: &HeaderMap) -> BTreeMap<String, String> {
+    BTreeMap::from([("back".to_owned(), PreviousPage::default().or_referrer(headers).url().to_owned())])
+}
+
+fn previous_page(form_fields: &BTreeMap<String, String>) -> PreviousPage {
+    form_fields.get("back").cloned().unwrap_or_default().into()
+}
+
+fn commit_applied_text(view: &EditView) -> String {
     let commit_state = if view.forge.is_some() { "on the forge" } else { "applied" };
     let mut text = format!("{:.8} is {commit_state}", view.revision);
     for warning in &view.warnings {
         text += &format!("; {warning}");
     }
+    text
+}
+
+/// The message after an edit was applied. `file` is the version before the edit.
+fn edit_applied_message(view: &EditView, file: &TextView, query: &EditQuery) -> FlashMessage {
+    let text = commit_applied_text(view);
     // A new file has no earlier text to go back to.
     if query.is_new_file.is_some() {
         return FlashMessage { text, undo_link: None };

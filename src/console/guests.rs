@@ -48,8 +48,11 @@ pub async fn new_guest<B: ConsoleBackend>(
         revision: latest_commit.to_string(),
         ..TextView::default()
     };
-    let form_fields =
-        [("text".to_owned(), form.to_manifest()), ("message".to_owned(), format!("Add the guest {}", form.name))];
+    let form_fields = [
+        ("text".to_owned(), form.to_manifest()),
+        ("message".to_owned(), format!("Add the guest {}", form.name)),
+        ("back".to_owned(), guests::GUESTS_PATH.to_owned()),
+    ];
     console
         .process_edit(&session, file, EditQuery { is_new_file: Some(true), ..EditQuery::default() }, form_fields.into())
         .await

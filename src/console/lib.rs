@@ -2,7 +2,7 @@
 //!
 //! `auth` signs people in. `live` serves the pages that follow the cluster, and their event stream. `actions` runs
 //! operations, `edit` turns changes into commits, and `guests` connects to guests. `pages` renders views as HTML and
-//! does no I/O. `assets` has the style sheet and the scripts.
+//! does no I/O. `errors` turns failures into pages. `assets` has the style sheet and the scripts.
 //!
 //! Invariants: only a POST from one of the console's own pages changes anything. No action runs before its plan was
 //! shown. All text is escaped. A read-only session sees no manifest and no output of an agent.
@@ -12,9 +12,11 @@
 mod actions;
 mod auth;
 mod edit;
+mod errors;
 mod guests;
 mod live;
 mod pages;
+mod previous_page;
 
 pub use auth::find_session;
 
@@ -24,12 +26,14 @@ use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{MethodRouter, get, post};
 use axum::{Extension, Router};
+use errors::ErrorPage;
 use hafen_api::transport::backend::{DeployBackend, GuestBackend, InspectBackend, OperateBackend, StatusBackend};
 use hafen_api::transport::cache::{CachedStatus, present};
 use hafen_api::transport::lock;
 use hafen_api::types::SessionView;
 use hafen_api::{Access, ApiError, Caller};
 use pages::layout::{self, FlashMessage, Page};
+use previous_page::PreviousPage;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -55,22 +59,6 @@ type ConsoleState<B> = State<Arc<WebConsole<B>>>;
 type CurrentSession = Extension<SessionView>;
 type PageResult = Result<Response, ErrorPage>;
 
-/// An API error that is rendered as an HTML page.
-struct ErrorPage(ApiError);
-
-impl From<ApiError> for ErrorPage {
-    fn from(error: ApiError) -> Self {
-        Self(error)
-    }
-}
-
-impl IntoResponse for ErrorPage {
-    fn into_response(self) -> Response {
-        (self.0.code.status(), Html(layout::document_without_navigation(&pages::auth::error_page(&self.0)).0))
-            .into_response()
-    }
-}
-
 /// All routes of the console. Each `route_layer` guards the routes that are listed above it.
 pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
     let console = Arc::new(WebConsole { backend, page_cache: Mutex::default(), flash_messages: Mutex::default() });
@@ -82,6 +70,7 @@ pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
             "/edit/{*path}",
             get(edit::open_file::<B>).post(edit::submit_edit::<B>).layer(DefaultBodyLimit::max(MAX_FORM_BYTES)),
         )
+        .route(pages::edit::REVERT_PATH, get(edit::revert::<B>).post(edit::revert::<B>))
         .route("/sessions", get(auth::list_sessions::<B>))
         .route("/sessions/{id}/end", post(auth::end_session::<B>))
         .route("/new-machine", get(guests::new_guest::<B>))
@@ -108,6 +97,7 @@ pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
         .route("/vendor/xterm.css", asset_route(CSS_CONTENT_TYPE, include_str!("assets/vendor/xterm.css")))
         .route("/icon.svg", asset_route("image/svg+xml", include_str!("assets/icon.svg")))
         .route_layer(from_fn(auth::enforce_same_origin))
+        .fallback(errors::unknown_address::<B>)
         .with_state(console)
 }
 
@@ -128,10 +118,15 @@ impl<B: ConsoleBackend> WebConsole<B> {
         Ok(Html(layout::document_with_navigation(&cached_status, session, page, flash_message).0).into_response())
     }
 
-    /// Redirects to the start page, which then shows the message.
-    fn redirect_with_flash_message(&self, session: &SessionView, flash: FlashMessage) -> PageResult {
+    /// Redirects to the page from which a form was opened, which then shows the message.
+    fn redirect_with_flash_message(
+        &self,
+        session: &SessionView,
+        flash: FlashMessage,
+        page: &PreviousPage,
+    ) -> PageResult {
         lock(&self.flash_messages).insert(session.id.clone(), flash);
-        Ok(Redirect::to("/").into_response())
+        Ok(Redirect::to(page.url()).into_response())
     }
 }
 

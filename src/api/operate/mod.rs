@@ -9,6 +9,7 @@
 mod alarms;
 pub(crate) mod confirm_off;
 mod disks;
+pub mod drain_return;
 pub mod fence_check;
 pub mod fencing;
 mod names;

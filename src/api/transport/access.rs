@@ -93,7 +93,7 @@ pub enum Route {
 
 impl Route {
     /// Route, method, path and the access that is needed.
-    pub const TABLE: [(Self, Method, &'static str, Access); 32] = [
+    pub const TABLE: [(Self, Method, &'static str, Access); 33] = [
         (Self::Status, Method::GET, "/v1/status", Access::Viewer),
         (Self::Events, Method::GET, "/v1/events", Access::Viewer),
         (Self::FollowEvents, Method::GET, "/v1/events/follow", Access::Viewer),

@@ -215,6 +215,13 @@ onEvent('keydown', '#when', event => {
 let planRefreshTimer
 addEventListener('beforeunload', event => { if (planRefreshTimer) event.preventDefault() })
 onEvent('submit', '#edit', () => { planRefreshTimer = null })
+onEvent('input', '.editor textarea', (_, textarea) => {
+  const lines = textarea.value.split('\n')
+  const numbers = textarea.previousElementSibling
+  numbers.textContent = lines.map((_, index) => Number(numbers.dataset.first) + index).join('\n')
+  textarea.rows = Math.max(textarea.rows, lines.length + 1)
+  textarea.scrollTop = 0
+})
 onEvent('input', '#edit :is(textarea, input:not([name=message]))', (_, field) => {
   findOne('#plan').ariaBusy = true
   findOne('#apply').disabled = true

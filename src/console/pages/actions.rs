@@ -1,10 +1,13 @@
 //! The form of an action: its plan first, then the reason, the duration and the equivalent command.
 
 use super::layout::Page;
-use super::widgets::{MAX_LIST_ITEMS_SHOWN, error_box, link, plan_summary, render_backticks_as_code};
+use super::widgets::{MAX_LIST_ITEMS_SHOWN, editor_url, error_box, link, plan_summary, render_backticks_as_code};
+use crate::previous_page::PreviousPage;
+use hafen_api::report::overview::commit_steps::rollback_label;
+use hafen_api::report::overview::fence_test_steps::{fence_test_command, fence_test_label};
 use hafen_api::report::text::button_label_and_cli_command;
 use hafen_api::transport::cache::CachedStatus;
-use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation, PlanView};
+use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation, PlanView, StepAction, StepView};
 use hafen_api::{ApiError, ErrorCode};
 use maud::html;
 use serde::{Deserialize, Serialize};
@@ -24,6 +27,13 @@ pub enum ConsoleAction {
         #[serde(rename = "fence")]
         node: String,
     },
+    TestFencing {
+        /// The name of the drained node to switch off and on.
+        #[serde(rename = "test-fencing")]
+        node: String,
+        /// The number of the fencing level, from 1. It is text, because an untagged enum reads no numbers from a form.
+        level: String,
+    },
     /// Makes a commit the target again after a rollback.
     Retry {
         /// The hash of the commit that was rolled back.
@@ -40,6 +50,12 @@ pub struct ActionOptions {
     #[serde(rename = "until")]
     pub override_duration: String,
     pub force: bool,
+    /// For the end of a drain: whether the services that left the node move back.
+    #[serde(rename = "return")]
+    pub returns_services: bool,
+    /// The page to show after the action.
+    #[serde(rename = "back")]
+    pub previous_page: PreviousPage,
     /// The id of the preview that the operator has seen.
     #[serde(rename = "seen")]
     pub seen_preview_id: String,
@@ -57,6 +73,8 @@ pub enum ReasonToShowForm {
 pub struct ActionPreview {
     pub plan: PlanView,
     pub warnings: Vec<String>,
+    /// Commands that follow the action's own command on an equivalent command line.
+    pub further_commands: Vec<String>,
     /// A digest of the effects, which shows whether they have changed since the operator saw them.
     pub id: String,
 }
@@ -66,13 +84,18 @@ impl ConsoleAction {
         link("/act", self)
     }
 
-    /// The action that would undo this action, if there is one. Call this before carrying out the action, because it
-    /// reads where the resources run now.
-    pub fn undo(&self, cached_status: &CachedStatus, options: &ActionOptions) -> Option<Self> {
+    /// The URL of the form that would undo this action, if there is one. Call this before carrying out the action,
+    /// because it reads where the resources run now.
+    pub fn undo_link(&self, cached_status: &CachedStatus, options: &ActionOptions) -> Option<String> {
+        let link = self.undo(cached_status, options)?.link();
+        Some(if matches!(self, Self::Operate(Operation::Drain { .. })) { link + "&return=true" } else { link })
+    }
+
+    fn undo(&self, cached_status: &CachedStatus, options: &ActionOptions) -> Option<Self> {
         let operation = match self.clone() {
             Self::Operate(operation) => operation,
             Self::Retry { .. } => return Some(Self::Operate(Operation::Rollback)),
-            Self::Fence { .. } => return None,
+            Self::Fence { .. } | Self::TestFencing { .. } => return None,
         };
         Some(Self::Operate(match operation {
             Operation::Drain { node } => Operation::Undrain { node },
@@ -108,6 +131,20 @@ impl ConsoleAction {
             | Operation::Rejoin { .. }
             | Operation::Acknowledge { .. } => return None,
         }))
+    }
+}
+
+/// The URL of the form that carries out a suggested step.
+pub fn step_url(step: &StepView) -> Option<String> {
+    match step.action.clone() {
+        Some(StepAction::Revert) => Some(super::edit::REVERT_PATH.to_owned()),
+        Some(StepAction::TestFencing { node, level }) => {
+            Some(ConsoleAction::TestFencing { node, level: level.to_string() }.link())
+        }
+        None => match step.operation.clone() {
+            Some(operation) => Some(ConsoleAction::Operate(operation).link()),
+            None => step.at.as_deref().map(editor_url),
+        },
     }
 }
 
@@ -157,8 +194,14 @@ pub fn action_page(
     preview: &Result<ActionPreview, ApiError>,
     reason: ReasonToShowForm,
 ) -> Page {
-    use Operation::{Ban, ConfirmOff, Drain, Maintenance, Move, Stop, Suspend};
+    use Operation::{Ban, ConfirmOff, Drain, Maintenance, Move, Rollback, Stop, Suspend, Undrain};
     let (label, command) = match action {
+        ConsoleAction::Operate(Rollback) => {
+            (rollback_label(cached_status.undoable_commits.as_ref()), button_label_and_cli_command(&Rollback).1)
+        }
+        ConsoleAction::TestFencing { node, level } => {
+            (fence_test_label(node), fence_test_command(node, level.parse().unwrap_or(1)))
+        }
         ConsoleAction::Operate(operation) => button_label_and_cli_command(operation),
         ConsoleAction::Fence { node } => (format!("Switch {node} off"), format!("hafen fence {node}")),
         ConsoleAction::Retry { revision } => (
@@ -195,6 +238,13 @@ pub fn action_page(
             @for (name, value) in hidden_fields.iter().filter(|(name, _)| name != "to") {
                 input type="hidden" name=(name) value=(value);
             }
+            input type="hidden" name="back" value=(options.previous_page.url());
+            @if let ConsoleAction::Operate(Undrain { node }) = action {
+                label {
+                    input type="checkbox" name="return" value="true" checked[options.returns_services];
+                    "Move the services back to " (node)
+                }
+            }
             @if let ConsoleAction::Operate(Move { resource, to }) = action {
                 @let destinations = find_resource_row(map, resource).into_iter().flat_map(|row| move_destinations(map, row));
                 @let nodes: BTreeSet<_> = destinations.chain([to]).collect();
@@ -228,18 +278,19 @@ pub fn action_page(
                 input type="checkbox" name="force" value="true" checked[options.force]; "Do it all the same"
             }
             p {
-                @if preview.is_ok() {
+                @if let Ok(preview) = preview {
                     code.cmd {
                         (command)
                         @if !options.override_duration.is_empty() { " --until " (options.override_duration) }
                         @if options.force { " --force" }
+                        @for further_command in &preview.further_commands { " && " (further_command) }
                     }
                 }
             }
             .row {
                 button.b.main disabled[preview.is_err()] { (label) }
                 button.b.without-script formmethod="get" formnovalidate { "Plan again" }
-                a.b.leave href="/" { "Leave it" }
+                a.b.leave href=(options.previous_page.url()) { "Leave it" }
                 @if action.undo(cached_status, options).is_none() { small { "This cannot be undone." } }
             }
         }

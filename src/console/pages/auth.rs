@@ -3,7 +3,7 @@
 use super::layout::Page;
 use super::widgets::{author_name, error_box, icon, time_element};
 use hafen_api::ApiError;
-use hafen_api::types::{SessionView, SessionsView};
+use hafen_api::types::{SessionView, SessionsView, StatusView};
 use hafen_model::NodeId;
 use maud::{Markup, html};
 
@@ -36,7 +36,7 @@ pub fn error_page(error: &ApiError) -> Page {
     plain_page("That did not work", html! { (error_box(error)) p { a.b href="/" { "To the cluster" } } })
 }
 
-pub fn sessions_page(view: &SessionsView, current_session: &SessionView, now_ms: u64) -> Page {
+pub fn sessions_page(view: &SessionsView, current_session: &SessionView, status: &StatusView, now_ms: u64) -> Page {
     let content = html! {
         header.title { h1 { "Sessions" } code.cmd { "hafen sessions" } }
         table.facts {
@@ -56,7 +56,11 @@ pub fn sessions_page(view: &SessionsView, current_session: &SessionView, now_ms:
                     td { (session.user) " on " (session.node) }
                     td { @if session.may_act { "act" } @else { "read" } }
                     td { (time_element(session.link_ends_ms.unwrap_or(session.ends_ms), now_ms)) }
-                    td.num { form method="post" action={ "/sessions/" (session.id) "/end" } { button.b { "End" } } }
+                    td.num {
+                        @if status.leader.is_some() || session.local {
+                            form method="post" action={ "/sessions/" (session.id) "/end" } { button.b { "End" } }
+                        }
+                    }
                 }
             }
         }

@@ -1,14 +1,14 @@
 //! The start page: the state of the cluster, suggestions for the operator, the details of a failure, and a table of
 //! what runs where.
 
-use super::actions::ConsoleAction;
+use super::actions::step_url;
 use super::failure_details::FailureDetails;
 use super::layout::Page;
 use super::map::{MAX_COLUMNS_BEFORE_COLLAPSING, MAX_ROWS_BEFORE_COLLAPSING, PlacementTable, TrailingTableColumn};
 use super::timeline;
 use super::widgets::{
-    MAX_LIST_ITEMS_SHOWN, PageContext, PageQuery, editor_url, format_time, hidden_item_count_note, icon,
-    page_header_with_icon, render_backticks_as_code, section,
+    MAX_LIST_ITEMS_SHOWN, PageContext, PageQuery, format_time, hidden_item_count_note, icon, page_header_with_icon,
+    render_backticks_as_code, section,
 };
 use hafen_api::ApiError;
 use hafen_api::report::history::History;
@@ -198,7 +198,10 @@ fn headline(ctx: PageContext<'_>) -> Markup {
             (Health::Unconfigured, _) => {
                 "Push them with git to " code { (status.node) ":/var/lib/hafen/repo.git" } "."
             }
-            (_, Some(first_problem)) => (problem_text(ctx, first_problem, next_step)),
+            (_, Some(first_problem)) => {
+                @let what = overview.verdict_detail.as_ref().unwrap_or(&first_problem.what).clone();
+                (problem_text(ctx, &ProblemView { what, ..first_problem.clone() }, next_step))
+            }
             (_, None) => { (summary_details(status)) "." @if overview.steps.is_empty() { " Nothing to do." } }
         }
     };
@@ -208,7 +211,7 @@ fn headline(ctx: PageContext<'_>) -> Markup {
 fn problem_text(ctx: PageContext<'_>, problem: &ProblemView, next_step: Option<&str>) -> Markup {
     html! {
         @if let Some(since_ms) = problem.since_ms { "Since " b { (ctx.time_element(since_ms)) } ": " }
-        (render_backticks_as_code(&problem.what)) "."
+        @if !problem.what.is_empty() { (render_backticks_as_code(&problem.what)) "." }
         @if let Some(next_step) = next_step { " Next: " (render_backticks_as_code(next_step)) }
         @if let Some(name) = problem.instance.as_deref().map(resource_of) {
             " " a href={ "/s/" (name) } { "All about " (name) }
@@ -252,12 +255,12 @@ pub(super) fn suggested_steps_list(ctx: PageContext<'_>) -> Markup {
     html! {
         ol.steps aria-label="What to do" {
             @for (index, step) in ctx.cached_status.overview.steps.iter().enumerate() {
-                @let action_link = step.operation.clone().map(|operation| ConsoleAction::Operate(operation).link());
-                @let href = action_link.or(step.at.as_deref().map(editor_url));
+                @let href = step_url(step);
                 li {
                     @if ctx.may_act { a.b.main[index == 0] href=[href] { (step.label) } } @else { b { (step.label) } }
                     p {
-                        @if index == 0 { b { (step.result) "." } } @else { (step.result) "." }
+                        @let result = render_backticks_as_code(&step.result);
+                        @if index == 0 { b { (result) "." } } @else { (result) "." }
                         small { code.cmd { (step.command) } }
                     }
                 }

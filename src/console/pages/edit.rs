@@ -1,5 +1,5 @@
 //! The list of manifests, and the editor. The editor shows a manifest as text or as a form, next to the diff and the
-//! plan of the edit.
+//! plan of the edit. The page that reverts a rollback shows its plan in the same way.
 
 use super::layout::Page;
 use super::widgets::{
@@ -9,6 +9,7 @@ use super::widgets::{
 use base64::Engine as _;
 use hafen_api::ApiError;
 use hafen_api::client::escape;
+use hafen_api::report::overview::commit_steps::{revert_label, rollback_label};
 use hafen_api::transport::backend::{EditOutcome, PushCheckWaiver};
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{EditView, HistoryView, Operation, SessionView, Standing, TextView};
@@ -20,6 +21,9 @@ use similar::{ChangeTag, TextDiff};
 use std::collections::BTreeMap;
 
 pub const MAX_COMMITS_SHOWN: usize = 20;
+pub const REVERT_PATH: &str = "/revert";
+/// The height of the editor for a short text, in lines.
+const MIN_EDITOR_ROWS: usize = 8;
 
 /// The URL query of the editor page.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -48,10 +52,15 @@ impl EditQuery {
 pub struct EditDraft<'a> {
     pub file: &'a TextView,
     pub query: &'a EditQuery,
-    /// The submitted fields of the editor's HTML form, by name.
-    pub form_fields: &'a BTreeMap<String, String>,
     /// The complete text of the file after the edit.
     pub text: &'a str,
+    pub commit: CommitDraft<'a>,
+}
+
+/// The commit of an edit or a revert that has not been applied.
+pub struct CommitDraft<'a> {
+    /// The submitted fields of the HTML form, by name.
+    pub form_fields: &'a BTreeMap<String, String>,
     /// The result of checking the edit. None: the text is unchanged.
     pub check_result: Option<&'a Result<EditOutcome, ApiError>>,
     pub session: &'a SessionView,
@@ -63,9 +72,14 @@ pub fn manifest_list_page(cached_status: &CachedStatus, history: &HistoryView) -
         cached_status.status.target.as_ref().is_some_and(|target| target.revision != last_good.revision)
     });
     let rollback_link = html! {
-        @if can_roll_back {
-            a href=(super::actions::ConsoleAction::Operate(Operation::Rollback).link()) {
-                "Go back to the last good one…"
+        @let commits = cached_status.undoable_commits.as_ref();
+        @if cached_status.status.leader.is_some() {
+            @if cached_status.state.rollout.git_tip.is_some() {
+                a href=(REVERT_PATH) { (revert_label(commits)) "…" }
+            } @else if can_roll_back {
+                a href=(super::actions::ConsoleAction::Operate(Operation::Rollback).link()) {
+                    (rollback_label(commits)) "…"
+                }
             }
         }
     };
@@ -126,7 +140,8 @@ fn documents_by_file(cached_status: &CachedStatus) -> BTreeMap<&str, BTreeMap<u3
 }
 
 pub fn edit_page(draft: &EditDraft<'_>) -> Page {
-    let EditDraft { file, query, form_fields, text, .. } = draft;
+    let EditDraft { file, query, text, commit } = draft;
+    let form_fields = commit.form_fields;
     let excerpt = DocumentExcerpt::at_line(&file.text, query.document_line);
     let is_form = query.shows_form == Some(true);
     let title = format!("Edit {}", file.path);
@@ -161,11 +176,7 @@ pub fn edit_page(draft: &EditDraft<'_>) -> Page {
                         }
                     }
                 } @else {
-                    @let row_count = (excerpt.text.lines().count() + 1).clamp(8, 28);
-                    // A browser drops the first line break of a textarea, so add one.
-                    textarea name="text" rows=(row_count) spellcheck="false" autocapitalize="off" aria-label="The text" {
-                        "\n" (form_fields.get("text").map_or(excerpt.text, String::as_str))
-                    }
+                    (text_editor(form_fields.get("text").map_or(excerpt.text, String::as_str), excerpt.first_line()))
                 }
                 // Pressing Enter in a form triggers its first button. This button comes first, so that Enter shows the
                 // plan instead of applying the edit.
@@ -174,7 +185,44 @@ pub fn edit_page(draft: &EditDraft<'_>) -> Page {
                     @if *text != file.text { (section("What you change", html! {}, diff_table(&file.text, text))) }
                 }
             }
-            (plan_section(draft))
+            (plan_section(commit, &file.path))
+        }
+    };
+    Page::new(&title, "/edit", content)
+}
+
+/// A text box with line numbers. It is as high as its text and does not wrap, so the numbers stay beside their lines.
+fn text_editor(text: &str, first_line: u32) -> Markup {
+    let line_count = text.split('\n').count();
+    // The extra row leaves room for a horizontal scroll bar.
+    let row_count = (line_count + 1).max(MIN_EDITOR_ROWS);
+    html! {
+        .editor {
+            pre.line-numbers aria-hidden="true" data-first=(first_line) {
+                @for number in (first_line..).take(line_count) { (number) "\n" }
+            }
+            // A browser drops the first line break of a textarea, so add one.
+            textarea name="text" rows=(row_count) wrap="off" spellcheck="false" autocapitalize="off"
+                aria-label="The text" { "\n" (text) }
+        }
+    }
+}
+
+/// The page that reverts in git the commits that were rolled back.
+pub fn revert_page(cached_status: &CachedStatus, draft: &CommitDraft<'_>) -> Page {
+    let title = revert_label(cached_status.undoable_commits.as_ref());
+    let content = html! {
+        header.title { h1 { (title) } }
+        form #edit .half method="post" action=(REVERT_PATH) {
+            .stack {
+                p {
+                    "A rollback does not change git. This adds a commit that restores the files that the cluster runs "
+                    "with, so that later commits do not bring the fault back."
+                }
+                p { code.cmd { "hafen revert" } }
+                p.without-script { button.b formnovalidate { "Show the plan" } }
+            }
+            (plan_section(draft, ""))
         }
     };
     Page::new(&title, "/edit", content)
@@ -195,14 +243,15 @@ fn diff_table(old_text: &str, new_text: &str) -> Markup {
     }
 }
 
-/// Renders the predicted effects of the edit, and the button that applies the edit.
-fn plan_section(draft: &EditDraft<'_>) -> Markup {
-    let EditDraft { form_fields, check_result, session, file, .. } = draft;
+/// Renders the predicted effects of a commit, and the button that applies it. Warnings about the manifests are shown
+/// only for the file `edited_path`.
+fn plan_section(draft: &CommitDraft<'_>, edited_path: &str) -> Markup {
+    let CommitDraft { form_fields, check_result, session } = draft;
     let edit_outcome = check_result.and_then(|check_result| check_result.as_ref().ok());
     let empty_view = EditView::default();
-    let EditView { check, needs_signature, forge, .. } =
+    let EditView { check, approval, needs_signature, forge, .. } =
         edit_outcome.map_or(&empty_view, |edit_outcome| &edit_outcome.view);
-    let plan_id = check.plan.as_ref().and_then(|plan| plan.id.as_ref());
+    let plan_id = approval.as_ref();
     let has_plan_changed =
         plan_id.is_some() && form_fields.get("apply").is_some_and(|shown_plan_id| Some(shown_plan_id) != plan_id);
     // The daemon refuses an edit whose plan has changed. The page has its own message for that case, so hide the
@@ -211,7 +260,7 @@ fn plan_section(draft: &EditDraft<'_>) -> Markup {
     let offered_waiver =
         if has_plan_changed { None } else { edit_outcome.and_then(|edit_outcome| edit_outcome.waiver) };
     let findings = check.diagnostics.iter().filter(|finding| {
-        if check.has_errors() { finding.severity == Severity::Error } else { finding.file == file.path }
+        if check.has_errors() { finding.severity == Severity::Error } else { finding.file == edited_path }
     });
     html! {
         section #plan .plan {
@@ -227,6 +276,10 @@ fn plan_section(draft: &EditDraft<'_>) -> Markup {
                 }
                 @if let Some(reason) = refusal_reason {
                     p.refused { b { "Refused: " } (render_backticks_as_code(reason)) }
+                }
+                @if offered_waiver == Some(PushCheckWaiver::AllowRolledBackCommit) {
+                    // The link opens a new tab, so that the edit is not lost.
+                    p { a.b href=(REVERT_PATH) target="_blank" { "Revert the rolled-back commit first…" } }
                 }
                 @if let Some(plan_view) = &check.plan { (plan_summary(plan_view)) }
                 @for finding in findings.take(MAX_LIST_ITEMS_SHOWN) {
@@ -244,6 +297,7 @@ fn plan_section(draft: &EditDraft<'_>) -> Markup {
                     (skip_check_checkbox_label(waiver))
                 }
             }
+            input type="hidden" name="back" value=[form_fields.get("back")];
             label { "Say why " input name="message" value=[form_fields.get("message")] required maxlength="200"; }
             p.row.apply {
                 button #apply .b.main name="apply" value=[plan_id]

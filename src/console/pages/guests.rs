@@ -31,11 +31,6 @@ fn guest_disks<'a>(
     guest.disks.iter().map(|name| (name, ctx.cached_status.status.disks.iter().find(|disk| disk.name == *name)))
 }
 
-/// Whether the session may act, and the cluster can carry out an operation.
-fn may_operate(ctx: PageContext<'_>) -> bool {
-    ctx.may_act && ctx.cached_status.status.leader.is_some()
-}
-
 /// The operation that fits the state of a guest, with its label. None if the guest waits for something else.
 fn main_operation(guest: &GuestView, is_stopped_by_operator: bool) -> Option<(&'static str, Operation)> {
     let resource = guest.name.clone();
@@ -80,7 +75,7 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
         } } }
     };
     let content = html! {
-        header.head { h1 { "Machines" } @if ctx.may_act { a.b.main href="/new-machine" { "New machine" } } }
+        header.head { h1 { "Machines" } @if ctx.offers_actions() { a.b.main href="/new-machine" { "New machine" } } }
         .stack {
             @if status.guests.is_empty() { p.soft { "There is no " code { "VirtualMachine" } " yet." } }
             @else { table.facts.guests {
@@ -106,8 +101,8 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
                             p { (render_backticks_as_code(&disk.map_or(name.clone(), DiskView::words))) }
                         }
                     }
-                    td { @if ctx.may_act { .row {
-                        @if may_operate(ctx) { (main_operation_button(ctx, guest)) }
+                    td { @if ctx.offers_actions() { .row {
+                        (main_operation_button(ctx, guest))
                         @if guest.node.is_some() {
                             a.b href={ (GUESTS_PATH) "/" (guest.name) "?show=screen" } { "Screen" }
                         }
@@ -145,7 +140,7 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
             @if let Some(pending_changes) = &guest.awaits { "From its next start on: " (pending_changes) ". " }
             a href={ "/s/" (name) } { "Why there, and what happened" }
         }
-        @if may_operate(ctx) { .row {
+        @if ctx.offers_actions() { .row {
             @if let Some(href) = move_href {
                 a.b href=(href) { "Move…" }
             }

@@ -39,7 +39,8 @@ pub enum PageUpdateMode {
 impl Page {
     pub fn new(title: &str, tab_url: &'static str, content: Markup) -> Self {
         Self {
-            title: title.to_owned(),
+            // The title of a browser tab is plain text.
+            title: title.replace('`', ""),
             announcement_key: title.to_owned(),
             tab_url,
             content,

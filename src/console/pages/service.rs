@@ -31,7 +31,7 @@ pub fn service_page(
     let likely_cause_word = if row.wrong { failure_details.and_then(FailureDetails::likely_cause_word) } else { None };
     let details = html! {
         p { (row.what) @if let Some(verdict) = notable_verdict { ": " (render_backticks_as_code(&verdict.reason)) } }
-        @if ctx.may_act { .row { (action_buttons(ctx, row)) } }
+        @if ctx.offers_actions() { .row { (action_buttons(ctx, row)) } }
     };
     let events = history.deltas().iter().flat_map(|delta| &delta.events).rev();
     let events =

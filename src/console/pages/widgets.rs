@@ -49,13 +49,19 @@ pub struct PageContext<'a> {
 }
 
 impl PageContext<'_> {
-    /// A link to the form of an operation. A read-only session sees the equivalent shell command instead.
+    /// Whether the page offers actions. Without a quorum, every one of them would be refused.
+    pub fn offers_actions(self) -> bool {
+        self.may_act && self.cached_status.status.leader.is_some()
+    }
+
+    /// A link to the form of an operation. A read-only session sees the equivalent shell command instead. Without a
+    /// quorum there is neither.
     pub fn operation_link(self, class: &str, operation: Operation) -> Markup {
         let (label, command) = button_label_and_cli_command(&operation);
         html! {
-            @if self.may_act {
+            @if self.offers_actions() {
                 a class=(class) href=(ConsoleAction::Operate(operation).link()) { (label) "…" }
-            } @else {
+            } @else if self.cached_status.status.leader.is_some() {
                 code.cmd { (command) }
             }
         }
@@ -123,7 +129,7 @@ pub fn section(title: &str, subtitle: Markup, body: Markup) -> Markup {
 
 /// Renders the heading of a page: an icon, a title that states the main result, and details below it.
 pub fn page_header_with_icon(icon_name: &str, title: &str, details: Markup) -> Markup {
-    html! { header.verdict { (icon(icon_name)) h1 { (title) } (details) } }
+    html! { header.verdict { (icon(icon_name)) h1 { (render_backticks_as_code(title)) } (details) } }
 }
 
 /// Says how many items of a list are not shown.

@@ -26,7 +26,7 @@ use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::transport::secrets::GitServerSecretError;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
-    FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, PushRequest, PushView, ShimCall,
+    FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, PushRequest, PushView, RevertRequest, ShimCall,
     ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
 use hafen_api::{Access, ApiError, ApiListener, Caller, UnreplicatedLocalState, Webhooks};
@@ -229,6 +229,10 @@ impl DeployBackend for ViewerBackend {
     }
 
     async fn edit(&self, _: EditRequest, _: Caller) -> BackendResult<EditOutcome> {
+        forbidden()
+    }
+
+    async fn revert(&self, _: RevertRequest, _: Caller) -> BackendResult<EditOutcome> {
         forbidden()
     }
 }

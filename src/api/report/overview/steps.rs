@@ -149,6 +149,7 @@ fn edit_step_at(resource: &str, origin: &Origin) -> StepView {
         result: format!("Opens {}. You see the plan before it counts", origin.file),
         command: "git push".into(),
         operation: None,
+        action: None,
         at: Some(origin.to_string()),
     }
 }
