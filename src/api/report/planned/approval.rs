@@ -52,7 +52,7 @@ mod tests {
         cluster.add_claim("wiki@n2", Phase::Starting, Role::Started);
         assert_ne!(ids_of_edit(&cluster).0, first_plan_id);
         assert_eq!(ids_of_edit(&cluster).1, approval);
-        cluster.add_failure("wiki@n2", FailureKind::Start);
+        cluster.add_failure("wiki@n2", FailureKind::Failed);
         cluster.add_history("wiki@n2", 1);
         assert_eq!(ids_of_edit(&cluster).1, approval);
 
