@@ -20,6 +20,11 @@ pub struct Browser<'a> {
 
 impl<'a> Browser<'a> {
     pub fn new(lab: &'a Lab) -> Self {
+        Self::with_arguments(lab, &[])
+    }
+
+    /// Starts Chromium with further command-line arguments.
+    pub fn with_arguments(lab: &'a Lab, extra_args: &[&str]) -> Self {
         let home = lab.dir().display();
         let driver = lab.client_spawn(&format!("env HOME={home} TMPDIR={home} chromedriver --port={WEBDRIVER_PORT}"));
         let mut browser = Self { lab, driver, session: String::new() };
@@ -34,6 +39,7 @@ impl<'a> Browser<'a> {
             "--no-proxy-server",
             "--window-size=1440,1000",
         ];
+        let args = [&args[..], extra_args].concat();
         let capabilities = json!({ "acceptInsecureCerts": true, "goog:chromeOptions": { "args": args } });
         let new_session = browser.call("", json!({ "capabilities": { "alwaysMatch": capabilities } }));
         browser.session = format!("/{}", new_session["sessionId"].as_str().expect("a session has an id"));
@@ -108,6 +114,35 @@ impl<'a> Browser<'a> {
     pub fn open(&self, url: &str) {
         self.run("addEventListener('beforeunload', event => event.stopImmediatePropagation(), true)");
         self.call("/url", json!({ "url": self.run(&format!("return new URL({url:?}, location).href")) }));
+    }
+
+    /// Opens the current page in this many further windows, which are all visible. Runs `check_window` in each, then
+    /// `check_all` in the first one, and closes them.
+    pub fn with_more_windows(&self, count: usize, check_window: impl Fn(), check_all: impl FnOnce()) {
+        let url = self.run("return location.href");
+        let first_window = self.devtools("Target.getTargetInfo", json!({}))["targetInfo"]["targetId"].take();
+        let mut windows = Vec::new();
+        for _ in 0..count {
+            let window = self.call("/window/new", json!({ "type": "window" }))["handle"].take();
+            self.call("/window", json!({ "handle": window }));
+            self.call("/url", json!({ "url": url }));
+            assert_eq!(self.run("return document.hidden"), false);
+            check_window();
+            windows.push(window);
+        }
+        self.call("/window", json!({ "handle": first_window }));
+        check_all();
+        for window in windows {
+            self.devtools("Target.closeTarget", json!({ "targetId": window }));
+        }
+    }
+
+    /// Clicks an element in the first frame of the page.
+    #[track_caller]
+    pub fn click_in_frame(&self, selector: &str) {
+        self.call("/frame", json!({ "id": 0 }));
+        self.click(selector);
+        self.call("/frame/parent", json!({}));
     }
 
     #[track_caller]

@@ -168,6 +168,9 @@ fn a_running_domain_is_taken_over_and_a_browser_has_its_screen() {
         "frame.querySelector('canvas').getContext('2d').getImageData(0, 0, 720, 32).data.some((part, at) => at % 4 < 3 && part > 99)",
     );
     browser.check_accessibility("machine");
+    browser.click_in_frame("#full");
+    wait_for_script("frame.fullscreenElement");
+    browser.run("return document.exitFullscreen()");
     browser.click("a[href$=serial]");
     wait_for_script("frame?.querySelector('.xterm-rows')?.textContent.includes('W ')");
     assert_contains(&cluster.events("n2"), "opened the screen of wiki");
@@ -182,9 +185,9 @@ fn a_running_domain_is_taken_over_and_a_browser_has_its_screen() {
         "only reads",
     );
 
-    browser.open("/");
-    browser.drag("[data-moves=wiki] .c a", "[data-moves=wiki] .c:empty");
-    submit_form_with_reason(&browser, "Move wiki");
+    browser.click("main a[href*='operation=move']");
+    submit_form_with_reason(&browser, "wiki");
+    assert_eq!(browser.run("return location.pathname + location.search"), "/machines/wiki?show=serial");
     cluster.lab.wait_until(WAIT_TIMEOUT, "it has moved", || hosts.wait_for_host("wiki") != host);
     assert_eq!(hosts.wait_for_boot_id("wiki"), boot);
     for (operation, title, expected_state) in [("stop", "Stop wiki", "stopped"), ("start", "Start wiki", "running")] {
