@@ -122,7 +122,7 @@ pub fn ends_overrides_of_the_command_line(console: &Console<'_>) {
     console.act(".notes", "unmove");
     wait_for_overrides(console, &[]);
 
-    console.cluster.hafen("n1", "suspend").ok();
+    console.cluster.hafen("n1", "suspend --reason test").ok();
     console.act(".notes", "resume");
     wait_for_overrides(console, &[]);
     console.act(".said", "suspend");
