@@ -171,20 +171,42 @@ impl OperationPredictor<'_> {
             .overrides
             .retain(|_, override_| !(override_.scope == scope && matches!(override_.kind, OverrideKind::Move { .. })));
         hafen_whatif::mark_replicas_in_sync(state);
+        self.clear_promotion_scores_of_stopped_replicas(state, &members);
         let next_assignment = plan::assign(&self.spec, state);
-        let leaving_member = members
-            .iter()
-            .find(|member| !self.moved_instances(&next_assignment, member).any(|(_, node)| node == destination));
-        let Some(member) = leaving_member else { return Ok(()) };
+        let leaves = |assignment: &ProposedAssignment, member: &ResourceId| {
+            !self.moved_instances(assignment, member).any(|(_, node)| node == destination)
+        };
+        let Some(member) = members.iter().find(|member| leaves(&next_assignment, member)) else { return Ok(()) };
+        // Of the nodes of a clone, name the one that gains an instance.
         let preferred_node = self
             .moved_instances(&next_assignment, member)
-            .next()
+            .min_by_key(|(_, node)| state.claims_of(member).any(|(key, _)| &key.node == *node))
             .map_or("no node".to_owned(), |(_, node)| node.to_string());
-        let message =
-            format!("{resource} would not stay on {destination}: the manifests prefer {preferred_node} for {member}");
+        let spec_without_constraints =
+            Spec { locations: Default::default(), colocations: Default::default(), ..Spec::clone(&self.spec) };
+        let cause = if leaves(&plan::assign(&spec_without_constraints, state), member) {
+            format!("{preferred_node} has a higher score for {member}")
+        } else {
+            format!("the manifests prefer {preferred_node} for {member}")
+        };
+        let message = format!("{resource} would not stay on {destination}: {cause}");
         Err(unsafe_operation_error(message)
             .hint(format!("`hafen move {resource} --to {destination} --until 2h` keeps it there for that time"))
             .hint(format!("`hafen why {member}` shows what prefers {preferred_node}")))
+    }
+
+    /// An agent deletes its promotion score when it stops, and a dry run does not. The stale score would attract the
+    /// replica back to its previous node.
+    fn clear_promotion_scores_of_stopped_replicas(&self, state: &mut State, members: &[&ResourceId]) {
+        for &member in members {
+            for (key, _) in self.current_state.claims_of(member) {
+                let still_runs = state.claims_of(member).any(|(other, _)| other.node == key.node);
+                if !still_runs && let Some(node) = state.nodes.get_mut(&key.node) {
+                    node.attributes.remove(&plan::promotion_attribute_name(member, None));
+                    node.attributes.remove(&plan::promotion_attribute_name(member, key.instance.number));
+                }
+            }
+        }
     }
 
     /// Explains why a move would not reach its node.

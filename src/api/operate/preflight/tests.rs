@@ -225,6 +225,18 @@ fn a_ban_that_would_leave_a_resource_unplaced_is_refused() {
     assert!(prepare_operation(&cluster, ban_from_n1()).is_ok());
 }
 
+#[test]
+fn a_replica_may_move_to_a_node_without_a_promotion_score() {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    let pair = cluster.add_resources(&["db"]).add_clone("pair", "db");
+    pair.max = Some(2);
+    pair.promotable = Some(hafen_model::Promotable { max: 1, per_node: 1 });
+    cluster.add_promoted("db:0@n1").add_running(&["db:1@n3"]);
+    let score_attribute = hafen_plan::promotion_attribute_name(&"db".into(), None);
+    cluster.set_attribute("n1", &score_attribute, "10000").set_attribute("n3", &score_attribute, "5000");
+    move_to(&cluster, "pair", "n2").expect("nothing in the manifests prefers another node");
+}
+
 /// Without this refusal `hafen move` would report success, and the manifests would move the resource back at once.
 #[test]
 fn a_move_that_the_manifests_would_reverse_is_refused_unless_it_expires() {
