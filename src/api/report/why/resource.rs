@@ -5,7 +5,7 @@ use crate::report::text::resource_of;
 use crate::report::verdicts::{verdict_view, verdict_views};
 use crate::types::{Contribution, Otherwise, OtherwiseChange, WhyInstance, WhyView};
 use hafen_model::text::suggest;
-use hafen_model::{InstanceId, NodeId, ResourceId, Spec};
+use hafen_model::{InstanceId, NodeId, ResourceId, Score, Spec};
 use hafen_plan::{self as plan, Explanation, Graph, ScoreContribution, SearchCoverage, SuggestedChange};
 use hafen_state::State;
 use std::cmp::Reverse;
@@ -127,7 +127,11 @@ fn score_rows_of_nodes(explanation: &Explanation, why_not_node: Option<&NodeId>)
 /// One output row for each part of a node's score, followed by indented rows that explain the part.
 fn score_contribution_rows(node: &NodeId, contributions: &[ScoreContribution]) -> Vec<Contribution> {
     let mut rows = Vec::new();
-    for contribution in contributions {
+    for (index, contribution) in contributions.iter().enumerate() {
+        // The planner may apply one rule several times. Other scores then add up, but a second ban says nothing new.
+        if contribution.score == Score::NEVER && contributions[..index].contains(contribution) {
+            continue;
+        }
         rows.push(score_contribution_row(node, contribution, ""));
         for cause in &contribution.causes {
             rows.push(score_contribution_row(node, cause, "  "));
