@@ -1,7 +1,7 @@
 //! What a node remembers of the last 30 days: the events, and what ran where. This module does no I/O.
 
 use super::redaction::redacted_event;
-use crate::types::{MapView, Marks, OverviewView};
+use crate::types::{MapNode, MapView, Marks, OverviewView};
 use crate::{ApiError, ErrorCode};
 use hafen_state::Event;
 use serde::{Deserialize, Serialize};
@@ -142,10 +142,10 @@ impl History {
         for delta in self.deltas.range(..=position) {
             delta.apply_to(&mut resource_statuses);
         }
-        // The history does not record which nodes were lost, nor how much of their capacity was in use.
+        // The history does not record which nodes were lost, drained or in maintenance, nor how much of their
+        // capacity was in use.
         for node in &mut current_map.nodes {
-            node.lost = false;
-            node.capacity = None;
+            *node = MapNode { name: node.name.clone(), rack: node.rack.clone(), ..MapNode::default() };
         }
         let delta = &self.deltas[position];
         let headline = delta.events.last().map(|event| event.text.clone()).unwrap_or_default();

@@ -14,3 +14,5 @@ pub mod status;
 pub mod text;
 pub mod verdicts;
 pub mod why;
+
+pub use problems::causes::is_lost;

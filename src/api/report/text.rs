@@ -83,6 +83,7 @@ pub fn actions_with_time_estimates(plan: &PlanView) -> Vec<TimedAction> {
             does: action_phrase(action),
             begins_ms: start_estimate.ms,
             ends: end_estimate,
+            after: action.after.clone(),
         });
     }
     actions
@@ -173,7 +174,7 @@ pub fn button_label_and_cli_command(operation: &Operation) -> (String, String) {
         }
         Operation::Rollback => ("Go back to the last good commit".into(), "rollback".into()),
         Operation::ConfirmOff { node, .. } => {
-            (format!("State that {node} is off"), format!("fence confirm {node} --reason 'unplugged it'"))
+            (format!("Confirm that {node} is off"), format!("fence confirm {node} --reason 'unplugged it'"))
         }
         Operation::DestroyDisk { disk } => (format!("Destroy {disk}"), format!("vm disk destroy {disk}")),
         Operation::AcceptDisk { disk, node } => {

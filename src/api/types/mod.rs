@@ -42,7 +42,7 @@ pub use history::{HistoryCommit, HistoryView, SignatureState, SignatureView, Sta
 pub use logs::{LogLine, LogsView, ResourceLog};
 pub use overview::{
     CapacityView, LossAnswer, LossesView, MapNode, MapRow, MapView, Mark, Marks, OverviewView, ProblemView, StepAction,
-    StepView, TimedAction,
+    StepView, TimedAction, UnmanagedReason,
 };
 pub use plan::{
     CheckView, Contribution, EstimateBasis, EstimateView, FailOn, FileChange, Impact, Otherwise, OtherwiseChange,

@@ -97,6 +97,9 @@ pub struct TimedAction {
     pub does: String,
     pub begins_ms: u64,
     pub ends: EstimateView,
+    /// The positions of the earlier actions that must end before this one begins.
+    #[serde(default)]
+    pub after: Vec<u32>,
 }
 
 /// A table of what runs where, with a row for each resource and a column for each node.
@@ -117,6 +120,9 @@ impl MapView {
             row.marks = marks.remove(&row.name).unwrap_or_default();
             row.note = None;
             row.wrong = false;
+            row.stopped = false;
+            row.unmanaged = None;
+            row.failed_ms.clear();
         }
         for (name, marks) in marks {
             self.rows.push(MapRow {
@@ -141,6 +147,15 @@ pub struct MapNode {
     pub rack: Option<String>,
     /// Of the node's capacities (such as CPU or memory), the one with the highest utilization.
     pub capacity: Option<CapacityView>,
+    /// All capacities of the node, sorted by name.
+    #[serde(default)]
+    pub capacities: Vec<CapacityView>,
+    /// Whether the node is drained, or is being drained.
+    #[serde(default)]
+    pub drained: bool,
+    /// Whether everything on the node is in maintenance.
+    #[serde(default)]
+    pub maintenance: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -171,6 +186,36 @@ pub struct MapRow {
     pub note: Option<String>,
     /// Whether this resource causes one of the cluster's problems.
     pub wrong: bool,
+    /// The manifest file that defines `movesWith`.
+    #[serde(default)]
+    pub file: Option<String>,
+    /// Whether the resource belongs to a promotable clone.
+    #[serde(default)]
+    pub promotable: bool,
+    /// Whether the resource does not run and is not meant to run.
+    #[serde(default)]
+    pub stopped: bool,
+    /// Why hafen does not manage the resource. The maintenance of a node is a field of that node.
+    #[serde(default)]
+    pub unmanaged: Option<UnmanagedReason>,
+    /// When the resource failed last, for each node on which a failure is still recorded.
+    #[serde(default)]
+    pub failed_ms: BTreeMap<String, u64>,
+}
+
+impl MapRow {
+    /// Whether the resource provides its service. A promotable resource needs a promoted instance for that.
+    pub fn is_up(&self) -> bool {
+        self.marks.values().any(|mark| if self.promotable { *mark == Mark::Promoted } else { mark.serves() })
+    }
+}
+
+/// Why hafen does not start, stop or recover a resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum UnmanagedReason {
+    Maintenance,
+    /// The manifest says `managed: false`.
+    Manifest,
 }
 
 /// The status of one resource on each node, keyed by node name.

@@ -76,11 +76,15 @@ pub struct PredictedOutage {
     /// How long the outage lasts. None: the instance does not come back.
     #[serde(rename = "lasts")]
     pub duration: Option<TimeEstimate>,
+    /// How long the instance still runs after the beginning of the plan.
+    #[serde(skip)]
+    pub begins_after: TimeEstimate,
 }
 
 impl PredictedOutage {
-    fn new(key: &ClaimKey, role: Role, duration: Option<TimeEstimate>) -> Self {
-        Self { instance: key.instance.clone(), node: key.node.clone(), role, duration }
+    fn new(key: &ClaimKey, role: Role, begins_at: TimelinePoint, duration: Option<TimeEstimate>) -> Self {
+        let begins_after = begins_at.since(TimelinePoint::default());
+        Self { instance: key.instance.clone(), node: key.node.clone(), role, duration, begins_after }
     }
 }
 
@@ -174,7 +178,8 @@ impl Timeline {
                     continue;
                 };
                 let promotions = resource_steps.iter().copied().filter(|step| step.kind == StepKind::Promote);
-                outages.push(PredictedOutage::new(key, claim.role, time_until_next_step_ends(demoted_at, promotions)));
+                let duration = time_until_next_step_ends(demoted_at, promotions);
+                outages.push(PredictedOutage::new(key, claim.role, demoted_at, duration));
                 continue;
             }
             let Some(down_at) = down_at else { continue };
@@ -187,7 +192,7 @@ impl Timeline {
             let runs_elsewhere = claims.any(|(other, _)| other != key && other.instance == key.instance);
             // If the instance also runs on another node, stopping it on this one is no outage.
             if duration.is_some() || !runs_elsewhere {
-                outages.push(PredictedOutage::new(key, claim.role, duration));
+                outages.push(PredictedOutage::new(key, claim.role, down_at, duration));
             }
         }
         outages

@@ -1,17 +1,17 @@
 //! Simulates the loss of each single node, rack, link and fencing device, as `hafen simulate` does. The results are
 //! cached until the cluster changes.
 
-use super::map::resource_statuses_by_node;
+use super::map::{resource_statuses_by_node, start_orderings};
 use crate::report::planned::estimate_view;
 use crate::report::planned::simulation::unplaced_view;
 use crate::report::text::{describe_downtime, join_names_with_verb};
 use crate::types::{EstimateView, LackView, LossAnswer, LossesView, Mark, Marks, compat};
 use hafen_model::scenario::ScenarioFault;
-use hafen_model::{Digest, MonitorResult, Spec};
-use hafen_plan::PredictedOutage;
+use hafen_model::{Digest, MonitorResult, Role, Spec};
+use hafen_plan::{PredictedOutage, TimeEstimate};
 use hafen_state::State;
 use hafen_whatif::{FaultSimulation, single_component_losses};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Caches what would happen if one node, rack, link or fencing device were lost.
 #[derive(Default)]
@@ -107,17 +107,19 @@ fn simulate_component_failure(
     loss.nodes.extend(result.connectivity.cut_off.iter().map(ToString::to_string));
 
     let mut statuses_after_failure = resource_statuses_by_node(simulation.state());
+    let mut interrupted_resources = BTreeMap::new();
     for (resource, statuses_before) in resource_statuses_by_node(state) {
         let statuses_after = statuses_after_failure.remove(&resource).unwrap_or_default();
         let resource_outages: Vec<&PredictedOutage> =
             outages.iter().filter(|outage| outage.instance.resource.as_str() == resource).collect();
         if is_service_interrupted(&statuses_before, &statuses_after, &resource_outages) {
-            loss.outages.insert(resource.clone(), outage_duration(spec, &resource_outages));
+            interrupted_resources.insert(resource.clone(), resource_outages);
         }
         if statuses_after != statuses_before {
             loss.marks.insert(resource, mark_vacated_nodes_gone(statuses_before, statuses_after));
         }
     }
+    loss.outages = outage_durations(spec, &interrupted_resources);
     loss.answer = describe_worst_consequence(&loss);
     loss
 }
@@ -137,12 +139,35 @@ fn is_service_interrupted(statuses_before: &Marks, statuses_after: &Marks, outag
     statuses_after.values().any(|mark| *mark == active_status)
 }
 
-/// The longest of the outages, plus the time that the cluster needs to detect a failed node. None if no outage has a
-/// known duration.
-fn outage_duration(spec: &Spec, outages: &[&PredictedOutage]) -> Option<EstimateView> {
-    let mut duration = estimate_view(outages.iter().filter_map(|outage| outage.duration).max()?);
-    duration.ms += spec.cluster.detection.suspect_after.as_millis() as u64;
-    Some(duration)
+/// How long each of the interrupted resources is down, including the time that the cluster needs to detect a failed
+/// node. None if none of its outages has a known duration.
+fn outage_durations(
+    spec: &Spec,
+    interrupted_resources: &BTreeMap<String, Vec<&PredictedOutage>>,
+) -> BTreeMap<String, Option<EstimateView>> {
+    let mut dependents = BTreeSet::new();
+    for ordering in start_orderings(spec) {
+        if interrupted_resources.contains_key(ordering.first.as_str()) {
+            dependents.insert(ordering.then.as_str());
+        }
+    }
+    let detection = TimeEstimate { ms: spec.cluster.detection.suspect_after.as_millis() as u64, ..Default::default() };
+    let mut durations = BTreeMap::new();
+    for (resource, outages) in interrupted_resources {
+        // A promotable resource is back with its primary, however long a new replica takes.
+        let loses_primary = outages.iter().any(|outage| outage.role == Role::Promoted);
+        let mut longest = None;
+        for outage in outages.iter().filter(|outage| !loses_primary || outage.role == Role::Promoted) {
+            let Some(mut duration) = outage.duration else { continue };
+            // A dependent is stopped only after the fencing, but it lacks what it needs from the moment of the failure.
+            if dependents.contains(resource.as_str()) {
+                duration = duration.plus(outage.begins_after);
+            }
+            longest = longest.max(Some(duration));
+        }
+        durations.insert(resource.clone(), longest.map(|duration| estimate_view(duration.plus(detection))));
+    }
+    durations
 }
 
 /// Returns the status per node after a loss (`statuses_after`), with `Mark::Gone` added for each node on which the
@@ -174,4 +199,22 @@ fn describe_worst_consequence(loss: &LossAnswer) -> String {
         }
     }
     describe_downtime(loss.outages.keys(), loss.longest()).unwrap_or_else(|| "nothing stops".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::state_with_target;
+    use hafen_state::testing::TestCluster;
+
+    #[test]
+    fn a_service_is_down_for_longer_than_what_it_waits_for() {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["db", "app"]).add_running(&["db@n1", "app@n2"]).add_order("db", "app");
+        let state = state_with_target(&cluster);
+        let faults = [ScenarioFault::NodeDown("n1".into())];
+        let loss = simulate_component_failure(&cluster.spec, &state, "node n1".into(), &faults);
+        let [db, app] = ["db", "app"].map(|name| loss.outages[name].expect("it comes back").ms);
+        assert!(app > db, "{:?}", loss.outages);
+    }
 }

@@ -3,8 +3,10 @@
 
 use crate::report::problems::causes::is_lost;
 use crate::report::text::resource_of;
-use crate::types::{CapacityView, HeldUp, MapNode, MapRow, MapView, Mark, Marks, ResourceView, StatusView, Verdict};
-use hafen_model::{AgentRef, NodeId, Resource, ResourceId, Role, Spec};
+use crate::types::{
+    CapacityView, HeldUp, MapNode, MapRow, MapView, Mark, Marks, ResourceView, StatusView, UnmanagedReason, Verdict,
+};
+use hafen_model::{AgentRef, Kind, NodeId, Resource, ResourceId, Role, Spec};
 use hafen_state::{Claim, Membership, Phase, State};
 use petgraph::graph::DiGraph;
 use petgraph::visit::DfsPostOrder;
@@ -64,14 +66,19 @@ pub fn placement_table_view(state: &State, status: &StatusView) -> MapView {
     let Some(spec) = state.spec() else { return MapView::default() };
     let mut nodes = Vec::new();
     for name in spec.resource_nodes() {
+        let capacities = node_capacities(spec, state, name);
         nodes.push(MapNode {
             name: name.to_string(),
             lost: status.nodes.iter().any(|node| node.name == name.as_str() && is_lost(node)),
             rack: spec.nodes[name].labels.get("rack").cloned(),
-            capacity: most_utilized_capacity(spec, state, name),
+            capacity: most_utilized_capacity(&capacities),
+            capacities,
+            drained: state.drain_override(name).is_some(),
+            maintenance: state.is_node_in_maintenance(name),
         });
     }
     let mut map = MapView { nodes, rows: resource_rows_in_start_order(spec) }.with(resource_statuses_by_node(state));
+    add_maintenance_and_failure_times(spec, state, &mut map);
 
     // The status lists the most urgent instance of a resource first.
     let mut most_urgent_instances: BTreeMap<&str, &ResourceView> = BTreeMap::new();
@@ -83,9 +90,30 @@ pub fn placement_table_view(state: &State, status: &StatusView) -> MapView {
         if instance.verdict.held_up == HeldUp::NoQuorum {
             row.marks.insert(status.node.clone(), Mark::Gone);
         }
+        row.stopped = instance.is_settled() && !row.marks.values().any(|mark| mark.serves());
         row.note = resource_status_note(instance, &row.marks);
     }
     map
+}
+
+fn add_maintenance_and_failure_times(spec: &Spec, state: &State, map: &mut MapView) {
+    let mut failure_times: BTreeMap<&str, BTreeMap<String, u64>> = BTreeMap::new();
+    for (key, history) in state.history.iter().filter(|(_, history)| history.fail_count > 0) {
+        let times = failure_times.entry(key.instance.resource.as_str()).or_default();
+        let latest_ms = times.entry(key.node.to_string()).or_default();
+        *latest_ms = history.last_failure_ms.max(*latest_ms);
+    }
+    // On a node that is not in maintenance, a resource can only be unmanaged for a reason of its own.
+    let managed_node = map.nodes.iter().find(|node| !node.maintenance).map(|node| NodeId::new(node.name.as_str()));
+    for row in &mut map.rows {
+        row.failed_ms = failure_times.remove(row.name.as_str()).unwrap_or_default();
+        let name = ResourceId::new(row.name.as_str());
+        if spec.resources.get(&name).is_some_and(|resource| !resource.managed) {
+            row.unmanaged = Some(UnmanagedReason::Manifest);
+        } else if managed_node.as_ref().is_some_and(|node| state.is_unmanaged_on(&name, node)) {
+            row.unmanaged = Some(UnmanagedReason::Maintenance);
+        }
+    }
 }
 
 /// A short note for the row of a resource that is not in its desired state, such as "has failed". None if the resource
@@ -104,7 +132,12 @@ fn resource_status_note(instance: &ResourceView, marks: &Marks) -> Option<String
 }
 
 /// Of the node's capacities (such as CPU or memory), the one with the highest utilization.
-fn most_utilized_capacity(spec: &Spec, state: &State, node: &NodeId) -> Option<CapacityView> {
+fn most_utilized_capacity(capacities: &[CapacityView]) -> Option<CapacityView> {
+    capacities.iter().max_by_key(|capacity| i128::from(capacity.used) * 1_000 / i128::from(capacity.of)).cloned()
+}
+
+/// The node's capacities, each with the amount that its resources have reserved.
+fn node_capacities(spec: &Spec, state: &State, node: &NodeId) -> Vec<CapacityView> {
     let mut capacities = Vec::new();
     for (name, &total) in spec.nodes[node].capacity.iter().filter(|(_, total)| **total > 0) {
         let mut used_amount: i64 = 0;
@@ -117,7 +150,7 @@ fn most_utilized_capacity(spec: &Spec, state: &State, node: &NodeId) -> Option<C
         }
         capacities.push(CapacityView { name: name.clone(), used: used_amount, of: total });
     }
-    capacities.into_iter().max_by_key(|capacity| i128::from(capacity.used) * 1_000 / i128::from(capacity.of))
+    capacities
 }
 
 /// One row of the placement table for each resource, in start order and with empty cells. The members of a group stay
@@ -133,12 +166,16 @@ fn resource_rows_in_start_order(spec: &Spec) -> Vec<MapRow> {
 
     let mut rows = Vec::new();
     for top_level in top_level_resources_in_start_order(spec, &orderings) {
+        let kinds = [Kind::Resource, Kind::Group, Kind::Clone];
+        let origin = kinds.into_iter().find_map(|kind| spec.origin(kind, top_level.as_str()));
         for name in spec.primitives_of(top_level) {
             let mut row = MapRow {
                 name: name.to_string(),
                 moves_with: top_level.to_string(),
                 what: spec.resources.get(name).map(describe_resource).unwrap_or_default(),
                 after: predecessors.remove(name).unwrap_or_default(),
+                file: origin.map(|origin| origin.file.clone()),
+                promotable: spec.clones.get(top_level).is_some_and(|clone| clone.promotable.is_some()),
                 ..MapRow::default()
             };
             if let Some(service) = template_variables.services.get(name)
@@ -153,14 +190,14 @@ fn resource_rows_in_start_order(spec: &Spec) -> Vec<MapRow> {
 }
 
 /// Two resources of which one starts directly before the other.
-struct StartOrdering<'a> {
-    first: &'a ResourceId,
-    then: &'a ResourceId,
+pub(super) struct StartOrdering<'a> {
+    pub first: &'a ResourceId,
+    pub then: &'a ResourceId,
 }
 
 /// All pairs of resources in which one starts before the other: first the consecutive members of groups, then the pairs
 /// from Order documents.
-fn start_orderings(spec: &Spec) -> Vec<StartOrdering<'_>> {
+pub(super) fn start_orderings(spec: &Spec) -> Vec<StartOrdering<'_>> {
     let mut orderings = Vec::new();
     for group in spec.groups.values() {
         for (first, then) in group.members.iter().zip(group.members.iter().skip(1)) {
