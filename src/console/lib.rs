@@ -82,6 +82,8 @@ pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
         .route("/machines/{name}", get(live::live_page::<B>))
         .route("/", get(live::live_page::<B>))
         .route("/s/{name}", get(live::live_page::<B>))
+        .route("/n/{name}", get(live::live_page::<B>))
+        .route("/events", get(live::live_page::<B>))
         .route("/what-if", get(live::live_page::<B>))
         .route("/go", get(live::redirect_to_search_result::<B>))
         .route("/live", get(live::event_stream::<B>))

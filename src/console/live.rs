@@ -1,12 +1,12 @@
 //! Serves the pages that show the live state of the cluster, and streams a new version of a page whenever it changes.
 
-use super::pages::{cluster, guests, service, what_if};
+use super::pages::{cluster, events, group, guests, node, search, service, what_if};
 use super::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, parse_form};
 use crate::{auth, pages};
 
 use crate::pages::failure_details::{FailureDetails, ManifestExcerpt};
 use crate::pages::layout::{self, Page, PageUpdateMode};
-use crate::pages::widgets::{PageContext, PageQuery, link};
+use crate::pages::widgets::{PageContext, PageQuery};
 use axum::Extension;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
@@ -82,13 +82,7 @@ pub async fn redirect_to_search_result<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Query(SearchQuery { name }): Query<SearchQuery>,
 ) -> PageResult {
-    let state = console.backend.state();
-    let name = name.trim();
-    let location = if state.nodes.contains_key(name) {
-        link("/", &[("node", name)])
-    } else {
-        format!("/s/{}", operate::resolve_resource(&state, name)?)
-    };
+    let location = search::result_url(&*console.current_status().await?, &name)?;
     Ok(Redirect::to(&location).into_response())
 }
 
@@ -99,6 +93,13 @@ impl<B: ConsoleBackend> WebConsole<B> {
         let ctx = PageContext { cached_status, query: &query, may_act };
         if let Some(name) = uri.path().strip_prefix("/s/") {
             return self.render_service(ctx, name).await;
+        }
+        if let Some(name) = uri.path().strip_prefix(node::NODE_PATH_PREFIX) {
+            return self.with_all_events(|events| node::node_page(ctx, name, events));
+        }
+        if uri.path() == events::EVENTS_PATH {
+            let event_query = parse_form(uri.query().unwrap_or_default())?;
+            return Ok(self.with_all_events(|events| events::event_log_page(ctx, &event_query, events)));
         }
         if let Some(path_suffix) = uri.path().strip_prefix(guests::GUESTS_PATH) {
             let Some(name) = path_suffix.strip_prefix('/') else { return Ok(guests::guest_list_page(ctx)) };
@@ -117,13 +118,22 @@ impl<B: ConsoleBackend> WebConsole<B> {
         Ok(self.render_cluster(ctx).await)
     }
 
-    /// Renders the page of a resource. A group or a clone is represented by its last member.
+    /// Passes all events that this node remembers to `render`, the newest first.
+    fn with_all_events<T>(&self, render: impl FnOnce(&mut dyn Iterator<Item = &hafen_state::Event>) -> T) -> T {
+        let newest_events = self.backend.events().newest(cluster::MAX_EVENTS_LOADED_PER_PAGE);
+        let history = self.backend.events().history();
+        render(&mut events::newest_first(&history, &newest_events))
+    }
+
+    /// Renders the page of a resource, group or clone.
     async fn render_service(&self, ctx: PageContext<'_>, name: &str) -> Result<Page, ApiError> {
         let state = &ctx.cached_status.state;
         let resource = operate::resolve_resource(state, name)?;
-        let member = state.spec().and_then(|spec| spec.primitives_of(&resource).pop()).unwrap_or(&resource);
-        let explanation = self.backend.why(member.clone(), None).await?;
-        let failure_details = self.load_failure_details(ctx, member.as_str()).await;
+        let explanation = self.backend.why(resource.clone(), None).await?;
+        if ctx.cached_status.status.groups.iter().any(|group| group.name == name) {
+            return Ok(self.with_all_events(|events| group::group_page(ctx, &explanation, events)));
+        }
+        let failure_details = self.load_failure_details(ctx, resource.as_str()).await;
         Ok(service::service_page(ctx, &explanation, failure_details.as_ref(), &self.backend.events().history()))
     }
 
@@ -247,7 +257,8 @@ pub async fn event_stream<B: ConsoleBackend>(
 
 fn is_live_page(uri: &Uri) -> bool {
     let path = uri.path();
-    path == "/" || path == "/what-if" || path.starts_with("/s/") || path.starts_with(guests::GUESTS_PATH)
+    ["/", "/what-if", events::EVENTS_PATH].contains(&path)
+        || ["/s/", node::NODE_PATH_PREFIX, guests::GUESTS_PATH].iter().any(|prefix| path.starts_with(prefix))
 }
 
 /// An event that replaces one element of the page.

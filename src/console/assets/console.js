@@ -178,13 +178,29 @@ onEvent('keydown', '#map tbody tr', (event, row) => {
   } else if (activeMove && ['Enter', 'Escape'].includes(event.key)) {
     endMove(event.key === 'Enter')
   } else if (rowStep) {
-    const serviceLinks = findAll('#map tbody th a')
+    const serviceLinks = findAll('#map tbody th > a')
     serviceLinks[serviceLinks.indexOf(findOne('th a', row)) + rowStep]?.focus()
   } else {
     return
   }
   event.preventDefault()
 })
+
+// ---- The failover timeline. The server sends it when a step begins or ends. In between, the script moves the present.
+let failoverClock
+setInterval(() => {
+  const chart = findOne('#failover')
+  if (!chart || findOne('#stamp.old')) return
+  const [fromMs, nowMs, toMs] = ['fromMs', 'nowMs', 'toMs'].map(name => Number(chart.dataset[name]))
+  if (failoverClock?.nowMs !== nowMs) failoverClock = { nowMs, receivedAt: performance.now() }
+  const presentMs = nowMs + performance.now() - failoverClock.receivedAt
+  const percent = Math.min(100, 100 * (presentMs - fromMs) / (toMs - fromMs))
+  for (const line of findAll('.now', chart)) for (const end of ['x1', 'x2']) line.setAttribute(end, `${percent}%`)
+  for (const bar of findAll('.doing .did', chart)) {
+    const [x, fullWidth] = ['x', 'width'].map(name => parseFloat(bar.previousElementSibling.getAttribute(name)))
+    bar.setAttribute('width', `${Math.max(0, Math.min(fullWidth, percent - x))}%`)
+  }
+}, 250)
 
 // ---- History. The user drags the slider of the timeline, or steps from event to event with the arrow keys.
 async function previewPointInTime(url) {

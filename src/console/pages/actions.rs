@@ -171,9 +171,10 @@ fn first_node_with_status(row: &MapRow, wanted_status: Mark) -> Option<&String> 
     row.marks.iter().find(|(_, mark)| **mark == wanted_status).map(|(node, _)| node)
 }
 
-/// Whether `node` is not lost, and is an eligible node for the service in `row`.
+/// Whether `node` is available, and is an eligible node for the service in `row`.
 pub fn can_run_on(row: &MapRow, node: &MapNode) -> bool {
-    !node.lost && row.homes.as_ref().is_none_or(|eligible_nodes| eligible_nodes.contains(&node.name))
+    let is_available = !node.lost && !node.drained && !node.maintenance;
+    is_available && row.homes.as_ref().is_none_or(|eligible_nodes| eligible_nodes.contains(&node.name))
 }
 
 fn move_destinations<'a>(map: &'a MapView, row: &'a MapRow) -> impl Iterator<Item = &'a String> {

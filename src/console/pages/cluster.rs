@@ -5,21 +5,19 @@ use super::actions::step_url;
 use super::failure_details::FailureDetails;
 use super::layout::Page;
 use super::map::{MAX_COLUMNS_BEFORE_COLLAPSING, MAX_ROWS_BEFORE_COLLAPSING, PlacementTable, TrailingTableColumn};
-use super::timeline;
 use super::widgets::{
-    MAX_LIST_ITEMS_SHOWN, PageContext, PageQuery, format_time, hidden_item_count_note, icon, page_header_with_icon,
-    render_backticks_as_code, section,
+    MAX_LIST_ITEMS_SHOWN, PageContext, PageQuery, format_time, hidden_item_count_note, icon, node_url,
+    override_note, page_header_with_icon, render_backticks_as_code, section,
 };
+use super::{events, failover, timeline, what_if};
 use hafen_api::ApiError;
 use hafen_api::report::history::History;
-use hafen_api::report::overview::operation_that_ends_override;
 use hafen_api::report::status::summary_details;
 use hafen_api::report::text::{format_estimate, resource_of};
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{
     ClusterComponent, Health, LossesView, MapRow, MembershipView, Operation, OverviewView, ProblemView, TrialView,
 };
-use hafen_model::OverrideId;
 use hafen_state::Event;
 use maud::{Markup, html};
 
@@ -49,12 +47,11 @@ pub fn cluster_page(
         (headline(ctx))
         @if lacks_quorum { (no_quorum_advice(ctx)) } @else {
             (notes_below_headline(ctx))
+            @if overview.steps.is_empty() && !overview.under_way.is_empty() {
+                (failover::failover_timeline(ctx, events))
+            }
             .half {
-                @if !overview.steps.is_empty() {
-                    (suggested_steps_list(ctx))
-                } @else if !overview.under_way.is_empty() {
-                    (timeline::pending_actions(&overview.under_way))
-                }
+                @if !overview.steps.is_empty() { (suggested_steps_list(ctx)) }
                 @if let Some(details) = shown_failure_details {
                     @let likely_cause_word = details.likely_cause_word();
                     .stack {
@@ -71,6 +68,7 @@ pub fn cluster_page(
             .head { h2 { "As it was last known" } small { (status.node) " cannot know what runs now" } }
         }
         (PlacementTable { view: &overview.map, query: ctx.query, action_context, extra_column }.html())
+        (nodes_outside_placement_table(ctx))
         @if ctx.may_act && !lacks_quorum {
             p.key { (ctx.operation_link("", Operation::Maintenance { node: None, resource: None })) }
         }
@@ -79,12 +77,27 @@ pub fn cluster_page(
         top_section,
         placement_table,
         timeline::timeline(ctx, history, None),
-        timeline::event_list(ctx, events.iter().rev()),
+        html! {
+            @if let Some(losses) = losses { (what_if::next_failure_section(losses)) }
+            (events::recent_events(ctx, events.iter().rev(), &events::EventQuery::default()))
+        },
     );
     Page {
         announcement_key: overview.verdict_without_estimate.clone(),
         has_pending_results: losses.is_some_and(|losses| !losses.untried.is_empty()),
         ..Page::new(&overview.verdict, "/", content)
+    }
+}
+
+/// Links to the nodes that have no column in the placement table, such as witnesses.
+fn nodes_outside_placement_table(ctx: PageContext<'_>) -> Markup {
+    let CachedStatus { status, overview, .. } = ctx.cached_status;
+    let mut nodes = status.nodes.iter().collect::<Vec<_>>();
+    nodes.retain(|node| overview.map.nodes.iter().all(|column| column.name != node.name));
+    html! {
+        @if !nodes.is_empty() {
+            p.key { "Nodes that run no services:" @for node in nodes { a href=(node_url(&node.name)) { (node.name) } } }
+        }
     }
 }
 
@@ -98,7 +111,7 @@ fn extra_column<'a>(ctx: PageContext<'a>, losses: Option<&'a LossesView>) -> Opt
         Some(TrailingTableColumn::new("Back after a loss", move |row| outage_after_node_loss(losses, row)))
     } else if !is_worst_problem_failed_action(overview) && !overview.under_way.is_empty() {
         Some(TrailingTableColumn::new("Done in", move |row| time_until_actions_finish(overview, row)))
-    } else if has_service_down(overview) {
+    } else if overview.map.rows.iter().any(|row| down_since_ms(overview, row).is_some()) {
         Some(TrailingTableColumn::new("Down since", move |row| {
             Some(format_time(down_since_ms(overview, row)?, status.now_ms))
         }))
@@ -118,8 +131,12 @@ fn time_until_actions_finish(overview: &OverviewView, row: &MapRow) -> Option<St
     actions.map(|action| action.ends).max().map(format_estimate)
 }
 
-/// Since when a service is down: the start time of the worst problem that affects it.
+/// Since when a service is down: the start time of the worst problem that affects it. None if it is up, even
+/// though one of its replicas may be lost.
 fn down_since_ms(overview: &OverviewView, row: &MapRow) -> Option<u64> {
+    if row.is_up() {
+        return None;
+    }
     for problem in &overview.problems {
         if problem.instance.iter().chain(&problem.affects).any(|instance| resource_of(instance) == row.name) {
             return problem.since_ms;
@@ -150,7 +167,7 @@ pub fn historical_page(ctx: PageContext<'_>, history: &History) -> Result<Page, 
             top_section,
             placement_table,
             timeline::timeline(ctx, history, delta_position),
-            timeline::event_list(ctx, events.take(MAX_EVENTS_LOADED_PER_PAGE)),
+            events::recent_events(ctx, events.take(MAX_EVENTS_LOADED_PER_PAGE), &events::EventQuery::default()),
         ),
     ))
 }
@@ -167,8 +184,8 @@ fn requested_log_index(query: &PageQuery, history: &History) -> u64 {
 
 /// Arranges the parts of the start page. The current and the historical page have the same element tree, so that an
 /// update does not replace the timeline's slider while it is dragged.
-fn arrange_start_page(top_section: Markup, placement_table: Markup, timeline: Markup, events: Markup) -> Markup {
-    html! { div { (top_section) } .two.below { div { div { (placement_table) } (timeline) } (events) } }
+fn arrange_start_page(top_section: Markup, placement_table: Markup, timeline: Markup, sidebar: Markup) -> Markup {
+    html! { div { (top_section) } .two.below { div { div { (placement_table) } (timeline) } .stack { (sidebar) } } }
 }
 
 /// Whether a problem keeps a service from running.
@@ -216,29 +233,20 @@ fn problem_text(ctx: PageContext<'_>, problem: &ProblemView, next_step: Option<&
         @if let Some(name) = problem.instance.as_deref().map(resource_of) {
             " " a href={ "/s/" (name) } { "All about " (name) }
         }
+        @if let Some(name) = &problem.node { " " a href=(node_url(name)) { "All about " (name) } }
     }
 }
 
 /// The notes below the headline: all problems but the worst one, the overrides, and the trial of the target.
 fn notes_below_headline(ctx: PageContext<'_>) -> Markup {
-    let CachedStatus { status, overview, state, .. } = ctx.cached_status;
+    let CachedStatus { status, overview, .. } = ctx.cached_status;
     html! {
         .notes {
             @for other_problem in overview.problems.iter().take(MAX_LIST_ITEMS_SHOWN).skip(1) {
                 p { (icon("warn")) " " (problem_text(ctx, other_problem, other_problem.next.as_deref())) }
             }
             (hidden_item_count_note(overview.problems.len(), MAX_LIST_ITEMS_SHOWN))
-            @for override_ in status.overrides.iter().take(MAX_LIST_ITEMS_SHOWN) {
-                p {
-                    (icon("held")) " " b { (override_.scope) ": " (override_.what) }
-                    @if let Some(end_ms) = override_.expires_ms { " until " (ctx.time_element(end_ms)) }
-                    ", by " (override_.by) @if !override_.reason.is_empty() { ": " (override_.reason) } ". "
-                    @let stored_override = state.overrides.get(&OverrideId(override_.id));
-                    @if let Some(ending_operation) = stored_override.and_then(operation_that_ends_override) {
-                        (ctx.operation_link("", ending_operation))
-                    }
-                }
-            }
+            @for override_ in status.overrides.iter().take(MAX_LIST_ITEMS_SHOWN) { (override_note(ctx, override_)) }
             (hidden_item_count_note(status.overrides.len(), MAX_LIST_ITEMS_SHOWN))
             @if let (TrialView::On, Some(end_ms)) = (status.rollout.trial, status.rollout.until_ms) {
                 p {
@@ -354,4 +362,21 @@ fn outage_after_node_loss(losses: &LossesView, row: &MapRow) -> Option<String> {
         return Some("never".to_owned());
     }
     node_losses.iter().filter_map(|loss| *loss.outages.get(&row.name)?).max().map(format_estimate)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hafen_api::types::Mark;
+
+    #[test]
+    fn a_service_that_has_only_lost_a_replica_is_not_down() {
+        let problem = ProblemView { since_ms: Some(7), affects: vec!["db:1".into()], ..ProblemView::default() };
+        let overview = OverviewView { problems: vec![problem], ..OverviewView::default() };
+        let down_since_with = |mark_on_n1| {
+            let marks = [("n1".into(), mark_on_n1), ("n2".into(), Mark::Gone)].into();
+            down_since_ms(&overview, &MapRow { name: "db".into(), promotable: true, marks, ..MapRow::default() })
+        };
+        assert_eq!([Mark::Promoted, Mark::Runs, Mark::Waits].map(down_since_with), [None, Some(7), Some(7)]);
+    }
 }

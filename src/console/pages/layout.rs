@@ -66,12 +66,11 @@ pub fn document_with_navigation(
     flash_message: Option<FlashMessage>,
 ) -> Markup {
     let cluster = cached_status.status.cluster.as_deref().unwrap_or("hafen");
-    let map = &cached_status.overview.map;
     let mut tabs = vec![("/", "Cluster"), (super::guests::GUESTS_PATH, "Machines"), ("/what-if", "What if")];
     if session.may_act {
         tabs.push(("/edit", "Manifests"));
     }
-    let search_suggestions = map.nodes.iter().map(|node| &node.name).chain(map.rows.iter().map(|row| &row.name));
+    let search_suggestions = super::search::suggestions(cached_status).into_iter();
     let body = html! {
         a.skip href="#main" { "To the content" }
         header.bar {
@@ -83,7 +82,7 @@ pub fn document_with_navigation(
             }
             form.go role="search" action="/go" {
                 input #go name="name" list="names" placeholder="Go to…" autocomplete="off"
-                    aria-label="Go to a service or node";
+                    aria-label="Go to a service, group, node or address";
                 kbd aria-hidden="true" { "/" }
                 datalist #names { @for name in search_suggestions.take(MAX_SEARCH_SUGGESTIONS) { option { (name) } } }
             }

@@ -1,18 +1,21 @@
 //! The page of one service: where it runs and why, its start order, its manifest, and its history.
 
 use super::actions::{has_stop_override, move_form_url};
+use super::events::EventQuery;
 use super::failure_details::FailureDetails;
 use super::layout::Page;
-use super::map::status_icon_name;
-use super::timeline;
+use super::map::{status_icon_name, unmanaged_label};
 use super::widgets::{
-    MAX_LIST_ITEMS_SHOWN, PageContext, icon, operation_button, page_header_with_icon, render_backticks_as_code, section,
+    MAX_LIST_ITEMS_SHOWN, PageContext, icon, node_url, operation_button, page_header_with_icon,
+    render_backticks_as_code, section, service_url,
 };
+use super::{events, timeline};
 use hafen_api::report::history::History;
 use hafen_api::report::text::join_names_with_verb;
 use hafen_api::types::{Contribution, MapRow, MapView, Mark, Operation, Verdict, WhyView};
 use hafen_model::Score;
 use maud::{Markup, html};
+use std::collections::BTreeSet;
 
 pub fn service_page(
     ctx: PageContext<'_>,
@@ -30,12 +33,17 @@ pub fn service_page(
     let notable_verdict = worst_verdict.filter(|verdict| !verdict.is_as_desired());
     let likely_cause_word = if row.wrong { failure_details.and_then(FailureDetails::likely_cause_word) } else { None };
     let details = html! {
-        p { (row.what) @if let Some(verdict) = notable_verdict { ": " (render_backticks_as_code(&verdict.reason)) } }
+        p {
+            (row.what)
+            @if !row.moves_with.is_empty() && row.moves_with != row.name {
+                ", part of " a href=(service_url(&row.moves_with)) { (row.moves_with) }
+            }
+            @if let Some(reason) = row.unmanaged { ", " (unmanaged_label(reason)) }
+            @if let Some(verdict) = notable_verdict { ": " (render_backticks_as_code(&verdict.reason)) }
+        }
         @if ctx.offers_actions() { .row { (action_buttons(ctx, row)) } }
     };
     let events = history.deltas().iter().flat_map(|delta| &delta.events).rev();
-    let events =
-        events.filter(|event| event.instance.as_ref().is_some_and(|instance| instance.resource.as_str() == name));
     let content = html! {
         (page_header_with_icon(icon_name, &title, details))
         .half {
@@ -48,7 +56,7 @@ pub fn service_page(
                     (failure_details.agent_output_section(ctx, likely_cause_word))
                 }
                 (timeline::placement_history_chart(ctx, history, name))
-                (timeline::event_list(ctx, events))
+                (events::recent_events(ctx, events, &EventQuery::for_service(name)))
             }
         }
     };
@@ -70,7 +78,7 @@ fn icon_and_title(ctx: PageContext<'_>, name: &str, row: &MapRow) -> (&'static s
 }
 
 /// The nodes on which the service has this status, as a list in a sentence. None if there are none.
-fn list_nodes_with_status(row: &MapRow, wanted_status: Mark) -> Option<String> {
+pub(super) fn list_nodes_with_status(row: &MapRow, wanted_status: Mark) -> Option<String> {
     let nodes = row.marks.iter().filter(|(_, mark)| **mark == wanted_status).map(|(node, _)| node);
     Some(join_names_with_verb(nodes, "", "")?.trim_end().to_owned())
 }
@@ -94,16 +102,22 @@ fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {
 }
 
 /// Renders the reasons for and against placing the service on each node.
-fn placement_reasons(ctx: PageContext<'_>, explanation: &WhyView, row: &MapRow) -> Markup {
+pub(super) fn placement_reasons(ctx: PageContext<'_>, explanation: &WhyView, row: &MapRow) -> Markup {
     let scores = explanation.instances.iter().take(1).flat_map(|first| &first.contributions);
-    let contributions: Vec<&Contribution> =
+    let mut contributions: Vec<&Contribution> =
         scores.chain(explanation.instances.iter().flat_map(|instance| &instance.promotion)).collect();
+    // A rule can count for both placement and promotion. The page shows no scores, so the two would read alike.
+    let mut seen_reasons = BTreeSet::new();
+    contributions.retain(|&Contribution { node, reason, score, .. }| {
+        seen_reasons.insert((node, reason, *score == Score::NEVER.value()))
+    });
     let table = html! {
         table.facts {
             @for node in &ctx.cached_status.overview.map.nodes {
                 tr {
                     th scope="row" {
-                        (icon(row.marks.get(&node.name).map_or("may", |mark| status_icon_name(*mark)))) (node.name)
+                        (icon(row.marks.get(&node.name).map_or("may", |mark| status_icon_name(*mark))))
+                        a href=(node_url(&node.name)) { (node.name) }
                     }
                     td {
                         @for contribution in contributions.iter().filter(|contribution| contribution.node == node.name) {

@@ -1,20 +1,29 @@
-//! Lists of events, and charts with a time axis.
+//! Charts of the history, and the time axis that all charts share.
 //!
 //! Positions are percentages of the width, so that a chart can stretch while its text keeps its size.
 
-use super::widgets::{
-    MAX_LIST_ITEMS_SHOWN, PageContext, format_time, hidden_item_count_note, render_backticks_as_code, section,
-};
+use super::events::is_notable_event;
+use super::widgets::{PageContext, count_of, format_time, local_time, section};
 use hafen_api::report::history::{History, HistoryDelta};
-use hafen_api::report::text::format_estimate;
-use hafen_api::types::{Mark, TimedAction};
+use hafen_api::report::text::join_names_with_verb;
+use hafen_api::types::Mark;
 use hafen_state::{Event, EventKind};
 use maud::{Markup, html};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of distinct positions on an axis. Events at the same position are drawn once.
 const TIME_AXIS_RESOLUTION: u64 = 200;
-const MAX_EVENTS_SHOWN: usize = 8;
+/// How many symbols fit side by side on a phone's screen.
+const MAX_SYMBOLS_PER_AXIS: u64 = 30;
+/// How many ticks have room for their labels on a phone's screen.
+const MAX_TICKS: u64 = 5;
+/// Beyond this part of an axis, a label would run into the end of the axis.
+const LAST_LABEL_PERCENT: u64 = 76;
+const MINUTE_MS: u64 = 60_000;
+const DAY_MS: u64 = 86_400_000;
+/// The round distances between ticks, from a second to a week.
+const TICK_INTERVALS_S: [u64; 19] =
+    [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1_800, 3_600, 7_200, 21_600, 43_200, 86_400, 172_800, 604_800];
 /// The height of one node's row in the history chart, in pixels.
 const NODE_ROW_HEIGHT_PX: usize = 34;
 
@@ -27,9 +36,9 @@ enum HistoryChartShape {
 }
 
 #[derive(Clone, Copy)]
-struct TimeAxis {
-    from_ms: u64,
-    to_ms: u64,
+pub(super) struct TimeAxis {
+    pub from_ms: u64,
+    pub to_ms: u64,
 }
 
 impl TimeAxis {
@@ -37,79 +46,88 @@ impl TimeAxis {
         Self { from_ms: history.start_ms(ctx.cached_status.status.now_ms), to_ms: ctx.cached_status.status.now_ms }
     }
 
-    fn x_percent(self, ms: u64) -> String {
+    pub fn x_percent(self, ms: u64) -> String {
         let step = (ms.saturating_sub(self.from_ms) * TIME_AXIS_RESOLUTION
             / self.to_ms.saturating_sub(self.from_ms).max(1))
         .min(TIME_AXIS_RESOLUTION);
         format!("{}%", step as f64 * 100.0 / TIME_AXIS_RESOLUTION as f64)
     }
 
-    /// The positions on this axis that have an event of one of these kinds.
-    fn event_positions(self, history: &History, kinds: &[EventKind]) -> BTreeSet<String> {
-        let mut positions = BTreeSet::new();
+    /// The events of these kinds, in groups that lie far enough apart for one symbol each. The key is the time at which
+    /// the symbol is drawn.
+    fn event_groups<'a>(self, history: &'a History, kinds: &[EventKind]) -> BTreeMap<u64, Vec<&'a Event>> {
+        let min_distance_ms = self.to_ms.saturating_sub(self.from_ms) / MAX_SYMBOLS_PER_AXIS;
+        let mut groups: BTreeMap<u64, Vec<&Event>> = BTreeMap::new();
         for event in history.deltas().iter().flat_map(|delta| &delta.events) {
-            if kinds.contains(&event.kind) && event.at_ms >= self.from_ms {
-                positions.insert(self.x_percent(event.at_ms));
+            if !kinds.contains(&event.kind) || event.at_ms < self.from_ms {
+                continue;
             }
+            let nearby_ms = groups.keys().next_back().copied().filter(|ms| event.at_ms <= ms + min_distance_ms);
+            groups.entry(nearby_ms.unwrap_or(event.at_ms)).or_default().push(event);
         }
-        positions
+        groups
     }
 
-    fn axis_end_labels(self, y: usize) -> Markup {
+    /// The ticks of this axis, at round local times, with their labels.
+    fn clock_ticks(self) -> Vec<(u64, String)> {
+        let interval_ms = tick_interval_ms(self.to_ms.saturating_sub(self.from_ms));
+        let time_format = match interval_ms {
+            ..MINUTE_MS => "%T",
+            MINUTE_MS..DAY_MS => "%R",
+            DAY_MS.. => "%-d %b",
+        };
+        let utc_offset_ms = i64::from(local_time(self.to_ms).offset().seconds()) * 1_000;
+        let first_ms = self.from_ms + interval_ms - self.from_ms.saturating_add_signed(utc_offset_ms) % interval_ms;
+        let times = (first_ms..self.to_ms).step_by(interval_ms as usize);
+        times.map(|ms| (ms, local_time(ms).strftime(time_format).to_string())).collect()
+    }
+
+    /// Renders the ticks as vertical lines, with their labels at the height `label_y`.
+    fn ticks(self, label_y: usize) -> Markup {
         html! {
-            text.soft y=(y) { (format_time(self.from_ms, self.to_ms)) }
-            text.soft x="100%" y=(y) text-anchor="end" { "now" }
+            @for (ms, label) in self.clock_ticks() {
+                line.tick x1=(self.x_percent(ms)) x2=(self.x_percent(ms)) y2=(label_y) {}
+                @if self.has_room_for_label(ms) { text.soft x=(self.x_percent(ms)) dx="4" y=(label_y) { (label) } }
+            }
+            text.soft x="100%" y=(label_y) text-anchor="end" { "now" }
         }
     }
+
+    /// Whether a label that begins at this time ends before the axis does, even on a phone.
+    pub fn has_room_for_label(self, ms: u64) -> bool {
+        ms.saturating_sub(self.from_ms) * 100 <= self.to_ms.saturating_sub(self.from_ms) * LAST_LABEL_PERCENT
+    }
+}
+
+/// A round distance between the ticks of an axis of this length.
+pub(super) fn tick_interval_ms(span_ms: u64) -> u64 {
+    let mut intervals = TICK_INTERVALS_S.into_iter().map(|seconds| seconds * 1_000);
+    intervals.find(|interval_ms| span_ms / interval_ms < MAX_TICKS).unwrap_or(span_ms)
+}
+
+/// The tooltip of a group of events, such as "3 failures of db and n2, 14:02:10 to 14:02:31".
+fn event_group_title(events: &[&Event], noun: &str, now_ms: u64) -> String {
+    let mut title = count_of(events.len(), noun);
+    let subjects = events.iter().filter_map(|event| match &event.instance {
+        Some(instance) => Some(instance.resource.to_string()),
+        None => event.node.as_ref().map(ToString::to_string),
+    });
+    if let Some(names) = join_names_with_verb(subjects, "", "") {
+        title += &format!(" of {}", names.trim_end());
+    }
+    let mut times: Vec<String> =
+        events.first().into_iter().chain(events.last()).map(|event| format_time(event.at_ms, now_ms)).collect();
+    times.dedup();
+    format!("{title}, {}", times.join(" to "))
 }
 
 /// The diamond that marks a failure in a history chart.
 fn failure_symbol(x: &str, y: usize) -> Markup {
-    html! { svg x=(x) y=(y) overflow="visible" { path.down d="M0-7 7 0 0 7-7 0z" {} } }
-}
-
-fn is_notable_event(event: &Event) -> bool {
-    !matches!(event.kind, EventKind::Assigned | EventKind::Claimed | EventKind::Announced | EventKind::Leader)
+    html! { svg x=(x) y=(y) overflow="visible" { path.down d="M0-6 5 0 0 6-5 0z" {} } }
 }
 
 fn has_notable_event(delta: &HistoryDelta) -> bool {
     delta.events.iter().any(is_notable_event)
-}
-
-/// The newest notable events. `events` must have the newest first.
-pub fn event_list<'a>(ctx: PageContext<'_>, events: impl Iterator<Item = &'a Event> + Clone) -> Markup {
-    let notable_events = events.clone().enumerate().filter(|(_, event)| is_notable_event(event));
-    let list = html! {
-        ol.events {
-            @for (index, event) in notable_events.take(MAX_EVENTS_SHOWN) {
-                li {
-                    a href={ "/?at=" (event.index) } { (ctx.time_element(event.at_ms)) }
-                    div {
-                        (render_backticks_as_code(&event.text))
-                        @if let Some(reason) = start_reason(event, events.clone().skip(index + 1)) {
-                            small { (reason) }
-                        }
-                    }
-                }
-            }
-        }
-    };
-    section("What happened", html! {}, list)
-}
-
-/// For a `Started` event: why the planner assigned the instance to its node. None for a restart without a new
-/// assignment.
-fn start_reason<'a>(event: &Event, mut earlier_events: impl Iterator<Item = &'a Event>) -> Option<String> {
-    if event.kind != EventKind::Started {
-        return None;
-    }
-    let previous_event = earlier_events.find(|other| {
-        other.instance == event.instance && matches!(other.kind, EventKind::Assigned | EventKind::Started)
-    })?;
-    if previous_event.kind != EventKind::Assigned {
-        return None;
-    }
-    previous_event.reason.as_ref().map(ToString::to_string)
 }
 
 /// The slider for going back in time. `position` is the index of the history entry that the page shows, or None for the
@@ -117,9 +135,11 @@ fn start_reason<'a>(event: &Event, mut earlier_events: impl Iterator<Item = &'a 
 pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>) -> Markup {
     let axis = TimeAxis::for_history(ctx, history);
     let deltas = history.deltas();
-    let commit_positions = axis.event_positions(history, &[EventKind::Target]);
-    let failure_positions =
-        axis.event_positions(history, &[EventKind::Failed, EventKind::Suspected, EventKind::FenceSucceeded]);
+    let deployments = axis.event_groups(history, &[EventKind::Target]);
+    let failures = axis.event_groups(
+        history,
+        &[EventKind::Failed, EventKind::Suspected, EventKind::FenceFailed, EventKind::FenceSucceeded],
+    );
     let shown_ms = position.map_or(axis.to_ms, |position| deltas[position].at_ms);
     let earlier_delta = deltas.range(..position.unwrap_or(deltas.len())).rfind(|delta| has_notable_event(delta));
     let navigation_links = html! {
@@ -132,15 +152,25 @@ pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>
     };
     let slider = html! {
         .strip {
-            svg.lanes height="48" role="img"
-                aria-label="Commits as rings and failures as diamonds, in the order of time" {
-                line.ran x2="100%" y1="16" y2="16" {}
-                @for x in commit_positions { circle.commit cx=(x) cy="16" r="4" {} }
-                @for x in failure_positions { (failure_symbol(&x, 16)) }
-                (axis.axis_end_labels(44))
+            svg.lanes height="72" role="img" aria-label="Failures and deployments, in the order of time" {
+                (axis.ticks(68))
+                line.ran x2="100%" y1="42" y2="42" {}
+                @for (ms, events) in failures {
+                    g { title { (event_group_title(&events, "failure", axis.to_ms)) } (failure_symbol(&axis.x_percent(ms), 6)) }
+                }
+                @for (ms, events) in deployments {
+                    circle.commit cx=(axis.x_percent(ms)) cy="20" r="4" {
+                        title { (event_group_title(&events, "deployment event", axis.to_ms)) }
+                    }
+                }
             }
             input #when .with-script type="range" min=(axis.from_ms) max=(axis.to_ms) value=(shown_ms)
                 aria-label="The time that the page shows" aria-valuetext=(format_time(shown_ms, axis.to_ms));
+        }
+        p.key {
+            span { svg.lanes.sample aria-hidden="true" { (failure_symbol("50%", 7)) } " failure or fencing" }
+            span { svg.lanes.sample aria-hidden="true" { circle.commit cx="50%" cy="7" r="4" {} } " deployment" }
+            span.hint.with-script { "Drag the handle to see an earlier time" }
         }
     };
     html! { .below { (section("History, up to 30 days", navigation_links, slider)) } }
@@ -153,6 +183,7 @@ pub fn placement_history_chart(ctx: PageContext<'_>, history: &History, name: &s
     let chart = html! {
         svg.lanes height=(shapes_by_node.len() * NODE_ROW_HEIGHT_PX + 22) role="img"
             aria-label={ "Where " (name) " ran. The events below say the same" } {
+            (axis.ticks(shapes_by_node.len() * NODE_ROW_HEIGHT_PX + 16))
             @for ((node, shapes), y) in shapes_by_node.iter().zip((24..).step_by(NODE_ROW_HEIGHT_PX)) {
                 text y=(y - 10) { (node) }
                 line.tick x2="100%" y1=(y) y2=(y) {}
@@ -163,7 +194,6 @@ pub fn placement_history_chart(ctx: PageContext<'_>, history: &History, name: &s
                     }
                 }
             }
-            (axis.axis_end_labels(shapes_by_node.len() * NODE_ROW_HEIGHT_PX + 16))
         }
     };
     section("History, up to 30 days", html! {}, chart)
@@ -196,24 +226,26 @@ fn chart_shapes_by_node<'a>(
     shapes_by_node
 }
 
-/// The actions that the cluster has yet to finish, as a Gantt chart.
-pub fn pending_actions(actions: &[TimedAction]) -> Markup {
-    let axis = TimeAxis { from_ms: 0, to_ms: actions.iter().map(|action| action.ends.ms).max().unwrap_or(0) };
-    let list = html! {
-        ol {
-            @for action in actions.iter().take(MAX_LIST_ITEMS_SHOWN) {
-                li {
-                    b { (action.object) } " " (action.does) small { ", done in " (format_estimate(action.ends)) }
-                    svg.waits height="16" aria-hidden="true" {
-                        g.doing[action.begins_ms == 0] {
-                            rect.est x=(axis.x_percent(action.begins_ms))
-                                width=(axis.x_percent(action.ends.ms - action.begins_ms)) height="10" rx="2" {}
-                        }
-                    }
-                }
-            }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pages::events::tests::event;
+
+    #[test]
+    fn an_axis_of_any_length_has_a_few_ticks() {
+        for span_ms in [4_000, 50_000, 7 * MINUTE_MS, DAY_MS, 12 * DAY_MS, 30 * DAY_MS] {
+            let tick_count = TimeAxis { from_ms: DAY_MS + 1, to_ms: DAY_MS + 1 + span_ms }.clock_ticks().len();
+            assert!((1..=MAX_TICKS as usize).contains(&tick_count), "{tick_count} ticks in {span_ms} ms");
         }
-        (hidden_item_count_note(actions.len(), MAX_LIST_ITEMS_SHOWN))
-    };
-    section("This goes on by itself", html! {}, list)
+        assert_eq!(TimeAxis { from_ms: 5, to_ms: 5 }.clock_ticks(), []);
+    }
+
+    #[test]
+    fn failures_that_would_overlap_share_a_symbol() {
+        let mut history = History::default();
+        let events = [10, 11, 12, 200].map(|second| event(second, EventKind::Failed, "db@n1")).into();
+        history.add(HistoryDelta { events, ..HistoryDelta::default() });
+        let groups = TimeAxis { from_ms: 0, to_ms: 300_000 }.event_groups(&history, &[EventKind::Failed]);
+        assert_eq!(Vec::from_iter(groups.iter().map(|(ms, events)| (*ms, events.len()))), [(10_000, 3), (200_000, 1)]);
+    }
 }

@@ -3,12 +3,18 @@
 
 use super::layout::Page;
 use super::map::{PlacementTable, TrailingTableColumn};
-use super::widgets::{MAX_LIST_ITEMS_SHOWN, PageContext, icon, link, page_header_with_icon, render_backticks_as_code};
+use super::widgets::{
+    MAX_LIST_ITEMS_SHOWN, PageContext, hidden_item_count_note, icon, link, page_header_with_icon,
+    render_backticks_as_code, section,
+};
 use hafen_api::report::text::format_estimate;
 use hafen_api::types::compat::parse_component;
-use hafen_api::types::{ClusterComponent, EstimateView, LossAnswer, LossesView, MapView};
+use hafen_api::types::{ClusterComponent, EstimateView, LossAnswer, LossesView, MapView, Mark, Marks};
 use hafen_model::Digest;
 use maud::{Markup, html};
+
+/// How many failures that the cluster would not survive are listed on the start page.
+const MAX_CRITICAL_LOSSES_SHOWN: usize = 3;
 
 /// One entry in the list of components whose loss can be simulated.
 struct SimulatedFailureEntry<'a> {
@@ -20,9 +26,8 @@ struct SimulatedFailureEntry<'a> {
 
 /// Shows the simulated failure of the component that the URL query names, or else the failure with the worst effect.
 pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
-    let worst_loss = view.losses.iter().rev().max_by_key(|loss| (!loss.is_survived(), loss.longest()));
     let Some(loss) =
-        view.losses.iter().find(|loss| ctx.query.lost_component.as_ref() == Some(&loss.part)).or(worst_loss)
+        view.losses.iter().find(|loss| ctx.query.lost_component.as_ref() == Some(&loss.part)).or(worst_loss(view))
     else {
         return Page {
             has_pending_results: !view.untried.is_empty(),
@@ -66,6 +71,32 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
         has_pending_results: !view.untried.is_empty(),
         ..Page::new(&title, "/what-if", content)
     }
+}
+
+/// The section of the start page that says what the worst single failure would do.
+pub fn next_failure_section(view: &LossesView) -> Markup {
+    let critical_losses: Vec<&LossAnswer> = view.losses.iter().filter(|loss| !loss.is_survived()).collect();
+    let body = html! {
+        @for loss in critical_losses.iter().take(MAX_CRITICAL_LOSSES_SHOWN) {
+            p { (icon("warn")) " " (loss_sentence(loss)) }
+        }
+        (hidden_item_count_note(critical_losses.len(), MAX_CRITICAL_LOSSES_SHOWN))
+        @if !view.untried.is_empty() {
+            p.soft { "Some failures are not simulated yet." }
+        } @else if critical_losses.is_empty() && let Some(loss) = worst_loss(view) {
+            p { (loss_sentence(loss)) }
+            p.soft { "That is the worst case. The cluster survives the failure of any one node, rack, network or fencing device." }
+        }
+    };
+    html! { #next-failure { (section("The next failure", html! { a href="/what-if" { "What if" } }, body)) } }
+}
+
+fn worst_loss(view: &LossesView) -> Option<&LossAnswer> {
+    view.losses.iter().rev().max_by_key(|loss| (!loss.is_survived(), loss.longest()))
+}
+
+fn loss_sentence(loss: &LossAnswer) -> Markup {
+    html! { "If " a href=(link("/what-if", &[("lost", &loss.part)])) { (loss.part) } " fails, " (loss.answer) "." }
 }
 
 /// A digest of the lost component and of the effects of its loss, without the durations of the outages.
@@ -148,14 +179,31 @@ fn placement_after_failure(mut map: MapView, loss: &LossAnswer) -> MapView {
     }
     for row in &mut map.rows {
         let Some(marks) = loss.marks.get(&row.name) else { continue };
-        let new_placement = marks.iter().find(|(node, mark)| mark.serves() && row.marks.get(*node) != Some(mark));
         row.wrong = loss.homeless.iter().any(|unplaced| unplaced.resource == row.name);
-        row.note = Some(match new_placement {
-            Some((node, _)) => format!("goes to {node}"),
+        row.note = Some(match destination(&row.marks, marks) {
+            Some(node) => format!("goes to {node}"),
             None if marks.values().any(|mark| mark.serves()) => "loses a copy".to_owned(),
             None => "stays off".to_owned(),
         });
         row.marks = marks.clone();
     }
     map
+}
+
+/// The node that takes a service over. A new primary matters more than a new replica.
+fn destination<'a>(marks_before: &Marks, marks_after: &'a Marks) -> Option<&'a str> {
+    let changes = marks_after.iter().filter(|(node, mark)| mark.serves() && marks_before.get(*node) != Some(mark));
+    changes.min_by_key(|(_, mark)| **mark != Mark::Promoted).map(|(node, _)| node.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_promotable_service_goes_where_its_primary_goes() {
+        let before = Marks::from([("n2".into(), Mark::Promoted), ("n3".into(), Mark::Runs)]);
+        let after = Marks::from([("n1".into(), Mark::Runs), ("n2".into(), Mark::Gone), ("n3".into(), Mark::Promoted)]);
+        assert_eq!(destination(&before, &after), Some("n3"));
+    }
 }

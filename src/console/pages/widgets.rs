@@ -3,11 +3,13 @@
 use super::actions::ConsoleAction;
 use super::edit::EditQuery;
 use hafen_api::ApiError;
+use hafen_api::report::overview::operation_that_ends_override;
 use hafen_api::report::text::{
     actions_with_time_estimates, button_label_and_cli_command, describe_impact, format_duration, parse_file_and_line,
 };
 use hafen_api::transport::cache::CachedStatus;
-use hafen_api::types::{Operation, PlanView};
+use hafen_api::types::{Operation, OverrideView, PlanView};
+use hafen_model::OverrideId;
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +33,11 @@ pub struct PageQuery {
     /// A service whose collapsed rows in the placement table are expanded.
     #[serde(rename = "row")]
     pub expanded_row: Option<String>,
+    /// Whether all collapsed rows in the placement table are expanded.
+    #[serde(rename = "all")]
+    pub expands_all_rows: Option<bool>,
+    /// The text by which the rows of the placement table are filtered.
+    pub filter: Option<String>,
     /// A node whose collapsed column in the placement table is expanded.
     #[serde(rename = "node")]
     pub expanded_node: Option<String>,
@@ -83,6 +90,35 @@ pub fn link(path: &str, query: &impl Serialize) -> String {
     format!("{path}?{}", serde_urlencoded::to_string(query).unwrap_or_default())
 }
 
+/// The page of a resource, group or clone.
+pub fn service_url(name: &str) -> String {
+    format!("/s/{name}")
+}
+
+pub fn node_url(name: &str) -> String {
+    format!("{}{name}", super::node::NODE_PATH_PREFIX)
+}
+
+/// A count with its noun, such as "1 service" or "3 services".
+pub fn count_of(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Renders an override with its author, its reason and a link that ends it.
+pub fn override_note(ctx: PageContext<'_>, override_: &OverrideView) -> Markup {
+    html! {
+        p {
+            (icon("held")) " " b { (override_.scope) ": " (override_.what) }
+            @if let Some(end_ms) = override_.expires_ms { " until " (ctx.time_element(end_ms)) }
+            ", by " (override_.by) @if !override_.reason.is_empty() { ": " (override_.reason) } ". "
+            @let stored_override = ctx.cached_status.state.overrides.get(&OverrideId(override_.id));
+            @if let Some(ending_operation) = stored_override.and_then(operation_that_ends_override) {
+                (ctx.operation_link("", ending_operation))
+            }
+        }
+    }
+}
+
 /// A button that opens the form of an operation.
 pub fn operation_button(label: &str, operation: Operation) -> Markup {
     html! { a.b href=(ConsoleAction::Operate(operation).link()) { (label) } }
@@ -111,7 +147,7 @@ pub fn author_name(author: &str) -> &str {
     author.split(" <").next().unwrap_or_default()
 }
 
-fn local_time(ms: u64) -> jiff::Zoned {
+pub fn local_time(ms: u64) -> jiff::Zoned {
     jiff::Timestamp::from_millisecond(ms as i64).unwrap_or_default().to_zoned(jiff::tz::TimeZone::system())
 }
 
