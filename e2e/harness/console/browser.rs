@@ -200,6 +200,13 @@ impl<'a> Browser<'a> {
         self.devtools("Emulation.setScriptExecutionDisabled", json!({ "value": !is_enabled }));
     }
 
+    pub fn set_window_width(&self, width: u32) {
+        self.devtools(
+            "Emulation.setDeviceMetricsOverride",
+            json!({ "width": width, "height": 860, "deviceScaleFactor": 1, "mobile": false }),
+        );
+    }
+
     /// Checks the page with the accessibility checker axe, and checks that it fits its window. With `CONSOLE_SHOTS=DIR`
     /// it does so for all window sizes and both colour schemes, and saves screenshots.
     #[track_caller]
@@ -210,10 +217,7 @@ impl<'a> Browser<'a> {
         let widths_and_schemes =
             [(390, "light"), (1024, "light"), (1024, "dark"), (1440, "dark"), (390, "dark"), (1440, "light")];
         for (width, scheme) in &widths_and_schemes[if screenshot_dir.is_some() { 0 } else { 4 }..] {
-            self.devtools(
-                "Emulation.setDeviceMetricsOverride",
-                json!({ "width": width, "height": 860, "deviceScaleFactor": 1, "mobile": false }),
-            );
+            self.set_window_width(*width);
             self.devtools(
                 "Emulation.setEmulatedMedia",
                 json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] }),

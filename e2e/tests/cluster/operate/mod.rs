@@ -3,5 +3,6 @@
 mod advice;
 mod commands;
 mod console;
+mod console_pages;
 mod errors;
 mod routine;
