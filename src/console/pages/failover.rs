@@ -166,6 +166,7 @@ fn finished_node_step(event: &Event, earlier_events: &[Event]) -> Option<Step> {
         (Suspected, FenceStarted | Evidence) => ("is declared lost", StepProgress::Done),
         (FenceStarted, FenceSucceeded) => ("is off", StepProgress::Done),
         (FenceStarted, FenceFailed) => ("could not be fenced", StepProgress::Failed),
+        (FenceFailed, FenceStarted) => ("waited for the next fencing attempt", StepProgress::Done),
         (FenceFailed, Evidence) => ("is confirmed off", StepProgress::Done),
         _ => return None,
     };
@@ -247,7 +248,10 @@ mod tests {
             event(130, Started, "db@n1"),
         ];
         let steps = steps_leading_up_to(finished_steps(&State::default(), &events), 131_000);
-        assert_eq!(seconds(&steps), [("n2", 100, 101), ("n2", 101, 103), ("n2", 104, 120), ("db", 121, 130)]);
+        assert_eq!(
+            seconds(&steps),
+            [("n2", 100, 101), ("n2", 101, 103), ("n2", 103, 104), ("n2", 104, 120), ("db", 121, 130)]
+        );
         assert_eq!(steps[1].progress, StepProgress::Failed);
     }
 

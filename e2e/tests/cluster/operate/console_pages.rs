@@ -1,5 +1,6 @@
 //! The console's map, search, event log, failover timeline and pages of nodes and groups, in a real browser.
 
+use hafen_harness::checks::event_count;
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT, deploy};
 use hafen_harness::console::browser::{Browser, ENTER};
 use hafen_harness::console::{create_login_link, sign_in, submit_form_with_reason};
@@ -21,7 +22,8 @@ fn an_operator_finds_services_nodes_and_events() {
         edit(&mut manifests, "nodes.yaml", address, &format!("{address}\n  capacity: {{ cpu: 8 }}"));
     }
     deploy(&cluster, "n1", &manifests);
-    cluster.lab.node("n1").sh("for node in n1 n2 n3; do hafen fence trust $node --reason tested; done").ok();
+    // Trusting n2 twice gives the event log a repeat.
+    cluster.lab.node("n1").sh("for node in n1 n2 n2 n3; do hafen fence trust $node --reason tested; done").ok();
     let browser = Browser::new(&cluster.lab);
     sign_in(&browser, &create_login_link(&cluster, "n1", ""));
 
@@ -143,7 +145,7 @@ fn follows_a_failover(cluster: &Cluster, browser: &Browser<'_>) {
     cluster.lab.node("n1").sh(&format!("touch {HOLD_FILE}")).ok();
     cluster.lab.set_pdu("pdu-a", PduMode::Fails);
     cluster.lab.node("n2").off();
-    wait_for_element(browser, ".events .repeats");
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the fencing has failed", || event_count(cluster, "n1", "FenceFailed") > 0);
     browser.click("[data-node=n2] summary");
     browser.click("[data-node=n2] a[href*=confirmOff]");
     submit_form_with_reason(browser, "n2");

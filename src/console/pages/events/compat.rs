@@ -14,6 +14,8 @@ pub(super) fn text_without_details(kind: EventKind, text: &str) -> String {
         | EventKind::Promoted
         | EventKind::Demoted
         | EventKind::Reloaded
+        | EventKind::Suspected
+        | EventKind::FenceStarted
         | EventKind::FenceSucceeded => with_rounded_duration(text),
         _ => None,
     };
@@ -28,10 +30,11 @@ fn without_boot_and_claims(text: &str) -> Option<String> {
     Some(format!("{node} no longer holds any service: {evidence}"))
 }
 
-/// Rounds the "5154 ms" at the end of a sentence.
+/// Rounds the first duration such as "5154 ms" in a sentence.
 fn with_rounded_duration(text: &str) -> Option<String> {
-    let (sentence, ms) = text.strip_suffix(" ms")?.rsplit_once(' ')?;
-    Some(format!("{sentence} {}", format_duration(ms.parse().ok()?)))
+    let (head, tail) = text.split_once(" ms")?;
+    let (head, ms) = head.rsplit_once(' ')?;
+    Some(format!("{head} {}{tail}", format_duration(ms.parse().ok()?)))
 }
 
 #[cfg(test)]
@@ -44,6 +47,7 @@ mod tests {
             (EventKind::Joined, "n1 joined (boot 926b04b1, daemon start 2)", "n1 joined"),
             (EventKind::Joined, "n1 was admitted", "n1 was admitted"),
             (EventKind::Started, "db@n1 started in 5154 ms", "db@n1 started in 6 s"),
+            (EventKind::FenceStarted, "not heard for 1594 ms; it may run db", "not heard for 2 s; it may run db"),
             (EventKind::Override, "ada: wait 5 ms", "ada: wait 5 ms"),
             (
                 EventKind::Evidence,
