@@ -96,7 +96,12 @@ pub(crate) fn verdict_view(instance: &InstanceId, verdict: &InstanceVerdict) -> 
         Reason::FailedBlocked { what } => (what.clone(), Some(cleanup_command_hint(&instance.resource))),
         _ => (reason.to_string(), None),
     };
-    VerdictView { next: next_step, retrying: matches!(reason, Reason::Backoff { .. }), held_up: blockers::classify_blocking_reason(reason), ..VerdictView::new(kind, text) }
+    VerdictView {
+        next: next_step,
+        retrying: matches!(reason, Reason::Backoff { .. }),
+        held_up: blockers::classify_blocking_reason(reason),
+        ..VerdictView::new(kind, text)
+    }
 }
 
 /// Adds what the remedy tells about the cause of an instance that cannot run: what the instance waits for, and the

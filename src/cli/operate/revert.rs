@@ -59,7 +59,7 @@ pub async fn run(args: &RevertArgs, context: &CliContext) -> Result<Exit, CliErr
 fn ensure_not_refused(view: &EditView) -> Result<(), CliError> {
     if view.check.has_errors() {
         diagnostics::print_errors(&view.check.diagnostics);
-        return Err(CliError::invalid_manifests("nothing was reverted"));
+        return Err(CliError::invalid_manifests("nothing was reverted", &view.check.diagnostics));
     }
     match &view.check.refusal {
         Some(reason) => Err(CliError::new(CliErrorKind::Unsafe, format!("the revert is refused: {reason}"))),

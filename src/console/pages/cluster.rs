@@ -6,8 +6,8 @@ use super::failure_details::FailureDetails;
 use super::layout::Page;
 use super::map::{MAX_COLUMNS_BEFORE_COLLAPSING, MAX_ROWS_BEFORE_COLLAPSING, PlacementTable, TrailingTableColumn};
 use super::widgets::{
-    MAX_LIST_ITEMS_SHOWN, PageContext, PageQuery, format_time, hidden_item_count_note, icon, node_url,
-    override_note, page_header_with_icon, render_backticks_as_code, section,
+    MAX_LIST_ITEMS_SHOWN, PageContext, PageQuery, format_time, hidden_item_count_note, icon, node_url, override_note,
+    page_header_with_icon, render_backticks_as_code, section,
 };
 use super::{events, failover, timeline, what_if};
 use hafen_api::ApiError;

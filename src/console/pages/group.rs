@@ -31,7 +31,7 @@ pub fn group_page<'a>(ctx: PageContext<'_>, explanation: &WhyView, events: impl 
             @if is_clone { "A clone of " } @else { "A group of " } (count_of(members.len(), "service")) ". "
             (ctx.manifest_line_link(origin.map(ToString::to_string).as_deref()))
         }
-        @if ctx.may_act && action_context.is_some() { .row { (action_buttons(ctx, name, &members)) } }
+        @if ctx.offers_actions() { .row { (action_buttons(ctx, name, &members)) } }
     };
     let scope = OverrideScope::Resource(ResourceId::new(name));
     let table = PlacementTable { view: &overview.map, query: ctx.query, action_context, extra_column: None };

@@ -48,7 +48,7 @@ pub fn node_page<'a>(
             }
             @if node.role.is_some() { (what_if_link(name)) }
         }
-        @if ctx.may_act && status.leader.is_some() { .row { @for button in action_links(ctx, name, "b") { (button) } } }
+        @if ctx.offers_actions() { .row { @for button in action_links(ctx, name, "b") { (button) } } }
     };
     let scopes = [OverrideScope::Node(NodeId::new(name)), OverrideScope::Cluster];
     let overrides = status.overrides.iter().filter(|override_| scopes.iter().any(|scope| override_.has_scope(scope)));

@@ -22,8 +22,8 @@ use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::transport::socket;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
-    FenceView, HistoryView, LineCommit, LinkView, LogsView, NodeLag, OutputView, PlanView, PushRequest, PushView, RevertRequest, ShimCall,
-    ShimView, ShutdownKind, SignatureView, TextView, VerdictView, WhyView,
+    FenceView, HistoryView, LineCommit, LinkView, LogsView, NodeLag, OutputView, PlanView, PushRequest, PushView,
+    RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView, TextView, VerdictView, WhyView,
 };
 use hafen_api::{ApiError, Caller, ErrorCode, UnreplicatedLocalState, Webhooks};
 use hafen_manifest::{SourceFile, SourceTree};

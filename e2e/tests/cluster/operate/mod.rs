@@ -3,6 +3,5 @@
 mod advice;
 mod commands;
 mod console;
-mod console_pages;
 mod errors;
 mod routine;

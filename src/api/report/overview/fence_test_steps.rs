@@ -59,9 +59,8 @@ fn levels_to_test(state: &State, status: &StatusView) -> Vec<(NodeId, u32)> {
     let Some(worst_problem) = status.detected_problems.first().filter(|_| status.leader.is_some()) else {
         return Vec::new();
     };
-    if let ProblemKind::FencingFailed { node } = &worst_problem.kind {
-        let level = status.fencing.first().map_or(1, |attempt| attempt.level);
-        return vec![(node.as_str().into(), level)];
+    if let ProblemKind::FencingFailed { node, level, .. } = &worst_problem.kind {
+        return vec![(node.as_str().into(), *level)];
     }
     // Untested fencing reaches the status as a message, so detect it again and compare.
     if let Some(problem) = state.spec().and_then(|spec| disabled_or_untested_fencing(spec, state))

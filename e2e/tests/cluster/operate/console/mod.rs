@@ -7,6 +7,7 @@ mod commits;
 mod coverage;
 mod failures;
 mod overrides;
+mod pages;
 mod sessions;
 
 use coverage::{Coverage, CoveredBy};

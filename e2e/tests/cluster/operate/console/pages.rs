@@ -16,7 +16,7 @@ const SLOW_AGENT: &str = "/usr/lib/ocf/resource.d/test/Slow";
 fn an_operator_finds_services_nodes_and_events() {
     let cluster = Cluster::new(3);
     let mut manifests = quickstart();
-    manifests.insert("shop.yaml".into(), include_str!("shop.yaml").into());
+    manifests.insert("shop.yaml".into(), include_str!("../shop.yaml").into());
     manifests.insert("slow.yaml".into(), slow_service_on_n2(&cluster));
     for address in ["10.78.0.11]", "10.78.0.12]", "10.78.0.13]"] {
         edit(&mut manifests, "nodes.yaml", address, &format!("{address}\n  capacity: {{ cpu: 8 }}"));
