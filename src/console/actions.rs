@@ -140,7 +140,9 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
             | Operation::DestroyDisk { .. }
             | Operation::AcceptDisk { .. }
             | Operation::AdoptDisk { .. } => vec![summary],
-            Operation::Maintenance { .. } => vec!["Until it ends, nothing that fails there is recovered.".into()],
+            Operation::Maintenance { .. } => {
+                vec!["Services that fail during maintenance are not restarted or moved.".into()]
+            }
             Operation::Acknowledge { .. } => {
                 let cached_status = self.console.current_status().await?;
                 let open_alarms = cached_status.status.alarms.iter().filter(|alarm| alarm.over.is_none());
@@ -161,7 +163,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
                     answer?;
                 }
                 let moves = join_names_with_verb(moved, "moves back", "move back");
-                Ok(format!("the drain of {node} has ended; {}", moves.as_deref().unwrap_or("no service needs a move")))
+                Ok(format!("{node} is no longer drained; {}", moves.as_deref().unwrap_or("no service moves back")))
             }
             ConsoleAction::Operate(operation) => {
                 Ok(api::execute_operation(backend, self.operate_request(operation)?, &caller).await?.summary)
@@ -172,7 +174,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
             ConsoleAction::Retry { revision } => {
                 let view = backend.push(request_to_repush_commit(revision), caller).await?;
                 match view.answer {
-                    PushAnswer::Accepted => Ok(format!("the cluster follows {revision:.8} again")),
+                    PushAnswer::Accepted => Ok(format!("revision {revision:.8} is deployed again")),
                     PushAnswer::Unknown => Err(ProposeError::Unknown(view.reason.unwrap_or_default()).into()),
                     PushAnswer::Refused => Err(refusal_error(view.reason)),
                 }

@@ -22,7 +22,7 @@ pub async fn enforce_same_origin(request: Request, next: Next) -> Response {
     let mut response = if request.method().is_safe() || is_same_origin(&request) {
         next.run(request).await
     } else {
-        let error = ApiError::new(ErrorCode::Forbidden, "this request does not come from a page of the console");
+        let error = ApiError::new(ErrorCode::Forbidden, "request refused: it was not sent by a page of this console");
         ErrorPage(error).into_response()
     };
     add_security_headers(&mut response);
@@ -81,8 +81,8 @@ pub async fn require_session<B: ConsoleBackend>(
 /// Refuses a session that may only read.
 pub async fn require_operator(Extension(session): CurrentSession, request: Request, next: Next) -> PageResult {
     if !session.may_act {
-        return Err(ApiError::new(ErrorCode::Forbidden, "this session only reads")
-            .hint("`hafen login` makes one that may act")
+        return Err(ApiError::new(ErrorCode::Forbidden, "this session is read-only")
+            .hint("run `hafen login` without `--viewer` to get a session that can make changes")
             .into());
     }
     Ok(next.run(request).await)
@@ -105,7 +105,7 @@ pub async fn confirm_sign_in<B: ClusterBackend>(
         Some(session) => (StatusCode::OK, auth::confirm_sign_in_page(&session)),
         None => (
             StatusCode::FORBIDDEN,
-            auth::sign_in_help_page("This link was used, or is too old", &console.backend.node()),
+            auth::sign_in_help_page("This link has expired or was already used", &console.backend.node()),
         ),
     };
     (status, Html(layout::document_without_navigation(&page).0))
@@ -119,7 +119,7 @@ pub async fn sign_in<B: ClusterBackend>(
     let backend = &*console.backend;
     let secret = sessions::redeem_login_link(backend, &link_secret)
         .await
-        .map_err(|error| error.hint("`hafen login` makes a new link"))?;
+        .map_err(|error| error.hint("run `hafen login` to get a new link"))?;
     let ends_ms = sessions::find(backend, &secret).map_or(0, |session| session.ends_ms);
     Ok(with_session_cookie(&secret, ends_ms.saturating_sub(backend.wall_ms()), Redirect::to("/")))
 }
@@ -130,7 +130,7 @@ pub async fn sign_out<B: ClusterBackend>(
     Extension(session): CurrentSession,
 ) -> Response {
     let fallback_hint =
-        format!("this browser has forgotten the session; `hafen sessions --end {}` ends it", session.id);
+        format!("this browser is signed out; to end the session itself, run `hafen sessions --end {}`", session.id);
     match sessions::end(&*console.backend, &session.id).await {
         Ok(()) => with_session_cookie("", 0, Redirect::to("/login")),
         Err(error) => with_session_cookie("", 0, ErrorPage(error.hint(fallback_hint))),

@@ -36,7 +36,7 @@ pub async fn open_file<B: ConsoleBackend>(
     if let Some(earlier_revision) = &query.earlier_revision {
         let earlier_file = console.backend.read_file(earlier_revision.as_str().into(), path.clone()).await?;
         form_fields.insert("text".into(), earlier_file.text);
-        form_fields.insert("message".into(), format!("Take {path} back to {earlier_revision:.8}"));
+        form_fields.insert("message".into(), format!("Restore {path} from {earlier_revision:.8}"));
     }
     console.process_edit(&session, console.backend.read_file(latest_commit, path).await?, query, form_fields).await
 }
@@ -76,7 +76,7 @@ pub async fn revert<B: ConsoleBackend>(
     let result = console.backend.revert(request, caller_of(&session)).await;
     let page = match &result {
         Ok(EditOutcome { view, .. }) if view.applied => {
-            let flash = FlashMessage { text: commit_applied_text(view), undo_link: None };
+            let flash = FlashMessage { text: commit_applied_text(view, None), undo_link: None };
             return console.redirect_with_flash_message(&session, flash, &previous_page(&form_fields));
         }
         Ok(EditOutcome { view, .. }) if view.patch.is_some() => edit::proposed_commit_page(view),
@@ -99,8 +99,8 @@ impl<B: ConsoleBackend> WebConsole<B> {
         form_fields: BTreeMap<String, String>,
     ) -> PageResult {
         if file.text.replace("\r\n", "").contains(['\r', '\0']) {
-            let message = format!("{} has control characters that a browser would change", file.path);
-            return Err(ApiError::refused(message).hint("edit it in a clone of the repository").into());
+            let message = format!("cannot edit {} in a browser: it contains control characters", file.path);
+            return Err(ApiError::refused(message).hint("edit the file in a clone of the repository").into());
         }
         let excerpt = DocumentExcerpt::at_line(&file.text, query.document_line);
         let text = match form_fields.get("text") {
@@ -123,7 +123,7 @@ impl<B: ConsoleBackend> WebConsole<B> {
             Some(Ok(EditOutcome { view, .. })) if view.applied => {
                 return self.redirect_with_flash_message(
                     session,
-                    edit_applied_message(view, &file, &query),
+                    edit_applied_message(view, &file, &query, form_fields.get("message")),
                     &previous_page(&form_fields),
                 );
             }
@@ -153,9 +153,10 @@ fn previous_page(form_fields: &BTreeMap<String, String>) -> PreviousPage {
     form_fields.get("back").cloned().unwrap_or_default().into()
 }
 
-fn commit_applied_text(view: &EditView) -> String {
-    let commit_state = if view.forge.is_some() { "on the forge" } else { "applied" };
-    let mut text = format!("{:.8} is {commit_state}", view.revision);
+fn commit_applied_text(view: &EditView, subject: Option<&String>) -> String {
+    let commit_state = if view.forge.is_some() { "was pushed to the git server" } else { "is applied" };
+    let subject = subject.map(|subject| format!(" “{subject}”")).unwrap_or_default();
+    let mut text = format!("commit {:.8}{subject} {commit_state}", view.revision);
     for warning in &view.warnings {
         text += &format!("; {warning}");
     }
@@ -163,8 +164,8 @@ fn commit_applied_text(view: &EditView) -> String {
 }
 
 /// The message after an edit was applied. `file` is the version before the edit.
-fn edit_applied_message(view: &EditView, file: &TextView, query: &EditQuery) -> FlashMessage {
-    let text = commit_applied_text(view);
+fn edit_applied_message(view: &EditView, file: &TextView, query: &EditQuery, subject: Option<&String>) -> FlashMessage {
+    let text = commit_applied_text(view, subject);
     // A new file has no earlier text to go back to.
     if query.is_new_file.is_some() {
         return FlashMessage { text, undo_link: None };

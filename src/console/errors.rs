@@ -38,7 +38,7 @@ pub async fn unknown_address<B: ConsoleBackend>(
     if API_PATHS.iter().any(|path| uri.path().starts_with(path)) {
         return StatusCode::NOT_FOUND.into_response();
     }
-    let error = ApiError::new(ErrorCode::NoSuchObject, "the console has no page at this address");
+    let error = ApiError::new(ErrorCode::NoSuchObject, "page not found");
     let mut response = ErrorPage(error).into_response();
     if let Some(session) = auth::find_session(&*console.backend, &headers) {
         response = console.with_navigation_on_error(&session, response).await;
@@ -55,7 +55,7 @@ impl<B: ConsoleBackend> WebConsole<B> {
             Some(error) => error,
             // The web framework has refused the request, for example because its query is incomplete.
             None if parts.status.is_client_error() => {
-                ApiError::new(ErrorCode::Usage, format!("the request is not valid: {}", parts.status))
+                ApiError::new(ErrorCode::Usage, format!("invalid request: {}", parts.status))
             }
             None => return Response::from_parts(parts, body),
         };

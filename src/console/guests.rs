@@ -50,7 +50,7 @@ pub async fn new_guest<B: ConsoleBackend>(
     };
     let form_fields = [
         ("text".to_owned(), form.to_manifest()),
-        ("message".to_owned(), format!("Add the guest {}", form.name)),
+        ("message".to_owned(), format!("Add virtual machine {}", form.name)),
         ("back".to_owned(), guests::GUESTS_PATH.to_owned()),
     ];
     console

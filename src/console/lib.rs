@@ -144,5 +144,5 @@ fn caller_of(session: &SessionView) -> Caller {
 
 fn parse_form<T: serde::de::DeserializeOwned>(form: &str) -> Result<T, ApiError> {
     serde_urlencoded::from_str(form)
-        .map_err(|_| ApiError::new(hafen_api::ErrorCode::Usage, "this address or form is not complete"))
+        .map_err(|_| ApiError::new(hafen_api::ErrorCode::Usage, "a parameter of the URL or form is missing or invalid"))
 }

@@ -104,7 +104,7 @@ impl<B: ConsoleBackend> WebConsole<B> {
         if let Some(path_suffix) = uri.path().strip_prefix(guests::GUESTS_PATH) {
             let Some(name) = path_suffix.strip_prefix('/') else { return Ok(guests::guest_list_page(ctx)) };
             let Some(guest) = cached_status.status.guests.iter().find(|guest| guest.name == name) else {
-                return Err(ApiError::new(ErrorCode::NoSuchObject, format!("there is no guest `{name}`")));
+                return Err(ApiError::new(ErrorCode::NoSuchObject, format!("virtual machine `{name}` not found")));
             };
             return Ok(guests::guest_page(ctx, guest));
         }

@@ -45,7 +45,7 @@ async function fetchPage(url, options) {
   const requestNumber = ++latestRequestNumber
   const page = await fetch(url, options)
     .then(response => response.text())
-    .then(parseHtml, () => showToast('The node does not answer'))
+    .then(parseHtml, () => showToast('The node does not respond'))
   return requestNumber === latestRequestNumber ? page : null
 }
 
@@ -135,7 +135,7 @@ function beginMove(row) {
   const movedIcon = findOne('.lead', row) ? '.lead' : '.run'
   const destinations = nodeCells(row)
     .filter(cell => nodeOfCell(cell) && cell.matches('.may') && !findOne(movedIcon, cell))
-  if (!destinations.length) return showToast(`No other node in the map can run ${row.dataset.moves}`)
+  if (!destinations.length) return showToast(`No other node in this table can run ${row.dataset.moves}`)
   activeMove = { row, destinations }
   for (const cell of nodeCells(row)) cell.classList.toggle('target-not', !destinations.includes(cell))
 }
@@ -174,7 +174,7 @@ onEvent('keydown', '#map tbody tr', (event, row) => {
     const { destinations, selectedCell } = activeMove
     selectDestination(destinations.at((destinations.indexOf(selectedCell) + (columnStep ?? 1)) % destinations.length))
     const node = nodeOfCell(activeMove.selectedCell)
-    showToast(`Move ${row.dataset.moves} to ${node}? Arrows choose, Enter shows the plan, Escape ends`)
+    showToast(`Move ${row.dataset.moves} to ${node}? Arrow keys select a node, Enter shows the plan, Esc cancels`)
   } else if (activeMove && ['Enter', 'Escape'].includes(event.key)) {
     endMove(event.key === 'Enter')
   } else if (rowStep) {
@@ -248,7 +248,7 @@ onEvent('input', '#edit :is(textarea, input:not([name=message]))', (_, field) =>
     const page = await fetchPage(field.form.action, { method: 'POST', body: formFields(field.form) })
     if (!page) return
     if (findOne('#plan', page)) updateElementsFrom(page, '#difference', '#plan')
-    else showToast(findOne('h1', page)?.textContent ?? 'The node refuses this text')
+    else showToast(findOne('h1', page)?.textContent ?? 'The node refused this change')
   }, 500)
 })
 

@@ -25,7 +25,7 @@ class ConsoleConnection {
       for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
         this.onmessage({ data: chunk.value.slice().buffer })
       }
-      statusElement.textContent = 'The connection has ended.'
+      statusElement.textContent = 'Disconnected.'
     } catch (error) { statusElement.textContent = error.message }
     this.readyState = 'closed'
     this.onclose?.({ code: 1000 })
@@ -43,7 +43,7 @@ class ConsoleConnection {
     }
     this.#isSending = false
   }
-  close() { this.#abortController.abort(new Error('The connection has ended.')) }
+  close() { this.#abortController.abort(new Error('Disconnected.')) }
 }
 
 const connection = new ConsoleConnection()

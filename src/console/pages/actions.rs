@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 const OVERRIDE_DURATION_CHOICES: [(&str, &str); 5] =
-    [("15m", "15 minutes"), ("2h", "2 hours"), ("8h", "8 hours"), ("1d", "a day"), ("7d", "a week")];
+    [("15m", "15 minutes"), ("2h", "2 hours"), ("8h", "8 hours"), ("1d", "1 day"), ("7d", "1 week")];
 
 /// An action that an operator can take in the console. It is encoded in the query of a link, and in the fields of the
 /// form.
@@ -204,9 +204,9 @@ pub fn action_page(
             (fence_test_label(node), fence_test_command(node, level.parse().unwrap_or(1)))
         }
         ConsoleAction::Operate(operation) => button_label_and_cli_command(operation),
-        ConsoleAction::Fence { node } => (format!("Switch {node} off"), format!("hafen fence {node}")),
+        ConsoleAction::Fence { node } => (format!("Fence {node}"), format!("hafen fence {node}")),
         ConsoleAction::Retry { revision } => (
-            format!("Follow {revision:.8} again"),
+            format!("Deploy revision {revision:.8} again"),
             "git commit --allow-empty -m again && git push -o allow-held".into(),
         ),
     };
@@ -222,7 +222,7 @@ pub fn action_page(
                 @match preview {
                     Ok(current_preview) => {
                         @if reason == ReasonToShowForm::PlanChanged {
-                            p.refused { "Nothing was done, because the plan has changed. Here is the new one." }
+                            p.refused { "Nothing was applied, because the plan has changed. Review the new plan." }
                         }
                         (plan_summary(&current_preview.plan))
                         @for warning in current_preview.warnings.iter().take(MAX_LIST_ITEMS_SHOWN) {
@@ -233,7 +233,10 @@ pub fn action_page(
                     Err(error) => (error_box(error)),
                 }
                 @if let ConsoleAction::Operate(ConfirmOff { node, .. }) = action {
-                    p.refused { "If " (node) " still runs, its services will run twice, and may destroy their data." }
+                    p.refused {
+                        "If " (node) " is still running, its services will run on two nodes at once. "
+                        "This can destroy data."
+                    }
                 }
             }
             @for (name, value) in hidden_fields.iter().filter(|(name, _)| name != "to") {
@@ -249,22 +252,22 @@ pub fn action_page(
             @if let ConsoleAction::Operate(Move { resource, to }) = action {
                 @let destinations = find_resource_row(map, resource).into_iter().flat_map(|row| move_destinations(map, row));
                 @let nodes: BTreeSet<_> = destinations.chain([to]).collect();
-                label { "To " select name="to" { @for node in nodes { option selected[node == to] { (node) } } } }
+                label { "To node " select name="to" { @for node in nodes { option selected[node == to] { (node) } } } }
             }
             label {
-                "Why "
+                "Reason "
                 input name="reason" value=(options.reason) required maxlength="200"
-                    placeholder="For whoever reads this at night";
+                    placeholder="Tell other operators why";
             }
             @if supports_force || matches!(action, ConsoleAction::Operate(Maintenance { .. } | Suspend)) {
                 label {
-                    "How long "
+                    "Duration "
                     select name="until" {
                         option value="" {
                             @if let ConsoleAction::Operate(Move { .. }) = action {
-                                "until a failure or a rule moves it"
+                                "until a failure or a constraint moves the service"
                             } @else {
-                                "until somebody ends it"
+                                "until an operator ends it"
                             }
                         }
                         @for (value, duration_label) in OVERRIDE_DURATION_CHOICES {
@@ -276,7 +279,7 @@ pub fn action_page(
                 }
             }
             label hidden[!(supports_force && is_unsafe)] {
-                input type="checkbox" name="force" value="true" checked[options.force]; "Do it all the same"
+                input type="checkbox" name="force" value="true" checked[options.force]; "Do it anyway"
             }
             p {
                 @if let Ok(preview) = preview {
@@ -290,8 +293,8 @@ pub fn action_page(
             }
             .row {
                 button.b.main disabled[preview.is_err()] { (label) }
-                button.b.without-script formmethod="get" formnovalidate { "Plan again" }
-                a.b.leave href=(options.previous_page.url()) { "Leave it" }
+                button.b.without-script formmethod="get" formnovalidate { "Update the plan" }
+                a.b.leave href=(options.previous_page.url()) { "Cancel" }
                 @if action.undo(cached_status, options).is_none() { small { "This cannot be undone." } }
             }
         }

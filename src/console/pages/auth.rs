@@ -11,11 +11,15 @@ fn plain_page(title: &str, body: Markup) -> Page {
     Page::new(title, "", html! { .door { p.row { (icon("pier")) b { "hafen" } } h1 { (title) } (body) } })
 }
 
+pub(super) fn access_label(session: &SessionView) -> &'static str {
+    if session.may_act { "read-write" } else { "read-only" }
+}
+
 pub fn sign_in_help_page(title: &str, node: &NodeId) -> Page {
     let body = html! {
-        p { "Run this where you use ssh, and open the link that it prints. It is good once, for 5 minutes." }
+        p { "Run this command and open the link that it prints. The link works once and expires in 5 minutes." }
         p { code.cmd { "ssh " (node) " hafen login" } }
-        p.soft { "On a phone: add " code { "--qr" } " and point the camera at the screen." }
+        p.soft { "To sign in on a phone, add " code { "--qr" } " and scan the QR code." }
     };
     plain_page(title, body)
 }
@@ -23,24 +27,27 @@ pub fn sign_in_help_page(title: &str, node: &NodeId) -> Page {
 pub fn confirm_sign_in_page(session: &SessionView) -> Page {
     let body = html! {
         p {
-            (session.user) " made this link on " (session.node) " at " (time_element(session.made_ms, session.made_ms))
-            ". You may read "
-            @if session.may_act { "and act " } "until " (time_element(session.ends_ms, session.made_ms)) "."
+            (session.user) " created this link on " (session.node) " at "
+            (time_element(session.made_ms, session.made_ms))
+            ". It gives you " (access_label(session)) " access until "
+            (time_element(session.ends_ms, session.made_ms)) "."
         }
-        form.row method="post" { button.b.main { "Sign in" } a.b.plain href="/login" { "That is not me" } }
+        form.row method="post" { button.b.main { "Sign in" } a.b.plain href="/login" { "Cancel" } }
     };
-    plain_page(&format!("Are you {}?", author_name(&session.author)), body)
+    plain_page(&format!("Sign in as {}?", author_name(&session.author)), body)
 }
 
 pub fn error_page(error: &ApiError) -> Page {
-    plain_page("That did not work", html! { (error_box(error)) p { a.b href="/" { "To the cluster" } } })
+    plain_page("The request failed", html! { (error_box(error)) p { a.b href="/" { "Back to the cluster" } } })
 }
 
 pub fn sessions_page(view: &SessionsView, current_session: &SessionView, status: &StatusView, now_ms: u64) -> Page {
     let content = html! {
         header.title { h1 { "Sessions" } code.cmd { "hafen sessions" } }
         table.facts {
-            thead { tr { th { "Who" } th { "Made by" } th { "May" } th { "Until" } th { span.vh { "End" } } } }
+            thead {
+                tr { th { "User" } th { "Created by" } th { "Access" } th { "Expires" } th { span.vh { "Actions" } } }
+            }
             @for session in &view.sessions {
                 tr {
                     th.long scope="row" {
@@ -54,7 +61,7 @@ pub fn sessions_page(view: &SessionsView, current_session: &SessionView, status:
                         }
                     }
                     td { (session.user) " on " (session.node) }
-                    td { @if session.may_act { "act" } @else { "read" } }
+                    td { (access_label(session)) }
                     td { (time_element(session.link_ends_ms.unwrap_or(session.ends_ms), now_ms)) }
                     td.num {
                         @if status.leader.is_some() || session.local {

@@ -65,7 +65,7 @@ pub fn cluster_page(
     let action_context = if lacks_quorum { None } else { Some(ctx) };
     let placement_table = html! {
         @if lacks_quorum {
-            .head { h2 { "As it was last known" } small { (status.node) " cannot know what runs now" } }
+            .head { h2 { "Last known state" } small { "may be out of date: " (status.node) " has no quorum" } }
         }
         (PlacementTable { view: &overview.map, query: ctx.query, action_context, extra_column }.html())
         (nodes_outside_placement_table(ctx))
@@ -108,9 +108,9 @@ fn extra_column<'a>(ctx: PageContext<'a>, losses: Option<&'a LossesView>) -> Opt
     if status.health == Health::NoQuorum {
         None
     } else if let Some(losses) = losses {
-        Some(TrailingTableColumn::new("Back after a loss", move |row| outage_after_node_loss(losses, row)))
+        Some(TrailingTableColumn::new("Failover time", move |row| outage_after_node_loss(losses, row)))
     } else if !is_worst_problem_failed_action(overview) && !overview.under_way.is_empty() {
-        Some(TrailingTableColumn::new("Done in", move |row| time_until_actions_finish(overview, row)))
+        Some(TrailingTableColumn::new("Time left", move |row| time_until_actions_finish(overview, row)))
     } else if overview.map.rows.iter().any(|row| down_since_ms(overview, row).is_some()) {
         Some(TrailingTableColumn::new("Down since", move |row| {
             Some(format_time(down_since_ms(overview, row)?, status.now_ms))
@@ -151,7 +151,7 @@ pub fn historical_page(ctx: PageContext<'_>, history: &History) -> Result<Page, 
     let index = requested_log_index(ctx.query, history);
     let past_overview = history.overview_at(index, ctx.cached_status.overview.map.clone())?;
     let delta_position = history.delta_position_of_log_index(index);
-    let title = format!("As it was at {}", format_time(past_overview.at_ms, ctx.cached_status.status.now_ms));
+    let title = format!("Cluster state at {}", format_time(past_overview.at_ms, ctx.cached_status.status.now_ms));
     let top_section = page_header_with_icon(
         "held",
         &title,
@@ -211,15 +211,17 @@ fn headline(ctx: PageContext<'_>) -> Markup {
     let explanation = html! {
         @match (status.health, overview.problems.first()) {
             (Health::NoQuorum, Some(problem)) if lacks_leader_only(ctx) => (problem_text(ctx, problem, None)),
-            (Health::NoQuorum, _) => "It hears too few of the others to decide anything. They may go on without it.",
+            (Health::NoQuorum, _) => {
+                "Too few voters respond to " (status.node) ". The other nodes may still have a quorum."
+            }
             (Health::Unconfigured, _) => {
-                "Push them with git to " code { (status.node) ":/var/lib/hafen/repo.git" } "."
+                "Push your manifests with git to " code { (status.node) ":/var/lib/hafen/repo.git" } "."
             }
             (_, Some(first_problem)) => {
                 @let what = overview.verdict_detail.as_ref().unwrap_or(&first_problem.what).clone();
                 (problem_text(ctx, &ProblemView { what, ..first_problem.clone() }, next_step))
             }
-            (_, None) => { (summary_details(status)) "." @if overview.steps.is_empty() { " Nothing to do." } }
+            (_, None) => { (summary_details(status)) "." @if overview.steps.is_empty() { " No action is needed." } }
         }
     };
     page_header_with_icon(icon_name, &overview.verdict, html! { p { (explanation) } })
@@ -231,9 +233,9 @@ fn problem_text(ctx: PageContext<'_>, problem: &ProblemView, next_step: Option<&
         @if !problem.what.is_empty() { (render_backticks_as_code(&problem.what)) "." }
         @if let Some(next_step) = next_step { " Next: " (render_backticks_as_code(next_step)) }
         @if let Some(name) = problem.instance.as_deref().map(resource_of) {
-            " " a href={ "/s/" (name) } { "All about " (name) }
+            " " a href={ "/s/" (name) } { "Details of " (name) }
         }
-        @if let Some(name) = &problem.node { " " a href=(node_url(name)) { "All about " (name) } }
+        @if let Some(name) = &problem.node { " " a href=(node_url(name)) { "Details of " (name) } }
     }
 }
 
@@ -250,7 +252,8 @@ fn notes_below_headline(ctx: PageContext<'_>) -> Markup {
             (hidden_item_count_note(status.overrides.len(), MAX_LIST_ITEMS_SHOWN))
             @if let (TrialView::On, Some(end_ms)) = (status.rollout.trial, status.rollout.until_ms) {
                 p {
-                    (icon("wait")) " The last commit is on trial until " (ctx.time_element(end_ms)) ". "
+                    (icon("wait")) " The deployed revision is being verified. It is rolled back unless it is "
+                    "confirmed by " (ctx.time_element(end_ms)) ". "
                     @let revision = status.target.as_ref().map(|target| target.revision.clone());
                     (ctx.operation_link("", Operation::Confirm { revision }))
                 }
@@ -314,7 +317,7 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
                         @for link in &node.links {
                             p {
                                 (icon(if link.up { "run" } else { "gone" })) (link.address)
-                                @if !link.up { " is silent" }
+                                @if !link.up { " does not respond" }
                             }
                         }
                     }
@@ -329,27 +332,31 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
             @else { ol.steps aria-label="What to do" {
                 @if let Some((name, address)) = silent_voter {
                     li {
-                        a.b.main href={ "https://" (address) "/" } { "Ask " (name) }
-                        p { "It may know more." small { code.cmd { "ssh " (name) " hafen status" } } }
+                        a.b.main href={ "https://" (address) "/" } { "Open the console of " (name) }
+                        p {
+                            (name) " may still have a quorum."
+                            small { code.cmd { "ssh " (name) " hafen status" } }
+                        }
                     }
                 }
                 li {
-                    b { "Nobody answers?" }
+                    b { "No other node responds?" }
                     p {
-                        "Look at power, cables and switches. " (status.node) " goes on as soon as it hears a majority."
+                        "Check power, cables and switches. "
+                        (status.node) " regains the quorum as soon as it reaches a majority of the voters."
                         small { code.cmd { "journalctl -u hafen" } }
                     }
                 }
                 li {
-                    b { "All gone for good?" }
+                    b { "Other nodes permanently lost?" }
                     p {
-                        "One node can go on alone. That can destroy data, so only the command line does it."
+                        "One node can continue alone. This can destroy data, so it needs the command line."
                         small { code.cmd { "hafen recover --help" } }
                     }
                 }
             } }
-            @let title = format!("{} hears {heard_voter_count} of {} votes", status.node, status.voters.len());
-            (section(&title, html! { (status.voters.len() / 2 + 1) " are needed" }, link_status_table))
+            @let title = format!("{} reaches {heard_voter_count} of {} voters", status.node, status.voters.len());
+            (section(&title, html! { "a quorum needs " (status.voters.len() / 2 + 1) }, link_status_table))
         }
     }
 }
@@ -359,7 +366,7 @@ fn outage_after_node_loss(losses: &LossesView, row: &MapRow) -> Option<String> {
     let node_losses: Vec<_> =
         losses.losses.iter().filter(|loss| matches!(loss.component(), Some(ClusterComponent::Node(_)))).collect();
     if node_losses.iter().any(|loss| loss.homeless.iter().any(|unplaced| unplaced.resource == row.name)) {
-        return Some("never".to_owned());
+        return Some("stays down".to_owned());
     }
     node_losses.iter().filter_map(|loss| *loss.outages.get(&row.name)?).max().map(format_estimate)
 }

@@ -92,7 +92,7 @@ pub fn manifest_list_page(cached_status: &CachedStatus, history: &HistoryView) -
                         (commit.subject)
                         small {
                             (format!("{:.8}", commit.revision)) " by " (author_name(&commit.author))
-                            @if commit.standing == Standing::LastGood { ", the last good one" }
+                            @if commit.standing == Standing::LastGood { " (last good revision)" }
                         }
                     }
                 }
@@ -100,7 +100,7 @@ pub fn manifest_list_page(cached_status: &CachedStatus, history: &HistoryView) -
         }
     };
     let content = html! {
-        header.title { h1 { "Manifests" } small { "Open a file, or one document in it" } }
+        header.title { h1 { "Manifests" } small { "Select a file or a single document to edit" } }
         .two {
             table.facts {
                 @for (path, documents) in &files {
@@ -155,9 +155,9 @@ pub fn edit_page(draft: &EditDraft<'_>) -> Page {
                         document_line: query.document_line, shows_form: Some(!is_form), ..EditQuery::default()
                     };
                     a href=(other_mode_query.link(&file.path)) {
-                        @if is_form { "As text" } @else { "As a form" }
+                        @if is_form { "Edit as text" } @else { "Edit as a form" }
                     }
-                    " · " a href=(EditQuery::default().link(&file.path)) { "The whole file" }
+                    " · " a href=(EditQuery::default().link(&file.path)) { "Edit the whole file" }
                 }
             }
         }
@@ -180,9 +180,9 @@ pub fn edit_page(draft: &EditDraft<'_>) -> Page {
                 }
                 // Pressing Enter in a form triggers its first button. This button comes first, so that Enter shows the
                 // plan instead of applying the edit.
-                p.without-script { button.b formnovalidate { "Show the plan" } }
+                p.without-script { button.b formnovalidate { "Update the plan" } }
                 #difference {
-                    @if *text != file.text { (section("What you change", html! {}, diff_table(&file.text, text))) }
+                    @if *text != file.text { (section("Your changes", html! {}, diff_table(&file.text, text))) }
                 }
             }
             (plan_section(commit, &file.path))
@@ -203,7 +203,7 @@ fn text_editor(text: &str, first_line: u32) -> Markup {
             }
             // A browser drops the first line break of a textarea, so add one.
             textarea name="text" rows=(row_count) wrap="off" spellcheck="false" autocapitalize="off"
-                aria-label="The text" { "\n" (text) }
+                aria-label="File content" { "\n" (text) }
         }
     }
 }
@@ -216,11 +216,11 @@ pub fn revert_page(cached_status: &CachedStatus, draft: &CommitDraft<'_>) -> Pag
         form #edit .half method="post" action=(REVERT_PATH) {
             .stack {
                 p {
-                    "A rollback does not change git. This adds a commit that restores the files that the cluster runs "
-                    "with, so that later commits do not bring the fault back."
+                    "A rollback does not change git. Reverting adds a commit that restores the files of the deployed "
+                    "revision, so that later commits do not bring the faulty change back."
                 }
                 p { code.cmd { "hafen revert" } }
-                p.without-script { button.b formnovalidate { "Show the plan" } }
+                p.without-script { button.b formnovalidate { "Update the plan" } }
             }
             (plan_section(draft, ""))
         }
@@ -264,15 +264,15 @@ fn plan_section(draft: &CommitDraft<'_>, edited_path: &str) -> Markup {
     });
     html! {
         section #plan .plan {
-            h2.soft { "What it does" }
+            h2.soft { "Plan" }
             div aria-live="polite" {
                 @match check_result {
-                    None => p.sum { "Nothing is changed yet" },
+                    None => p.sum { "No changes yet" },
                     Some(Err(error)) => (error_box(error)),
-                    Some(Ok(_)) => @if check.has_errors() { p.sum { "The text has a mistake" } },
+                    Some(Ok(_)) => @if check.has_errors() { p.sum { "The manifests have errors" } },
                 }
                 @if has_plan_changed {
-                    p.refused { "Nothing was done, because the plan has changed. Here is the new one." }
+                    p.refused { "Nothing was applied, because the plan has changed. Review the new plan." }
                 }
                 @if let Some(reason) = refusal_reason {
                     p.refused { b { "Refused: " } (render_backticks_as_code(reason)) }
@@ -298,17 +298,17 @@ fn plan_section(draft: &CommitDraft<'_>, edited_path: &str) -> Markup {
                 }
             }
             input type="hidden" name="back" value=[form_fields.get("back")];
-            label { "Say why " input name="message" value=[form_fields.get("message")] required maxlength="200"; }
+            label { "Reason " input name="message" value=[form_fields.get("message")] required maxlength="200"; }
             p.row.apply {
                 button #apply .b.main name="apply" value=[plan_id]
                     disabled[plan_id.is_none() || refusal_reason.is_some()] {
                     @if *needs_signature { "Propose" } @else { "Apply" }
                 }
                 span.hint {
-                    @if *needs_signature { "makes a commit for you to sign" }
+                    @if *needs_signature { "creates a commit for you to sign" }
                     @else if let Some(forge) = forge { "pushes a commit to " (forge) }
-                    @else { "makes a commit" }
-                    ", by " (session.author)
+                    @else { "creates a commit" }
+                    "; author: " (session.author)
                 }
             }
         }
@@ -317,21 +317,21 @@ fn plan_section(draft: &CommitDraft<'_>, edited_path: &str) -> Markup {
 
 fn skip_check_checkbox_label(waiver: PushCheckWaiver) -> &'static str {
     match waiver {
-        PushCheckWaiver::AllowRemovals => "Remove that many services",
-        PushCheckWaiver::AbandonUnmanagedServices => "Let go of the unmanaged service",
-        PushCheckWaiver::AllowRolledBackCommit => "Also apply what was rolled back",
-        PushCheckWaiver::OutsideWindow => "It cannot wait for a change window",
+        PushCheckWaiver::AllowRemovals => "Allow removing these services",
+        PushCheckWaiver::AbandonUnmanagedServices => "Remove unmanaged services without stopping them",
+        PushCheckWaiver::AllowRolledBackCommit => "Also apply the changes that were rolled back",
+        PushCheckWaiver::OutsideWindow => "Apply outside the change window",
     }
 }
 
 /// The page for a commit that the console could not apply, for example because it must be signed. It offers the commit
 /// as a patch or a branch.
 pub fn proposed_commit_page(view: &EditView) -> Page {
-    let title = "The change is proposed, and does not count yet";
+    let title = "The change is proposed, but not applied yet";
     let patch = view.patch.as_deref().unwrap_or_default();
     let patch_file_name = format!("{:.8}.patch", view.revision);
     let explanation = html! {
-        @if view.needs_signature { p { "This file needs a signature, and only you can give yours." } }
+        @if view.needs_signature { p { "This change needs a signed commit. The console cannot sign for you." } }
         @for warning in &view.warnings { p { (render_backticks_as_code(warning)) } }
     };
     let content = html! {
@@ -341,10 +341,10 @@ pub fn proposed_commit_page(view: &EditView) -> Page {
                 li {
                     a.b.main download=(patch_file_name)
                         href={ "data:text/x-patch;base64," (base64::engine::general_purpose::STANDARD.encode(patch)) } {
-                        "Save the patch"
+                        "Download the patch"
                     }
                     p {
-                        "Then run this in your clone."
+                        "Then run this command in your clone of the repository."
                         small {
                             code.cmd {
                                 "git am --keep-cr " @if view.needs_signature { "-S " } (patch_file_name) " && git push"
@@ -354,7 +354,7 @@ pub fn proposed_commit_page(view: &EditView) -> Page {
                 }
                 @if let Some((branch, forge)) = view.branch.as_ref().zip(view.forge.as_ref()) {
                     li {
-                        b { "Or take the branch" }
+                        b { "Or use the branch" }
                         p { code { (branch) } " is on " (forge) ", ready for a merge request." }
                     }
                 }

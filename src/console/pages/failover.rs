@@ -64,7 +64,7 @@ pub fn failover_timeline(ctx: PageContext<'_>, events: &[Event]) -> Markup {
     };
     html! {
         #failover .failover data-from-ms=(from_ms) data-now-ms=(now_ms) data-to-ms=(axis.to_ms) {
-            (section("This goes on by itself", html! {}, chart))
+            (section("Changes in progress", html! { "these steps run automatically" }, chart))
         }
     }
 }
@@ -76,7 +76,7 @@ fn step_row(step: &Step, axis: TimeAxis, ticks: &[u64], now_ms: u64) -> Markup {
         StepProgress::Done => ("done", bar_ms, format!("done in {}", format_duration(duration_ms))),
         StepProgress::Failed => ("failed", bar_ms, format!("after {}", format_duration(duration_ms))),
         StepProgress::Doing { takes } => {
-            ("doing", now_ms.saturating_sub(step.begins_ms), format!("now, takes {}", format_estimate(*takes)))
+            ("doing", now_ms.saturating_sub(step.begins_ms), format!("in progress, takes {}", format_estimate(*takes)))
         }
         StepProgress::ToDo { takes, waits_for } => {
             let order = waits_for.as_ref().map_or("next".to_owned(), |object| format!("after {object}"));
@@ -163,11 +163,11 @@ fn finished_node_step(event: &Event, earlier_events: &[Event]) -> Option<Step> {
     let previous =
         earlier_events.iter().rfind(|other| other.node == event.node && fencing_kinds.contains(&other.kind))?;
     let (does, progress) = match (previous.kind, event.kind) {
-        (Suspected, FenceStarted | Evidence) => ("is declared lost", StepProgress::Done),
-        (FenceStarted, FenceSucceeded) => ("is off", StepProgress::Done),
+        (Suspected, FenceStarted | Evidence) => ("was declared lost", StepProgress::Done),
+        (FenceStarted, FenceSucceeded) => ("was powered off", StepProgress::Done),
         (FenceStarted, FenceFailed) => ("could not be fenced", StepProgress::Failed),
         (FenceFailed, FenceStarted) => ("waited for the next fencing attempt", StepProgress::Done),
-        (FenceFailed, Evidence) => ("is confirmed off", StepProgress::Done),
+        (FenceFailed, Evidence) => ("was confirmed off", StepProgress::Done),
         _ => return None,
     };
     let object = event.node.as_ref()?.to_string();

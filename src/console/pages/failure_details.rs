@@ -104,17 +104,17 @@ impl FailureDetails {
     pub fn agent_output_section(&self, ctx: PageContext<'_>, likely_cause_word: Option<LikelyCauseWord<'_>>) -> Markup {
         let output = match &self.output {
             Ok(output) => output,
-            Err(error) => return error_section("What it said", error),
+            Err(error) => return error_section("Agent output", error),
         };
         let last_lines = hafen_model::text::excerpt::cause_and_last_lines(&output.output, MAX_OUTPUT_LINES).join("\n");
         let subtitle =
             html! { (output.action) " on " (output.node) ", " (ctx.time_element(output.at_ms)) ": " (output.status) };
         let body = html! {
-            @if last_lines.is_empty() { p.soft { "Nothing." } } @else {
+            @if last_lines.is_empty() { p.soft { "No output." } } @else {
                 pre.words { (highlight_word(&last_lines, likely_cause_word)) }
             }
         };
-        section(&format!("What {} said", output.instance), subtitle, body)
+        section(&format!("Agent output of {}", output.instance), subtitle, body)
     }
 
     /// Renders the resource's manifest. If a word is suspected of causing the failure, only the lines around it are
@@ -122,7 +122,7 @@ impl FailureDetails {
     pub fn manifest_section(&self, ctx: PageContext<'_>, likely_cause_word: Option<LikelyCauseWord<'_>>) -> Markup {
         let excerpt = match &self.excerpt {
             Ok(excerpt) => excerpt,
-            Err(error) => return error_section("Its lines in git", error),
+            Err(error) => return error_section("Manifest", error),
         };
         let table = match likely_cause_word {
             Some(likely_cause_word) => excerpt.render_lines_around_word(likely_cause_word),
@@ -134,7 +134,11 @@ impl FailureDetails {
             @if let Some(commit) = likely_cause_commit { "“" (commit.subject) "” " (commit_label(ctx, commit)) }
             @else { "Edit " (ctx.manifest_line_link(Some(&excerpt.location))) }
         };
-        section(if likely_cause_word.is_some() { "Where that is written" } else { "Its lines in git" }, subtitle, table)
+        section(
+            if likely_cause_word.is_some() { "Possible cause in the manifest" } else { "Manifest" },
+            subtitle,
+            table,
+        )
     }
 }
 

@@ -21,7 +21,7 @@ pub fn group_page<'a>(ctx: PageContext<'_>, explanation: &WhyView, events: impl 
     let members: Vec<&MapRow> = overview.map.rows.iter().filter(|row| member_names.contains(&&*row.name)).collect();
     let (icon_name, title) = match status.leader {
         Some(_) => icon_and_title(name, &members),
-        None => ("warn", format!("Without a quorum, it is unknown where {name} runs")),
+        None => ("warn", format!("The state of {name} is unknown: no quorum")),
     };
     let is_clone = state.spec().is_some_and(|spec| spec.clones.contains_key(name));
     let origin = state.spec().and_then(|spec| spec.origin(if is_clone { Kind::Clone } else { Kind::Group }, name));
@@ -63,16 +63,17 @@ fn icon_and_title(name: &str, members: &[&MapRow]) -> (&'static str, String) {
     let icon_if_down = if members.iter().any(|row| row.wrong) { "fail" } else { "held" };
     let down_members: Vec<&String> = members.iter().filter(|row| !row.is_up()).map(|row| &row.name).collect();
     if members.iter().all(|row| !row.marks.values().any(|mark| mark.serves())) {
-        return (icon_if_down, format!("{name} does not run"));
+        return (icon_if_down, format!("{name} is not running"));
     }
     if let Some(clause) = join_names_with_verb(down_members, "is down", "are down") {
-        return (icon_if_down, format!("{name} runs in part: {clause}"));
+        return (icon_if_down, format!("{name} is partly running: {clause}"));
     }
     match list_nodes_with_status(members[0], Mark::Promoted) {
         Some(nodes) => ("lead", format!("{name} is promoted on {nodes}")),
-        None => {
-            ("run", format!("{name} runs on {}", list_nodes_with_status(members[0], Mark::Runs).unwrap_or_default()))
-        }
+        None => (
+            "run",
+            format!("{name} is running on {}", list_nodes_with_status(members[0], Mark::Runs).unwrap_or_default()),
+        ),
     }
 }
 

@@ -4,6 +4,7 @@ use super::actions::{has_stop_override, move_form_url};
 use super::cluster::suggested_steps_list;
 use super::layout::Page;
 use super::widgets::{PageContext, icon, operation_button, page_header_with_icon, render_backticks_as_code, section};
+use hafen_api::report::text::button_label_and_cli_command;
 use hafen_api::transport::backend::GuestConsoleKind;
 use hafen_api::types::{DiskView, GuestState, GuestView, Operation, OverviewView};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
@@ -32,23 +33,24 @@ fn guest_disks<'a>(
 }
 
 /// The operation that fits the state of a guest, with its label. None if the guest waits for something else.
-fn main_operation(guest: &GuestView, is_stopped_by_operator: bool) -> Option<(&'static str, Operation)> {
+fn main_operation(guest: &GuestView, is_stopped_by_operator: bool) -> Option<(String, Operation)> {
     let resource = guest.name.clone();
     if is_stopped_by_operator {
-        return Some(("Start…", Operation::Start { resource }));
+        return Some(("Start…".into(), Operation::Start { resource }));
     }
     match (&guest.problem, guest.parsed_state()) {
         (Some(_), Some(GuestState::Failed)) => {
-            Some(("Try again…", Operation::Cleanup { resource: Some(resource), node: None }))
+            let cleanup = Operation::Cleanup { resource: Some(resource), node: None };
+            Some((button_label_and_cli_command(&cleanup).0 + "…", cleanup))
         }
         (Some(_), Some(GuestState::Stopped)) => None,
-        _ => Some(("Shut down…", Operation::Stop { resource })),
+        _ => Some(("Stop…".into(), Operation::Stop { resource })),
     }
 }
 
 fn main_operation_button(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
     match main_operation(guest, has_stop_override(ctx.cached_status, &guest.name)) {
-        Some((label, operation)) => operation_button(label, operation),
+        Some((label, operation)) => operation_button(&label, operation),
         None => html! {},
     }
 }
@@ -75,14 +77,17 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
         } } }
     };
     let content = html! {
-        header.head { h1 { "Machines" } @if ctx.offers_actions() { a.b.main href="/new-machine" { "New machine" } } }
+        header.head {
+            h1 { "Virtual machines" }
+            @if ctx.offers_actions() { a.b.main href="/new-machine" { "New VM" } }
+        }
         .stack {
-            @if status.guests.is_empty() { p.soft { "There is no " code { "VirtualMachine" } " yet." } }
+            @if status.guests.is_empty() { p.soft { "The manifests define no " code { "VirtualMachine" } " yet." } }
             @else { table.facts.guests {
                 thead {
                     tr {
-                        @for title in ["Name", "Runs on", "Has", "Disks"] { th scope="col" { (title) } }
-                        th scope="col" { span.vh { "Acts" } }
+                        @for title in ["Name", "Node", "Size", "Disks"] { th scope="col" { (title) } }
+                        th scope="col" { span.vh { "Actions" } }
                     }
                 }
                 tbody { @for guest in &status.guests { tr {
@@ -104,17 +109,17 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
                     td { @if ctx.offers_actions() { .row {
                         (main_operation_button(ctx, guest))
                         @if guest.node.is_some() {
-                            a.b href={ (GUESTS_PATH) "/" (guest.name) "?show=screen" } { "Screen" }
+                            a.b href={ (GUESTS_PATH) "/" (guest.name) "?show=screen" } { "VNC console" }
                         }
                     } } }
                 } } }
             } }
             @if !orphaned_disks.is_empty() {
-                (section("Kept disks", html! { "of removed guests" }, orphaned_disk_table))
+                (section("Unused disks", html! { "kept after their VM was removed" }, orphaned_disk_table))
             }
         }
     };
-    Page::new("Machines", GUESTS_PATH, content)
+    Page::new("Virtual machines", GUESTS_PATH, content)
 }
 
 pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
@@ -125,20 +130,20 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
     let move_href = map_row.filter(|_| can_move).and_then(|row| move_form_url(placement_map, row));
     let title = match (&guest.node, guest.parsed_state()) {
         (Some(node), _) if guest.problem.as_ref().is_some_and(|problem| problem.node.as_ref() == Some(node)) => {
-            format!("{name} was on {node}, which is lost")
+            format!("{name} was last seen on {node}, which is lost")
         }
         (_, Some(GuestState::Failed)) if guest.problem.is_some() => format!("{name} has failed"),
-        (Some(node), Some(GuestState::Running)) => format!("{name} runs on {node}"),
+        (Some(node), Some(GuestState::Running)) => format!("{name} is running on {node}"),
         (Some(node), Some(GuestState::Failed)) => format!("{name} has failed on {node}"),
         (Some(node), _) => format!("{name} is {} on {node}", guest.state),
-        (None, _) => format!("{name} does not run"),
+        (None, _) => format!("{name} is not running"),
     };
     let details = html! {
         (cause_paragraph(guest))
         p {
             (guest.cpus) " CPU, " (SizeMib(guest.memory_mib)) ". "
-            @if let Some(pending_changes) = &guest.awaits { "From its next start on: " (pending_changes) ". " }
-            a href={ "/s/" (name) } { "Why there, and what happened" }
+            @if let Some(pending_changes) = &guest.awaits { "Pending until the next start: " (pending_changes) ". " }
+            a href={ "/s/" (name) } { "Placement and events" }
         }
         @if ctx.offers_actions() { .row {
             @if let Some(href) = move_href {
@@ -150,7 +155,7 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
     let disk_table = html! {
         table.facts { @for (name, disk) in guest_disks(ctx, guest) { tr {
             th.long scope="row" { (name) }
-            td { (render_backticks_as_code(&disk.map_or("used as it is".into(), DiskView::words))) }
+            td { (render_backticks_as_code(&disk.map_or("used as is".into(), DiskView::words))) }
         } } }
     };
     let manifest_location = ctx
@@ -166,7 +171,7 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
             (console_section(ctx, guest))
             .stack {
                 (section("Disks", html! {}, disk_table))
-                (section("Its lines in git", html! {}, ctx.manifest_line_link(manifest_location.as_deref())))
+                (section("Manifest", html! {}, ctx.manifest_line_link(manifest_location.as_deref())))
             }
         }
     };
@@ -180,11 +185,11 @@ fn console_section(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
     let console_node = if guest.parsed_state() == Some(GuestState::Starting) { None } else { guest.node.as_ref() };
     let body = html! {
         @if !ctx.may_act {
-            p.soft { "Who has the screen may become root inside, so a session that only reads has none." }
+            p.soft { "A read-only session cannot open the VNC or serial console: both can give root access." }
         }
         @else if let Some(node) = console_node {
             .stack {
-                .row { @for (view_name, label) in [("screen", "Screen"), ("serial", "Serial line")] {
+                .row { @for (view_name, label) in [("screen", "VNC console"), ("serial", "Serial console")] {
                     a.b.main[selected_view == Some(view_name)] href={ (path) "?show=" (view_name) } { (label) }
                 } }
                 @if let Some(selected_view) = selected_view {
@@ -193,7 +198,7 @@ fn console_section(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
                 }
             }
         }
-        @else { p.soft { "It has a screen while it runs." } }
+        @else { p.soft { "The VNC and serial consoles are available only while the VM is running." } }
     };
     section("Console", html! { code.cmd { "hafen vm console " (guest.name) } }, body)
 }
@@ -213,11 +218,11 @@ pub fn guest_console_document(guest: &str, kind: GuestConsoleKind) -> Markup {
             }
             body.viewer data-guest=(guest) data-screen=(is_screen) {
                 .row {
-                    @if is_screen { button #reset .b { "Ctrl Alt Del" } }
-                    button #full .b { "Full window" }
-                    button #again .b hidden { "Connect again" }
+                    @if is_screen { button #reset .b { "Send Ctrl+Alt+Del" } }
+                    button #full .b { "Full screen" }
+                    button #again .b hidden { "Reconnect" }
                     span #note role="status" { "Connecting…" }
-                    small { "Ctrl Alt Esc leaves it" }
+                    small { "Ctrl+Alt+Esc releases the keyboard" }
                 }
                 #screen {}
             }
@@ -297,25 +302,25 @@ pub fn new_guest_page(spec: &Spec) -> Page {
 
     let size_pattern = "[0-9]+(MiB|GiB|TiB)";
     let content = html! {
-        header.title { h1 { "New machine" } small { "The next page shows its document and what it does" } }
+        header.title { h1 { "New VM" } small { "You see the manifest and the plan before you apply them" } }
         form.stack action="/new-machine" {
             .form {
                 label { "Name" input name="name" required pattern="[A-Za-z0-9_][A-Za-z0-9_.\\-]*" autofocus; }
-                label { "Begins as" select name="image" {
+                label { "Image" select name="image" {
                     @for image in &spec.guests.images { option { (image) } }
-                    option value="" { "an empty disk" }
+                    option value="" { "none (empty disk)" }
                 } }
                 label { "CPUs" input name="cpus" type="number" min="1" max="255" value="1" required; }
                 label { "Memory" input name="memory" value="2GiB" pattern=(size_pattern) required; }
-                label { "Disk" input name="size" value="20GiB" pattern=(size_pattern) required; }
-                (input_with_suggestions("Shared folder, or volume group", "place", storage_names.collect(), true))
-                label { "Nodes with the volume" input name="nodes" value=(suggested_nodes); }
+                label { "Disk size" input name="size" value="20GiB" pattern=(size_pattern) required; }
+                (input_with_suggestions("Shared directory or volume group", "place", storage_names.collect(), true))
+                label { "Nodes with the volume group" input name="nodes" value=(suggested_nodes); }
                 (input_with_suggestions("Bridge", "bridge", bridges, false))
             }
             p { button.b.main { "Show the plan" } }
         }
     };
-    Page::new("New machine", GUESTS_PATH, content)
+    Page::new("New VM", GUESTS_PATH, content)
 }
 
 /// A text field with suggestions. The first one is its initial value.

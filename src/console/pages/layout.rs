@@ -66,13 +66,13 @@ pub fn document_with_navigation(
     flash_message: Option<FlashMessage>,
 ) -> Markup {
     let cluster = cached_status.status.cluster.as_deref().unwrap_or("hafen");
-    let mut tabs = vec![("/", "Cluster"), (super::guests::GUESTS_PATH, "Machines"), ("/what-if", "What if")];
+    let mut tabs = vec![("/", "Cluster"), (super::guests::GUESTS_PATH, "VMs"), ("/what-if", "What if")];
     if session.may_act {
         tabs.push(("/edit", "Manifests"));
     }
     let search_suggestions = super::search::suggestions(cached_status).into_iter();
     let body = html! {
-        a.skip href="#main" { "To the content" }
+        a.skip href="#main" { "Skip to content" }
         header.bar {
             a.home href="/" { (icon("pier")) (cluster) }
             nav aria-label="Console" {
@@ -91,8 +91,7 @@ pub fn document_with_navigation(
                 summary { (author_name(&session.author)) }
                 ul {
                     li {
-                        "May "
-                        @if session.may_act { "act" } @else { "read" }
+                        "Access: " (super::auth::access_label(session))
                         " until " (time_element(session.ends_ms, cached_status.status.now_ms))
                     }
                     @if session.may_act { li { a href="/sessions" { "Sessions" } } }
@@ -126,7 +125,7 @@ pub fn last_updated_indicator(status: &StatusView, update_mode: PageUpdateMode) 
                 }
                 " from " (status.node) " · "
                 @if let Some(leader) = &status.leader { "leader " (leader) } @else { "no quorum" }
-                " · log " (status.index)
+                " · log index " (status.index)
             }
         }
     }

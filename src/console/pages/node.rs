@@ -36,7 +36,7 @@ pub fn node_page<'a>(
 ) -> Result<Page, ApiError> {
     let CachedStatus { status, overview, .. } = ctx.cached_status;
     let Some(node) = status.nodes.iter().find(|node| node.name == name) else {
-        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("there is no node `{name}`")));
+        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("node `{name}` not found")));
     };
     let services: Vec<(&MapRow, Mark)> =
         overview.map.rows.iter().filter_map(|row| Some((row, *row.marks.get(name)?))).collect();
@@ -94,14 +94,14 @@ pub(super) fn action_links(ctx: PageContext<'_>, name: &str, class: &str) -> Vec
     let mut links: Vec<Markup> = operations.into_iter().map(|operation| ctx.operation_link(class, operation)).collect();
     if may_be_on {
         let href = ConsoleAction::Fence { node: name.to_owned() }.link();
-        links.push(html! { a class=(class) href=(href) { "Switch " (name) " off…" } });
+        links.push(html! { a class=(class) href=(href) { "Fence " (name) "…" } });
     }
     links
 }
 
 pub(super) fn what_if_link(name: &str) -> Markup {
     let node_label = component_label(&ClusterComponent::Node(name.into()));
-    html! { a href=(link("/what-if", &[("lost", node_label)])) { "What if " (name) " is lost?" } }
+    html! { a href=(link("/what-if", &[("lost", node_label)])) { "What if " (name) " fails?" } }
 }
 
 /// The addresses with which a node has joined, or else those in its manifest.
@@ -126,8 +126,8 @@ fn icon_and_title(
         MembershipView::Left => ("held", "has left the cluster".to_owned()),
         MembershipView::Fenced => ("fail", "is fenced".to_owned()),
         MembershipView::Suspect => ("fail", "is lost".to_owned()),
-        MembershipView::Online if is_lost(node) => ("fail", "does not answer".to_owned()),
-        MembershipView::Online if status.leader.is_none() => ("warn", "answers, but there is no quorum".to_owned()),
+        MembershipView::Online if is_lost(node) => ("fail", "does not respond".to_owned()),
+        MembershipView::Online if status.leader.is_none() => ("warn", "responds, but there is no quorum".to_owned()),
         MembershipView::Online => match column {
             Some(column) if column.maintenance => ("held", format!("is in maintenance and {runs}")),
             Some(column) if column.drained && running_count == 0 => ("held", "is drained".to_owned()),
@@ -161,7 +161,7 @@ fn role_label(role: NodeRole) -> &'static str {
 
 fn services_section(ctx: PageContext<'_>, name: &str, services: &[(&MapRow, Mark)]) -> Markup {
     let body = html! {
-        @if services.is_empty() { p.soft { "No service runs on " (name) "." } }
+        @if services.is_empty() { p.soft { "No service is running on " (name) "." } }
         table #services .facts {
             @for (row, mark) in services.iter().take(MAX_SERVICES_SHOWN) {
                 tr {
@@ -178,7 +178,7 @@ fn services_section(ctx: PageContext<'_>, name: &str, services: &[(&MapRow, Mark
         }
         (hidden_item_count_note(services.len(), MAX_SERVICES_SHOWN))
     };
-    section("Services", html! { a href=(link("/", &[("filter", name)])) { "Show in the map" } }, body)
+    section("Services", html! { a href=(link("/", &[("filter", name)])) { "Show on the cluster page" } }, body)
 }
 
 fn facts_section(ctx: PageContext<'_>, node: &NodeView) -> Markup {
@@ -225,7 +225,7 @@ fn links_section(ctx: PageContext<'_>, node: &NodeView) -> Markup {
                     th scope="row" { "Link " (link.link) @if is_answering_node { " to " (link.node) } }
                     td {
                         @match (link.up, link.last_heard_ms) {
-                            (_, None) => { (icon("gone")) "never heard" }
+                            (_, None) => { (icon("gone")) "no heartbeat yet" }
                             (true, Some(_)) => { (icon("run")) "up" }
                             (false, Some(silence_ms)) => {
                                 (icon("fail")) "down since " (ctx.time_element(status.now_ms.saturating_sub(silence_ms)))
@@ -269,7 +269,8 @@ fn fencing_level(ctx: PageContext<'_>, level: &LevelView) -> Markup {
         @for device in devices {
             @for fault in &device.failing {
                 p {
-                    (icon("warn")) (fault.node) " cannot use " (device.name) " since " (ctx.time_element(fault.since_ms))
+                    (icon("warn")) (fault.node) " has been unable to use " (device.name)
+                    " since " (ctx.time_element(fault.since_ms))
                     // The reason quotes the fence agent, whose output a viewer may not read.
                     @if ctx.may_act { ": " (fault.why) }
                 }

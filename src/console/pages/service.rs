@@ -65,15 +65,15 @@ pub fn service_page(
 
 fn icon_and_title(ctx: PageContext<'_>, name: &str, row: &MapRow) -> (&'static str, String) {
     if ctx.cached_status.status.leader.is_none() {
-        ("warn", format!("Without a quorum, it is unknown where {name} runs"))
+        ("warn", format!("The state of {name} is unknown: no quorum"))
     } else if let Some(note) = &row.note {
         (if row.wrong { "fail" } else { "held" }, format!("{name} {note}"))
     } else if let Some(nodes) = list_nodes_with_status(row, Mark::Promoted) {
         ("lead", format!("{name} is promoted on {nodes}"))
     } else if let Some(nodes) = list_nodes_with_status(row, Mark::Runs) {
-        ("run", format!("{name} runs on {nodes}"))
+        ("run", format!("{name} is running on {nodes}"))
     } else {
-        ("held", format!("{name} does not run"))
+        ("held", format!("{name} is not running"))
     }
 }
 
@@ -87,10 +87,10 @@ fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {
     html! {
         @if row.marks.values().any(|mark| *mark == Mark::Failed) {
             @let cleanup_operation = Operation::Cleanup { resource: Some(row.name.clone()), node: None };
-            (operation_button("Forget its failures…", cleanup_operation))
+            (ctx.operation_link("b", cleanup_operation))
         }
         @if ctx.cached_status.status.guests.iter().any(|guest| guest.name == row.name) {
-            a.b href={ "/machines/" (row.name) "?show=screen" } { "Screen" }
+            a.b href={ "/machines/" (row.name) "?show=screen" } { "VNC console" }
         }
         @if let Some(href) = move_form_url(&ctx.cached_status.overview.map, row) { a.b href=(href) { "Move…" } }
         @if let Some(name) = [&row.moves_with, &row.name].into_iter().find(|name| has_stop_override(ctx.cached_status, name)) {
@@ -122,20 +122,20 @@ pub(super) fn placement_reasons(ctx: PageContext<'_>, explanation: &WhyView, row
                     td {
                         @for contribution in contributions.iter().filter(|contribution| contribution.node == node.name) {
                             p {
-                                @if contribution.score == Score::NEVER.value() { "Never: " }
+                                @if contribution.score == Score::NEVER.value() { "Excluded: " }
                                 (render_backticks_as_code(&contribution.reason)) " "
                                 small { (ctx.manifest_line_link(contribution.at.as_deref())) }
                             }
                         }
                         @if contributions.iter().all(|contribution| contribution.node != node.name) {
-                            span.soft { "Nothing speaks for or against it" }
+                            span.soft { "No preference for or against this node" }
                         }
                     }
                 }
             }
         }
     };
-    section("Why there", html! { code.cmd { "hafen why " (explanation.resource) } }, table)
+    section("Placement", html! { code.cmd { "hafen why " (explanation.resource) } }, table)
 }
 
 /// One chain of start dependencies that includes this service.
@@ -165,5 +165,5 @@ fn start_order(map: &MapView, row: &MapRow) -> Markup {
             }
         }
     };
-    html! { @if start_sequence.len() > 1 { (section("Starts in this order", html! {}, list)) } }
+    html! { @if start_sequence.len() > 1 { (section("Start order", html! {}, list)) } }
 }

@@ -152,7 +152,7 @@ pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>
     };
     let slider = html! {
         .strip {
-            svg.lanes height="72" role="img" aria-label="Failures and deployments, in the order of time" {
+            svg.lanes height="72" role="img" aria-label="Timeline of failures and deployments" {
                 (axis.ticks(68))
                 line.ran x2="100%" y1="42" y2="42" {}
                 @for (ms, events) in failures {
@@ -165,12 +165,12 @@ pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>
                 }
             }
             input #when .with-script type="range" min=(axis.from_ms) max=(axis.to_ms) value=(shown_ms)
-                aria-label="The time that the page shows" aria-valuetext=(format_time(shown_ms, axis.to_ms));
+                aria-label="Time shown on this page" aria-valuetext=(format_time(shown_ms, axis.to_ms));
         }
         p.key {
             span { svg.lanes.sample aria-hidden="true" { (failure_symbol("50%", 7)) } " failure or fencing" }
             span { svg.lanes.sample aria-hidden="true" { circle.commit cx="50%" cy="7" r="4" {} } " deployment" }
-            span.hint.with-script { "Drag the handle to see an earlier time" }
+            span.hint.with-script { "Drag the slider to see an earlier state" }
         }
     };
     html! { .below { (section("History, up to 30 days", navigation_links, slider)) } }
@@ -182,7 +182,7 @@ pub fn placement_history_chart(ctx: PageContext<'_>, history: &History, name: &s
     let shapes_by_node = chart_shapes_by_node(history, name, axis);
     let chart = html! {
         svg.lanes height=(shapes_by_node.len() * NODE_ROW_HEIGHT_PX + 22) role="img"
-            aria-label={ "Where " (name) " ran. The events below say the same" } {
+            aria-label={ "Where " (name) " ran over time. The events below have the same information" } {
             (axis.ticks(shapes_by_node.len() * NODE_ROW_HEIGHT_PX + 16))
             @for ((node, shapes), y) in shapes_by_node.iter().zip((24..).step_by(NODE_ROW_HEIGHT_PX)) {
                 text y=(y - 10) { (node) }

@@ -31,17 +31,19 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
     else {
         return Page {
             has_pending_results: !view.untried.is_empty(),
-            ..Page::new("What if", "/what-if", html! { h1 { "No loss was tried yet" } })
+            ..Page::new("What if", "/what-if", html! { h1 { "No failure has been simulated yet" } })
         };
     };
     let title = match loss.component() {
-        Some(ClusterComponent::Node(node)) => format!("Without {node}, {}", loss.answer),
-        _ => format!("Without {}, {}", loss.part, loss.answer),
+        Some(ClusterComponent::Node(node)) => format!("If {node} fails, {}", loss.answer),
+        _ => format!("If {} fails, {}", loss.part, loss.answer),
     };
-    let explanation = html! { p { "Only tried: nothing was touched. Times are those that this cluster has measured, or else its time-outs." } };
+    let explanation = html! {
+        p { "This is a simulation. Times with “about” were measured on this cluster; “up to” is based on timeouts." }
+    };
     let map_view = placement_after_failure(ctx.cached_status.overview.map.clone(), loss);
     let extra_column =
-        Some(TrailingTableColumn::new("Down for", |row| loss.outages.get(&row.name).copied().map(format_outage)));
+        Some(TrailingTableColumn::new("Outage", |row| loss.outages.get(&row.name).copied().map(format_outage)));
     let placement_table =
         PlacementTable { view: &map_view, query: ctx.query, action_context: None, extra_column }.html();
     let blockers =
@@ -82,13 +84,16 @@ pub fn next_failure_section(view: &LossesView) -> Markup {
         }
         (hidden_item_count_note(critical_losses.len(), MAX_CRITICAL_LOSSES_SHOWN))
         @if !view.untried.is_empty() {
-            p.soft { "Some failures are not simulated yet." }
+            p.soft { "Some failures have not been simulated yet." }
         } @else if critical_losses.is_empty() && let Some(loss) = worst_loss(view) {
             p { (loss_sentence(loss)) }
-            p.soft { "That is the worst case. The cluster survives the failure of any one node, rack, network or fencing device." }
+            p.soft {
+                "This is the worst case. "
+                "The cluster survives the failure of any single node, rack, network or fencing device."
+            }
         }
     };
-    html! { #next-failure { (section("The next failure", html! { a href="/what-if" { "What if" } }, body)) } }
+    html! { #next-failure { (section("If something fails", html! { a href="/what-if" { "What if" } }, body)) } }
 }
 
 fn worst_loss(view: &LossesView) -> Option<&LossAnswer> {
@@ -132,13 +137,13 @@ fn failures_by_component_kind(view: &LossesView) -> [(&'static str, Vec<Simulate
             None => {}
         }
     }
-    [("a node", nodes), ("a rack", racks), ("a network", links), ("a fencing device", devices)]
+    [("Nodes", nodes), ("Racks", racks), ("Networks", links), ("Fencing devices", devices)]
 }
 
 fn simulated_failure_list(view: &LossesView, selected_loss: &LossAnswer) -> Markup {
     html! {
-        nav.losses aria-label="What could be lost" {
-            .head { h2 { "What if you lose…" } small { "longest outage" } }
+        nav.losses aria-label="Simulated failures" {
+            .head { h2 { "What if this fails?" } small { "longest outage" } }
             @for (heading, entries) in failures_by_component_kind(view).into_iter().filter(|(_, entries)| !entries.is_empty()) {
                 div {
                     h3 { (heading) }
@@ -161,7 +166,7 @@ fn simulated_failure_list(view: &LossesView, selected_loss: &LossAnswer) -> Mark
 /// The effect of losing a component, in a few words. `loss` is None if that failure has not been simulated yet.
 fn simulation_result_text(loss: Option<&LossAnswer>) -> Markup {
     match loss {
-        None => html! { "not tried yet" },
+        None => html! { "not simulated yet" },
         Some(loss) if !loss.is_survived() => html! { (icon("warn")) " " (loss.answer) },
         Some(loss) if loss.outages.is_empty() => html! { "0 s" },
         Some(loss) => html! { (format_outage(loss.longest())) },
@@ -169,7 +174,7 @@ fn simulation_result_text(loss: Option<&LossAnswer>) -> Markup {
 }
 
 fn format_outage(duration: Option<EstimateView>) -> String {
-    duration.map_or("a while".to_owned(), format_estimate)
+    duration.map_or("unknown".to_owned(), format_estimate)
 }
 
 fn placement_after_failure(mut map: MapView, loss: &LossAnswer) -> MapView {
@@ -181,9 +186,10 @@ fn placement_after_failure(mut map: MapView, loss: &LossAnswer) -> MapView {
         let Some(marks) = loss.marks.get(&row.name) else { continue };
         row.wrong = loss.homeless.iter().any(|unplaced| unplaced.resource == row.name);
         row.note = Some(match destination(&row.marks, marks) {
-            Some(node) => format!("goes to {node}"),
-            None if marks.values().any(|mark| mark.serves()) => "loses a copy".to_owned(),
-            None => "stays off".to_owned(),
+            Some(node) => format!("moves to {node}"),
+            None if !marks.values().any(|mark| mark.serves()) => "stays down".to_owned(),
+            None if row.promotable => "loses a replica".to_owned(),
+            None => "loses an instance".to_owned(),
         });
         row.marks = marks.clone();
     }

@@ -182,7 +182,7 @@ fn a_running_domain_is_taken_over_and_a_browser_has_its_screen() {
                 "{viewer_curl}/machines/wiki/console?screen=true -d '' -H 'Sec-Fetch-Site: same-origin'"
             ))
             .ok(),
-        "only reads",
+        "read-only",
     );
 
     browser.click("main a[href*='operation=move']");

@@ -95,7 +95,7 @@ pub fn recent_events<'a>(ctx: PageContext<'_>, events: impl Iterator<Item = &'a 
     let mut entries = select_entries(events, query, &members, MAX_RECENT_ENTRIES).entries;
     entries.truncate(MAX_RECENT_ENTRIES);
     let all_events_link = html! { a.all-events href=(event_log_url(query)) { "All events" } };
-    section("What happened", all_events_link, entry_list(ctx, &entries))
+    section("Recent events", all_events_link, entry_list(ctx, &entries))
 }
 
 /// `events` must have the newest first.
@@ -105,7 +105,7 @@ pub fn event_log_page<'a>(ctx: PageContext<'_>, query: &EventQuery, events: impl
     let page_url = |before| event_log_url(&EventQuery { before, ..query.clone() });
     let content = html! {
         .log {
-            .title { h1 { "Events" } small { "of up to 30 days, as " (ctx.cached_status.status.node) " has recorded them" } }
+            .title { h1 { "Events" } small { "up to 30 days, as recorded by " (ctx.cached_status.status.node) } }
             (filter_form(ctx, query))
             (entry_list(ctx, &entries))
             .row {

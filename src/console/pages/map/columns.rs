@@ -64,7 +64,7 @@ impl PlacementTable<'_> {
                 details.menu name="menu" {
                     summary { @if lost_count > 0 { (icon("fail")) " " } (name) }
                     ul {
-                        li { a href=(node_url(name)) { "All about " (name) } }
+                        li { a href=(node_url(name)) { "Details of " (name) } }
                         li { (what_if_link(name)) }
                         @if let Some(ctx) = self.action_context.filter(|ctx| ctx.may_act) {
                             @for action_link in node::action_links(ctx, name, "") { li { (action_link) } }

@@ -88,7 +88,7 @@ impl PlacementTable<'_> {
                     thead { tr {
                         th scope="col" { span.vh { "Service" } }
                         @for column in &columns { (self.column_header(column)) }
-                        th.is scope="col" { "What it is" }
+                        th.is scope="col" { "Type" }
                         @if let Some(column) = &self.extra_column { th.num scope="col" { (column.heading) } }
                     } }
                     @for section in rows::sections(rows) { (self.section(&section, always_visible_rows, &columns)) }
@@ -122,7 +122,7 @@ impl PlacementTable<'_> {
                 }
                 @if match_count > MAX_ROWS_BEFORE_COLLAPSING {
                     a.expand href=(link("", &PageQuery { expands_all_rows, expanded_row: None, ..self.query.clone() })) {
-                        @if self.expands_all_rows() { "Close all" } @else { "Open all" }
+                        @if self.expands_all_rows() { "Collapse all" } @else { "Expand all" }
                     }
                 }
                 @for (name, value) in other_fields { input type="hidden" name=(name) value=(value); }
@@ -141,9 +141,9 @@ impl PlacementTable<'_> {
                     span { (icon(status_icon_name(mark))) " " (mark.word()) }
                 }
                 @if rows.iter().any(|row| has_only_old_failures(row)) { span.old { (icon("fail")) " failed earlier" } }
-                span { (icon("may")) " could run" }
+                span { (icon("may")) " eligible node" }
                 @if self.may_act() {
-                    span.hint.with-script { "To move a service, drag its dot, or press M on its name" }
+                    span.hint.with-script { "To move a service, drag its dot, or focus its name and press M" }
                 }
             }
         }

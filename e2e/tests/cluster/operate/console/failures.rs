@@ -69,7 +69,7 @@ pub fn fences_a_node_and_looks_back(console: &Console<'_>) {
     browser.wait_for_text("h1", "n2 is lost. No service is down");
     console.check_page("lost");
     browser.press("#when", LEFT);
-    browser.wait_for_text("h1", "As it was");
+    browser.wait_for_text("h1", "Cluster state at");
     browser.click(".verdict a[href='/']");
     browser.wait_for_text("h1", "n2");
 
@@ -92,6 +92,6 @@ pub fn offers_no_action_without_a_quorum(console: &Console<'_>) {
         assert_eq!(actions_on_page(browser), ["/logout"], "{path}");
     }
     sign_in(browser, &create_login_link(cluster, "n1", AUTHOR_OPTION));
-    browser.wait_for_text(".me", "May read");
+    browser.wait_for_text(".me", "read-only");
     console.check_page("no-quorum");
 }
