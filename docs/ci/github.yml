@@ -13,7 +13,7 @@ permissions:
   security-events: write # for the findings
   actions: read # for the findings of a private repository
 env:
-  MANIFESTS: . # the folder that the cluster follows (`source.path`)
+  MANIFESTS: . # the directory that the cluster follows (`source.path`)
   HAFEN_SOURCE: https://example.com/hafen.git # where your hafen is from
   HAFEN_VERSION: main # the branch or tag that your nodes run
   CODE_SECURITY: "no" # "yes" if the repository is private and has GitHub Code Security

@@ -3,7 +3,7 @@
 # No credentials of the cluster are needed. What a change would do is planned against a copy of the cluster's state without
 # secrets, which a node puts on the branch `hafen-state` (README.md beside this file). Without that branch nothing is planned.
 variables:
-  MANIFESTS: . # the folder that the cluster follows (`source.path`)
+  MANIFESTS: . # the directory that the cluster follows (`source.path`)
   HAFEN_SOURCE: https://example.com/hafen.git # where your hafen is from
   HAFEN_VERSION: main # the branch or tag that your nodes run
 
@@ -22,7 +22,7 @@ variables:
 hafen:validate:
   extends: .hafen
   script:
-    # Reports first: exit 1 says that there are findings, and they are to be seen in the merge request. 2: it could not tell.
+    # Reports first: exit 1 says that there are findings, and the merge request should show them. 2: it could not tell.
     - hafen validate "$MANIFESTS" --agents snapshot -o gitlab > gl-code-quality-report.json || test $? -eq 1
     - hafen validate "$MANIFESTS" --agents snapshot -o junit > hafen-findings.xml || test $? -eq 1
     - hafen validate "$MANIFESTS" --agents snapshot --deny-warnings
