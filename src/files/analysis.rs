@@ -161,7 +161,8 @@ impl FileSetAnalyzer<'_> {
         let mut placements = ServicePlacements::clone(context.placements);
         placements.insert(own_resource.clone(), ServicePlacement { nodes: vec![context.node.clone()], node: None });
         let render_result = self.renderer.render(id, RenderContext { placements: &Arc::new(placements), ..context });
-        let help = "at the first start no copy is promoted: use `.homes` or `.address`, or ask `if service().node`";
+        let help =
+            "no replica is promoted at the first start; use `.homes` or `.address`, or test with `if service().node`";
         render_result.map(drop).map_err(|error| TemplateError { help: Some(help.to_owned()), ..error })
     }
 }

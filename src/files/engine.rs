@@ -104,9 +104,9 @@ fn format_value(value: &Value) -> Result<String, Error> {
     // An inline `a if false` without `else` evaluates to undefined. That is not an error, and prints nothing.
     let text = if value.is_undefined() { String::new() } else { reject_undefined_values(value)?.to_string() };
     let message = if value.is_none() {
-        "this is `none`, which cannot be written"
+        "this value is `none` and cannot be written to a file"
     } else if !value.is_safe() && text.contains(|c: char| c.is_control() && c != '\t') {
-        "this value has a line break or another control character; if that is meant, add `| safe`"
+        "this value contains a line break or another control character; if that is intended, add `| safe`"
     } else {
         return Ok(text);
     };

@@ -12,13 +12,13 @@ pub enum FileError {
     #[error("{0}")]
     Render(String),
     /// A file that hafen does not manage, with other content, already exists at a path of the file set.
-    #[error("{path} is there and differs; `adopt: true` replaces it, and keeps it")]
+    #[error("{path} exists and is not managed; set `adopt: true` to back it up and overwrite it")]
     PathConflict { path: String },
-    #[error("the check `{program}` fails: {output}")]
+    #[error("the config check `{program}` failed: {output}")]
     CheckFailed { program: String, output: String },
-    #[error("`{program}` fails: {output}")]
+    #[error("`{program}` failed: {output}")]
     OnChangeFailed { program: String, output: String },
-    #[error("its files could not be prepared; `hafen status` says why")]
+    #[error("the config files could not be prepared; `hafen status` shows the cause")]
     NoUsableFileVersion,
 }
 

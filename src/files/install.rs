@@ -275,7 +275,7 @@ impl<M: FileHost> Installer<'_, M> {
                 continue;
             }
             let backup_path = self.host.back_up(path, &file_on_disk)?;
-            notes.push(format!("{path} was edited by hand; the edit is kept as {backup_path}"));
+            notes.push(format!("{path} was edited by hand; the edited file is backed up as {backup_path}"));
         }
         self.store_operator_message(&notes)
     }
@@ -290,7 +290,7 @@ impl<M: FileHost> Installer<'_, M> {
                 && let Some(original) = &path_record.original
             {
                 let backup_path = self.host.back_up(path, original)?;
-                notes.push(format!("{path} stays; what it replaced is kept as {backup_path}"));
+                notes.push(format!("{path} is left in place; the original file is backed up as {backup_path}"));
             }
         }
         self.store_operator_message(&notes)

@@ -14,7 +14,7 @@ use hafen_model::{ActionFileHandling, ActionKind, Digest, Epoch, FileSetId, Role
 use std::sync::Arc;
 
 /// The reason that is recorded when a service fails soon after it has loaded new files.
-pub const FAILED_WITH_NEW_FILES_MESSAGE: &str = "the service failed right after it took them";
+pub const FAILED_WITH_NEW_FILES_MESSAGE: &str = "the service failed right after it loaded the new config";
 
 /// The digest of the files that a service will have loaded once its action has succeeded. None if that is unknown.
 #[derive(Debug, Clone, Copy)]

@@ -123,11 +123,15 @@ impl Job {
         let (status, note) = if self.file_set_if_node_eligible().is_some() && service_stays {
             // The planner never stops a service just to free its files for another service. Only an operator can
             // resolve this, by restarting the service.
-            let reason = format!("{service} needs the present ones for its stop; `hafen restart {service}` frees them");
+            let reason = format!(
+                "{service} needs the current config files to stop; run `hafen restart {service}` to release them"
+            );
             (FileStatus::Unfit(reason), String::new())
         } else {
-            let note =
-                format!("they change when {service} has stopped here, because its stop may need the present ones");
+            let note = format!(
+                "the config is updated after {service} has stopped on the node, because the stop may need the \
+                     current files"
+            );
             (FileStatus::Deferred, note)
         };
         FileJobResult {
@@ -501,11 +505,11 @@ impl<M: FileHost> Installer<'_, M> {
 
     /// Stops managing the file set, and leaves its files in place.
     fn abandon(&mut self) -> FileResult<FileStatus> {
-        let mut notes = vec!["the files stay, because their service runs on".to_owned()];
+        let mut notes = vec!["the config files are left in place because their service is still running".to_owned()];
         for (path, path_record) in &self.ledger.managed_paths {
             if let Some(original) = &path_record.original {
                 let backup_path = self.host.back_up(path, original)?;
-                notes.push(format!("what {path} replaced is kept as {backup_path}"));
+                notes.push(format!("the original {path} is backed up as {backup_path}"));
             }
         }
         Arc::make_mut(&mut self.ledger).note = notes.join("; ");
@@ -530,7 +534,7 @@ impl<M: FileHost> Installer<'_, M> {
             if !note.is_empty() {
                 note.push_str("; ");
             }
-            note.push_str(&format!("after the removal {error}"));
+            note.push_str(&format!("after the files were removed, {error}"));
         }
         self.host.save_ledger(&self.id, None)?;
         Ok(FileStatus::Removed)

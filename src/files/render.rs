@@ -77,7 +77,7 @@ impl UndefinedName {
         match suggest::closest_match(&self.name, self.defined_names.iter().map(String::as_str)) {
             Some(suggestion) => format!("did you mean `{suggestion}`?"),
             None if self.defined_names.is_empty() => "define it in the manifest, or add `| default(…)`".to_owned(),
-            None => format!("there are: {}", self.defined_names.join(", ")),
+            None => format!("the defined names are {}", self.defined_names.join(", ")),
         }
     }
 }
@@ -85,7 +85,7 @@ impl UndefinedName {
 /// Why a call of `service()` in a template fails.
 #[derive(Debug, thiserror::Error)]
 enum ServiceLookupError {
-    #[error("these files belong to no service: write `service(\"NAME\")`")]
+    #[error("these files do not belong to a service; write `service(\"NAME\")`")]
     NoDefaultService,
     #[error("there is no service `{0}`")]
     Unknown(ResourceId),
@@ -224,8 +224,11 @@ impl Renderer {
             }
         };
         if text.len() > MAX_FILE_BYTES.min(remaining_bytes) {
-            let message =
-                format!("a file may have {} MiB, and a set {} MiB", MAX_FILE_BYTES >> 20, MAX_FILE_SET_BYTES >> 20);
+            let message = format!(
+                "the size limit is {} MiB for one file, and {} MiB for all files of a document",
+                MAX_FILE_BYTES >> 20,
+                MAX_FILE_SET_BYTES >> 20
+            );
             return Err(Error::new(ErrorKind::InvalidOperation, message));
         }
         Ok(text)
@@ -255,7 +258,7 @@ impl Renderer {
                     (detail, Some("write a constant path, relative to this file".to_owned()))
                 }
                 (ErrorKind::SyntaxError, _) => {
-                    (detail, Some("if the file has such braces itself, set `delimiters`".to_owned()))
+                    (detail, Some("if the file itself contains such braces, set `delimiters`".to_owned()))
                 }
                 (ErrorKind::UnknownMethod, _) => {
                     (detail, Some("use a filter, such as `| items` or `| upper`".to_owned()))

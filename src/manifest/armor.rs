@@ -33,19 +33,19 @@ pub(super) enum ArmorError {
     MissingBeginMarker,
     #[error("does not end with `{ARMOR_END}`")]
     MissingEndMarker,
-    #[error("has lines of a wrong length: something is missing")]
+    #[error("has lines of the wrong length; part of it is missing")]
     WrongLineLength,
-    #[error("has characters that are no base64")]
+    #[error("contains characters that are not base64")]
     InvalidBase64,
-    #[error("is no age file: its header cannot be read")]
+    #[error("is not an age file: its header cannot be read")]
     InvalidHeader,
-    #[error("is encrypted with a passphrase, which no node has")]
+    #[error("is encrypted with a passphrase, but nodes can only decrypt with their keys")]
     PassphraseEncrypted,
-    #[error("is encrypted for no node: its recipients are post-quantum keys")]
+    #[error("cannot be decrypted by any node: its recipients are post-quantum keys")]
     OnlyPostQuantumKeys,
-    #[error("is encrypted for no node: its recipients are {}", .kinds.join(", "))]
+    #[error("cannot be decrypted by any node: its recipients are {}", .kinds.join(", "))]
     NoNodeRecipient { kinds: Vec<String> },
-    #[error("has {count} recipients; {MAX_RECIPIENTS} are allowed")]
+    #[error("has {count} recipients; the limit is {MAX_RECIPIENTS}")]
     TooManyRecipients { count: usize },
 }
 
@@ -61,13 +61,13 @@ impl ArmorError {
             | Self::InvalidHeader => "encrypt it again: `age --armor -r RECIPIENT`, and paste all of it below `age: |`",
             Self::PassphraseEncrypted => "encrypt it for the nodes that need it: `age --armor -r RECIPIENT`",
             Self::OnlyPostQuantumKeys => {
-                "age does not mix these with the keys of nodes: `hafen keygen --file ~/hafen.key` makes you one of \
-                 their kind"
+                "age cannot combine post-quantum keys with node keys; create a compatible key with `hafen keygen \
+                 --file ~/hafen.key`"
             }
             Self::NoNodeRecipient { .. } => {
                 "encrypt it for the nodes, too: `hafen keygen` on a node prints its recipient (`age1…`)"
             }
-            Self::TooManyRecipients { .. } => "encrypt it for the nodes that need it alone",
+            Self::TooManyRecipients { .. } => "encrypt it only for the nodes that need it",
         }
     }
 }

@@ -207,7 +207,8 @@ fn register_document(tree: &mut DocumentTree, doc: ManifestDoc, report: &mut Fin
             let first_doc = &tree.docs[*first_doc];
             let article = if first_doc.kind == doc.kind { "another" } else { "a" };
             let location = report.format_location(first_doc.file, first_doc.name_span());
-            let message = format!("the name `{}` is taken by {article} {} at {location}", doc.name, first_doc.kind);
+            let message =
+                format!("the name `{}` is already used by {article} {} at {location}", doc.name, first_doc.kind);
             report.add(Code::DuplicateName, doc.file, doc.name_span(), message, Some("rename one of them".into()));
         }
         None if doc.name.is_empty() => {}

@@ -101,7 +101,7 @@ pub struct LoadedManifests {
     pub survive_check_waivers: BTreeMap<ResourceId, String>,
 }
 
-/// A finding that a comment waives: `# hafen: ignore[HA0605] reason`.
+/// A finding that a comment suppresses: `# hafen: ignore[HA0605] reason`.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, schemars::JsonSchema)]
 pub struct Waived {
     #[serde(flatten)]

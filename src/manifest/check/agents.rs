@@ -60,7 +60,7 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &Agent
 }
 
 fn report_unsupported_agent(doc: &ManifestDoc, agent: &str, report: &mut FindingReport) {
-    let message = format!("`{agent}` is planned for, but not run");
+    let message = format!("the agent `{agent}` is supported only in plans; a cluster cannot run it");
     let help = "write an `ocf:` or `systemd:` agent, or a fence agent".to_owned();
     report.add(Code::UnsupportedAgentClass, doc.file, doc.span(&["agent"]), message, Some(help));
 }
@@ -119,15 +119,15 @@ impl AgentExistenceChecker<'_> {
             // The built-in agent snapshot covers one version of the package, and other versions may have more agents.
             // So this is only a warning, unless the name looks like a typo.
             Some(package) if suggestion.is_none() => {
-                (Code::AgentNotInDebianPackages, format!("`{agent}` is not among the agents of {package}"))
+                (Code::AgentNotInDebianPackages, format!("the agent `{agent}` is not part of {package}"))
             }
             Some(package) => (Code::UnknownAgent, format!("there is no agent `{agent}` in {package}")),
             // Fence agents come in many packages, so one that is missing here may still be installed on the nodes. That
             // is only a warning, unless the name looks like a typo.
             None if name_prefix == "fence_" && suggestion.is_none() => {
-                (Code::UnknownFenceAgent, format!("there is no agent `{agent}` here"))
+                (Code::UnknownFenceAgent, format!("the fence agent `{agent}` is not installed on this machine"))
             }
-            None => (Code::UnknownAgent, format!("there is no agent `{agent}` here")),
+            None => (Code::UnknownAgent, format!("the agent `{agent}` is not installed on this machine")),
         };
         report.add(code, doc.file, doc.span(&["agent"]), message, suggestion.clone());
     }
@@ -166,15 +166,17 @@ fn check_suggested_timeouts(
             Some(configured_timeout) if configured_timeout < suggested_timeout => {
                 let suggested_timeout = duration::format(suggested_timeout);
                 let message = format!(
-                    "`{}` suggests {suggested_timeout} for `{name}`, not {}",
+                    "`{}` recommends a timeout of {suggested_timeout} for `{name}`, not {}",
                     resource.agent,
                     duration::format(configured_timeout)
                 );
                 let help = match name {
                     OpName::Stop => {
-                        format!("write `timeout: {suggested_timeout}`; a stop that takes too long fences its node")
+                        format!("write `timeout: {suggested_timeout}`; if a stop times out, the node is fenced")
                     }
-                    _ => format!("write `timeout: {suggested_timeout}`, or waive this if you have measured it"),
+                    _ => format!(
+                        "write `timeout: {suggested_timeout}`, or suppress this finding if you have measured the time"
+                    ),
                 };
                 let span = doc.span(&["operations", &operation_key, "timeout"]);
                 report.add(Code::ShortExplicitTimeout, doc.file, span, message, Some(help));
@@ -183,7 +185,7 @@ fn check_suggested_timeouts(
         }
     }
     if !suggested_timeouts.is_empty() {
-        let message = format!("`{}` suggests longer time-outs than the default of 20s", resource.agent);
+        let message = format!("`{}` recommends longer timeouts than the default of 20s", resource.agent);
         let help = format!("write `operations: {{ {} }}`", suggested_timeouts.join(", "));
         report.add(Code::ShortDefaultTimeout, doc.file, doc.span(&["agent"]), message, Some(help));
     }
@@ -194,9 +196,11 @@ fn check_agent_can_migrate(doc: &ManifestDoc, agent: &str, metadata: &AgentMetad
     let missing_actions: Vec<&str> =
         ["migrate_to", "migrate_from"].into_iter().filter(|action| !metadata.actions.contains_key(*action)).collect();
     if !missing_actions.is_empty() {
-        let message =
-            format!("`{agent}` has no `{}`, so each migration would fail", missing_actions.join("` and no `"));
-        let help = "leave `migratable` out: it is stopped and started then".to_owned();
+        let message = format!(
+            "`{agent}` has no action `{}`, so every live migration would fail",
+            missing_actions.join("` and no `")
+        );
+        let help = "remove `migratable`; the resource then moves by a stop and a start".to_owned();
         report.add(Code::NotMigratable, doc.file, doc.span(&["migratable"]), message, Some(help));
     }
 }

@@ -52,7 +52,7 @@ fn check_orders(tree: &DocumentTree, topology: &ResourceTopology, report: &mut F
             }
         }
         if order.strength == Some(OrderStrength::Serialize) && order.symmetric.is_some() {
-            let message = "`symmetric` has no effect on `Serialize`, which has no order to reverse";
+            let message = "`symmetric` has no effect with `Serialize`, which has no order to reverse";
             let span = doc.key_span(&["symmetric"]);
             report.add(Code::NoEffect, doc.file, span, message, Some("remove the line".into()));
         }
@@ -75,10 +75,10 @@ fn check_resource_pair_or_sets(
             let message = format!("`{}` is missing in `spec`", side_fields[missing_index]);
             report.add(Code::MissingField, doc.file, doc.span(&[]), message, Some(help));
         }
-        Some(0) => report.add(Code::EmptyList, doc.file, doc.span(&["sets"]), "no sets are named", None),
+        Some(0) => report.add(Code::EmptyList, doc.file, doc.span(&["sets"]), "`sets` is empty", None),
         Some(_) if !is_side_set.contains(&true) => {}
         Some(_) => {
-            let message = format!("`sets` stand instead of `{}` and `{}`", side_fields[0], side_fields[1]);
+            let message = format!("`sets` cannot be combined with `{}` and `{}`", side_fields[0], side_fields[1]);
             let help = "keep one of the two forms".to_owned();
             report.add(Code::ContradictingFields, doc.file, doc.key_span(&["sets"]), message, Some(help));
         }
@@ -90,17 +90,17 @@ fn check_order_any_of_field(doc: &ManifestDoc, order: &RawOrder, report: &mut Fi
     let Some(first) = &order.first else { return };
     match (&first.resource, &first.any_of) {
         (Some(_), Some(_)) => {
-            let message = "`anyOf` stands instead of `resource`";
+            let message = "`anyOf` cannot be combined with `resource`";
             let span = doc.key_span(&["first", "anyOf"]);
             report.add(Code::ContradictingFields, doc.file, span, message, Some("keep one of the two".into()));
         }
         (None, None) => {
-            let help = "write `resource`, or `anyOf` and a list".to_owned();
+            let help = "write `resource`, or `anyOf` with a list".to_owned();
             let span = doc.span(&["first"]);
             report.add(Code::MissingField, doc.file, span, "`resource` is missing in `first`", Some(help));
         }
         (None, Some(names)) if names.is_empty() => {
-            report.add(Code::MissingField, doc.file, doc.span(&["first", "anyOf"]), "`anyOf` names nothing", None);
+            report.add(Code::MissingField, doc.file, doc.span(&["first", "anyOf"]), "`anyOf` is empty", None);
         }
         (Some(_), None) | (None, Some(_)) => {}
     }
@@ -117,11 +117,11 @@ fn check_constraint_self_reference(
     let first_name = first_name.as_str();
     let second_name = second_name.as_str();
     let message = if first_name == second_name {
-        format!("`{first_name}` is at both ends")
+        format!("`{first_name}` is on both sides of the constraint")
     } else if topology.contains(first_name, second_name) {
-        format!("`{second_name}` is a part of `{first_name}`")
+        format!("`{second_name}` is part of `{first_name}`")
     } else if topology.contains(second_name, first_name) {
-        format!("`{first_name}` is a part of `{second_name}`")
+        format!("`{first_name}` is part of `{second_name}`")
     } else {
         return;
     };
@@ -148,7 +148,7 @@ fn check_resource_is_promotable(
     }
     let help = match topology.enclosing_clone(name) {
         Some((clone, _)) => format!("add `promotable: {{ max: 1 }}` to the clone `{clone}`"),
-        None => "only a Clone with `promotable` has promoted copies".to_owned(),
+        None => "only a Clone with `promotable` has promoted replicas".to_owned(),
     };
     let message = format!("`{name}` is not promotable");
     report.add(Code::NotPromotable, doc.file, doc.span(path), message, Some(help));
@@ -166,7 +166,7 @@ fn check_weight_has_effect(
 ) {
     let strength = strength.unwrap_or(defaults::STRENGTH);
     if weight.is_some() && matches!(strength, Strength::Required | Strength::Forbidden) {
-        let message = format!("`weight` has no effect on `{strength:?}`");
+        let message = format!("`weight` has no effect with `strength: {strength:?}`");
         let help = if strength == Strength::Required { "Preferred" } else { "Avoid" };
         let help = format!("write `strength: {help}`, or remove the weight");
         report.add(Code::NoEffect, doc.file, doc.key_span(&["weight"]), message, Some(help));
@@ -261,14 +261,14 @@ fn check_colocation_conflicts(tree: &DocumentTree, topology: &ResourceTopology, 
         {
             let location = report.format_location(requiring_doc.file, requiring_doc.name_span());
             format!(
-                "`{dependent}` and `{with_resource}` must be together by the colocation `{}` ({location})",
+                "`{dependent}` and `{with_resource}` must run together because of the colocation `{}` ({location})",
                 requiring_doc.name
             )
         } else if dependent_side == with_side
             && runs_on_one_node(topology, dependent_side)
             && dependent != with_resource
         {
-            format!("`{dependent}` and `{with_resource}` are together in the group `{}`", dependent_side.0)
+            format!("`{dependent}` and `{with_resource}` are both in the group `{}`", dependent_side.0)
         } else if index_by_side
             .get(&dependent_side)
             .zip(index_by_side.get(&with_side))
@@ -303,27 +303,27 @@ fn check_locations(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
         if location.weight_from.is_some() {
             let is_preferred = matches!(location.strength, Some(Strength::Preferred));
             if !is_preferred || location.weight.is_some() {
-                let message = "`weightFrom` stands instead of `weight`, beside `strength: Preferred`";
-                let help = "write `strength: Preferred` and no `weight`".to_owned();
+                let message = "`weightFrom` requires `strength: Preferred` and cannot be combined with `weight`";
+                let help = "write `strength: Preferred` and remove `weight`".to_owned();
                 let span = doc.key_span(&["weightFrom"]);
                 report.add(Code::ContradictingFields, doc.file, span, message, Some(help));
             }
         }
         match &location.nodes {
             RawSelector::Names(names) if names.is_empty() => {
-                report.add(Code::EmptyList, doc.file, doc.span(&["nodes"]), "no nodes are named", None);
+                report.add(Code::EmptyList, doc.file, doc.span(&["nodes"]), "the list of nodes is empty", None);
             }
             RawSelector::Nodes(nodes) if nodes.match_labels.is_some() == nodes.rule.is_some() => {
                 let (code, message) = match nodes.rule {
-                    Some(_) => (Code::ContradictingFields, "`matchLabels` and `rule`: one of the two"),
-                    None => (Code::MissingField, "no nodes are named"),
+                    Some(_) => (Code::ContradictingFields, "`matchLabels` cannot be combined with `rule`"),
+                    None => (Code::MissingField, "no nodes are selected"),
                 };
-                let help = "write names in brackets, `matchLabels` or `rule`".to_owned();
+                let help = "write a list of node names, `matchLabels` or `rule`".to_owned();
                 report.add(code, doc.file, doc.span(&["nodes"]), message, Some(help));
             }
             RawSelector::Nodes(nodes) if nodes.match_labels.as_ref().is_some_and(BTreeMap::is_empty) => {
                 let span = doc.span(&["nodes", "matchLabels"]);
-                report.add(Code::EmptyList, doc.file, span, "no labels are named", None);
+                report.add(Code::EmptyList, doc.file, span, "`matchLabels` is empty", None);
             }
             RawSelector::Names(names) => {
                 warn_about_witness_in_location(doc, tree, names, report);
@@ -360,19 +360,21 @@ fn check_implicitly_required_location(
     let resource = &location.resource.0;
     let node = &only_node.0;
     let verb = if location.role == Some(Role::Promoted) { "be promoted" } else { "run" };
-    let message = format!("`{resource}` may {verb} only on {node}: without `strength` a Location is `Required`");
-    let help =
-        format!("`strength: Required` if that is meant; `strength: Preferred` if others may stand in for {node}");
+    let message =
+        format!("`{resource}` may {verb} only on {node}, because the default `strength` of a Location is `Required`");
+    let help = format!(
+        "write `strength: Required` if you intend that, or `strength: Preferred` to allow failover from {node}"
+    );
     report.add(Code::ImplicitlyRequiredLocation, doc.file, doc.span(&["nodes", "0"]), message, Some(help));
 }
 
 fn check_tickets(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     for (doc, ticket) in tree.tickets() {
-        let message = format!("the ticket `{}` cannot be granted by this version", ticket.ticket);
-        let help = "take the document out; plans alone may have it".to_owned();
+        let message = format!("this version of hafen cannot grant the ticket `{}`", ticket.ticket);
+        let help = "remove this document; tickets are supported only in plans".to_owned();
         report.add(Code::UnsupportedTicket, doc.file, doc.name_span(), message, Some(help));
         if ticket.resources.is_empty() {
-            report.add(Code::EmptyList, doc.file, doc.span(&["resources"]), "no resources are named", None);
+            report.add(Code::EmptyList, doc.file, doc.span(&["resources"]), "the list of resources is empty", None);
         }
         if role_needs_promotable_clone(ticket.role) {
             for name in &ticket.resources {
@@ -380,7 +382,7 @@ fn check_tickets(tree: &DocumentTree, topology: &ResourceTopology, report: &mut 
             }
         }
         if ticket.on_loss == Some(OnLoss::Demote) && ticket.role != Some(Role::Promoted) {
-            let message = "`onLoss: Demote` stops what needs the ticket to run at all";
+            let message = "without `role: Promoted`, `onLoss: Demote` stops the resources instead of demoting them";
             let help = "add `role: Promoted`, or write `onLoss: Stop`".to_owned();
             report.add(Code::NoEffect, doc.file, doc.span(&["onLoss"]), message, Some(help));
         }
@@ -400,7 +402,7 @@ fn warn_about_witness_in_location(
             continue;
         };
         if node.role == Some(NodeRole::Witness) {
-            let message = format!("`{}` is a witness, which runs no resources", name.0);
+            let message = format!("`{}` is a witness and cannot run resources", name.0);
             let span = doc.span(&["nodes", &index.to_string()]);
             report.add(Code::NoEffect, doc.file, span, message, None);
         }

@@ -290,7 +290,7 @@ fn report_cycle(
             .map_or_else(String::new, |other| format!(" ({})", report.format_location(*file, other.name_span())));
         order_names.push(format!("`{name}`{location}"));
     }
-    let message = format!("these wait for each other: {}", steps.join(" → "));
+    let message = format!("ordering cycle: {}", steps.join(" → "));
     let help = match code {
         Code::OrderCycle => format!("remove one of {}, or make it `strength: Advisory`", order_names.join(", ")),
         _ => format!("remove one of {}", order_names.join(", ")),

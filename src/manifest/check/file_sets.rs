@@ -104,7 +104,7 @@ impl<'a> FileSetChecker<'a, '_> {
                 else {
                     continue;
                 };
-                let message = format!("{} is a file of {other} already", ancestor.display());
+                let message = format!("{} is already managed by {other}", ancestor.display());
                 self.add(
                     Code::FilePathConflict,
                     (id, path),
@@ -117,7 +117,7 @@ impl<'a> FileSetChecker<'a, '_> {
         }
         for (name, clone) in self.spec.clones_by_resource() {
             if clone.per_node > 1 && clone.globally_unique && file_sets.of_resource(name).is_some() {
-                let message = format!("several copies of `{name}` on one node would share its files");
+                let message = format!("several instances of `{name}` on one node would share the same config files");
                 self.add(
                     Code::FilePathConflict,
                     (&name.into(), ""),
@@ -146,13 +146,15 @@ impl<'a> FileSetChecker<'a, '_> {
                         format!("add an Order with `{mount}` first, then `{owner}`")
                     }
                     Some(_) if source.adopt => continue,
-                    Some(_) => "add `adopt: true`: each node finds there what the one before wrote".to_owned(),
-                    None => format!("give the file to a resource that starts after `{mount}`"),
+                    Some(_) => {
+                        "add `adopt: true`, because each node finds the file that the previous node wrote".to_owned()
+                    }
+                    None => format!("move the file to a resource that starts after `{mount}`"),
                 };
                 self.add(
                     Code::FileBelowMount,
                     (id, path),
-                    format!("{path} lies on the file system of `{mount}`"),
+                    format!("{path} is on the file system that `{mount}` mounts"),
                     &help,
                 );
             }
@@ -172,14 +174,14 @@ impl<'a> FileSetChecker<'a, '_> {
             self.add(
                 Code::ExposedSecret,
                 (id, path),
-                format!("{path} has a secret, and everybody may read it"),
+                format!("{path} contains a secret and is world-readable"),
                 "remove `mode`, or write \"0640\" and a `group`",
             );
         }
         if id.resource().is_some() {
             for path in &analysis.quadlets_started_at_boot {
-                let message = format!("{path} would start at boot, beside the cluster");
-                self.add(Code::ContainerStartsAtBoot, (id, path), message, "remove its section `[Install]`");
+                let message = format!("{path} would start its container at boot, outside the cluster's control");
+                self.add(Code::ContainerStartsAtBoot, (id, path), message, "remove its `[Install]` section");
             }
         }
         if file_set.on_change == OnChange::Restart
@@ -203,20 +205,22 @@ impl<'a> FileSetChecker<'a, '_> {
         let is_same_in_both_roles =
             file_set.eligible_nodes.values().all(|sample_digests| sample_digests.first() == sample_digests.last());
         if is_same_in_both_roles && file_set.unit.is_some() && !file_set.eligible_nodes.is_empty() {
-            let message = format!("the files of `{name}` are the same in both roles, so a promotion changes nothing");
+            let message =
+                format!("the config files of `{name}` are the same in both roles, so a promotion changes nothing");
             self.add(
                 Code::IneffectivePromotionSetup,
                 (id, ""),
                 message,
-                "ask for `promoted` in a template, or remove `promotable`",
+                "use `promoted` in a template, or remove `promotable`",
             );
         }
         let mut locations = self.spec.locations.values().filter(|location| location.role == Some(Role::Promoted));
         if file_set.promote_if.is_some()
             && !locations.any(|location| self.spec.primitives_of(&location.resource).contains(&name))
         {
-            let message = format!("nothing says which copy of `{name}` is promoted first");
-            let help = "add a Location with `role: Promoted`, `strength: Preferred` and `weight: 10` for the node that has the data";
+            let message = format!("no Location selects the replica of `{name}` that is promoted first");
+            let help = "add a Location with `role: Promoted`, `strength: Preferred` and `weight: 10` for the node \
+                that has the data";
             self.add(Code::IneffectivePromotionSetup, (id, ""), message, help);
         }
     }
@@ -232,8 +236,10 @@ impl<'a> FileSetChecker<'a, '_> {
                 }
                 let mut template_files = templates.iter().filter(|path| file_index_of(self.sources, path).is_some());
                 if let Some(template) = template_files.find(|path| !signed_paths.matches(path.as_bytes())) {
-                    let message =
-                        format!("the rule at {} covers this document, but not its template `{template}`", rule.origin);
+                    let message = format!(
+                        "the signature rule at {} covers this document, but not its template `{template}`",
+                        rule.origin
+                    );
                     let help = format!("add `{template}` to the `paths` of that rule");
                     self.report.add(Code::UnsignedTemplate, doc.file, doc.key_span(&["files"]), message, Some(help));
                 }

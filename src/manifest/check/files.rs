@@ -39,11 +39,11 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, sources: &[&Sourc
     for (file_index, file) in sources.iter().enumerate().filter(|(_, file)| is_template(file, sources.len())) {
         total_bytes += file.bytes.len();
         let message = if file.bytes.len() > MAX_TEMPLATE_BYTES {
-            format!("a template may have {} KiB", MAX_TEMPLATE_BYTES >> 10)
+            format!("this template is larger than the limit of {} KiB", MAX_TEMPLATE_BYTES >> 10)
         } else if total_bytes > MAX_TOTAL_TEMPLATE_BYTES {
-            format!("all templates together may have {} MiB", MAX_TOTAL_TEMPLATE_BYTES >> 20)
+            format!("the templates together are larger than the limit of {} MiB", MAX_TOTAL_TEMPLATE_BYTES >> 20)
         } else if file.text().is_none() {
-            "this template is no text in UTF-8".to_owned()
+            "this template is not UTF-8 text".to_owned()
         } else {
             continue;
         };
@@ -52,7 +52,7 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, sources: &[&Sourc
             file_index,
             SourceSpan::default(),
             message,
-            Some("install such a file with a package".into()),
+            Some("install binary files with a package".into()),
         );
     }
 }
@@ -77,8 +77,8 @@ impl FileFieldChecker<'_, '_> {
                 self.add(
                     Code::WrongType,
                     doc.span(&["address"]),
-                    format!("`{text}` is no address"),
-                    "write one such as `192.0.2.10/24`",
+                    format!("`{text}` is not a valid IP address"),
+                    "write an address such as `192.0.2.10/24`",
                 );
             }
             if let Some(group) = topology.group_of(name) {
@@ -86,7 +86,7 @@ impl FileFieldChecker<'_, '_> {
                 self.add(
                     Code::ContradictingFields,
                     doc.key_span(&["address"]),
-                    format!("a member of the group `{group}` has no `address`"),
+                    format!("a member of the group `{group}` cannot have an `address`"),
                     help,
                 );
             }
@@ -98,17 +98,18 @@ impl FileFieldChecker<'_, '_> {
             }
         }
         if raw.rejoin.is_some() && raw.promote_if.is_none() {
-            let message = "without `promoteIf`, a copy could be promoted right after `rejoin` has emptied it";
+            let message = "without `promoteIf`, a replica could be promoted right after `rejoin` has removed its data";
             self.add(
                 Code::ContradictingFields,
                 doc.key_span(&["rejoin"]),
                 message,
-                "add a `promoteIf` that says when a copy has caught up",
+                "add a `promoteIf` command that succeeds when the replica is in sync",
             );
         }
         let is_promotable_unit = raw.is_systemd_unit() && topology.is_promotable(name);
         if is_promotable_unit && raw.on_change == Some(RawOnChange::Word(Reaction::Ignore)) {
-            let message = "a unit changes its role by `onChange`, so it cannot ignore its files";
+            let message =
+                "a promotable systemd unit changes its role through `onChange`, so `onChange` cannot be Ignore";
             self.add(Code::ContradictingFields, doc.span(&["onChange"]), message, "write Restart, Reload or a command");
         }
     }
@@ -120,7 +121,7 @@ impl FileFieldChecker<'_, '_> {
             self.add(
                 Code::ContradictingFields,
                 doc.key_span(&["nodes"]),
-                "the files of a resource lie where it may run",
+                "`nodes` cannot be combined with `resource`: the files of a resource go to all its eligible nodes",
                 "keep one of `nodes` and `resource`",
             );
         }
@@ -129,8 +130,8 @@ impl FileFieldChecker<'_, '_> {
             self.add(
                 Code::ContradictingFields,
                 doc.key_span(&["nodes"]),
-                "only a commit decides which nodes get files",
-                "write names or `matchLabels`",
+                "a Files document selects nodes only by name or by label, not by a `rule`",
+                "write node names or `matchLabels`",
             );
         }
         if let Some(RawOnChange::Word(reaction @ (Reaction::Restart | Reaction::Reload))) = raw.on_change {
@@ -138,7 +139,7 @@ impl FileFieldChecker<'_, '_> {
             self.add(
                 Code::ContradictingFields,
                 doc.span(&["onChange"]),
-                format!("only a Resource can have `{reaction:?}`"),
+                format!("only a Resource can have `onChange: {reaction:?}`"),
                 help,
             );
         }
@@ -158,7 +159,7 @@ impl FileFieldChecker<'_, '_> {
                 .and_then(YamlNode::as_str)
                 .is_none_or(|program| program.is_empty() || program.contains(' '))
             {
-                let help = "write the program and each argument as an item: `[nginx, -t]`";
+                let help = "write the program and each argument as list items: `[nginx, -t]`";
                 self.add(Code::WrongType, doc.span(&[field]), format!("`{field}` does not begin with a program"), help);
             }
         }
@@ -174,7 +175,7 @@ impl FileFieldChecker<'_, '_> {
             self.add(
                 Code::WrongType,
                 mode_node.span,
-                "this is no mode",
+                "this is not a valid file mode",
                 "write three or four octal digits in quotes: \"0640\"",
             );
         }
@@ -186,7 +187,7 @@ impl FileFieldChecker<'_, '_> {
                 return self.add(
                     Code::ContradictingFields,
                     *key_span,
-                    "this file has two contents",
+                    "this file has both `template` and `text`",
                     "keep one of `template` and `text`",
                 );
             }
@@ -198,7 +199,7 @@ impl FileFieldChecker<'_, '_> {
                 self.add(
                     Code::UnreadableTemplate,
                     template_node.span,
-                    format!("`{path}` is read as a manifest"),
+                    format!("`{path}` cannot be a template, because it is read as a manifest"),
                     "add `.j2` to its name",
                 );
             }
@@ -209,7 +210,7 @@ impl FileFieldChecker<'_, '_> {
                     Code::UnreadableTemplate,
                     template_node.span,
                     message,
-                    "commit it as a plain file, and name it relative to this manifest",
+                    "commit it as a regular file, and write its path relative to this manifest",
                 );
             }
         }
@@ -219,16 +220,16 @@ impl FileFieldChecker<'_, '_> {
 /// The reason why hafen refuses to write a file at this path. Returns `None` if the path is allowed.
 fn path_refusal_reason(path: &str) -> Option<String> {
     if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain_file_name)) {
-        return Some(format!("{path:?} is no plain absolute path of a file"));
+        return Some(format!("{path:?} is not a plain absolute file path"));
     }
     if std::path::Path::new(path)
         .ancestors()
         .any(|ancestor| HAFEN_INSTALLED_FILES.iter().any(|hafen_file| ancestor.ends_with(hafen_file)))
     {
-        return Some(format!("{path} belongs to hafen itself"));
+        return Some(format!("{path} is reserved for hafen"));
     }
     let dir = WRITE_PROTECTED_DIRS.iter().find(|dir| std::path::Path::new(path).starts_with(dir))?;
-    Some(format!("no file is written below {dir}"))
+    Some(format!("hafen does not write files below {dir}"))
 }
 
 fn is_plain_file_name(name: &str) -> bool {

@@ -100,8 +100,8 @@ fn node_address_conflict(
     }
     Some(NodeDisruptionFinding {
         field_path: vec!["params", param],
-        message: format!("{address} belongs to {owner}, which would lose it"),
-        help: "give the service an address that no machine has",
+        message: format!("{address} is the address of {owner}; stopping this service would remove it"),
+        help: "give the service an address that no node or device uses",
     })
 }
 
@@ -115,8 +115,8 @@ fn essential_unit_conflict(unit: &str) -> Option<NodeDisruptionFinding> {
     }
     Some(NodeDisruptionFinding {
         field_path: vec!["agent"],
-        message: format!("every node needs {unit}, and hafen would stop it"),
-        help: "leave this unit to systemd; to only watch it, write `managed: false`",
+        message: format!("every node needs {unit}, but hafen would stop it"),
+        help: "leave this unit to systemd, or write `managed: false` to only monitor it",
     })
 }
 
@@ -136,8 +136,10 @@ fn mount_point_conflict(resource: &Resource) -> Option<NodeDisruptionFinding> {
     let hidden_path = path_hidden_by_mount(directory)?;
     Some(NodeDisruptionFinding {
         field_path: vec!["params", "directory"],
-        message: format!("a file system at {directory} would hide or take away {hidden_path}, which hafen needs"),
-        help: "mount it at a directory of the service alone, such as `/srv/NAME`",
+        message: format!(
+            "mounting or unmounting a file system at {directory} would hide {hidden_path}, which hafen needs"
+        ),
+        help: "mount it at a directory that only the service uses, such as `/srv/NAME`",
     })
 }
 
@@ -154,8 +156,8 @@ fn cluster_port_conflict(
     }
     Some(NodeDisruptionFinding {
         field_path: vec!["params", "portno"],
-        message: format!("the nodes reach each other on port {DEFAULT_PORT}, which this would block"),
-        help: "leave this port out, or block it only for the service's own address",
+        message: format!("this would block port {DEFAULT_PORT}, which the nodes use to reach each other"),
+        help: "remove this port, or block it only for the service's own address",
     })
 }
 
@@ -173,14 +175,10 @@ mod tests {
     use crate::{SourceFile, load};
     use hafen_model::AgentCatalogue;
 
-    const CLUSTER: &str = "
-{ apiVersion: hafen/v1alpha1, kind: Cluster, metadata: { name: c }, spec: {} }
----
-{ apiVersion: hafen/v1alpha1, kind: FencingDevice, metadata: { name: pdu }, spec: { agent: fence_apc, params: { ip: 192.0.2.250 } } }
----
-{ apiVersion: hafen/v1alpha1, kind: Node, metadata: { name: n1 }, spec: { addresses: [192.0.2.1, '2001:db8::1'], fencing: [[pdu]] } }
----
-";
+    const CLUSTER: &str = " { apiVersion: hafen/v1alpha1, kind: Cluster, metadata: { name: c }, spec: {} } --- { \
+        apiVersion: hafen/v1alpha1, kind: FencingDevice, metadata: { name: pdu }, spec: { agent: fence_apc, params: \
+        { ip: 192.0.2.250 } } } --- { apiVersion: hafen/v1alpha1, kind: Node, metadata: { name: n1 }, spec: { \
+        addresses: [192.0.2.1, '2001:db8::1'], fencing: [[pdu]] } } ---";
 
     fn is_refused(spec: &str) -> bool {
         let resource =

@@ -59,7 +59,7 @@ fn check_addresses(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, node) in tree.nodes() {
         if node.addresses.as_ref().is_none_or(Vec::is_empty) && node.role != Some(NodeRole::Remote) {
             let message = format!("the node `{}` has no address", doc.name);
-            let help = "fill them in, one per network: `addresses: [192.0.2.1]`".to_owned();
+            let help = "add one address per network: `addresses: [192.0.2.1]`".to_owned();
             report.add(Code::NoAddress, doc.file, doc.span(&["addresses"]), message, Some(help));
         }
         for (index, address) in node.addresses.iter().flatten().enumerate() {
@@ -80,16 +80,19 @@ fn check_remote_nodes(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, node) in tree.nodes() {
         let is_remote = node.role == Some(NodeRole::Remote);
         if is_remote {
-            let message = format!("`{}` is a remote node: planned for, but nothing runs there", doc.name);
-            let help = "run hafen there and write `role: Agent`".to_owned();
+            let message = format!(
+                "`{}` is a remote node; remote nodes are supported only in plans and run no services",
+                doc.name
+            );
+            let help = "run hafen on that machine and write `role: Agent`".to_owned();
             report.add(Code::SupportedOnlyInPlans, doc.file, doc.span(&["role"]), message, Some(help));
         }
         if is_remote && node.connection.is_none() {
             let message = format!("the remote node `{}` has no `connection`", doc.name);
-            let help = "name the resource over which it is reached".to_owned();
+            let help = "set `connection` to the resource that connects to the node".to_owned();
             report.add(Code::RemoteWithoutConnection, doc.file, doc.span(&["role"]), message, Some(help));
         } else if !is_remote && node.connection.is_some() {
-            let message = format!("`{}` is no remote node, and has no `connection`", doc.name);
+            let message = format!("`{}` is not a remote node, so it cannot have a `connection`", doc.name);
             let help = "write `role: Remote`, or remove the line".to_owned();
             report.add(Code::RemoteWithoutConnection, doc.file, doc.key_span(&["connection"]), message, Some(help));
         }
@@ -107,7 +110,7 @@ fn check_voters(tree: &DocumentTree, report: &mut FindingReport) {
     let Some((last_voter, _)) = voters.last() else {
         if let Some((cluster, _)) = tree.clusters().next() {
             let help = "add a Node with `role: Voter`".to_owned();
-            report.add(Code::NoVoters, cluster.file, cluster.name_span(), "no node votes", Some(help));
+            report.add(Code::NoVoters, cluster.file, cluster.name_span(), "the cluster has no voters", Some(help));
         }
         return;
     };
@@ -115,18 +118,18 @@ fn check_voters(tree: &DocumentTree, report: &mut FindingReport) {
     let span = last_voter.name_span();
     match voters.len() {
         2 if !has_witness => {
-            let message = format!("two voters ({voter_names}) without a witness: neither can go on alone");
+            let message = format!("two voters ({voter_names}) and no witness: if either fails, the other loses quorum");
             let help = "add a third voter, or a small machine with `role: Witness`".to_owned();
             report.add(Code::TwoVoters, last_voter.file, span, message, Some(help));
         }
         count if count % 2 == 0 => {
-            let message = format!("{count} voters: an even number survives no more than {} would", count - 1);
-            let help = "make one of them `role: Agent`, or add a voter or witness".to_owned();
+            let message = format!("{count} voters tolerate no more node failures than {} voters", count - 1);
+            let help = "give one of them `role: Agent`, or add a voter or a witness".to_owned();
             report.add(Code::EvenVoters, last_voter.file, span, message, Some(help));
         }
         count if count > 7 => {
-            let help = "make the others `role: Agent`".to_owned();
-            report.add(Code::TooManyVoters, last_voter.file, span, format!("{count} voters"), Some(help));
+            let help = "keep seven voters at most, and give the other nodes `role: Agent`".to_owned();
+            report.add(Code::TooManyVoters, last_voter.file, span, format!("too many voters: {count}"), Some(help));
         }
         _ => {}
     }
@@ -138,7 +141,7 @@ fn check_failure_detection(doc: &ManifestDoc, cluster: &RawCluster, report: &mut
     check_duration_not_zero(doc, &["detection", "suspectAfter"], detection.suspect_after, report);
     if detection.profile.is_some() && (detection.heartbeat.is_some() || detection.suspect_after.is_some()) {
         let message = "`profile` already sets `heartbeat` and `suspectAfter`";
-        let help = "keep the profile or the times".to_owned();
+        let help = "keep either `profile`, or `heartbeat` and `suspectAfter`".to_owned();
         let span = doc.key_span(&["detection", "profile"]);
         report.add(Code::ContradictingFields, doc.file, span, message, Some(help));
         return;
@@ -155,7 +158,7 @@ fn check_failure_detection(doc: &ManifestDoc, cluster: &RawCluster, report: &mut
             Code::SuspectAfterWithinHeartbeat,
             doc.file,
             span,
-            format!("nodes would be suspect after {timing_text}"),
+            format!("nodes would always be suspect: `suspectAfter` is {timing_text}"),
             None,
         );
     } else if suspect_after < heartbeat * 3 {
@@ -164,7 +167,7 @@ fn check_failure_detection(doc: &ManifestDoc, cluster: &RawCluster, report: &mut
             Code::SuspectAfterTooShort,
             doc.file,
             span,
-            format!("nodes are suspect after {timing_text}"),
+            format!("`suspectAfter` is very short: {timing_text}"),
             Some(help),
         );
     }

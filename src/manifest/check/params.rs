@@ -76,11 +76,15 @@ impl AgentParamChecker<'_> {
         } else if let Some(suggestion) = did_you_mean(key, names.iter().copied()) {
             suggestion
         } else if self.doc.root.get_path(&["spec", "files"]).is_some() {
-            format!("if only a template reads it, move both into a Files document with `resource: {}`", self.doc.name)
+            format!(
+                "if only a template uses it, move the parameter and the template to a Files document with \
+                 `resource: {}`",
+                self.doc.name
+            )
         } else if names.len() <= MAX_LISTED_PARAMS {
             format!("its parameters are {}", names.join(", "))
         } else {
-            "remove it; agents ignore what they do not know".to_owned()
+            "remove it; agents ignore unknown parameters".to_owned()
         };
         let message = format!("{} has no parameter `{key}`", self.describe_agent());
         report.add(Code::UnknownParameter, self.doc.file, self.doc.key_span(&[section, key]), message, Some(help));
@@ -106,7 +110,7 @@ impl AgentParamChecker<'_> {
             ParameterKind::Choice(choices) => {
                 let help = did_you_mean(value, choices.iter().map(String::as_str))
                     .unwrap_or_else(|| format!("one of {}", choices.join(", ")));
-                ("one of its words", help)
+                ("one of its listed values", help)
             }
         };
         let message = format!("`{key}` of {} takes {expected}, not `{value}`", self.describe_agent());
@@ -114,8 +118,8 @@ impl AgentParamChecker<'_> {
     }
 }
 
-const MONITOR_DEPTH_HELP: &str = "write it as `depth` of `monitor`, or of a second monitor: \
-                          `operations: { monitorDeep: { interval: 5m, depth: 20 } }`";
+const MONITOR_DEPTH_HELP: &str = "set it as `depth` of `monitor`, or of a second monitor: `operations: { \
+    monitorDeep: { interval: 5m, depth: 20 } }`";
 
 /// Warns if `params` contains `OCF_CHECK_LEVEL`, which belongs in the monitor's `depth`. This is for agents whose
 /// parameters are unknown; for other agents `OCF_CHECK_LEVEL` is reported as an unknown parameter.

@@ -42,7 +42,7 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
         let single_resource_set = checker.single_resource_set_of(&doc.name, resource);
         if single_resource_set.eligible_nodes.is_empty() {
             let reason = checker.describe_excluded_nodes(&[&single_resource_set], report);
-            let message = format!("`{}` can run nowhere: {reason}", doc.name);
+            let message = format!("`{}` has no eligible node: {reason}", doc.name);
             let help = "remove or weaken one of these constraints".to_owned();
             report.add(Code::RunsNowhere, doc.file, doc.name_span(), message, Some(help));
         }
@@ -145,7 +145,7 @@ impl<'a> PlacementChecker<'a> {
         colocated_set
     }
 
-    /// Lists the excluded nodes with their constraints: ``not on n1, n2 by `a` (f.yaml:1:2), not on n3 by `b`
+    /// Lists the excluded nodes with their constraints: ``n1, n2 excluded by `a` (f.yaml:1:2), n3 excluded by `b`
     /// (f.yaml:5:2)``.
     fn describe_excluded_nodes(&self, colocated_sets: &[&ColocatedResources<'a>], report: &FindingReport) -> String {
         let mut nodes_by_constraint: Vec<(&ManifestDoc, Vec<&str>)> = Vec::new();
@@ -162,7 +162,7 @@ impl<'a> PlacementChecker<'a> {
         let mut exclusions = Vec::new();
         for (doc, nodes) in nodes_by_constraint.iter().take(MAX_LISTED_CONSTRAINTS) {
             let location = report.format_location(doc.file, doc.name_span());
-            exclusions.push(format!("not on {} by `{}` ({location})", nodes.join(", "), doc.name));
+            exclusions.push(format!("{} excluded by `{}` ({location})", nodes.join(", "), doc.name));
         }
         if nodes_by_constraint.len() > MAX_LISTED_CONSTRAINTS {
             exclusions.push(format!("and {} more", nodes_by_constraint.len() - MAX_LISTED_CONSTRAINTS));
@@ -187,13 +187,11 @@ impl<'a> PlacementChecker<'a> {
             let largest_capacity =
                 colocated_set.eligible_nodes.iter().map(|node| self.capacity(*node, name)).max().unwrap_or(0);
             if *amount > largest_capacity {
-                return Some(format!(
-                    "{amount} of `{name}`, of which no node that may run this has more than {largest_capacity}"
-                ));
+                return Some(format!("{amount} of `{name}`, but no eligible node has more than {largest_capacity}"));
             }
             demands.push(format!("{amount} of `{name}`"));
         }
-        Some(format!("{}, and no node that may run this has all of that", demands.join(" and ")))
+        Some(format!("{}, but no eligible node has enough of each", demands.join(" and ")))
     }
 
     /// Whether these colocated resources fit on the node if nothing else runs there.
@@ -209,9 +207,8 @@ impl<'a> PlacementChecker<'a> {
     fn check_capacity(&self, name: &str, colocated_set: &ColocatedResources, report: &mut FindingReport) {
         let Some(shortfall) = self.capacity_shortfall(colocated_set) else { return };
         let Some(doc) = self.tree.find(Kind::Resource, name) else { return };
-        let message = format!("`{name}` takes {shortfall}");
-        let help =
-            format!("correct `utilization` or the `capacity` of {}", self.node_names(&colocated_set.eligible_nodes));
+        let message = format!("`{name}` needs {shortfall}");
+        let help = format!("fix `utilization` or the `capacity` of {}", self.node_names(&colocated_set.eligible_nodes));
         report.add(Code::InsufficientCapacity, doc.file, doc.name_span(), message, Some(help));
     }
 
@@ -262,7 +259,7 @@ impl<'a> PlacementChecker<'a> {
                 let reason = self.describe_excluded_nodes(&[dependent_set, with_set], report);
                 let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
                 let message = format!(
-                    "`{dependent}` must not be with `{with_resource}`, but both may run only on {node}{reason}"
+                    "`{dependent}` must not run with `{with_resource}`, but both may run only on {node}{reason}"
                 );
                 self.report_impossible_colocation(doc, message, report);
             }
@@ -275,7 +272,8 @@ impl<'a> PlacementChecker<'a> {
             let with_nodes = self.node_names(&with_set.eligible_nodes);
             let reason = self.describe_excluded_nodes(&[dependent_set, with_set], report);
             let message = format!(
-                "`{dependent}` must be with `{with_resource}`, but may run only on {dependent_nodes}, and `{with_resource}` on {with_nodes}: {reason}"
+                "`{dependent}` must run with `{with_resource}`, but may run only on {dependent_nodes}, and \
+                 `{with_resource}` only on {with_nodes}: {reason}"
             );
             self.report_impossible_colocation(doc, message, report);
             return;
@@ -287,8 +285,8 @@ impl<'a> PlacementChecker<'a> {
             && self.capacity_shortfall(dependent_set).is_none()
             && self.capacity_shortfall(with_set).is_none()
         {
-            let message = format!("`{dependent}` must be with `{with_resource}`, and together they take {shortfall}");
-            let help = "correct `utilization` or `capacity`, or weaken this to `Preferred`".to_owned();
+            let message = format!("`{dependent}` must run with `{with_resource}`, and together they need {shortfall}");
+            let help = "fix `utilization` or `capacity`, or weaken this to `Preferred`".to_owned();
             report.add(Code::InsufficientCapacity, doc.file, doc.name_span(), message, Some(help));
             return;
         }

@@ -43,7 +43,7 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, resource) in tree.resources() {
         for (key, value) in resource.params.iter().flatten().filter(|(key, _)| !has_key(&resource.secrets, key)) {
             let help = format!(
-                "write `secrets: {{ {key}: {{ file: /etc/hafen/secrets/{} }} }}`, or seal it: `{{ age: … }}`",
+                "write `secrets: {{ {key}: {{ file: /etc/hafen/secrets/{} }} }}`, or encrypt it: `{{ age: … }}`",
                 doc.name
             );
             check_param_is_not_secret(doc, key, value, help, report);
@@ -55,12 +55,16 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
         let deploy_key_help = "use a deploy key (`ssh://`), or git's credential store on the nodes";
         for (path, url, help) in [
             (&["source", "url"][..], &source.url, deploy_key_help),
-            (&["source", "report", "url"], &forge_settings.and_then(|raw| raw.url.clone()), "`token` names its file"),
+            (
+                &["source", "report", "url"],
+                &forge_settings.and_then(|raw| raw.url.clone()),
+                "put the token in a file and set `token` to that file",
+            ),
             (&["source", "report", "targetUrl"], &forge_settings.and_then(|raw| raw.target_url.clone()), "remove it"),
         ] {
             if url.as_deref().is_some_and(has_url_password) {
                 let field = path.last().copied().unwrap_or_default();
-                let message = format!("`{field}` carries a password, and manifests are not a place for one");
+                let message = format!("`{field}` contains a password; do not store passwords in manifests");
                 report.add(Code::SecretInParams, doc.file, doc.span(path), message, Some(help.to_owned()));
             }
         }
@@ -75,9 +79,9 @@ fn check_param_is_not_secret(
     report: &mut FindingReport,
 ) {
     let message = if is_secret_name(key) && may_be_secret(value) {
-        format!("`{key}` looks like a secret, and manifests are not a place for one")
+        format!("`{key}` looks like a secret; do not store secrets in manifests as plain text")
     } else if let Some(secret_kind) = detect_secret_kind(value) {
-        format!("the value of `{key}` looks like {secret_kind}, and manifests are not a place for one")
+        format!("the value of `{key}` looks like {secret_kind}; do not store secrets in manifests as plain text")
     } else {
         return;
     };
@@ -105,7 +109,7 @@ fn detect_secret_kind(value: &str) -> Option<&'static str> {
         return Some("a private key");
     }
     if has_url_password(value) {
-        return Some("an address with a password");
+        return Some("a URL with a password");
     }
     value.split_whitespace().any(is_access_token).then_some("an access token")
 }

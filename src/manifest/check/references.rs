@@ -42,7 +42,7 @@ impl<'a> ReferenceChecker<'a, '_> {
         let Some(first_cluster) = clusters.next() else {
             if !self.tree.has_unreadable_documents {
                 let help = "add a document of kind Cluster; its spec may be `{}`".to_owned();
-                let prefix = if self.tree.docs.is_empty() { "there are no manifests here: " } else { "" };
+                let prefix = if self.tree.docs.is_empty() { "no manifests were found, so " } else { "" };
                 self.report.add_without_location(
                     Code::NoCluster,
                     format!("{prefix}there is no Cluster document"),
@@ -53,8 +53,8 @@ impl<'a> ReferenceChecker<'a, '_> {
         };
         for doc in clusters {
             let location = self.report.format_location(first_cluster.file, first_cluster.name_span());
-            let message = format!("a second Cluster document; the first is at {location}");
-            self.report.add(Code::SeveralClusters, doc.file, doc.name_span(), message, Some("keep one".into()));
+            let message = format!("duplicate Cluster document; the first is at {location}");
+            self.report.add(Code::SeveralClusters, doc.file, doc.name_span(), message, Some("keep only one".into()));
         }
     }
 
@@ -151,9 +151,11 @@ impl<'a> ReferenceChecker<'a, '_> {
                 && let Some(referenced_doc) = self.resolve_reference_at(doc, &["resource"], Kind::Resource, name)
                 && referenced_doc.kind != Kind::Resource
             {
-                let message =
-                    format!("`{}` is a {}; files belong to a Resource", referenced_doc.name, referenced_doc.kind);
-                let help = "name the Resource in it".to_owned();
+                let message = format!(
+                    "`{}` is a {}, but files can only belong to a Resource",
+                    referenced_doc.name, referenced_doc.kind
+                );
+                let help = "name a Resource inside it instead".to_owned();
                 self.report.add(Code::WrongReferenceKind, doc.file, doc.span(&["resource"]), message, Some(help));
             }
         }
@@ -169,7 +171,7 @@ impl<'a> ReferenceChecker<'a, '_> {
                 };
                 if referenced_doc.kind != Kind::Resource {
                     let message =
-                        format!("`{}` is a {}; members of groups are resources", member.0, referenced_doc.kind);
+                        format!("`{}` is a {}, but group members must be Resources", member.0, referenced_doc.kind);
                     self.report.add(Code::WrongReferenceKind, doc.file, doc.span(&path), message, None);
                 }
                 let Some(first_group) = group_doc_by_member.insert(&member.0, doc) else { continue };
@@ -197,12 +199,12 @@ impl<'a> ReferenceChecker<'a, '_> {
             let span = doc.span(&["resource"]);
             let Some(referenced_doc) = self.resolve_reference(doc, || span, Kind::Resource, name) else { continue };
             let (message, help) = if referenced_doc.kind == Kind::Clone {
-                (format!("`{name}` is a Clone; a clone copies a Resource or a Group"), None)
+                (format!("`{name}` is a Clone; only a Resource or a Group can be cloned"), None)
             } else if let Some(group) = group_by_member.get(name) {
                 let help = format!("clone the group: `resource: {group}`");
                 (format!("`{name}` is a member of the group `{group}`"), Some(help))
             } else if let Some(first_clone) = clone_by_resource.insert(name, &doc.name) {
-                (format!("`{name}` is already copied by the clone `{first_clone}`"), None)
+                (format!("`{name}` is already cloned by `{first_clone}`"), None)
             } else {
                 continue;
             };
@@ -235,7 +237,7 @@ impl<'a> ReferenceChecker<'a, '_> {
             let containers =
                 std::iter::successors(Some(name.0.as_str()), |inner| container_by_resource.get(inner).copied());
             if containers.take(container_by_resource.len()).any(|outer| outer == doc.name) {
-                let message = format!("`{}` would run inside of itself", doc.name);
+                let message = format!("`{}` would run inside itself", doc.name);
                 self.report.add(Code::SelfReference, doc.file, doc.span(&["inside"]), message, None);
             }
         }
@@ -246,9 +248,8 @@ impl<'a> ReferenceChecker<'a, '_> {
         let Some(referenced_doc) = self.resolve_reference(doc, || doc.span(path), Kind::Resource, name) else { return };
         let is_cloned = self.tree.clones().any(|(_, clone)| clone.resource.0 == name);
         if referenced_doc.kind != Kind::Resource || is_cloned {
-            let description =
-                if is_cloned { "copied by a Clone".to_owned() } else { format!("a {}", referenced_doc.kind) };
-            let message = format!("`{name}` is {description}; here one resource is meant");
+            let description = if is_cloned { "cloned".to_owned() } else { format!("a {}", referenced_doc.kind) };
+            let message = format!("`{name}` is {description}, but this field needs a single Resource");
             self.report.add(Code::WrongReferenceKind, doc.file, doc.span(path), message, None);
         }
     }
@@ -260,7 +261,7 @@ impl<'a> ReferenceChecker<'a, '_> {
             let Some(name) = &bundle.resource else { continue };
             self.check_single_resource_reference(doc, &["resource"], &name.0);
             let description = if let Some(first_bundle) = bundle_by_resource.insert(&name.0, &doc.name) {
-                format!("inside of the bundle `{first_bundle}`")
+                format!("inside the bundle `{first_bundle}`")
             } else if let Some(group) = group_by_member.get(name.0.as_str()) {
                 format!("a member of the group `{group}`")
             } else {
@@ -372,7 +373,9 @@ impl<'a> ReferenceChecker<'a, '_> {
                 if *link as usize >= link_count {
                     let span = doc.span(&["steps", step_index, field, &index.to_string()]);
                     let message = format!("there is no link {link}");
-                    let help = format!("link 0 is the network of the first addresses; there are {link_count}");
+                    let help = format!(
+                        "links count from 0, in the order of the nodes' `addresses`; the cluster has {link_count}"
+                    );
                     self.report.add(Code::UnknownReference, doc.file, span, message, Some(help));
                 }
             }

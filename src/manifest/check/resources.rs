@@ -12,7 +12,8 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
         check_inheritable_fields(doc, &[], &resource.inherited(), report);
         check_promotion_settings_apply(doc, &resource.inherited(), topology, report);
         if let Some(container) = &resource.inside {
-            let message = format!("`inside: {}` is planned for, but not run", container.0);
+            let message =
+                format!("`inside: {}` is supported only in plans; a cluster cannot run this resource", container.0);
             report.add(Code::SupportedOnlyInPlans, doc.file, doc.span(&["inside"]), message, None);
         }
         if resource.is_systemd_unit() {
@@ -56,7 +57,7 @@ fn check_inheritable_fields(
         check_duration_not_zero(doc, &child_path(&operation_path, "timeout"), operation.timeout, report);
         let is_recurring = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
         if operation.interval.is_some_and(|interval| !interval.0.is_zero()) && !is_recurring {
-            let message = format!("`{name}` is not repeated, so `interval` has no effect");
+            let message = format!("`{name}` is not a recurring operation, so `interval` has no effect");
             let span = doc.key_span(&child_path(&operation_path, "interval"));
             report.add(Code::NoEffect, doc.file, span, message, Some("remove the line".into()));
         }
@@ -73,7 +74,7 @@ fn check_inheritable_fields(
         check_duration_not_zero(doc, &child_path(&operation_path, "timeout"), deep_monitor.timeout, report);
         check_monitor_depth(doc, &child_path(&operation_path, "depth"), deep_monitor.depth, report);
         if deep_monitor.on_fail.is_some() {
-            let message = "a failure of `monitorDeep` counts as one of `monitor`, so its `onFail` has no effect";
+            let message = "a failure of `monitorDeep` counts as a failure of `monitor`, so its `onFail` has no effect";
             let help = "write `onFail` for `monitor`".to_owned();
             report.add(
                 Code::NoEffect,
@@ -86,7 +87,7 @@ fn check_inheritable_fields(
     }
     if inherited.requires == Some(Requires::Unfencing) {
         let span = doc.span(&child_path(prefix, "requires"));
-        let message = "`requires: Unfencing` is planned but not run by this version";
+        let message = "`requires: Unfencing` is supported only in plans; this version does not unfence nodes";
         let help = "write `requires: Fencing` and give the nodes a device that cuts power".to_owned();
         report.add(Code::UnsupportedUnfencing, doc.file, span, message, Some(help));
     }
@@ -114,7 +115,7 @@ fn check_systemd_params(doc: &ManifestDoc, resource: &RawResource, report: &mut 
 /// Inherited settings are not reported, because they may be meant for other resources.
 fn check_systemd_monitor_depth(doc: &ManifestDoc, resource: &RawResource, report: &mut FindingReport) {
     let Some(operations) = &resource.operations else { return };
-    let message = "a systemd unit is running or not: there is nothing deeper to look at";
+    let message = "a systemd unit is either running or not, so a deeper monitor has no effect";
     if operations.monitor.as_ref().is_some_and(|monitor| monitor.depth.is_some()) {
         let span = doc.key_span(&["operations", "monitor", "depth"]);
         report.add(Code::NoEffect, doc.file, span, message, Some("remove it".into()));
@@ -127,8 +128,8 @@ fn check_systemd_monitor_depth(doc: &ManifestDoc, resource: &RawResource, report
 
 fn check_monitor_depth(doc: &ManifestDoc, path: &[&str], depth: Option<u32>, report: &mut FindingReport) {
     if let Some(depth) = depth.filter(|depth| !OCF_CHECK_LEVELS.contains(depth)) {
-        let message = format!("OCF has no depth {depth}");
-        let help = "write 0, 10, 20 or 30, or waive this if the agent's manual names the number".to_owned();
+        let message = format!("OCF does not define the monitor depth {depth}");
+        let help = "write 0, 10, 20 or 30, or suppress this finding if the agent's manual lists the number".to_owned();
         report.add(Code::NonStandardDepth, doc.file, doc.span(path), message, Some(help));
     }
 }
@@ -158,19 +159,19 @@ fn check_promotion_settings_apply(
 }
 
 fn check_bundle(doc: &ManifestDoc, bundle: &RawBundle, tree: &DocumentTree, report: &mut FindingReport) {
-    let message = format!("the bundle `{}` is planned for, but not run", doc.name);
+    let message = format!("the bundle `{}` is supported only in plans; a cluster cannot run it", doc.name);
     report.add(Code::SupportedOnlyInPlans, doc.file, doc.name_span(), message, None);
     let network = bundle.network.as_ref();
     let is_reachable = network.is_some_and(|network| network.address.is_some() || network.port.is_some());
     if bundle.resource.is_some() && !is_reachable {
-        let message = "nothing reaches the inside of its containers: no `address`, no `port`";
+        let message = "the resource inside the containers is unreachable: `network` has no `address` and no `port`";
         let help = "add `network: { port: 3121 }`, or an `address`".to_owned();
         report.add(Code::ContradictingFields, doc.file, doc.span(&["resource"]), message, Some(help));
     }
     let container = &bundle.container;
     let replicas = container.replicas();
     if container.promoted.is_some_and(|promoted| promoted > replicas) {
-        let message = format!("no more than {replicas} replicas can be promoted");
+        let message = format!("`promoted` is greater than the number of replicas ({replicas})");
         report.add(Code::NoEffect, doc.file, doc.span(&["container", "promoted"]), message, None);
     }
     let id = ResourceId::new(doc.name.as_str());
@@ -180,7 +181,7 @@ fn check_bundle(doc: &ManifestDoc, bundle: &RawBundle, tree: &DocumentTree, repo
         {
             let location = report.format_location(other.file, other.name_span());
             let message =
-                format!("a part of the bundle `{}` is called `{name}`, a name that is taken at {location}", doc.name);
+                format!("the bundle `{}` generates the name `{name}`, which is already used at {location}", doc.name);
             let help = "rename one of them".to_owned();
             report.add(Code::DuplicateName, doc.file, doc.name_span(), message, Some(help));
         }
@@ -190,7 +191,7 @@ fn check_bundle(doc: &ManifestDoc, bundle: &RawBundle, tree: &DocumentTree, repo
 fn check_clone_replica_counts(doc: &ManifestDoc, clone: &RawClone, report: &mut FindingReport) {
     let per_node = clone.per_node.unwrap_or(1);
     if per_node > 1 && clone.globally_unique != Some(true) {
-        let message = "copies that are all alike run once per node at most";
+        let message = "a clone without `globallyUnique` can run at most one instance per node";
         let help = "add `globallyUnique: true`, or remove `perNode`".to_owned();
         report.add(Code::NoEffect, doc.file, doc.span(&["perNode"]), message, Some(help));
     }
@@ -198,13 +199,13 @@ fn check_clone_replica_counts(doc: &ManifestDoc, clone: &RawClone, report: &mut 
         && clone.per_node.is_some()
         && per_node > max
     {
-        let message = format!("`perNode: {per_node}` is more than `max: {max}`");
+        let message = format!("`perNode: {per_node}` is greater than `max: {max}`");
         report.add(Code::NoEffect, doc.file, doc.span(&["perNode"]), message, None);
     }
     if let (Some(max), Some(promotable)) = (clone.max, clone.promotable)
         && promotable.max.unwrap_or(1) > max
     {
-        let message = format!("no more than `max: {max}` copies can be promoted");
+        let message = format!("more replicas would be promoted than the clone has (`max: {max}`)");
         report.add(Code::NoEffect, doc.file, doc.span(&["promotable", "max"]), message, None);
     }
 }

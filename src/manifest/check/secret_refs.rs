@@ -49,10 +49,10 @@ pub fn check(tree: &DocumentTree, files: &[&SourceFile], report: &mut FindingRep
     for (file_index, _) in files.iter().enumerate().filter(|(_, file)| sops::is_sops_file(file)) {
         if let Err(SopsError::NotEncrypted) = resolver.load_sops_file(file_index) {
             let help = format!(
-                "encrypt it: `sops encrypt --in-place {}`; what was committed is known now",
+                "encrypt it with `sops encrypt --in-place {}`, and change any secret that was already committed",
                 files[file_index].path
             );
-            let message = "this file is named like one of SOPS, but nothing in it is encrypted";
+            let message = "this file is named like a SOPS file, but nothing in it is encrypted";
             report.add(Code::SopsNotEncrypted, file_index, SourceSpan::FILE_START, message, Some(help));
         }
     }
@@ -84,8 +84,8 @@ pub fn check_params_secrets_overlap(
     for key in params.iter().flat_map(BTreeMap::keys) {
         if has_key(secrets, key) {
             let span = doc.key_span(&["params", key]);
-            let message = format!("`{key}` is in `params` and in `secrets`");
-            report.add(Code::ContradictingFields, doc.file, span, message, Some("keep the secret".into()));
+            let message = format!("`{key}` is set in both `params` and `secrets`");
+            report.add(Code::ContradictingFields, doc.file, span, message, Some("remove it from `params`".into()));
         }
     }
 }
@@ -157,7 +157,7 @@ impl SecretResolver<'_> {
             },
             (None, None, None) => {
                 let help = "write `{ file: PATH }`, `{ age: … }` or `{ sops: { file: …, key: … } }`".to_owned();
-                let message = format!("the secret `{name}` is not said");
+                let message = format!("the secret `{name}` has no `file`, `age` or `sops`");
                 report.add(Code::MissingField, doc.file, doc.key_span(&["secrets", name]), message, Some(help));
                 None
             }
@@ -218,13 +218,13 @@ impl SecretResolver<'_> {
             return Err(SopsReferenceError { code: Code::BadSopsReference, field: "key", message, help });
         };
         if matching_values.next().is_some() {
-            let message = format!("`{}` names two values of `{}`", raw.key, raw.file);
-            let help = "give the keys names without dots".to_owned();
+            let message = format!("`{}` matches two values in `{}`", raw.key, raw.file);
+            let help = "rename the keys so that they contain no dots".to_owned();
             return Err(SopsReferenceError { code: Code::BadSopsReference, field: "key", message, help });
         }
         let SopsText::Sealed(ciphertext) = &value.text else {
             let message = format!("the value `{}` is not encrypted ({path}:{}:{})", raw.key, span.line, span.column);
-            let help = "a rule of `.sops.yaml` leaves it in clear, such as `unencrypted_suffix`".to_owned();
+            let help = "a rule in `.sops.yaml`, such as `unencrypted_suffix`, leaves it unencrypted".to_owned();
             return Err(SopsReferenceError { code: Code::SopsNotEncrypted, field: "key", message, help });
         };
         Ok(SopsSecret {
@@ -248,11 +248,11 @@ impl SecretResolver<'_> {
         let help = if let Some(suggestion) = did_you_mean(written_path, sops_paths.iter().map(String::as_str)) {
             suggestion
         } else if sops_paths.is_empty() {
-            "there is no SOPS file: YAML, or JSON named `NAME.enc.json` or `NAME.sops.json`".to_owned()
+            "no SOPS file was found; it must be YAML, or JSON named `NAME.enc.json` or `NAME.sops.json`".to_owned()
         } else {
-            "the path is seen from the file that it is written in".to_owned()
+            "the path is relative to the manifest that contains it".to_owned()
         };
-        let message = format!("there is no file `{written_path}` here");
+        let message = format!("the file `{written_path}` does not exist");
         Err(SopsReferenceError { code: Code::BadSopsReference, field: "file", message, help })
     }
 }

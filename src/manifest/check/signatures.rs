@@ -21,7 +21,7 @@ pub fn check(tree: &DocumentTree, files: &[&SourceFile], report: &mut FindingRep
     for (doc, cluster) in tree.clusters() {
         let rules = cluster.signatures.as_deref().unwrap_or_default();
         if rules.len() > MAX_SIGNATURE_RULES {
-            let message = format!("{} rules about signatures, {MAX_SIGNATURE_RULES} are the most", rules.len());
+            let message = format!("{} signature rules; the limit is {MAX_SIGNATURE_RULES}", rules.len());
             let help = "give one rule several `paths`".to_owned();
             report.add(Code::BadSignatureRule, doc.file, doc.key_span(&["signatures"]), message, Some(help));
             continue;
@@ -50,10 +50,10 @@ pub fn signers_files(tree: &DocumentTree, files: &[&SourceFile]) -> Vec<SignersF
         for (rule_index, rule) in cluster.signatures.iter().flatten().enumerate().take(MAX_SIGNATURE_RULES) {
             for (index, path) in rule.signers.files.iter().flatten().enumerate().take(MAX_SIGNERS) {
                 let span = signature_rule_item_span(doc, rule_index, &["signers", "files"], index);
-                let message = format!("the file of signers `{path}` does not exist, so a push would be refused");
+                let message = format!("the signers file `{path}` does not exist, so a push would be refused");
                 let help = format!(
-                    "write the signers into `{path}`, from the root of the repository, one in each line \
-                     (`ada@example.org ssh-ed25519 AAAA…`); then `git add {path}`"
+                    "list the signers in `{path}` (relative to the repository root), one per line \
+                     (`ada@example.org ssh-ed25519 AAAA…`); then run `git add {path}`"
                 );
                 let mut report = FindingReport::new(Purpose::Run, files);
                 report.add(Code::BadSignatureRule, doc.file, span, message, Some(help));
@@ -87,7 +87,7 @@ fn check_signed_path_patterns(
             Code::BadSignatureRule,
             doc.file,
             signature_rule_span(doc, rule_index),
-            "the rule is about no path",
+            "this signature rule has no `paths`",
             Some(help),
         );
     }
@@ -110,11 +110,11 @@ fn check_signers(doc: &ManifestDoc, rule_index: usize, rule: &RawSignatureRule, 
         SignatureKind::Gpg => gpg_keys.len(),
     };
     if accepted_signer_count + files.len() == 0 {
-        let help = "name them in `signers: { ssh: […], gpg: […], files: […] }`";
-        report_bad_signature_rule(doc, rule_span, "the rule has no signer whose signature would count", help, report);
+        let help = "list them in `signers: { ssh: […], gpg: […], files: […] }`";
+        report_bad_signature_rule(doc, rule_span, "this signature rule has no usable signer", help, report);
     }
     if ssh_signers.len() + gpg_keys.len() + files.len() > MAX_SIGNERS {
-        let help = "list them in a file, and name it in `signers.files`";
+        let help = "list them in a file, and add that file to `signers.files`";
         report_bad_signature_rule(
             doc,
             rule_span,
@@ -126,27 +126,34 @@ fn check_signers(doc: &ManifestDoc, rule_index: usize, rule: &RawSignatureRule, 
     for (index, line) in ssh_signers.iter().enumerate() {
         let Err(error) = check_ssh_signer(line) else { continue };
         let span = signature_rule_item_span(doc, rule_index, &["signers", "ssh"], index);
-        let help = "a signer is like `ada@example.org ssh-ed25519 AAAA…`; `cat ~/.ssh/id_ed25519.pub` prints the key";
-        report_bad_signature_rule(doc, span, &format!("this is no SSH signer: {error}"), help, report);
+        let help =
+            "a signer looks like `ada@example.org ssh-ed25519 AAAA…`; `cat ~/.ssh/id_ed25519.pub` prints the key";
+        report_bad_signature_rule(doc, span, &format!("this is not a valid SSH signer: {error}"), help, report);
     }
     for (index, key) in gpg_keys.iter().enumerate() {
         let span = signature_rule_item_span(doc, rule_index, &["signers", "gpg"], index);
         if key.contains("PRIVATE KEY BLOCK") {
-            let message = "this is a private key: whoever reads the repository can sign with it now";
-            report_bad_signature_rule(doc, span, message, "revoke it, and write the public one", report);
+            let message = "this is a private key; anyone who can read the repository can now sign with it";
+            report_bad_signature_rule(
+                doc,
+                span,
+                message,
+                "revoke the key, and use the public key of a new one",
+                report,
+            );
         } else if !key.trim_start().starts_with(GPG_PUBLIC_KEY_HEADER) {
-            let help = "`gpg --armor --export ada@example.org` prints one";
-            report_bad_signature_rule(doc, span, "this is no armored public key", help, report);
+            let help = "export one with `gpg --armor --export ada@example.org`";
+            report_bad_signature_rule(doc, span, "this is not an ASCII-armored public key", help, report);
         }
     }
     for (index, file) in files.iter().enumerate() {
         let message = match check_pattern(file) {
             Err(error) => error.to_string(),
-            Ok(()) if file.contains(['*', '?']) => format!("`{file}` is no file"),
+            Ok(()) if file.contains(['*', '?']) => format!("`{file}` is not a valid file path"),
             Ok(()) => continue,
         };
         let span = signature_rule_item_span(doc, rule_index, &["signers", "files"], index);
-        let help = "write the file's path from the root of the repository, like `keys/allowed_signers`";
+        let help = "write the path relative to the repository root, such as `keys/allowed_signers`";
         report_bad_signature_rule(doc, span, &message, help, report);
     }
 }
@@ -179,8 +186,9 @@ fn check_signature_rules_are_protected(
     if let Some(file) =
         cluster_doc_path.into_iter().chain(signer_paths).find(|file| !signed_paths.matches(file.as_bytes()))
     {
-        let message = format!("no rule covers `{file}`: whoever may push could change who must sign");
-        let help = format!("add `{file}` to the `paths` of one of them");
+        let message =
+            format!("no signature rule covers `{file}`, so anyone who can push could change the required signers");
+        let help = format!("add `{file}` to the `paths` of a signature rule");
         report.add(Code::UnprotectedSignatureRules, doc.file, doc.key_span(&["signatures"]), message, Some(help));
     }
 }

@@ -25,8 +25,8 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
 
 fn check_webhook(doc: &ManifestDoc, source: &RawSource, report: &mut FindingReport) {
     if source.webhook.is_some() && source.url.is_none() {
-        let message = "a webhook is a hint to look at `url`, and there is none";
-        let help = "write the `url` to follow, or remove `webhook`".to_owned();
+        let message = "`webhook` needs a `url` to fetch from";
+        let help = "add the `url` of the repository, or remove `webhook`".to_owned();
         report.add(Code::NoEffect, doc.file, doc.key_span(&["source", "webhook"]), message, Some(help));
     }
 }
@@ -36,8 +36,8 @@ fn check_forge_report_settings(doc: &ManifestDoc, raw: &RawReport, report: &mut 
         Some(url) => {
             check_url(doc, "url", url, report);
             if url.starts_with("http://") {
-                let message = "the token would travel unencrypted";
-                let help = "write `https://`; with a CA of your own, name its file in `ca`".to_owned();
+                let message = "the token would be sent unencrypted";
+                let help = "write `https://`; if you use your own CA, set `ca` to its certificate file".to_owned();
                 report.add(
                     Code::TokenOverPlainHttp,
                     doc.file,
@@ -48,8 +48,8 @@ fn check_forge_report_settings(doc: &ManifestDoc, raw: &RawReport, report: &mut 
             }
         }
         None if raw.provider.default_url().is_none() => {
-            let message = format!("`url` is missing in `report`: everybody has a {} of their own", raw.provider);
-            let help = "write its address, as in a browser: `url: https://git.example.com`".to_owned();
+            let message = format!("`url` is missing in `report`: {} has no default address", raw.provider);
+            let help = "write the server's web address: `url: https://git.example.com`".to_owned();
             report.add(Code::MissingField, doc.file, doc.key_span(&["source", "report"]), message, Some(help));
         }
         None => {}
@@ -58,7 +58,7 @@ fn check_forge_report_settings(doc: &ManifestDoc, raw: &RawReport, report: &mut 
         check_url(doc, "targetUrl", url, report);
     }
     if !raw.provider.is_valid_project(&raw.project) {
-        let message = format!("`{}` is no project on {}", raw.project, raw.provider);
+        let message = format!("`{}` is not a valid project name on {}", raw.project, raw.provider);
         let expected_form = match raw.provider {
             Provider::GitHub | Provider::Gitea => "`OWNER/REPOSITORY`",
             Provider::GitLab => "`GROUP/PROJECT`, or the project's number in quotes",
@@ -68,7 +68,7 @@ fn check_forge_report_settings(doc: &ManifestDoc, raw: &RawReport, report: &mut 
     }
 
     if raw.context.as_deref().is_some_and(|context| !is_valid_status_context(context)) {
-        let message = format!("the name of a status is one line of 1 to {MAX_STATUS_CONTEXT_LEN} characters");
+        let message = format!("the status name must be one line of 1 to {MAX_STATUS_CONTEXT_LEN} characters");
         report.add(Code::OutOfRange, doc.file, doc.span(&["source", "report", "context"]), message, None);
     }
 }
@@ -79,8 +79,8 @@ fn check_url(doc: &ManifestDoc, field: &str, url: &str, report: &mut FindingRepo
 
     if host.is_empty() || !host.chars().all(is_host_char) || url.contains(|c: char| c.is_whitespace() || c.is_control())
     {
-        let message = format!("`{field}` is no web address");
-        let help = "begin it with `https://` and the name of the host".to_owned();
+        let message = format!("`{field}` is not a valid URL");
+        let help = "begin it with `https://` and the host name".to_owned();
         report.add(Code::BadUrl, doc.file, doc.span(&["source", "report", field]), message, Some(help));
     }
 }

@@ -34,8 +34,8 @@ fn check_monitor_interval(
         return;
     }
     if interval.is_zero() {
-        let message = format!("`{}` is never looked at: `interval: 0s` switches its monitor off", doc.name);
-        let help = "write how often its agent shall look, such as `monitor: { interval: 10s }`".to_owned();
+        let message = format!("`{}` is never monitored: `interval: 0s` disables its monitor", doc.name);
+        let help = "set a monitor interval, such as `monitor: { interval: 10s }`".to_owned();
         report.add(Code::NoMonitor, doc.file, doc.span(&["operations", "monitor", "interval"]), message, Some(help));
         return;
     }
@@ -47,11 +47,12 @@ fn check_monitor_interval(
         let interval_text = duration::format(interval);
         let timeout_text = duration::format(failure_timeout);
         let message = format!(
-            "`{}` never reaches {threshold} failures: it is looked at every {interval_text}, and failures are forgotten after {timeout_text}",
+            "`{}` can never reach {threshold} failures: it is monitored every {interval_text}, and failures expire \
+             after {timeout_text}",
             doc.name
         );
         let help = format!(
-            "make `failure.timeout` longer than {}, or `monitor.interval` or `failure.threshold` smaller",
+            "make `failure.timeout` longer than {}, or reduce `monitor.interval` or `failure.threshold`",
             duration::format(time_to_threshold)
         );
         let path: &[&str] = match (&resource.failure, &resource.operations) {
@@ -70,8 +71,12 @@ fn check_device_timeouts(tree: &DocumentTree, report: &mut FindingReport) {
         if let Some(timeout) = raw.timeout.map(|time| time.0).filter(|timeout| *timeout > attempt_timeout) {
             let timeout = duration::format(timeout);
             let attempt_timeout = duration::format(attempt_timeout);
-            let message = format!("the device may take {timeout}, but the whole attempt ends after {attempt_timeout}");
-            let help = format!("give the Cluster `fencing: {{ timeout: {timeout} }}` or more, or the device less");
+            let message = format!(
+                "the device's timeout is {timeout}, but the whole fencing attempt times out after {attempt_timeout}"
+            );
+            let help = format!(
+                "set `fencing: {{ timeout: {timeout} }}` or more in the Cluster, or reduce the device's timeout"
+            );
             report.add(Code::DeviceTimeoutTooLong, doc.file, doc.span(&["timeout"]), message, Some(help));
         }
     }

@@ -89,8 +89,8 @@ impl<'a> FindingReport<'a> {
             // Do not report waivers in an overlay's base directory, because another cluster that shares this directory
             // may need them.
             if (were_agents_checked || !code.is_about_agents()) && !self.is_overlay_base_file(file) {
-                let message = format!("nothing here has the finding {code}");
-                self.add(Code::UnusedWaiver, file, span, message, Some("remove the waiver".to_owned()));
+                let message = format!("the suppressed finding {code} does not occur here");
+                self.add(Code::UnusedWaiver, file, span, message, Some("remove the suppression".to_owned()));
             }
         }
     }
@@ -189,7 +189,7 @@ impl<'a> FindingReport<'a> {
         if self.omitted_count > 0 {
             let message = format!("{} more findings are not shown", self.omitted_count);
             let code = if self.has_errors { Code::ErrorListTruncated } else { Code::FindingListTruncated };
-            self.diagnostics.push(diagnostic_without_span(code, "", message, "correct these first"));
+            self.diagnostics.push(diagnostic_without_span(code, "", message, "fix the findings above first"));
         }
         (self.diagnostics, self.waived)
     }

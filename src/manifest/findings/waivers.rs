@@ -119,7 +119,7 @@ fn parse_file_waivers(file: usize, text: &str, roots: &[&YamlNode], report: &mut
             if waivers.len() < MAX_WAIVERS_PER_FILE {
                 waivers.push(waiver);
             } else {
-                let message = format!("more than {MAX_WAIVERS_PER_FILE} waivers in one file; this one is not read");
+                let message = format!("more than {MAX_WAIVERS_PER_FILE} suppressions in one file; this one is ignored");
                 report.add(Code::BadWaiver, file, waiver.code_span, message, None);
             }
         }
@@ -165,7 +165,7 @@ impl WaiverComment<'_> {
         if keyword != IGNORE_KEYWORD {
             // Other comments may begin with `hafen:` too. Report the comment only if it looks like a mistyped waiver.
             if after_keyword.starts_with('[') || suggest::closest_match(keyword, [IGNORE_KEYWORD]).is_some() {
-                let message = format!("`# hafen: {keyword}` is not a known comment");
+                let message = format!("`# hafen: {keyword}` is not a known directive");
                 let help = format!("did you mean `{IGNORE_KEYWORD}`? {WAIVER_SYNTAX_HELP}");
                 report.add(Code::BadWaiver, self.file, keyword_span, message, Some(help));
             }
@@ -174,7 +174,7 @@ impl WaiverComment<'_> {
         let (code_list, reason) =
             after_keyword.strip_prefix('[').and_then(|rest| rest.split_once(']')).unwrap_or_default();
         if code_list.trim().is_empty() {
-            let message = "the waiver does not name a code in brackets";
+            let message = "the suppression does not name a code in brackets";
             let help = format!("{WAIVER_SYNTAX_HELP}; `hafen validate` prints the codes");
             report.add(Code::BadWaiver, self.file, keyword_span, message, Some(help));
             return Vec::new();
@@ -182,8 +182,8 @@ impl WaiverComment<'_> {
         let list_start = body_start + keyword_len + 1;
         if !reason.chars().any(char::is_alphanumeric) {
             let span = self.span(body_start..list_start + code_list.len() + 1);
-            let message = "the waiver has no reason, so it has no effect";
-            let help = "say behind the bracket why this is as it should be".to_owned();
+            let message = "the suppression has no reason, so it has no effect";
+            let help = "write the reason after the closing bracket".to_owned();
             report.add(Code::WaiverWithoutReason, self.file, span, message, Some(help));
             return Vec::new();
         }
@@ -207,12 +207,12 @@ impl WaiverComment<'_> {
             let known_codes: Vec<String> = Code::ALL.iter().map(ToString::to_string).collect();
             let help = did_you_mean(text, known_codes.iter().map(String::as_str))
                 .unwrap_or_else(|| WAIVER_SYNTAX_HELP.to_owned());
-            report.add(Code::BadWaiver, self.file, span, format!("there is no code `{text}`"), Some(help));
+            report.add(Code::BadWaiver, self.file, span, format!("unknown finding code `{text}`"), Some(help));
             return None;
         };
         if !code.can_be_waived() {
-            let message = format!("{code} cannot be waived: {}", code.title());
-            let help = format!("correct what it points at; `hafen explain {code}` says how");
+            let message = format!("{code} cannot be suppressed: {}", code.title());
+            let help = format!("fix the cause; `hafen explain {code}` shows how");
             report.add(Code::BadWaiver, self.file, span, message, Some(help));
             return None;
         }

@@ -31,8 +31,8 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
     }
     for (doc, _) in tree.resources().filter(|(_, raw)| raw.agent == GUEST_AGENT) {
         if tree.find(Kind::VirtualMachine, &doc.name).is_none() {
-            let message = format!("`{GUEST_AGENT}` runs only what a VirtualMachine of the same name describes");
-            let help = "write a document with `kind: VirtualMachine` in its place".to_owned();
+            let message = format!("`{GUEST_AGENT}` needs a VirtualMachine document with the same name");
+            let help = "replace this document with one of `kind: VirtualMachine`".to_owned();
             report.add(Code::BadAgent, doc.file, doc.span(&["agent"]), message, Some(help));
         }
     }
@@ -41,8 +41,8 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
         && !tree.kinds_with_invalid_docs.contains(&Kind::Node)
         && let Some((doc, _)) = tree.guests().next()
     {
-        let message = "no node says how much memory it has for guests, so a host can be given too many";
-        let help = "add the MiB to each host's Node: `capacity: { memory: 61440 }`".to_owned();
+        let message = "no node sets `capacity.memory`, so a node can be given more virtual machines than fit";
+        let help = "add the memory in MiB to each Node that runs guests: `capacity: { memory: 61440 }`".to_owned();
         report.add(Code::NoMemoryCapacity, doc.file, doc.span(&["memory"]), message, Some(help));
     }
 }
@@ -58,17 +58,17 @@ fn check_images(doc: &ManifestDoc, raw: &RawCluster, report: &mut FindingReport)
         if image.url.is_some() == image.file.is_some() {
             let span = doc.span(&["images", name]);
             let help = "write one of `url` and `file`".to_owned();
-            report.add(Code::ContradictingFields, doc.file, span, "an image has one source", Some(help));
+            report.add(Code::ContradictingFields, doc.file, span, "an image needs exactly one source", Some(help));
         }
         if image.url.as_ref().is_some_and(|url| !url.starts_with("https://") && !url.starts_with("http://")) {
             let span = doc.span(&["images", name, "url"]);
             let help = "begin it with `https://`, or write `file`".to_owned();
-            report.add(Code::BadUrl, doc.file, span, "this is no web address", Some(help));
+            report.add(Code::BadUrl, doc.file, span, "this is not a valid URL", Some(help));
         }
         if !is_grouped_hex(&image.sha256.0, ' ', &[64]) {
             let span = doc.span(&["images", name, "sha256"]);
             let help = "write the 64 digits that `sha256sum` prints".to_owned();
-            report.add(Code::WrongType, doc.file, span, "this is no SHA-256", Some(help));
+            report.add(Code::WrongType, doc.file, span, "this is not a SHA-256 checksum", Some(help));
         }
     }
 }
@@ -110,15 +110,20 @@ impl GuestChecker<'_, '_> {
     fn check_guest(&mut self, topology: &ResourceTopology) {
         let Self { doc, guest, .. } = *self;
         if doc.name.len() > MAX_GUEST_NAME_LEN {
-            let message = format!("the name of a guest has {MAX_GUEST_NAME_LEN} characters at most");
+            let message = format!("the name of a virtual machine can have at most {MAX_GUEST_NAME_LEN} characters");
             self.add(Code::BadName, doc.name_span(), message, "shorten it");
         }
         if let Some((clone, _)) = topology.enclosing_clone(&doc.name) {
-            let message = format!("the Clone `{clone}` would run this guest more than once");
-            self.add(Code::WrongReferenceKind, doc.name_span(), message, "write one VirtualMachine for each copy");
+            let message = format!("the Clone `{clone}` would run this virtual machine more than once");
+            self.add(Code::WrongReferenceKind, doc.name_span(), message, "write one VirtualMachine for each instance");
         }
         if !is_grouped_hex(&guest.uuid(), '-', &[8, 4, 4, 4, 12]) {
-            self.add(Code::WrongType, doc.span(&["uuid"]), "this is no UUID", "write what `virsh domuuid NAME` prints");
+            self.add(
+                Code::WrongType,
+                doc.span(&["uuid"]),
+                "this is not a valid UUID",
+                "write what `virsh domuuid NAME` prints",
+            );
         }
         self.check_identifier_unique(UniqueGuestIdentifier::Uuid(guest.uuid()), doc.span(&["uuid"]));
         for (index, (_, mac)) in guest.networks().enumerate() {
@@ -126,7 +131,12 @@ impl GuestChecker<'_, '_> {
             if !is_grouped_hex(&mac, ':', &[2; 6])
                 || u8::from_str_radix(&mac[..2], 16).is_ok_and(|first_octet| first_octet & 1 == 1)
             {
-                self.add(Code::WrongType, span, "this is no MAC of a card", "write one such as \"52:54:00:12:34:56\"");
+                self.add(
+                    Code::WrongType,
+                    span,
+                    "this is not a valid MAC address for a network card",
+                    "write an address such as \"52:54:00:12:34:56\"",
+                );
             }
             self.check_identifier_unique(UniqueGuestIdentifier::Mac(mac), span);
         }
@@ -134,7 +144,7 @@ impl GuestChecker<'_, '_> {
             self.check_image(name, doc.span(&["cdrom", &index.to_string()]));
         }
         if guest.raw.tpm == Some(true) && guest.first_disk_folder().is_none() {
-            let message = "the state of this TPM would stay behind on one host";
+            let message = "the TPM state needs shared storage, or it would be lost when the guest moves";
             self.add(Code::TpmWithoutSharedDir, doc.span(&["tpm"]), message, "give the guest a disk with `folder`");
         }
         self.check_disks();
@@ -147,11 +157,11 @@ impl GuestChecker<'_, '_> {
         }
         let disks = guest.disks();
         if disks.len() > MAX_DISKS {
-            let message = format!("a guest has {MAX_DISKS} disks at most");
-            self.add(Code::OutOfRange, doc.key_span(&["disks"]), message, "use fewer and larger ones");
+            let message = format!("a virtual machine can have at most {MAX_DISKS} disks");
+            self.add(Code::OutOfRange, doc.key_span(&["disks"]), message, "use fewer, larger disks");
         }
         if guest.eligible_nodes().is_some_and(|eligible_nodes| eligible_nodes.is_empty()) {
-            let message = "no node has all volumes of this guest";
+            let message = "no node has all volumes of this virtual machine";
             self.add(Code::BadDiskStorage, doc.key_span(&["disks"]), message, "give them the same `nodes`");
         }
         let is_fencing_enabled = guest.cluster.and_then(|raw| raw.fencing.as_ref()?.enabled).unwrap_or(true);
@@ -177,8 +187,8 @@ impl GuestChecker<'_, '_> {
         let key_span = doc.key_span(&["disks", name]);
         let has_valid_chars = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
         if !has_valid_chars || !(1..=MAX_DISK_NAME_LEN).contains(&name.len()) {
-            let help = format!("write up to {MAX_DISK_NAME_LEN} small letters and digits");
-            self.add(Code::BadName, key_span, format!("`{name}` is not a name of a disk"), help);
+            let help = format!("write up to {MAX_DISK_NAME_LEN} lowercase letters and digits");
+            self.add(Code::BadName, key_span, format!("`{name}` is not a valid disk name"), help);
         }
         if let Some(image) = &raw.image {
             self.check_image(image, doc.span(&["disks", name, "image"]));
@@ -186,13 +196,23 @@ impl GuestChecker<'_, '_> {
         for (index, node) in raw.nodes.iter().flatten().enumerate() {
             if self.tree.find(Kind::Node, &node.0).is_none() && !self.tree.has_unreadable_documents {
                 let span = doc.span(&["disks", name, "nodes", &index.to_string()]);
-                self.add(Code::UnknownReference, span, format!("there is no node `{}`", node.0), "name a Node");
+                self.add(
+                    Code::UnknownReference,
+                    span,
+                    format!("there is no node `{}`", node.0),
+                    "write the name of a Node",
+                );
             }
         }
         match disk_storage(raw) {
             None => {
                 let help = "write one of `folder`, `volume`, `rbd` and `device`";
-                self.add(Code::BadDiskStorage, key_span, format!("the disk `{name}` needs exactly one place"), help);
+                self.add(
+                    Code::BadDiskStorage,
+                    key_span,
+                    format!("the disk `{name}` needs exactly one storage location"),
+                    help,
+                );
             }
             Some(DiskLocation::Volume { nodes, .. })
                 if !matches!(nodes.len(), 1 | 2) || nodes.get(1) == nodes.first() =>
@@ -200,7 +220,7 @@ impl GuestChecker<'_, '_> {
                 self.add(
                     Code::BadDiskStorage,
                     key_span,
-                    "a volume lies on one node or on two",
+                    "a volume must be on one or two nodes",
                     "write `nodes: [n1, n2]`",
                 );
             }
@@ -209,12 +229,12 @@ impl GuestChecker<'_, '_> {
                 self.add(
                     Code::ContradictingFields,
                     doc.span(&["disks", name, "nodes"]),
-                    "only a `volume` has `nodes`",
+                    "`nodes` is allowed only with `volume`",
                     help,
                 );
             }
             Some(DiskLocation::Device(_)) if raw.size.is_some() || raw.image.is_some() || raw.from.is_some() => {
-                let message = "a `device` is used as it is";
+                let message = "a `device` is used unchanged; hafen does not create, resize or fill it";
                 self.add(
                     Code::ContradictingFields,
                     doc.span(&["disks", name, "device"]),
@@ -248,8 +268,8 @@ impl GuestChecker<'_, '_> {
 
     fn check_identifier_unique(&mut self, id: UniqueGuestIdentifier, span: SourceSpan) {
         if let Some(first_location) = self.first_use_locations.get(&id) {
-            let message = format!("{id} is used at {first_location} too");
-            self.add(Code::DuplicateGuestId, span, message, "change one");
+            let message = format!("{id} is already used at {first_location}");
+            self.add(Code::DuplicateGuestId, span, message, "change one of them");
         } else {
             self.first_use_locations.insert(id, self.report.format_location(self.doc.file, span));
         }

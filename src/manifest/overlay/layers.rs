@@ -181,10 +181,10 @@ pub(super) fn build_layers(
         if let Some(first_overlay) = overlay_by_dir.insert(innermost_base_dir(&base_dirs, files[overlay.file]), index) {
             let location =
                 report.format_location(overlays[first_overlay].file, overlays[first_overlay].root.name_span());
-            let message = format!("this folder already has an Overlay at {location}");
-            let help = "a folder has one Overlay; if these are two clusters, give each a folder of its own and name one: \
-                        `hafen plan FOLDER`, for a push `path` in the Cluster's `source`, for the first one also \
-                        `git push -o path=FOLDER` (`hafen validate` looks at all of them)";
+            let message = format!("this directory already has an Overlay at {location}");
+            let help = "a directory can have only one Overlay; if these are two clusters, put each in its own \
+                directory and select one: `hafen plan DIR`, or for pushes `source.path` in the Cluster, plus `git \
+                push -o path=DIR` for the first push (`hafen validate` checks all of them)";
             report.add(Code::SeveralOverlays, overlay.file, overlay.root.name_span(), message, Some(help.to_owned()));
             return None;
         }
@@ -259,21 +259,16 @@ impl<'a> LayerWalker<'a> {
         let location = referenced_at.unwrap_or_default();
         if let Some(cycle) = overlay.and_then(|overlay| self.base_cycle_through(overlay)) {
             let message = format!("the bases form a cycle: {}", cycle.join(" → "));
-            report_bad_base(location, &message, "take one of them out", report);
+            report_bad_base(location, &message, "remove one of them", report);
             return None;
         }
         if self.overlay_chain.len() > MAX_OVERLAY_BASE_DEPTH {
-            let message = format!("more than {MAX_OVERLAY_BASE_DEPTH} bases, each the base of the one before");
-            report_bad_base(location, &message, "put some of them together", report);
+            let message = format!("bases are nested more than {MAX_OVERLAY_BASE_DEPTH} levels deep");
+            report_bad_base(location, &message, "merge some of them", report);
             return None;
         }
         if self.layers.len() > MAX_OVERLAY_BASES {
-            report_bad_base(
-                location,
-                &format!("more than {MAX_OVERLAY_BASES} bases"),
-                "put some of them together",
-                report,
-            );
+            report_bad_base(location, &format!("more than {MAX_OVERLAY_BASES} bases"), "merge some of them", report);
             return None;
         }
         let bases = match overlay {
@@ -312,16 +307,16 @@ impl<'a> LayerWalker<'a> {
         report: &mut FindingReport,
     ) -> Option<usize> {
         let syntax_help =
-            "a base is a folder of the same repository, written relative to the folder of this file: `../../base`";
+            "a base is a directory in the same repository, with a path relative to this file: `../../base`";
         let Some(dir) = base_dir else {
-            report_bad_base(referenced_at, "this is not the path of a base", syntax_help, report);
+            report_bad_base(referenced_at, "this is not a valid path for a base", syntax_help, report);
             return None;
         };
         let overlay = self.overlay_by_dir.get(&base_dir).copied();
         let is_cycle = overlay.is_some_and(|overlay| self.overlay_chain.contains(&overlay));
         if !is_cycle && self.layer_dirs.contains(&base_dir) {
-            let help = "take one of them out: its documents would be there twice";
-            let message = format!("`{dir}` is a base already, of this overlay or of another base");
+            let help = "remove one of the two; otherwise its documents would be included twice";
+            let message = format!("`{dir}` is already a base of this overlay or of another base");
             report_bad_base(referenced_at, &message, help, report);
             return None;
         }

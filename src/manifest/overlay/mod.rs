@@ -61,15 +61,15 @@ impl Provenance {
     pub fn describe(&self, format_location: impl Fn(usize, SourceSpan) -> String) -> String {
         let used_at = format_location(self.used_at.0, self.used_at.1);
         match &self.kind {
-            ProvenanceKind::Variable { name, .. } => format!("it is the value of `{name}`, used at {used_at}"),
+            ProvenanceKind::Variable { name, .. } => format!("the value comes from `{name}`, used at {used_at}"),
             ProvenanceKind::Text { original_text, variables } => {
                 let mut descriptions = Vec::new();
                 for (name, (file, span)) in variables {
                     descriptions.push(format!("`{name}` is set at {}", format_location(*file, *span)));
                 }
-                format!("it comes from `{original_text}`: {}", descriptions.join(", "))
+                format!("the value comes from `{original_text}`: {}", descriptions.join(", "))
             }
-            ProvenanceKind::Patch { target } => format!("it is a patch of {target} at {used_at}"),
+            ProvenanceKind::Patch { target } => format!("the value comes from a patch of {target} at {used_at}"),
         }
     }
 }

@@ -126,9 +126,9 @@ pub(super) fn apply(
         };
         if let Some(earlier_span) = patcher.patched_fields.span_of_any_patched_field(*document_index) {
             let location = patcher.report.format_location(overlay.file, earlier_span);
-            patcher.report_duplicate_patch(span, format!("{target} is left out, and patched at {location}"));
+            patcher.report_duplicate_patch(span, format!("{target} is removed, but also patched at {location}"));
         } else if removed_indexes.contains(document_index) {
-            patcher.report_duplicate_patch(span, format!("{target} is left out twice"));
+            patcher.report_duplicate_patch(span, format!("{target} is removed twice"));
         }
         removed_indexes.push(*document_index);
     }
@@ -178,14 +178,17 @@ fn report_unknown_patch_target(
     let own_document = own_documents.iter().find(|(_, document)| kind_and_name(&document.root) == Some(target));
     let (message, help) = if let Some((file, document)) = own_document {
         let location = report.format_location(*file, document.root.short_span());
-        (format!("{target} is of this overlay itself"), format!("change it where it is written, {location}"))
+        (
+            format!("{target} belongs to this overlay, not to a base"),
+            format!("edit the document directly at {location}"),
+        )
     } else if let Some(other) = base_targets.iter().find(|other| other.name == name) {
         let help = format!("write `kind: {}`; a patch does not change the kind", other.kind);
         (format!("`{name}` is a {}, not a {kind}", other.kind), help)
     } else {
         let names_of_kind = base_targets.iter().filter(|other| other.kind == kind).map(|other| other.name);
         let help = did_you_mean(name, names_of_kind).unwrap_or_else(|| {
-            "a patch changes documents of the bases; write new ones as files beside the Overlay".to_owned()
+            "a patch only changes documents of the bases; put new documents in files next to the Overlay".to_owned()
         });
         (format!("there is no {target} in the bases"), help)
     };
@@ -227,7 +230,7 @@ impl DocumentPatcher<'_, '_> {
             self.remove_field(document_index, &mut document.root, target, path);
         }
         if change_count == 0 {
-            let message = format!("a patch of {target} that changes nothing");
+            let message = format!("this patch of {target} changes nothing");
             let help = "write `spec`, `labels` or `remove`".to_owned();
             self.report.add(Code::NoEffect, self.file, patch.short_span(), message, Some(help));
         }
@@ -247,7 +250,7 @@ impl DocumentPatcher<'_, '_> {
             if let YamlValue::Scalar(scalar) = &entry.value.value
                 && scalar.resolve() == ResolvedScalar::Null
             {
-                let help = "give it a value; to take the field away name it under `remove` of this patch".to_owned();
+                let help = "give it a value; to delete the field, list it under `remove` in this patch".to_owned();
                 let message = format!("`{}` has no value", entry.key.text);
                 self.report.add(Code::NoValue, self.file, entry.key_span, message, Some(help));
                 continue;
@@ -297,7 +300,7 @@ impl DocumentPatcher<'_, '_> {
 
     fn report_patched_twice(&mut self, earlier_span: SourceSpan, span: SourceSpan, path: &str) {
         let first_location = self.report.format_location(self.file, earlier_span);
-        self.report_duplicate_patch(span, format!("`{path}` is patched already at {first_location}"));
+        self.report_duplicate_patch(span, format!("`{path}` is already patched at {first_location}"));
     }
 
     fn report_duplicate_patch(&mut self, span: SourceSpan, message: String) {
@@ -306,13 +309,13 @@ impl DocumentPatcher<'_, '_> {
 
     fn remove_field(&mut self, document_index: usize, root: &mut YamlNode, target: PatchTarget, path: &YamlNode) {
         let Some(text) = path.as_str() else {
-            let message = "a path of a field is a word".to_owned();
+            let message = "a field path must be a string".to_owned();
             return self.report.add(Code::WrongType, self.file, path.short_span(), message, None);
         };
         let Some(segments) = split_field_path(text) else {
-            let help = "write the keys below `spec` with dots between, such as `operations.monitor.timeout`; \
-                        a key with a dot in it as `params[\"a.b\"]`";
-            let message = format!("`{text}` is not the path of a field");
+            let help = "write the keys below `spec` joined by dots, such as `operations.monitor.timeout`; write a key \
+                 that contains a dot as `params[\"a.b\"]`";
+            let message = format!("`{text}` is not a valid field path");
             return self.report.add(Code::UnknownPatchTarget, self.file, path.span, message, Some(help.to_owned()));
         };
         let mut full_path: Vec<&str> = segments.iter().map(String::as_str).collect();
@@ -346,8 +349,8 @@ enum RemoveFieldError {
 impl RemoveFieldError {
     fn help(&self) -> Option<String> {
         match self {
-            Self::NotRemovable => Some("labels and what is below `spec` can be taken away, nothing else".to_owned()),
-            Self::ParentIsNotAMap => Some("lists are replaced as a whole, by a patch of the list".to_owned()),
+            Self::NotRemovable => Some("only labels and fields below `spec` can be removed".to_owned()),
+            Self::ParentIsNotAMap => Some("a list can only be replaced as a whole; patch the entire list".to_owned()),
             Self::UnknownKey { key, known_keys } => did_you_mean(key, known_keys.iter().map(String::as_str)),
         }
     }

@@ -83,7 +83,7 @@ pub(super) fn collect_variables(
             }
             let location = report.format_location(variable.declared_at.0, variable.declared_at.1);
             let message = format!("`{name}` has no value: it is declared at {location}, without a default");
-            let help = format!("write `{name}` below `values` of this Overlay");
+            let help = format!("set `{name}` under `values` of this Overlay");
             report.add(Code::UndefinedVariable, top_overlay.file, top_overlay.root.name_span(), message, Some(help));
         }
     }
@@ -106,26 +106,27 @@ fn declare_variables(
         let name = &entry.key.text;
         let Some(raw) = overlay.spec.variables.as_ref().and_then(|variables| variables.get(name)) else { continue };
         if !is_variable_name(name) {
-            let help = "it begins with a letter or `_` and goes on with those, digits and `-`, 64 in all at most";
-            let message = format!("`{name}` cannot be the name of a variable");
+            let help =
+                "a name begins with a letter or `_`, may also contain digits and `-`, and has at most 64 characters";
+            let message = format!("`{name}` is not a valid variable name");
             report.add(Code::BadName, file, entry.key_span, message, Some(help.to_owned()));
             continue;
         }
         if let Some(first_declaration) = declarations.get(name) {
             let location = report.format_location(first_declaration.declared_at.0, first_declaration.declared_at.1);
-            let message = format!("the variable `{name}` is declared already at {location}");
-            let help = "to give it another value write it below `values`".to_owned();
+            let message = format!("the variable `{name}` is already declared at {location}");
+            let help = "to give it another value, set it under `values`".to_owned();
             report.add(Code::DuplicateName, file, entry.key_span, message, Some(help));
             continue;
         }
         let choices = raw.choices.as_deref().unwrap_or_default();
         if raw.value_type == VariableType::Enum && choices.is_empty() {
-            let help = "write the words that it may be: `choices: [a, b]`".to_owned();
+            let help = "list the allowed values: `choices: [a, b]`".to_owned();
             let message = format!("the Enum `{name}` has no `choices`");
             report.add(Code::MissingField, file, entry.key_span, message, Some(help));
         } else if raw.value_type != VariableType::Enum && raw.choices.is_some() {
             let help = "write `type: Enum`".to_owned();
-            let message = format!("`choices` are of an Enum, and `{name}` is of type {:?}", raw.value_type);
+            let message = format!("only an Enum has `choices`, but `{name}` is of type {:?}", raw.value_type);
             report.add(Code::WrongVariableValue, file, entry.key_span, message, Some(help));
         }
         let mut value = None;
@@ -186,10 +187,11 @@ fn check_variable_value(
             return;
         }
         (YamlValue::List(_) | YamlValue::Map(_), _) => {
-            VariableValueError::new(format!("`{name}` is of type {value_type:?}: a single word"))
+            VariableValueError::new(format!("`{name}` is of type {value_type:?} and needs a single value"))
         }
         (YamlValue::Scalar(scalar), VariableType::List) => {
-            VariableValueError::new(format!("`{name}` is a List")).with_help(format!("write `[{}]`", scalar.text))
+            VariableValueError::new(format!("`{name}` is a List and needs a list of values"))
+                .with_help(format!("write `[{}]`", scalar.text))
         }
         (YamlValue::Scalar(_), _) => match check_scalar_variable_value(name, value_type, choices, node) {
             Ok(()) => return,
@@ -227,7 +229,7 @@ fn check_scalar_variable_value(
     node: &YamlNode,
 ) -> Result<(), VariableValueError> {
     let YamlValue::Scalar(scalar) = &node.value else {
-        return Err(VariableValueError::new(format!("`{name}` is a list of words")));
+        return Err(VariableValueError::new(format!("the items of `{name}` must be single values")));
     };
     let text = scalar.text.as_str();
     if text.len() > MAX_VARIABLE_VALUE_BYTES {
@@ -236,7 +238,7 @@ fn check_scalar_variable_value(
         return Err(VariableValueError::new(message));
     }
     if text.contains("${") {
-        let help = "values are taken as they are; put the variables together where they are used";
+        let help = "values are literal; combine the variables where they are used";
         return Err(VariableValueError::new(format!("the value of `{name}` refers to a variable")).with_help(help));
     }
     let is_string = scalar.resolve() == ResolvedScalar::Str;
@@ -244,25 +246,25 @@ fn check_scalar_variable_value(
     match value_type {
         VariableType::String | VariableType::List => {
             if !is_string || is_ambiguous {
-                let message = format!("`{name}` is a text, and `{text}` is none without quotes");
+                let message = format!("`{name}` needs a string, but `{text}` without quotes is not a string");
                 return Err(VariableValueError::new(message).with_help(format!("write `\"{text}\"`")));
             }
         }
         VariableType::Integer => {
             if is_ambiguous || text.parse::<i64>().is_err() {
                 return Err(VariableValueError::new(format!(
-                    "`{name}` is an Integer, and `{text}` is no whole number"
+                    "`{name}` is an Integer, but `{text}` is not a whole number"
                 )));
             }
             if !scalar.is_plain {
                 let help = format!("write `{text}` without quotes");
-                return Err(VariableValueError::new(format!("`{name}` is an Integer, not a text")).with_help(help));
+                return Err(VariableValueError::new(format!("`{name}` is an Integer, not a string")).with_help(help));
             }
         }
         VariableType::Duration => {
             if !is_string {
                 let help = format!("write `{text}s` or `{text}ms`");
-                return Err(VariableValueError::new(format!("`{name}` is a Duration, and `{text}` has no unit"))
+                return Err(VariableValueError::new(format!("`{name}` is a Duration, but `{text}` has no unit"))
                     .with_help(help));
             }
             if let Err(error) = duration::parse(text) {
@@ -273,7 +275,8 @@ fn check_scalar_variable_value(
         VariableType::Boolean => {
             if !matches!(scalar.resolve(), ResolvedScalar::Bool(_)) {
                 let help = "write `true` or `false`, without quotes";
-                return Err(VariableValueError::new(format!("`{name}` is a Boolean")).with_help(help));
+                return Err(VariableValueError::new(format!("`{name}` is a Boolean and must be `true` or `false`"))
+                    .with_help(help));
             }
         }
         VariableType::Enum => {
@@ -315,8 +318,8 @@ impl OverlayVariables {
                 let mut is_fully_replaced = true;
                 for entry in entries {
                     if entry.key.text.contains("${") {
-                        let help = "keys have no variables; write one out, or leave it to a patch of each overlay";
-                        let message = format!("a variable in the key `{}`", entry.key.text);
+                        let help = "write the key literally, or set it with a patch in each overlay";
+                        let message = format!("the key `{}` contains a variable, which is not allowed", entry.key.text);
                         report.add(Code::BadVariableReference, file, entry.key_span, message, Some(help.to_owned()));
                         is_fully_replaced = false;
                     }
@@ -334,7 +337,7 @@ impl OverlayVariables {
         let pieces = match split_text_and_variables(&text) {
             Ok(pieces) => pieces,
             Err(error) => {
-                let help = "write `${name}` for a variable, `$${` for the text `${`".to_owned();
+                let help = "write `${name}` for a variable, `$${` for a literal `${`".to_owned();
                 report.add(Code::BadVariableReference, file, span, error.to_string(), Some(help));
                 return false;
             }
@@ -348,8 +351,8 @@ impl OverlayVariables {
             return true;
         }
         if let Some(list) = references.iter().find(|reference| reference.value_type == VariableType::List) {
-            let message = format!("`{}` is a List, which cannot be put into a text", list.name);
-            let help = format!("write `${{{}}}` alone, in the place of a whole list", list.name);
+            let message = format!("`{}` is a List and cannot be part of a string", list.name);
+            let help = format!("write `${{{}}}` alone, as the whole value", list.name);
             report.add(Code::BadVariableReference, file, span, message, Some(help));
             return false;
         }
@@ -398,7 +401,8 @@ impl OverlayVariables {
         let help = match suggest::closest_match(name, self.declarations.keys().map(String::as_str)) {
             Some(nearest) => format!("did you mean `${{{nearest}}}`?"),
             None => format!(
-                "declare it in an Overlay: `variables: {{ {name}: {{ type: String }} }}`; `$${{` is the text `${{`"
+                "declare it in an Overlay: `variables: {{ {name}: {{ type: String }} }}`; write `$${{` for a \
+                 literal `${{`"
             ),
         };
         report.add(Code::UndefinedVariable, file, span, format!("`${{{name}}}` is not declared"), Some(help));
@@ -443,7 +447,13 @@ impl OverlayVariables {
             self.substituted_bytes <= MAX_SUBSTITUTED_BYTES && self.provenances.len() < MAX_OVERLAY_CHANGES;
         if !is_within_limit && !self.is_over_substitution_limit {
             self.is_over_substitution_limit = true;
-            report.add(Code::LimitExceeded, file, span, "the values of variables make these documents too large", None);
+            report.add(
+                Code::LimitExceeded,
+                file,
+                span,
+                "these documents are too large after their variables are replaced",
+                None,
+            );
         }
         is_within_limit
     }
@@ -455,8 +465,8 @@ impl OverlayVariables {
             return;
         }
         for (name, variable) in self.declarations.iter().filter(|(name, _)| !self.used_names.contains(*name)) {
-            let message = format!("nothing refers to the variable `{name}`");
-            let help = format!("write `${{{name}}}` where it is wanted, or remove it");
+            let message = format!("the variable `{name}` is never used");
+            let help = format!("use it as `${{{name}}}`, or remove it");
             report.add(Code::NoEffect, variable.declared_at.0, variable.declared_at.1, message, Some(help));
         }
     }
@@ -517,7 +527,7 @@ fn interpolate(pieces: &[TextPiece], references: &[ResolvedVariableReference]) -
 enum VariableReferenceError<'a> {
     #[error("`{0}` is not closed")]
     Unclosed(&'a str),
-    #[error("`${{{0}}}` is not a reference to a variable")]
+    #[error("`${{{0}}}` is not a valid variable reference")]
     InvalidName(&'a str),
 }
 

@@ -27,16 +27,17 @@ pub fn check_constraint_set_sizes(tree: &DocumentTree, report: &mut FindingRepor
     for (doc, pair_count) in orders.chain(colocations) {
         total_pair_count = total_pair_count.saturating_add(pair_count);
         let message = if pair_count > MAX_PAIRS_PER_CONSTRAINT {
-            format!("these sets stand for {pair_count} pairs; the limit is {MAX_PAIRS_PER_CONSTRAINT}")
+            format!("these sets expand to {pair_count} pairs; the limit is {MAX_PAIRS_PER_CONSTRAINT}")
         } else if total_pair_count > MAX_TOTAL_CONSTRAINT_PAIRS {
             format!(
-                "with these, all sets stand for {total_pair_count} pairs; the limit is {MAX_TOTAL_CONSTRAINT_PAIRS}"
+                "the sets of all constraints together expand to {total_pair_count} pairs; the limit is \
+                 {MAX_TOTAL_CONSTRAINT_PAIRS}"
             )
         } else {
             continue;
         };
         is_within_limits = false;
-        let help = "let the sets be sequential, or name a Group instead of its members".to_owned();
+        let help = "make the sets sequential, or refer to a Group instead of its members".to_owned();
         report.add(Code::LimitExceeded, doc.file, doc.key_span(&["sets"]), message, Some(help));
     }
     is_within_limits

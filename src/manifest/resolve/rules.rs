@@ -73,11 +73,11 @@ pub fn check(doc: &ManifestDoc, path: &[&str], raw: &RawRule, report: &mut Findi
     match present_forms.as_slice() {
         [] => {
             let help = "write `key` and `operator`, or one of `all`, `any`, `between`, `after`, `before`, `calendar`";
-            report.add(Code::MissingField, doc.file, doc.span(path), "a rule that says nothing", Some(help.into()));
+            report.add(Code::MissingField, doc.file, doc.span(path), "this rule is empty", Some(help.into()));
         }
         [_] => {}
         [first, second, ..] => {
-            let message = format!("`{first}` and `{second}` in one rule");
+            let message = format!("`{first}` and `{second}` cannot be in the same rule");
             let help = "write two rules, in `all` or `any`".to_owned();
             report.add(Code::ContradictingFields, doc.file, field_span(doc, path, second), message, Some(help));
         }
@@ -92,7 +92,7 @@ pub fn check(doc: &ManifestDoc, path: &[&str], raw: &RawRule, report: &mut Findi
             Code::MissingField,
             doc.file,
             field_span(doc, path, "between"),
-            "`between` without an end",
+            "`between` has no `from` and no `until`",
             Some(help),
         );
     }
@@ -107,7 +107,7 @@ pub fn check(doc: &ManifestDoc, path: &[&str], raw: &RawRule, report: &mut Findi
 fn check_comparison(doc: &ManifestDoc, path: &[&str], raw: &RawRule, report: &mut FindingReport) {
     let Some(operator) = raw.operator else {
         let message = "`operator` is missing in a rule";
-        let help = "such as `operator: Equal`".to_owned();
+        let help = "add one, such as `operator: Equal`".to_owned();
         report.add(Code::MissingField, doc.file, field_span(doc, path, "key"), message, Some(help));
         return;
     };
@@ -121,7 +121,7 @@ fn check_comparison(doc: &ManifestDoc, path: &[&str], raw: &RawRule, report: &mu
             None,
         );
     } else if !needs_value && raw.value.is_some() {
-        let message = "`value` has no effect on an operator that only asks whether there is one";
+        let message = "`value` has no effect with `Exists` or `DoesNotExist`";
         report.add(Code::NoEffect, doc.file, field_span(doc, path, "value"), message, Some("remove the line".into()));
     }
 }

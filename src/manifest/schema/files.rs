@@ -11,7 +11,7 @@ documents! {
     struct RawFiles {
         /// The nodes that get the files: names or `matchLabels`; default all, witnesses too.
         nodes: Option<RawSelector>,
-        /// An alternative to `nodes`: the files are added to this resource's file set, and share its `check` and
+        /// An alternative to `nodes`: the files are added to this resource's config files, and share its `check` and
         /// `onChange`.
         resource: Option<RawName>,
         /// String values that the templates can use.

@@ -62,7 +62,11 @@ fn check_name(text: &str) -> Result<(), FormatError> {
     if is_valid_name(text) {
         return Ok(());
     }
-    Err(FormatError::new(Code::BadName, format!("`{text}` is not a name"), format!("names match `{NAME_PATTERN}`")))
+    Err(FormatError::new(
+        Code::BadName,
+        format!("`{text}` is not a valid name"),
+        format!("a name must match `{NAME_PATTERN}`"),
+    ))
 }
 
 fn check_absolute_path(text: &str) -> Result<(), FormatError> {
@@ -77,7 +81,7 @@ fn check_quantity(text: &str) -> Result<(), FormatError> {
         return Ok(());
     }
     let help = "write a whole number from 0 to 999999999999999999, without a unit";
-    Err(FormatError::new(Code::OutOfRange, format!("`{text}` is not a quantity"), help))
+    Err(FormatError::new(Code::OutOfRange, format!("`{text}` is not a valid quantity"), help))
 }
 
 fn check_fence_agent(text: &str) -> Result<(), FormatError> {
@@ -95,13 +99,13 @@ fn check_address(text: &str) -> Result<(), FormatError> {
     const HELP: &str = "write an IPv4 or IPv6 address, such as `192.0.2.1` or `2001:db8::1`";
     let Ok(address) = text.parse::<IpAddr>() else {
         let help = match text.split_once(['/', '%']) {
-            Some((host, _)) if host.parse::<IpAddr>().is_ok() => format!("write `{host}`, without what follows"),
+            Some((host, _)) if host.parse::<IpAddr>().is_ok() => format!("write only `{host}`"),
             _ => HELP.to_owned(),
         };
-        return Err(FormatError::new(Code::BadAddress, format!("`{text}` is not an address"), help));
+        return Err(FormatError::new(Code::BadAddress, format!("`{text}` is not an IP address"), help));
     };
     if address.is_unspecified() || address.is_multicast() {
-        return Err(FormatError::new(Code::BadAddress, format!("`{text}` is not the address of a node"), HELP));
+        return Err(FormatError::new(Code::BadAddress, format!("`{text}` is not a valid node address"), HELP));
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ inheritable! {
         /// The guest's memory, such as `2GiB`. This size plus 128 MiB of overhead counts against the node's
         /// `capacity.memory`, which is in MiB.
         memory: RawSize,
-        /// The number of processors; default 1.
+        /// The number of virtual CPUs; default 1.
         #[schemars(range(min = 1, max = 255))]
         cpus: Option<u32>,
         /// The disks, by name (lowercase letters and digits). The guest boots from the disk named `root`.
@@ -50,7 +50,7 @@ inheritable! {
         /// The UUID of the libvirt domain, to be set when an existing guest is taken over. By default it is derived
         /// from the names of the cluster and the guest.
         uuid: Option<String>,
-        /// How long the guest may take to shut down before it is switched off; default 90s.
+        /// How long the guest may take to shut down before it is powered off; default 90s.
         shutdown_timeout: Option<RawDuration>,
         /// How much of a node's `capacity` the guest needs, in addition to its memory.
         utilization: Option<BTreeMap<String, RawQuantity>>,

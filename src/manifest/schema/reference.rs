@@ -58,7 +58,7 @@ impl<'a> FieldTable<'a> {
             text += &self.rows;
         }
         if self.has_inherited_fields {
-            text += "\nAnd the [fields that resources inherit](#fields-that-resources-inherit).\n";
+            text += "\nIt also has the [fields that resources inherit](#fields-that-resources-inherit).\n";
         }
         text
     }

@@ -22,7 +22,7 @@ documents! {
         operator: Option<Operator>,
         /// The value to compare with. Not for Exists and DoesNotExist.
         value: Option<RawString>,
-        /// The type as which both values are compared. By default Equal and NotEqual compare text and ignore case; the
+        /// The type used to compare the two values. By default Equal and NotEqual compare text and ignore case; the
         /// other operators compare numbers if both values are numbers, otherwise text.
         #[serde(rename = "as")]
         compare_as: Option<CompareAs>,

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 
 documents! {
-    /// A sequence of faults and the expected result. `hafen simulate --suite` tries it. A running cluster ignores it.
+    /// A sequence of faults and the expected result. `hafen simulate --suite` runs it. A running cluster ignores it.
     struct RawScenario {
         /// The steps in order. The next step begins when the cluster is stable again.
         steps: Vec<RawScenarioStep>,
@@ -19,13 +19,13 @@ documents! {
 
     /// Faults that happen at the same time.
     struct RawScenarioStep {
-        /// These nodes lose their power.
+        /// These nodes lose power.
         node_down: Option<Vec<RawName>>,
         /// These nodes boot.
         node_up: Option<Vec<RawName>>,
-        /// These fencing devices stop answering.
+        /// These fencing devices stop responding.
         device_down: Option<Vec<RawName>>,
-        /// These fencing devices answer again.
+        /// These fencing devices respond again.
         device_up: Option<Vec<RawName>>,
         /// The networks with these numbers fail. The number is the position in the nodes' `addresses`, from 0.
         link_down: Option<Vec<u32>>,
@@ -46,13 +46,13 @@ documents! {
 
     /// The expected result. Fields that are not set are not checked.
     struct RawExpectation {
-        /// By resource, group or clone: the exact list of nodes on which it runs. `[]`: it runs nowhere.
+        /// By resource, group or clone: the exact list of nodes on which it runs. `[]`: it is stopped.
         placed: Option<BTreeMap<String, Vec<RawName>>>,
         /// By promotable clone: the exact list of nodes on which it is promoted.
         promoted: Option<BTreeMap<String, Vec<RawName>>>,
-        /// The exact list of resources that should run at the end and can run nowhere.
+        /// The exact list of resources that should run at the end but have no eligible node.
         homeless: Option<Vec<RawName>>,
-        /// The exact list of nodes that were proven off.
+        /// The exact list of nodes that were confirmed off.
         fenced: Option<Vec<RawName>>,
         /// Whether a majority of the voters remains.
         quorum: Option<bool>,

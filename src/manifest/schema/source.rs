@@ -10,11 +10,11 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 documents! {
-    /// A git repository to follow.
+    /// A git repository to deploy from.
     struct RawSource {
-        /// The address of the repository, as `git fetch` takes it. Without it the cluster only takes pushes.
+        /// The address of the repository, as `git fetch` takes it. Without it the cluster only accepts pushes.
         url: Option<String>,
-        /// The branch to follow; default main.
+        /// The branch to deploy; default main.
         branch: Option<String>,
         /// The directory of the manifests in the repository; default the root.
         path: Option<String>,
@@ -22,13 +22,13 @@ documents! {
         interval: Option<RawDuration>,
         /// The secret that a webhook must know to make the cluster fetch; default: every request makes it fetch.
         webhook: Option<RawWebhook>,
-        /// The forge that shows the status of each commit.
+        /// The git server that shows the status of each commit.
         report: Option<RawReport>,
     }
 
-    /// Authentication for the webhook through which a forge announces new commits.
+    /// Authentication for the webhook through which a git server announces new commits.
     struct RawWebhook {
-        /// The secret (or signing token) with which the webhook was created on the forge.
+        /// The secret (or signing token) with which the webhook was created on the git server.
         secret: RawSecretFile,
     }
 
@@ -39,16 +39,16 @@ documents! {
         file: String,
     }
 
-    /// The forge that receives the status of commits.
+    /// The git server that receives the status of commits.
     struct RawReport {
-        /// The API of the forge. For Forgejo, write Gitea.
+        /// The API of the git server. For Forgejo, write Gitea.
         provider: Provider,
-        /// The address of the forge, as in a browser; default `https://github.com` or `https://gitlab.com`.
+        /// The web address of the git server; default `https://github.com` or `https://gitlab.com`.
         url: Option<String>,
         /// The project: `OWNER/REPOSITORY`. On GitLab also `GROUP/SUBGROUP/PROJECT`, or the project's number as a
         /// string.
         project: String,
-        /// The access token for the forge. It needs only the permission to set commit statuses.
+        /// The access token for the git server. It needs only the permission to set commit statuses.
         token: RawSecretFile,
         /// The name (context) of the commit status; default `hafen/` followed by the name of the Cluster.
         context: Option<String>,

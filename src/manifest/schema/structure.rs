@@ -82,12 +82,12 @@ impl SchemaChecker<'_, '_> {
     /// Warns of a confusable character in the current key or value, unless another finding has already mentioned it.
     fn report_confusable_char(&mut self, field: &str, span: SourceSpan) {
         if let Some(confusable_char) = self.confusable_char.take() {
-            let help = "type it anew".to_owned();
+            let help = "retype the value".to_owned();
             self.report.add(
                 Code::ConfusableCharacter,
                 self.file,
                 span,
-                format!("in `{field}` {confusable_char}"),
+                format!("in `{field}`, {confusable_char}"),
                 Some(help),
             );
         }
@@ -113,8 +113,8 @@ impl SchemaChecker<'_, '_> {
             return;
         }
         if let Some((key, value)) = scalar.text.split_whitespace().skip(1).find_map(split_key_value_without_space) {
-            let message = format!("`{field}` goes on in the next line, and `{key}:{value}` is a part of it");
-            let help = format!("write `{key}: {value}` with the indentation of `{field}`, or put the text in quotes");
+            let message = format!("`{field}` continues on the next line, so `{key}:{value}` is part of its value");
+            let help = format!("write `{key}: {value}` with the indentation of `{field}`, or put the value in quotes");
             self.report.add(Code::FieldReadAsContinuation, self.file, span, message, Some(help));
         }
     }
@@ -129,7 +129,7 @@ impl SchemaChecker<'_, '_> {
             // something like `&abc`, which YAML reads as an anchor without a value.
             let is_anchor = scalar.text.is_empty() && node.span.column < node.span.end_column;
             let help = match schema.get("type").and_then(Json::as_str) {
-                _ if is_anchor => "a text that begins with `&` needs quotes",
+                _ if is_anchor => "a string that begins with `&` needs quotes",
                 Some("object") => "write `{}` for an empty map, or remove the line",
                 Some("array") => "write `[]` for an empty list, or remove the line",
                 _ => "give it a value, or remove the line",
@@ -148,7 +148,7 @@ impl SchemaChecker<'_, '_> {
                     let items_schema = schema.get("items").unwrap_or(&Json::Null);
                     let expects_lists = schemas.type_of(items_schema) == Some("array");
                     if expects_lists && let Some(texts) = scalar_texts(items) {
-                        let message = format!("`{field}` must be a list of lists, not a list of words");
+                        let message = format!("`{field}` must be a list of lists, not a list of strings");
                         let help = format!("write `[[{}]]`", texts.join(", "));
                         return self.add_finding(Code::WrongType, node.short_span(), message, Some(help));
                     }
@@ -174,8 +174,8 @@ impl SchemaChecker<'_, '_> {
                 (Some("object"), YamlValue::Scalar(_)) if schema.pointer("/properties/file").is_some() => {
                     let message = format!("`{field}` must be a map, not {}", describe_type(node));
                     let help = format!(
-                        "write the secret to a file on the nodes and name it: `{field}: {{ file: /etc/hafen/secrets/NAME }}`; \
-                         a committed secret is no longer secret: create a new one"
+                        "write the secret to a file on the nodes and refer to it: `{field}: {{ file: \
+                         /etc/hafen/secrets/NAME }}`; if the secret was committed, replace it with a new one"
                     );
                     self.add_finding(Code::WrongType, node.short_span(), message, Some(help));
                 }
@@ -266,9 +266,9 @@ impl SchemaChecker<'_, '_> {
     fn report_yaml11_ambiguity(&mut self, scalar: &YamlScalar, span: SourceSpan, meaning: Yaml11Meaning) {
         let message = format!("`{}` is {meaning} in YAML 1.1 and something else in 1.2", scalar.text);
         let help = if meaning == Yaml11Meaning::Boolean {
-            format!("write `\"{}\"` for the text, or `true` or `false`", scalar.text)
+            format!("write `\"{}\"` for a string, or `true` or `false`", scalar.text)
         } else {
-            format!("write `\"{}\"` for the text, or a decimal number", scalar.text)
+            format!("write `\"{}\"` for a string, or a decimal number", scalar.text)
         };
         self.add_finding(Code::Yaml11Ambiguity, span, message, Some(help));
     }
@@ -287,7 +287,12 @@ impl SchemaChecker<'_, '_> {
             None if allowed_values.len() == 1 => format!("write `{}`", allowed_values[0]),
             None => format!("one of {choice_list}"),
         };
-        self.add_finding(Code::UnknownValue, node.span, format!("`{text}` is not a value of `{field}`"), Some(help));
+        self.add_finding(
+            Code::UnknownValue,
+            node.span,
+            format!("`{text}` is not a valid value for `{field}`"),
+            Some(help),
+        );
     }
 
     fn check_string(&mut self, schema: &Json, scalar: &YamlScalar, span: SourceSpan, field: &str) {
@@ -427,7 +432,7 @@ fn describe_scalar(resolved_scalar: ResolvedScalar) -> &'static str {
 fn help_when_map_expected(node: &YamlNode) -> Option<String> {
     match &node.value {
         YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.contains([':', '=']) => {
-            Some("write `KEY: VALUE`, with a space behind the `:`".to_owned())
+            Some("write `KEY: VALUE`, with a space after the `:`".to_owned())
         }
         YamlValue::Scalar(_) | YamlValue::List(_) | YamlValue::Map(_) => None,
     }
@@ -437,7 +442,7 @@ fn help_when_map_expected(node: &YamlNode) -> Option<String> {
 fn help_when_list_expected(node: &YamlNode) -> Option<String> {
     match &node.value {
         YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.starts_with('-') => {
-            Some("write a space behind every `-`".to_owned())
+            Some("write a space after every `-`".to_owned())
         }
         YamlValue::Scalar(scalar) => Some(format!("write `[{}]`", scalar.text)),
         YamlValue::List(_) | YamlValue::Map(_) => None,

@@ -54,7 +54,7 @@ pub fn parse(file: usize, bytes: &[u8], report: &mut FindingReport) -> Vec<YamlD
     // errors.
     if let Some(span) = conflict_marker_span(&text) {
         let help = "keep one of the two sides, and remove the lines that begin with `<<<<<<<`, `=======` and `>>>>>>>`";
-        report.add(Code::Syntax, file, span, "a merge conflict that is not resolved", Some(help.to_owned()));
+        report.add(Code::Syntax, file, span, "unresolved merge conflict", Some(help.to_owned()));
         return Vec::new();
     }
     let mut documents = Vec::new();
@@ -324,7 +324,7 @@ impl<'a> YamlTreeBuilder<'a> {
                 };
                 if text.contains('\0') {
                     self.has_errors = true;
-                    let help = "no program can be given a text with it".to_owned();
+                    let help = "remove it; programs cannot receive a string that contains this character".to_owned();
                     report.add(Code::NotText, self.file, event_span, "the character U+0000 is not allowed", Some(help));
                 }
                 let is_plain = style == ScalarStyle::Plain && !self.check_tag_is_string(tag, report);
@@ -380,7 +380,7 @@ impl<'a> YamlTreeBuilder<'a> {
         if collection.is_key {
             self.has_errors = true;
             let message = "a list or a map cannot be a key";
-            let help = "put a text that begins with a bracket in quotes".to_owned();
+            let help = "put a string that begins with a bracket in quotes".to_owned();
             report.add(Code::UnsupportedYaml, self.file, node.short_span(), message, Some(help));
             if let Some(OpenCollection { content: CollectionContent::Map { key, .. }, .. }) =
                 self.open_collections.last_mut()
@@ -400,7 +400,7 @@ impl<'a> YamlTreeBuilder<'a> {
                 Code::UnsupportedYaml,
                 self.file,
                 self.last_event_span,
-                "an alias inside its own target",
+                "this alias is inside the value that it refers to",
                 Some(help),
             );
             self.add_node(null_node(self.last_event_span), 0, report);
@@ -417,9 +417,13 @@ impl<'a> YamlTreeBuilder<'a> {
             if self.cross_document_alias_count <= MAX_SYNTAX_ERRORS {
                 match syntax_errors::diagnose_alias(self.text, line, column) {
                     Some(mistake) => self.report_mistake(mistake, report),
-                    None => {
-                        report.add(Code::Syntax, self.file, self.last_event_span, "an anchor of another document", None)
-                    }
+                    None => report.add(
+                        Code::Syntax,
+                        self.file,
+                        self.last_event_span,
+                        "this alias refers to an anchor in another document",
+                        None,
+                    ),
                 }
             }
         }
@@ -472,9 +476,9 @@ impl<'a> YamlTreeBuilder<'a> {
                         let message = format!("the key `{}` is already set on line {line}", scalar.text);
                         let help = match (is_top_level, scalar.text.as_str()) {
                             (true, "apiVersion" | "kind") => {
-                                "if another document begins here, write a line `---` above it"
+                                "if another document begins here, write a `---` line above it"
                             }
-                            _ => "keep one of the two; most readers would silently take the last",
+                            _ => "keep one of the two; most YAML parsers would silently use the last",
                         };
                         // If a `---` is missing between two documents, every key is repeated. Report only the first.
                         if !(is_top_level && self.has_duplicate_top_level_key) {
@@ -484,7 +488,7 @@ impl<'a> YamlTreeBuilder<'a> {
                     } else if is_merge_key {
                         self.has_errors = true;
                         let help = "write the fields out; aliases of single values work";
-                        let message = "merge keys (`<<`) are YAML 1.1";
+                        let message = "merge keys (`<<`) are a YAML 1.1 feature and are not supported";
                         report.add(Code::UnsupportedYaml, file, span, message, Some(help.into()));
                     }
                     *key = Some(if is_merge_key { PendingKey::Refused } else { PendingKey::Accepted(scalar, span) });
@@ -512,7 +516,7 @@ impl<'a> YamlTreeBuilder<'a> {
         if !(tag.is_yaml_core_schema() && matches!(tag.suffix.as_str(), "map" | "seq")) {
             self.has_errors = true;
             let message = format!("tags such as `{tag}` are not supported");
-            let help = "remove the tag; quotes make a string".to_owned();
+            let help = "remove the tag; use quotes to make a value a string".to_owned();
             report.add(Code::UnsupportedYaml, self.file, self.last_event_span, message, Some(help));
         }
         false
@@ -525,7 +529,7 @@ impl<'a> YamlTreeBuilder<'a> {
             return self.report_mistake(mistake, report);
         }
         let span = SourceSpan::in_line(line, column + 1..column + 2);
-        report.add(Code::Syntax, self.file, span, format!("this is not YAML: {}", error.info()), None);
+        report.add(Code::Syntax, self.file, span, format!("invalid YAML: {}", error.info()), None);
     }
 
     fn report_mistake(&self, mistake: SyntaxMistake, report: &mut FindingReport) {

@@ -98,7 +98,7 @@ impl fmt::Display for Yaml11Meaning {
             Self::Octal => "an octal number",
             Self::Binary => "a binary number",
             Self::NumberWithUnderscores => "a number",
-            Self::Base60 => "a number to the base of 60",
+            Self::Base60 => "a base-60 number",
         })
     }
 }

@@ -188,7 +188,7 @@ impl<'a> SourceLines<'a> {
         let line = self.line(line_index);
         let indicator_offset = [":\t", "-\t"].iter().find_map(|pattern| line.find(pattern))?;
         let column = char_count(&line[..=indicator_offset]);
-        let message = format!("a tab behind `{}`", &line[indicator_offset..=indicator_offset]);
+        let message = format!("a tab after `{}`", &line[indicator_offset..=indicator_offset]);
         Some(SyntaxMistake {
             is_caused_by_tab: true,
             ..self.mistake_at(line_index, column, 1, message, "write a space instead".to_owned())
@@ -206,11 +206,11 @@ impl<'a> SourceLines<'a> {
             return None;
         }
         let (message, help) = if let Some(later_line) = self.find_anchor(name, line_index + 1..document_end) {
-            let message = format!("the anchor `{name}` is only set in line {}", later_line + 1);
-            (message, "set it where the value is written first, and use `*` below it".to_owned())
+            let message = format!("the anchor `{name}` is used before it is defined on line {}", later_line + 1);
+            (message, "define it at the first use of the value, and use `*` after that".to_owned())
         } else if let Some(other_line) = self.find_anchor(name, 0..self.lines.len()) {
-            let message = format!("the anchor `{name}` is in another document, in line {}", other_line + 1);
-            (message, format!("an anchor ends with its document, at `{DOCUMENT_SEPARATOR}`: write the value out"))
+            let message = format!("the anchor `{name}` is in another document, on line {}", other_line + 1);
+            (message, format!("an anchor is valid only until the next `{DOCUMENT_SEPARATOR}`; write the value out"))
         } else {
             let known_anchors = (document_start..=line_index).flat_map(|line| anchors_in(self.line(line)));
             let Some(nearest) = suggest::closest_match(name, known_anchors) else {
@@ -234,11 +234,11 @@ impl<'a> SourceLines<'a> {
     fn diagnose_unquoted_indicator(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let indent = indent_width(self.line(line_index));
         if ["{%", "{{"].iter().any(|prefix| line_from_column(self.line(line_index), indent).starts_with(prefix)) {
-            let message = "this is a line of a template".to_owned();
+            let message = "this line contains template syntax".to_owned();
             return Some(self.whole_line_mistake(
                 line_index,
                 message,
-                "commit what the template makes, not the template".to_owned(),
+                "commit the rendered output, not the template".to_owned(),
             ));
         }
         let text = self.content_from_column(line_index, column);
@@ -250,7 +250,7 @@ impl<'a> SourceLines<'a> {
                 line_index,
                 column,
                 1,
-                format!("a `{indicator}` too many"),
+                format!("unexpected `{indicator}`"),
                 "remove it".to_owned(),
             ));
         }
@@ -263,7 +263,7 @@ impl<'a> SourceLines<'a> {
             line_index,
             column,
             char_count(text),
-            format!("a text that begins with {name} needs quotes"),
+            format!("a string that begins with {name} needs quotes"),
             help,
         ))
     }
@@ -283,11 +283,11 @@ impl<'a> SourceLines<'a> {
                             let escape_sequence: String = line[position..].iter().take(length).collect();
                             let (message, help) = match escaped_char {
                                 'u' | 'U' if length > 2 => (
-                                    format!("`{escape_sequence}` is half of a character"),
+                                    format!("`{escape_sequence}` is only half of a surrogate pair"),
                                     "write both halves, such as `\\ud83d\\ude00`, or the character itself",
                                 ),
                                 _ => (
-                                    format!("there is no escape `{escape_sequence}`"),
+                                    format!("unknown escape sequence `{escape_sequence}`"),
                                     "in double quotes write `\\\\` for a backslash, or use single quotes",
                                 ),
                             };
@@ -314,7 +314,7 @@ impl<'a> SourceLines<'a> {
                 .diagnose_unclosed_quote(opening_line, char_count(self.line(opening_line).split(quote).next()?));
         }
         let extra_text_width = char_count(self.content_from_column(line_index, column));
-        let message = format!("the text ends at the `{quote}` before this");
+        let message = format!("unexpected text after the closing `{quote}`");
         let help = match quote {
             '\'' => "in single quotes write `''` for an apostrophe, or use double quotes",
             _ => "put the whole value in single quotes",
@@ -326,9 +326,9 @@ impl<'a> SourceLines<'a> {
         let text = self.content_from_column(line_index, column);
         let quote = text.chars().next().filter(|c| matches!(c, '"' | '\''))?;
         let (message, help) = if text.len() > 2 && text.ends_with("\\\"") {
-            ("`\\\"` does not close this text", "write `\\\\` for a backslash, or use single quotes".to_owned())
+            ("`\\\"` does not close this string", "write `\\\\` for a backslash, or use single quotes".to_owned())
         } else {
-            ("this quote is not closed", format!("write `{quote}` at the end of the text"))
+            ("this quote is not closed", format!("write `{quote}` at the end of the string"))
         };
         Some(self.mistake_at(line_index, column, char_count(text), message.to_owned(), help))
     }
@@ -369,7 +369,7 @@ impl<'a> SourceLines<'a> {
             if let Some(closing_bracket) =
                 self.content_from_column(line_index, column).chars().next().filter(|c| matches!(c, ']' | '}'))
             {
-                let help = "close every bracket with one of its own kind".to_owned();
+                let help = "close each bracket with the matching bracket".to_owned();
                 return Some(self.mistake_at(
                     line_index,
                     column,
@@ -400,7 +400,7 @@ impl<'a> SourceLines<'a> {
             bracket_column,
             1,
             message,
-            format!("write `{expected_closing}` behind its last value"),
+            format!("write `{expected_closing}` after its last value"),
         ))
     }
 
@@ -418,7 +418,7 @@ impl<'a> SourceLines<'a> {
         let value_offset = line_prefix.find(": ").or(line_prefix.find("- "))? + 2;
         let column = char_count(&line_prefix[..value_offset]);
         let text = self.content_from_column(line_index, column);
-        let message = "a text that begins with a bracket needs quotes".to_owned();
+        let message = "a string that begins with a bracket needs quotes".to_owned();
         Some(self.mistake_at(line_index, column, char_count(text), message, format!("write `{}`", single_quoted(text))))
     }
 
@@ -427,7 +427,7 @@ impl<'a> SourceLines<'a> {
         let line_prefix = self.text_before(line_index, column);
         let column = char_count(&line_prefix[..line_prefix.find(": ")? + 2]);
         let text = self.content_from_column(line_index, column);
-        let message = "a text with `: ` in it, or with `:` at its end, needs quotes".to_owned();
+        let message = "a string that contains `: ` or ends with `:` needs quotes".to_owned();
         Some(self.mistake_at(line_index, column, char_count(text), message, format!("write `{}`", single_quoted(text))))
     }
 
@@ -437,8 +437,14 @@ impl<'a> SourceLines<'a> {
         if !self.line(line_index).contains(": ") {
             return None;
         }
-        let help = format!("write `{text}` in the next line, or `[{item}]` here");
-        Some(self.mistake_at(line_index, column, char_count(text), "a list cannot begin behind a key".to_owned(), help))
+        let help = format!("write `{text}` on the next line, or `[{item}]` here");
+        Some(self.mistake_at(
+            line_index,
+            column,
+            char_count(text),
+            "a list with `-` cannot begin on the same line as its key".to_owned(),
+            help,
+        ))
     }
 
     /// The mistake in this line or in one of the lines above. At most `max_lines` lines are examined.
@@ -456,18 +462,18 @@ impl<'a> SourceLines<'a> {
 
         if text == "=======" {
             let help = "keep one of the two sides, and remove the lines that git wrote".to_owned();
-            return Some(self.whole_line_mistake(line_index, "a merge conflict that is not resolved", help));
+            return Some(self.whole_line_mistake(line_index, "unresolved merge conflict", help));
         }
         if text.starts_with("//") {
             return Some(self.whole_line_mistake(line_index, "`//` does not begin a comment", "write `#`".to_owned()));
         }
         if text.len() > 1 && text.chars().all(|c| c == '-') && line.trim_end() != DOCUMENT_SEPARATOR {
             let help = format!("write `{DOCUMENT_SEPARATOR}` at the beginning of the line");
-            return Some(self.whole_line_mistake(line_index, "this does not separate documents", help));
+            return Some(self.whole_line_mistake(line_index, "this is not a valid document separator", help));
         }
         if let Some(rest) = line.strip_prefix("--- ").map(str::trim).filter(|rest| !rest.starts_with(['#', '{', '['])) {
             let message = format!("`{DOCUMENT_SEPARATOR}` needs a line of its own");
-            return Some(self.whole_line_mistake(line_index, message, format!("write `# {rest}` in the next line")));
+            return Some(self.whole_line_mistake(line_index, message, format!("write `# {rest}` on the next line")));
         }
         if text.starts_with("{%") || text.starts_with("{{") {
             return self.diagnose_unquoted_indicator(line_index, indent_width(line));
@@ -480,7 +486,7 @@ impl<'a> SourceLines<'a> {
             && !item.starts_with([' ', '-'])
         {
             let help = format!("write `- {item}`");
-            return Some(self.whole_line_mistake(line_index, "a space is missing behind `-`", help));
+            return Some(self.whole_line_mistake(line_index, "a space is missing after `-`", help));
         }
         if has_key || content.starts_with(['"', '\'', '[', ']', '{', '}', '-']) {
             return None;
@@ -489,7 +495,7 @@ impl<'a> SourceLines<'a> {
             && looks_like_key(key)
             && !value.starts_with("//")
         {
-            let message = format!("a space is missing behind `{key}:`");
+            let message = format!("a space is missing after `{key}:`");
             return Some(self.whole_line_mistake(line_index, message, format!("write `{key}: {value}`")));
         }
         if is_item {
@@ -499,7 +505,7 @@ impl<'a> SourceLines<'a> {
             content.split_once('=').or_else(|| content.split_once(' ')).map(|(key, value)| (key.trim(), value.trim()));
         let help = match key_and_value.filter(|(key, value)| looks_like_key(key) && !value.is_empty()) {
             Some((key, value)) => format!("write `{key}: {value}`"),
-            None => "write `KEY: VALUE`, or indent a text that goes on deeper than its key".to_owned(),
+            None => "write `KEY: VALUE`; if this line continues a value, indent it deeper than the key".to_owned(),
         };
         Some(self.whole_line_mistake(line_index, "there is no `:` in this line", help))
     }
@@ -507,7 +513,7 @@ impl<'a> SourceLines<'a> {
     fn diagnose_wrong_indentation(&self, line_index: usize) -> SyntaxMistake {
         let help = match self.previous_content_line(line_index) {
             Some(above_index) => {
-                format!("begin it in the same column as line {}, or as another line above it", above_index + 1)
+                format!("indent it like line {}, or like another line above it", above_index + 1)
             }
             None => "begin it in the first column".to_owned(),
         };

@@ -41,9 +41,9 @@ fn files_and_service_agree_whatever_happens_to_a_single_machine() {
     let node = cluster.lab.node("n1");
     let etc_before = etc_checksum(node);
     for (from, to, reason) in [
-        (", adopt: true", "", "/etc/issue is there and differs"),
+        (", adopt: true", "", "/etc/issue exists and is not managed"),
         ("{{ params.image", "{{ params.imag", "app.yaml:34:"),
-        ("word: first", "word: typo", "fails: typo (hidden)"),
+        ("word: first", "word: typo", "failed: typo (hidden)"),
     ] {
         let mut invalid_manifests = manifests("first");
         edit(&mut invalid_manifests, "app.yaml", from, to);
@@ -68,7 +68,7 @@ fn files_and_service_agree_whatever_happens_to_a_single_machine() {
         "hafen cleanup wiki --node n1 && hafen wait --for synced && grep -qx edit /var/lib/hafen/files/edits/wiki.*",
     )
     .ok();
-    assert_contains(&cluster.events("n1"), "the edit is kept as");
+    assert_contains(&cluster.events("n1"), "the edited file is backed up as");
 
     cluster.push("n1", &manifests("poison"), "").ok();
     wait_until_status_contains(&cluster, "were refused, and the former ones are back");

@@ -57,18 +57,16 @@ pub fn check(tree: &DocumentTree, catalogue: &AgentCatalogue, report: &mut Findi
         let (other_doc, other_span) = use_locations[other_index];
         let location = report.format_location(other_doc.file, other_span);
         let message = if name == other_name {
-            format!("`{name}` switches one machine for `{node}` and for `{other_node}` ({location})")
+            format!("`{name}` powers off the same machine for `{node}` and for `{other_node}` ({location})")
         } else {
-            format!(
-                "`{name}` of `{node}` switches the machine that `{other_name}` switches for `{other_node}` ({location})"
-            )
+            format!("`{name}` of `{node}` powers off the same machine as `{other_name}` of `{other_node}` ({location})")
         };
         let help = if name != other_name {
-            format!("correct the address or plug of `{name}` or `{other_name}`: one was copied")
+            format!("fix the address or plug of `{name}` or `{other_name}`; one was probably copied from the other")
         } else if device_controls_one_machine(device, catalogue) {
-            format!("`{}` knows one machine: give `{node}` a device of its own", device.agent)
+            format!("`{}` controls only one machine; give `{node}` its own device", device.agent)
         } else {
-            format!("say what the device calls each of them in `targets`, as in `{node}: …`, and nowhere else")
+            format!("set each node's plug or name on the device only in `targets`, as in `{node}: …`")
         };
         report.add(Code::NodesFenceSameMachine, doc.file, span, message, Some(help));
     }
@@ -84,8 +82,9 @@ fn check_missing_as_off_param(doc: &ManifestDoc, device: &FencingDevice, report:
     else {
         return;
     };
-    let message =
-        format!("with `{name}` the device reports `off` for a node that it does not know, although the node may run");
+    let message = format!(
+        "with `{name}`, the device reports `off` for a node that it does not know, even if that node is running"
+    );
     let span = doc.key_span(&[section, name]);
     report.add(Code::UnknownNodeReportedOff, doc.file, span, message, Some("remove the line".into()));
 }

@@ -43,14 +43,14 @@ fn check_fencing_levels(tree: &DocumentTree, report: &mut FindingReport) {
         for (level_index, level) in node.fencing.iter().flatten().enumerate() {
             let level_index = level_index.to_string();
             if level.is_empty() {
-                let message = "a fencing level without devices";
-                let help = "remove the level, or name the devices that switch this node off".to_owned();
+                let message = "this fencing level has no devices";
+                let help = "remove the level, or list the devices that power off this node".to_owned();
                 report.add(Code::EmptyList, doc.file, doc.span(&["fencing", &level_index]), message, Some(help));
             }
             let mut seen_devices = BTreeSet::new();
             for (device_index, name) in level.iter().enumerate() {
                 if !seen_devices.insert(&name.0) {
-                    let message = format!("the device `{}` is in this level twice", name.0);
+                    let message = format!("the device `{}` is listed twice in this level", name.0);
                     let span = doc.span(&["fencing", &level_index, &device_index.to_string()]);
                     report.add(Code::NoEffect, doc.file, span, message, None);
                 }
@@ -65,8 +65,8 @@ fn check_device(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut FindingR
     redfish::check(doc, raw, report);
     if let Some(actual_effect) = non_power_fencing_method_of(raw) {
         let message =
-            format!("`{}` {actual_effect} and does not cut power, so it cannot prove that a node is off", raw.agent);
-        let help = "use a device that switches the node off, such as a PDU or a BMC".to_owned();
+            format!("`{}` {actual_effect} and does not cut power, so it cannot confirm that a node is off", raw.agent);
+        let help = "use a device that powers off the node, such as a PDU or a BMC".to_owned();
         report.add(Code::FencingCannotProveOff, doc.file, doc.span(&["agent"]), message, Some(help));
     }
     check_params_secrets_overlap(doc, &raw.params, &raw.secrets, report);
@@ -88,11 +88,8 @@ pub fn check_agent_reads_power_state(
     report: &mut FindingReport,
 ) {
     if !metadata.can_read_power_state() && non_power_fencing_method_of(raw).is_none() {
-        let message = format!(
-            "`{}` has no action `status`: nothing reads the power after `off`, so it cannot prove that a node is off",
-            raw.agent
-        );
-        let help = "use a device that can be read, such as a PDU or a BMC".to_owned();
+        let message = format!("`{}` has no `status` action, so it cannot confirm that a node is off", raw.agent);
+        let help = "use a device that reports the power state, such as a PDU or a BMC".to_owned();
         report.add(Code::FencingCannotProveOff, doc.file, doc.span(&["agent"]), message, Some(help));
     }
 }
@@ -104,7 +101,7 @@ fn check_unused_devices(tree: &DocumentTree, report: &mut FindingReport) {
         .map(|name| name.0.as_str())
         .collect();
     for (doc, _) in tree.devices().filter(|(doc, _)| !used_devices.contains(doc.name.as_str())) {
-        let message = format!("no node has the fencing device `{}` in a level", doc.name);
+        let message = format!("no node uses the fencing device `{}`", doc.name);
         report.add(Code::UnusedDevice, doc.file, doc.name_span(), message, None);
     }
 }
@@ -117,7 +114,7 @@ fn check_fencing_device_delays(tree: &DocumentTree, report: &mut FindingReport) 
         if let Some(delay) = raw.delay.map(|time| time.0).filter(|delay| *delay >= timeout) {
             let delay = duration::format(delay);
             let timeout = duration::format(timeout);
-            let message = format!("the delay of {delay} uses up the whole attempt (`fencing.timeout: {timeout}`)");
+            let message = format!("the delay of {delay} leaves no time for fencing (`fencing.timeout: {timeout}`)");
             let help = "shorten the delay, or give the Cluster a longer `fencing.timeout`".to_owned();
             report.add(Code::FencingDelayTooLong, doc.file, doc.span(&["delay"]), message, Some(help));
         }
@@ -132,18 +129,22 @@ fn check_fencing_policy(tree: &DocumentTree, report: &mut FindingReport) -> bool
     if let Some(assume_off_after) = fencing.assume_off {
         let span = doc.key_span(&["fencing", "assumeOff"]);
         if is_fencing_enabled {
-            let help = "remove `assumeOff`; with fencing nothing needs to be assumed".to_owned();
-            let message = "`assumeOff` has a meaning only with `enabled: false`";
+            let help = "remove `assumeOff`; it is not needed when fencing is enabled".to_owned();
+            let message = "`assumeOff` applies only with `enabled: false`";
             report.add(Code::ContradictingFields, doc.file, span, message, Some(help));
         } else {
             let assume_off_after = hafen_model::duration::format(assume_off_after.0);
-            let message =
-                format!("UNSAFE: a node that is silent for {assume_off_after} is taken to be off, even if it runs");
+            let message = format!(
+                "UNSAFE: a node that does not respond for {assume_off_after} is assumed to be off, even if it \
+                     is running"
+            );
             report.add(Code::AssumeOff, doc.file, span, message, Some("use fencing devices instead".into()));
         }
     } else if !is_fencing_enabled && tree.nodes().count() > 1 {
-        let message = "fencing is disabled: what ran on a lost node waits for it, or for an operator";
-        let help = "after a loss run `hafen fence confirm NODE --reason WHY`, once the node is off".to_owned();
+        let message = "fencing is disabled: the services of a lost node stay down until it returns or an operator \
+            confirms that it is off";
+        let help = "when a node is lost, make sure that it is off, then run `hafen fence confirm NODE --reason WHY`"
+            .to_owned();
         report.add(Code::FencingDisabled, doc.file, doc.span(&["fencing", "enabled"]), message, Some(help));
     }
     is_fencing_enabled
@@ -174,12 +175,13 @@ fn check_nodes_without_fencing(tree: &DocumentTree, topology: &ResourceTopology,
             }
             let doc = eligibility.nodes[*index].0;
             let message = format!(
-                "the node `{}` cannot be fenced, but may run `{}`, which {} nodes share",
+                "the node `{}` has no fencing, but may run `{}`, which has {} eligible nodes",
                 doc.name,
                 resource.name,
                 nodes.len()
             );
-            let help = "name its devices, as in `fencing: [[pdu]]`, or disable fencing in the Cluster".to_owned();
+            let help =
+                "list its fencing devices, as in `fencing: [[pdu]]`, or disable fencing in the Cluster".to_owned();
             report.add(Code::NoFencing, doc.file, doc.name_span(), message, Some(help));
         }
     }
@@ -198,9 +200,10 @@ fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
     check_watchdog_lease_timing(tree, watchdog_node, report);
     if voter_count < MIN_WATCHDOG_VOTERS {
         let message = format!(
-            "with fewer than three voters (here {voter_count}) a watchdog is no evidence: no majority is left without its node"
+            "watchdog fencing needs at least three voters (found {voter_count}), so that a majority remains when a \
+             node is lost"
         );
-        let help = "add voters or a witness, up to three".to_owned();
+        let help = "add voters or a witness until there are three".to_owned();
         report.add(
             Code::TooFewVotersForWatchdog,
             watchdog_node.file,
@@ -223,8 +226,10 @@ fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
             nodes.into_iter().find(|index| node_uses_any_device(eligibility.nodes[*index].1, &watchdog_devices))
         {
             let node = &eligibility.nodes[index].0.name;
-            let message =
-                format!("`quorumLoss: {quorum_loss:?}` of `{}` does not go with the watchdog of `{node}`", doc.name);
+            let message = format!(
+                "`quorumLoss: {quorum_loss:?}` of `{}` is not compatible with the watchdog fencing of `{node}`",
+                doc.name
+            );
             let help = "write `quorumLoss: Stop`".to_owned();
             report.add(Code::QuorumLossConflictsWithWatchdog, doc.file, doc.span(&["quorumLoss"]), message, Some(help));
         }
@@ -242,9 +247,8 @@ fn check_watchdog_lease_timing(tree: &DocumentTree, watchdog_node: &ManifestDoc,
     let timing = lease_timing(cluster);
     let lease_budget = timing.inequality(timing.timeout_in_whole_seconds());
     if !lease_budget.holds() {
-        let message =
-            format!("the lease of `{}`, which its watchdog fences, is too short: {lease_budget}", watchdog_node.name);
-        let help = "make `leaseTtl` longer, or what comes before its end shorter".to_owned();
+        let message = format!("the watchdog lease of `{}` is too short: {lease_budget}", watchdog_node.name);
+        let help = "increase `leaseTtl`, or reduce the other times in the sum".to_owned();
         report.add(Code::WatchdogLeaseTooShort, doc.file, doc.span(&["watchdog"]), message, Some(help));
     }
 }

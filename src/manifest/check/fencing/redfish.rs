@@ -36,7 +36,7 @@ fn has_param_or_secret(raw: &RawFencingDevice, name: &str) -> bool {
 fn missing_param_help(name: &str, doc: &ManifestDoc) -> String {
     match name {
         "password" => format!("write `secrets: {{ password: {{ file: /etc/hafen/secrets/{} }} }}`", doc.name),
-        name => format!("write it in `params`, as in `{name}: admin`"),
+        name => format!("add it to `params`, as in `{name}: admin`"),
     }
 }
 
@@ -59,7 +59,12 @@ fn check_unknown_params(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut 
 fn check_address(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut FindingReport) {
     match (param(raw, "ip"), param(raw, "url")) {
         (None, None) if !has_param_or_secret(raw, "ip") && !has_param_or_secret(raw, "url") => {
-            report_missing_param(doc, "`ip` or `url`", "write where the BMC is: `ip: 192.0.2.101`".into(), report);
+            report_missing_param(
+                doc,
+                "`ip` or `url`",
+                "write the address of the BMC: `ip: 192.0.2.101`".into(),
+                report,
+            );
         }
         (Some(_), Some(_)) => {
             let help = "keep `ip`, or `url` for another port or scheme".to_owned();
@@ -68,24 +73,31 @@ fn check_address(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut Finding
                 Code::ContradictingFields,
                 doc.file,
                 span,
-                "`ip` and `url` both say where the BMC is",
+                "`ip` and `url` both set the address of the BMC",
                 Some(help),
             );
         }
         (_, Some(url)) if !url.starts_with("https://") && !url.starts_with("http://") => {
-            let message = format!("`{url}` is no address of a BMC");
+            let message = format!("`{url}` is not a valid BMC address");
             let help = "write `https://HOST` or `https://HOST:PORT`".to_owned();
             report.add(Code::UnknownValue, doc.file, doc.span(&["params", "url"]), message, Some(help));
         }
         (_, Some(url)) if url.starts_with("http://") => {
-            let message = "without TLS anybody on the way reads the password, and can say that the node is off";
+            let message =
+                "without TLS, an attacker on the network can read the password and falsely report the node as off";
             let help = "write `https://`".to_owned();
             report.add(Code::UnverifiedBmc, doc.file, doc.span(&["params", "url"]), message, Some(help));
         }
         (Some(_) | None, _) => {}
     }
     if param(raw, "ipport").is_some_and(|port| port.parse::<u16>().is_err()) {
-        report.add(Code::UnknownValue, doc.file, doc.span(&["params", "ipport"]), "`ipport` is no port", None);
+        report.add(
+            Code::UnknownValue,
+            doc.file,
+            doc.span(&["params", "ipport"]),
+            "`ipport` is not a port number",
+            None,
+        );
     }
 }
 
@@ -96,11 +108,12 @@ fn check_tls_settings(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut Fi
         "false" => {}
         "true" if has_param_or_secret(raw, "ca") => {
             let help = "keep `ca`".to_owned();
-            report.add(Code::ContradictingFields, doc.file, span, "`insecure` makes `ca` useless", Some(help));
+            report.add(Code::ContradictingFields, doc.file, span, "`ca` has no effect with `insecure`", Some(help));
         }
         "true" => {
-            let message = "the BMC's certificate is not looked at: anybody on the way can say that the node is off";
-            let help = "copy its certificate to the nodes, and name the file: `ca: /etc/hafen/bmc.pem`".to_owned();
+            let message = "the BMC's certificate is not verified, so an attacker on the network can falsely report \
+                the node as off";
+            let help = "copy the certificate to the nodes and set its path: `ca: /etc/hafen/bmc.pem`".to_owned();
             report.add(Code::UnverifiedBmc, doc.file, span, message, Some(help));
         }
         other => {

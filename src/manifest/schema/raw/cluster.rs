@@ -17,13 +17,13 @@ use std::collections::BTreeMap;
 documents! {
     /// Settings of the whole cluster. May be `{}`.
     struct RawCluster {
-        /// When a silent node becomes suspect.
+        /// When a node that does not respond becomes suspect.
         detection: Option<RawDetection>,
-        /// How lost nodes are switched off.
+        /// How lost nodes are fenced.
         fencing: Option<RawFencing>,
         /// What a node without quorum does with its resources; default Stop.
         quorum_loss: Option<QuorumLoss>,
-        /// How long a known node may stay silent after the cluster starts, before it is fenced; default 2m.
+        /// How long the cluster waits at startup for a known node to respond before fencing it; default 2m.
         join_grace: Option<RawDuration>,
         /// A push that stops more resources than this needs the push option `-o allow-removals`; default 5. Resources
         /// stopped with `targetRole: Stopped` do not count.
@@ -45,8 +45,8 @@ documents! {
         survive: Option<u8>,
         /// Whose signatures a commit needs, by the paths that it changes; default: no signatures are needed.
         signatures: Option<Vec<RawSignatureRule>>,
-        /// Puts each new commit on trial: if the commit is not confirmed in time, the cluster returns to the last good
-        /// commit. Without this field every commit counts as good.
+        /// Verifies each new commit: if it is not confirmed in time, the cluster rolls back to the last good
+        /// revision. Without this field every commit counts as good.
         confirmation: Option<RawConfirmation>,
         /// What happens to an instance that runs on a node where the cluster did not start it; default Correct.
         drift_policy: Option<DriftPolicy>,
@@ -74,7 +74,7 @@ documents! {
         time_zone: Option<TimeZoneName>,
     }
 
-    /// The conditions under which a commit on trial is confirmed, and so not rolled back.
+    /// The conditions under which a new commit is confirmed instead of rolled back.
     struct RawConfirmation {
         /// The time within which a commit must be confirmed after it was accepted; default 10m.
         deadline: Option<RawDuration>,
@@ -92,11 +92,11 @@ documents! {
         profile: Option<Profile>,
         /// How often each node sends a heartbeat.
         heartbeat: Option<RawDuration>,
-        /// How long a node must be silent to become suspect.
+        /// How long a node may send no heartbeat before it becomes suspect.
         suspect_after: Option<RawDuration>,
     }
 
-    /// How lost nodes are switched off.
+    /// How lost nodes are fenced.
     struct RawFencing {
         /// Whether lost nodes are fenced; default true. Without fencing, the resources of a lost node stay blocked
         /// until it is back or an operator confirms that it is off.
@@ -107,11 +107,11 @@ documents! {
         action: Option<FencingAction>,
         /// Ignore the result of a device that never passed a test; default false.
         require_tested: Option<bool>,
-        /// A node that is fenced more often than this within one hour is left switched off; default 5.
+        /// A node that is fenced more often than this within one hour is left powered off; default 5.
         #[schemars(range(min = 1))]
         max_fences: Option<u32>,
-        /// UNSAFE, only with `enabled: false`: a node that is silent for this long is taken to be off. Only plans use
-        /// this; a running cluster waits for evidence.
+        /// UNSAFE, only with `enabled: false`: a node that does not respond for this long is assumed to be off. Only
+        /// plans use this; a running cluster waits until the node is confirmed off.
         assume_off: Option<RawDuration>,
         /// Which lost nodes are fenced; default Needed.
         when: Option<FenceWhen>,
@@ -173,9 +173,9 @@ documents! {
         fencing: Option<Vec<Vec<RawName>>>,
     }
 
-    /// A device that switches nodes off.
+    /// A device that powers off nodes.
     struct RawFencingDevice {
-        /// A fence agent (`fence_…`), `redfish` or `watchdog`. `stonith:TYPE` is planned, but not used.
+        /// A fence agent (`fence_…`), `redfish` or `watchdog`. `stonith:TYPE` is supported only in plans.
         #[schemars(extend("format" = "hafen-fence-agent"))]
         agent: String,
         /// Parameters of the agent. All values are strings.
@@ -188,7 +188,7 @@ documents! {
         timeout: Option<RawDuration>,
         /// How long to wait before the device is used; default 0s.
         delay: Option<RawDuration>,
-        /// How often a failed try is repeated; default 2.
+        /// How many times a failed agent call is retried; default 2.
         #[schemars(range(max = 100))]
         retries: Option<u32>,
         /// The interval of the device's health check, in which each node that may need the device reads the power state

@@ -26,7 +26,7 @@ documents! {
         resource: Option<RawName>,
         /// An alternative to `resource`: `then` waits for any one of these resources.
         any_of: Option<Vec<RawName>>,
-        /// If `first` is a clone, one of its replicas is enough, and `then` does not wait for the others; default
+        /// If `first` is a clone, one of its instances is enough, and `then` does not wait for the others; default
         /// false.
         any_copy: Option<bool>,
         /// The action that is ordered; default Start, for `first` and `then`.

@@ -71,7 +71,7 @@ macro_rules! inheritable {
                 quorum_loss: Option<QuorumLoss>,
                 /// Whether the resource can move to another node while it runs; default false.
                 migratable: Option<bool>,
-                /// What happens when more replicas run than are allowed; default StopStart.
+                /// What happens when more instances are active than are allowed; default StopStart.
                 multiple_active: Option<MultipleActive>,
                 /// Whether this resource may cause a running resource that it is colocated with to move; default
                 /// Always.

@@ -36,7 +36,7 @@ inheritable! {
         /// How the running service picks up changed files: Restart (default), Reload, Ignore, or a command. A
         /// promotable systemd unit also changes its role in this way.
         on_change: Option<RawOnChange>,
-        /// A command that succeeds if this replica has caught up with the primary. Only such a replica is promoted.
+        /// A command that succeeds if this replica is in sync with the primary. Only such a replica is promoted.
         promote_if: Option<Vec<RawString>>,
         /// A command that runs before a replica starts, if another replica was promoted since this one last ran.
         rejoin: Option<Vec<RawString>>,
@@ -74,28 +74,28 @@ inheritable! {
         members: Vec<RawName>,
     }
 
-    /// Several replicas of one resource or group.
+    /// Several instances of one resource or group. The instances of a promotable clone are called replicas.
     struct RawClone {
         /// The name of a resource or a group.
         resource: RawName,
-        /// The maximum number of replicas; default one per node.
+        /// The maximum number of instances; default one per node.
         #[schemars(range(max = 10_000))]
         max: Option<u32>,
-        /// The maximum number of replicas on one node; default 1.
+        /// The maximum number of instances on one node; default 1.
         #[schemars(range(max = 10_000))]
         per_node: Option<u32>,
-        /// Allows some of the replicas to be promoted.
+        /// Allows some of the instances to be promoted.
         promotable: Option<RawPromotable>,
-        /// The agents of all replicas are notified about operations on the other replicas; default false.
+        /// The agents of all instances are notified about operations on the other instances; default false.
         notify: Option<bool>,
-        /// Resources that depend on the clone wait only for the replica on their own node; default false.
+        /// Resources that depend on the clone wait only for the instance on their own node; default false.
         interleave: Option<bool>,
-        /// Replicas start one after the other; default false.
+        /// Instances start one after the other; default false.
         ordered: Option<bool>,
-        /// Each replica is a different service, identified by its number; default false.
+        /// Each instance is a different service, identified by its number; default false.
         globally_unique: Option<bool>,
-        /// The number of running replicas after which dependent resources may start; default: they wait for all
-        /// replicas that are starting.
+        /// The number of running instances after which dependent resources may start; default: they wait for all
+        /// instances that are starting.
         #[schemars(range(min = 1))]
         enough: Option<u32>,
     }
@@ -188,7 +188,7 @@ documents! {
         /// The number of failures on one node after which the resource leaves it; default 3. 0: it never leaves.
         #[schemars(range(max = 1_000_000))]
         threshold: Option<u32>,
-        /// Failures older than this are forgotten; default 10m. `0s`: they are never forgotten.
+        /// Failures older than this expire; default 10m. `0s`: they never expire.
         timeout: Option<RawDuration>,
     }
 
