@@ -8,7 +8,7 @@ const NON_CIB_FORMATS: [(&str, &[&str]); 4] = [
     ("the output of `crm_mon`", &["Cluster Summary:", "Cluster name:", "Stack:"]),
     ("the output of `pcs config`", &["Cluster Name:", "Corosync Nodes:", "Pacemaker Nodes:", "pcs "]),
     ("`corosync.conf`, which has no resources", &["totem", "nodelist"]),
-    ("the text of crmsh", &["node ", "primitive ", "group ", "ms ", "clone ", "location ", "property "]),
+    ("a configuration in crmsh syntax", &["node ", "primitive ", "group ", "ms ", "clone ", "location ", "property "]),
 ];
 /// How many lines at the start of a file are inspected to detect its format.
 const MAX_FORMAT_DETECTION_LINES: usize = 200;

@@ -108,8 +108,8 @@ impl CibImport {
 }
 
 /// The note for a CIB that has no `status` section.
-const NO_STATUS_MESSAGE: &str = "this file holds no status (the file of a node never does): planned as if all nodes were up and \
-                         nothing ran; `cibadmin --query` has both";
+const NO_STATUS_MESSAGE: &str = "this file has no status (a node's CIB file never does), so the plan assumes that \
+    all nodes are up and no resource is running; `cibadmin --query` includes the status";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ImportError {
@@ -274,7 +274,7 @@ fn convert_cib<'a>(
     ) {
         omissions.add_plan_changing_omission(
             element,
-            "the resource waits for its node; this is written as the Location `shutdown-lock-NAME`",
+            "the resource is locked to its node; the lock is imported as the Location `shutdown-lock-NAME`",
         );
     }
     state.tickets = config::tickets::read_ticket_states(root);
@@ -321,9 +321,9 @@ fn report_dropped_nodes(
             }
             // A remote node is dropped if no connection resource leads to it, or if it is a bundle node (the inside of
             // a container).
-            "remote" => omissions.drop_harmless_element(element, "no connection leads there"),
+            "remote" => omissions.drop_harmless_element(element, "no connection resource exists for this remote node"),
             node_type => omissions
-                .drop_plan_changing_element(element, format!("a node of type {node_type} has no counterpart yet")),
+                .drop_plan_changing_element(element, format!("nodes of type {node_type} are not supported yet")),
         }
     }
 }
@@ -338,12 +338,12 @@ fn report_standby_and_maintenance(
         let name = context.node_properties[node.node_properties_index].name;
         if node.in_standby {
             omissions
-                .add_harmless_omission(node.element, format!("drained by hand: `hafen drain {name}` does the same"));
+                .add_harmless_omission(node.element, format!("manual standby, not imported: use `hafen drain {name}`"));
         }
         if node.in_maintenance {
             omissions.add_harmless_omission(
                 node.element,
-                format!("set by hand: `hafen maintenance on --node {name}` does the same"),
+                format!("manual maintenance, not imported: use `hafen maintenance on --node {name}`"),
             );
         }
     }
@@ -352,7 +352,7 @@ fn report_standby_and_maintenance(
     {
         omissions.drop_harmless_element(
             pair.element,
-            "`maintenance-mode` is set by hand: `hafen maintenance on` does the same",
+            "`maintenance-mode` is a manual override and is not imported: use `hafen maintenance on`",
         );
     }
 }
@@ -533,7 +533,7 @@ fn add_node_health_locations(
         return;
     }
     if let Some(element) = context.configuration.child("crm_config") {
-        let message = "`node-health-strategy` is written as what it comes to now, in the Locations `health-NAME`";
+        let message = "the current result of `node-health-strategy` is imported as the Locations `health-NAME`";
         omissions.add_plan_changing_omission(element, message);
     }
     let cib_resources = context.cib_resources;

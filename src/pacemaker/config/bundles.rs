@@ -67,7 +67,7 @@ pub(crate) fn report_replicas_over_limit(configuration: XmlElement<'_>, omission
         if requested_counts.max() > Some(MAX_BUNDLE_REPLICAS) {
             omissions.add_plan_changing_omission(
                 element,
-                format!("of its replicas {MAX_BUNDLE_REPLICAS} are planned at most"),
+                format!("only {MAX_BUNDLE_REPLICAS} of its replicas are planned, which is the limit"),
             );
         }
     }

@@ -41,12 +41,14 @@ pub(crate) fn read_quorum_loss(
         "demote" => QuorumLoss::Demote,
         "suicide" | "fence" if can_fence_itself => QuorumLoss::Fence,
         "suicide" | "fence" => {
-            let message = "`no-quorum-policy` counts as `stop`: fencing is disabled, or the nodes never had quorum";
+            let message =
+                "`no-quorum-policy` is imported as `stop`: fencing is disabled, or the nodes never had quorum";
             omissions.drop_harmless_element(pair.element, message);
             QuorumLoss::Stop
         }
         "ignore" => {
-            let message = "`no-quorum-policy=ignore` has no counterpart: give two nodes a third with `role: Witness`";
+            let message = "`no-quorum-policy=ignore` is not supported: add a third node with `role: Witness` to a \
+                two-node cluster";
             omissions.drop_harmless_element(pair.element, message);
             QuorumLoss::Stop
         }

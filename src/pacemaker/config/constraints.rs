@@ -161,11 +161,12 @@ impl<'a> ConstraintReader<'_, 'a> {
     pub fn report_unknown_resources(&mut self, element: XmlElement<'a>, names: &[Option<&str>]) {
         let mut names = names.iter().flatten();
         if names.clone().any(|name| self.cib_resources.unimported_resource_ids.contains(name)) {
-            self.omissions.drop_plan_changing_element(element, "it names something that was left out");
+            self.omissions.drop_plan_changing_element(element, "it refers to something that was not imported");
         } else if !names.any(|name| self.cib_resources.fence_device_ids.contains(name)) {
-            self.omissions.drop_harmless_element(element, "it names nothing that is configured");
+            self.omissions.drop_harmless_element(element, "it refers to nothing that exists in the CIB");
         } else if element.tag() == "rsc_location" {
-            let message = "a FencingDevice is not placed: hafen chooses a node other than the target to run its agent";
+            let message =
+                "a FencingDevice needs no placement: hafen runs its agent on a node other than the one being fenced";
             self.omissions.drop_harmless_element(element, message);
         } else {
             let message = "a FencingDevice is neither started nor placed: use `requires: Fencing` to wait for fencing";
@@ -204,7 +205,8 @@ impl<'a> ConstraintReader<'_, 'a> {
                 let first_side = order_end(first_resource, first_action);
                 let then_side = order_end(then_resource, then_action);
                 if self.has_order(&first_side, &then_side) {
-                    self.omissions.drop_harmless_element(element, "an earlier constraint orders the same");
+                    self.omissions
+                        .drop_harmless_element(element, "an earlier constraint already defines the same order");
                     continue;
                 }
                 let order = Order {
@@ -236,7 +238,9 @@ impl<'a> ConstraintReader<'_, 'a> {
         }
         let pairs = sets.pairs();
         if pairs.is_empty() {
-            return self.omissions.drop_harmless_element(element, "its sets have no two members that are configured");
+            return self
+                .omissions
+                .drop_harmless_element(element, "its sets have fewer than two members that exist in the CIB");
         }
         constraint_sets::insert_with_numbered_names(&mut self.orders, element.id(), pairs);
         self.sets.orders.insert(element.id().to_owned(), sets);
@@ -262,7 +266,9 @@ impl<'a> ConstraintReader<'_, 'a> {
         let are_both_tags =
             [dependent_name, with_name].into_iter().flatten().all(|name| !self.cib_resources.contains(name));
         if are_both_tags {
-            return self.omissions.drop_harmless_element(element, "one of its ends at most may mean several resources");
+            return self
+                .omissions
+                .drop_harmless_element(element, "only one side of a colocation may be a tag or a template");
         }
 
         for dependent in &dependents {
@@ -290,9 +296,10 @@ impl<'a> ConstraintReader<'_, 'a> {
         }
         let pairs = sets.pairs(|dependent| self.default_influence(dependent.as_str()));
         if pairs.is_empty() {
-            return self
-                .omissions
-                .drop_harmless_element(element, "its sets have no score, or no two members that are configured");
+            return self.omissions.drop_harmless_element(
+                element,
+                "its sets have no score, or fewer than two members that exist in the CIB",
+            );
         }
         constraint_sets::insert_with_numbered_names(&mut self.colocations, element.id(), pairs);
         self.sets.colocations.insert(element.id().to_owned(), sets);
@@ -303,10 +310,11 @@ impl<'a> ConstraintReader<'_, 'a> {
     fn count_pairs_within_limit(&mut self, element: XmlElement<'a>, new_pair_count: usize) -> bool {
         let total_pair_count = self.expanded_pair_count.saturating_add(new_pair_count);
         let message = if new_pair_count > MAX_PAIRS_PER_CONSTRAINT {
-            format!("its sets stand for {new_pair_count} pairs; the limit is {MAX_PAIRS_PER_CONSTRAINT}")
+            format!("its sets expand to {new_pair_count} pairs; the limit is {MAX_PAIRS_PER_CONSTRAINT}")
         } else if total_pair_count > MAX_TOTAL_CONSTRAINT_PAIRS {
             format!(
-                "with its own, all sets stand for {total_pair_count} pairs; the limit is {MAX_TOTAL_CONSTRAINT_PAIRS}"
+                "the sets of all constraints together expand to {total_pair_count} pairs; the limit is \
+                 {MAX_TOTAL_CONSTRAINT_PAIRS}"
             )
         } else {
             self.expanded_pair_count = total_pair_count;

@@ -21,7 +21,8 @@ use std::collections::BTreeMap;
 
 /// The message for a rule that hafen's planner cannot evaluate. The import evaluates the rule once and keeps that
 /// result.
-const RULE_EVALUATED_ONCE_MESSAGE: &str = "a plan cannot evaluate this rule again, so its present result is kept";
+const RULE_EVALUATED_ONCE_MESSAGE: &str =
+    "hafen cannot evaluate this rule, so its current result is imported as a fixed value";
 
 /// The `lifetime` element of a location constraint, which says when the constraint is in force.
 struct ConstraintLifetime {
@@ -251,7 +252,7 @@ impl<'a> LocationReader<'_, 'a> {
             return;
         }
         if !is_exclusive {
-            let message = "`resource-discovery=never` is kept only in a constraint on one resource, without a role";
+            let message = "`resource-discovery=never` is imported only in a constraint on one resource, without a role";
             return omissions.add_harmless_omission(element, message);
         }
         if matched_node_scores.is_empty() {

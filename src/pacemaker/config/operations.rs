@@ -340,7 +340,9 @@ pub(crate) fn report_dropped_operations(
         let interval = duration::format(Duration::from_millis(op.interval_ms));
         let Some(imported_op) = op.op_name().and_then(|name| by_name.get(&name)) else {
             if op.is_for_stopped_role {
-                let message = format!("copies that are to be stopped are not watched: no monitor every {interval}");
+                let message = format!(
+                    "the monitor with interval {interval} is not imported: hafen does not monitor stopped instances"
+                );
                 omissions.add_harmless_omission(element, message);
             }
             continue;
@@ -353,15 +355,19 @@ pub(crate) fn report_dropped_operations(
         let changes_plan = imported_op.on_fail != op.on_fail;
         if deep_monitor.is_some_and(|deep_monitor| std::ptr::eq(deep_monitor, op)) {
             if changes_plan {
-                let message = format!("the deep monitor of every {interval} has the `on-fail` of the other monitor");
+                let message =
+                    format!("the deep monitor with interval {interval} uses the `on-fail` of the regular monitor");
                 omissions.add_plan_changing_omission(element, message);
             }
             continue;
         }
         let message = if deep_monitor.is_some() && op.check_level_or_zero() > imported_op.check_level_or_zero() {
-            format!("one deep monitor is kept, the first: not that of every {interval}")
+            format!("the deep monitor with interval {interval} is not imported: only the first deep monitor is kept")
         } else {
-            format!("one {} of each role is kept, the first: not that of every {interval}", op.name)
+            format!(
+                "the {} with interval {interval} is not imported: only the first one for each role is kept",
+                op.name
+            )
         };
         if changes_plan {
             omissions.add_plan_changing_omission(element, message);

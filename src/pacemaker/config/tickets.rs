@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 impl<'a> ConstraintReader<'_, 'a> {
     pub fn read_ticket(&mut self, element: XmlElement<'a>, tickets: &mut BTreeMap<String, Ticket>) {
         let Some(name) = element.consume_attr("ticket") else {
-            return self.omissions.drop_harmless_element(element, "it names no ticket");
+            return self.omissions.drop_harmless_element(element, "it does not name a ticket");
         };
         let mut roles_and_resources = Vec::new();
         if let Some(resource) = element.consume_attr("rsc") {
@@ -36,7 +36,7 @@ impl<'a> ConstraintReader<'_, 'a> {
         }
         resources_by_role.retain(|(_, resources)| !resources.is_empty());
         if resources_by_role.is_empty() {
-            return self.omissions.drop_harmless_element(element, "it names nothing that is configured");
+            return self.omissions.drop_harmless_element(element, "it refers to nothing that exists in the CIB");
         }
         let documents = resources_by_role.into_iter().map(|(role, resources)| {
             let on_loss = element.parse_attr("loss-policy", parse_loss_policy).unwrap_or(OnLoss::default_for(role));

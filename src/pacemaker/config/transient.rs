@@ -44,7 +44,7 @@ pub(crate) fn read_temporary_constraint(
     if element.id().starts_with(DRBD_FENCE_ID_PREFIX) {
         omissions.add_plan_changing_omission(
             element,
-            "DRBD set this while a copy was outdated, so the manifests leave it out",
+            "not imported: DRBD added this constraint while a copy of the disk was outdated",
         );
         return Some(constraint);
     }
@@ -54,12 +54,12 @@ pub(crate) fn read_temporary_constraint(
     let is_for_any_role = resources.iter().all(|(_, role)| role.is_none());
     let manual_move = if is_for_any_role { read_manual_move(element, nodes) } else { None };
     let Some(ManualMove { kind, cli_option, expires_ms }) = manual_move else {
-        omissions.add_plan_changing_omission(element, "set by hand, so the manifests leave it out");
+        omissions.add_plan_changing_omission(element, "not imported: this is a manual override");
         return Some(constraint);
     };
     for (name, _) in resources {
         omissions
-            .add_harmless_omission(element, format!("moved by hand: `hafen move {name} {cli_option}` does the same"));
+            .add_harmless_omission(element, format!("manual move, not imported: use `hafen move {name} {cli_option}`"));
         constraint.overrides.push((ResourceId::new(*name), kind.clone()));
     }
     constraint.expires_ms = expires_ms;

@@ -81,7 +81,7 @@ fn add_refused_constraints(scope: &mut ImportScope, errors: &[Diagnostic], posit
         if !matches!(document.kind, Kind::Order | Kind::Colocation | Kind::Location) {
             continue;
         }
-        let mut reason = format!("a cluster would refuse it ({}): {}", error.code, error.message);
+        let mut reason = format!("hafen would refuse this constraint ({}): {}", error.code, error.message);
         if let Some(help) = &error.help {
             reason += &format!("; {help}");
         }

@@ -59,7 +59,10 @@ fn report_element<'a>(element: XmlElement<'a>, place: Place<'a>, omissions: &mut
     }
     // Pacemaker evaluates such a rule repeatedly, but the import evaluates it only once.
     if tag == "rule" && place.is_in_settings_block() && depends_on_node_or_time(element) {
-        omissions.add_plan_changing_omission(element, "the settings under this rule are imported as they apply now");
+        omissions.add_plan_changing_omission(
+            element,
+            "the settings under this rule are imported with the rule's current result",
+        );
     }
     for (name, usage) in leftover_attrs(element, place) {
         match usage {
@@ -94,7 +97,7 @@ fn report_setting(element: XmlElement<'_>, place: Place<'_>, omissions: &mut Omi
         (Some(value), Usage::Invalid) => report_invalid_value(element, name, value, omissions),
         (Some(_), Usage::Overridden) => omissions.add_harmless_omission(
             element,
-            format!("`{name}` is not imported: another value takes precedence, or its rule does not hold"),
+            format!("`{name}` is not imported: another value takes precedence, or its rule does not match"),
         ),
         (Some(_), _) => report_name(element, name, reasons::for_setting(name, place), omissions),
     }
@@ -117,7 +120,7 @@ fn report_whole_element<'a>(element: XmlElement<'a>, place: Place<'a>, omissions
     });
     if !names.is_empty() {
         let quoted_names: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
-        message += &format!(" (left out with it: {})", quoted_names.join(", "));
+        message += &format!(" (also not imported: {})", quoted_names.join(", "));
     }
     omissions.add(element, message, changes_plan);
 }

@@ -19,28 +19,30 @@ const fn plan_changing(text: &'static str) -> Reason {
     Reason { text, changes_plan: true }
 }
 
-const NO_COUNTERPART: &str = "it has no counterpart";
-const UNKNOWN: Reason = harmless("it has no counterpart, or no effect here");
+const NO_COUNTERPART: &str = "hafen has no equivalent";
+const UNKNOWN: Reason = harmless("hafen has no equivalent, or it has no effect here");
 const DESCRIPTION: Reason = harmless("write it as a comment");
 
 pub(super) fn for_element(tag: &str, place: Place<'_>) -> Reason {
     match (place.parent_tag, tag) {
-        ("acls", _) => harmless("hafen only distinguishes who may read and who may write"),
-        ("alerts", _) => harmless("hafen runs no alert agents: read `hafen events -f -o json`"),
-        ("resources", "template") | ("tags", "tag") => harmless("nothing that is imported refers to it"),
-        ("tag", "obj_ref") => harmless("it names nothing that is imported"),
+        ("acls", _) => harmless("hafen distinguishes only between read and write access"),
+        ("alerts", _) => harmless("hafen does not run alert agents: use `hafen events -f -o json`"),
+        ("resources", "template") | ("tags", "tag") => harmless("no imported element refers to it"),
+        ("tag", "obj_ref") => harmless("it does not refer to any imported element"),
         ("operations", "op") => harmless("it is disabled or overridden, or hafen does not run this operation"),
         ("fencing-topology", "fencing-level") => harmless("it selects no node"),
         ("constraints", "rsc_location" | "rsc_colocation") => harmless("it has no score, or selects no node"),
         (_, "rule") if place.is_in_settings_block() => harmless("its settings apply to nothing"),
-        _ => plan_changing("it has no counterpart here"),
+        _ => plan_changing("hafen has no equivalent in this position"),
     }
 }
 
 pub(super) fn for_attr(tag: &str, name: &str) -> Reason {
     match (tag, name) {
         (_, "description") => DESCRIPTION,
-        (_, "id-ref") => plan_changing("the reference is not followed: write its content in place"),
+        (_, "id-ref") => {
+            plan_changing("the import does not follow this reference: replace it with the content that it refers to")
+        }
         ("op", _) => for_operation_setting(name),
         ("rsc_order", "first-instance" | "then-instance" | "require-all")
         | ("rsc_colocation", "rsc-instance" | "with-rsc-instance")
@@ -53,7 +55,7 @@ pub(super) fn for_attr(tag: &str, name: &str) -> Reason {
 pub(super) fn for_setting(name: &str, place: Place<'_>) -> Reason {
     match (place.block_tag, place.owner_tag) {
         ("cluster_property_set", _) => for_cluster_option(name),
-        ("utilization", _) => harmless("utilization counts only for nodes and primitives, with a `placement-strategy`"),
+        ("utilization", _) => harmless("utilization applies only to nodes and primitives, with a `placement-strategy`"),
         (_, "op" | "op_defaults") => for_operation_setting(name),
         ("meta_attributes", _) => for_meta_attribute(name),
         _ => UNKNOWN,
@@ -62,7 +64,7 @@ pub(super) fn for_setting(name: &str, place: Place<'_>) -> Reason {
 
 fn for_cluster_option(name: &str) -> Reason {
     match name {
-        "stop-all-resources" => harmless("it is a manual intervention: `hafen stop` does the same for each resource"),
+        "stop-all-resources" => harmless("it is a manual override: use `hafen stop` for each resource"),
         "fencing-watchdog-timeout" | "stonith-watchdog-timeout" | "have-watchdog" => {
             harmless("a watchdog is a FencingDevice with `agent: watchdog`, which has its own timeouts")
         }
@@ -74,9 +76,9 @@ fn for_cluster_option(name: &str) -> Reason {
         | "shutdown-lock-limit"
         | "stop-orphan-resources"
         | "stop-removed-resources" => {
-            harmless("it counts in plans of this CIB, but has no counterpart in a running cluster")
+            harmless("it affects plans of this CIB, but has no equivalent in a running cluster")
         }
-        _ if name.starts_with("node-health-") => harmless("a running cluster does not follow node health"),
+        _ if name.starts_with("node-health-") => harmless("a running cluster does not use node health attributes"),
         _ => UNKNOWN,
     }
 }

@@ -24,9 +24,9 @@ pub type DomainXmlReader<'f> = &'f dyn Fn(&str) -> Result<String, ReadDomainXmlE
 /// Why the libvirt domain XML of a guest is not available.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadDomainXmlError {
-    #[error("`{path}`: {error}; import on one of its hosts")]
+    #[error("`{path}`: {error}; run the import on a node that has this file")]
     Unreadable { path: String, error: Box<dyn std::error::Error + Send + Sync> },
-    #[error("its domain becomes a file of its own, so it needs `--out`")]
+    #[error("its domain XML is written to a separate file, which needs `--out`")]
     NoOutputDirectory,
 }
 
@@ -39,9 +39,9 @@ enum ConvertGuestError {
     MissingConfigParam,
     #[error(transparent)]
     Read(#[from] ReadDomainXmlError),
-    #[error("its domain is no XML: {0}")]
+    #[error("its domain file is not valid XML: {0}")]
     InvalidXml(roxmltree::Error),
-    #[error("it is no guest of QEMU")]
+    #[error("it is not a QEMU virtual machine")]
     NotQemu,
     #[error("its domain has no `<uuid>`; add the one that `virsh domuuid` prints")]
     NoUuid,
@@ -188,11 +188,11 @@ fn parse_transport(text: &str) -> Option<MigrationTransport> {
 /// What to write instead of a parameter of `VirtualDomain`.
 fn advice_for_dropped_param(name: &str) -> &'static str {
     match name {
-        "monitor_scripts" => "check the service in the guest with a Resource of its own",
-        "migration_network_suffix" | "migrateuri" => "`hosts.link` of the Cluster chooses the network of migrations",
-        "migration_transport" => "`hosts.connect` of the Cluster chooses one transport for all guests",
-        "force_stop" => "`shutdownTimeout` says when a guest is killed",
-        _ => "it has no counterpart",
+        "monitor_scripts" => "monitor the service in the guest with a separate Resource",
+        "migration_network_suffix" | "migrateuri" => "`hosts.link` in the Cluster selects the migration network",
+        "migration_transport" => "`hosts.connect` in the Cluster selects one transport for all guests",
+        "force_stop" => "`shutdownTimeout` sets when a guest is powered off",
+        _ => "hafen has no equivalent",
     }
 }
 

@@ -49,7 +49,7 @@ pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, omissions: &mut Omiss
             if let Some(old_name) = old_matches.first() {
                 omissions.add_plan_changing_omission(
                     element,
-                    format!("its pattern is for the name `{old_name}`, which is `{}` here", new_names[*old_name]),
+                    format!("its pattern matches `{old_name}`, which is renamed to `{}`", new_names[*old_name]),
                 );
             }
         }
@@ -80,11 +80,12 @@ fn choose_new_names(tree: &XmlTree<'_>, omissions: &mut OmissionCollector) -> BT
             .entry(old_name.to_owned())
             .or_insert_with(|| reserve_free_name(&sanitize_name(old_name), &mut taken_names));
         if element.tag() == "node" {
-            let message =
-                format!("its name `{old_name}` is `{new_name}` here, but a machine keeps its name: rename the machine");
+            let message = format!(
+                "the node `{old_name}` is renamed to `{new_name}` in the manifests: rename the machine to match"
+            );
             omissions.add_plan_changing_omission(element, message);
         } else if is_first_occurrence {
-            omissions.add_harmless_omission(element, format!("the name `{old_name}`, which is `{new_name}` here"));
+            omissions.add_harmless_omission(element, format!("`{old_name}` is renamed to `{new_name}`"));
         }
     }
     new_names

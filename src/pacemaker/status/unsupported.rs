@@ -25,9 +25,10 @@ pub(crate) fn report_unknown_names(element: XmlElement<'_>, omissions: &mut Omis
                 omissions.add_plan_changing_omission(child, "only the first `configuration` is read")
             }
             child_tag if schema.children.contains(&child_tag) => report_unknown_names(child, omissions),
-            child_tag => {
-                omissions.add_plan_changing_omission(child, format!("a `{child_tag}` here has no counterpart"))
-            }
+            child_tag => omissions.add_plan_changing_omission(
+                child,
+                format!("a `{child_tag}` in this position has no equivalent in hafen"),
+            ),
         }
     }
 }

@@ -50,13 +50,13 @@ pub enum XmlErrorKind {
     Syntax(String),
     #[error("larger than {MAX_XML_BYTES} bytes")]
     TooLarge,
-    #[error("a document type is not allowed")]
+    #[error("a DOCTYPE declaration is not allowed")]
     DocumentType,
     #[error("not XML")]
     NotXml,
-    #[error("no element")]
+    #[error("no root element")]
     NoElement,
-    #[error("ends within an element")]
+    #[error("the file ends inside an element")]
     UnclosedElement,
     #[error("too many elements")]
     TooManyElements,

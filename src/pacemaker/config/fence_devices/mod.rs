@@ -92,11 +92,13 @@ pub(crate) fn read_fence_device(
     report_unsupported_params(&params, omissions);
     report_unknown_hosts(&params, nodes, omissions);
     if fenceable_nodes.is_none() && matches!(params.consume("host_check"), Some("dynamic-list" | "status")) {
-        let reason = "no device is asked whom it serves: take it out of `fencing` of the others";
+        let reason = "hafen does not ask a device which nodes it can fence: remove it from `fencing` of the nodes \
+            that it cannot fence";
         params.report_unimported_param("host_check", reason, omissions);
     }
     if fenceable_nodes.is_none() && device.controls_one_machine() && nodes.len() > 1 {
-        let message = "it switches one machine, and nothing says which: leave it in `fencing` of that node";
+        let message =
+            "it controls only one machine, but the CIB does not say which: keep it only in `fencing` of that node";
         omissions.add_plan_changing_omission(primitive.element, message);
     }
     ImportedFenceDevice { device, fenceable_nodes }
@@ -123,7 +125,8 @@ fn set_plug_for_each_node(
         device.params.insert(host_argument.to_owned(), plug);
     } else {
         device.targets = plug_by_node;
-        let reason = format!("each node is named in `plug`, not in `{host_argument}`: make a device for each");
+        let reason =
+            format!("hafen passes the node in `plug`, not in `{host_argument}`: write one device for each node");
         params.report_unimported_param("host_argument", &reason, omissions);
     }
 }
@@ -146,7 +149,7 @@ fn apply_fencing_delay(
     match delay_ms {
         Some(ms) => device.delay = Duration::from_millis(ms),
         None => {
-            let reason = "a device has one `delay`, for all its nodes: make a device for each";
+            let reason = "a device has one `delay` for all its nodes: write one device for each node";
             params.report_unimported_param("delay_base", reason, omissions);
         }
     }
@@ -157,7 +160,7 @@ fn report_unsupported_params(params: &FencerParams<'_, '_>, omissions: &mut Omis
     if params.consume("delay_max").and_then(parse_duration_ms).is_some_and(|ms| ms > 0) {
         params.report_unimported_param(
             "delay_max",
-            "delays are not drawn at random; give one of two nodes a `delay`",
+            "hafen has no random delays: give the device of one of the two nodes a fixed `delay`",
             omissions,
         );
     }
@@ -165,7 +168,7 @@ fn report_unsupported_params(params: &FencerParams<'_, '_>, omissions: &mut Omis
         let Some(name) = name.strip_prefix(FENCER_PARAM_PREFIX) else { continue };
         let value = pair.value.trim();
         if name == "reboot_action" && value == "off" {
-            let reason = "whether a node is switched on again is said for all: `fencing.action` of the Cluster";
+            let reason = "hafen has one fencing action for all devices: set `fencing.action` in the Cluster";
             params.report_unimported_param(name, reason, omissions);
         } else if name.strip_suffix("_action") == Some(value) {
             pair.element.consume();

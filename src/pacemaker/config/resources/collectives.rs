@@ -25,8 +25,10 @@ impl<'a> ResourceReader<'_, 'a> {
             self.id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", &self.rule_input(None));
         for name in ["ordered", "collocated"] {
             if !explicit_meta.consume_bool_or(&[name], true) {
-                self.omissions
-                    .add_plan_changing_omission(element, format!("`{name}=false` of a group has no counterpart"));
+                self.omissions.add_plan_changing_omission(
+                    element,
+                    format!("`{name}=false` on a group has no equivalent in hafen"),
+                );
             }
         }
         let mut params =
@@ -59,9 +61,9 @@ impl<'a> ResourceReader<'_, 'a> {
     fn drop_empty_collective(&mut self, element: XmlElement<'a>) {
         let mut members = element.children().filter(|child| matches!(child.tag(), "primitive" | "group")).peekable();
         if members.peek().is_none() {
-            self.omissions.drop_harmless_element(element, "nothing is in it");
+            self.omissions.drop_harmless_element(element, "it is empty");
         } else if members.all(|member| self.cib_resources.fence_device_ids.contains(member.id())) {
-            self.omissions.drop_harmless_element(element, "it has only fence devices, which every node can use");
+            self.omissions.drop_harmless_element(element, "it contains only fence devices, which every node can use");
             self.cib_resources.fence_device_ids.insert(element.id());
         } else {
             self.omissions.drop_harmless_element(element, "none of its members is imported");
@@ -89,7 +91,7 @@ impl<'a> ResourceReader<'_, 'a> {
         if is_unique_in_cib && clone_max > Some(MAX_CLONE_INSTANCES) {
             self.omissions.add_plan_changing_omission(
                 element,
-                format!("of its copies {MAX_CLONE_INSTANCES} are planned at most"),
+                format!("only {MAX_CLONE_INSTANCES} of its instances are planned, which is the limit"),
             );
         }
         let clone = CloneSpec {
@@ -140,7 +142,7 @@ impl<'a> ResourceReader<'_, 'a> {
     /// Reads a bundle, and adds the resources that it consists of. Returns whether it was imported.
     pub(super) fn read_bundle(&mut self, element: XmlElement<'a>) -> bool {
         let Some(layout) = self.bundles.iter().find(|layout| layout.id.as_str() == element.id()) else {
-            self.leave_out(element, "it has no container that is known");
+            self.leave_out(element, "it has no container of a known type");
             return false;
         };
         if self.scope.is_for_running() {
@@ -166,7 +168,7 @@ impl<'a> ResourceReader<'_, 'a> {
             if !layout.bundle.is_reachable() {
                 self.omissions.drop_plan_changing_element(
                     child,
-                    "nothing reaches the inside of its container: no address, no control port",
+                    "the resource inside its container is unreachable: the bundle has no address and no control port",
                 );
             } else if self.read_primitive(child, Some(layout.id.as_str()), Some(parent)) {
                 attribute_target = self

@@ -31,7 +31,7 @@ impl<'a> ResourceReader<'_, 'a> {
         let class = attr_with_template_fallback(element, template, "class");
         let agent_type = attr_with_template_fallback(element, template, "type");
         let (Some(class), Some(agent_type)) = (class, agent_type) else {
-            self.leave_out(element, "it has no class and type");
+            self.leave_out(element, "it has no class or no type");
             return false;
         };
         let provider =
@@ -94,7 +94,7 @@ impl<'a> ResourceReader<'_, 'a> {
             self.omissions.add_plan_changing_omission(element, message);
         }
         for op in element.children_named("operations").flat_map(|operations| operations.children_named("op")) {
-            let message = "a FencingDevice has no operations: its field `check` says how often hafen checks it";
+            let message = "a FencingDevice has no operations: its `check` field sets how often hafen checks it";
             self.omissions.drop_harmless_element(op, message);
         }
         self.cib_resources.fence_device_ids.insert(element.id());
@@ -106,7 +106,7 @@ impl<'a> ResourceReader<'_, 'a> {
         let element = primitive.element;
         if resource.requires == Requires::Unfencing {
             resource.requires = Requires::Fencing;
-            let message = "hafen does not unfence nodes, so `requires=unfencing` is written as `Fencing`";
+            let message = "hafen does not unfence nodes, so `requires=unfencing` is imported as `Fencing`";
             self.omissions.add_plan_changing_omission(element, message);
         }
         if resource.target_role == TargetRole::Unpromoted && !is_promotable {
@@ -116,8 +116,8 @@ impl<'a> ResourceReader<'_, 'a> {
         if let Some(lacking) = self.scope.unmanaged.get(element.id()) {
             resource.managed = false;
             let message = format!(
-                "it needs {lacking}, which is not fully imported, so it has `managed: false`: \
-                 remove that once you have written a replacement"
+                "it depends on {lacking}, which is not fully imported, so it has `managed: false`: remove that \
+                 line after you have written a replacement"
             );
             self.omissions.add_plan_changing_omission(element, message);
         }
