@@ -1,7 +1,7 @@
-# Containers, a virtual machine and a machine without a hafen of its own, as a Pacemaker cluster has them.
+# Containers, a virtual machine and a remote node that does not run hafen, as found in Pacemaker clusters.
 #
-# Shows: a Bundle, a guest (what it runs inside of, its connection, its Node) and a remote node. All of it is planned
-# (`hafen plan DIR --state FILE`), none of it is run in this version: `hafen validate` says so, HA0526.
+# Shows: a Bundle, a guest node (its virtual machine, its connection, its Node) and a remote node. This version supports
+# them only in plans (`hafen plan DIR --state FILE`) and does not run them: `hafen validate` reports HA0526.
 apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: containers }

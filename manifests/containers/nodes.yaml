@@ -13,7 +13,7 @@ kind: Node
 metadata: { name: n3 }
 spec: { addresses: [10.77.0.13], fencing: [[pdu]] }
 ---
-# A machine that one of the three speaks for. It is proven off by a device, like any other.
+# A remote node, managed through one of the three voters. It is fenced by a device, like any other node.
 apiVersion: hafen/v1alpha1
 kind: Node
 metadata: { name: storage }
@@ -22,7 +22,7 @@ spec:
   connection: storage-link
   fencing: [[pdu]]
 ---
-# A guest is proven off by the stop of what it runs inside of.
+# A guest node is fenced by stopping its virtual machine.
 apiVersion: hafen/v1alpha1
 kind: Node
 metadata: { name: legacy }

@@ -1,4 +1,4 @@
-# A database on a replicated disk: two nodes that hold the data, and a witness that decides when they lose each other.
+# A database on a replicated disk: two nodes hold the data, and a witness breaks the tie if they lose contact.
 #
 # Shows: a promotable Clone, an Order and a Colocation with its promoted role, a preferred Location by label, a witness,
 # and a fencing level in which both power supplies of a node must be off.

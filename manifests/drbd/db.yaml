@@ -1,4 +1,4 @@
-# What needs the promoted disk: its file system, the address and the database, in this order, on that node.
+# The file system, the address and the database start in this order, on the node where the disk is promoted.
 apiVersion: hafen/v1alpha1
 kind: Group
 metadata: { name: db }
@@ -61,7 +61,7 @@ spec:
   resource: db
   with: { resource: drbd-db, role: Promoted }
 ---
-# Prefers, does not insist: when rack a is dark, rack b serves.
+# Only a preference: if rack a is down, the database runs in rack b.
 apiVersion: hafen/v1alpha1
 kind: Location
 metadata: { name: db-on-rack-a }

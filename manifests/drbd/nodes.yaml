@@ -1,4 +1,4 @@
-# Both supplies of a node stand in one level: it is off only when both are.
+# Both power supplies of a node are in one fencing level: the node is off only when both are off.
 apiVersion: hafen/v1alpha1
 kind: Node
 metadata: { name: n1, labels: { rack: a } }
@@ -13,7 +13,7 @@ spec:
   addresses: [10.77.0.12, 10.78.0.12]
   fencing: [[pdu-a, pdu-b]]
 ---
-# Votes, runs nothing, and so needs no fencing.
+# The witness votes but runs no services, so it needs no fencing.
 apiVersion: hafen/v1alpha1
 kind: Node
 metadata: { name: w1 }

@@ -25,9 +25,9 @@ spec:
   promotable: { max: 1 }
   notify: true
   interleave: true
-# /etc/drbd.d/db.res, the same on all three machines, for DRBD 9. Its quorum takes the place of a `fence-peer` handler: a
+# /etc/drbd.d/db.res, the same on all three machines, for DRBD 9. DRBD's quorum replaces a `fence-peer` handler: a
 # copy that may have missed writes cannot be promoted. The hostnames are the names of the nodes. On w1, which runs no
-# resources, `drbdadm up db` belongs to the boot.
+# resources, run `drbdadm up db` at boot.
 #
 #   resource db {
 #     options { auto-promote no; quorum majority; on-no-quorum io-error; }

@@ -1,4 +1,4 @@
-# HAProxy in front of a web server on every node. It checks their health itself, so no failover changes its file.
+# HAProxy in front of a web server on every node. HAProxy checks their health, so a failover does not change its config.
 #
 # Once on each node: apt install haproxy nginx && systemctl disable --now haproxy nginx
 apiVersion: hafen/v1alpha1

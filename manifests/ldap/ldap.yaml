@@ -1,4 +1,4 @@
-# Two LDAP servers. The promoted one takes writes and has the address; the other one follows it.
+# Two LDAP servers. The primary accepts writes and has the address; the other server replicates from it.
 #
 # Once on n1 and n2:
 #   apt install slapd ldap-utils && systemctl disable --now slapd
@@ -31,13 +31,13 @@ kind: Location
 metadata: { name: ldap-nodes }
 spec: { resource: ldap-pair, nodes: [n1, n2], strength: Required }
 ---
-# The node that has the data at the beginning.
+# The node that has the initial data is promoted first.
 apiVersion: hafen/v1alpha1
 kind: Location
 metadata: { name: ldap-begins-here }
 spec: { resource: ldap-pair, nodes: [n1], role: Promoted, strength: Preferred, weight: 10 }
 ---
-# Every node is a client, and knows only the address.
+# Every node is a client, and uses only the floating address.
 apiVersion: hafen/v1alpha1
 kind: Files
 metadata: { name: ldap-clients }

@@ -1,4 +1,4 @@
-# Two hosts and a witness. docs/machines.md says what the hosts need.
+# Two nodes that run virtual machines, and a witness. docs/machines.md lists what the nodes need.
 apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: office }

@@ -1,4 +1,4 @@
-# On two volumes that DRBD keeps equal.
+# This guest's disk is on two volumes that DRBD replicates.
 apiVersion: hafen/v1alpha1
 kind: VirtualMachine
 metadata: { name: shop }
@@ -7,7 +7,7 @@ spec:
   disks: { root: { image: debian-12, size: 20GiB, volume: vg0, nodes: [n1, n2] } }
   networks: [{ bridge: br0 }]
 ---
-# In a folder that the hosts share.
+# This guest's disk is in a directory that the nodes share.
 apiVersion: hafen/v1alpha1
 kind: VirtualMachine
 metadata: { name: wiki }
@@ -17,7 +17,7 @@ spec:
   networks: [{ bridge: br0 }]
   cloudInit: wiki-init.yaml.j2
 ---
-# Constraints name guests like any resource.
+# Constraints refer to guests like any other resource.
 apiVersion: hafen/v1alpha1
 kind: Order
 metadata: { name: shop-first }

@@ -1,7 +1,7 @@
-# A database on shared storage, with two ways to switch each node off.
+# A database on shared storage, with two ways to power off each node.
 #
-# Shows: fencing levels in order (the second is used only when the first fails), secrets in files, time-outs as the
-# database's agent suggests them, and defaults for all resources in the Cluster.
+# Shows: fencing levels in order (the second is used only when the first fails), secrets in files, the timeouts that the
+# database's agent recommends, and defaults for all resources in the Cluster.
 apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: mariadb }
@@ -21,7 +21,7 @@ spec:
   secrets: { password: { file: /etc/hafen/secrets/pdu-a } }
   targets: { n1: "1", n2: "2", n3: "3" }
 ---
-# The second level, for when the first does not answer: the strip that feeds the first one, with an outlet per node.
+# The second level, used if the first does not respond: the strip that feeds the first one, with an outlet per node.
 apiVersion: hafen/v1alpha1
 kind: FencingDevice
 metadata: { name: pdu-b }

@@ -1,5 +1,5 @@
 # The database and its address. /srv/shared is mounted on every node (NFS, for instance), so nothing mounts it here;
-# that only one node at a time has the database open is what fencing is for.
+# fencing ensures that only one node at a time has the database open.
 apiVersion: hafen/v1alpha1
 kind: Group
 metadata: { name: db }

@@ -1,4 +1,4 @@
-# What this cluster must bear, tried without it: hafen simulate manifests/mariadb --suite manifests/mariadb
+# Failures that this cluster must survive. Simulate them: hafen simulate manifests/mariadb --suite manifests/mariadb
 apiVersion: hafen/v1alpha1
 kind: Scenario
 metadata: { name: a-node-dies }
@@ -11,7 +11,7 @@ spec:
     homeless: []
     quorum: true
 ---
-# The second level of fencing is for this.
+# The second fencing level handles this case.
 apiVersion: hafen/v1alpha1
 kind: Scenario
 metadata: { name: a-power-strip-and-a-node-die }
@@ -23,7 +23,7 @@ spec:
     placed: { db: [n2] }
     homeless: []
 ---
-# Nobody may guess that a node is off: what it ran waits for `hafen fence confirm`, and for its next boot.
+# hafen never assumes that a node is off: its services wait for `hafen fence confirm`, or until the node reboots.
 apiVersion: hafen/v1alpha1
 kind: Scenario
 metadata: { name: without-any-fencing-it-waits }
@@ -35,7 +35,7 @@ spec:
     homeless: [db]
     fenced: []
 ---
-# A stop that fails is fenced, and the database starts elsewhere.
+# After a failed stop the node is fenced, and the database starts elsewhere.
 apiVersion: hafen/v1alpha1
 kind: Scenario
 metadata: { name: a-database-that-hangs }
@@ -48,7 +48,7 @@ spec:
     placed: { db: [n2] }
     fenced: [n1]
 ---
-# Two of three are no majority; when one of them is back the database runs again.
+# With two of three nodes down there is no quorum; when one of them returns, the database runs again.
 apiVersion: hafen/v1alpha1
 kind: Scenario
 metadata: { name: the-majority-is-lost-and-comes-back }

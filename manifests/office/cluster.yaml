@@ -1,7 +1,7 @@
 # A small office: constraints over many resources at once.
 #
-# Shows: sets in Order and Colocation, a Location by a rule with an attribute and a calendar, a node label as the place where
-# things belong together, and a resource whose wishes move nothing.
+# Shows: sets in Order and Colocation, a Location rule with an attribute and a calendar, colocation by a node label,
+# and a resource that never causes another running resource to move.
 apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: office }

@@ -1,4 +1,4 @@
-# The directory first; then files and mail, in whichever order; reports last.
+# The directory starts first; then files and mail, in any order; reports last.
 apiVersion: hafen/v1alpha1
 kind: Order
 metadata: { name: boot }
@@ -9,7 +9,7 @@ spec:
       sequential: false
     - members: [reports]
 ---
-# Reports go where the mail is; files and mail in the room of the directory.
+# Reports run on the same node as mail; files and mail run in the same room as the directory.
 apiVersion: hafen/v1alpha1
 kind: Colocation
 metadata: { name: reports-with-mail }
@@ -28,7 +28,7 @@ spec:
   strength: Preferred
   nodeLabel: room
 ---
-# Not where the network is known to be gone.
+# Excludes nodes that are known to have lost the network.
 apiVersion: hafen/v1alpha1
 kind: Location
 metadata: { name: mail-needs-the-network }

@@ -1,4 +1,4 @@
-# Two rooms. The labels say which; `pingd` is set on the nodes by the agent ocf:pacemaker:ping.
+# Two rooms. A label gives each node's room; `pingd` is set on the nodes by the agent ocf:pacemaker:ping.
 apiVersion: hafen/v1alpha1
 kind: Node
 metadata: { name: n1, labels: { room: cellar } }

@@ -13,7 +13,7 @@ kind: Resource
 metadata: { name: mail }
 spec: { agent: "systemd:postfix" }
 ---
-# Rather down than moving the mail it only looks at.
+# Reports only read the mail, so they stay down rather than cause mail to move.
 apiVersion: hafen/v1alpha1
 kind: Resource
 metadata: { name: reports }
@@ -26,7 +26,7 @@ spec:
   agent: ocf:pacemaker:ping
   params: { host_list: 10.77.0.1, name: pingd }
 ---
-# On every node: it measures what the rule below asks for.
+# Runs on every node and sets the `pingd` attribute that a Location rule uses.
 apiVersion: hafen/v1alpha1
 kind: Clone
 metadata: { name: reachable-everywhere }

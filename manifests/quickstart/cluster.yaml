@@ -1,4 +1,4 @@
-# Three nodes and a web server behind a virtual address: the smallest cluster worth having.
+# Three nodes and a web server behind a virtual address: the smallest useful cluster.
 #
 # Shows: a Cluster with all defaults, three voters with two networks each, one fencing device for all of them, and a
 # Group, whose members start in order, stop in reverse and stay on one node.
@@ -7,7 +7,7 @@ kind: Cluster
 metadata: { name: quickstart }
 spec: {}
 ---
-# Switches any of the nodes off; it calls them by their names.
+# Can power off any of the nodes; it identifies them by their node names.
 apiVersion: hafen/v1alpha1
 kind: FencingDevice
 metadata: { name: pdu }

@@ -1,4 +1,4 @@
-# Three voters: any one of them can be lost. The first address of each is link 0; the second keeps the nodes in touch
+# Three voters: any one of them can be lost. The first address of each is link 0; the second keeps the nodes connected
 # when a switch fails.
 apiVersion: hafen/v1alpha1
 kind: Node

@@ -1,4 +1,4 @@
-# A value in brackets or braces needs its quotes; elsewhere they may be left out.
+# A value inside brackets or braces needs quotes; elsewhere they are optional.
 apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: "${cluster}" }

@@ -1,9 +1,9 @@
-# Two clusters from one tree. What they share is here; `prod` and `test` beside this folder say what is different.
+# Two clusters from one repository. This directory has what they share; `prod` and `test` have the differences.
 #
 # Try: hafen validate manifests/clusters/prod; hafen render manifests/clusters/prod --show-origin;
 # hafen diff manifests/clusters/prod --from HEAD~1
 #
-# An Overlay in a base declares what the documents around it refer to. Without a default every cluster has to say.
+# The Overlay of a base declares the variables that its documents use. Each cluster must set those without a default.
 apiVersion: hafen/v1alpha1
 kind: Overlay
 metadata: { name: base }

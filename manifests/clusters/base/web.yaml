@@ -11,7 +11,7 @@ spec:
   agent: ocf:heartbeat:IPaddr2
   params:
     ip: ${network}.100
-    # A number where a text is wanted is that text.
+    # A numeric variable is converted to a string where a string is needed.
     cidr_netmask: ${netmask}
   operations:
     monitor: { interval: 10s, timeout: 20s }

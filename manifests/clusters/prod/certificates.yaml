@@ -1,4 +1,4 @@
-# Documents of one cluster alone stand beside its Overlay.
+# Documents that only one cluster uses are next to its Overlay.
 apiVersion: hafen/v1alpha1
 kind: Resource
 metadata: { name: certificates }

@@ -1,4 +1,4 @@
-# The cluster that customers see.
+# The production cluster.
 apiVersion: hafen/v1alpha1
 kind: Overlay
 metadata: { name: prod }

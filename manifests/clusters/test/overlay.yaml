@@ -1,4 +1,4 @@
-# A small copy to try things on: what breaks may stay broken until somebody looks.
+# A small test cluster. A failed service may stay down until somebody fixes it.
 apiVersion: hafen/v1alpha1
 kind: Overlay
 metadata: { name: test }
