@@ -25,10 +25,10 @@ pub enum ClientError {
     /// The request was sent, but its result is unknown.
     #[error("the daemon did not answer within {} s", after.as_secs())]
     TimedOut { after: Duration },
-    #[error("the connection to the daemon broke")]
+    #[error("the connection to the daemon was lost")]
     Broken(#[source] reqwest::Error),
     /// The response cannot be parsed, probably because the daemon is another version of hafen.
-    #[error("the daemon's answer cannot be read: {0}")]
+    #[error("cannot parse the daemon's response: {0}")]
     BadAnswer(String),
     #[error(transparent)]
     Refused(#[from] ApiError),

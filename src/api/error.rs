@@ -23,7 +23,7 @@ pub enum ErrorCode {
     /// The request may or may not have had an effect.
     Unknown,
     TimedOut,
-    /// A required resource would have no node.
+    /// A required resource would have no eligible node.
     NotPlaced,
     /// A bug in hafen.
     Internal,
@@ -66,7 +66,7 @@ impl ApiError {
 
     /// The error for a request that needs manifests, while none have been pushed yet.
     pub fn no_manifests() -> Self {
-        Self::new(ErrorCode::NoSuchObject, "no manifests were pushed yet")
+        Self::new(ErrorCode::NoSuchObject, "no manifests have been pushed yet")
     }
 
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
@@ -87,7 +87,7 @@ impl ApiError {
     ) -> Self {
         match suggest::closest_match(name, known_names) {
             Some(closest) => self.hint(format!("did you mean `{closest}`?")),
-            None => self.hint(format!("`{list_command}` lists them")),
+            None => self.hint(format!("`{list_command}` lists the valid names")),
         }
     }
 }
@@ -97,9 +97,9 @@ impl From<hafen_state::port::ProposeError> for ApiError {
         use hafen_state::port::ProposeError;
         match &error {
             ProposeError::NoLeader => Self::new(ErrorCode::NoQuorum, "no quorum: no leader could be reached")
-                .hint("`hafen status` on the other nodes shows which of them are up"),
+                .hint("run `hafen status` on the other nodes to see which nodes are up"),
             ProposeError::Unknown(_) => Self::new(ErrorCode::Unknown, error.to_string())
-                .hint("it may still happen: look with `hafen status` before trying again"),
+                .hint("the request may still take effect; check `hafen status` before you try again"),
             ProposeError::TooLarge { .. } => Self::new(ErrorCode::Usage, error.to_string()),
         }
     }

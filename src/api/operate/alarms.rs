@@ -16,8 +16,8 @@ pub(super) fn acknowledge(
     operator: &str,
 ) -> Result<PreparedOperation, ApiError> {
     if state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
-        return Err(ApiError::refused("not every node can acknowledge alarms yet")
-            .hint("update hafen on the other nodes; `hafen status` is degraded by an alarm for no more than a day"));
+        return Err(ApiError::refused("cannot acknowledge alarms: some nodes run an older version of hafen")
+            .hint("upgrade hafen on all nodes; an alarm stops degrading `hafen status` after one day"));
     }
     let mut alarms: Vec<&Alarm> = state.alarms.iter().filter(|alarm| state.alarm_end_reason(alarm).is_none()).collect();
     if let Some(subject) = subject_name {

@@ -28,13 +28,16 @@ pub(super) fn prepare(
 ) -> Result<PreparedOperation, ApiError> {
     let name = resolve_node(state, node)?;
     let Some(member) = state.nodes.get(&name) else {
-        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{node} never joined: it holds nothing")));
+        return Err(ApiError::new(
+            ErrorCode::NoSuchObject,
+            format!("{node} never joined the cluster, so it runs no services"),
+        ));
     };
     let boot = member.incarnation.boot.clone();
     ensure_boot_is_current(&name, &boot, requested_boot)
-        .map_err(|error| error.hint("look again, then say it of this boot"))?;
+        .map_err(|error| error.hint("check again that the node is off, then repeat the confirmation"))?;
     let command = Command::ConfirmOff { node: name, boot, by: operator.to_owned(), reason: reason.to_owned() };
-    let summary = format!("{node} is taken to be off, as {operator} states");
+    let summary = format!("{operator} confirmed that {node} is off");
     Ok(PreparedOperation::new(vec![command], WaitFor::Nothing, summary))
 }
 
@@ -46,7 +49,7 @@ pub(super) fn ensure_boot_is_current(
 ) -> Result<(), ApiError> {
     match requested_boot {
         Some(requested_boot) if requested_boot != current_boot.as_str() => Err(ApiError::refused(format!(
-            "{node} has booted since you looked: its boot is {current_boot}, not {requested_boot}"
+            "{node} has rebooted in the meantime: its boot id is {current_boot}, not {requested_boot}"
         ))),
         Some(_) | None => Ok(()),
     }
@@ -62,7 +65,7 @@ pub fn ensure_node_is_silent(
     required_silence: Duration,
 ) -> Result<(), ApiError> {
     if *node == contacts.local_node {
-        return Err(ApiError::new(ErrorCode::Unsafe, format!("{node} itself was asked, and answers: it is not off")));
+        return Err(ApiError::new(ErrorCode::Unsafe, format!("{node} is not off: it is answering this request")));
     }
     // After `hafen recover` this node no longer expects heartbeats from the nodes that the recovery excluded. There is
     // nothing to check for them, so trust the operator.
@@ -71,14 +74,14 @@ pub fn ensure_node_is_silent(
         && heartbeat_age < required_silence
     {
         let message =
-            format!("{node} is heard: {heard_by} heard it {} ago, so it is not off", duration::format(heartbeat_age));
+            format!("{node} is not off: {heard_by} received its heartbeat {} ago", duration::format(heartbeat_age));
         return Err(ApiError::new(ErrorCode::Unsafe, message)
-            .hint(format!("switch it off first; `hafen fence {node}` does that where it has devices")));
+            .hint(format!("power it off first, for example with `hafen fence {node}` if it has fencing devices")));
     }
 
     if silence_duration < required_silence {
         return Err(retry_later_error(format!(
-            "{} has just begun to listen, and cannot say yet whether {node} is silent",
+            "hafen on {} has just started and cannot tell yet whether {node} sends heartbeats",
             contacts.local_node
         )));
     }
@@ -90,7 +93,7 @@ pub fn ensure_node_is_silent(
             .is_none_or(|leader_report| contacts.as_of.saturating_sub(leader_report.reported_at) >= required_silence)
         {
             return Err(retry_later_error(format!(
-                "{} does not know whether {leader}, which leads, hears {node}",
+                "{} cannot tell whether the leader {leader} still receives heartbeats from {node}",
                 contacts.local_node
             )));
         }

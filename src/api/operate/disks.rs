@@ -29,11 +29,11 @@ pub(super) fn prepare_disk_decision(
         OperatorDiskDecision::Destroy => format!("destroying {size} {place}"),
         OperatorDiskDecision::Adopt => {
             let verb = if request.dry_run { "would use" } else { "uses" };
-            format!("{guest} {verb} what lies {place} as {disk}")
+            format!("{guest} {verb} the existing data {place} as disk {disk}")
         }
         OperatorDiskDecision::Accept(node) => {
-            let verb = if request.dry_run { "would count" } else { "counts" };
-            format!("the copy on {node} {verb}; {}", describe_data_loss(disk_record, node, state.now_ms))
+            let verb = if request.dry_run { "would become" } else { "is now" };
+            format!("the copy on {node} {verb} the valid copy; {}", describe_data_loss(disk_record, node, state.now_ms))
         }
     };
     let commands = vec![Command::Disk(DiskCommand::Decision { disk: disk.into(), by: operator.to_owned(), decision })];
@@ -45,8 +45,8 @@ pub(super) fn prepare_disk_decision(
 /// Describes for the operator which writes the disk replica on `node` has missed.
 fn describe_data_loss(disk_record: &DiskRecord, node: &NodeId, now_ms: u64) -> String {
     let Some(replica_lag) = disk_record.outdated_replicas.get(node) else {
-        return "it lacks what only the other copy has".to_owned();
+        return "writes that exist only on the other copy are lost".to_owned();
     };
     let time_behind = Duration::from_secs(now_ms.saturating_sub(replica_lag.since_ms) / 1_000);
-    format!("it fell behind {} ago, and lacks all writes since", duration::format(time_behind))
+    format!("it went out of sync {} ago, and all writes since then are lost", duration::format(time_behind))
 }

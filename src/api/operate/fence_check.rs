@@ -31,13 +31,15 @@ pub fn collect_device_check_results(
 ) -> Result<FenceCheckProgress, ApiError> {
     let selected_node = request.node.as_deref().map(|name| resolve_node(state, name)).transpose()?;
     if selected_node.as_ref() == Some(this_node) {
-        let error =
-            ApiError::new(ErrorCode::Refused, format!("the fencing devices of {this_node} are for the other nodes"));
-        return Err(error.hint(format!("on another node: `hafen fence check {this_node}`")));
+        let error = ApiError::new(ErrorCode::Refused, format!("{this_node} cannot check its own fencing devices"));
+        return Err(error.hint(format!("run `hafen fence check {this_node}` on another node")));
     }
 
     let Some(spec) = state.spec() else {
-        return Err(no_devices_error("there are no fencing devices yet", "push manifests that have some"));
+        return Err(no_devices_error(
+            "there are no fencing devices yet",
+            "push manifests with FencingDevice documents",
+        ));
     };
     if !spec.cluster.fencing.enabled {
         return Err(no_devices_error("fencing is disabled", "set `fencing.enabled: true` in the Cluster document"));
@@ -61,16 +63,14 @@ pub fn collect_device_check_results(
                         None,
                         Some(FenceDeviceCheckVerdict::Unusable(reason) | FenceDeviceCheckVerdict::Distrusted(reason)),
                     ) => (DeviceAnswerState::Unusable, Some(reason.clone())),
-                    (None, None) if device.check_interval.is_zero() => {
-                        (DeviceAnswerState::Unknown, Some("its checks are switched off (`check: 0s`)".to_owned()))
-                    }
+                    (None, None) if device.check_interval.is_zero() => (
+                        DeviceAnswerState::Unknown,
+                        Some("checks are disabled for this device (`check: 0s`)".to_owned()),
+                    ),
                     (None, None) => {
                         progress.is_pending = true;
-                        let reason = if is_device_in_use(state, name) {
-                            "a fencing attempt uses it"
-                        } else {
-                            "it has not answered yet"
-                        };
+                        let reason =
+                            if is_device_in_use(state, name) { "in use by a fencing attempt" } else { "no answer yet" };
                         (DeviceAnswerState::Unknown, Some(reason.to_owned()))
                     }
                 };
@@ -85,10 +85,10 @@ pub fn collect_device_check_results(
     }
     if progress.devices.is_empty() {
         let message = match selected_node {
-            Some(node) => format!("{node} has no fencing device that another node could ask"),
-            None => format!("no other node has a fencing device that {this_node} could ask"),
+            Some(node) => format!("{node} has no fencing device that another node can check"),
+            None => format!("no other node has a fencing device that {this_node} can check"),
         };
-        return Err(no_devices_error(&message, "add `fencing:` to its Node document"));
+        return Err(no_devices_error(&message, "add `fencing:` to the Node document"));
     }
     Ok(progress)
 }

@@ -132,13 +132,13 @@ fn cleanup(
         None => None,
     };
     let mut summary = match (&resource, &node) {
-        (Some(resource), Some(node)) => format!("failures of {resource} on {node} are forgotten"),
-        (Some(resource), None) => format!("failures of {resource} are forgotten"),
-        (None, Some(node)) => format!("failures on {node} are forgotten"),
-        (None, None) => "all failures are forgotten".to_owned(),
+        (Some(resource), Some(node)) => format!("cleared the failures of {resource} on {node}"),
+        (Some(resource), None) => format!("cleared the failures of {resource}"),
+        (None, Some(node)) => format!("cleared the failures on {node}"),
+        (None, None) => "cleared all failures".to_owned(),
     };
     if is_file_set {
-        summary += ", and its files are brought up to date";
+        summary += "; its config files will be brought up to date";
     }
     let members: Vec<Option<ResourceId>> = match &resource {
         Some(name) => member_resources(state, name).into_iter().map(Some).collect(),

@@ -32,8 +32,9 @@ pub fn resolve_resource(state: &State, name: &str) -> Result<ResourceId, ApiErro
         && let Some(file_set) = spec.files.sets.get(&FileSetId::Files(name.into()))
         && let Some((path, _)) = file_set.files().next()
     {
-        let message = format!("`{name}` is a Files document, and no resource");
-        return Err(ApiError::new(ErrorCode::NoSuchObject, message).hint(format!("`hafen why {path}`")));
+        let message = format!("`{name}` is a Files document, not a resource");
+        return Err(ApiError::new(ErrorCode::NoSuchObject, message)
+            .hint(format!("`hafen why {path}` shows the state of that file")));
     }
     Err(not_found_error("resource", name, names))
 }
@@ -48,7 +49,7 @@ pub(super) fn resolve_override_scope(
         (None, None) => Ok(OverrideScope::Cluster),
         (Some(node), None) => resolve_node(state, node).map(OverrideScope::Node),
         (None, Some(resource)) => resolve_resource(state, resource).map(OverrideScope::Resource),
-        (Some(_), Some(_)) => Err(ApiError::new(ErrorCode::Usage, "name a node or a resource, not both")),
+        (Some(_), Some(_)) => Err(ApiError::new(ErrorCode::Usage, "specify either a node or a resource, not both")),
     }
 }
 

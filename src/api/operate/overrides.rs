@@ -39,7 +39,7 @@ impl OverrideRequest<'_> {
         let node = resolve_node(self.state, to)?;
         if !self.state.is_online(&node) && !self.request.force {
             return Err(ApiError::new(ErrorCode::Unsafe, format!("{to} is not online"))
-                .hint("`hafen status` shows which nodes are"));
+                .hint("`hafen status` shows which nodes are online"));
         }
         let instances = assigned_instances(self.state, &name);
         let moves_promoted_role = member_resources(self.state, &name)
@@ -104,18 +104,24 @@ impl OverrideRequest<'_> {
             return Ok(PreparedOperation::new(commands, wait_for, format!("starting {resource}")));
         }
         if let Some((stopped_resource, stopped_by)) = enclosing_stop_override {
-            return Err(ApiError::refused(format!("{stopped_by} stopped {stopped_resource}, and {resource} with it"))
-                .hint(format!("`hafen start {stopped_resource}`")));
+            return Err(ApiError::refused(format!(
+                "{resource} is stopped because {stopped_by} stopped {stopped_resource}"
+            ))
+            .hint(format!("run `hafen start {stopped_resource}`")));
         }
         if let Some(spec) = self.state.spec()
             && let Some((member, location)) = find_stopped_by_manifest(spec, &members)
         {
             return Err(ApiError::refused(format!("{member} is stopped by its manifest{location}"))
-                .hint("change `targetRole: Stopped` there, commit and push"));
+                .hint("remove `targetRole: Stopped` from the manifest, then commit and push"));
         }
         // No override stops the service, but the service may be down anyway, for example after a failure. `hafen start`
         // still waits for it, and then reports why it does not start.
-        Ok(PreparedOperation::new(commands, wait_for, format!("nothing to do: nobody stopped {resource}")))
+        Ok(PreparedOperation::new(
+            commands,
+            wait_for,
+            format!("nothing to do: {resource} was not stopped with `hafen stop`"),
+        ))
     }
 
     pub fn begin_maintenance(&self, scope: OverrideScope) -> PreparedOperation {
@@ -134,7 +140,7 @@ impl OverrideRequest<'_> {
     }
 
     pub fn suspend(&self) -> PreparedOperation {
-        let summary = "changes are suspended: pushes are refused, what runs is looked after as ever".to_owned();
+        let summary = "deployments are suspended: pushes are refused; monitoring and failover continue".to_owned();
         PreparedOperation::new(
             self.commands_to_set_override(OverrideScope::Cluster, OverrideKind::Suspend),
             WaitFor::Nothing,
@@ -143,7 +149,7 @@ impl OverrideRequest<'_> {
     }
 
     pub fn resume(&self) -> Result<PreparedOperation, ApiError> {
-        self.prepare_clearing_overrides("changes are not suspended".to_owned(), |_, kind| {
+        self.prepare_clearing_overrides("deployments are not suspended".to_owned(), |_, kind| {
             *kind == OverrideKind::Suspend
         })
     }
@@ -175,10 +181,26 @@ impl OverrideRequest<'_> {
         let Some((_, first_override)) = matching_overrides.first() else {
             return Err(ApiError::new(ErrorCode::NoSuchObject, not_found_message));
         };
-        let summary = format!("{} of {} has ended", override_label(&first_override.kind), first_override.scope);
+        let summary = describe_ended_override(&first_override.kind, &first_override.scope);
         let commands =
             matching_overrides.iter().map(|(id, _)| Command::ClearOverride { id: **id, by: self.operator.to_owned() });
         Ok(PreparedOperation::new(commands.collect(), WaitFor::Nothing, summary))
+    }
+}
+
+fn describe_ended_override(kind: &OverrideKind, scope: &OverrideScope) -> String {
+    match kind {
+        OverrideKind::Suspend => "deployments are resumed".to_owned(),
+        OverrideKind::Move { .. } | OverrideKind::Ban { .. } => {
+            format!("cleared the {} for {scope}", override_label(kind))
+        }
+        OverrideKind::Drain
+        | OverrideKind::Maintenance
+        | OverrideKind::Stop
+        | OverrideKind::Disarm
+        | OverrideKind::Shutdown
+        | OverrideKind::Fence
+        | OverrideKind::TestFence { .. } => format!("{} of {scope} has ended", override_label(kind)),
     }
 }
 
@@ -190,8 +212,8 @@ fn refuse_draining_last_node(state: &State, node: &NodeId) -> Result<(), ApiErro
     if has_other_node || !has_claims {
         return Ok(());
     }
-    Err(ApiError::new(ErrorCode::Unsafe, format!("no other online node could run what runs on {node}"))
-        .hint("bring another node up or undrain it first, or add `--force` to stop the services"))
+    Err(ApiError::new(ErrorCode::Unsafe, format!("no other online node can take over the services of {node}"))
+        .hint("start or undrain another node first, or add `--force` to stop the services"))
 }
 
 /// Whether a node is online, may run resources, and is not drained.

@@ -27,10 +27,9 @@ impl<'a> ReplicasOnNode<'a> {
         let members = spec.primitives_of(&name).into_iter().filter(|member| spec.files.has_promote_if(member));
         let members: Vec<ResourceId> = members.cloned().collect();
         if members.is_empty() {
-            let message =
-                format!("{name} has no `promoteIf`, so hafen does not know which of its replicas has the data");
+            let message = format!("{name} has no `promoteIf`, so hafen does not know which replicas are in sync");
             return Err(ApiError::new(ErrorCode::Refused, message)
-                .hint("a Location with `role: Promoted` says where it is promoted"));
+                .hint("to choose the primary, use a Location with `role: Promoted`"));
         }
         Ok(Self { state, spec, name, members, node })
     }
@@ -53,12 +52,14 @@ impl<'a> ReplicasOnNode<'a> {
             members.iter().map(|member| describe_write_loss(state, member, &node)).collect();
         let loss_description = write_losses.join("; ");
         if let Some((key, _)) = members.iter().find_map(|member| state.healthy_primary(member)) {
-            let message = format!("{name} is promoted on {}, and {node} has not caught up with it", key.node);
-            return Err(ApiError::new(ErrorCode::Unsafe, message)
-                .hint(format!("`hafen move {name} --to {node}` changes the roles without a loss once it has")));
+            let message =
+                format!("{name} has a primary on {}, and the replica on {node} is not in sync with it", key.node);
+            return Err(ApiError::new(ErrorCode::Unsafe, message).hint(format!(
+                "when the replica is in sync, `hafen move {name} --to {node}` switches over without data loss"
+            )));
         }
         if !accept_loss {
-            let message = format!("{name} is not promoted on {node}: {loss_description}");
+            let message = format!("refusing to promote {name} on {node}: {loss_description}");
             return Err(ApiError::new(ErrorCode::Unsafe, message)
                 .hint("bring back the node that has the newest data; `hafen status` names it if it is known")
                 .hint(format!("or accept the loss: `hafen promote {name} --on {node} --accept-loss`")));
@@ -76,8 +77,8 @@ impl<'a> ReplicasOnNode<'a> {
         let next_state = state_after_commands(state, &commands)?;
         let instances = predict_promotions(spec, &next_state, &members, &node);
         if instances.is_empty() {
-            let message = format!("{name} cannot be promoted on {node} now, so nothing is given up");
-            return Err(ApiError::new(ErrorCode::Unsafe, message).hint(format!("`hafen why {name}`")));
+            let message = format!("{name} cannot be promoted on {node} now; nothing was changed");
+            return Err(ApiError::new(ErrorCode::Unsafe, message).hint(format!("`hafen why {name}` shows the cause")));
         }
 
         let verb = if request.dry_run { "would promote" } else { "promoting" };
@@ -85,7 +86,8 @@ impl<'a> ReplicasOnNode<'a> {
         for primary in members.iter().filter_map(|member| next_state.primaries.get(member)) {
             for other_node in &primary.diverged {
                 summary += &format!(
-                    "; {other_node} keeps its data and stays stopped until `hafen rejoin {name} --on {other_node}`"
+                    "; {other_node} keeps its data and stays stopped until you run \
+                     `hafen rejoin {name} --on {other_node}`"
                 );
             }
         }
@@ -97,11 +99,11 @@ impl<'a> ReplicasOnNode<'a> {
         let Self { state, spec, name, mut members, node } = self;
         members.retain(|member| state.has_replica_diverged(spec, member, &node));
         let summary = if members.is_empty() {
-            format!("nothing to do: {name} on {node} does not wait for `hafen rejoin`")
+            format!("nothing to do: {name} on {node} does not need `hafen rejoin`")
         } else if request.dry_run {
-            format!("{name} on {node} would rejoin, and lose the writes that only it has")
+            format!("{name} on {node} would rejoin and discard the writes that the primary lacks")
         } else {
-            format!("{name} on {node} rejoins, and loses the writes that only it has")
+            format!("{name} on {node} rejoins and discards the writes that the primary lacks")
         };
         let commands = members.into_iter().map(|resource| Command::AllowRejoin {
             resource,

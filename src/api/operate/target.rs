@@ -13,7 +13,7 @@ const MIN_REVISION_DIGITS: usize = 4;
 /// Prepares the command that confirms the target commit, which ends its trial.
 pub(super) fn confirm(state: &State, revision: Option<&str>, operator: &str) -> Result<PreparedOperation, ApiError> {
     let revision = target_revision(state, revision)?;
-    let summary = format!("{} is confirmed", revision.short());
+    let summary = format!("revision {} is confirmed", revision.short());
     let command = Command::Confirm { leader: None, revision, by: operator.to_owned() };
     Ok(PreparedOperation::new(vec![command], WaitFor::Nothing, summary))
 }
@@ -22,21 +22,17 @@ pub(super) fn confirm(state: &State, revision: Option<&str>, operator: &str) -> 
 pub(super) fn rollback(state: &State, request: &OperateRequest, operator: &str) -> Result<PreparedOperation, ApiError> {
     let current_revision = target_revision(state, None)?;
     let Some(last_good_target) = &state.last_good else {
-        return Err(ApiError::new(ErrorCode::NoSuchObject, "there is no earlier target that was good")
-            .hint("`git push --force -o allow-rewind` goes back to any commit"));
+        return Err(ApiError::new(ErrorCode::NoSuchObject, "there is no earlier good revision to roll back to")
+            .hint("`git push --force -o allow-rewind` can deploy any earlier commit"));
     };
     let waived_checks = if request.force { WaivedChecks::ALL } else { WaivedChecks::default() };
     ensure_rollback_allowed(state, waived_checks)?;
     let summary = if request.dry_run {
-        format!(
-            "the cluster follows {}, and would return to {}",
-            current_revision.short(),
-            last_good_target.revision.short()
-        )
+        format!("would roll back from {} to {}", current_revision.short(), last_good_target.revision.short())
     } else {
-        format!("the cluster returns from {} to {}", current_revision.short(), last_good_target.revision.short())
+        format!("rolling back from {} to {}", current_revision.short(), last_good_target.revision.short())
     };
-    let reason = if request.reason.is_empty() { "by hand" } else { &request.reason };
+    let reason = if request.reason.is_empty() { "manual rollback" } else { &request.reason };
     let command = Command::Rollback { from: current_revision, by: operator.to_owned(), reason: reason.to_owned() };
     Ok(PreparedOperation::new(vec![command], WaitFor::Nothing, summary))
 }
@@ -48,7 +44,7 @@ fn ensure_rollback_allowed(state: &State, waived_checks: WaivedChecks) -> Result
     let Err(refusal) = check_target(proposal, state) else { return Ok(()) };
     let message = format!("the rollback is refused: {refusal}");
     if refusal.can_be_waived() {
-        return Err(ApiError::new(ErrorCode::Unsafe, message).hint("if that is meant: `hafen rollback --force`"));
+        return Err(ApiError::new(ErrorCode::Unsafe, message).hint("to roll back anyway, run `hafen rollback --force`"));
     }
     Err(ApiError::refused(message))
 }
@@ -59,9 +55,10 @@ fn target_revision(state: &State, requested_revision: Option<&str>) -> Result<Re
     if let Some(requested_revision) = requested_revision
         && (requested_revision.len() < MIN_REVISION_DIGITS || !target.revision.as_str().starts_with(requested_revision))
     {
-        let message = format!("the target is {}, not `{requested_revision}`", target.revision.short());
-        return Err(ApiError::new(ErrorCode::NoSuchObject, message)
-            .hint(format!("at least {MIN_REVISION_DIGITS} digits of it; `hafen status` shows it")));
+        let message = format!("the deployed revision is {}, not `{requested_revision}`", target.revision.short());
+        return Err(ApiError::new(ErrorCode::NoSuchObject, message).hint(format!(
+            "give at least {MIN_REVISION_DIGITS} characters of the revision that `hafen status` shows"
+        )));
     }
     Ok(target.revision.clone())
 }

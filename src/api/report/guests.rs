@@ -11,7 +11,7 @@ use hafen_state::{Claim, DiskRecord, Phase, State};
 pub fn node_running_guest(state: &State, name: &ResourceId) -> Result<NodeId, ApiError> {
     if state.effective_guest_settings(name).is_none() {
         let known_names = state.spec().into_iter().flat_map(|spec| spec.guests.all.keys()).map(ResourceId::as_str);
-        let error = ApiError::new(ErrorCode::NoSuchObject, format!("there is no guest `{name}`"));
+        let error = ApiError::new(ErrorCode::NoSuchObject, format!("there is no virtual machine `{name}`"));
         return Err(error.suggest_name(name.as_str(), known_names, "hafen vm list"));
     }
     for (key, claim) in state.claims_of(name) {
@@ -20,7 +20,8 @@ pub fn node_running_guest(state: &State, name: &ResourceId) -> Result<NodeId, Ap
             return Ok(key.node.clone());
         }
     }
-    Err(ApiError::new(ErrorCode::Refused, format!("{name} does not run")).hint(format!("`hafen why {name}`")))
+    Err(ApiError::new(ErrorCode::Refused, format!("{name} is not running"))
+        .hint(format!("`hafen why {name}` shows the cause")))
 }
 
 /// The guests in the current manifests, sorted by name. `problems` and `rows` are those of the same status.
@@ -108,7 +109,7 @@ fn disk_faults(disk_record: &DiskRecord) -> Vec<String> {
     if disk_record.orphaned_since_ms.is_none() {
         for node in disk_record.location.nodes() {
             if let Some(reason) = disk_record.unusable_reason(node) {
-                faults.push(format!("its copy on {node} {reason}"));
+                faults.push(format!("the copy on {node} {reason}"));
             }
         }
     }
@@ -128,7 +129,9 @@ pub fn describe_guest_changes(next_spec: &Spec, state: &State) -> Vec<String> {
         // A guest whose start is being retried does not keep running, and gets the changes with the next attempt.
         let is_running = state.claims_of(name).any(|(_, claim)| claim.is_running() || claim.phase.is_migrating());
         if is_running && let Some(changes) = state.pending_guest_changes(next_spec, name) {
-            notes.push(format!("{name} runs on, and gets {changes} at its next start: `hafen vm reboot {name}`"));
+            notes.push(format!(
+                "{name} keeps running and gets {changes} at its next start; run `hafen vm reboot {name}` to apply this"
+            ));
         }
     }
     for (id, disk_record) in &state.disks {
@@ -142,13 +145,14 @@ fn disk_change_note(next_spec: &Spec, id: &DiskId, disk_record: &DiskRecord) -> 
     let is_orphaned = disk_record.orphaned_since_ms.is_some();
     match next_spec.guests.all.values().find_map(|guest| guest.disks.get(id)) {
         None if is_orphaned => None,
-        None => {
-            Some(format!("the disk {id} is kept {}; `hafen vm disk destroy {id}` destroys it", disk_record.location))
-        }
-        Some(_) if is_orphaned => Some(format!("the kept disk {id} is used again, with its data")),
+        None => Some(format!(
+            "disk {id} is no longer used, but is kept {}; `hafen vm disk destroy {id}` deletes it",
+            disk_record.location
+        )),
+        Some(_) if is_orphaned => Some(format!("the unused disk {id} is attached again, with its existing data")),
         Some(disk) => {
             let new_size = disk.size.filter(|new_size| *new_size > size)?;
-            Some(format!("the disk {id} grows from {size} to {new_size}"))
+            Some(format!("disk {id} grows from {size} to {new_size}"))
         }
     }
 }

@@ -135,8 +135,11 @@ impl History {
     /// what ran where at that time.
     pub fn overview_at(&self, index: u64, mut current_map: MapView) -> Result<OverviewView, ApiError> {
         let Some(position) = self.delta_position_of_log_index(index) else {
-            let error = ApiError::new(ErrorCode::NoSuchObject, format!("this node does not remember entry {index}"));
-            return Err(error.hint("`hafen events` lists the entries"));
+            let error = ApiError::new(
+                ErrorCode::NoSuchObject,
+                format!("log entry {index} is older than the history on this node"),
+            );
+            return Err(error.hint("`hafen events` lists the available entries"));
         };
         let mut resource_statuses = BTreeMap::new();
         for delta in self.deltas.range(..=position) {

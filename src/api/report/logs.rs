@@ -41,9 +41,12 @@ pub fn select_logs(
         selection.sources.extend(instances_by_node.into_iter().map(|(node, instance)| ClaimKey { instance, node }));
     }
     if selection.sources.is_empty() {
-        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} is not known to have run on any node"))
-            .hint(format!("`hafen why {resource}` shows why it is not running"))
-            .hint(format!("`hafen logs {name} --node NODE` reads the log of one node anyway")));
+        return Err(ApiError::new(
+            ErrorCode::NoSuchObject,
+            format!("there is no record that {name} has run on any node"),
+        )
+        .hint(format!("`hafen why {resource}` shows why it is not running"))
+        .hint(format!("`hafen logs {name} --node NODE` reads the log on a specific node")));
     }
     Ok(selection)
 }

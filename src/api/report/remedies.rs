@@ -17,10 +17,10 @@ pub(super) fn describe_remedy(spec: &Spec, state: &State, remedy: &Remedy) -> Op
         Remedy::Cleanup(resource) => cleanup_command_hint(resource),
         Remedy::RepairNodes { resource, nodes } => repair_nodes_hint(resource, nodes),
         Remedy::StopByHand { resource, node: Some(node) } => {
-            format!("stop {resource} on {node} by hand, then run `hafen cleanup {resource}`")
+            format!("stop {resource} on {node} manually, then run `hafen cleanup {resource}`")
         }
         Remedy::StopByHand { resource, node: None } => {
-            format!("stop the extra instances by hand, then run `hafen cleanup {resource}`")
+            format!("stop the extra instances manually, then run `hafen cleanup {resource}`")
         }
         Remedy::EndOverride(_) => {
             let (_, command) = button_label_and_cli_command(&remedy_operation(state, remedy)?);
@@ -30,7 +30,7 @@ pub(super) fn describe_remedy(spec: &Spec, state: &State, remedy: &Remedy) -> Op
         Remedy::ChangeManifests(origin) => ObstacleHint::ChangeManifests(origin.clone()).to_string(),
         Remedy::ChangeSetting { resource, setting } => {
             let position = remedy_origin(spec, remedy).map(|origin| format!(" ({origin})")).unwrap_or_default();
-            format!("set `{}` for {resource}{position}, and push", setting_as_yaml(*setting))
+            format!("set `{}` for {resource}{position}, then commit and push", setting_as_yaml(*setting))
         }
         Remedy::RepairDisk(hint) => hint.to_string(),
     })

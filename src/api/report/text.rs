@@ -4,7 +4,9 @@ pub use crate::types::compat::resource_of;
 
 use crate::types::{EstimateBasis, EstimateView, Impact, Operation, PlanView, PlannedAction, TimedAction};
 use hafen_model::Role;
+use hafen_model::compat::SuspicionCause;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// The maximum number of names that are listed in a sentence. Further names become "and 2 more".
 const MAX_NAMES_PER_SENTENCE: usize = 3;
@@ -38,6 +40,11 @@ pub fn join_names_with_verb(
     Some(format!("{} {verb}", join_names(&shown_names)))
 }
 
+/// Like [`join_names_with_verb`], for a phrase that is the same in singular and plural, such as "will be up".
+pub(crate) fn join_names_with_phrase(names: impl IntoIterator<Item = impl AsRef<str>>, phrase: &str) -> Option<String> {
+    join_names_with_verb(names, phrase, phrase)
+}
+
 /// A duration that is rounded up to seconds, minutes or hours.
 pub fn format_duration(ms: u64) -> String {
     match ms.div_ceil(1_000).max(1) {
@@ -56,15 +63,40 @@ pub fn format_estimate(estimate: EstimateView) -> String {
     }
 }
 
-/// A clause such as "db is down for about 9 s". None if there are no names.
+/// `in about 9 s` for a measured estimate, or `within 40 s` for one that is based on timeouts.
+pub fn format_time_until(estimate: EstimateView) -> String {
+    let duration = format_duration(estimate.ms);
+    match estimate.basis {
+        EstimateBasis::Measured => format!("in about {duration}"),
+        EstimateBasis::TimeOut => format!("within {duration}"),
+    }
+}
+
+/// Rewords the stored reason of a suspicion, whose wording is frozen. Any other reason is returned unchanged.
+pub(crate) fn describe_suspicion(reason: &str) -> String {
+    let rounded = |duration: Duration| format_duration(duration.as_millis() as u64);
+    match SuspicionCause::parse(reason) {
+        Some(SuspicionCause::NotHeard { silence }) => format!("no heartbeat for {}", rounded(silence)),
+        Some(SuspicionCause::NeverHeard) => "no heartbeat since the current leader started".to_owned(),
+        Some(SuspicionCause::PowerReadsOff { silence }) => {
+            format!("no heartbeat for {}, and its fencing device reports power off", rounded(silence))
+        }
+        Some(SuspicionCause::HearsTooFewVoters { duration }) => {
+            format!("no contact with a majority of the voters for {}", rounded(duration))
+        }
+        None => reason.to_owned(),
+    }
+}
+
+/// A clause such as "db will be down for about 9 s". None if there are no names.
 pub(crate) fn describe_downtime(
     names: impl IntoIterator<Item = impl AsRef<str>>,
     duration: Option<EstimateView>,
 ) -> Option<String> {
-    let names_with_verb = join_names_with_verb(names, "is", "are")?;
+    let names_with_verb = join_names_with_phrase(names, "will be")?;
     Some(match duration {
         Some(duration) => format!("{names_with_verb} down for {}", format_estimate(duration)),
-        None => format!("{names_with_verb} down for a while"),
+        None => format!("{names_with_verb} down temporarily"),
     })
 }
 
@@ -101,36 +133,36 @@ fn action_phrase(action: &PlannedAction) -> String {
         Impact::Stop => "stops on",
         Impact::Restart => "restarts on",
         Impact::Reload => "reloads on",
-        Impact::Move => "goes to",
-        Impact::Migrate => "moves live to",
+        Impact::Move => "moves to",
+        Impact::Migrate => "migrates live to",
         Impact::Promote => "is promoted on",
         Impact::Demote => "is demoted on",
-        Impact::Fence => return "is switched off".to_owned(),
+        Impact::Fence => return "is fenced".to_owned(),
     };
     format!("{verb} {}", action.node.as_deref().unwrap_or_default())
 }
 
-/// Summarizes how a plan affects the users of the services, such as "db is down for about 9 s". The worst effect comes
-/// first.
+/// Summarizes how a plan affects the users of the services, such as "db will be down for about 9 s". The worst effect
+/// comes first.
 pub fn describe_impact(plan: &PlanView) -> String {
     let mut clauses = Vec::new();
     let fenced_nodes = plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object);
-    clauses.extend(join_names_with_verb(fenced_nodes, "is switched off", "are switched off"));
-    clauses.extend(join_names_with_verb(permanent_outages(plan, None), "stays off", "stay off"));
+    clauses.extend(join_names_with_phrase(fenced_nodes, "will be fenced"));
+    clauses.extend(join_names_with_phrase(permanent_outages(plan, None), "will stay down"));
     let unpromoted_resources = permanent_outages(plan, Some(Role::Promoted)).map(resource_of);
-    clauses.extend(join_names_with_verb(unpromoted_resources, "is promoted nowhere", "are promoted nowhere"));
+    clauses.extend(join_names_with_phrase(unpromoted_resources, "will have no primary"));
 
     let temporary_outages = plan.outages.iter().filter(|outage| outage.returns);
     let longest_outage = temporary_outages.clone().filter_map(|outage| outage.lasts).max();
     clauses.extend(describe_downtime(temporary_outages.map(|outage| &outage.object), longest_outage));
 
     let start_actions = timed_actions_with_impact(plan, &[Impact::Start]);
-    if let Some(starting_clause) = join_names_with_verb(start_actions.iter().map(|start| &start.object), "runs", "run")
-    {
+    let starting_instances = start_actions.iter().map(|start| &start.object);
+    if let Some(starting_clause) = join_names_with_phrase(starting_instances, "will be up") {
         let time_until_started = start_actions.iter().map(|start| start.ends).max().unwrap_or_default();
-        clauses.push(format!("{starting_clause} in {}", format_estimate(time_until_started)));
+        clauses.push(format!("{starting_clause} {}", format_time_until(time_until_started)));
     }
-    if clauses.is_empty() { "Nothing that runs is disturbed".to_owned() } else { clauses.join("; ") }
+    if clauses.is_empty() { "No running service is interrupted".to_owned() } else { clauses.join("; ") }
 }
 
 /// The instances that will not run after a plan or, with `Role::Promoted`, that will not be promoted.
@@ -144,35 +176,36 @@ fn permanent_outages(plan: &PlanView, role: Option<Role>) -> impl Iterator<Item 
 pub fn button_label_and_cli_command(operation: &Operation) -> (String, String) {
     let (label, command) = match operation {
         Operation::Drain { node } => (format!("Drain {node}"), format!("drain {node}")),
-        Operation::Undrain { node } => (format!("End the drain of {node}"), format!("undrain {node}")),
+        Operation::Undrain { node } => (format!("Undrain {node}"), format!("undrain {node}")),
         Operation::Move { resource, to } => (format!("Move {resource} to {to}"), format!("move {resource} --to {to}")),
         Operation::Ban { resource, node } => {
-            (format!("Keep {resource} off {node}"), format!("move {resource} --away-from {node}"))
+            (format!("Move {resource} away from {node}"), format!("move {resource} --away-from {node}"))
         }
-        Operation::Unmove { resource } => (format!("End the move of {resource}"), format!("move {resource} --clear")),
+        Operation::Unmove { resource } => (format!("Clear the move of {resource}"), format!("move {resource} --clear")),
         Operation::Stop { resource } => (format!("Stop {resource}"), format!("stop {resource}")),
         Operation::Start { resource } => (format!("Start {resource}"), format!("start {resource}")),
         Operation::Maintenance { node, resource } => (
-            format!("Begin maintenance of {}", maintenance_subject(node, resource)),
+            format!("Start maintenance of {}", maintenance_subject(node, resource)),
             format!("maintenance on{}{}", format_cli_option("node", node), format_cli_option("resource", resource)),
         ),
         Operation::EndMaintenance { node, resource } => (
             format!("End maintenance of {}", maintenance_subject(node, resource)),
             format!("maintenance off{}{}", format_cli_option("node", node), format_cli_option("resource", resource)),
         ),
-        Operation::Cleanup { resource: None, node: None } => ("Forget all failures".into(), "cleanup --all".into()),
+        Operation::Cleanup { resource: None, node: None } => ("Clear all failures".into(), "cleanup --all".into()),
         Operation::Cleanup { resource: None, node: Some(node) } => {
-            (format!("Forget the failures on {node}"), format!("cleanup --node {node}"))
+            (format!("Clear the failures on {node}"), format!("cleanup --node {node}"))
         }
-        Operation::Cleanup { resource: Some(resource), node } => {
-            (format!("Try {resource} again"), format!("cleanup {resource}{}", format_cli_option("node", node)))
-        }
-        Operation::Suspend => ("Suspend changes".into(), "suspend".into()),
-        Operation::Resume => ("Allow changes again".into(), "resume".into()),
+        Operation::Cleanup { resource: Some(resource), node } => (
+            format!("Clear the failures of {resource}"),
+            format!("cleanup {resource}{}", format_cli_option("node", node)),
+        ),
+        Operation::Suspend => ("Suspend deployments".into(), "suspend".into()),
+        Operation::Resume => ("Resume deployments".into(), "resume".into()),
         Operation::Confirm { revision } => {
-            ("Confirm the commit".into(), format!("confirm {:.8}", revision.as_deref().unwrap_or_default()))
+            ("Confirm the revision".into(), format!("confirm {:.8}", revision.as_deref().unwrap_or_default()))
         }
-        Operation::Rollback => ("Go back to the last good commit".into(), "rollback".into()),
+        Operation::Rollback => ("Roll back to the last good revision".into(), "rollback".into()),
         Operation::ConfirmOff { node, .. } => {
             (format!("Confirm that {node} is off"), format!("fence confirm {node} --reason 'unplugged it'"))
         }
@@ -189,7 +222,7 @@ pub fn button_label_and_cli_command(operation: &Operation) -> (String, String) {
             (format!("Let {resource} on {node} rejoin"), format!("rejoin {resource} --on {node}"))
         }
         Operation::Acknowledge { about } => {
-            ("Mark the alarms as seen".into(), format!("ack {}", about.as_deref().unwrap_or("--all")))
+            ("Acknowledge the alarms".into(), format!("ack {}", about.as_deref().unwrap_or("--all")))
         }
     };
     (label, format!("hafen {}", command.trim_end()))

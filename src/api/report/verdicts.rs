@@ -11,16 +11,20 @@ use super::remedies::describe_remedy;
 use super::status::blockers;
 use super::text::join_names;
 use crate::types::{HeldUp, Verdict, VerdictView};
-use hafen_model::{InstanceId, Kind, Reason, Spec};
-use hafen_plan::{self as plan, Diagnosis, Graph, InstanceVerdict, OperatorStop, Remedy};
+use hafen_model::{InstanceId, Kind, NodeId, Reason, Spec};
+use hafen_plan::{self as plan, Diagnosis, Graph, InstanceVerdict, OperatorStop, Remedy, StepKind};
 use hafen_state::{Override, OverrideKind, State};
 use std::collections::BTreeMap;
+
+/// The reason for an instance that hafen acts on, if nothing more specific is known.
+pub(super) const ACTION_IN_PROGRESS: &str = "action in progress";
 
 /// The verdict for each instance, with its cause and the next step.
 pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<InstanceId, VerdictView> {
     let Diagnosis { verdicts, remedies } = plan::diagnose(spec, state, graph);
     let operator_stops = plan::operator_stops(spec, state, &verdicts);
 
+    let steps = steps_by_instance(graph);
     let mut views = BTreeMap::new();
     for (instance, verdict) in &verdicts {
         let mut view = if let Some(stop) = operator_stops.stop_affecting(instance, verdict)
@@ -30,6 +34,9 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
         } else {
             view_hiding_harmless_waits(state, &verdicts, instance)
         };
+        if *verdict == InstanceVerdict::Act && view.verdict == Verdict::Act {
+            view.reason = describe_steps(steps.get(instance).map_or(&[], Vec::as_slice)).to_owned();
+        }
         if let Some(remedy) = remedies.get(instance) {
             add_cause_from_remedy(&mut view, state, instance, verdict, remedy);
             view.next = describe_remedy(spec, state, remedy);
@@ -38,6 +45,32 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
         views.insert(instance.clone(), view);
     }
     views
+}
+
+fn steps_by_instance(graph: &Graph) -> BTreeMap<&InstanceId, Vec<(&StepKind, &NodeId)>> {
+    let mut steps: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (kind, key) in graph.vertex_by_step.keys() {
+        steps.entry(&key.instance).or_default().push((kind, &key.node));
+    }
+    steps
+}
+
+/// What the planned steps of one instance amount to, such as "starting" or "moving".
+fn describe_steps(steps: &[(&StepKind, &NodeId)]) -> &'static str {
+    let node_of = |wanted: StepKind| steps.iter().find(|(kind, _)| **kind == wanted).map(|(_, node)| *node);
+    if node_of(StepKind::MigrateTo).or(node_of(StepKind::MigrateFrom)).is_some() {
+        return "migrating live";
+    }
+    match (node_of(StepKind::Stop), node_of(StepKind::Start)) {
+        (Some(from), Some(to)) if from == to => "restarting",
+        (Some(_), Some(_)) => "moving",
+        (Some(_), None) => "stopping",
+        (None, Some(_)) => "starting",
+        (None, None) if node_of(StepKind::Promote).is_some() => "promoting",
+        (None, None) if node_of(StepKind::Demote).is_some() => "demoting",
+        (None, None) if node_of(StepKind::Reload).is_some() => "reloading",
+        (None, None) => ACTION_IN_PROGRESS,
+    }
 }
 
 /// Says who stopped a service, and which command starts it.
@@ -56,10 +89,10 @@ fn stopped_by_operator_view(stop: &OperatorStop<'_>) -> VerdictView {
             reason += &format!(": {}", stop_override.reason);
         }
     } else {
-        reason = format!("needs {}, which {} stopped", stop.stopped_name, stop_override.by);
+        reason = format!("depends on {}, which was stopped by {}", stop.stopped_name, stop_override.by);
     }
     let start_command = format!("`hafen start {}`", stop.stopped_name);
-    reason += &format!("; {start_command} starts it");
+    reason += &format!("; to start it, run {start_command}");
     VerdictView { next: Some(start_command), ..VerdictView::new(Verdict::Keep, reason) }
 }
 
@@ -77,7 +110,7 @@ fn view_hiding_harmless_waits(
             VerdictView::new(Verdict::Act, reason.to_string())
         }
         InstanceVerdict::Blocked(reason @ Reason::Unmanaged) if state.is_instance_running_and_idle(instance) => {
-            VerdictView::new(Verdict::Keep, format!("left alone: {reason}"))
+            VerdictView::new(Verdict::Keep, format!("running; {reason}"))
         }
         verdict => verdict_view(instance, verdict),
     }
@@ -87,7 +120,7 @@ fn view_hiding_harmless_waits(
 pub(crate) fn verdict_view(instance: &InstanceId, verdict: &InstanceVerdict) -> VerdictView {
     let (kind, reason) = match verdict {
         InstanceVerdict::Keep => return VerdictView::as_desired(),
-        InstanceVerdict::Act => return VerdictView::new(Verdict::Act, "on its way"),
+        InstanceVerdict::Act => return VerdictView::new(Verdict::Act, ACTION_IN_PROGRESS),
         InstanceVerdict::Wait(reason) => (Verdict::Wait, reason),
         InstanceVerdict::Blocked(reason) => (Verdict::Blocked, reason),
     };
@@ -123,7 +156,7 @@ fn add_cause_from_remedy(
         }
         Remedy::StopByHand { resource, node: None } => {
             let nodes: Vec<&str> = state.claims_of(resource).map(|(key, _)| key.node.as_str()).collect();
-            view.reason = format!("too many instances are active, on {}", join_names(&nodes));
+            view.reason = format!("too many instances are active (on {})", join_names(&nodes));
         }
         Remedy::EndOverride(id) => {
             if let Some(maintenance) = state.overrides.get(id)

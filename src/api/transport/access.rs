@@ -43,13 +43,13 @@ pub struct Caller {
 /// Why a request from the network could not be authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
-    #[error("no token was shown")]
+    #[error("the request has no token")]
     NoToken,
-    #[error("the token is not one of hafen")]
+    #[error("the token is not a hafen token")]
     Malformed,
     #[error(transparent)]
     Rejected(#[from] TokenError),
-    #[error("this token lets a machine join, and nothing else")]
+    #[error("this token is only valid for joining a node")]
     TokenOnlyForJoining,
 }
 
@@ -154,17 +154,16 @@ pub fn is_allowed(listener: ApiListener, caller: Option<&Caller>, required_acces
 /// The error for a request from the network that [`is_allowed`] refuses. `auth_error` is None if the token is valid.
 pub fn forbidden_error(required_access: Access, auth_error: Option<AuthError>) -> ApiError {
     if required_access == Access::Local {
-        return ApiError::new(ErrorCode::Forbidden, "not allowed: this is answered on the machine itself only")
-            .hint("call it on a node, over its local socket");
+        return ApiError::new(ErrorCode::Forbidden, "not allowed: this request is not available over the network")
+            .hint("send it to the local socket on a cluster node");
     }
     match auth_error {
         Some(error) => ApiError::new(ErrorCode::Forbidden, format!("not allowed: {error}"))
-            .hint("`hafen token --role viewer` or `--role operator` on a node makes a token for this"),
-        None => ApiError::new(
-            ErrorCode::Forbidden,
-            "not allowed: a viewer's token reads, and this changes something or shows all there is",
-        )
-        .hint("`hafen token --role operator` on a node makes a token for this"),
+            .hint("create a token on a node with `hafen token --role viewer` or `--role operator`"),
+        None => {
+            ApiError::new(ErrorCode::Forbidden, "not allowed: this request needs an operator token, not a viewer token")
+                .hint("create one on a node with `hafen token --role operator`")
+        }
     }
 }
 

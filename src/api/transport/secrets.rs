@@ -9,7 +9,7 @@ const MAX_SECRET_BYTES: u64 = 4096;
 
 /// A secret that cannot be read. The message has the path, but never the content of the file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the secret in `{path}` cannot be read: {problem}")]
+#[error("cannot read the secret in `{path}`: {problem}")]
 pub struct GitServerSecretError {
     pub path: String,
     pub problem: SecretFileProblem,
@@ -23,9 +23,9 @@ pub enum SecretFileProblem {
     Inaccessible(String),
     #[error("{0}")]
     Unreadable(io::ErrorKind),
-    #[error("it is longer than 4 KiB")]
+    #[error("the file is larger than 4 KiB")]
     TooLong,
-    #[error("its first line is empty")]
+    #[error("the first line is empty")]
     Empty,
 }
 

@@ -46,7 +46,7 @@ pub fn validate_git_author(author: &str) -> SessionResult<()> {
     {
         return Ok(());
     }
-    Err(ApiError::new(ErrorCode::Usage, format!("{author:?} is no author"))
+    Err(ApiError::new(ErrorCode::Usage, format!("{author:?} is not a valid git author"))
         .hint("write it as 'Ada Lovelace <ada@example.org>'"))
 }
 
@@ -98,7 +98,7 @@ pub fn find(backend: &impl ClusterBackend, secret: &str) -> Option<SessionView> 
 /// Exchanges the secret of a login link for the secret of a session cookie. The link is invalid afterwards.
 pub async fn redeem_login_link(backend: &impl ClusterBackend, link_secret: &str) -> SessionResult<String> {
     let session = find(backend, link_secret)
-        .ok_or_else(|| ApiError::new(ErrorCode::Forbidden, "the link was used, or is too old"))?;
+        .ok_or_else(|| ApiError::new(ErrorCode::Forbidden, "the login link has expired or was already used"))?;
     let (secret, cookie_digest) = new_secret()?;
     let change = SessionChange::RedeemLink { link: Digest::of(link_secret.as_bytes()), cookie: cookie_digest };
     store_session_change(backend, change, SessionStorage::of(&session)).await?;
@@ -115,9 +115,8 @@ pub fn list(backend: &impl ClusterBackend) -> SessionsView {
 /// Ends a session, or invalidates an unused login link. `id` is the public id that `hafen sessions` shows.
 pub async fn end(backend: &impl ClusterBackend, id: &str) -> SessionResult<()> {
     let Some((secret_digest, session)) = all_sessions(backend).into_iter().find(|(_, view)| view.id == id) else {
-        return Err(
-            ApiError::new(ErrorCode::NoSuchObject, format!("no session `{id}`")).hint("`hafen sessions` lists them")
-        );
+        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("no session `{id}`"))
+            .hint("`hafen sessions` lists the sessions"));
     };
     store_session_change(backend, SessionChange::End(secret_digest), SessionStorage::of(&session)).await
 }

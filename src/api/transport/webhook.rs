@@ -77,15 +77,15 @@ pub enum WebhookSender {
 /// Why a message was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WebhookRefusal {
-    #[error("it carries no signature of GitHub, GitLab or Gitea; the webhook was made without a secret")]
+    #[error("the request has no GitHub, GitLab or Gitea signature; the webhook was created without a secret")]
     Unsigned,
-    #[error("its signature was not made with the secret of `source.webhook`")]
+    #[error("the signature does not match the secret of `source.webhook`")]
     WrongSignature,
-    #[error("too many messages in a short time")]
+    #[error("too many requests in a short time")]
     RateLimited,
-    #[error("it is larger than 1 MiB")]
+    #[error("the request is larger than 1 MiB")]
     TooLarge,
-    #[error("its body did not arrive within 10 s")]
+    #[error("the request body did not arrive within 10 s")]
     BodyTimedOut,
     /// This node cannot read the file with the secret. Its log and `hafen status` name the file.
     #[error("this node cannot read the secret of `source.webhook`")]

@@ -76,7 +76,11 @@ impl ResourceView {
 
     /// Whether the instance runs, has not failed, and has no operation in progress.
     pub fn is_running(&self) -> bool {
-        self.phase.as_deref() == Some(InstancePhase::Claimed(Phase::Running).as_str())
+        self.has_phase(Phase::Running)
+    }
+
+    pub fn has_phase(&self, phase: Phase) -> bool {
+        self.phase.as_deref() == Some(InstancePhase::Claimed(phase).as_str())
     }
 }
 

@@ -12,9 +12,9 @@ pub struct DiffView {
     pub api_version: ApiVersion,
     #[serde(default)]
     pub kind: DiffKind,
-    /// The commit of the old manifests. None if they have no commit.
+    /// The commit of the old manifests. Null if they have no commit.
     pub from: Option<String>,
-    /// The commit of the new manifests. None for files that were never committed.
+    /// The commit of the new manifests. Null for files that were never committed.
     pub to: Option<String>,
     /// The documents that differ, sorted by kind and name.
     pub changes: Vec<Change>,
@@ -30,9 +30,9 @@ pub struct Change {
     pub change: ChangeKind,
     /// The kind and the name of the document, such as `Resource/db`.
     pub object: String,
-    /// `file:line:column` of the document in the new manifests. None if the document was removed.
+    /// `file:line:column` of the document in the new manifests. Null if the document was removed.
     pub at: Option<String>,
-    /// `file:line:column` of the document in the old manifests. None if the document was added.
+    /// `file:line:column` of the document in the old manifests. Null if the document was added.
     pub was_at: Option<String>,
     /// The fields that differ. For an added or removed document: all its fields.
     pub fields: Vec<FieldChange>,
@@ -45,9 +45,9 @@ pub struct FieldChange {
     pub change: ChangeKind,
     /// The path below `spec`, such as `params.ip`, or a path that begins with `metadata`.
     pub path: String,
-    /// The old value as written, or `(hidden)` for a secret. None if the field did not exist.
+    /// The old value as written, or `(hidden)` for a secret. Null if the field did not exist.
     pub from: Option<String>,
-    /// The new value as written, or `(hidden)` for a secret. None if the field was removed.
+    /// The new value as written, or `(hidden)` for a secret. Null if the field was removed.
     pub to: Option<String>,
     /// `file:line:column` of the field in the new manifests.
     pub at: Option<String>,

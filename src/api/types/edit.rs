@@ -13,7 +13,7 @@ pub struct TextView {
     pub path: String,
     pub revision: String,
     pub text: String,
-    /// The commits that last changed the requested lines of the target.
+    /// The commits that last changed the requested lines in the deployed revision.
     pub commits: Vec<LineCommit>,
 }
 
@@ -29,7 +29,8 @@ pub struct EditRequest {
     pub message: String,
     /// Push options such as `allow-removals`, the same as for `git push -o`.
     pub options: Vec<String>,
-    /// The `approval` or the id of the plan that the user has seen. If it is None, the edit is only checked and planned.
+    /// The `approval` or the id of the plan that the user has seen. If it is null, the edit is only checked and
+    /// planned.
     pub plan: Option<String>,
     /// Whether the file is a new manifest that is not in git yet.
     #[serde(default)]
@@ -40,13 +41,13 @@ pub struct EditRequest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RevertRequest {
-    /// The author of the commit, as `NAME <MAIL>`. None means the calling user at this node.
+    /// The author of the commit, as `NAME <MAIL>`. Null means the calling user at this node.
     pub author: Option<String>,
     /// Why the commits are reverted. It becomes the body of the commit message.
     pub reason: String,
     /// Push options such as `outside-window`, the same as for `git push -o`.
     pub options: Vec<String>,
-    /// The `approval` that the user has seen. If it is None, the commit is only checked and planned.
+    /// The `approval` that the user has seen. If it is null, the commit is only checked and planned.
     pub plan: Option<String>,
 }
 
@@ -60,15 +61,15 @@ pub struct EditView {
     /// The result of checking the commit. If it has errors or a refusal, the commit was neither applied nor proposed.
     pub check: CheckView,
     /// The value to send as `plan` to apply the commit. Unlike the id of the plan, it changes only if the commit would
-    /// change other documents or cause other outages. None if the manifests have errors.
+    /// change other documents or cause other outages. Null if the manifests have errors.
     #[serde(default)]
     pub approval: Option<String>,
     /// Whether the cluster requires a signed commit for this file. hafen cannot sign, so the commit is then only
     /// proposed.
     pub needs_signature: bool,
-    /// The URL of the git server to which the commit is pushed (`source.url`). None if there is no such server.
+    /// The URL of the git server to which the commit is pushed (`source.url`). Null if there is no such server.
     pub forge: Option<String>,
-    /// Whether the commit became the target, or was pushed to the branch that the cluster follows.
+    /// Whether the commit was deployed, or was pushed to the branch that the cluster deploys from.
     pub applied: bool,
     /// If the commit is only proposed: the branch on the git server to which it was pushed.
     pub branch: Option<String>,

@@ -20,7 +20,7 @@ pub struct FormattedView {
 pub struct FormattedFile {
     pub file: String,
     pub result: FormattedResult,
-    /// Why the file was left alone, if the reason is not an error in the file.
+    /// Why the file was skipped, if the reason is not an error in the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The errors in the file.

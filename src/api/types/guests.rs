@@ -19,11 +19,11 @@ pub struct GuestView {
     pub disks: Vec<String>,
     /// The configuration changes that take effect only at the guest's next start, as text.
     pub awaits: Option<String>,
-    /// The root cause of why the guest is down or blocked, as the status and the overview show it. It may be another
+    /// The root cause if the guest is down or blocked, as the status and the overview show it. It may be another
     /// service or a lost node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<super::ProblemView>,
-    /// Why a guest without a problem does not run, such as the operator who stopped it.
+    /// Why a guest without a problem is not running, such as the operator who stopped it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -44,19 +44,19 @@ pub struct DiskView {
     pub guest: String,
     /// Where the disk is stored, as text such as `in vg0 on n1 and n2`.
     pub place: String,
-    /// The size of the disk in MiB. None if its creation has not begun.
+    /// The size of the disk in MiB. Null if its creation has not begun.
     pub size_mib: Option<u64>,
-    /// How much of the initial image has been copied to the disk, in percent. None before and after the copying.
+    /// How much of the initial image has been copied to the disk, in percent. Null before and after the copying.
     pub filled: Option<u8>,
     /// Since when no manifest refers to the disk, in ms since 1970. Such a disk is kept until an operator destroys it.
-    /// None while it is in use.
+    /// Null while it is in use.
     pub kept_since_ms: Option<u64>,
     /// Whether the disk existed already, and an operator told hafen to use it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub adopted: bool,
-    /// The nodes that have yet to destroy their replica of the disk.
+    /// The nodes that have not yet destroyed their copy of the disk.
     pub destroying: Vec<String>,
-    /// The faults of the disk as messages: disk replicas from which no guest can start, and errors that nodes have
+    /// The faults of the disk as messages: copies from which no guest can start, and errors that nodes have
     /// reported.
     pub troubles: Vec<String>,
 }
@@ -66,14 +66,14 @@ impl DiskView {
     pub fn words(&self) -> String {
         let mut parts = vec![match self.size_mib {
             Some(mib) => format!("{} {}", SizeMib(mib), self.place),
-            None => format!("to be made {}", self.place),
+            None => format!("will be created {}", self.place),
         }];
         if !self.destroying.is_empty() {
-            parts.push(format!("to be destroyed on {}", self.destroying.join(" and ")));
+            parts.push(format!("will be destroyed on {}", self.destroying.join(" and ")));
         } else if self.kept_since_ms.is_some() {
-            parts.push(format!("kept, last used by {}", self.guest));
+            parts.push(format!("unused, last used by {}", self.guest));
         } else if let Some(percent) = self.filled {
-            parts.push(format!("being filled: {percent} %"));
+            parts.push(format!("copying the image: {percent} %"));
         }
         parts.extend(self.troubles.iter().cloned());
         parts.join("; ")

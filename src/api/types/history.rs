@@ -4,7 +4,7 @@ use super::{ApiVersion, HistoryKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The commit that the cluster follows, and its ancestors in git.
+/// The deployed revision and its ancestors in git.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HistoryView {
@@ -27,26 +27,26 @@ pub struct HistoryCommit {
     pub subject: String,
     /// Commit time in seconds since 1970, by the clock of the committer.
     pub time: i64,
-    /// Whether this commit is the target, the last good commit, or another earlier commit.
+    /// Whether this commit is the deployed revision, the last good revision, or another earlier commit.
     pub standing: Standing,
-    /// When the commit became the target, in ms since 1970. None if this node does not know it: it remembers only the
-    /// time since its daemon started.
+    /// When the commit was deployed, in ms since 1970. Null if this node does not know it: it remembers only the time
+    /// since its daemon started.
     pub accepted_ms: Option<u64>,
-    /// The signature of the commit. None if the manifests require no signatures, or if there was no time to check it.
+    /// The signature of the commit. Null if the manifests require no signatures, or if there was no time to check it.
     pub signature: Option<SignatureView>,
 }
 
-/// Whether a commit is the target, the last good commit, or another earlier commit.
+/// Whether a commit is the deployed revision, the last good revision, or another earlier commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum Standing {
-    /// The cluster follows this revision.
+    /// The deployed revision.
     Target,
-    /// The last good commit before the current target. A rollback returns to it.
+    /// The last good revision before the deployed one. A rollback returns to it.
     LastGood,
     Past,
 }
 
-/// The signature of a commit, checked against the signers that the target's rules list.
+/// The signature of a commit, checked against the signers that the deployed manifests allow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SignatureView {
@@ -74,7 +74,7 @@ impl SignatureView {
             (SignatureState::Good, Some(signer)) => format!("signed by {signer}"),
             (SignatureState::Good, None) => "signed".to_owned(),
             (SignatureState::Unsigned, _) => "not signed".to_owned(),
-            (SignatureState::NotCounted, _) => "its signature does not count".to_owned(),
+            (SignatureState::NotCounted, _) => "signature not accepted".to_owned(),
         }
     }
 }

@@ -12,9 +12,9 @@ pub struct LogsView {
     pub api_version: ApiVersion,
     #[serde(default)]
     pub kind: LogsKind,
-    /// One log for each resource and node. The members of a group are in the order of their start.
+    /// One log for each resource and node. The members of a group are in start order.
     pub logs: Vec<ResourceLog>,
-    /// The nodes on which it has failed, and whose logs are not in this document.
+    /// The nodes on which the resource has failed, and whose logs are not in this document.
     pub also_failed_on: Vec<String>,
 }
 
@@ -24,8 +24,8 @@ pub struct LogsView {
 pub struct ResourceLog {
     pub resource: String,
     pub node: String,
-    /// The systemd unit whose journal this is. None if the resource is no unit: the lines are then the last output of
-    /// its agent.
+    /// The systemd unit whose journal this is. Null if the resource is not a systemd unit: the lines are then the last
+    /// output of its agent.
     pub unit: Option<String>,
     /// The lines, the oldest first.
     pub lines: Vec<LogLine>,

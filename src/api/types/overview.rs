@@ -26,7 +26,7 @@ pub struct OverviewView {
     pub problems: Vec<ProblemView>,
     /// What an operator can do about the first problem, the best step first.
     pub steps: Vec<StepView>,
-    /// The actions that the cluster has yet to finish by itself.
+    /// The actions that are pending or in progress, and need no operator.
     pub under_way: Vec<TimedAction>,
     pub map: MapView,
 }
@@ -68,7 +68,8 @@ pub struct StepView {
     /// The predicted effect of the step, as text.
     pub result: String,
     pub command: String,
-    /// The operation to send to `POST /v1/operate`. None if the step has an `action`, or is to edit the manifest at `at`.
+    /// The operation to send to `POST /v1/operate`. Null if the step has an `action`, or is to edit the manifest at
+    /// `at`.
     pub operation: Option<Operation>,
     /// What the step does, if it is neither an operation nor an edit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -77,7 +78,7 @@ pub struct StepView {
     pub at: Option<String>,
 }
 
-/// A step that is no request to `POST /v1/operate`.
+/// A step that is not a request to `POST /v1/operate`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", tag = "action")]
 pub enum StepAction {
@@ -108,7 +109,7 @@ pub struct TimedAction {
 pub struct MapView {
     /// The nodes that may run resources, sorted by name.
     pub nodes: Vec<MapNode>,
-    /// The resources in their order of start. Only commits change this order.
+    /// The resources in start order. Only commits change this order.
     pub rows: Vec<MapRow>,
 }
 
@@ -178,11 +179,11 @@ pub struct MapRow {
     pub what: String,
     /// The resources that must start directly before this resource.
     pub after: Vec<String>,
-    /// The nodes on which the resource's Locations allow it to run. None if all nodes are allowed.
+    /// The eligible nodes, according to the resource's Locations. Null if all nodes are eligible.
     pub homes: Option<Vec<String>>,
     /// The status of the resource on each node, keyed by node name.
     pub marks: Marks,
-    /// A short note such as `has failed`, if the resource does not run or is not as desired.
+    /// A short note such as `has failed`, if the resource is not running or is not as desired.
     pub note: Option<String>,
     /// Whether this resource causes one of the cluster's problems.
     pub wrong: bool,
@@ -192,7 +193,7 @@ pub struct MapRow {
     /// Whether the resource belongs to a promotable clone.
     #[serde(default)]
     pub promotable: bool,
-    /// Whether the resource does not run and is not meant to run.
+    /// Whether the resource is stopped and should be stopped.
     #[serde(default)]
     pub stopped: bool,
     /// Why hafen does not manage the resource. The maintenance of a node is a field of that node.
@@ -240,14 +241,14 @@ impl Mark {
         matches!(self, Self::Runs | Self::Promoted)
     }
 
-    /// The status as a verb phrase that can follow the name of the resource, such as "is promoted".
+    /// The status as a label, such as "promoted".
     pub fn word(self) -> &'static str {
         match self {
-            Self::Runs => "runs",
-            Self::Promoted => "is promoted",
-            Self::Changes => "starts or stops",
-            Self::Waits => "waits",
-            Self::Gone => "ran",
+            Self::Runs => "running",
+            Self::Promoted => "promoted",
+            Self::Changes => "starting or stopping",
+            Self::Waits => "waiting",
+            Self::Gone => "last seen running",
             Self::Failed => "failed",
         }
     }
@@ -272,12 +273,12 @@ pub struct LossAnswer {
     pub part: String,
     /// The nodes that go down or are cut off when the component is lost.
     pub nodes: Vec<String>,
-    /// The worst effect of the loss in a few words, such as `nothing stops`.
+    /// The worst effect of the loss in a few words, such as `no service stops`.
     pub answer: String,
     pub keeps_quorum: bool,
     /// The resources that could not run, or not be promoted, after the loss.
     pub homeless: Vec<HomelessView>,
-    /// The resources that would be down temporarily, each with the estimated duration. The duration is None if it is
+    /// The resources that would be down temporarily, each with the estimated duration. The duration is null if it is
     /// unknown.
     pub outages: BTreeMap<String, Option<EstimateView>>,
     /// For each resource that the loss affects: its status on each node afterwards.

@@ -7,7 +7,7 @@ use hafen_model::{Diagnostic, Role, Severity};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The differences between the manifests and the target, and the actions that would apply them.
+/// The differences between the manifests and the deployed revision, and the actions that would apply them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PlanView {
@@ -15,11 +15,11 @@ pub struct PlanView {
     pub api_version: ApiVersion,
     #[serde(default)]
     pub kind: PlanKind,
-    /// Id for `git push -o plan=ID`. The push is refused if the target, the manifests or the cluster have changed since
-    /// this plan. None if nothing can be pushed.
+    /// Id for `git push -o plan=ID`. The push is refused if the deployed revision, the manifests or the cluster have
+    /// changed since this plan. Null if nothing can be pushed.
     #[serde(default)]
     pub id: Option<String>,
-    /// The revision of the target on which the plan is based.
+    /// The deployed revision on which the plan is based.
     pub from: Option<String>,
     /// The differences between the manifests.
     pub changes: Vec<Change>,
@@ -28,7 +28,7 @@ pub struct PlanView {
     /// How the rendered files change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<FileChange>,
-    /// Instances that do not run, or are not promoted, for a time or permanently.
+    /// Instances that will be down or not promoted, temporarily or permanently.
     pub outages: Vec<OutageView>,
     /// Resources that are changed in the manifests, but need no action.
     #[serde(default)]
@@ -36,7 +36,7 @@ pub struct PlanView {
     /// The number of resources whose manifests are unchanged, and that need no action.
     #[serde(default)]
     pub unchanged: u32,
-    /// Instances that would have no node.
+    /// Instances that would have no eligible node.
     pub unplaced: Vec<Unplaced>,
     /// Why it would be unsafe to apply the plan.
     pub dangers: Vec<String>,
@@ -56,7 +56,7 @@ pub struct PlannedAction {
     pub reason: String,
     /// `file:line:column` of the manifest behind the action.
     pub at: Option<String>,
-    /// Duration of the action, without the time that it waits for others. None if it is unknown.
+    /// Duration of the action, without the time that it waits for others. Null if it is unknown.
     #[serde(default)]
     pub takes: Option<EstimateView>,
     /// Positions (from 0) of the actions in this list that must come before this one.
@@ -86,27 +86,27 @@ pub struct EstimateView {
     pub basis: EstimateBasis,
 }
 
-/// Whether an estimated duration comes from measurements or from time-outs.
+/// Whether an estimated duration comes from measurements or from timeouts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum EstimateBasis {
     /// The estimate is the longest of the recently measured durations on this cluster.
     #[default]
     Measured,
-    /// At least one operation was never measured, so its time-out was used. The estimate is an upper bound.
+    /// At least one operation was never measured, so its timeout was used. The estimate is an upper bound.
     TimeOut,
 }
 
-/// A time in which an instance does not run, or is not promoted.
+/// A period in which an instance is down or not promoted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OutageView {
     /// The name of the instance that is affected.
     pub object: String,
-    /// The node on which the instance ran. None if it is unknown.
+    /// The node on which the instance ran. Null if it is unknown.
     pub node: Option<String>,
-    /// The role that is missing: `Promoted` if the instance runs but is not promoted. None if it does not run at all.
+    /// The role that is missing: `Promoted` if the instance runs but is not promoted. Null if it is not running at all.
     pub role: Option<Role>,
-    /// Duration of the outage. None if it is unknown, or if `returns` is false.
+    /// Duration of the outage. Null if it is unknown, or if `returns` is false.
     pub lasts: Option<EstimateView>,
     /// Whether the instance comes back by itself. False if it stays down.
     pub returns: bool,
@@ -137,23 +137,23 @@ pub enum Impact {
     Fence,
 }
 
-/// An instance that would have no node, or a resource that would have no promoted replica.
+/// An instance that would have no eligible node, or a resource that would have no promoted replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Unplaced {
     pub instance: String,
     pub reason: String,
     pub at: Option<String>,
-    /// The role that is missing: `Promoted` if the replicas run but none is promoted. None if the instance runs
-    /// nowhere.
+    /// The role that is missing: `Promoted` if the replicas run but none is promoted. Absent if the instance is not
+    /// running.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub role: Option<Role>,
 }
 
 impl Unplaced {
-    /// The problem and its reason as text, such as "db has no node: …".
+    /// The problem and its reason as text, such as "db cannot run: …".
     pub fn words(&self) -> String {
-        let problem = if self.role.is_some() { "is promoted nowhere" } else { "has no node" };
+        let problem = if self.role.is_some() { "has no primary" } else { "cannot run" };
         format!("{} {problem}: {}", self.instance, self.reason)
     }
 }
@@ -165,7 +165,7 @@ pub enum FailOn {
     Restart,
     /// A running resource moves to another node
     Move,
-    /// A resource is down, or not promoted, for a time or permanently
+    /// A resource is down, or not promoted, temporarily or permanently
     Outage,
     /// A node is fenced
     Fence,
@@ -204,7 +204,7 @@ pub struct CheckView {
     #[serde(default)]
     pub kind: CheckKind,
     pub diagnostics: Vec<Diagnostic>,
-    /// The plan for the manifests. None if the diagnostics contain errors.
+    /// The plan for the manifests. Null if the diagnostics contain errors.
     pub plan: Option<PlanView>,
     /// Why a push would be refused although the manifests are valid, such as too many removals or the loss of the
     /// quorum.
@@ -218,7 +218,7 @@ impl CheckView {
     }
 }
 
-/// The answer of `hafen why`: why a resource runs where it does, or why it does not run.
+/// The answer of `hafen why`: why a resource runs where it does, or why it is not running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WhyView {
@@ -276,7 +276,7 @@ pub struct WhyInstance {
     pub verdict: VerdictView,
     /// The scores of the nodes, the best node first. An entry that begins with spaces explains the entry above it.
     pub contributions: Vec<Contribution>,
-    /// For promotable clones: the reasons for and against promotion on the present node.
+    /// For promotable clones: the reasons for and against promotion on the current node.
     #[serde(default)]
     pub promotion: Vec<Contribution>,
     /// The last event about the instance and its causes, the nearest cause first.

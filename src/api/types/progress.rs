@@ -35,7 +35,7 @@ impl WaitFor {
             Self::Stopped { resources } => {
                 let remaining_rows =
                     rows.filter(|row| row.phase.is_some() && resources.iter().any(|name| name == row.resource()));
-                progress_from_remaining(remaining_rows.collect(), &[], "still there")
+                progress_from_remaining(remaining_rows.collect(), &[], "not stopped yet")
             }
             Self::Started { instances } => start_progress(status, instances),
             Self::RunsOn { instances, node } => move_progress(status, instances, node, None),
@@ -79,7 +79,7 @@ impl WaitFor {
             if !will_stay_down {
                 return None;
             }
-            reason.get_or_insert_with(|| format!("{name} has no node: {}", row.verdict.reason));
+            reason.get_or_insert_with(|| format!("{name} cannot start: {}", row.verdict.reason));
         }
         reason
     }
@@ -154,27 +154,28 @@ fn reboot_progress(status: &StatusView, node: &str, previous_boot: &str) -> Prog
             return Progress::Reached;
         }
         if node_view.membership == MembershipView::Left {
-            return Progress::Stuck(format!("{node} left"));
+            return Progress::Stuck(format!("{node} has left the cluster"));
         }
     }
-    Progress::Missing(format!("{node} is not back yet"))
+    Progress::Missing(format!("{node} has not rejoined yet"))
 }
 
 fn fencing_progress(status: &StatusView, attempt: u64) -> Progress {
     let Some(attempt_view) = status.fencing.iter().find(|attempt_view| attempt_view.attempt == attempt) else {
-        return Progress::Missing(format!("attempt {attempt} has not begun"));
+        return Progress::Missing(format!("fencing is pending (attempt {attempt})"));
     };
     match attempt_view.outcome {
         AttemptOutcome::Off => Progress::Reached,
         AttemptOutcome::Open => Progress::Missing(format!(
-            "{} switches {} off with {}",
+            "{} is powering off {} with {}",
             attempt_view.executor,
             attempt_view.node,
             attempt_view.devices.join(", ")
         )),
-        AttemptOutcome::Failed | AttemptOutcome::Unknown => {
-            Progress::Stuck(format!("attempt {attempt}: {}", attempt_view.error.as_deref().unwrap_or("unknown")))
-        }
+        AttemptOutcome::Failed | AttemptOutcome::Unknown => Progress::Stuck(format!(
+            "fencing attempt {attempt} did not succeed: {}",
+            attempt_view.error.as_deref().unwrap_or("cause unknown")
+        )),
     }
 }
 
@@ -189,7 +190,7 @@ fn progress_from_remaining(
         if unlisted_instances.is_empty() {
             return Progress::Reached;
         }
-        return Progress::Missing(format!("{} {state_text}", unlisted_instances.join(", ")));
+        return Progress::Missing(describe_pending(unlisted_instances, state_text));
     }
     for row in &remaining_rows {
         // Check `blocked_by` and not the verdict. The verdict is also `Blocked` if no other node can run the instance,
@@ -200,5 +201,10 @@ fn progress_from_remaining(
     }
     // A moving instance has two rows: one for its present node and one for its next node. Name it once.
     let names: BTreeSet<&str> = remaining_rows.iter().map(|row| row.instance.as_str()).collect();
-    Progress::Missing(format!("{} {state_text}", Vec::from_iter(names).join(", ")))
+    Progress::Missing(describe_pending(&Vec::from_iter(names), state_text))
+}
+
+fn describe_pending(names: &[&str], state_text: &str) -> String {
+    let verb = if names.len() == 1 { "is" } else { "are" };
+    format!("{} {verb} {state_text}", names.join(", "))
 }

@@ -24,7 +24,7 @@ pub struct RenderedFileView {
     pub path: String,
     /// The manifest that defines the file, such as `Resource/ldap`.
     pub of: String,
-    /// The role for which the file was rendered. None unless the resource is promotable.
+    /// The role for which the file was rendered. Null unless the resource is promotable.
     pub role: Option<hafen_model::Role>,
     /// User, group and mode: `root:openldap 0640`.
     pub access: String,

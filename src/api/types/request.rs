@@ -23,13 +23,13 @@ pub struct CheckRequest {
     pub files: Vec<FileText>,
 }
 
-/// A request to make a commit the target. The commit must be in the node's repository or, during git's pre-receive
+/// A request to deploy a commit. The commit must be in the node's repository or, during git's pre-receive
 /// hook, in git's quarantine directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PushRequest {
     pub revision: String,
-    /// The revision of `main` when the push began. None if `main` did not exist.
+    /// The revision of `main` when the push began. Null if `main` did not exist.
     pub parent: Option<String>,
     /// Push options (`allow-removals`, `allow-rewind`, `abandon`).
     #[serde(default)]
@@ -60,7 +60,7 @@ pub struct PushView {
 pub enum PushAnswer {
     Accepted,
     Refused,
-    /// The revision may or may not become the target. `hafen status` shows the target.
+    /// The revision may or may not be deployed. `hafen status` shows the deployed revision.
     Unknown,
 }
 
@@ -107,7 +107,7 @@ pub enum Operation {
         node: Option<String>,
         resource: Option<String>,
     },
-    /// Forgets failures, so that blocked resources can continue.
+    /// Clears failures, so that blocked resources can continue.
     Cleanup {
         resource: Option<String>,
         node: Option<String>,
@@ -115,16 +115,16 @@ pub enum Operation {
     /// Suspends deployments: the cluster accepts no new commit, whether it is pushed or fetched from the git server.
     Suspend,
     Resume,
-    /// Confirms that the target is good. If a revision is given, it must be the target.
+    /// Confirms that the deployed revision is good. If a revision is given, it must be the deployed one.
     Confirm {
         revision: Option<String>,
     },
-    /// Returns to the last target that was good.
+    /// Rolls back to the last good revision.
     Rollback,
-    /// States that the node is powered off. hafen takes this as evidence, so the operator is responsible for its truth.
+    /// Confirms that the node is powered off. hafen then starts its services elsewhere, so the operator must be sure.
     ConfirmOff {
         node: String,
-        /// The boot id that the operator saw. The request is refused if the node has rebooted since. None means the
+        /// The boot id that the operator saw. The request is refused if the node has rebooted since. Null means the
         /// last known boot.
         #[serde(default)]
         boot: Option<String>,
@@ -138,7 +138,7 @@ pub enum Operation {
     DestroyDisk {
         disk: String,
     },
-    /// Declares the disk replica on this node to be the valid one, although the other replica may be newer.
+    /// Declares the copy of the disk on this node to be the valid one, although the other copy may be newer.
     AcceptDisk {
         disk: String,
         node: String,
@@ -192,12 +192,12 @@ pub struct OperationView {
     pub api_version: ApiVersion,
     #[serde(default)]
     pub kind: OperationKind,
-    /// The index of the log entry. None if nothing was proposed.
+    /// The index of the log entry. Null if nothing was proposed.
     pub index: Option<u64>,
     pub summary: String,
     /// The condition that holds when the operation has taken effect.
     pub wait_for: WaitFor,
-    /// Services that will run nowhere because of the operation, and why.
+    /// Services that will stop because of the operation, and why.
     #[serde(default)]
     pub stops: Vec<String>,
     /// The predicted effects.
@@ -210,7 +210,7 @@ pub struct OperationView {
 pub enum WaitFor {
     /// The operation takes effect when it is committed.
     Nothing,
-    /// No claims are left on the node.
+    /// No service is left on the node.
     NodeEmpty { node: String },
     /// All these instances run on the node, and nowhere else.
     RunsOn { instances: Vec<String>, node: String },
@@ -234,10 +234,10 @@ pub struct FenceRequest {
     pub node: String,
     pub what: FenceKind,
     pub reason: String,
-    /// The fencing level, from 1. If it is None, a test uses the first level, and `Trust` applies to all levels.
+    /// The fencing level, from 1. If it is null, a test uses the first level, and `Trust` applies to all levels.
     #[serde(default)]
     pub level: Option<u32>,
-    /// The id of the boot to fence. None means the node's current boot when the request arrives.
+    /// The id of the boot to fence. Null means the node's current boot when the request arrives.
     #[serde(default)]
     pub boot: Option<String>,
 }
@@ -248,7 +248,7 @@ pub enum FenceKind {
     Fence,
     /// Tests the fencing devices of a drained node.
     Test,
-    /// Records that an operator vouches for the devices without a test.
+    /// Marks the fencing devices as verified, without a test.
     Trust,
     /// Withdraws the request to fence or test the node.
     Cancel,
@@ -265,7 +265,7 @@ pub struct FenceView {
     pub api_version: ApiVersion,
     #[serde(default)]
     pub kind: FenceKindMarker,
-    /// The fencing attempt. None if no attempt was needed.
+    /// The fencing attempt. Null if no attempt was needed.
     pub attempt: Option<u64>,
     pub summary: String,
 }
@@ -274,7 +274,7 @@ pub struct FenceView {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FenceCheckRequest {
-    /// The node whose fencing devices are checked. None means all other nodes.
+    /// The node whose fencing devices are checked. Null means all other nodes.
     #[serde(default)]
     pub node: Option<String>,
 }
@@ -298,7 +298,7 @@ pub struct FenceCheckView {
 pub struct DeviceAnswerView {
     pub device: String,
     pub agent: String,
-    /// The node that the device would switch off.
+    /// The node that the device would power off.
     pub node: String,
     pub answer: DeviceAnswerState,
     /// Why the device cannot be used, in its agent's words, or why its answer is unknown.
@@ -323,11 +323,11 @@ pub struct TokenRequest {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum)]
 pub enum TokenRoleName {
-    /// Lets one machine join the cluster
+    /// Lets one node join the cluster
     Node,
-    /// Can read the API
+    /// Gives read-only access to the API
     Viewer,
-    /// Can read and write the API
+    /// Gives read and write access to the API
     Operator,
 }
 

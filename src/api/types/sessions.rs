@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LoginRequest {
-    /// The git author for commits of this session, as `NAME <MAIL>`. None means the user who sends the request.
+    /// The git author for commits of this session, as `NAME <MAIL>`. Null means the user who sends the request.
     pub author: Option<String>,
     /// Whether the session may run operations and edit manifests. Otherwise it may only read.
     pub may_act: bool,
@@ -51,7 +51,7 @@ pub struct SessionView {
     pub may_act: bool,
     /// When the session was created, in ms since 1970.
     pub made_ms: u64,
-    /// When the login link expires. None if the link has been used.
+    /// When the login link expires. Null if the link has been used.
     pub link_ends_ms: Option<u64>,
     pub ends_ms: u64,
     /// Whether the session exists only in the memory of its node, because the cluster could not store it. Such a

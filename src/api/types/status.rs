@@ -14,7 +14,7 @@ pub struct StatusView {
     pub api_version: ApiVersion,
     #[serde(default)]
     pub kind: StatusKind,
-    /// The name of the cluster in the manifests. None before the first push.
+    /// The name of the cluster in the manifests. Null before the first push.
     pub cluster: Option<String>,
     /// The node that answers.
     pub node: String,
@@ -32,7 +32,7 @@ pub struct StatusView {
     #[serde(skip)]
     pub causes: Vec<super::ProblemView>,
     pub target: Option<TargetView>,
-    /// The last target that was good.
+    /// The last good revision, to which a rollback returns.
     pub last_good: Option<TargetView>,
     /// A counter that increases whenever `hafen recover` rebuilds the cluster after a lost quorum. It starts at 0.
     pub generation: u64,
@@ -41,15 +41,15 @@ pub struct StatusView {
     pub voters: Vec<String>,
     /// The index of the last applied log entry.
     pub index: u64,
-    /// When this status was made.
+    /// When this status was computed.
     pub now_ms: u64,
     pub nodes: Vec<NodeView>,
-    /// The instances and their nodes. Blocked instances come first, then waiting ones, then those with an action under
-    /// way, then the rest by name.
+    /// The instances and their nodes. Blocked instances come first, then waiting ones, then those with an action in
+    /// progress, then the rest by name.
     pub resources: Vec<ResourceView>,
     /// The latest fencing attempts, the newest first.
     pub fencing: Vec<FencingView>,
-    /// One message for each file set and node where the configuration files of the target are not in effect yet.
+    /// One message for each manifest and node whose deployed config files are not in effect yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending_files: Vec<String>,
     /// Those of `pendingFiles` that stay out of date until an operator acts.
@@ -73,10 +73,10 @@ pub struct StatusView {
     pub overrides: Vec<OverrideView>,
     /// The latest alarms, the newest first.
     pub alarms: Vec<AlarmView>,
-    /// The trial of the target, and the commits that were rolled back.
+    /// The verification of the deployed revision, and the commits that were rolled back.
     #[serde(default)]
     pub rollout: RolloutView,
-    /// The webhooks that the answering node got since its daemon started. None if there were none.
+    /// The webhooks that the answering node got since its daemon started. Null if there were none.
     #[serde(default)]
     pub webhook: Option<WebhookView>,
 }
@@ -85,22 +85,22 @@ pub struct StatusView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OperatorTask {
-    /// The problem with its next step, as the status words it.
+    /// The problem with its next step, as `hafen status` prints it.
     pub problem: String,
     /// Whether it keeps services from running as desired. Otherwise it only degrades the cluster.
     pub blocks_services: bool,
 }
 
-/// Whether the target has passed its trial (`Cluster.spec.confirmation`).
+/// Whether the deployed revision has passed its verification (`Cluster.spec.confirmation`).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RolloutView {
     pub trial: TrialView,
     /// The deadline for the confirmation.
     pub until_ms: Option<u64>,
-    /// Who may confirm the target, or who confirmed it.
+    /// Who may confirm the revision, or who confirmed it.
     pub by: Option<String>,
-    /// The commit at the tip of git's `main`, if the cluster has rolled it back and follows an earlier commit.
+    /// The commit at the tip of git's `main`, if the cluster has rolled it back to an earlier revision.
     pub tip: Option<String>,
     /// The commits that were rolled back, the newest first. A push of the same manifests is refused.
     pub held: Vec<HeldView>,
@@ -111,13 +111,13 @@ pub enum TrialView {
     /// No confirmation is required.
     #[default]
     Off,
-    /// The trial is running.
+    /// The revision is being verified.
     On,
-    /// The cluster has rolled back to this commit, which is now on trial. If the trial fails, there is no further
+    /// The cluster has rolled back to this commit, which is now being verified. If that fails, there is no further
     /// rollback.
     Returned,
     Passed,
-    /// The target was not confirmed, and there was no good commit to roll back to.
+    /// The revision was not confirmed, and there was no good revision to roll back to.
     Failed,
 }
 
@@ -162,7 +162,7 @@ pub struct GroupView {
 pub struct DeviceView {
     pub name: String,
     pub agent: String,
-    /// When the answering node last checked the device. None if it has not done so since its daemon started, or if the
+    /// When the answering node last checked the device. Null if it has not done so since its daemon started, or if the
     /// device belongs to that node itself.
     pub checked_ms: Option<u64>,
     /// Nodes that could not use the device at their last check.
@@ -180,15 +180,15 @@ pub struct DeviceFault {
 /// The overall state of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum Health {
-    /// Everything is as the target wants it.
+    /// Everything runs as the deployed revision specifies.
     Healthy,
-    /// The cluster is still applying the target, and nothing is wrong.
+    /// The cluster is still applying a change, and nothing is wrong.
     Converging,
-    /// No manifests were pushed yet.
+    /// No manifests have been pushed yet.
     Unconfigured,
     /// Something needs attention, or the next failure would interrupt a service.
     Degraded,
-    /// No leader is known, so nothing can be decided.
+    /// There is no leader, so the cluster cannot start or move services.
     NoQuorum,
 }
 
@@ -198,7 +198,7 @@ pub struct TargetView {
     pub revision: String,
     pub accepted_ms: u64,
     pub by: String,
-    /// The signature of the target. None if the manifests have no rules about signatures, or if this node has not
+    /// The signature of the revision. Null if the manifests have no rules about signatures, or if this node has not
     /// checked it yet.
     #[serde(default)]
     pub signature: Option<SignatureView>,
@@ -208,23 +208,23 @@ pub struct TargetView {
 #[serde(rename_all = "camelCase")]
 pub struct NodeView {
     pub name: String,
-    /// The role of the node: voter, agent or witness. None if the node has joined but is not in the manifests.
+    /// The role of the node: voter, agent or witness. Null if the node has joined but is not in the manifests.
     pub role: Option<NodeRole>,
     pub membership: MembershipView,
-    /// When the membership last changed. None if the node never joined.
+    /// When the membership last changed. Null if the node never joined.
     pub since_ms: Option<u64>,
     pub leader: bool,
     /// The boot id with which the node joined.
     pub boot: Option<String>,
     pub version: Option<String>,
-    /// The public key (`age1…`) for which to encrypt this node's secrets. None if the node had no key when it joined
+    /// The public key (`age1…`) for which to encrypt this node's secrets. Null if the node had no key when it joined
     /// (`hafen keygen`).
     #[serde(default)]
     pub recipient: Option<String>,
     /// The state of each network link from the answering node to this node. Empty for the answering node itself.
     pub links: Vec<LinkView>,
     /// When the answering node last received a heartbeat from this node; the other fields may be outdated since then.
-    /// None if they are current.
+    /// Null if they are current.
     #[serde(default)]
     pub last_known_ms: Option<u64>,
     /// Whether `hafen recover` excluded the node from the cluster. Its heartbeats are ignored, and it needs a new token
@@ -253,18 +253,17 @@ pub struct LevelView {
     /// The number of the fencing level, counted from 1.
     pub level: u32,
     pub devices: Vec<String>,
-    /// Why the level is trusted to work. None if it was neither tested nor vouched for.
+    /// How the level was verified. Null if it was neither tested nor marked as verified.
     pub trust: Option<TrustView>,
 }
 
-/// Why a fencing level is trusted to work.
+/// How a fencing level was verified.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TrustView {
-    /// The operator who vouches for the level, or the event that proved it.
+    /// The operator who marked the level as verified, or the event that verified it.
     pub by: String,
-    /// The reason that the operator gave. Empty if the fencing level is trusted because it has fenced the node
-    /// successfully.
+    /// The reason that the operator gave. Empty if the fencing level was verified by a successful fence.
     pub reason: String,
     pub at_ms: u64,
 }
@@ -289,10 +288,10 @@ pub struct LinkView {
     pub link: u32,
     pub address: String,
     pub up: bool,
-    /// Milliseconds since the node was last heard on this link. None if it never was.
+    /// Milliseconds since the last heartbeat on this link. Null if none has arrived.
     pub last_heard_ms: Option<u64>,
-    /// How the node's TCP port responds on this link. It is probed only while the node is silent or lags behind the
-    /// log, or while there is no leader.
+    /// How the node's TCP port responds on this link. It is probed only while the node does not respond or lags behind
+    /// the log, or while there is no leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tcp: Option<PortView>,
 }
@@ -326,18 +325,18 @@ pub enum PortView {
 pub struct ResourceView {
     /// The name of the instance, such as `db`, or `web:1` for a replica of a clone.
     pub instance: String,
-    /// The agent of the instance. None if it is not known any more.
+    /// The agent of the instance. Null if it is not known any more.
     pub agent: Option<String>,
     /// The node on which the instance runs or should run.
     pub node: Option<String>,
     /// The role that the instance has or should have.
     pub role: Option<Role>,
-    /// The phase of the claim, or `Failed` if the instance was found not running. None if the node does not run the
-    /// instance.
+    /// The phase of the instance, such as `Starting` or `Running`, or `Failed` if the instance was found not running.
+    /// Null if the node does not run the instance.
     pub phase: Option<String>,
     /// When this phase or assignment began.
     pub since_ms: Option<u64>,
-    /// When `phase` was last known to be true, if the instance's node is out of contact. None if the phase is current.
+    /// When `phase` was last known to be true, if the instance's node is out of contact. Null if the phase is current.
     #[serde(default)]
     pub last_known_ms: Option<u64>,
     pub verdict: VerdictView,
@@ -381,7 +380,7 @@ pub struct VerdictView {
     /// `file:line:column` of the manifest behind the verdict.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub at: Option<String>,
-    /// What an operator can do next, with the command in backticks. None if there is no specific advice; `hafen why`
+    /// What an operator can do next, with the command in backticks. Absent if there is no specific advice; `hafen why`
     /// then shows more.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub next: Option<String>,

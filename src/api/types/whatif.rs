@@ -16,13 +16,13 @@ pub struct SimulationView {
     /// The simulated events, in the order in which they happen.
     pub story: Vec<StoryLine>,
     pub quorum: QuorumView,
-    /// Nodes that were proven off.
+    /// Nodes that are confirmed off.
     pub fenced: Vec<String>,
     /// The resources that run at the end of the simulation, each with its node and role.
     pub homes: Vec<HomeView>,
-    /// Resources that ran at the beginning and have no node at the end.
+    /// Resources that ran at the beginning and have no eligible node at the end.
     pub homeless: Vec<HomelessView>,
-    /// Resources that had no node at the beginning and have none at the end.
+    /// Resources that had no eligible node at the beginning and have none at the end.
     #[serde(default)]
     pub homeless_before: Vec<HomelessView>,
     /// Notes about inputs that the simulation lacks, such as node attributes. Each names the option that supplies the
@@ -82,7 +82,7 @@ pub enum StoryWord {
 pub struct QuorumView {
     /// Whether the cluster still has a quorum.
     pub kept: bool,
-    /// Number of voters that hear each other.
+    /// Number of voters that are connected to each other.
     pub votes: u32,
     /// The total number of voters.
     pub of: u32,
@@ -99,7 +99,7 @@ pub struct HomeView {
     pub stayed: bool,
 }
 
-/// A resource that cannot run, has too few replicas, or cannot be promoted.
+/// A resource that cannot run, has too few instances, or cannot be promoted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HomelessView {
@@ -107,8 +107,8 @@ pub struct HomelessView {
     pub lack: LackView,
     /// The position of the resource's manifest, as `file:line:column`.
     pub at: Option<String>,
-    /// The cause that `hafen status` would show for the resource at the end of a simulation. None without a quorum, and
-    /// in the results of `--survive`.
+    /// The cause that `hafen status` would show for the resource at the end of a simulation. Absent without a quorum,
+    /// and in the results of `--survive`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
     /// What keeps the resource from running. Empty if the reason is the lost quorum.
@@ -118,11 +118,11 @@ pub struct HomelessView {
 /// What a resource lacks after a simulated fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum LackView {
-    /// The resource runs nowhere.
+    /// The resource is not running on any node.
     Nowhere,
-    /// Fewer replicas run than the clone's `enough` field requires.
+    /// Fewer instances run than the clone's `enough` field requires.
     TooFewCopies,
-    /// The resource runs, but it is promoted nowhere.
+    /// The resource is running, but has no primary.
     NotPromoted,
 }
 
@@ -147,18 +147,18 @@ pub struct SurvivalView {
     pub kind: SurvivalKind,
     /// The largest number of simultaneous losses that is tried.
     pub survive: u32,
-    /// Whether every resource still has a node after any combination of up to `survive` losses.
+    /// Whether every resource still has an eligible node after any combination of up to `survive` losses.
     pub survives: bool,
     /// The number of possible combinations of losses.
     pub losses: u64,
     /// The number of combinations that were simulated. Equivalent combinations are simulated only once.
     pub tried: u64,
-    /// Resources that have no node even without a loss.
+    /// Resources that have no eligible node even without a loss.
     pub homeless_before: Vec<HomelessView>,
     /// Losses that leave no majority. A larger loss that contains one of these is not listed.
     pub without_quorum: Vec<LossView>,
-    /// The combinations of losses that leave a resource without a node. A combination is left out if a part of it
-    /// already has that effect.
+    /// The combinations of losses that leave a resource without an eligible node. A combination is left out if a part
+    /// of it already has that effect.
     pub found: Vec<LossView>,
 }
 
@@ -226,7 +226,7 @@ pub struct WorstOutageView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WorstView {
-    /// The length of the outage in milliseconds. None if the service stays down until an operator acts.
+    /// The length of the outage in milliseconds. Null if the service stays down until an operator acts.
     pub total_ms: Option<u64>,
     /// The calculation of the outage as text, with the duration of each phase. If the outage has no end, the reason.
     pub sum: String,

@@ -19,7 +19,7 @@ pub struct EventWhyView {
     /// The commits behind the chains of causes: those that last changed the referenced manifest lines, and those that
     /// the events name.
     pub commits: Vec<LineCommit>,
-    /// Whether the target has changed since the event. Positions in the manifests always refer to the current target.
+    /// Whether another revision was deployed since the event. Positions always refer to the current manifests.
     pub manifests_changed_since: bool,
 }
 
@@ -34,7 +34,7 @@ pub struct ChainLink {
     /// The part of the manifests that explains the event.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub rule: Option<RuleView>,
-    /// For a `Target` event: the first digits of the new target's revision.
+    /// For a `Target` event: the abbreviated hash of the deployed revision.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub revision: Option<String>,
 }
@@ -72,24 +72,24 @@ pub struct FileWhyView {
     #[serde(default)]
     pub kind: FileWhyKind,
     pub path: String,
-    /// The commit that the cluster follows.
+    /// The deployed revision.
     pub revision: String,
-    /// Whether all nodes that get the file report that it is as the target says.
+    /// Whether all nodes that get the file report that it matches the deployed revision.
     pub as_desired: bool,
-    /// The file sets that contain the path. There are several only if they apply to different nodes.
+    /// The manifests that define the path. There are several only if they apply to different nodes.
     pub owners: Vec<FileOwner>,
 }
 
-/// The file set to which a rendered file belongs.
+/// The manifest to which a rendered file belongs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FileOwner {
-    /// The manifest that defines the file set, such as `Resource/ldap`.
+    /// The manifest that defines the file, such as `Resource/ldap`.
     pub of: String,
-    /// `file:line:column` of the manifest that defines the file set.
+    /// `file:line:column` of the manifest that defines the file.
     pub at: Option<String>,
     /// The path of the template file. For an inline template, the path of the manifest that contains it.
     pub template: String,
-    /// The status of the file set on each of its nodes, as one sentence per node.
+    /// The status of the manifest's config files on each of its nodes, as one sentence per node.
     pub nodes: Vec<String>,
 }

@@ -47,7 +47,7 @@ fn moves_and_changes_without_a_restart(hosts: &mut Hosts) {
         "shop.yaml",
         &guest("shop", EXTRA_GUEST_FIELDS).replace("32MiB", "48MiB").replace("size: 2MiB", "size: 3MiB"),
     );
-    assert_contains(&output_text, "shop runs on, and gets 48MiB of memory at its next start");
+    assert_contains(&output_text, "shop keeps running and gets 48MiB of memory at its next start");
     assert_contains(&hosts.sh("n2", "hafen status || true"), "shop gets 48MiB of memory at its next start");
     wait_for_command(
         &hosts.cluster,
@@ -114,7 +114,7 @@ fn has_its_disk_until_that_is_destroyed(hosts: &mut Hosts) {
     wait_for_command(&hosts.cluster, "n1", "hafen events | grep 'no empty one is made'");
     hosts.sh("n1", &format!("test ! -e {disk} && mv {disk}.away {disk}"));
 
-    assert_contains(&hosts.deploy("shop.yaml", ""), "the disk shop-root is kept in /srv/shared");
+    assert_contains(&hosts.deploy("shop.yaml", ""), "shop-root is no longer used, but is kept in /srv/shared");
     assert_contains(&hosts.sh("n2", "hafen vm disk destroy shop-root --dry-run"), "would destroy 3MiB in /srv/shared");
     let destroy_while_locked = format!(
         "! python3 -c \"import fcntl, os; f = open('{disk}', 'r+'); fcntl.lockf(f, fcntl.LOCK_EX); \

@@ -40,7 +40,7 @@ fn a_device_that_fails_its_check_is_told_once_and_a_test_waits_until_the_node_is
 
     cluster.lab.set_pdu("pdu-a", PduMode::Fails);
     cluster.lab.wait_until(WAIT_TIMEOUT, "the failure is told by all", || {
-        problems(&cluster, "n1").iter().any(|p| p.contains("cannot be used by n1, n2, n3"))
+        problems(&cluster, "n1").iter().any(|p| p.contains("cannot be used from n1, n2, n3"))
     });
     let output = cluster.hafen("n1", "status");
     eprintln!("a device that fails its check (exit {:?}):\n{}", output.status, output.stdout);

@@ -51,7 +51,7 @@ fn a_document_says_what_a_node_is_for_and_join_alone_gives_it_nothing() {
     wait_for_d0_on_n3(false);
     wait_for_voters(&["n1", "n2"]);
     let status = cluster.status("n1").expect("answers");
-    assert!(node(&status, "n3")["notes"].to_string().contains("unlisted"), "{status:#}");
+    assert!(node(&status, "n3")["notes"].to_string().contains("not in the manifests"), "{status:#}");
     assert_eq!(node(&status, "n4")["membership"], "Absent");
     assert_eq!(status["fencing"], serde_json::json!([]), "nobody is fenced");
 

@@ -219,9 +219,9 @@ fn no_log_output_or_file_has_a_secret() {
     };
     let drain = r#"{"operation":{"operation":"drain","node":"n3"},"reason":"fence it"}"#;
     let refusal = outputs.run(n1, &curl_command(&tokens[0], "POST", "/v1/operate", drain));
-    assert!(refusal.contains("a viewer's token reads"), "{refusal}");
+    assert!(refusal.contains("needs an operator token"), "{refusal}");
     let refusal = outputs.run(n1, &curl_command(&tokens[2], "GET", "/v1/status", ""));
-    assert!(refusal.contains("role Node") || refusal.contains("lets a machine join"), "{refusal}");
+    assert!(refusal.contains("role Node") || refusal.contains("only valid for joining"), "{refusal}");
     let refusal = outputs.run(n1, &curl_command("hafen1.AAAA", "GET", "/v1/status", ""));
     assert!(refusal.contains("not allowed"), "{refusal}");
     let refusal = outputs.run(n1, "curl -sk -X POST https://10.77.0.12:7443/node/raft/vote");

@@ -38,13 +38,13 @@ fn a_replica_that_is_behind_is_promoted_only_by_an_operator_and_the_primary_keep
     // The cluster must still know which replica is behind after the resource is renamed.
     n3.sh("touch /srv/shared/lags").ok();
     cluster.push("n3", &database_manifests("orders"), "").ok();
-    wait_until_status_contains(&cluster, "orders on n2 could not be promoted");
+    wait_until_status_contains(&cluster, "orders on n2 is not ready for failover");
     n1.sh(PRIMARY_CHECK_COMMAND).ok();
     assert_eq!(cluster.hafen("n3", "promote pair --on n2 --accept-loss").status, Some(107), "n1 still serves");
 
     n1.off();
     wait_for_membership(&cluster, "n3", "n1", "Fenced");
-    wait_until_status_contains(&cluster, "orders is not promoted: the newest data is on n1");
+    wait_until_status_contains(&cluster, "known to be in sync; the newest data is on n1");
     assert_eq!(cluster.hafen("n3", "promote pair --on n2").status, Some(107));
     assert_contains(&cluster.hafen("n3", "promote pair --on n2 --accept-loss --dry-run").ok(), "may be lost");
     assert!(!n2.sh(PRIMARY_CHECK_COMMAND).success());

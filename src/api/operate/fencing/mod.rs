@@ -26,10 +26,13 @@ pub fn prepare(state: &State, request: &FenceRequest, operator: &str) -> Result<
     let request = &FenceRequest { reason: single_line(&request.reason), ..request.clone() };
     let name = resolve_node(state, &request.node)?;
     let Some(node) = state.nodes.get(&name) else {
-        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} never joined: there is nothing to fence")));
+        return Err(ApiError::new(
+            ErrorCode::NoSuchObject,
+            format!("cannot fence {name}: it never joined the cluster"),
+        ));
     };
     ensure_boot_is_current(&name, &node.incarnation.boot, request.boot.as_deref())
-        .map_err(|error| error.hint("look again: `hafen status`"))?;
+        .map_err(|error| error.hint("check `hafen status`, then try again if the node still needs fencing"))?;
     let levels = node.document.as_ref().map_or(&[][..], |document| &document.node.fencing);
     match request.what {
         FenceKind::Trust => {
@@ -42,7 +45,7 @@ pub fn prepare(state: &State, request: &FenceRequest, operator: &str) -> Result<
             }
             requested_fencing_level(request, &name, levels)?;
             refuse_impossible_fencing(state, &name)?;
-            let summary = format!("{name} is to be powered off (boot {})", node.incarnation.boot);
+            let summary = format!("fencing {name} (boot id {})", node.incarnation.boot);
             Ok(prepare_power_off(state, &name, node, None, &request.reason, operator, summary))
         }
         FenceKind::Test => {
@@ -51,8 +54,7 @@ pub fn prepare(state: &State, request: &FenceRequest, operator: &str) -> Result<
             ensure_ready_for_fence_test(state, &name, node)?;
             refuse_watchdog_test(node, &name, level)?;
             let devices: Vec<&str> = levels[level as usize].iter().map(DeviceId::as_str).collect();
-            let summary =
-                format!("{name} is powered off to test level {} of its fencing ({})", level + 1, devices.join(", "));
+            let summary = format!("powering off {name} to test fencing level {} ({})", level + 1, devices.join(", "));
             Ok(prepare_power_off(state, &name, node, Some(level), &request.reason, operator, summary))
         }
         FenceKind::Cancel => prepare_cancel_fencing(state, &name, operator),
@@ -86,7 +88,10 @@ fn requested_fencing_level(
                 1 => "one fencing level".to_owned(),
                 count => format!("{count} fencing levels"),
             };
-            Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} has {level_count_text}, not a level {level}")))
+            Err(ApiError::new(
+                ErrorCode::NoSuchObject,
+                format!("{name} has no fencing level {level}: it has only {level_count_text}"),
+            ))
         }
     }
 }
@@ -97,14 +102,11 @@ fn message_if_already_off(node: &NodeState, name: &NodeId) -> Result<Option<Stri
     match node.membership {
         Membership::Joining | Membership::Online | Membership::Suspect => Ok(None),
         Membership::Fenced => {
-            Ok(Some(format!("{name} is off already (boot {}): nothing was done", node.incarnation.boot)))
+            Ok(Some(format!("nothing to do: {name} is already fenced (boot id {})", node.incarnation.boot)))
         }
         Membership::Left => {
-            let error = ApiError::new(
-                ErrorCode::Unsafe,
-                format!("{name} has left the cluster, so the cluster does not fence it"),
-            );
-            Err(error.hint("switch it off yourself"))
+            let error = ApiError::new(ErrorCode::Unsafe, format!("cannot fence {name}: it has left the cluster"));
+            Err(error.hint("power it off manually"))
         }
     }
 }
@@ -158,12 +160,12 @@ fn refuse_impossible_fencing(state: &State, name: &NodeId) -> Result<(), ApiErro
             .hint("set `fencing.enabled: true` in the Cluster document"));
     }
     if let Some((attempt, _)) = state.open_fence_attempt(name) {
-        return Err(ApiError::new(ErrorCode::Unsafe, format!("attempt {attempt} against {name} is going on"))
-            .hint("wait for it: `hafen status`"));
+        return Err(ApiError::new(ErrorCode::Unsafe, format!("{name} is already being fenced (attempt {attempt})"))
+            .hint("wait until the attempt ends; `hafen status` shows its result"));
     }
     if !state.nodes.iter().any(|(other, node)| other != name && node.membership == Membership::Online) {
-        return Err(ApiError::new(ErrorCode::Unsafe, format!("no other node is online to switch {name} off"))
-            .hint("bring one up: `hafen status`"));
+        return Err(ApiError::new(ErrorCode::Unsafe, format!("no other node is online to fence {name}"))
+            .hint("bring another node online; `hafen status` lists the nodes"));
     }
     refuse_loss_of_quorum(state, name)
 }
@@ -176,29 +178,32 @@ pub(crate) fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), 
     if remaining_voters > voters.len() / 2 || voters.is_empty() {
         return Ok(());
     }
-    let message = format!("without {node} only {remaining_voters} of {} voters would be up: no quorum", voters.len());
-    Err(ApiError::new(ErrorCode::Unsafe, message).hint("wait until the others are back: `hafen status`"))
+    let message = format!(
+        "the cluster would lose quorum: without {node}, only {remaining_voters} of {} voters would be online",
+        voters.len()
+    );
+    Err(ApiError::new(ErrorCode::Unsafe, message).hint("wait until `hafen status` shows the other voters online"))
 }
 
 /// Refuses a fencing test unless the node is online, drained and runs nothing. The test must interrupt no service, and
 /// it is complete only when the node comes back.
 fn ensure_ready_for_fence_test(state: &State, name: &NodeId, node: &NodeState) -> Result<(), ApiError> {
     if node.membership != Membership::Online {
-        let message = format!("{name} is {}, not Online: a test ends with its return", node.membership.as_str());
+        let message = format!("{name} is {}, but a fencing test needs an Online node", node.membership.as_str());
         return Err(
-            ApiError::new(ErrorCode::Unsafe, message).hint(format!("`hafen fence {name}` powers it off all the same"))
+            ApiError::new(ErrorCode::Unsafe, message).hint(format!("`hafen fence {name}` fences it without a test"))
         );
     }
     if let Some((key, _)) = state.claims_on(name).next() {
-        return Err(ApiError::new(ErrorCode::Unsafe, format!("{name} still runs {}", key.instance))
-            .hint(format!("drain it first: hafen drain {name}")));
+        return Err(ApiError::new(ErrorCode::Unsafe, format!("{name} is still running {}", key.instance))
+            .hint(format!("run `hafen drain {name}` first")));
     }
     if state.drain_override(name).is_none() && node.may_run_resources() {
         return Err(ApiError::new(
             ErrorCode::Unsafe,
-            format!("{name} is not drained: something may start there meanwhile"),
+            format!("{name} is not drained, so a service could start there during the test"),
         )
-        .hint(format!("drain it first: hafen drain {name}")));
+        .hint(format!("run `hafen drain {name}` first")));
     }
     Ok(())
 }
@@ -209,9 +214,12 @@ fn refuse_watchdog_test(node: &NodeState, name: &NodeId, level_index: u32) -> Re
     let Some(device_names) = document.node.fencing.get(level_index as usize) else { return Ok(()) };
     let mut devices = device_names.iter().filter_map(|device| document.devices.get(device));
     if devices.any(|device| device.is_watchdog()) {
-        let message = format!("level {} of {name} is its watchdog, which no other node can make fire", level_index + 1);
-        return Err(ApiError::new(ErrorCode::Unsafe, message)
-            .hint(format!("try it out there, then say so: hafen fence trust {name} --level {}", level_index + 1)));
+        let message =
+            format!("fencing level {} of {name} is its watchdog, which another node cannot trigger", level_index + 1);
+        return Err(ApiError::new(ErrorCode::Unsafe, message).hint(format!(
+            "test the watchdog on {name}, then run `hafen fence trust {name} --level {}`",
+            level_index + 1
+        )));
     }
     Ok(())
 }
@@ -225,10 +233,11 @@ fn prepare_marking_fencing_tested(
     operator: &str,
 ) -> Result<PreparedFenceRequest, ApiError> {
     if request.reason.trim().is_empty() {
-        return Err(ApiError::new(ErrorCode::Usage, "an empty reason").hint("say how you know that the devices work"));
+        return Err(ApiError::new(ErrorCode::Usage, "the reason must not be empty")
+            .hint("describe how you verified that the fencing devices work"));
     }
     let Some(node) = state.nodes.get(name) else {
-        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} never joined")));
+        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} never joined the cluster")));
     };
     let level_count = node.document.as_ref().map_or(0, |document| document.node.fencing.len()) as u32;
     let mut commands = Vec::new();
@@ -247,9 +256,9 @@ fn prepare_marking_fencing_tested(
         }
     }
     let summary = match (level, level_count) {
-        (Some(level), _) => format!("{operator} vouches for level {} of the fencing of {name}", level + 1),
-        (None, 1) => format!("{operator} vouches for the fencing of {name}"),
-        (None, levels) => format!("{operator} vouches for all {levels} fencing levels of {name}"),
+        (Some(level), _) => format!("{operator} marked fencing level {} of {name} as verified", level + 1),
+        (None, 1) => format!("{operator} marked the fencing of {name} as verified"),
+        (None, levels) => format!("{operator} marked all {levels} fencing levels of {name} as verified"),
     };
     Ok(PreparedFenceRequest { commands, attempt: None, summary })
 }
@@ -258,11 +267,13 @@ fn prepare_marking_fencing_tested(
 fn prepare_cancel_fencing(state: &State, name: &NodeId, operator: &str) -> Result<PreparedFenceRequest, ApiError> {
     let commands = commands_to_clear_node_overrides(state, name, operator, OverrideKind::is_fence);
     if commands.is_empty() {
-        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("nobody asked to fence {name}")));
+        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("there is no request to fence {name}")));
     }
     let summary = match state.open_fence_attempt(name) {
-        Some((attempt, _)) => format!("no further attempt is made against {name}; attempt {attempt} is under way"),
-        None => format!("{name} is no longer to be fenced"),
+        Some((attempt, _)) => {
+            format!("cancelled the request to fence {name}; attempt {attempt} has already started and continues")
+        }
+        None => format!("cancelled the request to fence {name}"),
     };
     Ok(PreparedFenceRequest { commands, attempt: None, summary })
 }
@@ -289,16 +300,18 @@ fn prepare_disarm_watchdog(
     operator: &str,
 ) -> Result<PreparedFenceRequest, ApiError> {
     if state.watchdog_device_of(name).is_none() {
-        let message = format!("{name} has no level of fencing that is its watchdog alone");
+        let message = format!("{name} has no watchdog-only fencing level");
         return Err(ApiError::new(ErrorCode::NoSuchObject, message));
     }
     if state.claims_on(name).next().is_some() {
-        let error =
-            ApiError::new(ErrorCode::Unsafe, format!("{name} runs something, which only its watchdog would end"));
-        return Err(error.hint(format!("`hafen drain {name}` first")));
+        let error = ApiError::new(
+            ErrorCode::Unsafe,
+            format!("cannot disarm the watchdog of {name} while services are running there"),
+        );
+        return Err(error.hint(format!("run `hafen drain {name}` first")));
     }
     let summary =
-        format!("the watchdog of {name} is disarmed; nothing is started there before `hafen fence arm {name}`");
+        format!("the watchdog of {name} is disarmed; no service starts there until you run `hafen fence arm {name}`");
     let disarm_request = prepare_node_override(state, name, OverrideKind::Disarm, reason, operator, summary);
     Ok(PreparedFenceRequest { attempt: None, ..disarm_request })
 }
@@ -306,9 +319,9 @@ fn prepare_disarm_watchdog(
 fn prepare_arm_watchdog(state: &State, name: &NodeId, operator: &str) -> Result<PreparedFenceRequest, ApiError> {
     let commands = commands_to_clear_node_overrides(state, name, operator, |kind| *kind == OverrideKind::Disarm);
     if commands.is_empty() {
-        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("nobody disarmed the watchdog of {name}")));
+        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("the watchdog of {name} is not disarmed")));
     }
-    Ok(PreparedFenceRequest { commands, attempt: None, summary: format!("{name} arms its watchdog again") })
+    Ok(PreparedFenceRequest { commands, attempt: None, summary: format!("arming the watchdog of {name}") })
 }
 
 #[cfg(test)]

@@ -113,9 +113,9 @@ impl OperationPredictor<'_> {
                     file_sets.find_map(|file_set| self.current_state.file_error(&self.spec, file_set, node))
             {
                 return Err(unsafe_operation_error(format!(
-                    "{resource} would go to {node}, where its files cannot be used: {reason}"
+                    "{resource} would move to {node}, where its config files have an error: {reason}"
                 ))
-                .hint("`--force` sends it there"));
+                .hint("add `--force` to move it anyway"));
             }
         }
         Ok(())
@@ -191,8 +191,8 @@ impl OperationPredictor<'_> {
         };
         let message = format!("{resource} would not stay on {destination}: {cause}");
         Err(unsafe_operation_error(message)
-            .hint(format!("`hafen move {resource} --to {destination} --until 2h` keeps it there for that time"))
-            .hint(format!("`hafen why {member}` shows what prefers {preferred_node}")))
+            .hint(format!("`hafen move {resource} --to {destination} --until 2h` keeps it there for 2 hours"))
+            .hint(format!("`hafen why {member}` shows why {preferred_node} is preferred")))
     }
 
     /// An agent deletes its promotion score when it stops, and a dry run does not. The stale score would attract the
@@ -219,29 +219,36 @@ impl OperationPredictor<'_> {
     ) -> ApiError {
         let obstacles = plan::obstacles_on_node(&self.spec, self.next_state, resource, destination);
         if !obstacles.is_empty() {
-            return error_from_placement_obstacles(format!("{resource} cannot go to {destination}"), &obstacles);
+            return error_from_placement_obstacles(format!("{resource} cannot move to {destination}"), &obstacles);
         }
         if let Some(reason) = self.next_state.replica_behind_reason(&self.spec, member, destination) {
             return unsafe_operation_error(format!("{member} cannot be promoted on {destination}: {reason}"))
-                .hint(format!("`hafen why {member}`"));
+                .hint(format!("`hafen why {member}` shows the details"));
         }
         let mut instances = assignment.placements.keys().filter(|id| &id.resource == member);
         let verdict = instances.next().and_then(|id| assignment.verdicts.get(id));
         let (reason, hint) = match verdict {
-            Some(InstanceVerdict::Blocked(Reason::Unmanaged)) => {
-                (Reason::Unmanaged.to_string(), "`hafen maintenance off` ends a maintenance".to_owned())
-            }
+            Some(InstanceVerdict::Blocked(Reason::Unmanaged)) => (
+                Reason::Unmanaged.to_string(),
+                "if it is in maintenance, end that with `hafen maintenance off`".to_owned(),
+            ),
             Some(InstanceVerdict::Blocked(reason) | InstanceVerdict::Wait(reason)) => {
-                (reason.to_string(), format!("`hafen why {member}`"))
+                (reason.to_string(), format!("`hafen why {member}` shows the details"))
             }
             Some(InstanceVerdict::Keep | InstanceVerdict::Act) | None => {
                 match self.moved_instances(assignment, member).next() {
-                    Some((_, node)) => (format!("{node} is still the better node"), format!("`hafen why {member}`")),
-                    None => ("it is to be stopped".to_owned(), format!("`hafen why {member}`")),
+                    Some((_, node)) => {
+                        (format!("{node} still has a higher score"), format!("`hafen why {member}` shows the details"))
+                    }
+                    None => ("it should be stopped".to_owned(), format!("`hafen why {member}` shows the details")),
                 }
             }
         };
-        unsafe_operation_error(format!("{resource} would not go to {destination}: {member}: {reason}")).hint(hint)
+        unsafe_operation_error(format!(
+            "{resource} would not move to {destination}: {}",
+            reason_of_part(resource, member, &reason)
+        ))
+        .hint(hint)
     }
 
     fn predict_ban(&self, resource: &ResourceId, node: &NodeId) -> Result<PredictedOperationEffects, ApiError> {
@@ -263,14 +270,17 @@ impl OperationPredictor<'_> {
         if !self.force
             && let Some((id, _)) = remaining_placements.next()
         {
-            let reason = reason_instance_stays(&next_assignment, id, "it is still to run");
-            return Err(unsafe_operation_error(format!("{resource} would not stop: {id}: {reason}"))
-                .hint(format!("`hafen why {}`; `--force` stops it as soon as that is over", id.resource)));
+            let reason = reason_instance_stays(&next_assignment, id, "hafen would keep it running");
+            return Err(unsafe_operation_error(format!(
+                "{resource} would not stop: {}",
+                reason_of_part(resource, id, &reason)
+            ))
+            .hint(format!("see `hafen why {}`, or add `--force` to stop it as soon as possible", id.resource)));
         }
         let mut stopped_service_warnings = Vec::new();
         for name in self.spec.resources.keys() {
             if !members.contains(&name) && is_placed(&current_assignment, name) && !is_placed(&next_assignment, name) {
-                stopped_service_warnings.push(format!("{name} stops too: it needs {resource}"));
+                stopped_service_warnings.push(format!("{name} stops too: it depends on {resource}"));
             }
         }
         Ok(PredictedOperationEffects { instances: Vec::new(), stopped_service_warnings })
@@ -305,7 +315,7 @@ impl OperationPredictor<'_> {
     }
 
     fn predict_drain(&self, node: &NodeId) -> Result<PredictedOperationEffects, ApiError> {
-        self.predict_evacuation(node, &format!("{node} cannot be emptied"), |_| true)
+        self.predict_evacuation(node, &format!("{node} cannot be drained"), |_| true)
     }
 
     /// Predicts the result of moving the resources that `must_leave` selects off `node`. Fails if one would stay there,
@@ -343,15 +353,15 @@ impl OperationPredictor<'_> {
                 unplaced_movable_resources.iter().flat_map(|name| self.obstacles_on_other_nodes(name, node)).collect();
             let names: Vec<&str> = unplaced_movable_resources.iter().map(|name| name.as_str()).collect();
             let error = error_from_placement_obstacles(
-                format!("{refusal_prefix}: {} would run nowhere", names.join(", ")),
+                format!("{refusal_prefix}: {} would have no eligible node", names.join(", ")),
                 &obstacles,
             );
-            return Err(error.hint("`--force` stops it"));
+            return Err(error.hint("add `--force` to continue anyway and stop the affected services"));
         }
         let mut stopped_service_warnings = Vec::new();
         for name in unplaced_resources {
             let reason = if single_node_resources.contains(name) {
-                format!("no node but {node} may run it")
+                format!("{node} is its only eligible node")
             } else {
                 describe_obstacles(&self.obstacles_on_other_nodes(name, node))
             };
@@ -374,8 +384,10 @@ impl OperationPredictor<'_> {
                 placed_instances_in_role(assignment, name, |role| role == Role::Promoted).next().is_some();
             if is_primary_here && is_placed(assignment, name) && !will_have_primary {
                 let error =
-                    unsafe_operation_error(format!("{refusal_prefix}: no other replica of {name} could be promoted"));
-                return Err(error.hint(format!("`hafen why {name}`; `--force` leaves it without a primary")));
+                    unsafe_operation_error(format!("{refusal_prefix}: no other replica of {name} can be promoted"));
+                return Err(
+                    error.hint(format!("see `hafen why {name}`, or add `--force` to leave {name} without a primary"))
+                );
             }
         }
         Ok(())
@@ -437,12 +449,19 @@ fn ensure_resources_leave_node(
 ) -> Result<(), ApiError> {
     for (id, placement) in &assignment.placements {
         if resources.contains(&id.resource) && placement.as_ref().is_some_and(|placement| &placement.node == node) {
-            let reason = reason_instance_stays(assignment, id, "it is still the best node");
-            let error = unsafe_operation_error(format!("{refusal_prefix}: {id} stays there: {reason}"));
-            return Err(error.hint(format!("`hafen why {}`; `--force` goes on with the rest", id.resource)));
+            let reason = reason_instance_stays(assignment, id, "no other node has a higher score");
+            let error = unsafe_operation_error(format!("{refusal_prefix}: {id} would stay there: {reason}"));
+            return Err(error
+                .hint(format!("see `hafen why {}`, or add `--force` to move the other services anyway", id.resource)));
         }
     }
     Ok(())
+}
+
+/// Prefixes a reason with the member or replica that it is about, unless that is the resource itself.
+fn reason_of_part(resource: &ResourceId, part: &impl ToString, reason: &str) -> String {
+    let part = part.to_string();
+    if part == resource.as_str() { reason.to_owned() } else { format!("{part}: {reason}") }
 }
 
 /// Why the planner leaves an instance where it is. `fallback_reason` applies if nothing blocks or delays the instance.
@@ -509,7 +528,7 @@ fn describe_obstacles(obstacles: &[PlacementObstacle]) -> String {
         .filter(|reason| seen_texts.insert(reason.clone()))
         .take(MAX_REASONS_PER_ERROR)
         .collect();
-    if reasons.is_empty() { "no other node may run it".to_owned() } else { reasons.join("; ") }
+    if reasons.is_empty() { "no other node is eligible".to_owned() } else { reasons.join("; ") }
 }
 
 fn unsafe_operation_error(message: String) -> ApiError {

@@ -58,7 +58,7 @@ pub(crate) fn complete(
     }
     let revert_step = StepView {
         label: revert_label(commits),
-        result: "Adds a commit that makes git match what runs".into(),
+        result: "Adds a revert commit, so that git matches the deployed revision".into(),
         command: "hafen revert".into(),
         action: Some(StepAction::Revert),
         ..StepView::default()

@@ -26,7 +26,7 @@ pub fn steps(
         return Vec::new();
     };
     let mut steps = Vec::new();
-    let mut result = format!("Switches {node} off and on again");
+    let mut result = format!("Powers {node} off and on again");
     if !is_drained(&node) {
         let adviser = RemedyAdviser { state, status, prepare_commands };
         let drain = Operation::Drain { node: node.to_string() };

@@ -1,7 +1,9 @@
 //! The sentence at the top of the overview.
 
 use crate::report::problems;
-use crate::report::text::{format_estimate, join_names_with_verb, resource_of, timed_actions_with_impact};
+use crate::report::text::{
+    format_time_until, join_names_with_phrase, join_names_with_verb, resource_of, timed_actions_with_impact,
+};
 use crate::types::{EstimateView, Health, Impact, PlanView, Problem, StatusView};
 use hafen_model::ActionKind;
 use std::fmt;
@@ -11,7 +13,7 @@ const MAX_PROBLEM_TITLE_LEN: usize = 90;
 
 /// The sentence at the top of the overview. It says what is wrong, and when the cluster will have recovered by itself.
 pub(super) struct Headline {
-    /// The sentence without its estimate, such as "n1 is lost. db runs".
+    /// The sentence without its estimate, such as "n1 is lost. db will be up".
     pub statement: String,
     /// How long it will take until the services that `statement` names run.
     time_to_recovery: Option<EstimateView>,
@@ -28,7 +30,7 @@ impl Headline {
 impl fmt::Display for Headline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.time_to_recovery {
-            Some(estimate) => write!(f, "{} in {}", self.statement, format_estimate(estimate)),
+            Some(estimate) => write!(f, "{} {}", self.statement, format_time_until(estimate)),
             None => f.write_str(&self.statement),
         }
     }
@@ -40,7 +42,7 @@ pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, pla
             return Headline::without_estimate(format!("{} has no leader", status.node));
         }
         Health::NoQuorum => return Headline::without_estimate(format!("{} has no quorum", status.node)),
-        Health::Unconfigured => return Headline::without_estimate("No manifests were pushed yet"),
+        Health::Unconfigured => return Headline::without_estimate("No manifests have been pushed yet"),
         Health::Healthy | Health::Converging | Health::Degraded => {}
     }
     if let Some(problem) = worst_problem {
@@ -56,8 +58,8 @@ pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, pla
     }
     match worst_problem {
         Some(problem) => warning_headline(problem),
-        None if status.health == Health::Healthy => Headline::without_estimate("All is well"),
-        None => Headline::without_estimate("A change is under way"),
+        None if status.health == Health::Healthy => Headline::without_estimate("The cluster is healthy"),
+        None => Headline::without_estimate("A change is in progress"),
     }
 }
 
@@ -73,8 +75,8 @@ fn lost_node_headline(status: &StatusView, node: &str, problem: &Problem, plan: 
 
 fn instance_problem_headline(instance: &str, problem: &Problem) -> String {
     let verb_phrase = match problem.kind.failed_action() {
-        Some(ActionKind::Start) => "does not start",
-        Some(ActionKind::Stop) => "does not stop",
+        Some(ActionKind::Start) => "failed to start",
+        Some(ActionKind::Stop) => "failed to stop",
         _ if problem.kind.failed_on().is_some() => "has failed",
         _ => "cannot run",
     };
@@ -84,33 +86,34 @@ fn instance_problem_headline(instance: &str, problem: &Problem) -> String {
 fn warning_headline(problem: &Problem) -> Headline {
     let title = problems::text::title(&problem.kind);
     if title.len() > MAX_PROBLEM_TITLE_LEN {
-        return Headline::without_estimate("Take care: something needs attention");
+        return Headline::without_estimate("Warning: the cluster needs attention");
     }
     let description = problems::text::view(problem).what;
     let problem_detail =
         description.split_once(&title).map(|(_, rest)| rest.trim_start_matches([':', ';', ' ']).into());
-    Headline { problem_detail, ..Headline::without_estimate(format!("Take care: {title}")) }
+    Headline { problem_detail, ..Headline::without_estimate(format!("Warning: {title}")) }
 }
 
-/// A clause such as ", and web waits for it". It names the resources that the problem keeps from running, and is empty
-/// if there are none.
+/// A clause such as ", and web is waiting for it". It names the resources that the problem keeps from running, and is
+/// empty if there are none.
 fn describe_waiting_resources(problem: &Problem) -> String {
     let resources = problem.waiting.iter().map(|instance| resource_of(instance));
-    match join_names_with_verb(resources, "waits for it", "wait for it") {
+    match join_names_with_verb(resources, "is waiting for it", "are waiting for it") {
         Some(clause) => format!(", and {clause}"),
         None => String::new(),
     }
 }
 
-/// Which resources will run again and when, such as "db runs in about 9 s". None if the plan starts nothing.
+/// Which resources will run again and when, such as "db will be up in about 9 s". None if the plan starts
+/// nothing.
 fn recovery_headline(plan: &PlanView) -> Option<Headline> {
     let start_actions =
         timed_actions_with_impact(plan, &[Impact::Start, Impact::Move, Impact::Restart, Impact::Promote]);
     let time_to_recovery = start_actions.iter().map(|start| start.ends).max()?;
     let starting_clause =
-        join_names_with_verb(start_actions.iter().map(|start| resource_of(&start.object)), "runs", "run")?;
+        join_names_with_phrase(start_actions.iter().map(|start| resource_of(&start.object)), "will be up")?;
     let unplaced_instances = plan.unplaced.iter().map(|unplaced| &unplaced.instance);
-    let statement = match join_names_with_verb(unplaced_instances, "stays off", "stay off") {
+    let statement = match join_names_with_phrase(unplaced_instances, "cannot run") {
         Some(staying_off) => format!("{staying_off}; {starting_clause}"),
         None => starting_clause,
     };

@@ -184,12 +184,12 @@ fn mark_vacated_nodes_gone(statuses_before: Marks, mut statuses_after: Marks) ->
 /// The worst consequence of losing a node, rack, link or fencing device, in a few words.
 fn describe_worst_consequence(loss: &LossAnswer) -> String {
     if !loss.keeps_quorum {
-        return "there is no quorum".to_owned();
+        return "the cluster loses quorum".to_owned();
     }
     for (lack, singular, plural) in [
-        (LackView::Nowhere, "stays off", "stay off"),
-        (LackView::NotPromoted, "is promoted nowhere", "are promoted nowhere"),
-        (LackView::TooFewCopies, "has too few copies", "have too few copies"),
+        (LackView::Nowhere, "cannot run", "cannot run"),
+        (LackView::NotPromoted, "has no primary", "have no primary"),
+        (LackView::TooFewCopies, "has too few instances", "have too few instances"),
     ] {
         let affected_resources = loss.homeless.iter().filter(|unplaced| unplaced.lack == lack);
         if let Some(clause) =
@@ -198,7 +198,7 @@ fn describe_worst_consequence(loss: &LossAnswer) -> String {
             return clause;
         }
     }
-    describe_downtime(loss.outages.keys(), loss.longest()).unwrap_or_else(|| "nothing stops".to_owned())
+    describe_downtime(loss.outages.keys(), loss.longest()).unwrap_or_else(|| "no service stops".to_owned())
 }
 
 #[cfg(test)]

@@ -122,13 +122,29 @@ fn resource_status_note(instance: &ResourceView, marks: &Marks) -> Option<String
     let note = match (instance.verdict.verdict, &instance.verdict.held_up) {
         (Verdict::Keep, _) if marks.values().any(|mark| mark.serves()) => return None,
         (Verdict::Keep, _) | (_, HeldUp::NoQuorum) => "is stopped".to_owned(),
-        (Verdict::Act, _) => "is on its way".to_owned(),
-        (_, HeldUp::Dependency(name) | HeldUp::Node { name, .. }) => format!("waits for {}", resource_of(name)),
-        (_, HeldUp::NoNode) => "has no node".to_owned(),
+        (Verdict::Act, _) => activity_note(instance, marks).to_owned(),
+        (_, HeldUp::Dependency(name) | HeldUp::Node { name, .. }) => format!("is waiting for {}", resource_of(name)),
+        (_, HeldUp::NoNode) => "has no eligible node".to_owned(),
         (_, HeldUp::Failure(_)) => "has failed".to_owned(),
-        (_, HeldUp::Unrelated) => "waits".to_owned(),
+        (_, HeldUp::Unrelated) => "is waiting".to_owned(),
     };
     Some(note)
+}
+
+/// The note for an instance that has an action due or in progress.
+fn activity_note(instance: &ResourceView, marks: &Marks) -> &'static str {
+    let is_replica = instance.instance != instance.resource();
+    let is_active = marks.values().any(|mark| mark.serves() || *mark == Mark::Changes);
+    let has_destination = marks.values().any(|mark| *mark == Mark::Waits);
+    if !is_replica && is_active && has_destination {
+        "is moving"
+    } else if instance.phase.is_none() || instance.has_phase(Phase::Starting) {
+        "is starting"
+    } else if instance.has_phase(Phase::Stopping) {
+        "is stopping"
+    } else {
+        "has an action in progress"
+    }
 }
 
 /// Of the node's capacities (such as CPU or memory), the one with the highest utilization.

@@ -8,6 +8,8 @@ use hafen_model::{InstanceId, Kind, Origin};
 use hafen_plan as plan;
 use hafen_state::{Command, Override, OverrideKind, OverrideScope, State};
 
+const AFTER_FIX_PREFACE: &str = "Use this after you have fixed the cause. ";
+
 /// Returns the commands that a request would become, or None if it would be refused. The caller provides this, because
 /// reports do not depend on `operate`.
 pub type OperationToCommandsFn<'a> = &'a dyn Fn(&OperateRequest) -> Option<Vec<Command>>;
@@ -54,10 +56,12 @@ impl RemedyAdviser<'_> {
             && problem.needs_fence_confirmation()
         {
             let confirm_off = Operation::ConfirmOff { node: node.clone(), boot: None };
-            steps.extend(self.suggest_operation(confirm_off, "Only if you have seen that it is off: "));
+            steps.extend(
+                self.suggest_operation(confirm_off, "Use this only if you are sure that the node is powered off. "),
+            );
         } else if self.status.rollout.trial == TrialView::On {
             let revision = self.status.target.as_ref().map(|target| target.revision.clone());
-            steps.extend(self.suggest_operation(Operation::Confirm { revision }, "It is on trial. "));
+            steps.extend(self.suggest_operation(Operation::Confirm { revision }, "The revision is being verified. "));
             steps.extend(self.suggest_operation(Operation::Rollback, ""));
         } else if let Some(ProblemKind::Alarm { .. }) = problem {
             steps.extend(self.suggest_operation(Operation::Acknowledge { about: None }, ""));
@@ -68,7 +72,7 @@ impl RemedyAdviser<'_> {
     /// Suggests what an operator can do about a failed resource: roll back, edit its manifest, or retry.
     fn remedies_for_failed_resource(&self, resource: &str) -> Vec<StepView> {
         let cleanup_operation = Operation::Cleanup { resource: Some(resource.to_owned()), node: None };
-        let retry_step = self.suggest_operation(cleanup_operation, "If you have mended the cause on the node: ");
+        let retry_step = self.suggest_operation(cleanup_operation, AFTER_FIX_PREFACE);
         let edit_step = self.edit_step(resource);
         // Suggest a rollback only if this resource has changed since the last good commit. It is not enough that the
         // rollback's plan starts the resource: if a retry of the start is pending, every plan does that.
@@ -88,8 +92,7 @@ impl RemedyAdviser<'_> {
         let resource = resource_of(instance);
         let mut steps = Vec::new();
         if let Some(operation) = remedy.as_ref().and_then(|remedy| remedy_operation(self.state, remedy)) {
-            let preface =
-                if let Operation::Cleanup { .. } = operation { "After you have fixed the cause: " } else { "" };
+            let preface = if let Operation::Cleanup { .. } = operation { AFTER_FIX_PREFACE } else { "" };
             steps.extend(self.suggest_operation(operation, preface));
         }
         steps.extend(self.suggest_if_it_starts_resource(Operation::Rollback, resource));
@@ -146,7 +149,7 @@ impl RemedyAdviser<'_> {
 fn edit_step_at(resource: &str, origin: &Origin) -> StepView {
     StepView {
         label: format!("Edit {resource}"),
-        result: format!("Opens {}. You see the plan before it counts", origin.file),
+        result: format!("Opens {}. You see the plan before you apply it", origin.file),
         command: "git push".into(),
         operation: None,
         action: None,

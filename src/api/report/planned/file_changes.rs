@@ -94,7 +94,9 @@ pub(super) fn file_changes(spec: &Spec, state: &State) -> FileChanges {
         // A state that was exported from a cluster contains no templates, so the old files cannot be rendered.
         if old_file_set.is_some_and(|file_set| file_set.parts.is_empty()) {
             if file_set_differs {
-                result.warnings.insert(format!("the files of {id} may change; only the cluster can show how"));
+                result.warnings.insert(format!(
+                    "the config files of {id} may change; plan against the live cluster to see the diff"
+                ));
             }
         } else if file_set_differs || placements_differ {
             let comparison = FileSetComparison { id, old_preview: &old_preview, new_preview: &new_preview };
@@ -130,7 +132,7 @@ impl FileSetComparison<'_> {
             let change = ChangeKind::between(old_file.as_ref(), new_file.as_ref());
             let mut lines = Vec::new();
             if old_file.is_none() && self.adopts_existing_file(&path) {
-                lines.push("~ a file that lies there is replaced, and kept".to_owned());
+                lines.push("~ any existing file is backed up and overwritten".to_owned());
             }
             if let Some(new_file) = &new_file {
                 lines

@@ -107,7 +107,7 @@ impl PlanViewBuilder<'_> {
             && let Some(instance) = &action.instance
             && self.spec.resources.get(&instance.resource).is_some_and(|resource| resource.migratable)
         {
-            return format!("{}; stopped and started: a live migration is not possible now", action.reason);
+            return format!("{}; live migration is not possible now, so it is stopped and started", action.reason);
         }
         action.reason.to_string()
     }
@@ -156,15 +156,15 @@ impl PlanViewBuilder<'_> {
     ) -> &'static str {
         let state = self.state;
         if state.claims_of(name).next().is_none() {
-            "it does not run"
+            "not running, so no action is needed"
         } else if !new_resource.managed || new_resource.maintenance {
-            "it is left alone: unmanaged or in maintenance"
+            "not touched: unmanaged or in maintenance"
         } else if state.claims_of(name).any(|(key, _)| state.are_files_unmanaged(self.spec, &name.into(), &key.node)) {
-            "it is in maintenance: the change takes effect when that ends"
+            "in maintenance: the change takes effect when the maintenance ends"
         } else if !old_resource.has_same_agent_and_params(new_resource) {
-            "`hafen why` shows why it is not restarted"
+            "not restarted now; `hafen why` shows the reason"
         } else {
-            "the change does not concern its agent"
+            "the change needs no restart"
         }
     }
 

@@ -51,7 +51,10 @@ pub fn simulation_view(
 }
 
 fn unset_node_attribute_note(name: &str, location: &str) -> String {
-    format!("no label or agent sets `{name}`, which Location {location} asks for: `--attribute {name}=VALUE@NODE` does")
+    format!(
+        "Location {location} needs the attribute `{name}`, which no label or agent sets; \
+         set it with `--attribute {name}=VALUE@NODE`"
+    )
 }
 
 fn unplaced_views_with_causes(
@@ -101,21 +104,23 @@ fn describe_event(spec: &Spec, event: &SimulationEventKind) -> StoryLine {
         SimulationEventKind::Fault(fault) => event_line(StoryWord::Fault, fault, ""),
         SimulationEventKind::FaultIgnored(fault, reason) => event_line(StoryWord::Nothing, fault, reason),
         SimulationEventKind::CutOff { node } => {
-            event_line(StoryWord::CutOff, node, "the majority does not hear it; it stops what it runs")
+            event_line(StoryWord::CutOff, node, "no contact with the majority, so it stops its services")
         }
-        SimulationEventKind::Reconnected { node } => event_line(StoryWord::Heard, node, "it is heard again"),
+        SimulationEventKind::Reconnected { node } => event_line(StoryWord::Heard, node, "it responds again"),
         SimulationEventKind::QuorumLost { votes, voters } => {
-            let reason = format!("{votes} of {voters} voters hear each other; it takes {}", voters / 2 + 1);
+            let reason = format!("{votes} of {voters} voters are connected; quorum needs {}", voters / 2 + 1);
             event_line(StoryWord::QuorumLost, "the cluster", reason)
         }
-        SimulationEventKind::QuorumRestored => event_line(StoryWord::QuorumBack, "the cluster", "a majority is back"),
+        SimulationEventKind::QuorumRestored => {
+            event_line(StoryWord::QuorumBack, "the cluster", "a majority of the voters is connected again")
+        }
         SimulationEventKind::Fenced { node, devices, executor, reason } => {
             let devices: Vec<&str> = devices.iter().map(|device| device.as_str()).collect();
             let reason = format!("with {}: {reason}", devices.join(" and "));
             StoryLine { node: Some(executor.to_string()), ..event_line(StoryWord::Fence, node, reason) }
         }
         SimulationEventKind::WatchdogExpired { node } => {
-            event_line(StoryWord::RunOut, node, "its watchdog has reset it, and its lease is over")
+            event_line(StoryWord::RunOut, node, "reset by its watchdog; its lease has expired")
         }
         SimulationEventKind::StepDone { kind, key, reason } => {
             instance_event_view(spec, event_keyword_for_step(kind), key, reason)
@@ -123,7 +128,9 @@ fn describe_event(spec: &Spec, event: &SimulationEventKind) -> StoryLine {
         SimulationEventKind::StepFailed { operation, key } => {
             instance_event_view(spec, StoryWord::Fail, key, format!("its {operation} fails"))
         }
-        SimulationEventKind::NeverSettles => event_line(StoryWord::NoEnd, "the cluster", "does not come to rest"),
+        SimulationEventKind::NeverSettles => {
+            event_line(StoryWord::NoEnd, "the cluster", "never reaches a stable state")
+        }
     }
 }
 

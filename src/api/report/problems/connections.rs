@@ -90,26 +90,29 @@ pub(super) fn describe_port(finding: &PortFinding) -> CauseAndStep {
             (format!("TCP port {port} is open, so {node} is overloaded or its disk is slow"), check_load_step(node))
         }
         (PortView::Open, false) => (
-            format!("{node} answers on TCP port {port}, but its heartbeats do not arrive"),
+            format!("TCP port {port} of {node} is open, but its UDP heartbeats do not arrive"),
             format!("open UDP port {port} between the nodes"),
         ),
-        (PortView::NoAnswer, _) => (
-            format!("{node} is overloaded or hangs (it accepts connections, but does not answer in time)"),
-            check_load_step(node),
-        ),
+        (PortView::NoAnswer, _) => {
+            (format!("{node} is overloaded or hung (it accepts connections, but they time out)"), check_load_step(node))
+        }
         (PortView::Refused | PortView::Unreachable, true) => {
             (format!("TCP port {port} of {node} is closed"), format!("open TCP port {port} in the firewall of {node}"))
         }
         (PortView::Refused, false) => (
             format!("the host is up, but TCP port {port} of {node} is closed"),
-            format!("run `systemctl start hafen` on {node}; if it already runs, open port {port} for TCP and UDP"),
+            format!(
+                "run `systemctl start hafen` on {node}; if hafen is already running, open port {port} for TCP and UDP"
+            ),
         ),
         (PortView::TimedOut, true) => (
-            format!("connections to TCP port {port} of {node} time out, so it is overloaded or a firewall drops them"),
+            format!(
+                "connections to TCP port {port} of {node} time out, so {node} is overloaded or a firewall drops them"
+            ),
             format!("{}, and that TCP port {port} is open", check_load_step(node)),
         ),
         (PortView::TimedOut | PortView::Unreachable, false) => (
-            "the host does not respond, so it is off or disconnected".to_owned(),
+            "the host is unreachable (powered off or disconnected)".to_owned(),
             format!("check the power and the network of {node}"),
         ),
     };
@@ -121,22 +124,22 @@ pub(super) fn describe_unprobed_lag(lag: &NodeLag) -> CauseAndStep {
     let NodeLag { port, from_node, to_node, .. } = lag;
     CauseAndStep {
         cause: format!("{to_node} is overloaded, or TCP port {port} is closed from {from_node} to {to_node}"),
-        step: format!("run `hafen status` on {from_node} in a few seconds to see which"),
+        step: format!("run `hafen status` on {from_node} in a few seconds to find the cause"),
     }
 }
 
 pub(super) fn describe_missing_leader(node: &str, cause: &NoLeaderCause) -> CauseAndStep {
     match cause {
         NoLeaderCause::Excluded => CauseAndStep {
-            cause: format!("the cluster continues without {node}"),
+            cause: format!("{node} is no longer a member of the cluster"),
             step: format!("stop hafen on {node}, move its data directory away, and run `hafen join` with a new token"),
         },
         NoLeaderCause::NotFollowing { port } => CauseAndStep {
             cause: format!("the other voters have a leader, but {node} is overloaded or its TCP port {port} is closed"),
-            step: "run `hafen status` on another node to see which".to_owned(),
+            step: "run `hafen status` on another node to find the cause".to_owned(),
         },
         NoLeaderCause::NotElected { heard_voters, voters, faulty_ports } => {
-            let mut cause = format!("{node} hears {heard_voters} of {voters} voters, but no leader is elected");
+            let mut cause = format!("{node} reaches {heard_voters} of {voters} voters, but no leader has been elected");
             let descriptions: Vec<CauseAndStep> = faulty_ports.iter().map(describe_port).collect();
             if descriptions.is_empty() {
                 let step = "wait a few seconds; if no leader is elected, check the load and the disks of the voters with \

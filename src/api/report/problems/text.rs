@@ -6,17 +6,18 @@
 use super::connections::{CauseAndStep, describe_missing_leader, describe_port, describe_unprobed_lag};
 use crate::format::format_timestamp;
 use crate::report::remedies::repair_nodes_hint;
-use crate::report::text::{join_names, join_names_with_verb};
+use crate::report::text::{describe_suspicion, join_names, join_names_with_verb};
 use crate::types::compat::{resource_of, without_details};
 use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, ProblemView};
 use hafen_model::compat::{self, ProblemWithFix};
 use hafen_model::{NodeId, ResourceId, duration};
 use hafen_plan::MissingAgent;
+use std::collections::BTreeMap;
 
-/// The line of a problem in `hafen status`, such as "n2 is not heard; db waits for it. Next: `hafen events`".
+/// The line of a problem in `hafen status`, such as "n2 does not respond; db is waiting for it. Next: …".
 pub fn line(problem: &Problem) -> String {
     let ProblemView { what: mut line, next, .. } = view(problem);
-    if let Some(waiting_clause) = join_names_with_verb(&problem.waiting, "waits for it", "wait for it") {
+    if let Some(waiting_clause) = join_names_with_verb(&problem.waiting, "is waiting for it", "are waiting for it") {
         line += &format!("; {waiting_clause}");
     }
     if let Some(next_step) = next {
@@ -58,7 +59,7 @@ pub fn cleanup_command_hint(resource: &ResourceId) -> String {
 
 /// The advice for a node that is needed and is not in the cluster.
 pub fn start_node_hint(node: &str) -> String {
-    format!("switch {node} on, and run `systemctl start hafen` there")
+    format!("power on {node} and run `systemctl start hafen` there")
 }
 
 /// The parts of the text of a problem.
@@ -109,11 +110,12 @@ fn describe(kind: &ProblemKind) -> Description {
         }
         ProblemKind::NodeLagging(lag) => Description::new(&lag.description),
         ProblemKind::NodeRebooted { node } => {
-            Description::new(format!("{node} has booted anew, and has not joined yet"))
+            Description::new(format!("{node} has rebooted and has not rejoined the cluster yet"))
         }
         ProblemKind::LinksDown { node, links } => {
             let links: Vec<String> = links.iter().map(ToString::to_string).collect();
-            Description::new(format!("link {} to {node} is down", links.join(", ")))
+            let (noun, verb) = if links.len() == 1 { ("link", "is") } else { ("links", "are") };
+            Description::new(format!("network {noun} {} to {node} {verb} down", links.join(", ")))
         }
 
         ProblemKind::InstanceFailed { instance, key, failure } => {
@@ -134,108 +136,117 @@ fn describe(kind: &ProblemKind) -> Description {
                 .next_step(suggestion.clone().unwrap_or_else(|| why_command_hint(instance)))
         }
         ProblemKind::InstanceWaiting { instance, reason, suggestion } => {
-            Description::new(format!("{instance} does not run"))
+            Description::new(format!("{instance} is not running"))
                 .detail(without_full_stop(reason))
                 .next_step(suggestion.clone().unwrap_or_else(|| why_command_hint(instance)))
         }
         ProblemKind::NotPromoted { resource, reason } => {
-            Description::new(format!("{resource} runs, but is promoted nowhere"))
+            Description::new(format!("{resource} is running, but has no primary"))
                 .detail(reason)
                 .next_step(why_command_hint(resource.as_str()))
         }
         ProblemKind::AgentMissing { resource, node, probe_text } => describe_missing_agent(resource, node, probe_text),
 
-        ProblemKind::ReplicaDiverged { resource, node } => Description::new(format!(
-            "{resource} on {node} may have writes that the primary lacks, and stays stopped; save them, then drop \
-             them with `hafen rejoin {resource} --on {node}`"
-        )),
+        ProblemKind::ReplicaDiverged { resource, node } => {
+            Description::new(format!("replica {resource} on {node} is kept stopped"))
+                .detail("it may have writes that the primary lacks")
+                .next_step(format!(
+                    "back up its data, then discard those writes with `hafen rejoin {resource} --on {node}`"
+                ))
+        }
         ProblemKind::ReplicaBehind { resource, node, reason } => {
-            Description::new(format!("{resource} on {node} could not be promoted")).detail(reason.as_str()).next_step(
-                format!("check the replication on {node}; `hafen why {resource}` shows the state of each replica"),
-            )
+            Description::new(format!("replica {resource} on {node} is not ready for failover"))
+                .detail(reason.as_str())
+                .next_step(format!(
+                    "check the replication on {node}; `hafen why {resource}` shows the state of each replica"
+                ))
         }
-        ProblemKind::NoReplica { resource, primary } => {
-            Description::new(format!("no replica of {resource} runs that could take over from {primary}"))
-                .next_step(why_command_hint(resource.as_str()))
-        }
+        ProblemKind::NoReplica { resource, primary } => Description::new(format!("{resource} cannot fail over"))
+            .detail(format!("only the primary on {primary} is running"))
+            .next_step(why_command_hint(resource.as_str())),
         ProblemKind::NoCurrentReplica { resource, newest_data_on, candidate } => {
             let newest_data_clause = match newest_data_on {
                 Some(node) => format!("the newest data is on {node}"),
-                None => "it is not known which node has the newest data".to_owned(),
+                None => "hafen does not know which node has the newest data".to_owned(),
             };
             let command = format!("hafen promote {resource} --on {candidate} --accept-loss --dry-run");
-            Description::new(format!("{resource} is not promoted"))
-                .detail(format!("{newest_data_clause}; `{command}` shows what would be lost"))
+            Description::new(format!("{resource} has no primary"))
+                .detail(format!("no online replica is known to be in sync; {newest_data_clause}"))
+                .next_step(format!("`{command}` shows which writes a promotion would lose"))
         }
 
         ProblemKind::FencingFailed { node, level, error } => {
-            Description::new(format!("the last fencing of {node} did not succeed"))
-                .detail(without_full_stop(error.as_deref().unwrap_or("unknown")))
+            Description::new(format!("the last attempt to fence {node} did not succeed"))
+                .detail(without_full_stop(error.as_deref().unwrap_or("cause unknown")))
                 .next_step(format!(
                     "fix the fencing device until `hafen fence check {node}` passes on another node, then run \
                      `hafen fence trust {node} --level {level} --reason 'device fixed'`"
                 ))
         }
         ProblemKind::DeviceUnusable { device, nodes, reason } => {
-            Description::new(format!("fencing device {device} cannot be used by {}", nodes.join(", ")))
+            Description::new(format!("fencing device {device} cannot be used from {}", nodes.join(", ")))
                 .detail(reason)
-                .next_step("repair the device, then run `hafen fence check` on those nodes")
+                .next_step("fix the device, then run `hafen fence check` on those nodes")
         }
-        ProblemKind::FencingDisabled => {
-            Description::new("fencing is disabled").detail("a lost node blocks what it ran")
-        }
+        ProblemKind::FencingDisabled => Description::new("fencing is disabled")
+            .detail("if a node is lost, its services cannot fail over automatically"),
         ProblemKind::FencingUntested { levels } => describe_untested_fencing(levels),
 
-        ProblemKind::TargetUnconfirmed { reason } => Description::new("the target is not confirmed")
-            .detail(format!("{reason}; push a fix, or see what `hafen rollback --force --dry-run` would do")),
+        ProblemKind::TargetUnconfirmed { reason } => Description::new("the deployed revision failed verification")
+            .detail(without_full_stop(reason))
+            .next_step("push a fix, or preview a rollback with `hafen rollback --force --dry-run`"),
         ProblemKind::NoGoodTarget { reason } => {
-            Description::new("the target is not confirmed, and there was no good one to return to").detail(reason)
+            Description::new("the deployed revision failed verification, and there is no good revision to roll back to")
+                .detail(reason)
         }
         ProblemKind::RolledBack { revision, reason } => {
             Description::new(format!("commit {} was rolled back, but is still in git", revision.short()))
                 .detail(without_full_stop(reason))
                 .next_step("push a fix, or run `hafen revert`")
         }
-        ProblemKind::ForgeUnreachable { provider, since_ms, reason } => {
-            Description::new(format!("commits are not reported to {provider} since {}", format_timestamp(*since_ms)))
-                .detail(reason)
-        }
+        ProblemKind::ForgeUnreachable { provider, since_ms, reason } => Description::new(format!(
+            "reporting commit statuses to {provider} has been failing since {}",
+            format_timestamp(*since_ms)
+        ))
+        .detail(reason),
 
-        ProblemKind::DiskFaulty { disk, faults } => {
-            Description::new(format!("the disk {disk}")).detail(faults.join("; ")).next_step("`hafen vm disk list`")
-        }
+        ProblemKind::DiskFaulty { disk, faults } => Description::new(format!("disk {disk} has a problem"))
+            .detail(faults.join("; "))
+            .next_step("`hafen vm disk list`"),
         ProblemKind::Alarm { message, needs_ack } => {
             let description = Description::new("alarm").detail(message);
-            if *needs_ack { description.next_step("`hafen ack --all`, once you have seen it") } else { description }
+            if *needs_ack { description.next_step("acknowledge the alarm with `hafen ack --all`") } else { description }
         }
         ProblemKind::Condition { message } => Description::new(message),
     }
 }
 
 fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
-    let events_step = "`hafen events`";
-    let confirm_step = format!("`hafen fence confirm {node} --reason 'unplugged it'`, if it is off");
+    let events_step = "see `hafen events`";
+    let confirm_step =
+        format!("make sure that {node} is powered off, then run `hafen fence confirm {node} --reason 'unplugged it'`");
     match loss {
         NodeLoss::Fenced => {
-            Description::new(format!("{node} was fenced and is not back")).next_step(start_node_hint(node))
+            Description::new(format!("{node} was fenced and has not rejoined")).next_step(start_node_hint(node))
         }
-        NodeLoss::Suspect { reason } => {
-            Description::new(format!("{node} is suspect")).detail(without_full_stop(reason)).next_step(events_step)
-        }
+        NodeLoss::Suspect { reason } => Description::new(format!("{node} is suspected to have failed"))
+            .detail(describe_suspicion(without_full_stop(reason)))
+            .next_step(events_step),
         NodeLoss::LeftBehind { join_grace } => {
-            let mut summary = format!("{node} was not heard since the recovery");
+            let mut summary = format!("{node} has not responded since the cluster was recovered");
             if let Some(join_grace) = join_grace {
-                summary += &format!(", and counts as lost after {}", duration::format(*join_grace));
+                summary += &format!(", and will be treated as lost after {}", duration::format(*join_grace));
             }
-            Description::new(summary).next_step("`hafen status -w`")
+            Description::new(summary).next_step("watch `hafen status -w`")
         }
-        NodeLoss::NotHeard => Description::new(format!("{node} is not heard")).next_step(events_step),
+        NodeLoss::NotHeard => Description::new(format!("{node} does not respond")).next_step(events_step),
         NodeLoss::NotProvenOff { reason } => {
-            Description::new(format!("{node} is not heard and {}", without_full_stop(reason))).next_step(confirm_step)
+            Description::new(format!("{node} does not respond and {}", without_full_stop(reason)))
+                .next_step(confirm_step)
         }
         NodeLoss::FencingFailed { error } => {
-            let error = error.as_deref().unwrap_or("unknown");
-            Description::new(format!("{node} is not heard and could not be powered off ({error})"))
+            let error = error.as_deref().unwrap_or("cause unknown");
+            Description::new(format!("{node} does not respond and could not be powered off ({error})"))
                 .next_step(confirm_step)
         }
     }
@@ -243,8 +254,15 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
 
 /// Advises only the first test, because nodes are tested one after the other.
 fn describe_untested_fencing(levels: &[(NodeId, u32)]) -> Description {
-    let names: Vec<String> = levels.iter().map(|(node, level)| format!("{node} level {level}")).collect();
-    let description = Description::new("fencing never tested").detail(names.join(", "));
+    let mut nodes_by_level: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
+    for (node, level) in levels {
+        nodes_by_level.entry(*level).or_default().push(node.as_str());
+    }
+    let names: Vec<String> =
+        nodes_by_level.iter().map(|(level, nodes)| format!("level {level} of {}", join_names(nodes))).collect();
+    let verb = if names.len() == 1 { "has" } else { "have" };
+    let description =
+        Description::new("fencing is not verified").detail(format!("{} {verb} never been tested", names.join(", ")));
     let Some((node, level)) = levels.first() else { return description };
     description.next_step(fence_test_hint(node.as_str(), *level))
 }
@@ -253,20 +271,21 @@ fn describe_untested_fencing(levels: &[(NodeId, u32)]) -> Description {
 fn fence_test_hint(node: &str, level: u32) -> String {
     let level_option = if level == 1 { String::new() } else { format!(" --level {level}") };
     format!(
-        "`hafen drain {node} && hafen fence test {node}{level_option} && hafen undrain {node}` on another node; it reboots {node}"
+        "on another node, run `hafen drain {node} && hafen fence test {node}{level_option} && hafen undrain {node}` \
+         (this reboots {node})"
     )
 }
 
 fn describe_missing_agent(resource: &ResourceId, node: &NodeId, probe_text: &str) -> Description {
     let probe_message = ProblemWithFix::parse(probe_text);
     let detail = if probe_message.problem.is_empty() {
-        "it lacks what the agent needs"
+        "the resource agent or a program that it needs is not installed"
     } else {
         without_full_stop(probe_message.problem)
     };
     let missing_agent = MissingAgent { resource: resource.clone(), node: node.clone(), reason: probe_text.to_owned() };
     let next_step = repair_nodes_hint(resource, &[missing_agent]);
-    Description::new(format!("{node} could not take over {resource}"))
+    Description::new(format!("{resource} cannot fail over to {node}"))
         .detail(compat::with_node_name(detail, node))
         .next_step(next_step)
 }

@@ -1,6 +1,7 @@
 //! Builds the parts of the status that show fencing attempts, fencing devices and fencing levels.
 
 use super::StatusInput;
+use crate::report::text::describe_suspicion;
 use crate::types::{AttemptOutcome, DeviceFault, DeviceView, FencingView, LevelView, TrustView};
 use hafen_model::{AttemptId, DeviceId, NodeId};
 use hafen_state::{FenceAttempt, FenceOutcome, FencingLevelVerificationKey, NodeState, State};
@@ -34,13 +35,21 @@ fn fence_attempt_view(id: AttemptId, attempt: &FenceAttempt) -> FencingView {
         level: attempt.level + 1,
         devices: attempt.devices.iter().map(ToString::to_string).collect(),
         executor: attempt.executor_node.to_string(),
-        reason: attempt.reason.clone(),
+        reason: describe_fencing_reason(&attempt.reason),
         started_ms: attempt.started_ms,
         // The end time of a fencing attempt comes from the clock in the Raft log, which may lag. Never show an end that
         // is before the start.
         ended_ms: attempt.outcome.as_ref().map(|_| attempt.ended_ms.max(attempt.started_ms)),
         outcome,
         error,
+    }
+}
+
+/// The stored reason of an attempt may begin with that of a suspicion, followed by a semicolon.
+fn describe_fencing_reason(reason: &str) -> String {
+    match reason.split_once("; ") {
+        Some((suspicion, rest)) => format!("{}; {rest}", describe_suspicion(suspicion)),
+        None => describe_suspicion(reason),
     }
 }
 

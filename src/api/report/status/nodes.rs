@@ -1,6 +1,7 @@
 //! Builds the list of nodes in the status.
 
 use super::{StatusInput, fencing};
+use crate::report::text::describe_suspicion;
 use crate::types::compat::override_label;
 use crate::types::{MembershipView, NodeView};
 use hafen_model::NodeId;
@@ -87,10 +88,10 @@ fn node_notes(input: &StatusInput<'_>, name: &NodeId) -> Vec<String> {
     let mut notes = Vec::new();
     if let Some(member) = member {
         if let Some(suspicion) = &member.suspicion {
-            notes.push(suspicion.reason.clone());
+            notes.push(describe_suspicion(&suspicion.reason));
         }
         if member.restarting {
-            notes.push("its daemon restarts".into());
+            notes.push("daemon is restarting".into());
         }
     }
     let scope = OverrideScope::Node(name.clone());
@@ -101,7 +102,7 @@ fn node_notes(input: &StatusInput<'_>, name: &NodeId) -> Vec<String> {
         notes.push(note.into());
     }
     if is_excluded_by_recovery(input, name) {
-        notes.push("left behind by `hafen recover`, not heard since".into());
+        notes.push("excluded by `hafen recover`; no heartbeat since then".into());
     }
     if let Some(member) = member {
         notes.extend(fenced_too_often_note(input, member));
@@ -112,8 +113,8 @@ fn node_notes(input: &StatusInput<'_>, name: &NodeId) -> Vec<String> {
 fn override_note(kind: &OverrideKind) -> String {
     match kind {
         OverrideKind::Drain => "drained".into(),
-        OverrideKind::Shutdown => "going down".into(),
-        OverrideKind::Fence => "to be fenced".into(),
+        OverrideKind::Shutdown => "shutting down".into(),
+        OverrideKind::Fence => "fencing requested".into(),
         OverrideKind::TestFence { level } => format!("fencing level {} is being tested", level + 1),
         OverrideKind::Maintenance => "in maintenance".into(),
         OverrideKind::Move { .. }
@@ -128,10 +129,10 @@ fn override_note(kind: &OverrideKind) -> String {
 fn unlisted_or_unjoined_note(input: &StatusInput<'_>, name: &NodeId) -> Option<&'static str> {
     let is_listed = input.spec()?.nodes.contains_key(name);
     match input.state.nodes.get(name) {
-        None => Some("never joined: `hafen token` here, `hafen join` there"),
+        None => Some("never joined: run `hafen token` on a cluster member, then `hafen join` on the new node"),
         Some(_) if is_listed => None,
         Some(member) if member.document.is_some() => Some("leaving: no longer in the manifests"),
-        Some(_) => Some("unlisted: add a Node document to use it"),
+        Some(_) => Some("not in the manifests: add a Node document to use it"),
     }
 }
 
@@ -141,5 +142,5 @@ fn fenced_too_often_note(input: &StatusInput<'_>, member: &NodeState) -> Option<
     if member.membership != Membership::Fenced || !input.spec()?.cluster.fencing.leaves_node_off_after(fence_count) {
         return None;
     }
-    Some(format!("quarantined: fenced {fence_count} times within an hour, it stays off until you switch it on"))
+    Some(format!("quarantined: fenced {fence_count} times within an hour; stays off until you power it on"))
 }

@@ -2,6 +2,7 @@
 
 use super::StatusInput;
 use crate::report::problems::text::cleanup_command_hint;
+use crate::report::verdicts::ACTION_IN_PROGRESS;
 use crate::types::{HeldUp, InstancePhase, NodeView, ResourceView, Verdict, VerdictView};
 use hafen_model::{AgentRef, InstanceId, ResourceId};
 use hafen_state::node_local::UncommittedInstancePhase;
@@ -67,7 +68,7 @@ fn unplaced_instance_row(input: &StatusInput<'_>, instance: &InstanceId) -> Reso
         phase: None,
         since_ms: None,
         last_known_ms: None,
-        verdict: verdict.unwrap_or_else(|| VerdictView::new(Verdict::Act, "to be started")),
+        verdict: verdict.unwrap_or_else(|| VerdictView::new(Verdict::Act, "start pending")),
         blocked_by: None,
         fail_count: 0,
         last_failure: None,
@@ -152,7 +153,7 @@ fn instance_phase_from_log(claim: &Claim) -> InstancePhase {
 /// phase of the claim.
 fn instance_verdict_from_log(input: &StatusInput<'_>, key: &ClaimKey, claim: Option<&Claim>) -> VerdictView {
     if input.has_rebooted(key.node.as_str()) {
-        return VerdictView::new(Verdict::Act, format!("{} has booted anew", key.node));
+        return VerdictView::new(Verdict::Act, format!("{} has rebooted", key.node));
     }
     if let Some(failure) = claim.and_then(describe_blocking_failure) {
         let next_step = cleanup_command_hint(&key.instance.resource);
@@ -163,9 +164,9 @@ fn instance_verdict_from_log(input: &StatusInput<'_>, key: &ClaimKey, claim: Opt
         return verdict.clone();
     }
     match claim.map(instance_phase_from_log) {
-        None => VerdictView::new(Verdict::Act, "to be started"),
+        None => VerdictView::new(Verdict::Act, "start pending"),
         Some(InstancePhase::Claimed(Phase::Running)) => VerdictView::new(Verdict::Keep, "running"),
-        Some(_) => VerdictView::new(Verdict::Act, "on its way"),
+        Some(_) => VerdictView::new(Verdict::Act, ACTION_IN_PROGRESS),
     }
 }
 
@@ -181,11 +182,13 @@ fn uncommitted_phase(uncommitted: UncommittedInstancePhase) -> Option<InstancePh
 
 fn verdict_for_uncommitted_phase(input: &StatusInput<'_>, uncommitted: UncommittedInstancePhase) -> VerdictView {
     let (verdict, reason) = match uncommitted {
-        UncommittedInstancePhase::Stopped if input.has_leader() => (Verdict::Act, "was stopped here without a quorum"),
-        UncommittedInstancePhase::Stopped => (Verdict::Wait, "stopped here, because there is no quorum"),
-        UncommittedInstancePhase::Stopping => (Verdict::Act, "is stopped without a quorum"),
-        UncommittedInstancePhase::Starting => (Verdict::Act, "is restarted in place, without a quorum"),
-        UncommittedInstancePhase::StopFailed => (Verdict::Blocked, "its stop failed, and there is no quorum"),
+        UncommittedInstancePhase::Stopped if input.has_leader() => {
+            (Verdict::Act, "was stopped on this node while there was no quorum")
+        }
+        UncommittedInstancePhase::Stopped => (Verdict::Wait, "stopped on this node because there is no quorum"),
+        UncommittedInstancePhase::Stopping => (Verdict::Act, "stopping while there is no quorum"),
+        UncommittedInstancePhase::Starting => (Verdict::Act, "restarting on this node while there is no quorum"),
+        UncommittedInstancePhase::StopFailed => (Verdict::Blocked, "stop failed, and there is no quorum"),
         UncommittedInstancePhase::Failed => (Verdict::Wait, "failed, and there is no quorum"),
     };
     let held_up = match uncommitted {

@@ -48,9 +48,9 @@ pub fn summary_details(status: &StatusView) -> String {
         }
         Health::Converging => {
             let unsettled_count = status.resources.iter().filter(|row| !row.is_settled()).count();
-            format!("{} on the way", pluralize(unsettled_count, "resource"))
+            format!("actions in progress for {}", pluralize(unsettled_count, "resource"))
         }
-        Health::Unconfigured => "push them to this node's repository".to_owned(),
+        Health::Unconfigured => "push them to this node's git repository".to_owned(),
         Health::Degraded => match status.problems.as_slice() {
             [] => String::new(),
             [only] => only.clone(),
@@ -72,12 +72,13 @@ fn no_quorum_reason(nodes: &[NodeView]) -> String {
     let silent_nodes: Vec<&str> =
         nodes.iter().filter(|node| is_lost(node) && are_all_links_down(node)).map(|node| node.name.as_str()).collect();
     let verb = match silent_nodes.len() {
-        0 => return "no leader is known, nothing can be decided".to_owned(),
-        1 => "is",
-        _ => "are",
+        0 => return "there is no leader, so the cluster cannot start or move services".to_owned(),
+        1 => "does",
+        _ => "do",
     };
-    let next_step = "switch on what is off, then `systemctl start hafen` there";
-    format!("{} {verb} not heard, nothing can be decided. Next: {next_step}", join_names(&silent_nodes))
+    let names = join_names(&silent_nodes);
+    let next_step = format!("check the power and the network of {names}, and run `systemctl start hafen` there");
+    format!("{names} {verb} not respond, so failover is not possible. Next: {next_step}")
 }
 
 fn pluralize(count: usize, noun: &str) -> String {

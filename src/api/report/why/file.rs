@@ -12,7 +12,7 @@ use hafen_state::{OutOfDateFileSet, State};
 ///
 /// No file set contains the path. The hint names a similar path if there is one.
 pub fn why_file(state: &State, path: &str) -> Result<FileWhyView, ApiError> {
-    let not_found_error = ApiError::new(ErrorCode::NoSuchObject, format!("hafen does not write {path}"));
+    let not_found_error = ApiError::new(ErrorCode::NoSuchObject, format!("{path} is not managed by hafen"));
     let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return Err(not_found_error) };
     let mut owning_file_sets = Vec::new();
     let mut is_up_to_date_everywhere = true;
@@ -57,15 +57,15 @@ fn is_file_set_up_to_date(spec: &Spec, state: &State, id: &FileSetId, node: &Nod
 /// The status of a file set on a node, as a sentence.
 fn describe_file_set_status(spec: &Spec, state: &State, id: &FileSetId, node: &NodeId) -> String {
     if !state.is_online(node) {
-        return format!("{node} is away");
+        return format!("{node} is not online");
     }
     if state.are_files_unmanaged(spec, id, node) {
-        return format!("a maintenance keeps them as they are on {node}");
+        return format!("not updated on {node} during maintenance");
     }
     let file_set_status =
         OutOfDateFileSet { file_set: id, node, status: state.file_status(spec, id, node), in_use: true };
     match state.claim_using_files(id, node) {
-        Some((_, claim)) => format!("{file_set_status} (it is {} there)", claim.role),
+        Some((_, claim)) => format!("{file_set_status} (role: {})", claim.role),
         None => file_set_status.to_string(),
     }
 }

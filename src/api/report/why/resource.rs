@@ -116,7 +116,7 @@ fn score_rows_of_nodes(explanation: &Explanation, why_not_node: Option<&NodeId>)
     let mut rows = Vec::new();
     for (name, node) in nodes {
         if node.contributions.is_empty() && why_not_node == Some(name) {
-            let reason = "could run it; nothing speaks for or against it".to_owned();
+            let reason = "eligible; no constraint or preference applies".to_owned();
             rows.push(Contribution { node: name.to_string(), score: 0, reason, at: None });
         }
         rows.extend(score_contribution_rows(name, &node.contributions));

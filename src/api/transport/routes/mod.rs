@@ -251,7 +251,7 @@ async fn why_event<B: InspectBackend>(
 ) -> Result<Json<EventWhyView>, ApiError> {
     let index = index.parse().map_err(|_| {
         ApiError::new(ErrorCode::Usage, format!("`{index}` is not the index of an event"))
-            .hint("`hafen events` shows it")
+            .hint("`hafen events` shows the index of each event")
     })?;
     backend.why_event(LogIndex(index)).await.map(Json)
 }
@@ -416,9 +416,9 @@ async fn logs<B: InspectBackend>(
 }
 
 fn parse_instance(instance: &str) -> Result<InstanceId, ApiError> {
-    instance
-        .parse()
-        .map_err(|_| ApiError::new(ErrorCode::Usage, format!("`{instance}` is not a resource or a copy like `web:0`")))
+    instance.parse().map_err(|_| {
+        ApiError::new(ErrorCode::Usage, format!("`{instance}` is not a resource name or an instance such as `web:0`"))
+    })
 }
 
 async fn shim<B: LocalBackend>(

@@ -33,7 +33,7 @@ pub fn simulates_losses(console: &Console<'_>) {
     console.browser.click("[data-node=n2] a[href^='/what-if']");
     console.browser.wait_for_text(".losses [aria-current]", "n2");
     console.check_page("what-if");
-    assert_contains(&console.cluster.hafen("n2", "overview --losses").ok(), "nothing stops");
+    assert_contains(&console.cluster.hafen("n2", "overview --losses").ok(), "no service stops");
 }
 
 pub fn confirms_that_a_lost_node_is_off(console: &Console<'_>) {
@@ -58,7 +58,7 @@ pub fn fences_a_node_and_looks_back(console: &Console<'_>) {
     let Console { cluster, browser, .. } = console;
     cluster.hafen("n1", "move web --to n2").ok();
     // A node gathers changes for a moment before it stores them.
-    wait_for_command(cluster, "n1", "hafen overview --at 999999 | grep 'web-server.*runs on n2'");
+    wait_for_command(cluster, "n1", "hafen overview --at 999999 | grep 'web-server.*running on n2'");
     let index_before = console.status()["index"].clone();
     cluster.lab.node("n2").set_daemon_command("sleep infinity");
     browser.click("[data-node=n2] summary");
@@ -76,7 +76,7 @@ pub fn fences_a_node_and_looks_back(console: &Console<'_>) {
     cluster.lab.node("n1").kill_daemon();
     browser.wait_for_text("#age", "s old");
     cluster.lab.node("n1").start_daemon();
-    wait_for_command(cluster, "n1", &format!("hafen overview --at {index_before} | grep 'web-server.*runs on n2'"));
+    wait_for_command(cluster, "n1", &format!("hafen overview --at {index_before} | grep 'web-server.*running on n2'"));
     browser.open(&format!("/?at={index_before}"));
     browser.wait_for_text("#stamp", "leader");
     console.check_page("earlier");
