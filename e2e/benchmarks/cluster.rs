@@ -113,13 +113,13 @@ fn first_and_last_start_delay(cluster: &Cluster) -> Option<(Duration, Duration)>
     let logs: Vec<String> = cluster.lab.nodes().iter().map(|node| node.logs()).collect();
     let lines = || logs.iter().flat_map(|log| log.lines());
     // The newest target is the one that was logged last. Its time is that of the first node that logged it.
-    let is_target_line = |line: &&str| line.contains("a new target");
+    let is_target_line = |line: &&str| line.contains("new revision deployed");
     let newest_revision =
         lines().filter(is_target_line).max_by_key(|line| logged_at(line))?.split("revision=").nth(1)?;
     let target_applied_at =
         lines().filter(is_target_line).filter(|line| line.contains(newest_revision)).filter_map(logged_at).min()?;
     let start_delays =
-        lines().filter(|line| line.contains("an agent ended") && line.contains("op=start")).filter_map(|line| {
+        lines().filter(|line| line.contains("agent finished") && line.contains("op=start")).filter_map(|line| {
             let duration_ms: i64 = line.split(" ms=").nth(1)?.split_whitespace().next()?.parse().ok()?;
             let delay_ms = logged_at(line)?.as_millisecond() - duration_ms - target_applied_at.as_millisecond();
             u64::try_from(delay_ms).ok().map(Duration::from_millis)

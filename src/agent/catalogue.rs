@@ -135,7 +135,7 @@ impl Catalogue {
                 Ok(metadata) => return Some(metadata),
                 Err(error) => error.to_string(),
             },
-            status => format!("it ended with {status:?}"),
+            status => format!("the agent ended with {status:?}"),
         };
         tracing::debug!(agent = name, why = failure_reason, "an agent printed no metadata");
         None

@@ -108,7 +108,11 @@ impl Cgroups {
     fn warn_no_cgroup_v2_once(&self, dir: Option<&Path>, error: &io::Error) {
         self.no_cgroup_v2_warning.call_once(|| {
             let dir = dir.map(|dir| dir.display().to_string());
-            tracing::warn!(folder = dir, %error, "no cgroup v2: a service that dies is noticed by its next monitor only");
+            tracing::warn!(
+                directory = dir,
+                %error,
+                "cgroup v2 is not available; crashes are detected only by monitors"
+            );
         });
     }
 }

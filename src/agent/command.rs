@@ -15,10 +15,10 @@ const MAX_ERROR_LINES: usize = 3;
 /// Why a program failed, in one line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommandFailure {
-    #[error("it did not end in time")]
+    #[error("the command timed out")]
     TimedOut,
     /// The program printed nothing. Holds its exit code.
-    #[error("it exited with {0}")]
+    #[error("the command exited with status {0}")]
     ExitCode(i32),
     /// The likely cause and the last lines that the program printed. No line is cut, so secrets can still be removed.
     #[error("{0}")]

@@ -214,7 +214,12 @@ async fn report_process_exits(
         watched_processes = WatchedProcesses::open(&cgroup_dir);
         let remaining_count = pids_in_cgroup(&cgroup_dir).len();
         let description = describe_exit(pid, remaining_count);
-        tracing::info!(%instance, what = description, after_ms = ended_at.elapsed().as_millis() as u64, "a process of an instance ended");
+        tracing::info!(
+            %instance,
+            what = description,
+            after_ms = ended_at.elapsed().as_millis() as u64,
+            "a service process exited"
+        );
         let death = ProcessDeath { instance: instance.clone(), description };
         if death_sender.send(death.clone()).await.is_err() {
             return;
@@ -232,8 +237,8 @@ async fn report_process_exits(
 /// The text of a [`ProcessDeath`]. `pid` is the main process that has exited, or None if the cgroup became empty.
 pub(crate) fn describe_exit(pid: Option<i32>, remaining_count: usize) -> String {
     match pid {
-        Some(pid) => format!("main process {pid} ended; {remaining_count} left"),
-        None => format!("the last process ended; {remaining_count} left"),
+        Some(pid) => format!("main process {pid} exited; processes left: {remaining_count}"),
+        None => format!("the last process exited; processes left: {remaining_count}"),
     }
 }
 

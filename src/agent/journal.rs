@@ -80,7 +80,7 @@ pub enum InterruptedOperationOutcome {
 
 /// An operation is not started, because its journal entry cannot be written.
 #[derive(Debug, thiserror::Error)]
-#[error("failed to write the journal: {0}")]
+#[error("failed to write hafen's operation journal: {0}")]
 pub struct JournalWriteError(pub std::io::Error);
 
 /// Whether an operation is recorded in the journal. A read-only operation is not, because a restarted daemon need not
@@ -172,7 +172,7 @@ impl OperationJournal {
         let mut paths: Vec<PathBuf> = match fs::read_dir(&self.dir) {
             Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
             Err(error) => {
-                tracing::error!(folder = %self.dir.display(), %error, "failed to read the journal");
+                tracing::error!(directory = %self.dir.display(), %error, "failed to read hafen's operation journal");
                 return Vec::new();
             }
         };
@@ -217,7 +217,7 @@ impl OperationJournal {
                 | JournalledOperation::Reaction { .. } => InterruptedOperationOutcome::NeverRan,
             },
         };
-        tracing::warn!(op = ?header.operation, fate = ?outcome, "settled an operation of an earlier daemon");
+        tracing::warn!(op = ?header.operation, ?outcome, "checked an operation interrupted by a daemon restart");
         if outcome != InterruptedOperationOutcome::Stuck {
             remove_entry_file(path);
         }
@@ -237,7 +237,7 @@ impl OpenJournalEntry {
         match unkillable_child {
             None => self.finish(),
             Some(mut child) => {
-                tracing::error!(pid = child.id(), "a killed agent has not gone away: it sleeps in the kernel");
+                tracing::error!(pid = child.id(), "a killed agent has not exited: it is blocked in the kernel");
                 tokio::spawn(async move {
                     let _ = child.wait().await;
                     self.finish();
@@ -270,7 +270,7 @@ async fn terminate_group(process: ProcessInfo) -> InterruptedOperationOutcome {
 
 fn remove_entry_file(path: &Path) {
     if let Err(error) = fs::remove_file(path) {
-        tracing::warn!(path = %path.display(), %error, "failed to remove a journal entry");
+        tracing::warn!(path = %path.display(), %error, "failed to remove an operation journal entry");
     }
 }
 

@@ -31,7 +31,7 @@ const MAX_PROCESSES_IN_MESSAGE: usize = 5;
 
 /// The error for leftover processes that survived SIGKILL. Holds their ids and names.
 #[derive(Debug, thiserror::Error)]
-#[error("an earlier operation that was cut off has left processes that cannot be ended: {0}")]
+#[error("processes left by an interrupted operation cannot be killed: {0}")]
 pub struct UnkillableProcesses(String);
 
 /// The processes that interrupted operations have left running since the last boot, by instance.
@@ -88,7 +88,7 @@ impl LeftoverProcesses {
         if let Err(error) = record_json.and_then(|text| fs::write(self.record_path(instance), text)) {
             // The record is still in memory. After a restart, the daemon can find the processes only by their cgroup
             // and environment.
-            tracing::warn!(%instance, %error, "failed to note that an operation was cut off");
+            tracing::warn!(%instance, %error, "failed to record an interrupted operation");
         }
     }
 
@@ -112,7 +112,11 @@ impl LeftoverProcesses {
                     return Ok(());
                 }
                 if signal == Signal::SIGTERM {
-                    tracing::warn!(%instance, processes = describe_processes(&survivors), "ending what an operation left behind");
+                    tracing::warn!(
+                        %instance,
+                        processes = describe_processes(&survivors),
+                        "killing processes left by an interrupted operation"
+                    );
                 }
                 for survivor in &survivors {
                     survivor.kill(signal);

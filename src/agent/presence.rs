@@ -37,7 +37,7 @@ impl AgentRunTracker {
         if !history.has_run_since_boot
             && let Err(error) = fs::write(self.dir.join(agent), &self.boot_id)
         {
-            tracing::debug!(agent, %error, "failed to note that an agent has run");
+            tracing::debug!(agent, %error, "failed to record that an agent has run");
         }
         *history = AgentRunHistory { has_run_since_boot: true, file_missing_since: None };
     }

@@ -152,9 +152,9 @@ fn exec_status_of(wait_result: io::Result<ExitStatus>, output_tail: &mut OutputT
     let explanation = match wait_result {
         Ok(exit_status) => match exit_status.code() {
             Some(code) => return ExecStatus::Exited(code),
-            None => format!("\n(ended by signal {})", exit_status.signal().unwrap_or(0)),
+            None => format!("\n(killed by signal {})", exit_status.signal().unwrap_or(0)),
         },
-        Err(error) => format!("\n(its exit status could not be read: {error})"),
+        Err(error) => format!("\n(the exit status could not be read: {error})"),
     };
     output_tail.push(explanation.as_bytes());
     ExecStatus::Failed
@@ -222,7 +222,7 @@ fn spawn_child_process(program: Program) -> io::Result<(Child, io::PipeReader)> 
 }
 
 fn open_pipe_and_pidfd(child: &Child, reader: io::PipeReader) -> io::Result<(pipe::Receiver, AsyncFd<OwnedFd>)> {
-    let pid = child.id().ok_or_else(|| io::Error::other("the child has ended before it was looked at"))?;
+    let pid = child.id().ok_or_else(|| io::Error::other("the process exited before hafen could watch it"))?;
     Ok((pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?, pidfd_open(pid as i32)?))
 }
 

@@ -45,7 +45,7 @@ pub enum DaemonError {
     Agent(#[from] hafen_agent::AgentError),
     #[error(transparent)]
     Source(#[from] hafen_source::SourceError),
-    #[error("failed to use `{path}`: {source}", path = path.display())]
+    #[error("cannot access `{path}`: {source}", path = path.display())]
     File {
         path: PathBuf,
         #[source]
@@ -60,14 +60,14 @@ pub enum DaemonError {
         source: std::io::Error,
     },
     /// The machine has none of the IP addresses that are configured for this node.
-    #[error("none of this node's addresses can be listened on: {reasons}")]
+    #[error("cannot listen on any of this node's addresses: {reasons}")]
     NoAddress { node: hafen_model::NodeId, reasons: String },
-    #[error("`{name}` is not a name of a node: letters, digits, `_`, `.` and `-`, at most 128")]
+    #[error("`{name}` is not a valid node name: use at most 128 letters, digits, `_`, `.` and `-`")]
     BadName { name: String },
     #[error("at least one address is needed")]
     NoAddressGiven,
     /// `hafen recover` was given the local node as one of the nodes that are off.
-    #[error("{node} is this node: it goes on, and is not off")]
+    #[error("{node} is the node on which you are recovering the cluster, so it cannot be listed as off")]
     OwnNodeDeclaredOff { node: hafen_model::NodeId },
 }
 
@@ -124,7 +124,9 @@ pub fn run(options: &RunOptions) -> Result<DaemonExit, ApiError> {
     let main_task = runtime.spawn(async move { run::run(&options).await });
     let exit = match runtime.block_on(main_task) {
         Ok(result) => result.map_err(to_api_error)?,
-        Err(error) => return Err(ApiError::new(ErrorCode::Internal, format!("the daemon ended: {error}"))),
+        Err(error) => {
+            return Err(ApiError::new(ErrorCode::Internal, format!("the daemon stopped unexpectedly: {error}")));
+        }
     };
     // Do not wait for running agents to finish. Their processes outlive this daemon, and the next daemon cleans up
     // after them.
@@ -164,41 +166,48 @@ fn hint_for(error: &DaemonError) -> Option<String> {
     use hafen_net::NetError;
     use hafen_source::SourceError;
     if has_io_cause(error, &[ErrorKind::PermissionDenied]) {
-        return Some("run it as root".into());
+        return Some("run the command as root".into());
     }
     if has_io_cause(error, &[ErrorKind::StorageFull, ErrorKind::QuotaExceeded]) {
-        return Some("`df` shows what is full: free some space, then repeat the command".into());
+        return Some("free some space (see `df`), then repeat the command".into());
     }
     let hint = match error {
         DaemonError::Net(NetError::NoIdentity { .. }) => "`hafen init --help` and `hafen join --help` show examples",
         DaemonError::Net(NetError::IdentityExists { .. }) => {
-            "this machine is a node already: `hafen leave` takes it out of its cluster, `--data-dir DIR` makes another \
-             node; if its join did not succeed, `systemctl stop hafen` and join again"
+            "this machine is already a cluster node; remove it from its cluster with `hafen leave`, \
+             or create a second node with `--data-dir DIR`; if its join failed, \
+             run `systemctl stop hafen` and join again"
         }
-        DaemonError::Net(NetError::OtherCluster { .. }) => "the cluster's own nodes make its tokens: `hafen token`",
+        DaemonError::Net(NetError::OtherCluster { .. }) => {
+            "run `hafen token` on a node of the cluster that you want to join"
+        }
         DaemonError::Net(NetError::Token { .. } | NetError::Join { .. }) => {
-            "`hafen token` on a node of the cluster prints a token; copy all of it"
+            "run `hafen token` on a node of the cluster, and copy the whole token"
         }
         DaemonError::Net(NetError::Damaged { .. }) | DaemonError::Damaged { .. } => {
-            "bring the file back from a backup, or move the data directory away and `hafen join` under a new name"
+            "restore the file from a backup, or move the data directory away and run `hafen join` with a new name"
         }
         DaemonError::Log(LogError::Locked { .. }) => {
-            "one daemon per data directory: `systemctl stop hafen` ends the other, `hafen status` asks it"
+            "another daemon is using this data directory; check it with `hafen status`, \
+             or stop it with `systemctl stop hafen`"
         }
-        DaemonError::Log(LogError::DiskFull { .. }) => "`df` and `du` show what fills it; nothing of the log is lost",
+        DaemonError::Log(LogError::DiskFull { .. }) => "free some space (see `df` and `du`); the cluster log is intact",
         DaemonError::Listen { address, source } if source.kind() == ErrorKind::AddrInUse => {
             return Some(format!(
-                "`ss -tlnp sport = :{}` shows who has it; `--listen` of `hafen init` and `hafen join` chooses another",
+                "`ss -tlnp sport = :{}` shows which process uses the port; to choose another port, \
+                 pass `--listen` to `hafen init` or `hafen join`",
                 address.port()
             ));
         }
         DaemonError::NoAddress { node, .. } => {
             return Some(format!(
-                "`ip addr` shows the addresses of this machine; if they are new, tell this node: `hafen renumber \
+                "`ip addr` shows the addresses of this machine; if they have changed, run `hafen renumber \
                  {node}=ADDRESS`"
             ));
         }
-        DaemonError::Source(SourceError::GitMissing | SourceError::GitTooOld { .. }) => "install it: `apt install git`",
+        DaemonError::Source(SourceError::GitMissing | SourceError::GitTooOld { .. }) => {
+            "install a current git, for example with `apt install git`"
+        }
         DaemonError::Net(_)
         | DaemonError::Log(_)
         | DaemonError::Membership(_)

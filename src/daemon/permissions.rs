@@ -25,7 +25,11 @@ pub(super) fn restrict_permissions(data_dir: &Path) -> Result<(), DaemonError> {
                 fs::set_permissions(entry.path(), Permissions::from_mode(metadata.mode() & !forbidden_bits))
         {
             // Only warn, because a daemon that refuses to start would do more harm.
-            tracing::warn!(path = %entry.path().display(), %error, "other users may read this");
+            tracing::warn!(
+                path = %entry.path().display(),
+                %error,
+                "failed to restrict permissions; other users may be able to read this path"
+            );
         }
     }
     Ok(())

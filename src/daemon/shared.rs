@@ -208,7 +208,7 @@ pub(super) async fn collect_events(daemon: Arc<Daemon>) {
                 daemon.event_store.append(&batch.events, batch.state.index);
             }
             Err(tokio::sync::broadcast::error::RecvError::Lagged(lost_count)) => {
-                tracing::warn!(lost = lost_count, "events were lost: this node was too slow to take them");
+                tracing::warn!(lost = lost_count, "events were lost: this node was too slow to process them");
             }
             Err(tokio::sync::broadcast::error::RecvError::Closed) => return,
         }

@@ -67,7 +67,7 @@ impl ForgeClient {
             let page_path = format!("{path}{}", query.as_deref().unwrap_or_default());
             let response = self.http.request_json(Method::GET, &page_path, None).await?;
             let Value::Array(comments) = response else {
-                return Err(ForgeError::InvalidResponse { reason: "comments are no list".into() });
+                return Err(ForgeError::InvalidResponse { reason: "expected a list of comments".into() });
             };
             for comment in &comments {
                 let text = comment.get("body").and_then(Value::as_str).unwrap_or_default();
@@ -117,5 +117,5 @@ pub(super) fn truncate_comment(text: &str) -> String {
     let unclosed_details_count =
         kept_text.matches("<details").count().saturating_sub(kept_text.matches("</details>").count());
     text += &"\n</details>".repeat(unclosed_details_count);
-    text + "\n\n(cut here: the rest is in the log of the job)\n"
+    text + "\n\n(truncated; see the CI job log for the rest)\n"
 }

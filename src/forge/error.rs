@@ -6,44 +6,44 @@ use std::time::Duration;
 /// An error from a request to a forge. No message contains the access token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ForgeError {
-    #[error("the token is empty, or has a character that no token has")]
+    #[error("the token is empty, or contains an invalid character")]
     BadToken,
-    #[error("`{url}` is not a web address")]
+    #[error("`{url}` is not a valid HTTP or HTTPS URL")]
     BadUrl { url: String },
-    #[error("`{project}` is no project on {provider}")]
+    #[error("`{project}` is not a valid {provider} project name")]
     BadProject { provider: Provider, project: String },
-    #[error("failed to prepare the connection: {reason}")]
+    #[error("failed to set up the connection: {reason}")]
     ClientSetupFailed { reason: String },
     /// The forge answered with HTTP 401: it does not accept the access token.
-    #[error("the forge rejected the token{}", prefix_with_colon(message))]
+    #[error("the git server rejected the token{}", prefix_with_colon(message))]
     Unauthorized { message: String },
     /// HTTP 403, or 404: forges answer 404 for everything that a token may not see.
-    #[error("there is no such project, or the token may not do this ({status}{})", prefix_with_colon(message))]
+    #[error("the project does not exist, or the token lacks permission (HTTP {status}{})", prefix_with_colon(message))]
     Forbidden { status: u16, message: String },
-    #[error("the commit {} is not known there", revision.short())]
+    #[error("commit {} does not exist on the git server", revision.short())]
     UnknownCommit { revision: Revision },
     /// Too many requests, from this token or in total. `retry_after` is how long the forge asks to wait.
-    #[error("the forge limits the number of requests ({status})")]
+    #[error("the git server's rate limit was reached (HTTP {status})")]
     Throttled { status: u16, retry_after: Option<Duration> },
     /// An HTTP 4xx response that no more specific variant covers.
-    #[error("it was refused ({status}{})", prefix_with_colon(message))]
+    #[error("the git server refused the request (HTTP {status}{})", prefix_with_colon(message))]
     Refused { status: u16, message: String },
     /// An HTTP redirect. It is not followed, because that would send the access token to the new address.
     #[error(
-        "the forge redirects to {host}, which hafen does not follow; write the present address of the forge and \
-         name of the project"
+        "the git server redirects to {host}, and hafen does not follow the redirect; \
+         configure the current server URL and project name"
     )]
     Redirected { host: String },
     /// HTTP 5xx: the forge itself has a problem.
-    #[error("the forge reported an error of its own ({status})")]
+    #[error("the git server reported an internal error (HTTP {status})")]
     ServerError { status: u16, retry_after: Option<Duration> },
-    #[error("it did not answer in time")]
+    #[error("the request to the git server timed out")]
     TimedOut,
-    #[error("it cannot be reached: {reason}")]
+    #[error("cannot reach the git server: {reason}")]
     Unreachable { reason: String },
-    #[error("its answer is longer than {limit} bytes")]
+    #[error("the git server's response is longer than {limit} bytes")]
     ResponseTooLarge { limit: usize },
-    #[error("its answer is not understood: {reason}")]
+    #[error("invalid response from the git server: {reason}")]
     InvalidResponse { reason: String },
     #[error("the merge request has more than {limit} comments")]
     TooManyComments { limit: usize },

@@ -165,13 +165,13 @@ fn read_certificates(path: &str) -> Result<Vec<Certificate>, ForgeError> {
     let bytes = std::fs::read(path).map_err(|error| ca_file_error(path, error))?;
     let certificates = Certificate::from_pem_bundle(&bytes).map_err(|error| ca_file_error(path, error))?;
     if certificates.is_empty() {
-        return Err(ca_file_error(path, "there are none in PEM"));
+        return Err(ca_file_error(path, "the file contains no PEM certificates"));
     }
     Ok(certificates)
 }
 
 fn ca_file_error(path: &str, reason: impl std::fmt::Display) -> ForgeError {
-    ForgeError::ClientSetupFailed { reason: format!("the certificates in `{path}` (`ca`): {reason}") }
+    ForgeError::ClientSetupFailed { reason: format!("cannot read the certificates in `{path}` (`ca`): {reason}") }
 }
 
 /// Parses the `Retry-After` header as seconds. The date form of the header is ignored, because no forge sends it.

@@ -26,19 +26,19 @@ pub enum GuestError {
     Migration(#[from] MigrationError),
     #[error(transparent)]
     PeerRefused(#[from] PeerRefusal),
-    #[error("the disk {disk}: {cause}")]
+    #[error("disk {disk}: {cause}")]
     PrepareDiskFailed { disk: DiskId, cause: Box<GuestError> },
-    #[error("on {node}: {cause}")]
+    #[error("{node} cannot receive the guest: {cause}")]
     PrepareDestinationFailed { node: NodeId, cause: Box<GuestError> },
-    #[error("{node} could not be asked whether it shares the folder: {cause}")]
+    #[error("cannot check whether {node} shares the disk directory: {cause}")]
     SharedStorageCheckFailed { node: NodeId, cause: Box<GuestError> },
-    #[error("two primaries are still allowed: {0}")]
+    #[error("failed to turn off DRBD dual-primary mode: {0}")]
     DisableDualPrimaryFailed(Box<GuestError>),
-    #[error("a guest has no action `{0}`")]
+    #[error("virtual machines do not support the action `{0}`")]
     UnsupportedAction(ActionKind),
-    #[error("its process is gone")]
+    #[error("the QEMU process is not running")]
     ProcessGone,
-    #[error("its process does not end")]
+    #[error("the QEMU process was killed, but has not exited")]
     ProcessDoesNotEnd,
 }
 
@@ -52,70 +52,73 @@ impl GuestError {
 /// Why a disk cannot be created, opened, grown or destroyed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DiskError {
-    #[error("there is no disk `{0}`")]
+    #[error("disk `{0}` does not exist")]
     Unknown(DiskId),
     /// The disk is recorded in the Raft log at this location, but its manifest names another one.
-    #[error("it lies {0}")]
+    #[error("the disk is stored {0}, but the manifest specifies another location")]
     LocationDiffersFromManifest(DiskLocation),
-    #[error("it is not {0} any more, and no empty one is made: is that mounted?")]
+    #[error("the disk is no longer {0}, and hafen will not create an empty one; check that the storage is mounted")]
     Missing(DiskLocation),
-    #[error("this cluster did not make what lies {location}; `hafen vm disk adopt {disk}` uses it")]
+    #[error(
+        "a disk already exists {location}, but this cluster did not create it; to use it, \
+         run `hafen vm disk adopt {disk}`"
+    )]
     NotCreatedByCluster { disk: DiskId, location: DiskLocation },
-    #[error("it was adopted while its image was fetched; the next start uses it")]
+    #[error("the disk was adopted during the image download; the next start will use the adopted disk")]
     AdoptedDuringImageDownload,
-    #[error("no such disk is kept; give it a `size` or an `image`")]
+    #[error("the disk does not exist; set `size` or `image` to create it")]
     NoSizeOrImage,
-    #[error("{node} does not see a new file {location}: is it shared?")]
+    #[error("{node} cannot see a test file created {location}; check that the directory is on shared storage")]
     DirNotSharedWithNode { node: NodeId, location: DiskLocation },
-    #[error("the disk {disk} is not {location}: is the folder mounted, and shared?")]
+    #[error("the test file for disk {disk} is not visible {location}; check that the directory is mounted and shared")]
     SharedDirTestFileMissing { disk: DiskId, location: DiskLocation },
-    #[error("it grows to {0} when both copies are in sync")]
+    #[error("the disk will grow to {0} when both copies are in sync")]
     ResizeNeedsSyncedReplicas(SizeMib),
     /// Holds the host's description of what uses the disk.
     #[error("{0}")]
     InUse(String),
-    #[error("{0} has no copy of it")]
+    #[error("{0} has no copy of the disk")]
     NoReplicaOnNode(NodeId),
-    #[error("DRBD does not have it")]
+    #[error("the disk's DRBD resource is not up")]
     DrbdResourceNotUp,
     /// A new DRBD disk needs both nodes, and the peer is not ready. `peer_error` is the last error that the peer has
     /// reported, or empty.
-    #[error("a new disk needs {peer} too, which is not ready. {peer_error}")]
+    #[error("cannot create the replicated disk until {peer} is ready. {peer_error}")]
     PeerNotReady { peer: NodeId, peer_error: String },
-    #[error("the copy on {peer} may be newer, and does not connect")]
+    #[error("DRBD is not connected to {peer}, whose copy of the disk may be newer")]
     PeerMayHaveNewerData { peer: NodeId },
-    #[error("this copy is not whole")]
+    #[error("the local copy of the disk is incomplete (DRBD is Inconsistent or Diskless)")]
     ReplicaIncomplete,
-    #[error("this copy is missing; it is made anew when {peer} has the data")]
+    #[error("the local copy of the disk is missing; it will be rebuilt when {peer} has a usable copy")]
     ReplicaMissing { peer: NodeId },
-    #[error("nobody has begun to make it")]
+    #[error("the disk has not been created yet")]
     CreationNotBegun,
 }
 
 /// Why a live migration failed, or why its destination host is not ready.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MigrationError {
-    #[error("the move was given up")]
+    #[error("the live migration was canceled")]
     Cancelled,
-    #[error("its process is still here")]
+    #[error("the QEMU process is still running on the source node")]
     SourceStillRuns,
-    #[error("the target or its copy was lost")]
+    #[error("the destination node, or the guest's instance on it, was lost")]
     DestinationLost,
-    #[error("it did not end in time")]
+    #[error("the live migration timed out")]
     TimedOut,
-    #[error("nobody knows how it ended")]
+    #[error("the result of the live migration is unknown")]
     OutcomeUnknown,
-    #[error("the last move has not ended")]
+    #[error("the previous live migration is still running")]
     PreviousMigrationStillRuns,
-    #[error("it is behind the log")]
+    #[error("the destination node has not caught up with the cluster log")]
     DestinationBehindRaftLog,
-    #[error("it is in maintenance")]
+    #[error("the guest is in maintenance on the destination node")]
     DestinationInMaintenance,
-    #[error("the guest is unknown")]
+    #[error("the destination node has no definition of the guest")]
     UnknownGuest,
-    #[error("{0} is not there")]
+    #[error("disk {0} was not found")]
     DiskMissing(DiskId),
-    #[error("the copies of {0} are not in sync")]
+    #[error("the copies of disk {0} are not in sync")]
     DiskNotInSync(DiskId),
 }
 
@@ -124,7 +127,7 @@ pub enum MigrationError {
 pub enum DiskReportError {
     #[error("{0}")]
     Refused(Refusal),
-    #[error("the cluster does not answer")]
+    #[error("the cluster does not respond")]
     NoAnswer,
 }
 

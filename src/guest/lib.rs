@@ -117,10 +117,10 @@ impl Work<'_> {
             Ok(GuestProbeResult::Running) => (OCF_SUCCESS, String::new()),
             Ok(GuestProbeResult::Stopped) => (OCF_NOT_RUNNING, GuestError::ProcessGone.to_string()),
             Ok(GuestProbeResult::LeftoverPausedProcess) => {
-                (OCF_ERR_GENERIC, "a process is left of a start or move that failed".to_owned())
+                (OCF_ERR_GENERIC, "a paused QEMU process is left over from a failed start or migration".to_owned())
             }
             Ok(GuestProbeResult::DiskStillDrbdPrimary(disk)) => {
-                (OCF_ERR_GENERIC, format!("the copy of {disk} is primary"))
+                (OCF_ERR_GENERIC, format!("the guest is stopped, but disk {disk} is still DRBD primary"))
             }
             Err(error) => (ExecStatus::NotRun, error.to_string()),
         }

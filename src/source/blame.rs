@@ -53,7 +53,7 @@ impl Repo {
         let git_dir = self.path();
         let git_call = GitCall {
             name: "blame",
-            operation: "finding who wrote a line",
+            operation: "finding the author of a line",
             git_dir,
             args: &args,
             env: &NO_USER_CONFIG_ENV,

@@ -77,13 +77,13 @@ fn check_new_manifest_path(tree: &git2::Tree<'_>, path: &str) -> Result<(), git2
     let has_valid_names =
         path.split('/').all(|name| !name.is_empty() && !name.starts_with('.') && !name.contains(char::is_control));
     if !has_valid_names || !hafen_model::git::files::is_manifest(path.as_bytes()) {
-        return Err(git2::Error::from_str(&format!("`{path}` is no name for a manifest")));
+        return Err(git2::Error::from_str(&format!("`{path}` is not a valid manifest file name")));
     }
     let is_below_file = std::path::Path::new(path)
         .ancestors()
         .any(|ancestor| tree.get_path(ancestor).is_ok_and(|entry| entry.kind() != Some(git2::ObjectType::Tree)));
     if tree.get_path(path.as_ref()).is_ok() || is_below_file {
-        return Err(git2::Error::from_str(&format!("git has `{path}` already")));
+        return Err(git2::Error::from_str(&format!("`{path}` already exists in git")));
     }
     Ok(())
 }

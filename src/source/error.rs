@@ -16,14 +16,14 @@ use std::time::Duration;
 pub enum SourceError {
     #[error("no space left on device while {operation} (`{}`)", path.display())]
     DiskFull { operation: &'static str, path: PathBuf },
-    #[error("failed at {operation} (`{}`)", path.display())]
+    #[error("error while {operation} (`{}`)", path.display())]
     Io {
         operation: &'static str,
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    #[error("git failed at {operation}")]
+    #[error("git failed while {operation}")]
     Git {
         operation: &'static str,
         #[source]
@@ -33,7 +33,7 @@ pub enum SourceError {
     GitMissing,
     #[error("the program `{program}` is not installed or not in PATH")]
     ProgramMissing { program: &'static str },
-    #[error("git {found} is too old, {needed} is needed")]
+    #[error("git {found} is too old; hafen needs {needed} or later")]
     GitTooOld { found: String, needed: &'static str },
     #[error("`git {command}` failed: {stderr}")]
     Command { command: &'static str, stderr: String },
@@ -45,29 +45,27 @@ pub enum SourceError {
     NotFound { revision: Revision },
     #[error("revision {revision} is incomplete: object {missing_object} is missing")]
     Incomplete { revision: Revision, missing_object: String },
-    #[error("the pack is damaged: {reason}")]
+    #[error("the git pack is damaged: {reason}")]
     Corrupt { reason: String },
     #[error("{subject} is larger than the limit of {limit} bytes")]
     TooLarge { subject: &'static str, limit: u64 },
     #[error("revision {revision} has no directory `{directory}`")]
     NoSuchDirectory { revision: Revision, directory: String },
-    #[error("revision {revision} holds more than {limit} {subject}")]
+    #[error("revision {revision} contains more than {limit} {subject}")]
     TooMany { revision: Revision, subject: &'static str, limit: usize },
     #[error("revision {revision} cannot be used: {}", join_problems(problems))]
     Unusable { revision: Revision, problems: Vec<FileProblem> },
-    #[error("`{}` is in no git repository", path.display())]
+    #[error("`{}` is not in a git repository", path.display())]
     NoRepository { path: PathBuf },
     #[error("the repository at `{repository}` cannot be read: {}", reason.description())]
     Unreadable { repository: String, reason: UnreadableRepoCause },
-    #[error("`{name}` names no commit of this repository")]
+    #[error("`{name}` is not a commit in this repository")]
     UnknownCommitName { name: String },
-    #[error("the file of signers `{file}` cannot be used: {reason}")]
+    #[error("the signers file `{file}` cannot be used: {reason}")]
     InvalidSignersFile { file: String, reason: String },
-    #[error("`{branch}` is not a valid name of a branch")]
+    #[error("`{branch}` is not a valid branch name")]
     BadBranch { branch: String },
-    #[error(
-        "the url holds a password; use an ssh key or a git credential helper, since the url is readable by everyone"
-    )]
+    #[error("the URL contains a password, which everyone could read; use an SSH key or a git credential helper")]
     PasswordInUrl,
     #[error("failed to watch `{}`", path.display())]
     Watch {
@@ -187,10 +185,10 @@ impl FileProblem {
 impl fmt::Display for FileProblemKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Submodule => f.write_str("submodules are not followed"),
-            Self::LfsPointer => f.write_str("a Git LFS pointer holds no manifest"),
+            Self::Submodule => f.write_str("submodules are not supported"),
+            Self::LfsPointer => f.write_str("the file is a Git LFS pointer, not a manifest"),
             Self::Symlink => FileSkipReason::Symlink.fmt(f),
-            Self::BadName => f.write_str("the name is not UTF-8 or holds control characters"),
+            Self::BadName => f.write_str("the name is not UTF-8 or contains control characters"),
             Self::TooLarge { bytes, limit } => write!(f, "the file has {bytes} bytes, the limit is {limit}"),
         }
     }

@@ -84,7 +84,7 @@ impl Repo {
         }
         self.resolve_ref(&upstream_ref)?.ok_or_else(|| SourceError::Command {
             command: "fetch",
-            stderr: format!("`{branch}` was not there after a fetch that reported no error"),
+            stderr: format!("the fetch succeeded, but branch `{branch}` is missing"),
         })
     }
 }

@@ -15,7 +15,7 @@ pub(super) const HOOKS: [&str; 2] = ["pre-receive", "proc-receive"];
 pub(super) fn install_hooks(git_dir: &Path, hafen_binary: &Path, socket: &Path) -> Result<(), SourceError> {
     let directory = git_dir.join("hooks");
     fs::create_dir_all(&directory)
-        .map_err(|error| SourceError::io("making the directory of hooks", &directory, error))?;
+        .map_err(|error| SourceError::io("creating the hooks directory", &directory, error))?;
     for name in HOOKS {
         let path = directory.join(name);
         let expected_script = hook_script(name, hafen_binary, socket);

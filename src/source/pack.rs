@@ -112,7 +112,7 @@ pub(super) fn read_pack_checksum(pack: &mut fs::File, path: &Path) -> Result<git
     let to_source_error = |error| SourceError::io("reading a pack", path, error);
     let length = pack.metadata().map_err(to_source_error)?.len();
     if length < MIN_PACK_BYTES as u64 {
-        return Err(SourceError::Corrupt { reason: format!("it has {length} bytes") });
+        return Err(SourceError::Corrupt { reason: format!("it is too short (size {length})") });
     }
     let mut checksum = [0; 20];
     pack.seek(SeekFrom::End(-20)).and_then(|_| pack.read_exact(&mut checksum)).map_err(to_source_error)?;
@@ -135,7 +135,7 @@ impl IncomingPackDir {
         let objects_dir = root_dir.join("objects");
         let incoming_pack_dir = Self { packs_dir: objects_dir.join("pack"), objects_dir, root_dir };
         fs::create_dir_all(&incoming_pack_dir.packs_dir)
-            .map_err(|error| SourceError::io("making room for a pack", &incoming_pack_dir.packs_dir, error))?;
+            .map_err(|error| SourceError::io("creating a directory for a pack", &incoming_pack_dir.packs_dir, error))?;
         Ok(incoming_pack_dir)
     }
 

@@ -156,7 +156,7 @@ impl Repo {
         let stored_bytes = fs::metadata(&path).map_or(0, |meta| meta.len());
         if stored_bytes != part.offset {
             self.discard_received_pack_parts();
-            let reason = format!("a part begins at byte {}, and {stored_bytes} bytes are here", part.offset);
+            let reason = format!("a part begins at byte {} instead of {stored_bytes}", part.offset);
             return Err(SourceError::Corrupt { reason });
         }
         let mut file = File::options().append(true).create(true).open(&path).map_err(to_source_error)?;
@@ -192,7 +192,7 @@ impl Repo {
         if path.exists() {
             return Ok(Some(path));
         }
-        let to_source_error = |error| SourceError::io("making room for a pack", &directory, error);
+        let to_source_error = |error| SourceError::io("creating a directory for a pack", &directory, error);
         fs::create_dir_all(&directory).map_err(to_source_error)?;
         remove_unused_packs(&directory);
         let revision_list = directory.join("revisions");

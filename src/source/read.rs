@@ -291,7 +291,10 @@ impl ManifestTreeReader<'_> {
         }
         self.total_bytes += size;
         if self.total_bytes > self.limits.total_bytes {
-            return Err(SourceError::TooLarge { subject: "the sum of all manifests", limit: self.limits.total_bytes });
+            return Err(SourceError::TooLarge {
+                subject: "the total size of the manifests",
+                limit: self.limits.total_bytes,
+            });
         }
         let content = self.git.find_blob(id).map_err(|error| self.read_error(error))?.content().to_vec();
         if content.starts_with(LFS_POINTER) {

@@ -69,7 +69,7 @@ impl Repo {
         if Repository::open_bare(path).is_err() {
             let mut options = git2::RepositoryInitOptions::new();
             options.bare(true).external_template(false).initial_head("main").mkpath(true);
-            Repository::init_opts(path, &options).map_err(|error| repo.git_error("making the repository", error))?;
+            Repository::init_opts(path, &options).map_err(|error| repo.git_error("creating the repository", error))?;
         }
         ensure_file_content(&path.join(LIBGIT2_CONFIG), "[core]\n\tfsyncObjectFiles = true\n")?;
         repo.check_git_version()?;
@@ -394,7 +394,7 @@ impl Repo {
     fn fsync_paths(&self, names: &[&str]) -> Result<(), SourceError> {
         for name in names {
             let path = self.path.join(name);
-            sync_directory(&path).map_err(|error| SourceError::io("making the repository durable", &path, error))?;
+            sync_directory(&path).map_err(|error| SourceError::io("syncing the repository to disk", &path, error))?;
         }
         Ok(())
     }

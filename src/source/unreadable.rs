@@ -36,17 +36,16 @@ impl UnreadableRepoCause {
     pub(super) fn description(self) -> &'static str {
         match self {
             Self::Sha256ObjectFormat => {
-                "it names objects by SHA-256, and hafen knows only SHA-1; copy the files into a repository made with \
+                "it uses SHA-256 object ids, and hafen supports only SHA-1; copy the files into a repository made with \
                  `git init --object-format=sha1`"
             }
-            Self::Reftable => {
-                "it keeps its refs in a reftable; `git refs migrate --ref-format=files` in it changes that"
-            }
+            Self::Reftable => "it uses the reftable format; convert it with `git refs migrate --ref-format=files`",
             Self::OwnedByOtherUser => {
                 "it belongs to another user; if you trust them, add it to `safe.directory` in your ~/.gitconfig"
             }
             Self::PartialClone => {
-                "it is a partial clone, which lacks files of the commit; `git fetch --refetch --no-filter` in it gets them"
+                "it is a partial clone, and files of the commit are missing; \
+                 fetch them with `git fetch --refetch --no-filter`"
             }
         }
     }

@@ -50,7 +50,7 @@ pub fn watch_local_repo(
     thread::Builder::new()
         .name("git-watch".into())
         .spawn(move || debounce_changes(&changes, &hints))
-        .map_err(|error| SourceError::io("starting a thread to watch", &git_dir, error))?;
+        .map_err(|error| SourceError::io("starting the watcher thread", &git_dir, error))?;
     Ok(Some(LocalRepoWatcher { _watcher: watcher }))
 }
 

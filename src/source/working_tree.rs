@@ -21,7 +21,7 @@ impl PathInWorkingTree {
     pub fn discover(path: &Path) -> Result<Self, SourceError> {
         let to_source_error = |error: git2::Error| match error.code() {
             git2::ErrorCode::NotFound => SourceError::NoRepository { path: path.to_owned() },
-            _ => SourceError::git("looking for the repository of a folder", path, error),
+            _ => SourceError::git("looking for the repository of a directory", path, error),
         };
         let absolute_path =
             std::fs::canonicalize(path).map_err(|error| SourceError::io("finding the manifests", path, error))?;

@@ -113,7 +113,7 @@ fn a_machine_takes_the_place_of_a_dead_one_which_is_not_let_in_again() {
     // Its device cannot switch it on again, so only a person can prove that it is off.
     demo.sh("n1", "hafen fence confirm n3 --reason 'it burnt down' --yes").ok();
     let output = demo.sh("n3", &join_command).ok();
-    assert!(output.contains("takes the place of n3"), "{output}");
+    assert!(output.contains("this machine replaces n3"), "{output}");
     // The daemon of the new machine has not started yet, so the same join can be repeated.
     let output = demo.sh("n3", &join_command).ok();
     assert!(output.contains("the earlier join is in"), "{output}");
@@ -158,7 +158,7 @@ fn nodes_move_to_new_addresses_by_a_push_and_all_at_once_without_one() {
     demo.nodes().iter().for_each(|node| demo.on(node));
     demo.sh("n1", "hafen wait --for synced --timeout 20s").ok();
     wait_until("all are online", || online_count(&demo, "n1") == 3);
-    let status_mentions_renumber = || demo.sh("n1", "hafen status").stdout.contains("`hafen renumber` was told");
+    let status_mentions_renumber = || demo.sh("n1", "hafen status").stdout.contains("set with `hafen renumber`");
     wait_until("status reminds of git", status_mentions_renumber);
     push(&demo, |text| text.replace("[127.0.0.", "[127.0.0.2"));
     wait_until("git says the same", || !status_mentions_renumber());

@@ -8,27 +8,25 @@ use hafen_model::compat::THIS_NODE_PHRASE;
 /// Why a request to a fence agent failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FenceError {
-    #[error("`{agent}` {actual_effect} and does not cut power: it proves nothing, and is not run")]
+    #[error("`{agent}` {actual_effect} and does not cut power, so hafen does not use it for fencing")]
     DoesNotCutPower { agent: String, actual_effect: String },
     #[error("fence agent `{agent}` is not installed on {}", THIS_NODE_PHRASE)]
     NotInstalled { agent: String },
-    #[error(
-        "`{agent}` has no action `status`, so nothing reads whether the node is off: it proves nothing, and is not run"
-    )]
+    #[error("`{agent}` has no `status` action to confirm that the node is off, so hafen does not use it for fencing")]
     NoStatusAction { agent: String },
     #[error(transparent)]
     Secret(#[from] SecretError),
-    #[error("parameter `{name}` cannot be given to the agent: it has a line break")]
+    #[error("parameter `{name}` contains a line break, which cannot be passed to a fence agent")]
     LineBreakInParameter { name: String },
     #[error(transparent)]
     Agent(AgentFailure),
-    #[error("off returned success, but the device still reads on")]
+    #[error("`off` succeeded, but the device still reports power on")]
     StillPoweredOn,
-    #[error("it went off by itself, and may have been saved to disk")]
+    #[error("the node powered off before the `off` command, so it may only be hibernated")]
     WentOffBeforeOffCommand,
-    #[error("it was off before `off`, so that it may have been saved to disk, and {0}")]
+    #[error("the node was already off and may only be hibernated; powering it on to rule that out failed: {0}")]
     HibernationWakeUpFailed(AgentFailure),
-    #[error("it was off before `off`, so that it may have been saved to disk, and does not read on after `on`")]
+    #[error("the node was already off and may only be hibernated; `on` was sent to rule that out, but had no effect")]
     HibernationWakeUpHadNoEffect,
 }
 
@@ -51,9 +49,9 @@ impl std::fmt::Display for AgentFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let action = self.action;
         match self.status {
-            ExecStatus::Exited(code) => write!(f, "`{action}` exited with {code}")?,
+            ExecStatus::Exited(code) => write!(f, "`{action}` exited with status {code}")?,
             ExecStatus::NotInstalled => f.write_str("the agent or its interpreter is not installed")?,
-            ExecStatus::Failed | ExecStatus::Lingering => write!(f, "`{action}` died by a signal")?,
+            ExecStatus::Failed | ExecStatus::Lingering => write!(f, "`{action}` was killed by a signal")?,
             ExecStatus::NotRun => write!(f, "`{action}` could not be run")?,
             ExecStatus::TimedOut => write!(f, "`{action}` timed out")?,
         }

@@ -139,7 +139,7 @@ fn log_result(request: &FenceAgentRequest, reading: &FenceDeviceResult, started_
         op = request.action.as_str(),
         ?reading,
         ms = started_at.elapsed().as_millis() as u64,
-        "a fence agent ended"
+        "fence agent finished"
     );
 }
 

@@ -60,7 +60,7 @@ pub fn open_dir(path: &Path, missing_dirs: MissingDirPolicy) -> io::Result<File>
                 let link_target = readlinkat(&current_dir, name.as_os_str()).map_err(|_| error)?;
                 if !only_root_or_daemon_can_write(&current_dir)? {
                     return Err(io::Error::other(format!(
-                        "`{}` is a link in a folder that others may write to",
+                        "`{}` is a symbolic link in a directory that other users can write to",
                         name.display()
                     )));
                 }
@@ -116,13 +116,13 @@ impl FileInDir {
         }
         if stat.st_mode & libc::S_IFMT != libc::S_IFREG || stat.st_size as u64 > MAX_REPLACED_FILE_BYTES {
             return Err(io::Error::other(format!(
-                "it is no plain file of at most {} MiB",
+                "not a regular file, or larger than {} MiB",
                 MAX_REPLACED_FILE_BYTES >> 20
             )));
         }
         let file = File::from(openat(&self.dir, name, NOFOLLOW_CLOEXEC_FLAGS | OFlag::O_NONBLOCK, Mode::empty())?);
         if mount_id(&file)? != mount_id(&self.dir)? {
-            return Err(io::Error::other("it is a mount itself, as in a container, and cannot be replaced"));
+            return Err(io::Error::other("the file is a mount point (as in a container) and cannot be replaced"));
         }
         let metadata = file.metadata()?;
         let mut bytes = Vec::new();

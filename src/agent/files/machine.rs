@@ -40,19 +40,19 @@ pub struct LocalFileHost {
 enum FileHostError {
     #[error("{path}: {cause}")]
     Io { path: String, cause: io::Error },
-    #[error("{path}: somebody removed the new file")]
+    #[error("{path}: the new file was deleted before hafen could install it")]
     TempFileRemoved { path: String },
-    #[error("failed to write to hafen's data folder: {0}")]
+    #[error("failed to write to hafen's data directory: {0}")]
     SaveFileSetRecord(io::Error),
-    #[error("failed to note their progress: {0}")]
+    #[error("failed to record the progress of the config update: {0}")]
     SaveInstallProgress(io::Error),
-    #[error("failed to keep the edit of {path}: {cause}")]
+    #[error("failed to back up the locally edited file {path}: {cause}")]
     BackUpEditedFile { path: String, cause: io::Error },
     #[error("failed to look up the {kind} `{name}`: {cause}")]
     LookUpAccount { kind: AccountKind, name: String, cause: nix::Error },
-    #[error("there is no {kind} `{name}`")]
+    #[error("{kind} `{name}` does not exist")]
     UnknownAccount { kind: AccountKind, name: String },
-    #[error("it needs a mount namespace of its own: {0}")]
+    #[error("failed to create a mount namespace for the config check: {0}")]
     CreateMountNamespace(io::Error),
 }
 
@@ -131,7 +131,11 @@ impl FileHost for LocalFileHost {
         if Path::new("/sys/fs/selinux/enforce").exists()
             && let Err(error) = run_blocking(command::program(&["restorecon", path], CHECK_COMMAND_TIMEOUT))
         {
-            tracing::warn!(path, why = error.to_string(), "the file keeps the SELinux label of its folder");
+            tracing::warn!(
+                path,
+                why = error.to_string(),
+                "restorecon failed; the file keeps the SELinux label of its directory"
+            );
         }
         Ok(())
     }

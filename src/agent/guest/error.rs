@@ -22,29 +22,32 @@ pub enum HostError {
     ProgramFailed { program: String, failure: CommandFailure },
     #[error("{program}: {cause}")]
     InvalidJson { program: String, cause: serde_json::Error },
-    #[error("{program} tells no size")]
+    #[error("the output of {program} contains no size")]
     NoSizeInOutput { program: &'static str },
     #[error(transparent)]
     Task(tokio::task::JoinError),
 
     // Errors of libvirt and the domain XML.
-    #[error("libvirt does not answer: {0}")]
+    #[error("libvirt does not respond: {0}")]
     LibvirtUnavailable(Box<HostError>),
     #[error("virsh dumpxml: {0}")]
     InvalidDomainXml(roxmltree::Error),
-    #[error("there is no bridge `{0}`")]
+    #[error("network bridge `{0}` does not exist")]
     NoBridge(String),
-    #[error("only {available_mib}MiB of memory are free")]
+    #[error("not enough memory (only {available_mib}MiB free)")]
     NotEnoughMemory { available_mib: u64 },
-    #[error("its `domain` lacks `<uuid>{{{{ params.uuid }}}}</uuid>`")]
+    #[error("the guest's `domain` must contain `<uuid>{{{{ params.uuid }}}}</uuid>`")]
     DomainLacksUuid,
-    #[error("its domain has no `<graphics type='vnc'><listen type='socket'/></graphics>`")]
+    #[error(
+        "the guest has no VNC console, because its domain XML lacks \
+         `<graphics type='vnc'><listen type='socket'/></graphics>`"
+    )]
     DomainLacksVncSocket,
-    #[error("its domain has no `<serial type='pty'/>`")]
+    #[error("the guest has no serial console, because its domain XML lacks `<serial type='pty'/>`")]
     DomainLacksSerialPort,
-    #[error("the domain has no drive with {path}")]
+    #[error("the domain XML has no disk with the source {path}")]
     DomainLacksDrive { path: String },
-    #[error("a domain `{guest}` exists here; write `uuid: {uuid}` to take it over")]
+    #[error("libvirt already has a domain `{guest}`; to take it over, set `uuid: {uuid}` in the VirtualMachine")]
     DomainNameTaken { guest: String, uuid: String },
 
     // Errors of live migration.
@@ -52,7 +55,7 @@ pub enum HostError {
     Migration(#[from] MigrationError),
     #[error("{node} has no address for `hosts.link: {link}`")]
     NoAddressOnLink { node: NodeId, link: usize },
-    #[error("the target would delete the state of its TPM; `hafen vm reboot {guest}` first")]
+    #[error("live migration would delete the guest's TPM state; run `hafen vm reboot {guest}` first")]
     MigrationWouldDeleteTpmState { guest: String },
     #[error("virsh migrate: {output}")]
     VirshMigrateFailed { output: String },
@@ -60,29 +63,32 @@ pub enum HostError {
     VirshMigrateKilled,
 
     // Errors of disk images.
-    #[error("{origin} has the SHA-256 {digest}, not the one that the Cluster names")]
+    #[error("the checksum of image {origin} does not match the Cluster document; its SHA-256 is {digest}")]
     WrongImageChecksum { origin: String, digest: String },
-    #[error("its image has the format `{format}`; convert it to one of {}", super::images::SUPPORTED_IMAGE_FORMATS.join(", "))]
+    #[error(
+        "the image format `{format}` is not supported; convert it to one of {}",
+        super::images::SUPPORTED_IMAGE_FORMATS.join(", ")
+    )]
     UnsupportedImageFormat { format: String },
-    #[error("its image refers to the file {file}; make one file of it with `qemu-img convert`")]
+    #[error("the image depends on another file, {file}; merge them into one file with `qemu-img convert`")]
     ImageReferencesOtherFile { file: serde_json::Value },
 
     // Errors of the volumes that store disks.
-    #[error("{0} is used as it is")]
+    #[error("{0} is an existing device, which hafen does not create, resize or delete")]
     DeviceNotManagedByHafen(String),
-    #[error("it is not {0}")]
+    #[error("the volume was not found {0}")]
     VolumeMissing(DiskLocation),
-    #[error("lvs lists no volumes")]
+    #[error("the output of `lvs` contains no list of volumes")]
     LvsOutputLacksVolumes,
-    #[error("rbd lists no images")]
+    #[error("the output of `rbd` contains no list of images")]
     RbdOutputLacksImages,
     #[error("{path} is in use by {program} (process {pid})")]
     InUse { path: String, program: String, pid: String },
-    #[error("{path} is locked by a process, probably on another host")]
+    #[error("{path} is locked by a process, probably on another node")]
     Locked { path: String },
-    #[error("it is no pair")]
+    #[error("the disk is not replicated with DRBD")]
     DiskNotReplicated,
-    #[error("it grows to {0} when the other volume has")]
+    #[error("the disk will grow to {0} after the volume on the other node has grown")]
     DrbdPeerVolumeTooSmall(SizeMib),
 }
 

@@ -207,7 +207,11 @@ impl LocalGuestHost {
             }
             self.virsh(&["undefine", "--keep-nvram", &guest.uuid])?;
         }
-        tracing::info!(guest = self.guest_name(), kept = backup_path, "its stored domain is undefined");
+        tracing::info!(
+            guest = self.guest_name(),
+            kept = backup_path,
+            "backed up and undefined the guest's persistent libvirt domain"
+        );
         Ok(())
     }
 

@@ -144,7 +144,7 @@ impl LocalGuestHost {
             // Run the program without a journal entry: a full disk must not prevent stopping a guest or demoting a DRBD
             // device.
             Err(error) => {
-                tracing::warn!(%error, "failed to write the journal");
+                tracing::warn!(%error, "failed to write hafen's operation journal");
                 None
             }
         };
@@ -203,7 +203,7 @@ impl GuestHost for LocalGuestHost {
             tracing::warn!(
                 guest = self.guest_name(),
                 why = error.to_string(),
-                "its threads are not watched while they end"
+                "cannot track the guest's QEMU threads while they exit"
             );
         }
         Ok(())
@@ -281,7 +281,7 @@ impl GuestHost for LocalGuestHost {
     ) -> Option<String> {
         let path = volume.record.location.source_path(&volume.id);
         if let Some((user, alias)) = used_paths.iter().find(|(_, used_path)| volumes::is_same_file(&path, used_path)) {
-            return Some(format!("{user} uses it as {alias}"));
+            return Some(format!("{user} uses the disk as {alias}"));
         }
         std::fs::metadata(&path).ok()?;
         processes::check_file_not_in_use(&path).err().map(|error| error.to_string())

@@ -22,66 +22,72 @@ pub(super) enum RedfishError {
 /// An error that a retry cannot fix, because the BMC would give the same answer again.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PermanentError {
-    #[error("401: the BMC refuses the user name or the password of `{user}`{message}")]
+    #[error("the BMC rejected the user name or password of `{user}` (HTTP 401){message}")]
     Unauthorized { user: String, message: BmcErrorMessage },
-    #[error("403: `{user}` may not do this on the BMC{message}")]
+    #[error("user `{user}` lacks permission for this action on the BMC (HTTP 403){message}")]
     Forbidden { user: String, message: BmcErrorMessage },
     #[error(transparent)]
     Status(StatusError),
     #[error(
-        "the certificate of {authority} is not trusted ({cause}); name its file in `ca`, or set `insecure: \"true\"`"
+        "the certificate of {authority} is not trusted ({cause}); set `ca` to the certificate file, \
+         or set `insecure: \"true\"`"
     )]
     UntrustedCertificate { authority: String, cause: String },
     #[error(
-        "{authority} offers only old ciphers or versions of TLS ({cause}); update its firmware, or use `agent: fence_redfish`"
+        "{authority} offers only outdated TLS versions or ciphers ({cause}); update its firmware, \
+         or use `agent: fence_redfish`"
     )]
     OutdatedTlsOnBmc { authority: String, cause: String },
-    #[error("the BMC names `{path}`, which is not on itself")]
+    #[error("the BMC links to `{path}`, which is on another host")]
     PathOnOtherHost { path: String },
     #[error("`{path}`: {cause}")]
     InvalidPath { path: String, cause: UrlParseError },
-    #[error("the BMC redirects to {origin}; if that may get the password, set `url` to it")]
+    #[error("the BMC redirects to {origin}; if you trust that host with the password, set `url` to it")]
     RedirectToOtherHost { origin: String },
     #[error("the BMC redirects more than {} times, last to `{path}`", MAX_REDIRECTS)]
     TooManyRedirects { path: String },
-    #[error("its answer is no list of systems: is this a Redfish service?")]
+    #[error("the response is not a list of systems; check that the address is a Redfish service")]
     NotRedfish,
     #[error("the BMC lists no systems")]
     NoSystems,
-    #[error("the BMC has {} systems, so `system` must name one: {}", system_paths.len(), format_system_ids(system_paths))]
+    #[error(
+        "the BMC has {} systems; set `system` to one of them: {}", system_paths.len(), format_system_ids(system_paths)
+    )]
     SeveralSystems { system_paths: Vec<String> },
-    #[error("several systems are called `{name}`: name one by its id")]
+    #[error("several systems are named `{name}`; set `system` to the id of one")]
     AmbiguousSystemName { name: String },
     #[error("there is no system `{name}`; the BMC has {}", format_system_ids(system_paths))]
     NoSystemWithName { name: String, system_paths: Vec<String> },
     #[error("there is no system at `{path}`; the BMC has {}", format_system_ids(system_paths))]
     NoSystemAtPath { path: String, system_paths: Vec<String> },
-    #[error("system `{path}` offers no way to change its power")]
+    #[error("system `{path}` does not support power control (no reset action)")]
     NoResetAction { path: String },
-    #[error("system `{path}` cannot do `{}`, only {}", requested_power.reset_type(), allowed_reset_types.join(", "))]
+    #[error(
+        "system `{path}` does not support `{}`, only {}", requested_power.reset_type(), allowed_reset_types.join(", ")
+    )]
     ResetTypeNotAllowed { path: String, requested_power: PowerState, allowed_reset_types: Vec<String> },
-    #[error("`{}` was refused, and the system reads `{state}`: {cause}", requested_power.reset_type())]
+    #[error("the BMC refused `{}`, and the power state is `{state}`: {cause}", requested_power.reset_type())]
     ResetRefused { requested_power: PowerState, state: String, cause: Box<PermanentError> },
 }
 
 /// An error after which a retry may succeed: there was no connection, or the BMC was busy.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TransientError {
-    #[error("{authority} does not answer")]
+    #[error("{authority} does not respond")]
     NoAnswer { authority: String },
-    #[error("no connection to {authority}: {cause}")]
+    #[error("cannot connect to {authority}: {cause}")]
     NoConnection { authority: String, cause: String },
     #[error(transparent)]
     Status(StatusError),
-    #[error("system `{path}` does not say whether it is on")]
+    #[error("system `{path}` does not report its power state")]
     NoPowerState { path: String },
-    #[error("`{}` was accepted, but the system does not read `{}`", .0.reset_type(), .0.power_state())]
+    #[error("the BMC accepted `{}`, but the power state is not `{}`", .0.reset_type(), .0.power_state())]
     ResetHadNoEffect(PowerState),
 }
 
 /// An HTTP status that is not a success.
 #[derive(Debug, thiserror::Error)]
-#[error("{} for `{path}`{message}", status.as_u16())]
+#[error("HTTP {} for `{path}`{message}", status.as_u16())]
 pub(super) struct StatusError {
     pub status: StatusCode,
     pub path: String,
@@ -107,15 +113,15 @@ type UrlParseError = <reqwest::Url as std::str::FromStr>::Err;
 /// Why the parameters of a device do not describe a BMC.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
-    #[error("neither `ip` nor `url` says where the BMC is")]
+    #[error("the BMC address is missing; set `ip` or `url`")]
     NoAddress,
-    #[error("`{url}` is no address of a BMC: {cause}")]
+    #[error("`{url}` is not a valid BMC address: {cause}")]
     InvalidUrl { url: String, cause: UrlParseError },
-    #[error("`{url}` is no address of a BMC: write `https://HOST`")]
+    #[error("`{url}` is not a valid BMC address: use `https://HOST`")]
     NotHttp { url: String },
     #[error("failed to read certificates from `{path}` (`ca`): {cause}")]
     ReadCertificates { path: String, cause: CertificateFileError },
-    #[error("failed to prepare TLS: {0}")]
+    #[error("failed to set up TLS: {0}")]
     Tls(Box<dyn std::error::Error + Send + Sync>),
 }
 
@@ -125,7 +131,7 @@ pub(crate) enum CertificateFileError {
     Io(#[from] std::io::Error),
     #[error(transparent)]
     Pem(#[from] rustls::pki_types::pem::Error),
-    #[error("there are none in PEM")]
+    #[error("the file contains no PEM certificates")]
     Empty,
 }
 

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 const FILE_SET_UPDATE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, thiserror::Error)]
-#[error("the work on its files does not end")]
+#[error("the operation on the config files timed out")]
 struct FileSetOperationTimedOut;
 
 impl AgentRunner {
@@ -72,7 +72,7 @@ impl AgentRunner {
             return Some(true);
         }
         let failure = CommandFailure::new(program_result.status, &self.inner.redact(resource, program_result.output));
-        tracing::info!(%resource, why = failure.to_string(), "promoteIf says no");
+        tracing::info!(%resource, why = failure.to_string(), "not promotable: the promoteIf command failed");
         if program_result.status == ExecStatus::NotRun { None } else { Some(false) }
     }
 }
@@ -243,7 +243,7 @@ impl RunnerInner {
             return Ok(());
         }
         let failure = CommandFailure::new(outcome.status, &outcome.output);
-        Err(ActionResult::new(outcome.status, format!("{}\n`rejoin` fails: {failure}", outcome.output)))
+        Err(ActionResult::new(outcome.status, format!("{}\n`rejoin` failed: {failure}", outcome.output)))
     }
 
     /// The monitor result for a running systemd unit of a promotable clone. The exit code says whether it is promoted.

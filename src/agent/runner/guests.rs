@@ -30,9 +30,9 @@ struct ClusterViewAndId {
 /// Why an operation on a guest did not run to its end.
 #[derive(Debug, thiserror::Error)]
 enum GuestRunError {
-    #[error("only a daemon runs guests")]
+    #[error("virtual machines can be run only by the hafen daemon")]
     ClusterViewNotSet,
-    #[error("it did not end in time")]
+    #[error("the operation timed out")]
     TimedOut,
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),
@@ -132,7 +132,10 @@ impl RunnerInner {
         match tokio::time::timeout(timeout, action).await {
             Ok(Ok((status, output))) => ActionResult::new(status, output),
             Ok(Err(error)) => ActionResult::new(ExecStatus::Failed, error.to_string()),
-            Err(_) => ActionResult::new(ExecStatus::TimedOut, "it hangs in the kernel: is its storage there?".into()),
+            Err(_) => ActionResult::new(
+                ExecStatus::TimedOut,
+                "the operation is blocked in the kernel; check the guest's storage".into(),
+            ),
         }
     }
 
@@ -149,7 +152,7 @@ impl RunnerInner {
     pub(super) fn watch_guest(&self, instance: &InstanceId) {
         let Some(cluster) = self.guests.cluster.get() else { return };
         let Some(guest) = cluster.view.state().effective_guest_settings(&instance.resource).cloned() else { return };
-        let death = ProcessDeath { instance: instance.clone(), description: "its QEMU has ended".into() };
+        let death = ProcessDeath { instance: instance.clone(), description: "the QEMU process exited".into() };
         self.exit_watchers.watch_with_custom_task(instance, |deaths| async move {
             let search_task = tokio::task::spawn_blocking(move || processes::qemu_processes_with_uuid(&guest.uuid));
             if let Ok(Ok(qemu_processes)) = search_task.await

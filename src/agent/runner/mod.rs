@@ -135,7 +135,7 @@ impl ActionResult {
 
     /// The result of an action that did not begin, for a reason that says nothing about the service.
     fn not_run(reason: impl std::fmt::Display) -> Self {
-        Self::new(ExecStatus::NotRun, format!("not run: {reason}"))
+        Self::new(ExecStatus::NotRun, reason.to_string())
     }
 }
 
@@ -211,7 +211,10 @@ impl AgentRunner {
         if let Some(stuck_operation) =
             interrupted_operations.iter().find(|interrupted| interrupted.outcome == InterruptedOperationOutcome::Stuck)
         {
-            tracing::error!(op = ?stuck_operation.operation, "an operation of an earlier daemon cannot be ended");
+            tracing::error!(
+                op = ?stuck_operation.operation,
+                "cannot kill an operation interrupted by a daemon restart"
+            );
         }
         interrupted_operations
     }
@@ -230,7 +233,7 @@ impl AgentRunner {
             Ok(outcome) => outcome,
             Err(error) => AgentOutcome {
                 status: ExecStatus::Failed,
-                output: format!("the runner failed: {error}"),
+                output: format!("internal error while running the agent: {error}"),
                 duration: Duration::ZERO,
             },
         }
@@ -244,7 +247,7 @@ impl AgentRunner {
                 async move { fence::run(request, &inner.catalogue, &inner.journal, &inner.config.key_file).await },
             );
         task.await.unwrap_or_else(|error| FenceReport {
-            reading: fence::FenceDeviceResult::Failed(format!("the runner failed: {error}")),
+            reading: fence::FenceDeviceResult::Failed(format!("internal error while running the agent: {error}")),
             output: String::new(),
             duration: Duration::ZERO,
         })
@@ -301,7 +304,7 @@ impl RunnerInner {
             // hafen cannot run agents of this class, and the cluster never grants a claim for such an instance. A probe
             // fails, which means that the state is unknown.
             (AgentRef::Foreign { class, .. }, _) => {
-                let reason = format!("agents of class `{class}` are planned for, but not run");
+                let reason = format!("hafen cannot run agents of class `{class}`");
                 ActionResult::new(ExecStatus::Failed, reason)
             }
         };
@@ -374,11 +377,24 @@ impl RunnerInner {
         let error = ActionSecretsError::Unavailable(errors);
         let error_message = error.to_string();
         if !matches!(request.kind, ActionKind::Probe | ActionKind::Stop) {
-            tracing::warn!(resource = %request.instance, op = %request.kind, faults = error_message, "not run: no secrets");
+            tracing::warn!(
+                resource = %request.instance,
+                op = %request.kind,
+                faults = error_message,
+                "skipped: secrets are unavailable"
+            );
             return Err(error);
         }
-        tracing::debug!(resource = %request.instance, op = %request.kind, faults = error_message, "run without its secrets");
-        Ok(ActionSecrets { decrypted_secrets, warning: format!("(without its secrets: {error_message})\n") })
+        tracing::debug!(
+            resource = %request.instance,
+            op = %request.kind,
+            faults = error_message,
+            "running the agent without its secrets"
+        );
+        Ok(ActionSecrets {
+            decrypted_secrets,
+            warning: format!("(the agent ran without its secrets: {error_message})\n"),
+        })
     }
 
     async fn run_ocf(
@@ -392,7 +408,10 @@ impl RunnerInner {
         let agent = format!("{provider}:{name}");
         if !path.is_file() {
             let status = self.agent_run_tracker.status_for_missing_agent_file(&agent, request);
-            return ActionResult::new(status, format!("agent `{}` is not on {THIS_NODE_PHRASE}", path.display()));
+            return ActionResult::new(
+                status,
+                format!("agent `{}` is not installed on {THIS_NODE_PHRASE}", path.display()),
+            );
         }
         let program = Program {
             path,
@@ -553,11 +572,11 @@ fn log_outcome(request: &AgentRequest, outcome: &AgentOutcome) {
         ExecStatus::NotInstalled => "not installed".to_owned(),
         ExecStatus::Failed => "failed".to_owned(),
         ExecStatus::NotRun => "not run".to_owned(),
-        ExecStatus::Lingering => "leftovers live on".to_owned(),
+        ExecStatus::Lingering => "blocked by leftover processes".to_owned(),
     };
     if matches!(action, ActionKind::Monitor | ActionKind::Probe) {
-        tracing::debug!(%resource, op = %action, epoch, rc = status_text, ms = duration_ms, "an agent ended");
+        tracing::debug!(%resource, op = %action, epoch, rc = status_text, ms = duration_ms, "agent finished");
     } else {
-        tracing::info!(%resource, op = %action, epoch, rc = status_text, ms = duration_ms, "an agent ended");
+        tracing::info!(%resource, op = %action, epoch, rc = status_text, ms = duration_ms, "agent finished");
     }
 }

@@ -15,7 +15,7 @@ const MAX_SHOWN_RECIPIENTS: usize = 4;
 pub enum SecretError {
     #[error("failed to read secret `{name}` from `{file}`: {cause}")]
     ReadFile { name: String, file: String, cause: SecretFileError },
-    #[error("secret `{name}` ({origin}) cannot be opened: {cause}")]
+    #[error("secret `{name}` ({origin}) cannot be decrypted: {cause}")]
     Decrypt { name: String, origin: Origin, cause: Box<DecryptError> },
     #[error("secret `{name}` is empty")]
     Empty { name: String },
@@ -35,11 +35,11 @@ pub enum SecretFileError {
 /// Why some bytes cannot be passed to an agent.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidSecret {
-    #[error("it is longer than {} KiB", MAX_SECRET_BYTES / 1024)]
+    #[error("the value is longer than {} KiB", MAX_SECRET_BYTES / 1024)]
     TooLong,
-    #[error("it is no text (UTF-8)")]
+    #[error("the value is not UTF-8 text")]
     NotUtf8,
-    #[error("it has a zero byte, which no agent can be given")]
+    #[error("the value contains a NUL byte, which cannot be passed to an agent")]
     ContainsNulByte,
 }
 
@@ -54,10 +54,10 @@ pub enum DecryptError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Invalid(#[from] InvalidSecret),
-    #[error("it is encrypted with a passphrase")]
+    #[error("it is encrypted with a passphrase, not with a node's key")]
     EncryptedWithPassphrase,
     #[error(
-        "it is encrypted for {} other recipient(s) ({}); {}'s is {} (`{}`)",
+        "it is encrypted only for other keys ({} in total: {}); the key of {} is {} (`{}`)",
         recipients.len(),
         abbreviate_recipients(recipients),
         THIS_NODE_PHRASE,
@@ -67,35 +67,39 @@ pub enum DecryptError {
     WrongRecipient { recipients: Vec<String>, own_recipients: Vec<String>, key_file: PathBuf },
 
     // The remaining variants apply only to secrets in SOPS files.
-    #[error("its file was left out of this copy")]
+    #[error("its SOPS file is not included in this copy of the configuration")]
     SopsDocumentOmitted,
-    #[error("its data key for {recipient}: {cause}")]
+    #[error("cannot decrypt the SOPS data key for {recipient}: {cause}")]
     UndecryptableSopsDataKey { recipient: String, cause: Box<DecryptError> },
-    #[error("its data key has a wrong length")]
+    #[error("the SOPS data key has the wrong length")]
     WrongSopsDataKeyLength,
     #[error("`{key}`: {cause}")]
     UndecryptableSopsValue { key: String, cause: SopsValueError },
-    #[error("its authentication code does not fit: values were changed without `sops`")]
+    #[error("the MAC of the SOPS file does not match: values were changed without `sops`")]
     MacMismatch,
-    #[error("it has no encrypted value `{key}`")]
+    #[error("the SOPS file has no encrypted value `{key}`")]
     NoSuchSopsValue { key: String },
 }
 
 /// Why one value of a SOPS file cannot be decrypted.
 #[derive(Debug, thiserror::Error)]
 pub enum SopsValueError {
-    #[error("it is not as SOPS writes it")]
+    #[error("the value is not in SOPS format")]
     Malformed,
-    #[error("its nonce or tag has a wrong length")]
+    #[error("the value's nonce or tag has the wrong length")]
     WrongNonceOrTagLength,
-    #[error("it was changed, or moved from elsewhere")]
+    #[error("the encrypted value was modified, or copied from another key or file")]
     GcmAuthenticationFailed,
 }
 
 /// Why this node's keys cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    #[error("{} has no key: there is no `{}`; `hafen keygen` makes one", THIS_NODE_PHRASE, .path.display())]
+    #[error(
+        "{} has no decryption key (`{}` does not exist); create one with `hafen keygen`",
+        THIS_NODE_PHRASE,
+        .path.display()
+    )]
     Missing { path: PathBuf },
     #[error("failed to read `{}`", .path.display())]
     Read { path: PathBuf, source: io::Error },
@@ -110,15 +114,15 @@ pub enum KeyError {
 pub enum KeyFileProblem {
     #[error("is not a file")]
     NotAFile,
-    #[error("may be read by others (mode {mode:04o}): `chmod 600` it")]
+    #[error("is accessible to other users (mode {mode:04o}); fix that with `chmod 600`")]
     ReadableByOthers { mode: u32 },
-    #[error("is not root's: `chown root` it")]
+    #[error("is not owned by root; fix that with `chown root`")]
     WrongOwner,
-    #[error("is too large for a file of keys")]
+    #[error("is too large for a key file")]
     TooLarge,
-    #[error("has no age key of kind X25519 in line {line}")]
+    #[error("has no valid age X25519 key in line {line}")]
     InvalidKey { line: usize },
-    #[error("has no key; `hafen keygen` makes one")]
+    #[error("contains no key; create one with `hafen keygen`")]
     NoKey,
     #[error("has more than {} keys", MAX_KEYS)]
     TooManyKeys,

@@ -12,7 +12,7 @@ pub(super) enum UsageError {
     MissingValue(String),
 
     // Errors of `crm_mon` and `cibadmin`.
-    #[error("only `--output-as=xml` is supported; people use `hafen status`")]
+    #[error("only `--output-as=xml` is supported; for readable output, run `hafen status`")]
     UnsupportedOutputFormat,
     #[error("only `--query` is supported: the configuration is in git")]
     CibChangeUnsupported,
@@ -22,13 +22,13 @@ pub(super) enum UsageError {
     // Errors of `crm_attribute`, `crm_master` and `attrd_updater`.
     #[error("utilization is declared in git: `capacity` of nodes, `utilization` of resources")]
     NodeUtilizationUnsupported,
-    #[error("patterns and all nodes at once are not supported")]
+    #[error("selecting by pattern, or all nodes at once, is not supported")]
     PatternUnsupported,
-    #[error("no resource is named and OCF_RESOURCE_INSTANCE is not set")]
+    #[error("no resource was specified and OCF_RESOURCE_INSTANCE is not set")]
     NoResourceForPromotionScore,
-    #[error("no attribute is named")]
+    #[error("no attribute was specified")]
     NoAttribute,
-    #[error("`{0}` is no delay")]
+    #[error("`{0}` is not a valid delay")]
     InvalidDelay(String),
     #[error("lifetime `{0}` is neither `reboot` nor `forever`")]
     InvalidLifetime(String),
@@ -36,15 +36,15 @@ pub(super) enum UsageError {
     UnsupportedAttributeType(String),
 
     // Errors of `crm_node`.
-    #[error("`{0}` is not the number of a node")]
+    #[error("`{0}` is not a valid node number")]
     InvalidNodeNumber(String),
-    #[error("nodes are removed by taking their document out of git")]
+    #[error("to remove a node, delete its Node document in git")]
     NodeRemovalUnsupported,
-    #[error("no command is given")]
+    #[error("no command was specified")]
     NoCommand,
 
     // Errors of `crm_resource`.
-    #[error("no resource is named")]
+    #[error("no resource was specified")]
     NoResource,
     /// The agents VirtualDomain and Xen look for [`NOT_CONNECTED_PHRASE`] in this message, and then give up without a
     /// warning.

@@ -169,7 +169,9 @@ impl ShimOutput {
 /// is the default if a call about a promotion score names no resource.
 pub fn parse(tool: &str, args: &[String], instance: Option<&str>) -> ShimRequest {
     let Some(option_table) = option_table_of(tool) else {
-        return ShimRequest::Unsupported { reason: format!("`{tool}` is not a tool that hafen stands in for") };
+        return ShimRequest::Unsupported {
+            reason: format!("`{tool}` is not one of the Pacemaker tools that hafen emulates"),
+        };
     };
     parse_tool_command_line(tool, option_table, args, instance)
         .unwrap_or_else(|error| ShimRequest::Unsupported { reason: format!("{tool}: {error}") })

@@ -8,21 +8,21 @@ use std::path::PathBuf;
 /// Why a request to systemd failed. A message includes its cause, because it is reported as one line.
 #[derive(Debug, thiserror::Error)]
 pub enum SystemdError {
-    #[error("systemd is not running on {}, so it can run no systemd unit", THIS_NODE_PHRASE)]
+    #[error("systemd is not running on {}, so systemd units cannot run there", THIS_NODE_PHRASE)]
     NotRunning,
     #[error("failed to connect to the system bus: {0}")]
     Connect(Box<zbus::Error>),
-    #[error("systemd did not answer: {0}")]
+    #[error("the request to systemd failed: {0}")]
     Call(Box<zbus::Error>),
-    #[error("systemd does not answer")]
+    #[error("systemd does not respond")]
     TimedOut,
     #[error(transparent)]
     InvalidProperty(Box<dyn std::error::Error + Send + Sync>),
     #[error("failed to write `{}`: {cause}", dir.display())]
     WriteDropIn { dir: PathBuf, cause: io::Error },
-    #[error("the connection to systemd ended")]
+    #[error("lost the connection to systemd")]
     Disconnected,
-    #[error("the connection to systemd ended; the job may still run")]
+    #[error("lost the connection to systemd; the job may still be running")]
     DisconnectedDuringJob,
     /// The error happened after systemd may have accepted a job.
     #[error(transparent)]

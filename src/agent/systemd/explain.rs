@@ -63,7 +63,7 @@ impl Systemd {
             Ok(messages) => (status, with_messages(sentence, &messages)),
             Err(error) => {
                 tracing::warn!(unit, why = error.to_string(), "cannot read the journal of a failed unit");
-                (status, format!("{sentence} (no log: {error})"))
+                (status, format!("{sentence} (journal unavailable: {error})"))
             }
         }
     }

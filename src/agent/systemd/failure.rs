@@ -66,7 +66,7 @@ impl UnitRunResult {
         let cause = match self.result.as_str() {
             "" | "success" => return None,
             "exit-code" | "signal" | "core-dump" => return Some(self.describe_failed_process(unit)),
-            "timeout" => "exceeded a timeout of systemd",
+            "timeout" => "exceeded a systemd timeout",
             "oom-kill" => "was killed because it ran out of memory",
             "watchdog" => "was killed because it missed its watchdog deadline",
             "start-limit-hit" => "was started too often, so systemd refused to start it",

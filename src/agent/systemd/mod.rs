@@ -98,7 +98,9 @@ impl Systemd {
                 | ActionKind::Demote
                 | ActionKind::MigrateTo
                 | ActionKind::MigrateFrom
-                | ActionKind::Reload => Ok((ExecStatus::Exited(3), format!("a systemd unit has no {kind}"))),
+                | ActionKind::Reload => {
+                    Ok((ExecStatus::Exited(3), format!("systemd units do not support the action `{kind}`")))
+                }
                 // A unit cannot receive notifications. Report success, because a clone with `notify` sends them anyway.
                 ActionKind::Notify => Ok((ExecStatus::Exited(0), String::new())),
             }
@@ -186,18 +188,26 @@ impl Systemd {
         let unit = full_unit_name(unit);
         // A unit that already ran when the daemon started may lack hafen's drop-in, which sets `Restart=no`.
         if let Err(error) = self.install_drop_in(&unit).await {
-            tracing::warn!(%instance, unit, why = error.to_string(), "the unit may restart by itself");
+            tracing::warn!(
+                %instance, unit,
+                why = error.to_string(),
+                "cannot install the drop-in; systemd may restart the unit"
+            );
         }
         loop {
             match self.wait_until_inactive(&unit).await {
                 Ok(state) => {
                     let description = format!("unit {unit} is {state}");
-                    tracing::info!(%instance, what = description, "a process of an instance ended");
+                    tracing::info!(%instance, what = description, "a service process exited");
                     let _ = death_sender.send(ProcessDeath { instance, description }).await;
                     return;
                 }
                 Err(error) => {
-                    tracing::debug!(%instance, unit, why = error.to_string(), "lost the connection while watching a unit");
+                    tracing::debug!(
+                        %instance, unit,
+                        why = error.to_string(),
+                        "lost the connection to systemd while watching a unit"
+                    );
                     tokio::time::sleep(RECONNECT_PAUSE).await;
                 }
             }
@@ -219,8 +229,8 @@ impl Systemd {
         };
         match tokio::time::timeout(JOB_WAIT_TIMEOUT, work).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(unit, why = error.to_string(), "cannot wait for a job"),
-            Err(_) => tracing::warn!(unit, "a job of an earlier daemon has not ended"),
+            Ok(Err(error)) => tracing::warn!(unit, why = error.to_string(), "cannot wait for a systemd job"),
+            Err(_) => tracing::warn!(unit, "a systemd job from before the daemon restart is still running"),
         }
     }
 
@@ -262,7 +272,7 @@ impl Systemd {
         if state.load_state == "not-found" && state.active_state == "inactive" {
             // OCF 1.1: stopping a unit that is not installed succeeds. If only the unit's file was removed, the unit
             // may still run.
-            return Ok((ExecStatus::Exited(0), format!("unit {unit} is not on {THIS_NODE_PHRASE}")));
+            return Ok((ExecStatus::Exited(0), format!("unit {unit} is not installed on {THIS_NODE_PHRASE}")));
         }
         // During a shutdown of the host, systemd already has a stop job for this unit. That job waits for hafen, and
         // hafen waits for this stop. The job mode `ignore-dependencies` breaks this deadlock: the unit then stops
@@ -358,7 +368,7 @@ impl Systemd {
         };
         // Ignore a failure, and wait only briefly: systemd itself may hang.
         let _ = tokio::time::timeout(Duration::from_secs(1), cancellation).await;
-        format!("{unit} did not reach the wanted state within {} ms", timeout.as_millis())
+        format!("{unit} did not reach the requested state within {} ms", timeout.as_millis())
     }
 
     async fn wait_until_inactive(&self, unit: &str) -> Result<String, SystemdError> {

@@ -65,7 +65,7 @@ impl SystemdUnitState {
         match job_result {
             "dependency" => return format!("{unit} was not started because a unit that it requires has failed"),
             "assert" => return format!("{unit} was not started because one of its Assert…= settings is not met"),
-            "canceled" => return format!("the job of {unit} was canceled by another job of systemd"),
+            "canceled" => return format!("the systemd job for {unit} was canceled by another job"),
             _ => {}
         }
         let failure = if self.is_running() { run.describe_failed_reload(unit) } else { run.describe(unit) };
@@ -91,7 +91,7 @@ impl SystemdUnitState {
     /// the unit on this node.
     pub(super) fn result_if_unit_unusable(&self, unit: &str) -> Option<UnitActionResult> {
         let reason = match self.load_state.as_str() {
-            "not-found" => format!("unit {unit} is not on {THIS_NODE_PHRASE}"),
+            "not-found" => format!("unit {unit} is not installed on {THIS_NODE_PHRASE}"),
             "masked" => format!("unit {unit} is masked on {THIS_NODE_PHRASE}"),
             _ => self.enabled_at_boot_warning(unit)?,
         };
@@ -107,7 +107,8 @@ impl SystemdUnitState {
         if !is_enabled_init_script && !matches!(self.unit_file_state.as_str(), "enabled" | "enabled-runtime") {
             return None;
         }
-        let problem = format!("unit {unit} is enabled at boot, so systemd would start it beside the cluster");
+        let problem =
+            format!("unit {unit} is enabled at boot, so systemd would start it outside the cluster's control");
         Some(ProblemWithFix { problem: &problem, command: Some(&format!("systemctl disable {unit}")) }.to_string())
     }
 

@@ -150,7 +150,7 @@ impl WatchdogSysfsInfo {
             nowayout: read_trimmed(parameters.join("nowayout")).map(|text| text != "N"),
             is_active: false,
             why_it_cannot_reset_machine: has_no_action
-                .then(|| "`ipmi_watchdog` has the parameter `action=none`: it resets nothing".to_owned()),
+                .then(|| "`ipmi_watchdog` is loaded with `action=none`, so it never resets the node".to_owned()),
         }
     }
 }

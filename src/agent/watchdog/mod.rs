@@ -50,15 +50,19 @@ const DISARM_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum WatchdogError {
     #[error("failed to open `{path}`: {source}", path = path.display())]
     Open { path: PathBuf, source: io::Error },
-    #[error("`{path}` does not answer as a watchdog: {source}", path = path.display())]
+    #[error("`{path}` is not a working watchdog device: {source}", path = path.display())]
     Ioctl { path: PathBuf, source: io::Error },
     /// The driver stops the watchdog whenever the device is closed. After a crash of the daemon it would not reset the
     /// machine, so the cluster cannot rely on it.
-    #[error("the driver of `{path}` ({identity}) stops it whenever its program ends", path = path.display())]
+    #[error(
+        "the driver of `{path}` ({identity}) stops the watchdog whenever the daemon exits, \
+         so it cannot fence the node",
+        path = path.display()
+    )]
     NoMagicClose { path: PathBuf, identity: String },
     #[error("failed to write `{path}`: {source}", path = path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("`{path}` is not opened: {why}", path = path.display())]
+    #[error("watchdog `{path}` cannot be used: {why}", path = path.display())]
     Unusable { path: PathBuf, why: String },
 }
 
@@ -167,7 +171,7 @@ impl Watchdog {
         }
         let previous_deadline = std::mem::replace(&mut state.pet_deadline, deadline);
         if let Err(error) = self.shared.write_pet_deadline_file(&state) {
-            tracing::error!(%error, "the watchdog may not be petted longer");
+            tracing::error!(%error, "cannot save the watchdog deadline, so it is not extended");
             state.pet_deadline = previous_deadline.min(deadline);
             return;
         }
@@ -181,13 +185,13 @@ impl Watchdog {
         match receiver.recv_timeout(DISARM_TIMEOUT) {
             Ok(None) => {}
             Ok(Some(warning)) => tracing::error!("{warning}"),
-            Err(_) => tracing::error!("the watchdog does not answer: it may reset this machine"),
+            Err(_) => tracing::error!("the watchdog does not respond and may reset this node"),
         }
     }
 
     fn send_command(&self, command: WatchdogCommand) {
         if self.command_sender.send(command).is_err() {
-            tracing::error!("the thread of the watchdog has ended");
+            tracing::error!("the watchdog thread has exited");
         }
     }
 }
@@ -209,7 +213,7 @@ fn pet_loop(shared: &SharedWatchdogState) {
             if may_pet {
                 shared.keep_alive(device);
             } else if !is_expiry_logged && !state.pet_deadline.is_zero() {
-                tracing::error!("the lease is over: the watchdog is petted no more");
+                tracing::error!("the lease has expired; no longer feeding the watchdog, which will reset this node");
             }
             is_expiry_logged = !may_pet;
         }
@@ -234,7 +238,7 @@ impl SharedWatchdogState {
 
     fn keep_alive(&self, device: &OpenWatchdog) {
         if let Err(error) = self.driver.keep_alive(&device.file) {
-            tracing::error!(path = %device.path.display(), %error, "the watchdog cannot be petted");
+            tracing::error!(path = %device.path.display(), %error, "failed to feed the watchdog");
         }
     }
 
@@ -292,7 +296,7 @@ impl SharedWatchdogState {
         let nearest_timeout = timeouts.nearest_supported(timeout);
         let lease_inequality = lease_timing.inequality(nearest_timeout);
         if !lease_inequality.holds() {
-            let why = format!("no time-out that it takes fits: {lease_inequality}");
+            let why = format!("the device supports no timeout that fits the lease: {lease_inequality}");
             return Err(WatchdogError::Unusable { path: path.to_owned(), why });
         }
         Ok(nearest_timeout)
@@ -306,7 +310,7 @@ impl SharedWatchdogState {
         timeout: Option<Duration>,
     ) -> Result<WatchdogInfo, WatchdogError> {
         let Some(device) = &mut state.device else {
-            return Err(WatchdogError::Unusable { path: PathBuf::new(), why: "there is no device".into() });
+            return Err(WatchdogError::Unusable { path: PathBuf::new(), why: "no watchdog device is open".into() });
         };
         let path = device.path.clone();
         let ioctl_error = |source| WatchdogError::Ioctl { path: path.clone(), source };
@@ -353,7 +357,7 @@ impl SharedWatchdogState {
         }
         state.pet_deadline = Duration::ZERO;
         if let Err(error) = self.write_pet_deadline_file(state) {
-            tracing::error!(%error, "a daemon that starts anew will not know of the watchdog");
+            tracing::error!(%error, "failed to save the watchdog state for the next daemon start");
         }
     }
 
@@ -372,7 +376,7 @@ impl SharedWatchdogState {
         match open(&path) {
             Ok(reopened_device) => Err(OpenWatchdog { timeout, identity, ..reopened_device }),
             Err(error) => {
-                tracing::error!(%error, "the watchdog cannot be stopped: it will reset this machine");
+                tracing::error!(%error, "the watchdog cannot be stopped: it will reset this node");
                 Ok(())
             }
         }
@@ -432,11 +436,11 @@ impl SharedWatchdogState {
                     state.pet_deadline = deadline;
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the watchdog of the daemon before this one cannot be used");
+                    tracing::error!(%error, "cannot take over the watchdog from the previous daemon");
                     continue;
                 }
             }
-            tracing::info!(path = %path.display(), "the watchdog is petted on");
+            tracing::info!(path = %path.display(), "resumed feeding the watchdog");
         }
     }
 }
@@ -448,8 +452,8 @@ impl OpenWatchdog {
         let identity = &self.identity;
         let timeout_seconds = self.timeout.as_secs();
         format!(
-            "the watchdog `{path}` ({identity}) cannot be stopped before the next boot (`nowayout`): hafen pets it on, and this \
-             machine is reset if its daemon is away for {timeout_seconds} s"
+            "the watchdog `{path}` ({identity}) cannot be stopped before the next boot (`nowayout`): \
+             hafen keeps feeding it, and this node is reset if the daemon is down for {timeout_seconds} s"
         )
     }
 }

@@ -79,7 +79,7 @@ pub(crate) async fn check_manifest_tree(
     let mut plan = plan_view(&spec, &state);
     match diff_with_target(daemon, &tree.files).await {
         Ok(diff) => plan.changes = diff.changes,
-        Err(error) => plan.warnings.push(format!("what is written differently is not known: {error}")),
+        Err(error) => plan.warnings.push(format!("cannot compare the manifests with the deployed revision: {error}")),
     }
     let refusal =
         changed_plan_refusal(&spec, &state, options).or_else(|| planner_refusal(daemon, &spec, &state, options));
@@ -156,7 +156,7 @@ pub(crate) async fn signature_refusal(
     });
     match signature_check.await {
         Ok(reason) => Ok(reason.map(PushRefusal::Signature)),
-        Err(error) => Err(ApiError::internal(format!("its signatures cannot be looked at: {error}"))),
+        Err(error) => Err(ApiError::internal(format!("cannot check the commit signatures: {error}"))),
     }
 }
 
@@ -222,8 +222,9 @@ fn manifest_dir_for_push(state: &State, options: &PushOptions) -> Result<String,
     let followed_dir = manifest_dir(spec);
     if options.path.as_ref().is_some_and(|requested_dir| *requested_dir != followed_dir) {
         let message = format!(
-            "the cluster follows the folder `{followed_dir}`: to change that push a Cluster with another `path` in \
-             `source`; `-o path` is for the first push"
+            "the cluster reads its manifests from the directory `{followed_dir}`, \
+             and `-o path` is only for the first push; to use another directory, \
+             change `source.path` in the Cluster document"
         );
         return Err(ApiError::new(ErrorCode::Usage, message));
     }

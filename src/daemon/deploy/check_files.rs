@@ -55,7 +55,7 @@ impl UnusableFiles {
         for ((file_set, reason), nodes) in &self.nodes_by_problem {
             let nodes: Vec<&str> = nodes.iter().map(NodeId::as_str).collect();
             messages.push(format!(
-                "the files of {} cannot be used on {}: {reason}",
+                "the config files of {} cannot be used on {}: {reason}",
                 file_set.name(),
                 join_names(&nodes)
             ));
@@ -67,9 +67,9 @@ impl UnusableFiles {
 /// Why a node has not checked the files.
 #[derive(Debug, thiserror::Error)]
 enum NodeFileCheckError {
-    #[error("it is away")]
+    #[error("the node is offline")]
     Offline,
-    #[error("the checks take too long")]
+    #[error("the checks timed out")]
     TimedOut,
     #[error(transparent)]
     Net(#[from] NetError),
@@ -106,7 +106,7 @@ pub(crate) async fn check_files_on_all_nodes(
     for (node, result) in nodes.into_iter().zip(results) {
         match result {
             Ok(node_problems) => problems.extend(node_problems.into_iter().map(|problem| (node, problem))),
-            Err(error) => warnings.push(format!("the files were not tried on {node}: {error}")),
+            Err(error) => warnings.push(format!("the config files were not checked on {node}: {error}")),
         }
     }
     let is_needed_on = |file_set: &FileSetId, node: &NodeId| match file_set.resource() {

@@ -37,7 +37,10 @@ pub(crate) async fn read_file(daemon: &Daemon, revision: Revision, path: String)
         .await
         .map_err(ApiError::refused)?;
     let Some(Ok(text)) = bytes.map(String::from_utf8) else {
-        return Err(ApiError::new(ErrorCode::NoSuchObject, format!("git has no text file `{}`", view.path)));
+        return Err(ApiError::new(
+            ErrorCode::NoSuchObject,
+            format!("`{}` does not exist in git, or is not a text file", view.path),
+        ));
     };
     Ok(TextView { text, ..view })
 }
@@ -151,7 +154,7 @@ async fn create_commit(daemon: &Daemon, request: &EditRequest, tip: &Revision) -
         let current_file = read_file(daemon, tip.clone(), path.clone()).await?;
         if opened_file.text != current_file.text {
             text = merge_documents(&opened_file.text, &text, &current_file.text).ok_or_else(|| {
-                ApiError::refused(format!("somebody has changed the same document in {path} since you opened it"))
+                ApiError::refused(format!("someone else has changed the same document in {path} since you opened it"))
                     .hint("copy your change, and open the file again")
             })?;
         }
@@ -193,7 +196,7 @@ async fn deliver_to_cluster(
         }
         PushOutcome::Refused(refusal) => Ok(Some(refusal)),
         PushOutcome::Unknown { .. } => Err(ApiError::new(ErrorCode::Unknown, report.first_error_line())
-            .hint("it may still count: `hafen history` shows that")),
+            .hint("the commit may still have been deployed; check with `hafen history`")),
     }
 }
 
@@ -243,7 +246,7 @@ async fn push_to_forge(daemon: &Daemon, view: &mut EditView, branch: &str) -> Re
         Err(GitError::Source(timeout @ SourceError::TimedOut { .. })) => {
             daemon.request_fetch();
             Err(ApiError::new(ErrorCode::Unknown, timeout.to_string())
-                .hint(format!("it may have arrived: look at {branch} on the forge")))
+                .hint(format!("the push may still have succeeded; check {branch} on the git server")))
         }
         Err(GitError::Source(error)) => {
             view.warnings.push(format!("the push to {branch} failed: {error}"));

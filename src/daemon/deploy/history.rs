@@ -35,7 +35,7 @@ pub(crate) async fn commit_history(daemon: &Daemon, limit: usize) -> Result<Hist
     let commits: Vec<CommitInfo> =
         run_git(daemon.repo(), move |repo| repo.log(&target, limit.min(MAX_HISTORY_COMMITS)))
             .await
-            .map_err(|error| ApiError::internal(format!("the history cannot be read here: {error}")))?;
+            .map_err(|error| ApiError::internal(format!("cannot read the git history on this node: {error}")))?;
     verify_signatures(daemon, &state, commits.iter().map(|commit| commit.revision.clone()).collect()).await;
     let commit_acceptance_times = commit_acceptance_times(daemon);
     for commit in commits {
@@ -85,7 +85,7 @@ pub(crate) async fn inspect_new_targets(daemon: Arc<Daemon>, mut local_revision:
         let state = daemon.log().state();
         match read_undoable_commits(&daemon, &state).await {
             Ok(commits) => daemon.api_cache.set_undoable_commits(commits),
-            Err(error) => tracing::info!(%error, "the newest commits cannot be read"),
+            Err(error) => tracing::info!(%error, "cannot read the latest commits"),
         }
         verify_signatures(&daemon, &state, revision.into_iter().collect()).await;
     }
@@ -119,14 +119,16 @@ async fn verify_signatures(daemon: &Daemon, state: &State, mut revisions: Vec<Re
                 Ok(signature) => {
                     verified_signatures.insert(revision, signature_view(signature));
                 }
-                Err(error) => tracing::info!(revision = %revision.short(), %error, "its signature was not looked at"),
+                Err(error) => {
+                    tracing::info!(revision = %revision.short(), %error, "cannot check the commit's signature")
+                }
             }
         }
         Ok((target.spec, verified_signatures))
     });
     match verification.await {
         Ok((spec, verified_signatures)) => daemon.signatures().insert_all(spec, verified_signatures),
-        Err(why) => tracing::warn!(%why, "signatures cannot be looked at"),
+        Err(why) => tracing::warn!(%why, "cannot check commit signatures"),
     }
 }
 

@@ -44,7 +44,7 @@ impl PushReport {
     pub fn first_error_line(&self) -> String {
         match self.check.diagnostics.iter().find(|diagnostic| diagnostic.severity == Severity::Error) {
             Some(error) => format!("{}:{}:{}: {}", error.file, error.line, error.column, error.message),
-            None => self.outcome.reason().unwrap_or_else(|| "no reason".into()),
+            None => self.outcome.reason().unwrap_or_else(|| "no reason given".into()),
         }
     }
 
@@ -218,6 +218,6 @@ async fn wait_until_revision_is_target(daemon: &Daemon, revision: &Revision) -> 
 /// the background task in the module `sync` would move it a little later.
 async fn advance_main_branch(daemon: &Daemon, revision: Revision) {
     if let Err(GitError::Source(error)) = run_git(daemon.repo(), move |repo| repo.set_main_branch(&revision)).await {
-        tracing::warn!(%error, "main could not be moved yet");
+        tracing::warn!(%error, "cannot update the branch main yet");
     }
 }

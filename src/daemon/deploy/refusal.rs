@@ -14,7 +14,7 @@ pub(crate) enum PushRefusal {
     #[error("the manifests have errors")]
     InvalidManifests,
     /// The plan is no longer the plan that the user approved.
-    #[error("it is not the plan {agreed_plan} any more: {changed_input}; look at it again: hafen plan")]
+    #[error("plan {agreed_plan} is out of date: {changed_input}; review the new plan with `hafen plan`")]
     PlanChanged { agreed_plan: Box<PlanId>, changed_input: ChangedPlanInput },
     /// The manifests are valid, but the planner's checks forbid the change.
     #[error("{}{}", .0, push_option_overriding(.0).map_or("", push_option_advice))]
@@ -22,12 +22,14 @@ pub(crate) enum PushRefusal {
     /// The Cluster document declares another manifest directory than `-o path` requests. The next push would then be
     /// read from the wrong directory.
     #[error(
-        "its Cluster says that the manifests are below `{declared_dir}`: write `source: {{ path: {requested_dir} }}` there"
+        "`-o path` differs from the manifest directory in the Cluster document (`{declared_dir}`); \
+         set `source: {{ path: {requested_dir} }}` in that document"
     )]
     DirectoryMismatch { declared_dir: String, requested_dir: String },
     /// The push rewrites history: the current target is not an ancestor of the pushed commit.
     #[error(
-        "the current target is not among its ancestors: pull first, or to go back: git push --force -o allow-rewind"
+        "not a fast-forward of the deployed revision; pull first, or to deploy it anyway: \
+         git push --force -o allow-rewind"
     )]
     Rewind,
     /// The commit signatures do not satisfy the signature rules. The string says why.
@@ -140,11 +142,11 @@ fn push_option_overriding(refusal: &TargetRefusal) -> Option<PushCheckWaiver> {
 fn push_option_advice(waiver: PushCheckWaiver) -> &'static str {
     match waiver {
         PushCheckWaiver::AllowRolledBackCommit => {
-            "; fix or revert it, or if the fault was elsewhere: git push -o allow-held"
+            "; fix or revert it, or if the commit was not the cause: git push -o allow-held"
         }
         PushCheckWaiver::OutsideWindow => "; if it cannot wait: git push -o outside-window",
-        PushCheckWaiver::AllowRemovals => "; if that is meant: git push -o allow-removals",
-        PushCheckWaiver::AbandonUnmanagedServices => "; to let go of it: -o abandon",
+        PushCheckWaiver::AllowRemovals => "; if that is intended: git push -o allow-removals",
+        PushCheckWaiver::AbandonUnmanagedServices => "; to stop managing it without stopping it: git push -o abandon",
     }
 }
 

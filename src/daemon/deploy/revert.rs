@@ -42,8 +42,8 @@ pub(crate) async fn apply_revert(
 ) -> Result<EditOutcome, ApiError> {
     let state = state_for_commit(daemon)?;
     let nothing_to_revert = || {
-        ApiError::new(ErrorCode::NoSuchObject, "nothing to revert: git has no commit that was rolled back")
-            .hint("`hafen rollback` undoes the last commit in the cluster")
+        ApiError::new(ErrorCode::NoSuchObject, "nothing to revert: git contains no commit that was rolled back")
+            .hint("to roll back the deployed revision, run `hafen rollback`")
     };
     let rollback = Rollback::of(&state).ok_or_else(nothing_to_revert)?;
     let commits = read_undoable_commits(daemon, &state).await.map_err(ApiError::internal)?;
@@ -132,7 +132,7 @@ impl RollbackOverlap {
 
     pub fn warning(&self) -> Option<String> {
         let names_with_verb = join_names_with_verb(&self.applied_again, "gets", "get")?;
-        Some(format!("{names_with_verb} the changes that were rolled back"))
+        Some(format!("{names_with_verb} the rolled-back changes again"))
     }
 }
 

@@ -181,7 +181,7 @@ async fn fetch_and_apply_commit(daemon: &Daemon, url: &str, branch: &str, poller
             let failing_since = failing_since.strftime("%Y-%m-%dT%H:%M:%SZ");
             broadcast_source_problem(
                 daemon,
-                Some(format!("the source {url} cannot be read since {failing_since}: {error}")),
+                Some(format!("fetching from {url} has been failing since {failing_since}: {error}")),
             );
             return;
         }
@@ -212,7 +212,7 @@ fn rollback_message(state: &State, revision: &Revision, url: &str) -> Option<Str
     state.rollout.git_tip.as_ref()?;
     let rolled_back_commit =
         state.rollout.rolled_back.iter().find(|rolled_back_commit| rolled_back_commit.revision == *revision)?;
-    Some(format!("{} of {url} was returned from: {}", revision.short(), rolled_back_commit.reason))
+    Some(format!("commit {} from {url} was rolled back: {}", revision.short(), rolled_back_commit.reason))
 }
 
 /// Tries to make a fetched commit the target. A refusal is shown in `hafen status` and reported to the forge.
@@ -233,7 +233,10 @@ async fn propose_fetched_commit(
     let report = match push_revision(daemon, request, caller).await {
         Ok(report) => report,
         Err(error) => {
-            broadcast_source_problem(daemon, Some(format!("{} of {url}: {error}", revision.short())));
+            broadcast_source_problem(
+                daemon,
+                Some(format!("commit {} from {url} could not be deployed: {error}", revision.short())),
+            );
             return;
         }
     };
@@ -241,9 +244,9 @@ async fn propose_fetched_commit(
         PushOutcome::Accepted => broadcast_source_problem(daemon, None),
         PushOutcome::Refused(refusal) => {
             let first_error = report.first_error_line();
-            let status_message = format!("{} of {url} is refused: {first_error}", revision.short());
+            let status_message = format!("commit {} from {url} was refused: {first_error}", revision.short());
             if let Some(commit_state) = poller.record_refusal(state, revision, refusal, &status_message) {
-                let description_prefix = if commit_state == CommitState::Pending { "it waits" } else { "refused" };
+                let description_prefix = if commit_state == CommitState::Pending { "waiting" } else { "refused" };
                 record_commit_status(daemon, revision, commit_state, &format!("{description_prefix}: {first_error}"))
                     .await;
             }
@@ -280,7 +283,7 @@ async fn ask_leader_to_fetch(daemon: &Daemon) {
             RequestRetryPolicy::Idempotent,
         );
         if let Err(error) = request.await {
-            tracing::info!(%leader, %error, "the leader was not told of a change of the source");
+            tracing::info!(%leader, %error, "failed to notify the leader of a change in the git source");
         }
     }
 }
@@ -305,7 +308,7 @@ async fn record_commit_status(daemon: &Daemon, revision: &Revision, commit_state
         text: redact(reason),
     };
     if let Err(error) = daemon.log().propose_as_leader(leader.term, vec![command]).await {
-        tracing::info!(%error, "what became of a commit could not be noted");
+        tracing::info!(%error, "failed to record the status of a commit");
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) enum GitTransferError {
     Git(#[from] GitError),
     #[error(transparent)]
     Net(#[from] NetError),
-    #[error("this daemon stops")]
+    #[error("the daemon is shutting down")]
     ShuttingDown,
 }
 
@@ -39,7 +39,10 @@ pub(crate) enum GitTransferError {
 pub(crate) enum CommitReplicationError {
     #[error(transparent)]
     PackFailed(#[from] GitError),
-    #[error("only {stored_count} of {quorum} voters could store it ({})", describe_failures(failures))]
+    #[error(
+        "the commit was stored on only {stored_count} of the {quorum} voters needed ({})",
+        describe_failures(failures)
+    )]
     TooFewVotersStored { stored_count: usize, quorum: usize, failures: Vec<(NodeId, GitTransferError)> },
 }
 
@@ -63,7 +66,11 @@ pub(crate) async fn sync_local_repo(daemon: Arc<Daemon>, local_revision: watch::
         if let Some(revision) = &desired_tip
             && let Err(error) = update_main_branch(&daemon, revision).await
         {
-            tracing::warn!(revision = %revision.short(), %error, "the target's objects are not here yet");
+            tracing::warn!(
+                revision = %revision.short(),
+                %error,
+                "the git objects of the deployed revision are not on this node yet"
+            );
             tokio::select! {
                 () = daemon.shutdown_token().cancelled() => return,
                 () = tokio::time::sleep(FETCH_RETRY_PAUSE) => {}

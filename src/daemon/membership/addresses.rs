@@ -87,7 +87,7 @@ pub(crate) fn listen(config: &LocalNodeConfig) -> Result<Vec<TcpListener>, Daemo
         match bind_listener(address) {
             Ok(listener) => listeners.push(listener),
             Err(error) if error.kind() == std::io::ErrorKind::AddrNotAvailable => {
-                tracing::warn!(%address, "this machine does not have the address (yet)");
+                tracing::warn!(%address, "the address is not configured on this machine (yet)");
                 missing_addresses.push(format!("{address}: {error}"));
             }
             Err(source) => return Err(DaemonError::Listen { address, source }),
@@ -154,7 +154,7 @@ pub(crate) async fn listen_on_new_addresses(
 
 /// Sends heartbeats and requests from the new addresses.
 fn switch_addresses(daemon: &Daemon, config: &LocalNodeConfig) {
-    tracing::info!(addresses = ?config.addresses, "this node has other addresses now");
+    tracing::info!(addresses = ?config.addresses, "the addresses of this node have changed");
     let heartbeat_result = daemon.parts.heartbeats.set_links(&config.addresses, config.port);
     if let Err(error) = heartbeat_result.and_then(|()| daemon.peers().set_local_addresses(config.addresses.clone())) {
         tracing::error!(%error, "the new addresses are used only after a restart of this daemon");
@@ -216,8 +216,8 @@ fn address_problem_message(config: &LocalNodeConfig, state: &State, missing_addr
     if !missing_addresses.is_empty() {
         let current_addresses: Vec<String> = config.addresses.iter().map(ToString::to_string).collect();
         return Some(format!(
-            "{this_node} waits for its address {}: give it to the machine, or correct `addresses` of Node {this_node} in git; until \
-             then it uses {}",
+            "{this_node} is waiting for its address {}: configure the address on the machine, \
+             or fix `addresses` of Node {this_node} in git; until then {this_node} uses {}",
             missing_addresses.join(" and "),
             current_addresses.join(", ")
         ));
@@ -228,7 +228,8 @@ fn address_problem_message(config: &LocalNodeConfig, state: &State, missing_addr
     }
     let names = outdated_nodes.join(", ");
     Some(format!(
-        "git has other addresses for {names} than `hafen renumber` was told: change their Node documents and push"
+        "the addresses of {names} in git differ from those set with `hafen renumber`: \
+         update the Node documents and push"
     ))
 }
 

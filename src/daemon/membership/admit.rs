@@ -49,9 +49,9 @@ pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<Mach
         let mut raft_status = daemon.log().watch_view();
         let member_removal = raft_status.wait_for(|status| !status.members.contains_key(name));
         if !matches!(tokio::time::timeout(OLD_MEMBER_REMOVAL_TIMEOUT, member_removal).await, Ok(Ok(_))) {
-            let message = format!("the earlier {name} could not be removed from the voters in time");
+            let message = format!("timed out while removing the previous node {name} from the voters");
             return Err(ApiError::new(ErrorCode::TimedOut, message).hint(
-                "`hafen status` on a node of the cluster shows whether it has a quorum; then repeat this command",
+                "check with `hafen status` on a cluster node that the cluster has quorum, then repeat this command",
             ));
         }
     }
@@ -66,9 +66,9 @@ pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<Mach
 /// A note for the user who joins a machine under a name that was in use. It says why the name is free again.
 fn describe_replaced_machine(state: &State, name: &NodeId) -> String {
     match state.nodes.get(name).map(|node| node.membership) {
-        None => format!("an earlier join as {name} did not end: this one begins anew"),
-        Some(Membership::Left) => format!("this machine takes the place of {name}, which had left"),
-        Some(_) => format!("this machine takes the place of {name}, which is proven off"),
+        None => format!("a previous join as {name} did not finish; starting again"),
+        Some(Membership::Left) => format!("this machine replaces {name}, which has left the cluster"),
+        Some(_) => format!("this machine replaces {name}, which is confirmed off"),
     }
 }
 
@@ -77,13 +77,13 @@ fn describe_replaced_machine(state: &State, name: &NodeId) -> String {
 fn name_taken_error(state: &State, name: &NodeId, this_node: &NodeId) -> ApiError {
     let membership = state.nodes.get(name).map(|node| node.membership);
     let membership_suffix = membership.map_or_else(String::new, |membership| format!(" ({})", membership.as_str()));
-    let message =
-        format!("there is a node {name} already{membership_suffix}, and nothing proves that its machine is off");
+    let message = format!("node {name} already exists{membership_suffix}, and its machine is not confirmed off");
     let mut error = ApiError::new(ErrorCode::Unsafe, message);
     if let Some((_, attempt)) = state.open_fence_attempt(name) {
         let executor = &attempt.executor_node;
         return error.hint(format!(
-            "{executor} is switching it off now: repeat this command as soon as `hafen status` on {this_node} shows it as Fenced"
+            "{executor} is fencing {name} now: repeat this command as soon as `hafen status` on {this_node} shows it \
+             as Fenced"
         ));
     }
     let fence_request =
@@ -92,18 +92,21 @@ fn name_taken_error(state: &State, name: &NodeId, this_node: &NodeId) -> ApiErro
     let can_fence = has_node_document
         && fencing::prepare(state, &fence_request, "").is_ok_and(|prepared_fence| !prepared_fence.commands.is_empty());
     if can_fence {
-        error = error.hint(format!("on {this_node}, `hafen fence {name}` switches it off and proves it"));
+        error = error.hint(format!("to power off the old machine, run `hafen fence {name}` on {this_node}"));
     }
-    let confirm_command = format!("`hafen fence confirm {name} --reason 'switched it off by hand'`");
+    let confirm_command = format!("`hafen fence confirm {name} --reason 'powered off by hand'`");
     let manual_hint = match membership {
         Some(Membership::Online | Membership::Joining) => {
             format!(
-                "without a device: switch it off by hand, wait until `hafen status` on {this_node} shows it as Suspect, then {confirm_command} there"
+                "without a fencing device: power off the old machine by hand, \
+                 wait until `hafen status` on {this_node} shows it as Suspect, then run {confirm_command} there"
             )
         }
-        _ => format!("without a device: switch it off by hand, then on {this_node} {confirm_command}"),
+        _ => format!(
+            "without a fencing device: power off the old machine by hand, then run {confirm_command} on {this_node}"
+        ),
     };
-    error.hint(manual_hint).hint("then repeat this command: the token still works; or choose another name")
+    error.hint(manual_hint).hint("then repeat this command (the token is still valid), or join with another name")
 }
 
 #[cfg(test)]

@@ -103,7 +103,7 @@ pub(crate) async fn reconcile_members(daemon: &Daemon) {
                     heartbeats.set_peers(desired_peers.clone());
                     applied_peers = Some(desired_peers);
                 }
-                Err(error) => tracing::warn!(%error, "failed to take over the peers' addresses"),
+                Err(error) => tracing::warn!(%error, "failed to update the peers' addresses"),
             }
         }
         let mut should_repeat = false;
@@ -112,7 +112,7 @@ pub(crate) async fn reconcile_members(daemon: &Daemon) {
                 match apply_next_membership_change(log, &state, &log_view.members, &log_view.leadership.voters).await {
                     Ok(changed) => changed,
                     Err(error) => {
-                        tracing::info!(%error, "the log's members could not be changed yet");
+                        tracing::info!(%error, "cannot change the Raft membership yet");
                         true
                     }
                 };
@@ -139,7 +139,7 @@ async fn apply_next_membership_change(
         let addresses = node_document.map_or(&admitted_node.addresses, |node| &node.addresses).clone();
         let desired_member = RaftNode { name: name.clone(), addresses, port: admitted_node.port };
         if members.get(name) != Some(&desired_member) {
-            tracing::info!(node = %name, "adding to the log's members");
+            tracing::info!(node = %name, "adding a Raft member");
             log.add_learner(desired_member).await?;
             return Ok(true);
         }
@@ -154,7 +154,7 @@ async fn apply_next_membership_change(
     if !state.admitted.is_empty()
         && let Some(name) = members.keys().find(|name| !state.admitted.contains_key(*name))
     {
-        tracing::info!(node = %name, "removing from the log's members");
+        tracing::info!(node = %name, "removing a Raft member");
         log.remove(name).await?;
         return Ok(true);
     }

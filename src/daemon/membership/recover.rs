@@ -100,9 +100,9 @@ pub(crate) fn read_pending_recovery(dir: &Path, generation: u64) -> Option<Recov
         Ok(recovery_request) if recovery_request.generation == generation => return Some(recovery_request),
         Ok(recovery_request) => tracing::warn!(
             generation = recovery_request.generation,
-            "a statement for a recovery that was not carried out is ignored"
+            "ignoring the request file of a `hafen recover` that did not complete"
         ),
-        Err(error) => tracing::error!(path = %path.display(), %error, "the statement cannot be read"),
+        Err(error) => tracing::error!(path = %path.display(), %error, "cannot read the recovery request"),
     }
     None
 }
@@ -131,7 +131,8 @@ pub(crate) async fn commit_recovery_request(daemon: &Daemon, dir: &Path, recover
         if let Some(name) = recovery_request.off_nodes.iter().find(|name| has_recent_heartbeat(&state, &contacts, name))
         {
             let text = format!(
-                "{name} was stated to be off, and is heard: switch it off; until then this node takes over no services"
+                "{name} was declared off in `hafen recover`, but still sends heartbeats: power it off; \
+                 until then this node takes over no services"
             );
             daemon.set_status_problem(RECOVERY_PROBLEM_KEY, Some(text));
             continue;
@@ -145,7 +146,7 @@ pub(crate) async fn commit_recovery_request(daemon: &Daemon, dir: &Path, recover
         }
     }
     if let Err(error) = std::fs::remove_file(dir.join(RECOVERY_REQUEST_FILE)) {
-        tracing::warn!(%error, "the statement of the recovery stays behind");
+        tracing::warn!(%error, "failed to delete the recovery request file");
     }
 }
 

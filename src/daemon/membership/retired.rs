@@ -85,7 +85,7 @@ pub(crate) fn is_excluded_by_recovery(daemon: &Daemon) -> bool {
 /// because the node that ran `hafen recover` takes over no services while it receives them. Call this only after all
 /// local services have stopped.
 pub(crate) async fn serve_status_only(daemon: &Arc<Daemon>, heartbeats: &HeartbeatService) {
-    tracing::warn!("this node was left behind and runs nothing; it waits for its operator");
+    tracing::warn!("this node is no longer a cluster member and runs no services; see `hafen status`");
     // Clear the peers repeatedly, because `reconcile_members` may set them again.
     while !daemon.shutdown_token().is_cancelled() {
         heartbeats.set_peers(Default::default());
@@ -96,7 +96,7 @@ pub(crate) async fn serve_status_only(daemon: &Arc<Daemon>, heartbeats: &Heartbe
 /// Sends every peer one report that this node's disk was restored to an older state.
 async fn report_disk_rollback_to_peers(daemon: &Arc<Daemon>, boot: &BootId, reason: &LogError) {
     let LogError::Reverted { what: details, .. } = reason else { return };
-    let explanation = format!("its disk went back in time: {details}");
+    let explanation = format!("its disk was restored to an older state: {details}");
     let report =
         DiskRollbackReport { node: daemon.node_config().name.clone(), boot: boot.clone(), reason: explanation };
     let mut pending_reports = JoinSet::new();
@@ -105,7 +105,11 @@ async fn report_disk_rollback_to_peers(daemon: &Arc<Daemon>, boot: &BootId, reas
         let report = report.clone();
         pending_reports.spawn(async move {
             if let Err(error) = log.send_disk_rollback_report(&peer, &report).await {
-                tracing::info!(%peer, %error, "was not told that the disk of this node went back in time");
+                tracing::info!(
+                    %peer,
+                    %error,
+                    "failed to tell a peer that this node's disk was restored to an older state"
+                );
             }
         });
     }
@@ -145,12 +149,12 @@ fn startup_wait_message(this_node: &NodeId, awaited_members: &AwaitedMembers) ->
     match awaited_members {
         AwaitedMembers::Nobody => None,
         AwaitedMembers::Majority(unresponsive_nodes) => Some(format!(
-            "{this_node} has started and waits for a majority of the voters: no answer yet from {}",
+            "{this_node} has started and is waiting for a majority of the voters: no response yet from {}",
             comma_separated_names(unresponsive_nodes)
         )),
         AwaitedMembers::Silent(unresponsive_nodes, max_wait) => Some(format!(
-            "{this_node} has started and waits, for {} at most, for an answer from {}: the cluster may have gone on there without \
-             this node",
+            "{this_node} has started and is waiting up to {} for a response from {}: \
+             the cluster may have been recovered there without this node",
             duration::format(*max_wait),
             comma_separated_names(unresponsive_nodes)
         )),

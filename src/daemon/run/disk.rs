@@ -54,17 +54,21 @@ impl FreeSpace {
     fn warning(self, node: &hafen_model::NodeId, path: &Path) -> Option<String> {
         let path = path.display();
         if self.is_read_only {
-            return Some(format!("the disk of `{path}` on {node} is read-only: {node} stops at its next write"));
+            return Some(format!(
+                "the disk of `{path}` on {node} is read-only: hafen on {node} will stop at its next write"
+            ));
         }
         if self.free_bytes < MIN_FREE_BYTES {
             let free_mib = self.free_bytes >> 20;
             return Some(format!(
-                "the disk of `{path}` on {node} is nearly full ({free_mib} MiB left): {node} stops when it is"
+                "the disk of `{path}` on {node} is nearly full ({free_mib} MiB left): \
+                 hafen on {node} will stop when the disk is full"
             ));
         }
         let free_inodes = self.free_inodes.filter(|free_inodes| *free_inodes < MIN_FREE_INODES)?;
         Some(format!(
-            "the disk of `{path}` on {node} has room for {free_inodes} more files: {node} stops when there is none"
+            "the disk of `{path}` on {node} is nearly out of inodes ({free_inodes} left): \
+             hafen on {node} will stop when none are left"
         ))
     }
 }

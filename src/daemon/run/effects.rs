@@ -90,10 +90,10 @@ impl EffectExecutor {
                 tokio::spawn(async move {
                     let shared_devices = device_names::shared_devices(state.spec().map(Arc::as_ref)).await;
                     let outcome = match devices.iter().find_map(|(name, _)| shared_devices.get_key_value(name)) {
-                        Some((name, reason)) => FenceOutcome::Failed(format!("{name} is not tried: {reason}")),
+                        Some((name, reason)) => FenceOutcome::Failed(format!("device {name} was not used: {reason}")),
                         None => fencing::switch_off(&runner, &target, &devices, timeout).await,
                     };
-                    tracing::warn!(attempt = attempt.0, node = %target, ?outcome, "fencing ended");
+                    tracing::warn!(attempt = attempt.0, node = %target, ?outcome, "fencing finished");
                     let _ = events.send(NodeEvent::FenceFinished { attempt, outcome });
                 });
             }
@@ -103,7 +103,7 @@ impl EffectExecutor {
                 tokio::spawn(async move {
                     let result = fencing::switch_on(&runner, &target, &devices, timeout).await;
                     let error = result.err().map(|error| error.to_string());
-                    tracing::info!(attempt = attempt.0, node = %target, ?error, "switched on");
+                    tracing::info!(attempt = attempt.0, node = %target, ?error, "power-on finished");
                     let _ = events.send(NodeEvent::SwitchedOn { attempt, error });
                 });
             }
@@ -122,10 +122,10 @@ impl EffectExecutor {
                     match &reading {
                         PowerReading::On => {}
                         PowerReading::Off => {
-                            tracing::warn!(device = %name, error = "it reads off", "a fencing device fails its check")
+                            tracing::warn!(device = %name, error = "reports power off", "fencing device check failed")
                         }
                         PowerReading::Failed(error) => {
-                            tracing::warn!(device = %name, error, "a fencing device fails its check")
+                            tracing::warn!(device = %name, error, "fencing device check failed")
                         }
                     }
                     let _ = events.send(NodeEvent::DeviceChecked { device: name, reading });
@@ -160,7 +160,12 @@ impl EffectExecutor {
                 let events = self.events.clone();
                 tokio::spawn(async move {
                     let (delivery, retry_after) = commit_status::report_commit_status(destination, &status).await;
-                    tracing::info!(revision = status.revision.short(), state = %status.state, ?delivery, "told the forge");
+                    tracing::info!(
+                        revision = status.revision.short(),
+                        state = %status.state,
+                        ?delivery,
+                        "reporting the commit status to the git server"
+                    );
                     let _ = events.send(NodeEvent::CommitStatusSent { number, status, delivery, retry_after });
                 });
             }

@@ -131,7 +131,7 @@ pub(crate) async fn run(
             },
             Some(event) = inputs.events.recv() => event,
             Some(exit) = inputs.process_exits.recv() => {
-                tracing::info!(resource = %exit.instance, what = %exit.description, "something ended");
+                tracing::info!(resource = %exit.instance, what = %exit.description, "process exit detected");
                 NodeEvent::ProcessDied { instance: exit.instance }
             }
             changed = contact_changes.changed() => {
@@ -174,7 +174,7 @@ pub(crate) async fn run(
             }
             let revision = state.target.as_ref().map(|logged_target_revision| logged_target_revision.revision.clone());
             if revision != logged_target_revision {
-                tracing::info!(revision = revision.as_ref().map(|revision| revision.short()), "a new target");
+                tracing::info!(revision = revision.as_ref().map(|revision| revision.short()), "new revision deployed");
                 logged_target_revision = revision;
             }
             let configured_detection = state.spec().map(|spec| spec.cluster.detection);
@@ -192,7 +192,12 @@ pub(crate) async fn run(
         let effects = node.step_all(started_at, clock::wall_ms(), events);
         let elapsed = clock::time_since_boot().saturating_sub(started_at);
         if elapsed > SLOW_STEP_THRESHOLD {
-            tracing::info!(ms = elapsed.as_millis(), events = event_count, effects = effects.len(), "a slow decision");
+            tracing::info!(
+                ms = elapsed.as_millis(),
+                events = event_count,
+                effects = effects.len(),
+                "slow event loop step"
+            );
         }
         let own_progress = node.own_log_progress();
         if published_log_progress != own_progress {

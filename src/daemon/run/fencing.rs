@@ -26,21 +26,21 @@ impl FenceDriver for AgentRunner {
 /// Why an attempt to switch a node off proves nothing. The message is stored in the log.
 #[derive(Debug, thiserror::Error)]
 enum SwitchOffError {
-    #[error("the level has no devices")]
+    #[error("the fencing level has no devices")]
     EmptyLevel,
-    #[error("not done within {}", duration::format(*.0))]
+    #[error("timed out after {}", duration::format(*.0))]
     AttemptTimedOut(Duration),
     #[error("{0}: timed out")]
     DeviceTimedOut(DeviceId),
     #[error("{device}: {message}")]
     AgentFailed { device: DeviceId, message: String },
     /// The `off` command succeeded, but the power state was not read afterwards.
-    #[error("{0}: nothing read it after `off`")]
+    #[error("{0}: the power state was not read after `off`")]
     PowerStateNotRead(DeviceId),
-    #[error("{0}: still reads on after `off`")]
+    #[error("{0}: still reports power on after `off`")]
     StillOn(DeviceId),
     /// The device read "off" once, but not when all devices of the level were read again.
-    #[error("{device}: reads {} after all were switched off", describe_reading(reading))]
+    #[error("{device}: reports {} after all devices of the level were powered off", describe_reading(reading))]
     NoLongerOff { device: DeviceId, reading: FenceDeviceResult },
 }
 
@@ -52,11 +52,11 @@ impl From<SwitchOffError> for FenceOutcome {
 
 fn describe_reading(reading: &FenceDeviceResult) -> String {
     match reading {
-        FenceDeviceResult::PoweredOn => "PoweredOn".to_owned(),
-        FenceDeviceResult::PoweredOff => "PoweredOff".to_owned(),
-        FenceDeviceResult::Done => "Done".to_owned(),
-        FenceDeviceResult::Failed(message) => format!("Failed({message:?})"),
-        FenceDeviceResult::TimedOut => "TimedOut".to_owned(),
+        FenceDeviceResult::PoweredOn => "power on".to_owned(),
+        FenceDeviceResult::PoweredOff => "power off".to_owned(),
+        FenceDeviceResult::Done => "no power state".to_owned(),
+        FenceDeviceResult::Failed(message) => format!("an error ({message})"),
+        FenceDeviceResult::TimedOut => "a timeout".to_owned(),
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct SwitchOnError(Vec<(DeviceId, SwitchOnFailure)>);
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum SwitchOnFailure {
-    #[error("still reads off")]
+    #[error("still reports power off")]
     StillOff,
     /// The message of the fence agent.
     #[error("{0}")]
@@ -173,7 +173,7 @@ pub(crate) async fn check_device(
             FenceDeviceResult::PoweredOff => return PowerReading::Off,
             FenceDeviceResult::Failed(error) => last_error = error,
             FenceDeviceResult::TimedOut => {
-                return PowerReading::Failed(format!("no answer within {}", duration::format(timeout)));
+                return PowerReading::Failed(format!("no response within {}", duration::format(timeout)));
             }
         }
     }

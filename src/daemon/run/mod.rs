@@ -81,7 +81,11 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let (exit_sender, process_exits) = mpsc::channel(MAX_QUEUED_PROCESS_EXITS);
     let runner = AgentRunner::new(agent_config, exit_sender)?;
     for interrupted in runner.clean_up_interrupted_operations().await {
-        tracing::warn!(op = ?interrupted.operation, fate = ?interrupted.outcome, "an operation of an earlier daemon was settled");
+        tracing::warn!(
+            op = ?interrupted.operation,
+            outcome = ?interrupted.outcome,
+            "found an operation interrupted by a daemon restart"
+        );
     }
     let repo = Repo::open_or_init(&data_dir.join("repo.git"), &executable_path, &socket)?;
     permissions::restrict_permissions(&data_dir)?;
@@ -273,7 +277,10 @@ async fn shut_down(
     let _ = std::fs::remove_file(socket);
     if are_services_stopped && daemon.is_leaving_permanently() {
         let archive_dir = setup::archive_data_dir(data_dir, clock::wall_ms())?;
-        tracing::info!(folder = %archive_dir.display(), "this node left for good; what it knew is kept there, and may be deleted");
+        tracing::info!(
+            directory = %archive_dir.display(),
+            "this node has left the cluster; its archived data can be deleted"
+        );
     }
     tracing::info!(clean = are_services_stopped, "ended");
     // A node that `hafen recover` has excluded did not leave on request. Report `Terminated`, so that its daemon is
@@ -295,7 +302,7 @@ fn secrets_public_key() -> Option<String> {
         Ok(keys) => keys.recipients().into_iter().next(),
         Err(KeyError::Missing { .. }) => None,
         Err(error) => {
-            tracing::warn!(%error, "this node cannot open secrets");
+            tracing::warn!(%error, "this node cannot decrypt secrets");
             None
         }
     }

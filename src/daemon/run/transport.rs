@@ -14,7 +14,7 @@ use tokio::sync::watch;
 pub(crate) struct RecoveryExclusionNotice {
     /// The generation (the count of recoveries) in which the cluster continues.
     pub generation: u64,
-    /// The peer's message, for `status`.
+    /// The message for `status`.
     pub message: String,
 }
 
@@ -34,11 +34,16 @@ impl PeerTransport {
         Self { peers, machine_number, exclusion_notice: watch::Sender::new(None) }
     }
 
-    fn record_exclusion_by_recovery(&self, generation: u64, message: &str) {
+    fn record_exclusion_by_recovery(&self, generation: u64) {
+        // The peer's own wording is fixed for compatibility, so `status` shows this text instead.
+        let message = format!(
+            "the cluster continues without this node (generation {generation}): it was excluded by `hafen recover`; \
+             stop hafen here, move its data directory away, and run `hafen join` with a new token"
+        );
         self.exclusion_notice.send_if_modified(|current| {
             let is_newer = current.as_ref().is_none_or(|notice| generation > notice.generation);
             if is_newer {
-                *current = Some(RecoveryExclusionNotice { generation, message: message.to_owned() });
+                *current = Some(RecoveryExclusionNotice { generation, message });
             }
             is_newer
         });
@@ -57,7 +62,7 @@ impl PeerTransport {
                 // A peer that is excluded itself sends the same words with another status. They say nothing about a
                 // node of the generation that they name.
                 if *code == StatusCode::GONE {
-                    self.record_exclusion_by_recovery(generation, &message);
+                    self.record_exclusion_by_recovery(generation);
                 }
                 TransportError::LeftBehind { generation }
             }

@@ -65,7 +65,7 @@ impl AuthBackend for Daemon {
 
     async fn join(&self, request: Vec<u8>) -> Result<Vec<u8>, ApiError> {
         let request: JoinRequest = serde_json::from_slice(&request)
-            .map_err(|error| ApiError::new(ErrorCode::Usage, format!("not a join request: {error}")))?;
+            .map_err(|error| ApiError::new(ErrorCode::Usage, format!("invalid join request: {error}")))?;
         check_join_token(self, &request).map_err(|error| ApiError::new(ErrorCode::Forbidden, error.to_string()))?;
         let identity = &self.parts.identity;
         let certificate = identity.sign_csr(&request.csr, &request.name, self.wall_ms()).map_err(ApiError::refused)?;
@@ -90,7 +90,7 @@ impl AuthBackend for Daemon {
     fn address_and_fingerprint(&self) -> Result<(SocketAddr, Digest), ApiError> {
         let own_address = member_addresses(self).swap_remove(0);
         let Some(address) = own_address.addresses.first() else {
-            return Err(ApiError::refused("this node listens on no address"));
+            return Err(ApiError::refused("this node is not listening on any address"));
         };
         let fingerprint = self.parts.identity.fingerprint().map_err(ApiError::internal)?;
         Ok((SocketAddr::new(*address, own_address.port), fingerprint))

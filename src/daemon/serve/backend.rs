@@ -353,13 +353,14 @@ impl LocalBackend for Daemon {
                 let has_node_document = state.nodes.get(&self.node_config().name).is_some_and(|node| node.listed);
                 if has_node_document {
                     let message = format!("git still has a Node document for {}", self.node_config().name);
-                    return Err(ApiError::new(ErrorCode::Unsafe, message).hint("remove the document first, and push"));
+                    return Err(ApiError::new(ErrorCode::Unsafe, message)
+                        .hint("delete the Node document and push, then repeat this command"));
                 }
                 self.is_leaving_permanently.store(true, Ordering::SeqCst);
             }
         }
         let result = self.parts.events.send(reconcile::NodeEvent::Stop);
-        result.map_err(|_| ApiError::new(ErrorCode::Internal, "the daemon is ending already"))
+        result.map_err(|_| ApiError::new(ErrorCode::Internal, "the daemon is already shutting down"))
     }
 }
 
@@ -382,5 +383,5 @@ fn source_files(request: CheckRequest) -> Vec<SourceFile> {
 }
 
 fn unreadable_target_error(error: GitError) -> ApiError {
-    ApiError::internal(format!("the target cannot be read: {error}"))
+    ApiError::internal(format!("cannot read the deployed revision: {error}"))
 }

@@ -96,7 +96,7 @@ pub(crate) async fn open_local_console(
     kind: GuestConsoleKind,
 ) -> Result<OpenConsole, ApiError> {
     let Some(guest) = daemon.log().state().effective_guest_settings(name).cloned() else {
-        return Err(ApiError::refused(format!("there is no guest `{name}`")));
+        return Err(ApiError::refused(format!("virtual machine `{name}` does not exist")));
     };
     let ConsoleStreams { output, input, terminal_lock } =
         match GuestConsole::locate(&guest, kind.is_screen()).await.map_err(ApiError::refused)? {
@@ -104,7 +104,9 @@ pub(crate) async fn open_local_console(
             GuestConsole::Serial(path) => open_serial_line(name, path.as_ref())?,
         };
     let mut secret = Digest::default();
-    SystemRandom::new().fill(&mut secret.0).map_err(|_| ApiError::refused("the system has no random numbers"))?;
+    SystemRandom::new()
+        .fill(&mut secret.0)
+        .map_err(|_| ApiError::refused("the system's random number generator failed"))?;
     let id = ConsoleId { secret: &secret.to_string(), node: daemon.node_config().name.as_str() }.to_string();
     lock(&daemon.consoles.0).insert(id.clone(), Arc::new(tokio::sync::Mutex::new(input)));
     let guard = ConsoleGuard { consoles: daemon.consoles.clone(), id: id.clone(), _terminal_lock: terminal_lock };
@@ -125,7 +127,7 @@ async fn connect_screen(socket: &Path) -> Result<ConsoleStreams, ApiError> {
 fn open_serial_line(guest: &ResourceId, path: &Path) -> Result<ConsoleStreams, ApiError> {
     let Ok(terminal) = Flock::lock(open_terminal(path)?, FlockArg::LockExclusiveNonblock) else {
         return Err(ApiError::refused(format!(
-            "somebody else has the serial line of {guest}; `hafen events` says who"
+            "the serial console of {guest} is in use; `hafen events` shows by whom"
         )));
     };
     let mut terminal_settings = termios::tcgetattr(&*terminal).map_err(ApiError::refused)?;
@@ -155,7 +157,7 @@ pub(crate) async fn send_keys(daemon: &Daemon, id: &str, keys: Bytes) -> Result<
     }
     let input = lock(&daemon.consoles.0).get(id).cloned().ok_or_else(console_closed_error)?;
     let result = tokio::time::timeout(CONSOLE_TIMEOUT, async { input.lock().await.write_all(&keys).await }).await;
-    result.map_err(|_| ApiError::refused("the guest takes no input"))?.map_err(|_| console_closed_error())
+    result.map_err(|_| ApiError::refused("the guest is not accepting input"))?.map_err(|_| console_closed_error())
 }
 
 fn console_closed_error() -> ApiError {

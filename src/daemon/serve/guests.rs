@@ -126,6 +126,6 @@ pub(crate) async fn take_down_disk_replicas(daemon: &Daemon) {
 
 async fn take_down_disks_of_guest(daemon: &Daemon, guest: &ResourceId) {
     if let Err(error) = daemon.runner().take_down_drbd_disks(guest).await {
-        tracing::warn!(%guest, why = error.to_string(), "its copies stay up");
+        tracing::warn!(%guest, why = error.to_string(), "failed to take down the guest's DRBD disks");
     }
 }

@@ -80,7 +80,7 @@ impl HistoryFile {
         self.stored_delta_count = match self.write() {
             Ok(stored_delta_count) => Some(stored_delta_count),
             Err(error) => {
-                tracing::info!(%error, "the events were not stored");
+                tracing::info!(%error, "failed to save the event history");
                 None
             }
         };

@@ -153,7 +153,7 @@ pub(crate) fn local_agent_output(daemon: &Daemon, instance: InstanceId) -> Resul
         ExecStatus::NotInstalled => "not installed".into(),
         ExecStatus::Failed => "killed".into(),
         ExecStatus::NotRun => "not run".into(),
-        ExecStatus::Lingering => "processes of an earlier operation live on".into(),
+        ExecStatus::Lingering => "blocked by processes of an earlier operation".into(),
     };
     Ok(OutputView {
         api_version: Default::default(),
@@ -176,8 +176,8 @@ async fn fetch_remote_agent_output(
 ) -> Result<OutputView, ApiError> {
     let path = AGENT_OUTPUT_ROUTE.replace("{instance}", &hafen_api::client::escape(&instance.to_string()));
     let response = daemon.peers().get(node, &path, REMOTE_OUTPUT_TIMEOUT).await;
-    let response =
-        response.map_err(|error| ApiError::new(ErrorCode::TimedOut, format!("{node} could not be asked: {error}")))?;
+    let response = response
+        .map_err(|error| ApiError::new(ErrorCode::TimedOut, format!("cannot get the output from {node}: {error}")))?;
     let result: Result<OutputView, NoOutputMessage> = serde_json::from_slice(&response).map_err(ApiError::internal)?;
     result.map_err(|NoOutputMessage(message)| ApiError::new(ErrorCode::NoSuchObject, message))
 }
@@ -193,10 +193,10 @@ pub(crate) fn no_output_error(
         return error;
     }
     let latest_record = latest_remote_record(state, name, members, this_node);
-    let message = format!("no agent of `{name}` ran on {this_node} since its daemon started");
+    let message = format!("no output for `{name}`: its agent has not run on {this_node} since the daemon started");
     ApiError::new(ErrorCode::NoSuchObject, message).hint(match latest_record {
-        Some((key, _)) => format!("`hafen output {}` on {} may have it", key.instance, key.node),
-        None => "`hafen status` shows on which node it runs".to_owned(),
+        Some((key, _)) => format!("try `hafen output {}` on {}", key.instance, key.node),
+        None => "`hafen status` shows which node runs the service".to_owned(),
     })
 }
 

@@ -62,9 +62,9 @@ async fn require_member(State(daemon): State<Arc<Daemon>>, request: Request, nex
             return excluded_by_recovery_response(daemon.log().identity().generation);
         }
         Some(PeerCert(Some(_))) => {
-            "only members of the cluster may ask this, and this certificate is of none (any more)"
+            "only cluster members may make this request, and the certificate does not belong to a current member"
         }
-        Some(PeerCert(None)) | None => "only members of the cluster may ask this, and no certificate was shown",
+        Some(PeerCert(None)) | None => "only cluster members may make this request, and no client certificate was sent",
     };
     (StatusCode::FORBIDDEN, refusal).into_response()
 }
@@ -187,7 +187,7 @@ async fn receive_fetch_request(State(daemon): State<Arc<Daemon>>) -> Response {
 /// Sets or clears the status message about a problem with `source.url`, as the leader requests.
 async fn receive_source_problem(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
     let Ok(status_message) = serde_json::from_slice::<Option<String>>(&body) else {
-        return (StatusCode::BAD_REQUEST, "not a condition").into_response();
+        return (StatusCode::BAD_REQUEST, "invalid status message").into_response();
     };
     daemon.set_status_problem(source_poller::GIT_SOURCE_PROBLEM_KEY, status_message);
     StatusCode::NO_CONTENT.into_response()

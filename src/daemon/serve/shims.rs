@@ -22,13 +22,13 @@ const LOCAL_LOG_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Why an emulated Pacemaker tool has failed. The message is printed to the tool's standard error.
 #[derive(Debug, thiserror::Error)]
 enum ShimError {
-    #[error("no node `{0}`")]
+    #[error("unknown node `{0}`")]
     UnknownNode(NodeId),
-    #[error("no node {0}")]
+    #[error("unknown node number {0}")]
     UnknownNodeNumber(u64),
     #[error("this node has not joined yet")]
     NotJoined,
-    #[error("`{name}` is set in git, in the Cluster")]
+    #[error("`{name}` is read-only; set it in the Cluster document in git")]
     ReadOnlyOption { name: String },
     /// hafen does not support this tool or these arguments. The string says why.
     #[error("{0}")]
@@ -65,7 +65,7 @@ async fn execute(daemon: &Daemon, shim_request: ShimRequest) -> Result<ShimRespo
     if is_write && node_state(&state, this_node)?.fenced_boots.contains(&daemon.parts.boot) {
         // This boot was fenced, so the node only stops its services and may write nothing. Report success anyway,
         // because agents such as pgsql would retry a failed call forever.
-        tracing::warn!(call = ?shim_request, "not written: this boot is over");
+        tracing::warn!(call = ?shim_request, "ignored an agent's write request: this node has been fenced");
         return Ok(ShimResponse::Done);
     }
     Ok(match shim_request {
@@ -127,7 +127,7 @@ async fn execute(daemon: &Daemon, shim_request: ShimRequest) -> Result<ShimRespo
                 by: format!("agent of {resource}"),
                 scope: OverrideScope::Resource(resource),
                 kind: OverrideKind::Ban { node: node.unwrap_or_else(|| this_node.clone()) },
-                reason: "asked for by the agent".into(),
+                reason: "requested by the resource agent".into(),
                 expires_ms: None,
             };
             commit(daemon.log(), command).await?;
@@ -242,7 +242,7 @@ async fn set_attribute(
                     tracing::warn!(
                         attribute = name,
                         why = error.to_string(),
-                        "a delayed change of an attribute was not written"
+                        "failed to write a delayed attribute change"
                     );
                 }
             });

@@ -99,13 +99,13 @@ pub(crate) async fn why_event(
 }
 
 fn unknown_event_error(events: &[Event], index: LogIndex, newest_index: LogIndex, node: &NodeId) -> ApiError {
-    let error = ApiError::new(ErrorCode::NoSuchObject, format!("{node} knows of no event with index {index}"));
+    let error = ApiError::new(ErrorCode::NoSuchObject, format!("{node} has no event with index {index}"));
     match events.first().map(|event| event.index) {
         Some(oldest_index) if index < oldest_index => {
-            error.hint(format!("the oldest that {node} remembers is {oldest_index}; ask another node"))
+            error.hint(format!("the oldest event on {node} is {oldest_index}; try another node"))
         }
-        _ if index > newest_index => error.hint(format!("the log ends at {newest_index}")),
-        Some(_) | None => error.hint("not every entry of the log makes an event; `hafen events` lists those that do"),
+        _ if index > newest_index => error.hint(format!("the latest log index is {newest_index}")),
+        Some(_) | None => error.hint("not every log index has an event; `hafen events` lists the events"),
     }
 }
 
@@ -118,8 +118,8 @@ pub(crate) async fn blame_lines(daemon: &Daemon, locations: BTreeSet<String>) ->
 async fn lock_blame_cache(daemon: &Daemon) -> WhyResult<tokio::sync::MutexGuard<'_, BlameCache>> {
     let result = tokio::time::timeout(BLAME_CACHE_LOCK_TIMEOUT, daemon.blame_cache().lock()).await;
     result.map_err(|_| {
-        ApiError::new(ErrorCode::TimedOut, "this node is answering other questions of this kind")
-            .hint("ask again, or another node")
+        ApiError::new(ErrorCode::TimedOut, "this node is busy with other `hafen why` requests")
+            .hint("try again, or use another node")
     })
 }
 
@@ -201,7 +201,7 @@ fn blame_uncached_lines(
                     .extend(lines.into_iter().map(|line| ((file.to_owned(), line), commits_by_line.remove(&line))));
             }
             // Do not cache this failure, because this node may still be downloading the target's git objects.
-            Err(error) => tracing::info!(file, %error, "who wrote these lines is not known"),
+            Err(error) => tracing::info!(file, %error, "git blame failed"),
         }
     }
 }

@@ -35,9 +35,9 @@ pub const REPLY_IF_PLAN_QUERY_IS_SUPPORTED: &str = "ready";
 /// Why a push cannot be processed. The pusher sees all these messages.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    #[error("failed to talk to git")]
+    #[error("failed to communicate with git")]
     Io(#[from] io::Error),
-    #[error("`{text}` is not a folder of the repository: write it from the root on, such as `clusters/prod`")]
+    #[error("`{text}` is not a valid directory: give the path from the repository root, such as `clusters/prod`")]
     BadDirectory { text: String },
     #[error("git sent something unexpected: {description}")]
     Malformed { description: String },
@@ -47,7 +47,7 @@ pub enum ReceiveError {
     UnknownOption { option: String, hint: Option<String> },
     #[error("push option `{option}` takes no value")]
     UnexpectedOptionValue { option: String },
-    #[error("`{text}` is not the id of a plan; `hafen plan --out FILE` prints one")]
+    #[error("`{text}` is not a valid plan id; `hafen plan --out FILE` prints one")]
     InvalidPlanId { text: String },
     #[error("more than {limit} {subject} in one push")]
     TooMany { subject: &'static str, limit: usize },

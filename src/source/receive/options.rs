@@ -71,7 +71,8 @@ impl PushOptions {
 
     fn from_env_variables(get_variable: impl Fn(&str) -> Option<String>) -> Result<Self, ReceiveError> {
         let Some(count) = get_variable("GIT_PUSH_OPTION_COUNT") else { return Ok(Self::default()) };
-        let count: usize = count.parse().map_err(|_| ReceiveError::malformed("GIT_PUSH_OPTION_COUNT is no number"))?;
+        let count: usize =
+            count.parse().map_err(|_| ReceiveError::malformed("GIT_PUSH_OPTION_COUNT is not a number"))?;
         if count > MAX_OPTIONS {
             return Err(ReceiveError::TooMany { subject: "options", limit: MAX_OPTIONS });
         }

@@ -88,7 +88,7 @@ fn read_packet(input: &mut impl Read) -> Result<Option<String>, ReceiveError> {
         .ok()
         .filter(|text| text.bytes().all(|byte| byte.is_ascii_hexdigit()))
         .and_then(|text| usize::from_str_radix(text, 16).ok())
-        .ok_or_else(|| ReceiveError::malformed("the length of a packet is no number"))?;
+        .ok_or_else(|| ReceiveError::malformed("a packet length that is not a number"))?;
     if length == 0 {
         return Ok(None);
     }

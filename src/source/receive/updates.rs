@@ -53,7 +53,7 @@ pub fn parse_ref_updates(input: impl BufRead) -> Result<Vec<RefUpdate>, ReceiveE
             return Ok(updates);
         }
         if line.pop() != Some(b'\n') {
-            return Err(ReceiveError::malformed("a line without an end"));
+            return Err(ReceiveError::malformed("an unterminated line"));
         }
         if updates.len() >= MAX_REF_UPDATES {
             return Err(ReceiveError::TooMany { subject: "refs", limit: MAX_REF_UPDATES });
@@ -106,7 +106,7 @@ pub fn validate_ref_updates(updates: &[RefUpdate]) -> Result<(&RefUpdate, &Revis
 /// Why hafen does not accept an update, with advice for the pusher.
 fn refusal_reason(update: &RefUpdate) -> Option<String> {
     const ONLY_MAIN: &str = "only the branch `main` is accepted";
-    const MAIN_DELETED: &str = "`main` cannot be deleted: it is what the cluster runs; to stop everything push an \
+    const MAIN_DELETED: &str = "`main` cannot be deleted: the cluster runs this branch; to stop all services, push an \
                                 empty tree with `git push -o allow-removals`";
     if update.name == MAIN_REF {
         return if update.new.is_none() { Some(MAIN_DELETED.to_owned()) } else { None };
@@ -116,7 +116,7 @@ fn refusal_reason(update: &RefUpdate) -> Option<String> {
         && update.new.is_some()
     {
         let branch = printable(branch, MAX_CHARS_QUOTED_IN_ERROR);
-        return Some(format!("{ONLY_MAIN}, not `{branch}`; to run that branch: `git push REMOTE {branch}:main`"));
+        return Some(format!("{ONLY_MAIN}, not `{branch}`; to deploy that branch: `git push REMOTE {branch}:main`"));
     }
     if let Some(tag) = short_ref_name.strip_prefix("tags/") {
         let tag = printable(tag, MAX_CHARS_QUOTED_IN_ERROR);

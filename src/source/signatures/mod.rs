@@ -269,12 +269,12 @@ impl Repo {
     fn read_signers_file(&self, revision: &Revision, file: &str) -> Result<String, SourceError> {
         let invalid_file_error =
             |reason: &str| SourceError::InvalidSignersFile { file: file.to_owned(), reason: reason.to_owned() };
-        let to_source_error = |error| self.git_error("reading a file of signers", error);
+        let to_source_error = |error| self.git_error("reading a signers file", error);
         let git = self.open_libgit2()?;
         let tree = self.find_commit(&git, revision)?.tree().map_err(to_source_error)?;
         let entry = tree.get_path(file.as_ref()).map_err(|_| invalid_file_error("it is not in the repository"))?;
         if !is_regular_file(&entry) {
-            return Err(invalid_file_error("it is no file"));
+            return Err(invalid_file_error("it is not a regular file"));
         }
         let (size, _) = git.odb().and_then(|odb| odb.read_header(entry.id())).map_err(to_source_error)?;
         if size > MAX_SIGNERS_FILE_BYTES {

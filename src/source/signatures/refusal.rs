@@ -9,41 +9,48 @@ use std::fmt;
 /// The most paths that the message about a refused push lists.
 const MAX_PATHS_SHOWN: usize = 3;
 
-const HELP_FOR_UNSIGNED_COMMIT: &str = "sign it (`git commit --amend -S --no-edit`; several: `git rebase --exec 'git commit \
-                             --amend -S --no-edit' origin/main`) and push again";
+const HELP_FOR_UNSIGNED_COMMIT: &str = "sign it (`git commit --amend -S --no-edit`; for several commits: \
+    `git rebase --exec 'git commit --amend -S --no-edit' origin/main`) and push again";
 const HELP_FOR_REJECTED_SIGNATURE: &str =
-    "sign it with a key of one of them, or let one of them add yours, and push again";
+    "sign the commit with a listed key, or ask a signer to add your key, and push again";
 
 /// Why a push is refused because of its signatures.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SignatureRefusal {
     #[error(
-        "this node has not got the objects of the target yet, so it cannot tell what is changed; push again in a \
-         moment, or to another node"
+        "this node has not fetched the deployed revision yet, so it cannot check what the push changes; \
+         push again in a moment, or to another node"
     )]
     TargetCommitMissing,
-    #[error("the rules about signatures of the target cannot be read: {0}")]
+    #[error("cannot read the signature rules of the deployed revision: {0}")]
     UnreadableTargetRules(crate::SourceError),
-    #[error("the rules about signatures of this push cannot be read: {0}")]
+    #[error("cannot read the signature rules of the pushed commit: {0}")]
     UnreadablePushedRules(crate::SourceError),
     #[error(
-        "no rule about signatures covers `{file}`, so whoever may push could change who must sign; add it to the \
+        "no signature rule covers `{file}`, so anyone who can push could change the signers; add the file to the \
          `paths` of a rule ({origin})"
     )]
     RuleFileNeedsNoSignature { file: String, origin: Origin },
     #[error(
-        "going back changes `{path}`, and who may change it must sign (rule at {origin}): a signature on an old commit \
-         does not say who wants to go back there; make a new commit (`git revert`) on top of {}, and sign it",
+        "this push is not a fast-forward and changes `{path}`, which requires a signature (rule at {origin}); \
+         the signature of an old commit does not authorize going back to it, \
+         so create a new commit (`git revert`) on top of {}, and sign it",
         target.short()
     )]
     NonFastForwardPush { path: String, origin: Origin, target: Revision },
-    #[error("more than {MAX_COMMITS_PER_PUSH} commits at once, and each signature is looked at; push them in parts")]
+    #[error(
+        "cannot check the signatures of more than {MAX_COMMITS_PER_PUSH} commits in one push; \
+         push fewer commits at a time"
+    )]
     TooManyCommits,
     #[error("{0}")]
     Violation(SignatureRuleViolation),
-    #[error("{0}; the push changes the rules themselves, so each of its commits needs that: push the rest alone")]
+    #[error(
+        "{0}; this push changes the signature rules, so all its commits must be signed: \
+         push the other commits separately"
+    )]
     ViolationWhileRulesChange(SignatureRuleViolation),
-    #[error("{0}; a change of the rules must satisfy the new ones too, so that nobody is locked out by mistake")]
+    #[error("{0}; a change to the signature rules must also satisfy the new rules, to prevent a lockout")]
     ViolationOfNewRules(SignatureRuleViolation),
 }
 
@@ -63,11 +70,11 @@ impl fmt::Display for SignatureRuleViolation {
         let CommitInfo { revision, author, subject, .. } = &self.commit;
         write!(f, "commit {} ({author}: {subject}) ", revision.short())?;
         match &self.signature_rejection_reason {
-            Some(reason) => write!(f, "is signed, but the signature does not count: {reason}")?,
+            Some(reason) => write!(f, "is signed, but the signature is not accepted: {reason}")?,
             None => f.write_str("is not signed")?,
         }
         let shown_paths = &self.paths[..self.paths.len().min(MAX_PATHS_SHOWN)];
-        write!(f, "; it touches `{}`", shown_paths.join("`, `"))?;
+        write!(f, "; it changes `{}`", shown_paths.join("`, `"))?;
         if self.paths.len() > MAX_PATHS_SHOWN {
             write!(f, " and {} more", self.paths.len() - MAX_PATHS_SHOWN)?;
         }
@@ -83,7 +90,7 @@ impl fmt::Display for SignatureRuleViolation {
         };
         write!(
             f,
-            ", for which the rule at {} wants {required_signature_kind} of one of its signers; {help}",
+            ", for which the rule at {} requires {required_signature_kind} from one of its signers; {help}",
             self.rule_origin
         )
     }

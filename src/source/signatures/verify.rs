@@ -93,7 +93,7 @@ impl SignatureVerifier {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let verifier_id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let directory = repo.signature_temp_dir().join(format!("{}-{verifier_id}-{rule_index}", std::process::id()));
-        let to_source_error = |error| SourceError::io("looking at signatures", &directory, error);
+        let to_source_error = |error| SourceError::io("checking signatures", &directory, error);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(to_source_error)?;
         let verifier = Self {
             repo: repo.clone(),
@@ -167,7 +167,7 @@ impl SignatureVerifier {
     fn ssh_keygen(&self, args: &[&str], deadline: Instant) -> Result<ProgramOutput, SourceError> {
         let content = self.directory.join("content");
         let stdin =
-            fs::File::open(&content).map_err(|error| SourceError::io("looking at signatures", &content, error))?;
+            fs::File::open(&content).map_err(|error| SourceError::io("checking signatures", &content, error))?;
         self.run("ssh-keygen", args, stdin.into(), deadline)
     }
 
@@ -227,31 +227,31 @@ impl SignatureVerifier {
 
     fn write_file(&self, name: &str, bytes: &[u8]) -> Result<(), SourceError> {
         let path: &Path = &self.directory.join(name);
-        fs::write(path, bytes).map_err(|error| SourceError::io("looking at signatures", path, error))
+        fs::write(path, bytes).map_err(|error| SourceError::io("checking signatures", path, error))
     }
 }
 
 /// Why the signature of a commit is not accepted. `program_error` is the last line that `ssh-keygen` wrote to stderr.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SignatureRejection {
-    #[error("the signature is too large to be one")]
+    #[error("the signature is too large")]
     TooLarge,
-    #[error("the signature is neither of SSH nor of OpenPGP")]
+    #[error("the signature is not in SSH or OpenPGP format")]
     UnknownFormat,
-    #[error("the signature is not one of this commit ({program_error})")]
+    #[error("the signature does not match this commit ({program_error})")]
     BadSshSignature { program_error: String },
-    #[error("with SSH (key {key}), and the rule lists no SSH signer")]
+    #[error("it is an SSH signature (key {key}), but the rule lists no SSH signer")]
     NoSshSigners { key: String },
     #[error(
-        "the SSH key {key} is not that of a signer, now and for git{}",
+        "the SSH key {key} is not listed as a currently valid signer for git{}",
         program_error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default()
     )]
     UnknownSshKey { key: String, program_error: Option<String> },
-    #[error("with OpenPGP, and the rule lists no OpenPGP key")]
+    #[error("it is an OpenPGP signature, but the rule lists no OpenPGP key")]
     NoGpgSigners,
     #[error("there is more than one OpenPGP signature")]
     SeveralGpgSignatures,
-    #[error("the signature is not one of this commit (OpenPGP key {key})")]
+    #[error("the signature does not match this commit (OpenPGP key {key})")]
     BadGpgSignature { key: String },
     #[error("its key is revoked (OpenPGP key {key})")]
     RevokedGpgKey { key: String },
@@ -259,9 +259,9 @@ pub(crate) enum SignatureRejection {
     ExpiredGpgKey { key: String },
     #[error("the signature has expired (OpenPGP key {key})")]
     ExpiredGpgSignature { key: String },
-    #[error("the OpenPGP key {key} is not that of a signer")]
+    #[error("the OpenPGP key {key} is not listed as a signer")]
     UnknownGpgKey { key: String },
-    #[error("the OpenPGP signature cannot be judged")]
+    #[error("the OpenPGP signature could not be verified")]
     InconclusiveGpgOutput,
 }
 

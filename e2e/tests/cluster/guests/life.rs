@@ -78,7 +78,10 @@ fn moves_and_changes_without_a_restart(hosts: &mut Hosts) {
 fn needs_no_libvirt_to_go_on_or_to_stop(hosts: &Hosts) {
     let boot = hosts.wait_for_boot_id("shop");
     hosts.kill_libvirt("n2");
-    assert_contains(&hosts.sh("n1", "! hafen move shop --to n2"), "on n2: libvirt does not answer");
+    assert_contains(
+        &hosts.sh("n1", "! hafen move shop --to n2"),
+        "n2 cannot receive the guest: libvirt does not respond",
+    );
     hosts.kill_libvirt("n1");
     hosts.cluster.lab.node("n1").kill_daemon();
     hosts.cluster.lab.node("n1").start_daemon();
@@ -111,7 +114,7 @@ fn has_its_disk_until_that_is_destroyed(hosts: &mut Hosts) {
     let document = hosts.manifests["shop.yaml"].clone();
     assert_contains(&hosts.sh("n1", "! hafen vm disk destroy shop-root"), "shop uses shop-root");
     hosts.sh("n1", &format!("hafen vm stop shop && mv {disk} {disk}.away && hafen vm start shop --no-wait"));
-    wait_for_command(&hosts.cluster, "n1", "hafen events | grep 'no empty one is made'");
+    wait_for_command(&hosts.cluster, "n1", "hafen events | grep 'will not create an empty one'");
     hosts.sh("n1", &format!("test ! -e {disk} && mv {disk}.away {disk}"));
 
     assert_contains(&hosts.deploy("shop.yaml", ""), "shop-root is no longer used, but is kept in /srv/shared");

@@ -84,7 +84,7 @@ fn a_node_leaves_for_good_and_joins_again() {
     let node = lab.node(&leaving_node);
     let output = cluster.hafen(&leaving_node, "leave");
     assert_eq!(output.status, Some(107), "it has a document: {output:#?}");
-    assert!(output.stderr.contains("remove the document first"), "{output:#?}");
+    assert!(output.stderr.contains("delete the Node document and push"), "{output:#?}");
 
     let gap = cluster.longest_outage_during(|_| {
         let mut manifests = quickstart();

@@ -43,7 +43,10 @@ fn a_cluster_follows_its_folder_of_a_repository_of_several() {
         assert!(diff_output.stdout.contains(words), "no `{words}`: {diff_output:#?}");
     }
     let output = cluster.push("n1", &repository_files("/run/d1"), "-o path=test");
-    assert!(output.status == Some(1) && output.stdout.contains("follows the folder `prod`"), "{output:#?}");
+    assert!(
+        output.status == Some(1) && output.stdout.contains("reads its manifests from the directory `prod`"),
+        "{output:#?}"
+    );
     cluster.push("n1", &repository_files("/run/d1"), "").ok();
     cluster.lab.wait_until(WAIT_TIMEOUT, "d0 runs with the new value", || cluster.find_file("/run/d1").is_some());
     assert!(cluster.find_file("/run/d0").is_none() && cluster.find_file("/run/test").is_none());

@@ -198,7 +198,7 @@ fn no_log_output_or_file_has_a_secret() {
     let device_failures =
         || cluster.status("n1").map_or(serde_json::Value::Null, |status| status["devices"][0]["failing"].clone());
     lab.wait_until(WAIT_TIMEOUT, "n3 says that it has no key", || {
-        device_failures().to_string().contains("this node has no key")
+        device_failures().to_string().contains("this node has no decryption key")
     });
     assert!(device_failures().to_string().contains("secret `token` ("), "{}", device_failures());
     n3.sh("mv /etc/hafen/lost /etc/hafen/age.key").ok();
@@ -225,7 +225,7 @@ fn no_log_output_or_file_has_a_secret() {
     let refusal = outputs.run(n1, &curl_command("hafen1.AAAA", "GET", "/v1/status", ""));
     assert!(refusal.contains("not allowed"), "{refusal}");
     let refusal = outputs.run(n1, "curl -sk -X POST https://10.77.0.12:7443/node/raft/vote");
-    assert!(refusal.contains("no certificate was shown"), "{refusal}");
+    assert!(refusal.contains("no client certificate was sent"), "{refusal}");
     used_and_expired_tokens_are_refused(&cluster, &mut outputs);
     let drain_response = outputs.run(n1, &curl_command(&tokens[1], "POST", "/v1/operate", drain));
     assert!(drain_response.contains("draining n3"), "{drain_response}");

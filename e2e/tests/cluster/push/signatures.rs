@@ -64,8 +64,8 @@ fn a_push_is_taken_only_if_those_who_may_change_what_it_touches_signed_it() {
     let mut manifests_without_rules = base_manifests();
     manifests_without_rules.insert("dummies.yaml".into(), dummy("d1", "/run/d1", ""));
     let (was_accepted, output, _) = push_signed(&cluster, Some("bob"), &manifests_without_rules);
-    assert!(!was_accepted && output.contains("not that of a signer"), "{output}");
-    assert!(output.contains("each of its commits"), "{output}");
+    assert!(!was_accepted && output.contains("not listed as a currently valid signer"), "{output}");
+    assert!(output.contains("all its commits must be signed"), "{output}");
     eprintln!("{output}");
     assert_eq!(cluster.target("n3"), second_commit, "nothing has changed");
 

@@ -73,7 +73,7 @@ fn the_cluster_follows_a_repository_and_says_when_it_cannot() {
     }
     for name in ["n1", "n2", "n3"] {
         cluster.lab.wait_until(WAIT_TIMEOUT, "status says so", || {
-            problems_of(&cluster, name).contains("cannot be read since")
+            problems_of(&cluster, name).contains("has been failing since")
         });
     }
     eprintln!("unreadable: {}", problems_of(&cluster, "n3"));

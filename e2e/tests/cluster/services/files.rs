@@ -61,7 +61,7 @@ fn files_and_service_agree_whatever_happens_to_a_single_machine() {
     // Renew a secret and edit a rendered file by hand. The node notices both by itself, even while a push hangs in the
     // check of its files.
     node.sh("echo renewed >/var/key; echo edit >>/etc/containers/systemd/wiki.container").ok();
-    assert_refused(&cluster, &manifests("hang"), "it did not end in time");
+    assert_refused(&cluster, &manifests("hang"), "the command timed out");
     wait_until_service_has_read(&cluster, "renewed");
     wait_until_status_contains(&cluster, "edited by hand; `hafen cleanup wiki --node n1`");
     node.sh(
