@@ -92,12 +92,20 @@ impl Reason {
         }
     }
 
+    /// Like `Display`, but a command in the text names `resource` instead of a placeholder.
+    pub fn message_for(&self, resource: &ResourceId) -> String {
+        if let Self::FailedBlocked { what } = self {
+            return describe_blocking_failure(what, resource.as_str());
+        }
+        self.to_string()
+    }
+
     /// Explains why a node is not proven off, as the rest of a sentence that begins with the node's name. Returns
     /// `None` for other kinds of reasons.
     pub fn missing_off_proof_message(&self) -> Option<String> {
         match self {
-            Self::FencingFailed { why, .. } => Some(format!("could not be powered off ({why}), it is tried again")),
-            Self::NotProvenOff { why, .. } => Some(format!("is not proven off: {why}")),
+            Self::FencingFailed { why, .. } => Some(format!("could not be fenced ({why}); fencing will be retried")),
+            Self::NotProvenOff { why, .. } => Some(format!("is not confirmed off: {why}")),
             _ => None,
         }
     }
@@ -106,52 +114,71 @@ impl Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::InPlace => f.write_str("runs where it should"),
-            Self::Placed => f.write_str("the best node for it"),
-            Self::BetterNode { from } => write!(f, "better placed than on {from}"),
+            Self::InPlace => f.write_str("already running on the chosen node"),
+            Self::Placed => f.write_str("best eligible node"),
+            Self::BetterNode { from } => write!(f, "{from} is no longer the best eligible node"),
             Self::NodeLost { node } => write!(f, "{node} is lost"),
             Self::Draining { node } => write!(f, "{node} is drained"),
-            Self::Override { by, reason } if reason.is_empty() => write!(f, "{by} asked for it"),
-            Self::Override { by, reason } => write!(f, "{by} asked for it: {reason}"),
+            Self::Override { by, reason } if reason.is_empty() => write!(f, "requested by {by}"),
+            Self::Override { by, reason } => write!(f, "requested by {by}: {reason}"),
+            Self::Threshold { node, failures: 1 } => write!(f, "failed once on {node}"),
             Self::Threshold { node, failures } => write!(f, "failed {failures} times on {node}"),
             Self::Recover { node } => write!(f, "failed on {node}"),
-            Self::Changed => f.write_str("its parameters were changed"),
-            Self::Follows { other } => write!(f, "follows {other}"),
-            Self::Removed => f.write_str("no longer in git"),
-            Self::TargetRole => f.write_str("targetRole says so"),
-            Self::MultipleActive => f.write_str("more copies run than may"),
+            Self::Changed => f.write_str("parameters changed"),
+            Self::Follows { other } => write!(f, "depends on {other}, which is stopped, restarted or moved"),
+            Self::Removed => f.write_str("removed from the manifests"),
+            Self::TargetRole => f.write_str("required by its `targetRole`"),
+            Self::MultipleActive => f.write_str("too many instances are active"),
             Self::Fencing { node } => write!(f, "{node} is being fenced"),
             Self::FencingFailed { node, .. } => write!(
                 f,
-                "{node} {}; if it is off: `hafen fence confirm {node} --reason 'unplugged it'`",
+                "{node} {}. If {node} is off, run `hafen fence confirm {node} --reason 'unplugged it'`",
                 self.missing_off_proof_message().unwrap_or_default()
             ),
             Self::NotProvenOff { node, .. } => {
                 write!(f, "{node} {}", self.missing_off_proof_message().unwrap_or_default())
             }
-            Self::NotProbed { node } => write!(f, "{node} has not said yet what runs there"),
-            Self::After { instance, role: Some(role) } => write!(f, "{instance} must be {role} before"),
-            Self::After { instance, role: None } => write!(f, "{instance} comes before"),
-            Self::NoNode { why } => write!(f, "no node may run it: {why}"),
+            Self::NotProbed { node } => write!(f, "waiting for the probe on {node}"),
+            Self::After { instance, role: Some(role) } => {
+                write!(f, "waiting for {instance} to be {}", role.to_string().to_lowercase())
+            }
+            Self::After { instance, role: None } => write!(f, "waiting for {instance}"),
+            Self::NoNode { why } => match MissingColocationPartner::parse(why) {
+                // The stored wording is fixed, because it is parsed.
+                Some(MissingColocationPartner { partner, state }) => {
+                    let place = match state {
+                        ColocationPartnerState::RunsNowhere => "",
+                        ColocationPartnerState::NotOnNode => " on the chosen node",
+                    };
+                    write!(f, "no eligible node: it must run with {partner}, which is not running{place}")
+                }
+                None => write!(f, "no eligible node: {why}"),
+            },
             Self::NoQuorum => f.write_str("no quorum"),
             Self::Unmanaged => f.write_str("unmanaged or in maintenance"),
-            Self::FailedBlocked { what } => write!(f, "{what}; fix the cause, then run `hafen cleanup`"),
+            Self::FailedBlocked { what } => f.write_str(&describe_blocking_failure(what, "RESOURCE")),
             Self::Backoff { node, .. } => write!(f, "start failed on {node} and is being retried"),
-            Self::SameAs { old } => write!(f, "is the same service as {old}, which is not gone yet"),
+            Self::SameAs { old } => {
+                write!(f, "waiting for {old} to stop, which is the same service under its old name")
+            }
             Self::NoTicket { ticket } => write!(f, "this site does not hold the ticket {ticket}"),
-            Self::NotInThisVersion { what } => write!(f, "{what} can be planned, but this version cannot run it"),
+            Self::NotInThisVersion { what } => write!(f, "this version of hafen can plan {what}, but cannot run it"),
             Self::Drift { node } => {
                 write!(
                     f,
-                    "it runs on {node} though nobody asked for it there; `driftPolicy: Report` leaves that to you"
+                    "running on {node}, where hafen did not start it; not stopped because of `driftPolicy: Report`"
                 )
             }
             Self::ClaimRefused { why } => f.write_str(why),
-            Self::FilesChanged => f.write_str("its files changed"),
-            Self::Rejoins => f.write_str("another copy was promoted, so its `rejoin` must run"),
-            Self::AwaitsNotification { instance } => write!(f, "{instance} is notified first"),
+            Self::FilesChanged => f.write_str("config files changed"),
+            Self::Rejoins => f.write_str("must run `rejoin`, because another replica was promoted"),
+            Self::AwaitsNotification { instance } => write!(f, "waiting for the `notify` action of {instance}"),
         }
     }
+}
+
+fn describe_blocking_failure(failure: &str, resource: &str) -> String {
+    format!("{}; fix the cause, then run `hafen cleanup {resource}`", failure.trim_end_matches([' ', ':', '.']))
 }
 
 #[cfg(test)]

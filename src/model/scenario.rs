@@ -48,13 +48,13 @@ impl fmt::Display for FailedOperation {
 impl fmt::Display for ScenarioFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NodeDown(node) => write!(f, "{node} loses its power"),
+            Self::NodeDown(node) => write!(f, "{node} loses power"),
             Self::NodeUp(node) => write!(f, "{node} boots"),
-            Self::DeviceDown(device) => write!(f, "{device} answers no more"),
-            Self::DeviceUp(device) => write!(f, "{device} answers again"),
+            Self::DeviceDown(device) => write!(f, "{device} stops responding"),
+            Self::DeviceUp(device) => write!(f, "{device} responds again"),
             Self::LinkDown(link) => write!(f, "link {link} is down"),
             Self::LinkUp(link) => write!(f, "link {link} is up again"),
-            Self::Attribute { node, name, value } => write!(f, "{name} is {value} on {node}"),
+            Self::Attribute { node, name, value } => write!(f, "attribute {name} is set to {value} on {node}"),
             Self::Fail(failed_operation) => {
                 write!(
                     f,

@@ -2,7 +2,7 @@
 //!
 //! If a node is fenced only by its own watchdog, elapsed time proves that it is off. The time counts from the last
 //! heartbeat that the leader acknowledged: after `leaseTtl` the node has stopped everything or was reset. This holds if
-//! ([`LeaseTiming::inequality`]): `(selfStopAfter + stopBudget + 2 x watchdog time-out + resetLatency) x (1 + d) +
+//! ([`LeaseTiming::inequality`]): `(selfStopAfter + stopBudget + 2 x watchdog timeout + resetLatency) x (1 + d) +
 //! margin <= leaseTtl x (1 - d)`.
 //!
 //! The watchdog's time-out appears twice in the sum, because some devices reset the machine only after it has expired
@@ -151,7 +151,7 @@ impl fmt::Display for LeaseInequality {
         let drift_percent = f64::from(timing.drift_ppm) / 10_000.0;
         write!(
             f,
-            "({} selfStopAfter + {} stopBudget + 2 x {} watchdog time-out + {} resetLatency) \
+            "({} selfStopAfter + {} stopBudget + 2 x {} watchdog timeout + {} resetLatency) \
              x (1 + {drift_percent}%) + {} margin = {}, {} {} leaseTtl x (1 - {drift_percent}%) = {}",
             format_rounded_up(timing.self_stop_after),
             format_rounded_up(timing.stop_budget),
@@ -185,7 +185,7 @@ mod tests {
         let inequality = LeaseTiming::DEFAULT.inequality(LeaseTiming::DEFAULT.timeout_in_whole_seconds());
         assert!(inequality.holds());
         expect![[r#"
-            (1s500ms selfStopAfter + 2s stopBudget + 2 x 3s watchdog time-out + 1s resetLatency) x (1 + 0.1%) + 1s margin = 11s511ms,
+            (1s500ms selfStopAfter + 2s stopBudget + 2 x 3s watchdog timeout + 1s resetLatency) x (1 + 0.1%) + 1s margin = 11s511ms,
             within 12s leaseTtl x (1 - 0.1%) = 11s988ms"#]].assert_eq(&inequality.to_string().replace(", ", ",\n"));
     }
 

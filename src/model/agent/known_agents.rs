@@ -7,12 +7,12 @@ pub fn why_agent_needs_pacemaker(agent: &str) -> Option<(&'static str, &'static 
             ("runs `crm_mon` as a daemon", "read `hafen status -o json` or `hafen events -f -o json`")
         }
         "heartbeat:azure-events" | "heartbeat:azure-events-az" => {
-            ("reads Pacemaker's plans with `crm_simulate`", "let a timer call `hafen drain` for scheduled events")
+            ("reads Pacemaker's plans with `crm_simulate`", "run `hafen drain` from a timer for scheduled events")
         }
-        "heartbeat:NodeUtilization" => ("writes the capacity of nodes into the CIB", "write `capacity` in each Node"),
+        "heartbeat:NodeUtilization" => ("writes the capacity of nodes into the CIB", "set `capacity` in each Node"),
         "heartbeat:storage-mon" => (
             "calls Pacemaker's own `attrd_updater` by its full path",
-            "copy it to a provider of your own, and set `ATTRDUP=attrd_updater` in it",
+            "copy the agent to your own provider directory, and set `ATTRDUP=attrd_updater` in the copy",
         ),
         "linbit:drbd-attr" => {
             ("searches the CIB and reports failures to it", "use `ocf:linbit:drbd` in a promotable Clone")

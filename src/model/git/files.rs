@@ -124,10 +124,10 @@ impl FileSkipReason {
     pub fn help(self) -> &'static str {
         match self {
             Self::WrongName => {
-                "let its name end in `.yaml` to have it read; if it is to stay unread, let its name begin with a dot"
+                "rename the file to end in `.yaml`; or, to ignore it without a warning, start its name with a dot"
             }
-            Self::NotRegularFile => "write the manifests into a file",
-            Self::Symlink => "commit a copy of the file or directory in place of the link",
+            Self::NotRegularFile => "put the manifests in a regular file",
+            Self::Symlink => "commit a copy of the file or directory instead of the link",
         }
     }
 }
@@ -135,8 +135,10 @@ impl FileSkipReason {
 impl fmt::Display for FileSkipReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::WrongName => "this looks like a manifest, and is not read because of its name",
-            Self::NotRegularFile => "this has the name of a manifest, and is not read because it is no file",
+            Self::WrongName => "this file looks like a manifest, but is ignored because of its name",
+            Self::NotRegularFile => {
+                "this path is named like a manifest, but is ignored because it is not a regular file"
+            }
             Self::Symlink => "symbolic links are not followed",
         })
     }

@@ -72,7 +72,7 @@ pub struct ForgeStatusDestination {
     pub ca: Option<String>,
 }
 
-/// The state of a commit, as reported to a forge.
+/// The state of a commit, as reported to GitHub, GitLab or Gitea.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum CommitState {
     /// The cluster is still applying this commit.

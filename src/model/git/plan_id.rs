@@ -30,9 +30,9 @@ pub enum ChangedPlanInput {
 impl fmt::Display for ChangedPlanInput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Target => "another commit was pushed since",
-            Self::Manifests => "it was made of other manifests than are pushed (is all of it committed?)",
-            Self::Cluster => "the cluster moved on: what runs, who is there, or an override is not as it was",
+            Self::Target => "another commit was pushed after the plan was made",
+            Self::Manifests => "the pushed manifests differ from the planned ones (are all changes committed?)",
+            Self::Cluster => "the cluster state changed (running services, online nodes or overrides)",
         })
     }
 }
@@ -100,7 +100,7 @@ impl serde::Serialize for PlanId {
 impl<'de> serde::Deserialize<'de> for PlanId {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
-        text.parse().map_err(|()| serde::de::Error::custom(format!("`{text}` is not the id of a plan")))
+        text.parse().map_err(|()| serde::de::Error::custom(format!("`{text}` is not a plan id")))
     }
 }
 

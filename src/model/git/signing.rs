@@ -90,13 +90,13 @@ impl SignedPathMatcher {
 /// Why a pattern of a [`SignatureRule`] is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
-    #[error("a pattern has 1 to {MAX_PATTERN_BYTES} characters")]
+    #[error("a pattern must have 1 to {MAX_PATTERN_BYTES} characters")]
     Length,
-    #[error("`{0}` is no path in a repository")]
+    #[error("`{0}` is not a valid path in a repository")]
     NotInRepository(String),
-    #[error("`**` in `{0}` stands beside other characters")]
+    #[error("`**` in `{0}` must be a whole path component")]
     PartialRecursiveWildcard(String),
-    #[error("`{0}` uses more than `*`, `**` and `?`")]
+    #[error("`{0}` uses unsupported syntax; the only wildcards are `*`, `**` and `?`")]
     UnsupportedSyntax(String),
 }
 
@@ -104,10 +104,10 @@ impl PatternError {
     /// A hint that shows the user a valid pattern.
     pub fn help(&self) -> &'static str {
         match self {
-            Self::Length => "`**` is every file",
-            Self::NotInRepository(_) => "write it from the root, like `prod/**`",
-            Self::PartialRecursiveWildcard(_) => "`**` is a whole part: `prod/**/*.yaml`",
-            Self::UnsupportedSyntax(_) => "write a pattern for each",
+            Self::Length => "use `**` to match every file",
+            Self::NotInRepository(_) => "write the path relative to the repository root, like `prod/**`",
+            Self::PartialRecursiveWildcard(_) => "put `**` between slashes, like `prod/**/*.yaml`",
+            Self::UnsupportedSyntax(_) => "write a separate pattern for each alternative",
         }
     }
 }
@@ -133,17 +133,17 @@ pub fn check_pattern(pattern: &str) -> Result<(), PatternError> {
 /// Why a line of an `allowed_signers` file is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SshSignerError {
-    #[error("it is more than one line")]
+    #[error("the entry has more than one line")]
     SeveralLines,
-    #[error("it has no type of key, such as `ssh-ed25519`")]
+    #[error("the key type is missing, such as `ssh-ed25519`")]
     NoKeyType,
-    #[error("nothing says whose key it is")]
+    #[error("the signer's name (principal) is missing before the key")]
     NoPrincipal,
-    #[error("there is more before the key than a name and options")]
+    #[error("only a name and options are allowed before the key")]
     TooManyFields,
-    #[error("the key is not whole")]
+    #[error("the key is incomplete or invalid")]
     InvalidKey,
-    #[error("it is not for git, but for {namespaces}")]
+    #[error("the key is limited to the namespaces {namespaces}, which do not include git")]
     NotForGit { namespaces: String },
 }
 

@@ -57,7 +57,7 @@ impl From<FileSetId> for String {
 
 /// The error for a string that is not of the form `Files/NAME` or `Resource/NAME`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` owns no files")]
+#[error("`{0}` is not of the form `Files/NAME` or `Resource/NAME`")]
 pub struct ParseFileSetIdError(String);
 
 impl TryFrom<String> for FileSetId {

@@ -103,10 +103,10 @@ impl Guest {
             changes.push(format!("{} CPU{}", self.cpus, if self.cpus == 1 { "" } else { "s" }));
         }
         if !self.disks.keys().eq(running_guest.disks.keys()) {
-            changes.push("other disks".into());
+            changes.push("a changed list of disks".into());
         }
         if changes.is_empty() && self.domain_digest != running_guest.domain_digest {
-            changes.push("a changed domain".into());
+            changes.push("a changed libvirt domain definition".into());
         }
         if changes.is_empty() { None } else { Some(changes.join(", ")) }
     }

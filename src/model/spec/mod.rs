@@ -225,7 +225,7 @@ impl Spec {
     /// Why this version of hafen can plan a resource but cannot run it. Returns `None` if the resource can run.
     pub fn unsupported_reason(&self, name: &ResourceId, resource: &Resource) -> Option<String> {
         if let Some((bundle, _)) = self.bundle_of(name) {
-            return Some(format!("what belongs to a Bundle ({bundle})"));
+            return Some(format!("a part of the Bundle {bundle}"));
         }
         resource.unsupported_feature()
     }

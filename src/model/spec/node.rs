@@ -72,8 +72,8 @@ pub enum DriftPolicy {
     /// Stop the instance. But if it is the only instance and may run on that node, keep it and manage it from then on.
     #[default]
     Correct,
-    /// Report the instance, and touch no instance of its resource. But if it is the only instance and may run on that
-    /// node, manage it from then on.
+    /// Report the instance, and leave all instances of its resource alone. But if it is the only instance and may run
+    /// on that node, manage it from then on.
     Report,
 }
 
@@ -194,7 +194,7 @@ impl FencingPolicy {
 /// Which lost nodes are fenced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum FenceWhen {
-    /// Fence a lost node only if a service cannot continue until that node is proven off.
+    /// Fence a lost node only if a service cannot continue until that node is confirmed off.
     #[default]
     Needed,
     /// Fence every lost node.

@@ -16,20 +16,20 @@ use std::net::IpAddr;
 /// Describes what a fence agent does instead of cutting the power. `params` are the names of its parameters and
 /// secrets. Returns `None` if the agent cuts the power, or if hafen does not know it.
 pub fn non_power_fencing_method<'a>(agent: &str, mut params: impl Iterator<Item = &'a String>) -> Option<&'static str> {
-    const REVOKES_STORAGE: &str = "takes the storage away";
-    const CLOSES_SWITCH_PORTS: &str = "closes ports of a switch";
-    const EVACUATES_HYPERVISOR: &str = "moves what the hypervisor ran";
+    const REVOKES_STORAGE: &str = "revokes access to storage";
+    const CLOSES_SWITCH_PORTS: &str = "disables switch ports";
+    const EVACUATES_HYPERVISOR: &str = "evacuates the VMs of a hypervisor";
     const NON_POWER_AGENTS: [(&str, &str); 13] = [
-        ("fence_ack_manual", "asks a person (`hafen fence confirm` does that)"),
+        ("fence_ack_manual", "asks for manual confirmation (use `hafen fence confirm` instead)"),
         ("fence_brocade", CLOSES_SWITCH_PORTS),
         ("fence_cisco_mds", CLOSES_SWITCH_PORTS),
         ("fence_compute", EVACUATES_HYPERVISOR),
         // This agent decides by one ping, so a live node behind a cut cable reads "off".
-        ("fence_crosslink", "pings over a cable"),
+        ("fence_crosslink", "pings the node over a direct cable"),
         ("fence_evacuate", EVACUATES_HYPERVISOR),
-        ("fence_heuristics_ping", "pings"),
+        ("fence_heuristics_ping", "only sends pings"),
         ("fence_ifmib", CLOSES_SWITCH_PORTS),
-        ("fence_kdump", "waits for a crash message"),
+        ("fence_kdump", "waits for a kdump message"),
         ("fence_mpath", REVOKES_STORAGE),
         ("fence_sanbox2", CLOSES_SWITCH_PORTS),
         // This agent only reads back its own message. It does not know whether an sbd daemon on the node obeys, and

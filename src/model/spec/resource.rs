@@ -321,7 +321,7 @@ impl OperationSettings {
 pub enum OnFail {
     /// Stop the resource and start it again. It stays on the same node until it reaches the failure threshold.
     Restart,
-    /// Count a failed start or promotion as done; the next monitor shows the real condition. A failed demotion or
+    /// Count a failed start or promotion as done; the next monitor shows the real state. A failed demotion or
     /// reload is followed by a stop.
     Ignore,
     /// Leave the resource alone until an operator runs a cleanup.
@@ -351,7 +351,7 @@ impl FailurePolicy {
     pub const DEFAULT: Self = Self { threshold: 3, timeout: Duration::from_secs(600) };
 }
 
-/// The current or wanted role of an instance. `Started` is the only running role of a resource that is not promotable.
+/// The current or desired role of an instance. `Started` is the only running role of a resource that is not promotable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum Role {
     Started,

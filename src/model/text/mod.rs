@@ -86,10 +86,10 @@ fn describe_confusable(previous_char: char, character: char, next_char: char) ->
         '\u{AD}' | '\u{61C}' | '\u{180E}' | '\u{FEFF}' => Some("is invisible"),
         '\u{200B}'..='\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2060}'..='\u{2069}' => Some("is invisible"),
         '\u{2018}'..='\u{201F}' if !(previous_char.is_alphanumeric() && next_char.is_alphanumeric()) => {
-            Some("is no plain quote")
+            Some("is not an ASCII quote")
         }
         '\u{2010}'..='\u{2015}' | '\u{2212}' if previous_char.is_whitespace() && !next_char.is_whitespace() => {
-            Some("is no `-`")
+            Some("is not an ASCII hyphen (`-`)")
         }
         other if !other.is_ascii() && other.is_whitespace() => Some("looks like a space"),
         _ => None,

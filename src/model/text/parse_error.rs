@@ -30,11 +30,11 @@ pub enum DurationError {
     Empty,
     #[error("the unit is missing")]
     MissingUnit,
-    #[error("units are ms, s, m, h and d")]
+    #[error("the unit must be ms, s, m, h or d")]
     UnknownUnit,
     #[error("a number is missing or too large")]
     InvalidNumber,
-    #[error("larger units come first, each once")]
+    #[error("units must go from largest to smallest, without repeats")]
     UnitsOutOfOrder,
     #[error("it is longer than a year")]
     TooLong,
@@ -49,13 +49,13 @@ impl ParseError {
     pub fn message(&self) -> String {
         let text = &self.text;
         match self.kind {
-            ParseErrorKind::Agent => format!("`{text}` is not an agent"),
+            ParseErrorKind::Agent => format!("`{text}` is not a valid agent name"),
             ParseErrorKind::CalendarRange => format!("`{text}` is not a range"),
             ParseErrorKind::Duration(cause) => format!("`{text}` is not a duration: {cause}"),
             ParseErrorKind::Size => format!("`{text}` is not a size"),
             ParseErrorKind::TimeOfDay => format!("`{text}` is not a time of day"),
             ParseErrorKind::TimeZone => format!("`{text}` is not a time zone"),
-            ParseErrorKind::Timestamp => format!("`{text}` is not a moment"),
+            ParseErrorKind::Timestamp => format!("`{text}` is not a timestamp"),
         }
     }
 
@@ -67,7 +67,7 @@ impl ParseError {
             ParseErrorKind::Duration(_) => "write it like `10s`, `1m30s` or `250ms`",
             ParseErrorKind::Size => "write a whole number with MiB, GiB or TiB, from `1MiB` to `1024TiB`",
             ParseErrorKind::TimeOfDay => "write hours and minutes, such as \"08:30\" or \"22:00\"",
-            ParseErrorKind::TimeZone => "write a name of the IANA database, such as `Europe/Berlin`, or `UTC`",
+            ParseErrorKind::TimeZone => "write an IANA time zone name, such as `Europe/Berlin`, or `UTC`",
             ParseErrorKind::Timestamp => "write it like `2026-11-22T12:00:00Z`",
         }
     }
