@@ -54,37 +54,54 @@ pub struct TargetProposal<'a> {
 pub enum TargetRefusal {
     #[error("{0}")]
     Suspended(String),
-    #[error("the cluster returned from {}, which has the same manifests: {why}", revision.short())]
+    #[error("the cluster rolled back {}, which has the same manifests: {why}", revision.short())]
     Held { revision: Revision, why: String },
-    #[error("it disturbs {} and no change window is open: {}", abbreviated_list(disturbed), describe_next_change_window(opens.as_ref()))]
+    #[error(
+        "the commit interrupts {} and no change window is open: {}",
+        abbreviated_list(disturbed),
+        describe_next_change_window(opens.as_ref())
+    )]
     OutsideWindow { disturbed: Vec<String>, opens: Option<Zoned> },
     #[error(
-        "`files` and guests need this version of hafen on every node: an older one would start services without them{}",
+        "`files` and virtual machines need this version of hafen on every node: an older version would start \
+         services without them{}",
         upgrade_advice(.0)
     )]
     FileSetsNeedUpgradedNodes(Vec<NodeId>),
     #[error(transparent)]
     RefusedByState(Refusal),
-    #[error("it stops {} resources ({})", .0.len(), abbreviated_list(.0))]
+    #[error(
+        "the commit stops {} {} ({})",
+        .0.len(),
+        if .0.len() == 1 { "resource" } else { "resources" },
+        abbreviated_list(.0)
+    )]
     StopsTooManyResources(Vec<ResourceId>),
-    #[error("it stops {}, which ran before hafen managed it", abbreviated_list(.0))]
+    #[error("the commit stops {}, which hafen found already running", abbreviated_list(.0))]
     StopsPreexistingServices(Vec<ResourceId>),
-    #[error("it removes {0}, which is unmanaged and runs")]
+    #[error("the commit removes {0}, which is unmanaged and still running")]
     RemovesUnmanaged(ClaimKey),
-    #[error("it may rename {0}, whose replicas differ; that needs this version of hafen on every node{advice}", advice = upgrade_advice(.1))]
+    #[error(
+        "the commit may rename {0}, whose replicas are not in sync; that needs this version of hafen on every \
+         node{advice}",
+        advice = upgrade_advice(.1)
+    )]
     RenameNeedsUpgradedNodes(ResourceId, Vec<NodeId>),
-    #[error("it lets {0} run only on nodes that are not known to have all writes, so that nothing is promoted")]
+    #[error("the commit allows {0} only on nodes that may lack recent writes, so no replica could be promoted")]
     LeavesNoPrimary(ResourceId),
-    #[error("it removes the `promoteIf` of {resource} while {node} waits; `hafen rejoin {resource} --on {node}` first")]
+    #[error(
+        "the commit removes the `promoteIf` of {resource} while the replica on {node} has diverged; \
+         first run `hafen rejoin {resource} --on {node}`"
+    )]
     ForgetsDivergedReplica { resource: ResourceId, node: NodeId },
     #[error("no node would have a vote: at least one Node needs `role: Voter`")]
     NoVoter,
     #[error(
-        "only {reachable} of the {voters} voters it names are reachable: no quorum without {}",
+        "only {reachable} of the {voters} voters in the commit are reachable: no quorum without {}",
         join_nodes(unreachable)
     )]
     NoQuorum { reachable: usize, voters: usize, unreachable: Vec<NodeId> },
-    #[error("it names none of the nodes that have joined")]
+    #[error("the commit has no Node document for any node that has joined the cluster")]
     NoJoinedNode,
 }
 
@@ -351,7 +368,7 @@ fn abbreviated_list(names: &[impl ToString]) -> String {
 
 fn describe_next_change_window(opens: Option<&Zoned>) -> String {
     match opens {
-        Some(opens) => format!("the next opens at {}", opens.strftime("%F %R %Z")),
-        None => "none ever opens".to_owned(),
+        Some(opens) => format!("the next one opens at {}", opens.strftime("%F %R %Z")),
+        None => "no future window is scheduled".to_owned(),
     }
 }

@@ -97,9 +97,9 @@ fn add_unfenceable_node_blockers(
         };
         blockers.insert(PlacementBlocker {
             node: Some(key.node.clone()),
-            reason: format!("it may still run on {}, which nothing proves off: {reason}", key.node),
+            reason: format!("it may still be running on {}, which cannot be fenced: {reason}", key.node),
             origin: origin.cloned(),
-            hint: Some(format!("give {} another level of fencing", key.node)),
+            hint: Some(format!("add another fencing level for {}", key.node)),
         });
     }
 }
@@ -146,14 +146,14 @@ fn blocker_from_reason(spec: &Spec, resource: &ResourceId, reason: &Reason) -> P
         _ => None,
     };
     let origin = origin.or_else(|| spec.origin(Kind::Resource, resource.as_str())).cloned();
-    PlacementBlocker { node: None, reason: reason.to_string(), origin, hint: None }
+    PlacementBlocker { node: None, reason: reason.message_for(resource), origin, hint: None }
 }
 
 /// The fallback blocker, for when no constraint bans the surviving nodes but there are too few of them.
 fn too_few_nodes_blocker(spec: &Spec, resource: &ResourceId, shortfall: AvailabilityShortfall) -> PlacementBlocker {
     let (reason, origin) = match (shortfall, spec.clone_of(resource)) {
         (AvailabilityShortfall::TooFewInstances(running, needed), Some((clone, _))) => (
-            format!("only {running} of the {needed} needed copies have a node of their own"),
+            format!("only {running} of the {needed} required instances can be placed"),
             spec.origin(Kind::Clone, clone.as_str()),
         ),
         (
@@ -161,7 +161,7 @@ fn too_few_nodes_blocker(spec: &Spec, resource: &ResourceId, shortfall: Availabi
             | AvailabilityShortfall::NotPromoted
             | AvailabilityShortfall::TooFewInstances(_, _),
             _,
-        ) => ("no node is left for it".to_owned(), None),
+        ) => ("no eligible node is left".to_owned(), None),
     };
     let origin = origin.or_else(|| spec.origin(Kind::Resource, resource.as_str())).cloned();
     PlacementBlocker { node: None, reason, origin, hint: None }

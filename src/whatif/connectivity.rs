@@ -48,14 +48,14 @@ impl fmt::Display for UnfenceableReason {
         match self {
             Self::FencingDisabled => f.write_str("fencing is disabled"),
             Self::NoDevices => f.write_str("it has no fencing devices"),
-            Self::UnsupportedDevice(device) => write!(f, "hafen does not run the agent of {device}"),
+            Self::UnsupportedDevice(device) => write!(f, "hafen does not support the fence agent of {device}"),
             Self::DevicesDown(devices) => {
                 let names: Vec<&str> = devices.iter().map(DeviceId::as_str).collect();
                 match names.as_slice() {
                     [earlier @ .., last] if !earlier.is_empty() => {
-                        write!(f, "{} and {last} do not answer", earlier.join(", "))
+                        write!(f, "{} and {last} do not respond", earlier.join(", "))
                     }
-                    _ => write!(f, "{} does not answer", names.concat()),
+                    _ => write!(f, "{} does not respond", names.concat()),
                 }
             }
         }

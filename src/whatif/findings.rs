@@ -69,7 +69,7 @@ fn check_survive_setting(
     for loss in &mut report.harmful_losses {
         for unplaced in loss.unplaced.extract_if(.., |unplaced| waivers.contains_key(&unplaced.resource)) {
             let Some(reason) = unused_waivers.remove(&unplaced.resource) else { continue };
-            let loss_suffix = format!(" without {}", describe_loss(&loss.lost_components));
+            let loss_suffix = format!(" after the loss of {}", describe_loss(&loss.lost_components));
             waived.push(Waived { diagnostic: unplaced_finding(spec, &unplaced, &loss_suffix), reason });
         }
     }
@@ -77,15 +77,15 @@ fn check_survive_setting(
     report.already_unplaced.retain(|unplaced| !waivers.contains_key(&unplaced.resource));
 
     for unplaced in report.already_unplaced.iter().take(MAX_LOSSES_LISTED) {
-        diagnostics.push(unplaced_finding(spec, unplaced, ", although nothing is lost"));
+        diagnostics.push(unplaced_finding(spec, unplaced, ", even when nothing has failed"));
     }
     for loss in report.harmful_losses.iter().take(MAX_LOSSES_LISTED) {
         let others_suffix = match loss.equivalent_losses.len() {
             0 => String::new(),
-            1 => " (and one other loss)".to_owned(),
-            count => format!(" (and {count} other losses)"),
+            1 => " (and in 1 similar case)".to_owned(),
+            count => format!(" (and in {count} similar cases)"),
         };
-        let loss_suffix = format!(" without {}{others_suffix}", describe_loss(&loss.lost_components));
+        let loss_suffix = format!(" after the loss of {}{others_suffix}", describe_loss(&loss.lost_components));
         diagnostics.extend(loss.unplaced.iter().map(|unplaced| unplaced_finding(spec, unplaced, &loss_suffix)));
     }
     diagnostics
@@ -99,7 +99,7 @@ fn quorum_finding(spec: &Spec, losses: &[Vec<ClusterComponent>]) -> Diagnostic {
     let listed_losses = listed_losses.join(", or ");
     cluster_survive_finding(
         spec,
-        format!("`survive: {max_losses}` does not hold: there is no quorum without {listed_losses}{more_suffix}"),
+        format!("`survive: {max_losses}` is not met: there is no quorum without {listed_losses}{more_suffix}"),
     )
 }
 
@@ -110,18 +110,18 @@ fn cluster_survive_finding(spec: &Spec, message: String) -> Diagnostic {
 }
 
 /// A finding that a resource violates `survive`. `loss_suffix` is the part of the message that names the loss, such as
-/// " without node n1".
+/// " after the loss of node n1".
 fn unplaced_finding(spec: &Spec, unplaced: &UnplacedResource, loss_suffix: &str) -> Diagnostic {
     let name = unplaced.resource.as_str();
     let max_losses = spec.cluster.survive;
     let message =
-        format!("`survive: {max_losses}` does not hold: {name} has no home{loss_suffix}{}", unplaced.blockers_text());
+        format!("`survive: {max_losses}` is not met: {name} cannot run{loss_suffix}{}", unplaced.blockers_text());
     let origin = spec.origin(Kind::Resource, name).or_else(|| spec.origin(Kind::Cluster, &spec.cluster.name));
     new_diagnostic(Code::LossNotSurvived, origin, name, message, survive_finding_help(spec))
 }
 
 fn survive_finding_help(spec: &Spec) -> String {
-    format!("`hafen simulate --survive {}` shows every loss; or promise less: `survive`", spec.cluster.survive)
+    format!("run `hafen simulate --survive {}` to see all cases, or lower `survive`", spec.cluster.survive)
 }
 
 /// The lost components as text, such as `node n1 and device pdu-n2`.
@@ -147,7 +147,7 @@ fn check_max_outages(spec: &Spec) -> Vec<Diagnostic> {
             let max_outage = duration::format(max_outage);
             let message =
                 format!("{name} may be down for longer than its `maxOutage` of {max_outage}: {}", outage.longest());
-            let help = "shorten what is longest in the sum, or allow more".to_owned();
+            let help = "reduce the longest timeouts or intervals in the sum, or raise `maxOutage`".to_owned();
             diagnostics.push(new_diagnostic(
                 Code::MaxOutageExceeded,
                 spec.origin(Kind::Resource, name),

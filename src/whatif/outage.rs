@@ -98,7 +98,7 @@ pub fn worst_case_outages(spec: &Spec) -> Vec<WorstCaseOutage> {
     let mut outages = Vec::new();
     for resource in spec.resources.keys() {
         if let Some(entry) = unplaced_by_resource.get(resource) {
-            let unbounded_outage = OutageBound::Unbounded(format!("it has no home{}", entry.blockers_text()));
+            let unbounded_outage = OutageBound::Unbounded(format!("it cannot run{}", entry.blockers_text()));
             outages.push(WorstCaseOutage {
                 resource: resource.clone(),
                 after_node_loss: unbounded_outage.clone(),
@@ -140,7 +140,7 @@ fn outage_bound_after_failure(
 ) -> OutageBound {
     let failed_resource = match chains.slowest_failures.get(resource) {
         Some(SlowestFailure::Unmonitored(failed_resource)) => {
-            return OutageBound::Unbounded(format!("no monitor watches {failed_resource}"));
+            return OutageBound::Unbounded(format!("{failed_resource} has no monitor operation"));
         }
         Some(SlowestFailure::Monitored { failed_resource, .. }) => *failed_resource,
         None => return OutageBound::Bounded(DurationSum::default()),
@@ -149,8 +149,8 @@ fn outage_bound_after_failure(
         return OutageBound::Bounded(DurationSum::default());
     };
     let mut sum = DurationSum(vec![
-        (interval, format!("until the {depth} of {failed_resource}")),
-        (timeout, "its time-out".to_owned()),
+        (interval, format!("{depth} interval of {failed_resource}")),
+        (timeout, format!("{depth} timeout")),
     ]);
     sum.0.extend(chains.stop_chain_durations(failed_resource));
     let may_fence = chains.stop_chains.get(failed_resource).is_some_and(|stop_chain| stop_chain.may_fence);
@@ -172,7 +172,7 @@ fn longest_fencing_duration(spec: &Spec) -> OutageBound {
     for node in spec.resource_nodes() {
         let sum = match fence_evidence_source(spec, node, &no_failed_devices) {
             FenceEvidenceSource::Impossible(reason) => {
-                return OutageBound::Unbounded(format!("nothing proves {node} off: {reason}"));
+                return OutageBound::Unbounded(format!("{node} cannot be fenced: {reason}"));
             }
             FenceEvidenceSource::Watchdog => {
                 DurationSum(vec![(spec.cluster.watchdog.lease_ttl, format!("leaseTtl of {node}"))])
@@ -456,9 +456,7 @@ impl<'a> DependencyChains<'a> {
                 let earlier_total =
                     chain_ends.get(predecessor).map_or(Duration::ZERO, |chain_end| chain_end.total_duration);
                 let named_durations = names.iter().rev().flat_map(|name| durations_of(name));
-                return std::iter::once((earlier_total, format!("the {label} before")))
-                    .chain(named_durations)
-                    .collect();
+                return std::iter::once((earlier_total, format!("earlier {label}"))).chain(named_durations).collect();
             }
             names.push(predecessor);
         }
@@ -473,7 +471,7 @@ impl<'a> DependencyChains<'a> {
             durations.push((operation_timeout(self.spec, name, OpName::Start), format!("start of {name}")));
         }
         if clone.is_some_and(|clone| clone.promotable.is_some()) {
-            durations.push((operation_timeout(self.spec, name, OpName::Promote), format!("promote of {name}")));
+            durations.push((operation_timeout(self.spec, name, OpName::Promote), format!("promotion of {name}")));
         }
         durations
     }

@@ -59,15 +59,22 @@ fn compare_with_expected(spec: &Spec, expect: &ScenarioExpectation, result: &Sim
         let expected: BTreeSet<&ResourceId> = expected.iter().flat_map(|name| spec.primitives_of(name)).collect();
         let actual: BTreeSet<&ResourceId> =
             result.newly_unplaced.iter().chain(&result.never_placed).map(|unplaced| &unplaced.resource).collect();
-        differences.extend(actual.difference(&expected).map(|name| format!("{name} has no home")));
-        differences.extend(expected.difference(&actual).map(|name| format!("{name} has a home, expected none")));
+        differences.extend(
+            actual.difference(&expected).map(|name| format!("{name} cannot run, but is not listed in `homeless`")),
+        );
+        differences
+            .extend(expected.difference(&actual).map(|name| format!("{name} can run, but is listed in `homeless`")));
     }
     if let Some(expected) = &expect.fenced {
-        differences.extend(result.fenced.difference(expected).map(|node| format!("{node} was fenced")));
-        differences.extend(expected.difference(&result.fenced).map(|node| format!("{node} was not fenced")));
+        differences
+            .extend(result.fenced.difference(expected).map(|node| format!("{node} was fenced, expected no fencing")));
+        differences
+            .extend(expected.difference(&result.fenced).map(|node| format!("{node} was not fenced, expected fencing")));
     }
     if let Some(expected) = expect.quorum.filter(|expected| *expected != result.connectivity.has_quorum) {
-        differences.push(if expected { "there is no quorum" } else { "there is a quorum, expected none" }.to_owned());
+        differences.push(
+            if expected { "quorum is lost, expected quorum" } else { "quorum is kept, expected no quorum" }.to_owned(),
+        );
     }
     differences
 }
@@ -87,7 +94,7 @@ fn nodes_in_role(
 
 fn describe_nodes(nodes: &BTreeSet<NodeId>) -> String {
     if nodes.is_empty() {
-        return "nowhere".to_owned();
+        return "on no node".to_owned();
     }
     format!("on {}", nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", "))
 }

@@ -98,9 +98,9 @@ impl fmt::Display for FaultIgnoredReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OperationNeverPlanned(failure) => {
-                write!(f, "nothing asked for a {} of {} there", failure.operation, failure.resource)
+                write!(f, "no {} of {} was planned on that node", failure.operation, failure.resource)
             }
-            Self::NotRunning(resource) => write!(f, "{resource} does not run there"),
+            Self::NotRunning(resource) => write!(f, "{resource} is not running on that node"),
             Self::NodeLost(node) => write!(f, "{node} is lost"),
         }
     }
@@ -335,7 +335,7 @@ impl FaultSimulation {
         match node.membership {
             Membership::Online | Membership::Joining if is_lost => {
                 node.membership = Membership::Suspect;
-                let reason = if is_down { "silent" } else { "cut off" };
+                let reason = if is_down { "no heartbeat" } else { "cut off from the majority" };
                 node.suspicion = Some(Suspicion {
                     number: 1,
                     boot: node.incarnation.boot.clone(),
@@ -549,7 +549,7 @@ fn report_failure(state: &mut State, key: &ClaimKey, action: ActionKind) {
         reading: (action == ActionKind::Monitor).then_some(failed_monitor_result),
         began: log_index,
         duration_ms: 0,
-        text: "what if".into(),
+        text: "simulated failure".into(),
     };
     let entry = Entry { at_ms: state.now_ms, commands: vec![Command::Report(report)] };
     // Ignore the result: the report was built from the current claim, so the state accepts it.

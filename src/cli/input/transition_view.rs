@@ -70,7 +70,9 @@ fn resource_action(spec: &Spec, transition: &TransitionOutcome, index: usize) ->
         node: node_of_action(action).map(ToString::to_string),
         from: moved_from,
         role: action.to_role,
-        reason: reason_for_action(transition, index).map(ToString::to_string).unwrap_or_default(),
+        reason: reason_for_action(transition, index)
+            .map(|reason| reason.message_for(&resource_name(action).into()))
+            .unwrap_or_default(),
         at: manifest_position(spec, Kind::Resource, resource_name(action)),
         takes: None,
         after: Vec::new(),

@@ -29,6 +29,7 @@ use hafen_model::compat::{self, ProblemWithFix};
 use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Role, Score, Spec};
 use hafen_state::{Override, State};
 use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 /// Why a resource is where it is.
@@ -160,7 +161,7 @@ fn to_score_contribution(
 ) -> ScoreContribution {
     ScoreContribution {
         score,
-        description: describe_score_source(source, node),
+        description: describe_score_source(source, node, score),
         origin: origin_of_score_source(spec, resource, source).cloned(),
         causes: Vec::new(),
     }
@@ -264,56 +265,75 @@ fn explain_instances(
         .collect()
 }
 
-/// Describes the cause of a score part for the operator. The text can follow a node's name, as in "n1 is a witness".
-pub fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId) -> String {
+/// Describes one part of a node's score for the operator. The text is shown beside the node's name, sometimes without
+/// the score.
+fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, score: Score) -> String {
+    let effect = match score.cmp(&Score::ZERO) {
+        Ordering::Less if score.is_never() => "excluded",
+        Ordering::Less => "avoided",
+        Ordering::Equal => "allowed",
+        Ordering::Greater => "preferred",
+    };
     match source {
-        ScoreSource::Unavailable(UnavailableReason::NoNodeDocument) => "has no Node document".into(),
-        ScoreSource::Unavailable(UnavailableReason::Witness) => "is a witness".into(),
-        ScoreSource::Unavailable(UnavailableReason::NotOnline(NodeAvailability::Suspect)) => "is not heard".into(),
-        ScoreSource::Unavailable(UnavailableReason::NotOnline(NodeAvailability::Joining)) => "is joining".into(),
-        ScoreSource::Unavailable(UnavailableReason::NotOnline(NodeAvailability::Absent | NodeAvailability::Online)) => {
-            "is not there".into()
+        ScoreSource::Unavailable(unavailability) => format!("the node {}", describe_unavailability(unavailability)),
+        ScoreSource::NotOptedIn => "not selected by any Location (`symmetric: false`)".into(),
+        ScoreSource::Location(name) => format!("{effect} by Location {name}"),
+        ScoreSource::Stickiness => "already placed here (stickiness)".into(),
+        ScoreSource::Override(override_entry) => {
+            let action = if score.is_never() { "banned" } else { "moved here" };
+            format!("{action} by {}", describe_override(override_entry))
         }
-        ScoreSource::Unavailable(UnavailableReason::Drained(override_entry)) => {
-            format!("is drained by {}", describe_override(override_entry))
+        ScoreSource::FailureThreshold(fail_count) => {
+            format!("{} (failure threshold reached)", describe_failures(*fail_count))
         }
-        ScoreSource::Unavailable(UnavailableReason::Standby(resource)) => {
-            format!("is in standby, because {resource} failed there")
-        }
-        ScoreSource::Unavailable(UnavailableReason::Maintenance) => "is in maintenance".into(),
-        ScoreSource::Unavailable(UnavailableReason::ToBeFenced) => "is to be fenced".into(),
-        ScoreSource::Unavailable(UnavailableReason::RemoteNodeDisconnected) => "is not connected".into(),
-        ScoreSource::Unavailable(UnavailableReason::Remote) => "is a remote node, which may not run this".into(),
-        ScoreSource::NotOptedIn => "is not named by any Location (`symmetric: false`)".into(),
-        ScoreSource::Location(name) => format!("Location {name}"),
-        ScoreSource::Stickiness => "stickiness".into(),
-        ScoreSource::Override(override_entry) => format!("asked for by {}", describe_override(override_entry)),
-        ScoreSource::FailureThreshold(fail_count) => format!("failed {fail_count} times"),
-        ScoreSource::StartFailed { .. } => "a start failed".into(),
-        ScoreSource::MovedAfterFailure => "failed (onFail: Move)".into(),
-        ScoreSource::NotInstalled("") => "lacks what the agent needs".into(),
-        ScoreSource::NotInstalled(probe_text) => format!("cannot run it: {}", describe_probe(probe_text, node)),
-        ScoreSource::FilesInvalid(reason) => format!("its files cannot be used there: {reason}"),
-        ScoreSource::RejoinAwaitsPrimary => "its copy is behind, and its `rejoin` needs a promoted one".into(),
+        ScoreSource::StartFailed { .. } => "start failed".into(),
+        ScoreSource::MovedAfterFailure => "failed here (onFail: Move)".into(),
+        ScoreSource::NotInstalled("") => "the agent or its software is not installed".into(),
+        ScoreSource::NotInstalled(probe_text) => format!("cannot run here: {}", describe_probe(probe_text, node)),
+        ScoreSource::FilesInvalid(reason) => format!("the config files cannot be used here: {reason}"),
+        ScoreSource::RejoinAwaitsPrimary => "the replica is not in sync, and `rejoin` needs a primary".into(),
         ScoreSource::Diverged => {
-            "its replica may have writes that the primary lacks, and waits for `hafen rejoin`".into()
+            "the replica may have writes that the primary lacks; waiting for `hafen rejoin`".into()
         }
         ScoreSource::DiskBusy(disk_busy_reason) => disk_busy_reason.to_string(),
-        ScoreSource::DiskReplicaUnusable(disk, problem) => format!("its copy of {disk} {problem}"),
-        ScoreSource::PromotionScoreFromSyncStatus => "has the data".into(),
-        ScoreSource::Capacity => "has no room".into(),
-        ScoreSource::ColocatedWith(Some(name)) => format!("Colocation {name}"),
-        ScoreSource::ColocatedWith(None) => "the member before it in its group".into(),
+        ScoreSource::DiskReplicaUnusable(disk, problem) => format!("the local copy of disk {disk} {problem}"),
+        ScoreSource::PromotionScoreFromSyncStatus => "promotion score (from the replica's sync state)".into(),
+        ScoreSource::Capacity => "not enough free capacity".into(),
+        ScoreSource::ColocatedWith(Some(name)) => format!("{effect} by Colocation {name}"),
+        ScoreSource::ColocatedWith(None) if score.is_never() => "the previous group member is not placed here".into(),
+        ScoreSource::ColocatedWith(None) => "runs with the previous group member".into(),
         ScoreSource::PromotionScore(Some(name)) => format!("promotion score (attribute {name})"),
         ScoreSource::PromotionScore(None) => "no promotion score".into(),
-        ScoreSource::PromotionBanned(reason) => format!("is not to be promoted: {reason}"),
-        ScoreSource::Dependant(Some(name)) => format!("what is placed with it by Colocation {name}"),
-        ScoreSource::Dependant(None) => "the members after it in its group".into(),
+        ScoreSource::PromotionBanned(reason) => format!("not promotable: {reason}"),
+        ScoreSource::Dependant(Some(name)) => format!("{effect} by a dependent resource (Colocation {name})"),
+        ScoreSource::Dependant(None) => format!("{effect} by later members of the group"),
     }
 }
 
+/// Why a node can run nothing. The text follows the node's name, as in "n1 is a witness".
+pub(crate) fn describe_unavailability(unavailability: &UnavailableReason<'_>) -> String {
+    match unavailability {
+        UnavailableReason::NoNodeDocument => "has no Node document".into(),
+        UnavailableReason::Witness => "is a witness".into(),
+        UnavailableReason::NotOnline(NodeAvailability::Suspect) => "does not respond".into(),
+        UnavailableReason::NotOnline(NodeAvailability::Joining) => "is still joining".into(),
+        UnavailableReason::NotOnline(NodeAvailability::Absent | NodeAvailability::Online) => "is offline".into(),
+        UnavailableReason::Drained(override_entry) => format!("is drained by {}", describe_override(override_entry)),
+        UnavailableReason::Standby(resource) => format!("is in standby, because {resource} failed there"),
+        UnavailableReason::Maintenance => "is in maintenance".into(),
+        UnavailableReason::ToBeFenced => "is about to be fenced".into(),
+        UnavailableReason::RemoteNodeDisconnected => "is not connected".into(),
+        UnavailableReason::Remote => "is a remote node and cannot run this resource".into(),
+    }
+}
+
+/// A number of failures, such as "failed 3 times".
+pub(crate) fn describe_failures(fail_count: u32) -> String {
+    if fail_count == 1 { "failed once".to_owned() } else { format!("failed {fail_count} times") }
+}
+
 /// What a probe has found on a node, for readers on any node. The command that fixes it is left to the advice.
-fn describe_probe(probe_text: &str, node: &NodeId) -> String {
+pub(crate) fn describe_probe(probe_text: &str, node: &NodeId) -> String {
     compat::with_node_name(ProblemWithFix::parse(probe_text).problem, node)
 }
 

@@ -8,7 +8,9 @@
 //!
 //! Deliberately absent: the choice of a node (see `assign`).
 
-use crate::explain::{describe_override, describe_probe, describe_score_source, origin_of_score_source};
+use crate::explain::{
+    describe_failures, describe_override, describe_probe, describe_unavailability, origin_of_score_source,
+};
 use crate::index::{NodeIdx, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::evictions::solve_placement;
@@ -24,7 +26,7 @@ use std::fmt;
 /// One reason why a node may not run a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacementObstacle {
-    /// The reason as text for the operator, such as "n1 has no room for db".
+    /// The reason as text for the operator, such as "db failed to start on n1".
     pub reason: String,
     /// The manifest line that causes the obstacle.
     pub origin: Option<Origin>,
@@ -45,8 +47,8 @@ pub enum ObstacleHint {
 impl fmt::Display for ObstacleHint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::ChangeManifests(Some(origin)) => write!(f, "change {origin}, and push"),
-            Self::ChangeManifests(None) => f.write_str("change the manifests, and push"),
+            Self::ChangeManifests(Some(origin)) => write!(f, "edit {origin}, then git push"),
+            Self::ChangeManifests(None) => f.write_str("edit the manifests, then git push"),
             Self::Other(advice) => f.write_str(advice),
         }
     }
@@ -256,35 +258,35 @@ fn to_obstacle(
 
 fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &ScoreSource<'_>) -> String {
     match source {
-        ScoreSource::Unavailable(_) => format!("{node} {}", describe_score_source(source, node)),
+        ScoreSource::Unavailable(unavailability) => format!("{node} {}", describe_unavailability(unavailability)),
         ScoreSource::NotOptedIn => {
-            format!("no Location of {resource} names {node}, and the cluster is not `symmetric`")
+            format!("no Location selects {node} for {resource}, and the cluster has `symmetric: false`")
         }
-        ScoreSource::Location(location) => format!("Location {location} keeps {resource} off {node}"),
+        ScoreSource::Location(location) => format!("Location {location} does not allow {resource} on {node}"),
         ScoreSource::Override(override_entry) => {
-            format!("{} keeps {resource} off {node}", describe_override(override_entry))
+            format!("{resource} is banned from {node} by {}", describe_override(override_entry))
         }
-        ScoreSource::FailureThreshold(fail_count) => format!("{resource} failed {fail_count} times on {node}"),
-        ScoreSource::StartFailed { .. } => format!("a start of {resource} failed on {node}"),
+        ScoreSource::FailureThreshold(fail_count) => format!("{resource} {} on {node}", describe_failures(*fail_count)),
+        ScoreSource::StartFailed { .. } => format!("{resource} failed to start on {node}"),
         ScoreSource::MovedAfterFailure => format!("{resource} failed on {node} (onFail: Move)"),
-        ScoreSource::NotInstalled("") => format!("{node} lacks what the agent of {resource} needs"),
+        ScoreSource::NotInstalled("") => format!("the agent of {resource} or its software is not installed on {node}"),
         ScoreSource::NotInstalled(text) => format!("{node} cannot run {resource}: {}", describe_probe(text, node)),
         ScoreSource::Diverged => format!("{resource} on {node} may have writes that the primary lacks"),
         ScoreSource::DiskBusy(disk_busy_reason) => disk_busy_reason.to_string(),
-        ScoreSource::RejoinAwaitsPrimary => format!("{resource} is behind on {node}, and no copy is promoted"),
-        ScoreSource::DiskReplicaUnusable(disk, problem) => format!("the copy of {disk} on {node} {problem}"),
-        ScoreSource::Capacity => format!("{node} has no room for {resource}"),
+        ScoreSource::RejoinAwaitsPrimary => format!("{resource} on {node} is not in sync, and no replica is promoted"),
+        ScoreSource::DiskReplicaUnusable(disk, problem) => format!("the copy of disk {disk} on {node} {problem}"),
+        ScoreSource::Capacity => format!("{node} does not have enough free capacity for {resource}"),
         ScoreSource::ColocatedWith(Some(colocation)) | ScoreSource::Dependant(Some(colocation)) => {
-            format!("Colocation {colocation} keeps {resource} off {node}")
+            format!("Colocation {colocation} does not allow {resource} on {node}")
         }
         ScoreSource::PromotionScore(_) | ScoreSource::PromotionBanned(_) => {
-            format!("{resource} is not to be promoted on {node}")
+            format!("{resource} cannot be promoted on {node}")
         }
         ScoreSource::ColocatedWith(None)
         | ScoreSource::Dependant(None)
         | ScoreSource::FilesInvalid(_)
         | ScoreSource::PromotionScoreFromSyncStatus
-        | ScoreSource::Stickiness => format!("{resource} goes where the rest of its group can run"),
+        | ScoreSource::Stickiness => format!("{resource} must run with the rest of its group"),
     }
 }
 
@@ -302,49 +304,51 @@ pub(crate) fn obstacle_hint(
         ScoreSource::Override(override_entry) => {
             // The override may be on the group or clone of the resource.
             let moved_name = if let OverrideScope::Resource(name) = &override_entry.scope { name } else { resource };
-            format!("`hafen move {moved_name} --clear` ends that")
+            format!("`hafen move {moved_name} --clear` removes the override")
         }
         ScoreSource::FailureThreshold(_) | ScoreSource::StartFailed { .. } | ScoreSource::MovedAfterFailure => {
-            format!("`hafen cleanup {resource}` forgets its failures")
+            format!("`hafen cleanup {resource}` clears its failures")
         }
         ScoreSource::NotInstalled(probe_text) => match ProblemWithFix::parse(probe_text).command {
             Some(command) => format!("run `{command}` on {node}, then `hafen cleanup {resource}`"),
-            None => format!("install it there, then `hafen cleanup {resource}`"),
+            None => format!("install the agent and its software on {node}, then `hafen cleanup {resource}`"),
         },
-        ScoreSource::Diverged => format!("`hafen rejoin {resource} --on {node}` drops them"),
+        ScoreSource::Diverged => format!("`hafen rejoin {resource} --on {node}` discards those writes"),
         ScoreSource::DiskBusy(DiskBusyReason::InUse { user, .. }) => {
-            format!("`hafen vm reboot {user}` starts it with the disks of its document")
+            format!("`hafen vm reboot {user}` restarts {user} with the disks in its manifest")
         }
         ScoreSource::DiskBusy(DiskBusyReason::BeingDestroyed(_)) | ScoreSource::DiskReplicaUnusable(..) => {
             "`hafen vm disk list`".to_owned()
         }
         ScoreSource::RejoinAwaitsPrimary => format!("`hafen why {resource}`"),
         ScoreSource::PromotionScore(_) | ScoreSource::PromotionBanned(_) => {
-            format!("`hafen why {resource}` tells more")
+            format!("`hafen why {resource}` shows the details")
         }
         ScoreSource::ColocatedWith(_)
         | ScoreSource::Dependant(_)
         | ScoreSource::FilesInvalid(_)
         | ScoreSource::PromotionScoreFromSyncStatus
-        | ScoreSource::Stickiness => format!("`hafen why {resource} --not {node}` tells more"),
+        | ScoreSource::Stickiness => format!("`hafen why {resource} --not {node}` shows the details"),
     };
     ObstacleHint::Other(advice)
 }
 
 fn unavailability_hint(node: &NodeId, unavailability: &UnavailableReason<'_>) -> String {
     match unavailability {
-        UnavailableReason::NoNodeDocument => format!("add a Node document for {node}, and push"),
-        UnavailableReason::Witness => format!("its Node document says `role: Witness`: {node} runs nothing"),
+        UnavailableReason::NoNodeDocument => format!("add a Node document for {node}, then git push"),
+        UnavailableReason::Witness => {
+            format!("{node} has `role: Witness` in its Node document; a witness runs no resources")
+        }
         UnavailableReason::NotOnline(_) | UnavailableReason::ToBeFenced => {
             "`hafen status` shows which nodes are online".to_owned()
         }
-        UnavailableReason::Drained(_) => format!("`hafen undrain {node}` lets it run resources again"),
+        UnavailableReason::Drained(_) => format!("`hafen undrain {node}` lets {node} run resources again"),
         UnavailableReason::Standby(resource) => format!("`hafen cleanup {resource} --node {node}` ends the standby"),
         UnavailableReason::RemoteNodeDisconnected => {
-            format!("`hafen why` its connection tells why {node} is not reached")
+            format!("run `hafen why` on the connection resource of {node} to see why it is not connected")
         }
-        UnavailableReason::Remote => "let a node of the cluster itself run it".to_owned(),
-        UnavailableReason::Maintenance => format!("`hafen maintenance off --node {node}` ends it"),
+        UnavailableReason::Remote => "run the resource on a cluster node, not on a remote node".to_owned(),
+        UnavailableReason::Maintenance => format!("`hafen maintenance off --node {node}` ends the maintenance"),
     }
 }
 

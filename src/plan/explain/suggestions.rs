@@ -284,11 +284,11 @@ impl<'a> WantedPlacement<'a> {
             HypotheticalEdit::BringOnline => format!("if {node} were online"),
             HypotheticalEdit::ClearFailures => {
                 let name = self.members().next().map_or("", ResourceId::as_str);
-                format!("if its failures on {node} were forgotten (`hafen cleanup {name}`)")
+                format!("if its failures on {node} were cleared (`hafen cleanup {name}`)")
             }
-            HypotheticalEdit::ClearStickiness => "if it did not stick to where it is (`stickiness: 0`)".to_owned(),
-            HypotheticalEdit::SetTargetRoleStarted => "if it were wanted (`targetRole: Started`)".to_owned(),
-            HypotheticalEdit::ClearUtilization => format!("if {node} had room for it"),
+            HypotheticalEdit::ClearStickiness => "without stickiness (`stickiness: 0`)".to_owned(),
+            HypotheticalEdit::SetTargetRoleStarted => "if it were enabled (`targetRole: Started`)".to_owned(),
+            HypotheticalEdit::ClearUtilization => format!("if {node} had enough free capacity"),
             HypotheticalEdit::DrainNode(current_node) => format!("if it could not run on {current_node}"),
         };
         SuggestedChange { description, origin: self.origin_of(edit).cloned() }

@@ -85,7 +85,7 @@ fn describe_why_not_promoted(spec: &Spec, state: &State, resource: &ResourceId) 
         negative_parts.map(move |contribution| format!("{}: {}", instance.node, contribution.description))
     });
     let reasons: Vec<String> = reasons.take(MAX_UNPROMOTED_REASONS_SHOWN).collect();
-    if reasons.is_empty() { "no copy may be promoted".to_owned() } else { reasons.join("; ") }
+    if reasons.is_empty() { "no replica is promotable".to_owned() } else { reasons.join("; ") }
 }
 
 /// The instances that have no node: those that no node may run, and those that are ordered after such an instance.

@@ -196,7 +196,7 @@ impl StepGraphBuilder<'_, '_> {
             }
             let bundle_feature = clone_info
                 .and_then(|clone_info| clone_info.bundle)
-                .map(|(name, _)| format!("what belongs to a Bundle ({name})"));
+                .map(|(name, _)| format!("a part of the Bundle {name}"));
             if let Some(unsupported) = bundle_feature.or_else(|| resource_info.spec.unsupported_feature()) {
                 self.block_step(start.vertex, InstanceVerdict::Blocked(Reason::NotInThisVersion { what: unsupported }));
             }

@@ -16,6 +16,7 @@ use crate::place::evictions::solve_placement;
 use crate::place::fencing::{FenceDecision, decide_fencing, nodes_to_prove_off, unclean_node_verdict};
 use crate::place::order_edges::{OrderEdge, order_edges};
 use crate::place::placer::{PlacedInstance, Placer};
+use crate::place::reasons::reason_for_role;
 use crate::place::requirements::{PlacedPredecessors, preconditions};
 use hafen_model::{InstanceId, NodeId, Reason, ResourceId, Role, Spec};
 use hafen_state::{AssignedPlacement, Assignment, AssignmentChange, Phase, State};
@@ -124,10 +125,11 @@ fn collect_placements(
                     continue;
                 };
                 let (before_start, before_promote) = preconditions(placer, &requirements[member], instance);
+                let role = role_of(ctx, member, instance);
                 let placement = AssignedPlacement {
                     node: ctx.nodes[node].id.clone(),
-                    role: role_of(ctx, member, instance),
-                    reason: instance.reason.clone(),
+                    role,
+                    reason: reason_for_role(ctx, member, node, role, &instance.reason),
                     after: before_start,
                     after_promote: before_promote,
                 };

@@ -19,6 +19,7 @@ use crate::index::{IndexVec, NodeIdx, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::nodes::{FenceMethod, NodeAvailability, NodeInfo, is_watchdog};
 use crate::place::score::has_other_eligible_node;
+use hafen_model::compat::SuspicionCause;
 use hafen_model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason};
 use hafen_state::{
     AssignedPlacement, ClaimKey, FENCING_RETRY_PAUSE_MS, FenceAttempt, FenceOutcome, OverrideKind, OverrideScope,
@@ -171,24 +172,40 @@ fn fencing_reason(ctx: &PlanContext<'_>, node_dependants: &NodeDependants<'_>, n
         return Some(reason.clone());
     }
     let suspicion = node_info.state.and_then(|state| state.suspicion.as_ref());
-    let suspicion_reason = suspicion.map_or("not heard", |suspicion| &suspicion.reason);
+    let suspicion_reason =
+        suspicion.map_or_else(|| "no heartbeat".to_owned(), |suspicion| describe_suspicion(&suspicion.reason));
     match ctx.spec.cluster.fencing.when {
-        FenceWhen::Always => return Some(suspicion_reason.to_owned()),
+        FenceWhen::Always => return Some(suspicion_reason),
         FenceWhen::Needed => {}
     }
     if let Some(state) = node_info.state
         && state.fenced_boots.contains(&state.incarnation.boot)
     {
-        return Some("it was proven off, but sends heartbeats".into());
+        return Some("the node was confirmed off, but still sends heartbeats".into());
     }
     if let Some(key) = node_dependants.claim_that_can_fail_over[node] {
-        return Some(format!("{}; it may run {}", suspicion_reason, key.instance));
+        return Some(format!("{}; {} may still be running there", suspicion_reason, key.instance));
     }
     let resource = node_dependants.resource_awaiting_probe[node]?;
     Some(format!(
-        "{}; {} cannot start before it is certain that it does not run there",
+        "{}; {} cannot start until it is known to be stopped there",
         suspicion_reason, ctx.resources[resource].id
     ))
+}
+
+/// The stored reason of a suspicion, in words for operators. The stored wording is fixed, because it is parsed.
+fn describe_suspicion(reason: &str) -> String {
+    match SuspicionCause::parse(reason) {
+        Some(SuspicionCause::NotHeard { silence }) => format!("no heartbeat for {} ms", silence.as_millis()),
+        Some(SuspicionCause::NeverHeard) => "no heartbeat since the current leader started".to_owned(),
+        Some(SuspicionCause::PowerReadsOff { silence }) => {
+            format!("no heartbeat for {} ms, and the power status is off", silence.as_millis())
+        }
+        Some(SuspicionCause::HearsTooFewVoters { duration }) => {
+            format!("heartbeats from too few voters reached it for {} ms", duration.as_millis())
+        }
+        None => reason.to_owned(),
+    }
 }
 
 /// Resources with an instance that should start.

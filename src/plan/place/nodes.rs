@@ -146,7 +146,7 @@ impl FenceObstacle {
             Self::NoQuorum => "there is no quorum",
             Self::FencingDisabled => "fencing is disabled",
             Self::NoDevices => "it has no fencing devices",
-            Self::NoManagedResources => "nothing is managed",
+            Self::NoManagedResources => "fencing is skipped because no resource is managed",
             Self::WatchdogLeaseUnusable(explanation) => explanation,
         };
         Reason::NotProvenOff { node: node.clone(), why: explanation.to_owned() }
@@ -353,7 +353,7 @@ impl PlanContext<'_> {
         if failure.fence && !self.state.may_fence_for_failure(node_id) {
             let failure_text = failure.text.trim_end_matches([':', ' ']);
             return Reason::FailedBlocked {
-                what: format!("{failure_text}; {node_id} is not fenced, because the quorum needs it"),
+                what: format!("{failure_text}; {node_id} is not fenced, because the cluster would lose quorum"),
             };
         }
         Reason::FailedBlocked { what: failure.text.clone() }

@@ -5,14 +5,14 @@
 //!
 //! Deliberately absent: the list of all contributions to a score (see `explain`).
 
-use crate::explain::describe_score_source;
+use crate::explain::{describe_failures, describe_override, describe_probe, describe_unavailability};
 use crate::index::{IndexVec, NodeIdx, PlacementUnitIdx, ResourceIdx};
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::nodes::UnavailableReason;
 use crate::place::placer::Placer;
 use crate::place::score::{ScoreSource, visit_score_parts};
 use hafen_model::compat::ColocationPartnerState;
-use hafen_model::{Reason, Role};
+use hafen_model::{NodeId, Reason, Role, TargetRole};
 use hafen_state::{Override, OverrideKind};
 
 impl Placer<'_, '_> {
@@ -42,39 +42,35 @@ impl Placer<'_, '_> {
                 return Reason::colocation_partner_missing(partner_id, ColocationPartnerState::RunsNowhere);
             }
         }
-        let mut node_reasons: Vec<String> = Vec::new();
+        let mut exclusions = Vec::new();
         let mut has_reason = IndexVec::filled(false, self.ctx.nodes.len());
         visit_score_parts(self.ctx, resource, &mut |node, delta, source| {
             if delta.is_never() && !has_reason[node] {
                 has_reason[node] = true;
                 let node = self.ctx.nodes[node].id;
-                node_reasons.push(format!("{node} {}", describe_score_source(&source, node)));
+                exclusions.push((node, Exclusion::from_ban(&source, node)));
             }
         });
         for (node, has_reason) in has_reason.iter_enumerated() {
             if !has_reason {
-                let obstacle = self.describe_capacity_or_colocation_ban(unit, resource, node);
-                node_reasons.push(format!("{} {obstacle}", self.ctx.nodes[node].id));
+                exclusions.push((self.ctx.nodes[node].id, self.capacity_or_colocation_ban(unit, resource, node)));
             }
         }
-        Reason::NoNode { why: node_reasons.join(", ") }
+        Reason::NoNode { why: describe_exclusions(&exclusions) }
     }
 
-    /// Why a resource may not run on a node that its own scores allow. The text follows the name of the node.
-    fn describe_capacity_or_colocation_ban(
-        &self,
-        unit: PlacementUnitIdx,
-        resource: ResourceIdx,
-        node: NodeIdx,
-    ) -> String {
+    /// Why a resource may not run on a node that its own scores allow.
+    fn capacity_or_colocation_ban(&self, unit: PlacementUnitIdx, resource: ResourceIdx, node: NodeIdx) -> Exclusion {
         if self.capacity_shortages.get(&unit).is_some_and(|full_nodes| full_nodes.contains(&node)) {
             for (kind, amount) in self.ctx.utilization(resource) {
                 let free_amount = self.free_capacity_of_kind(node, kind).max(0);
                 if amount > free_amount {
-                    return format!("has too little capacity ({kind}: {amount} needed, {free_amount} free)");
+                    return Exclusion::NodeState(format!(
+                        "has too little capacity ({kind}: {amount} needed, {free_amount} free)"
+                    ));
                 }
             }
-            return "has too little capacity".to_owned();
+            return Exclusion::NodeState("has too little capacity".to_owned());
         }
         for &colocation in &self.colocations_as_dependant[unit] {
             let colocation = &self.colocations[colocation];
@@ -84,13 +80,111 @@ impl Placer<'_, '_> {
             let partner = self.ctx.resources[colocation.colocated_with_resource].id;
             let runs_partner = self.nodes_satisfying_colocation(colocation)[node];
             if colocation.score.is_infinite() && !runs_partner {
-                return format!("does not run {partner}, which it must run with");
+                return Exclusion::Cause(format!("it must run with {partner}, which is not on"));
             }
             if colocation.score.is_never() && runs_partner {
-                return format!("runs {partner}, which it must not run with");
+                return Exclusion::Cause(format!("it must not run with {partner}, which is on"));
             }
         }
-        "is excluded by a colocation".to_owned()
+        Exclusion::Cause("a Colocation excludes".to_owned())
+    }
+}
+
+/// Why a resource may not run on a node. The variants differ in where the node's name goes.
+#[derive(PartialEq, Eq)]
+enum Exclusion {
+    /// Follows the name of one node, such as "is a witness".
+    NodeState(String),
+    /// Precedes a list of nodes, such as "start failed on".
+    Cause(String),
+    /// A sentence of its own. It may quote a program, so it is shown after a colon, where viewers do not see it.
+    Detail(String),
+}
+
+impl Exclusion {
+    fn from_ban(source: &ScoreSource<'_>, node: &NodeId) -> Self {
+        let cause = match source {
+            ScoreSource::Unavailable(unavailability) => {
+                return Self::NodeState(describe_unavailability(unavailability));
+            }
+            ScoreSource::Override(override_entry) => {
+                return Self::NodeState(format!("is banned by {}", describe_override(override_entry)));
+            }
+            ScoreSource::NotInstalled("") => "the agent or its software is not installed on".to_owned(),
+            ScoreSource::NotInstalled(probe_text) => return Self::Detail(describe_probe(probe_text, node)),
+            ScoreSource::FilesInvalid(error) => return Self::Detail(format!("invalid config files: {error}")),
+            ScoreSource::DiskBusy(disk_busy_reason) => return Self::Detail(disk_busy_reason.to_string()),
+            ScoreSource::DiskReplicaUnusable(disk, problem) => {
+                return Self::NodeState(format!("has a copy of disk {disk} that {problem}"));
+            }
+            ScoreSource::NotOptedIn => "`symmetric: false` is set, and no Location selects".to_owned(),
+            ScoreSource::Location(name) => format!("Location {name} excludes"),
+            ScoreSource::FailureThreshold(fail_count) => format!("{} on", describe_failures(*fail_count)),
+            ScoreSource::StartFailed { .. } => "start failed on".to_owned(),
+            ScoreSource::MovedAfterFailure => "failed with `onFail` set to Move on".to_owned(),
+            ScoreSource::RejoinAwaitsPrimary => "`rejoin` needs a primary to sync the replica on".to_owned(),
+            ScoreSource::Diverged => "waiting for `hafen rejoin`, because the replica has diverged on".to_owned(),
+            ScoreSource::Capacity => "not enough free capacity on".to_owned(),
+            ScoreSource::ColocatedWith(Some(name)) | ScoreSource::Dependant(Some(name)) => {
+                format!("Colocation {name} excludes")
+            }
+            ScoreSource::ColocatedWith(None) | ScoreSource::Dependant(None) => {
+                "the rest of its group cannot run on".to_owned()
+            }
+            ScoreSource::Stickiness => "negative stickiness excludes".to_owned(),
+            ScoreSource::PromotionScoreFromSyncStatus
+            | ScoreSource::PromotionScore(_)
+            | ScoreSource::PromotionBanned(_) => "not promotable on".to_owned(),
+        };
+        Self::Cause(cause)
+    }
+}
+
+/// Lists why each node is not eligible. A cause that several nodes share is given once.
+fn describe_exclusions(exclusions: &[(&NodeId, Exclusion)]) -> String {
+    let mut groups: Vec<(&Exclusion, Vec<&str>)> = Vec::new();
+    for (node, exclusion) in exclusions {
+        let is_shared = !matches!(exclusion, Exclusion::NodeState(_));
+        match groups.iter_mut().find(|(other, _)| is_shared && *other == exclusion) {
+            Some((_, nodes)) => nodes.push(node.as_str()),
+            None => groups.push((exclusion, vec![node.as_str()])),
+        }
+    }
+    let sentences = groups.iter().map(|(exclusion, nodes)| {
+        let nodes = nodes.join(", ");
+        match exclusion {
+            Exclusion::NodeState(state) => format!("{nodes} {state}"),
+            Exclusion::Cause(cause) => format!("{cause} {nodes}"),
+            Exclusion::Detail(detail) => format!("{nodes} cannot run it: {detail}"),
+        }
+    });
+    sentences.collect::<Vec<_>>().join("; ")
+}
+
+/// The reason to show for an instance that is assigned `role` on `node`. It is `node_reason`, unless the instance stays
+/// where it is and is promoted or demoted: that it runs there already would not explain the change.
+pub fn reason_for_role(
+    ctx: &PlanContext<'_>,
+    resource: ResourceIdx,
+    node: NodeIdx,
+    role: Role,
+    node_reason: &Reason,
+) -> Reason {
+    if *node_reason != Reason::InPlace {
+        return node_reason.clone();
+    }
+    let resource_info = &ctx.resources[resource];
+    let primaries = || resource_info.claims.iter().filter(|live_claim| live_claim.claim.role == Role::Promoted);
+    let is_promoted = primaries().any(|primary| primary.node == node);
+    if role == Role::Promoted && !is_promoted {
+        let mut reasons = primaries().map(|primary| reason_for_leaving(ctx, resource, primary.node));
+        reasons.find(|reason| !matches!(reason, Reason::BetterNode { .. })).unwrap_or(Reason::Placed)
+    } else if role == Role::Promoted || !is_promoted {
+        Reason::InPlace
+    } else if resource_info.spec.target_role == TargetRole::Unpromoted {
+        Reason::TargetRole
+    } else {
+        Reason::BetterNode { from: ctx.nodes[node].id.clone() }
     }
 }
 

@@ -11,7 +11,7 @@ pub fn mark_unsupported_resources(spec: &Spec, state: &mut State) {
         PlanContext::new(spec, state).resources.iter().filter(|resource_info| !resource_info.is_runnable)
     {
         let text = format!(
-            "hafen does not run {}",
+            "this version of hafen cannot run {}",
             resource_info.spec.unsupported_feature().unwrap_or_else(|| "bundles".to_owned())
         );
         for (name, node_state) in &state.nodes {

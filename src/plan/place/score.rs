@@ -73,12 +73,12 @@ pub enum PromotionBan {
 impl fmt::Display for PromotionBan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::TargetRole => "targetRole is Unpromoted",
-            Self::DemotedAfterFailure => "it failed there (onFail: Demote)",
-            Self::NoQuorum => "the quorum is lost (quorumLoss: Demote)",
-            Self::NoTicket => "its ticket is not held",
-            Self::PromotedRoleMovePending => "an operator has moved it to a node where it is starting",
-            Self::GroupMembersMissing => "not all of its members run there",
+            Self::TargetRole => "its `targetRole` is Unpromoted",
+            Self::DemotedAfterFailure => "it failed on this node (onFail: Demote)",
+            Self::NoQuorum => "quorum is lost (quorumLoss: Demote)",
+            Self::NoTicket => "this site does not hold its ticket",
+            Self::PromotedRoleMovePending => "an operator moved the promoted role to a replica that is still starting",
+            Self::GroupMembersMissing => "some members of its group are not running on this node",
             Self::Behind(reason) => reason.as_str(),
         })
     }

@@ -57,7 +57,7 @@ impl ClusterHealth<'_> {
         let mut problems = Vec::new();
         for (instance, verdict) in self.plan_verdicts.iter().chain(cx.graph.verdicts()) {
             if operator_stops.stop_affecting(instance, verdict).is_none()
-                && let Some(problem) = problem_in_verdict(verdict)
+                && let Some(problem) = problem_in_verdict(instance, verdict)
             {
                 problems.push((instance.clone(), problem));
             }
@@ -68,7 +68,7 @@ impl ClusterHealth<'_> {
 
 /// Describes the problem in the planner's verdict about an instance. Returns `None` if there is none, or if a commit
 /// cannot have caused it.
-fn problem_in_verdict(verdict: &InstanceVerdict) -> Option<String> {
+fn problem_in_verdict(instance: &InstanceId, verdict: &InstanceVerdict) -> Option<String> {
     match verdict {
         InstanceVerdict::Keep => None,
         InstanceVerdict::Act => Some("something is still to be done".into()),
@@ -78,7 +78,7 @@ fn problem_in_verdict(verdict: &InstanceVerdict) -> Option<String> {
             | Reason::Fencing { .. }
             | Reason::FencingFailed { .. }
             | Reason::NotProvenOff { .. } => None,
-            reason => Some(reason.to_string()),
+            reason => Some(reason.message_for(&instance.resource)),
         },
     }
 }

@@ -81,7 +81,7 @@ impl SurveyOptions {
 
 /// There would be more combinations than [`MAX_LOSSES`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there are more than {MAX_LOSSES} losses of {losses} among {parts} things")]
+#[error("too many cases to simulate: losing {losses} of {parts} components gives more than {MAX_LOSSES} combinations")]
 pub struct TooManyLossCombinations {
     pub losses: usize,
     pub parts: usize,

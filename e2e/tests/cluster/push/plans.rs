@@ -64,7 +64,7 @@ fn what_is_planned_is_what_is_pushed_and_nothing_else() {
     assert_eq!(live_plan["id"], id.as_str());
     cluster.hafen("n1", "maintenance on --resource d0 --reason test").ok();
 
-    assert_refused(&push_planned(&cluster, "n1", &id), &["the cluster moved on"]);
+    assert_refused(&push_planned(&cluster, "n1", &id), &["the cluster state changed"]);
     cluster.hafen("n1", "maintenance off --resource d0").ok();
     push_planned(&cluster, "n1", &id).ok();
     cluster.lab.wait_until(WAIT_TIMEOUT, "the new definition runs", || cluster.find_file("/run/d1").is_some());
@@ -76,13 +76,13 @@ fn what_is_planned_is_what_is_pushed_and_nothing_else() {
     let view = parse_json(cluster.hafen("n1", "plan /root/manifests -o json").ok());
     assert_eq!(view["outages"][0]["lasts"]["basis"], "Measured", "it was stopped and started: {view:#}");
     cluster.commit(n1, &manifests_with_dummy("/run/d3", 10));
-    assert_refused(&push_planned(&cluster, "n1", &id), &["it was made of other manifests than are pushed"]);
+    assert_refused(&push_planned(&cluster, "n1", &id), &["the pushed manifests differ from the planned ones"]);
     cluster.commit(n1, &manifests_with_dummy("/run/d2", 10));
     cluster.push("n2", &manifests_with_dummy("/run/d1", 11), "").ok();
     cluster.settle();
     cluster.commit(n1, &manifests_with_dummy("/run/d2", 10));
-    assert_refused(&push_planned(&cluster, "n1", &id), &["another commit was pushed since"]);
-    assert_refused(&push_planned(&cluster, "n1", "1234"), &["`1234` is not a valid plan id"]);
+    assert_refused(&push_planned(&cluster, "n1", &id), &["another commit was pushed after the plan was made"]);
+    assert_refused(&push_planned(&cluster, "n1", "1234"), &["`1234` is not a plan id"]);
     assert!(cluster.find_file("/run/d2").is_none(), "what was refused changed nothing");
 }
 

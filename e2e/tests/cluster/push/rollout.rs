@@ -111,7 +111,7 @@ fn suspended_or_outside_of_its_windows_no_commit_disturbs_anything() {
     let disturbing_manifests = manifests_with(closed_window, "/run/d1");
     assert_refused(
         &cluster.push("n1", &disturbing_manifests, ""),
-        &["it disturbs d0", "the next opens at 20", "-o outside-window"],
+        &["the commit interrupts d0", "the next one opens at 20", "-o outside-window"],
     );
     let mut harmless_manifests = manifests_with(closed_window, "/run/d0");
     harmless_manifests.insert("more.yaml".into(), dummy("d2", "/run/d2", ""));

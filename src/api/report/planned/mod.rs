@@ -109,7 +109,10 @@ impl PlanViewBuilder<'_> {
         {
             return format!("{}; live migration is not possible now, so it is stopped and started", action.reason);
         }
-        action.reason.to_string()
+        match &action.instance {
+            Some(instance) => action.reason.message_for(&instance.resource),
+            None => action.reason.to_string(),
+        }
     }
 
     fn outage_view(&self, outage: &PredictedOutage) -> OutageView {

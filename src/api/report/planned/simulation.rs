@@ -64,7 +64,7 @@ fn unplaced_views_with_causes(
 ) -> Vec<HomelessView> {
     let mut views = Vec::new();
     for unplaced in resources {
-        let cause = result.causes.get(&unplaced.resource).map(ToString::to_string);
+        let cause = result.causes.get(&unplaced.resource).map(|cause| cause.message_for(&unplaced.resource));
         views.push(HomelessView { cause, ..unplaced_view(spec, unplaced) });
     }
     views

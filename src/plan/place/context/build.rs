@@ -67,7 +67,9 @@ impl<'a> PlanContext<'a> {
             let stop_reason = if resource.target_role == TargetRole::Stopped {
                 Some(Reason::TargetRole)
             } else if self.state.halted.contains(id) {
-                Some(Reason::FailedBlocked { what: format!("{id} ran more than once (multipleActive: StopOnly)") })
+                Some(Reason::FailedBlocked {
+                    what: format!("{id} was active on too many nodes (multipleActive: StopOnly)"),
+                })
             } else {
                 None
             };
