@@ -82,13 +82,19 @@ pub struct StatusView {
 }
 
 /// A problem that lasts until an operator acts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OperatorTask {
     /// The problem with its next step, as `hafen status` prints it.
     pub problem: String,
     /// Whether it keeps services from running as desired. Otherwise it only degrades the cluster.
     pub blocks_services: bool,
+    /// The lost node, if that is the problem.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_node: Option<String>,
+    /// The instances that the problem blocks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub instances: Vec<String>,
 }
 
 /// Whether the deployed revision has passed its verification (`Cluster.spec.confirmation`).

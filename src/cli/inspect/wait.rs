@@ -3,25 +3,24 @@
 use super::status::short_revision;
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
-use crate::operate::effect::{STATUS_POLL_INTERVAL, SustainedConditionTimer, timeout_error};
+use crate::operate::effect::{
+    OPERATOR_NEEDED_CONFIRMATION, STATUS_HINT, STATUS_POLL_INTERVAL, SustainedConditionTimer, operator_needed_error,
+    timeout_error,
+};
 use crate::print::progress::ProgressLine;
 use crate::print::term;
 use hafen_api::types::{AttemptOutcome, Health, MembershipView, StatusView, TrialView, Verdict};
 use std::time::{Duration, Instant};
 
-/// How long a status must say that only an operator can help. One status alone may show a state that the cluster is
-/// about to leave, such as the moment between two fencing levels.
-const OPERATOR_NEEDED_CONFIRMATION: Duration = Duration::from_millis(600);
 /// `hafen wait` fails if the cluster has been idle but unhealthy for this long, because waiting longer does not help.
 const IDLE_UNHEALTHY_TIMEOUT: Duration = Duration::from_secs(10);
 /// `hafen wait` fails if a resource has been blocked for this long, even if the daemon is not certain that only an
 /// operator can help. Daemons of earlier versions never say so.
 const BLOCKED_RESOURCE_TIMEOUT: Duration = Duration::from_secs(5);
-const STATUS_HINT: &str = "`hafen status` shows all of it";
 const SYNCED_HINT: &str =
-    "everything runs, and the rest needs an operator; `hafen wait --for synced` does not wait for it";
+    "all services are running, but this problem needs an operator; `hafen wait --for synced` ignores it";
 
-/// Wait until the cluster runs what the manifests ask for
+/// Wait until the cluster has reached the state that the manifests describe
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   git push && hafen wait
@@ -31,7 +30,7 @@ pub struct WaitArgs {
     /// What to wait for
     #[arg(long = "for", value_enum, value_delimiter = ',', default_value = "synced,healthy", value_name = "WHAT")]
     conditions: Vec<WaitCondition>,
-    /// Also wait until this commit is the target
+    /// Also wait until this commit is the deployed revision
     #[arg(long, value_name = "REV")]
     revision: Option<String>,
     /// How long to wait before giving up with exit code 124
@@ -41,11 +40,11 @@ pub struct WaitArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum WaitCondition {
-    /// Everything runs where it should
+    /// All services are running on their assigned nodes
     Synced,
-    /// Everything runs where it should, and nothing is wrong
+    /// All services are running on their assigned nodes, and the status shows no problem
     Healthy,
-    /// The commit is confirmed, if the Cluster document asks for confirmation
+    /// The deployed revision is confirmed, if the Cluster document requires confirmation
     Confirmed,
 }
 
@@ -54,8 +53,8 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
     if let Some(revision) = revision
         && !is_commit_id(revision)
     {
-        let error = CliError::usage(format!("`{revision}` is not the id of a commit"));
-        return Err(error.hint(format!("git rev-parse {revision}")));
+        let error = CliError::usage(format!("`{revision}` is not a commit id"));
+        return Err(error.hint(format!("`git rev-parse {revision}` prints the id")));
     }
     let client = context.client()?;
     let deadline = Instant::now() + args.timeout;
@@ -68,7 +67,9 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
         let pending_reason = match &response {
             Ok(status) => {
                 if let Some(reason) = rollback_reason(status, revision) {
-                    return Err(CliError::new(CliErrorKind::Failed, reason).hint("fix or revert it with a new commit"));
+                    return Err(
+                        CliError::new(CliErrorKind::Failed, reason).hint("push a new commit that fixes or reverts it")
+                    );
                 }
                 let Some(pending_reason) = describe_unmet_condition(status, &args.conditions, revision) else {
                     return Ok(Exit::Ok);
@@ -119,8 +120,7 @@ fn is_awaited_target(status: &StatusView, revision: Option<&str>) -> bool {
 fn error_if_operator_needed(status: &StatusView, conditions: &[WaitCondition]) -> Option<CliError> {
     let blocking_task = status.needs_operator.iter().find(|task| task.blocks_services);
     if let Some(problem) = blocking_task.map(|task| &task.problem).or(status.blocked_files.first()) {
-        let kind = if status.health == Health::NoQuorum { CliErrorKind::NoQuorum } else { CliErrorKind::Failed };
-        return Some(CliError::new(kind, problem).hint(STATUS_HINT));
+        return Some(operator_needed_error(status, problem));
     }
     if conditions.contains(&WaitCondition::Confirmed) && status.rollout.trial == TrialView::Failed {
         return Some(
@@ -167,7 +167,7 @@ fn rollback_reason(status: &StatusView, revision: Option<&str>) -> Option<String
         return None;
     }
     Some(format!(
-        "the cluster returned from {}: {}",
+        "revision {} was rolled back: {}",
         short_revision(&rolled_back_commit.revision),
         rolled_back_commit.why
     ))
@@ -182,9 +182,9 @@ fn describe_unmet_condition(
     if status.health == Health::NoQuorum || is_blocked(status) {
         return Some(status.summary.clone());
     }
-    let Some(target) = &status.target else { return Some("no manifests were pushed yet".to_owned()) };
+    let Some(target) = &status.target else { return Some("no manifests have been pushed yet".to_owned()) };
     if !is_awaited_target(status, revision) {
-        return Some(format!("the target is still {}", short_revision(&target.revision)));
+        return Some(format!("the deployed revision is still {}", short_revision(&target.revision)));
     }
     wait_conditions.iter().find_map(|condition| condition.why_unmet(status))
 }
@@ -198,8 +198,8 @@ impl WaitCondition {
             Self::Healthy => Some(status.summary.clone()),
             Self::Confirmed => match status.rollout.trial {
                 TrialView::Off | TrialView::Passed => None,
-                TrialView::On | TrialView::Returned => Some("the commit is on trial".to_owned()),
-                TrialView::Failed => Some("the commit was not confirmed in time".to_owned()),
+                TrialView::On | TrialView::Returned => Some("the deployed revision is not confirmed yet".to_owned()),
+                TrialView::Failed => Some("the deployed revision was not confirmed in time".to_owned()),
             },
         }
     }
@@ -213,9 +213,9 @@ fn describe_node_without_heartbeats(status: &StatusView) -> Option<String> {
     })?;
     let instances: Vec<&str> =
         status.resources.iter().filter(|row| row.is_active_on(&node.name)).map(|row| row.instance.as_str()).collect();
-    let mut message = format!("{} does not hear {}", status.node, node.name);
+    let mut message = format!("{} does not respond to {}", node.name, status.node);
     if !instances.is_empty() {
-        message += &format!(", which may run {}", instances.join(", "));
+        message += &format!(" and may still be running {}", instances.join(", "));
     }
     Some(message)
 }
@@ -244,13 +244,21 @@ mod tests {
             |status: &StatusView| conditions.map(|condition| error_if_operator_needed(status, &[condition]).is_some());
         let mut status = StatusView { health: Health::Degraded, ..healthy_status() };
         assert_eq!(ends(&status), [false, false, false]);
-        status.needs_operator.push(OperatorTask { problem: "fencing never tested".into(), blocks_services: false });
+        status.needs_operator.push(OperatorTask {
+            problem: "fencing never tested".into(),
+            blocks_services: false,
+            ..Default::default()
+        });
         assert_eq!(ends(&status), [false, true, false]);
         status.resources[0].verdict.verdict = Verdict::Act;
         assert_eq!(ends(&status), [false, false, false], "the services start first");
         status.rollout.trial = TrialView::Failed;
         assert_eq!(ends(&status), [false, false, true]);
-        status.needs_operator.push(OperatorTask { problem: "db is blocked".into(), blocks_services: true });
+        status.needs_operator.push(OperatorTask {
+            problem: "db is blocked".into(),
+            blocks_services: true,
+            ..Default::default()
+        });
         assert_eq!(ends(&status), [true, true, true]);
         assert_eq!(error_if_operator_needed(&status, &conditions).unwrap().message, status.needs_operator[1].problem);
         assert!(!is_awaited_target(&status, Some("bbbb")), "the next commit may fix it");

@@ -2,10 +2,13 @@
 //!
 //! Shows the progress on a terminal. Ctrl-C ends the waiting, not the operation.
 
+use super::relocation;
 use crate::error::{CliError, CliErrorKind};
 use crate::print::progress::ProgressLine;
 use hafen_api::Client;
-use hafen_api::types::{EventsView, Operation, OperationView, Progress, StatusView, WaitFor, compat};
+use hafen_api::types::{
+    EventsView, Health, Operation, OperationView, OperatorTask, Progress, StatusView, WaitFor, compat,
+};
 use hafen_state::{EventKind, OverrideKind, OverrideScope};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -16,6 +19,11 @@ pub const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// may still show an outdated planner result.
 const UNPLACED_RESOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a status must say that only an operator can help. One status alone may show a state that the cluster is
+/// about to leave, such as the moment between two fencing levels.
+pub const OPERATOR_NEEDED_CONFIRMATION: Duration = Duration::from_millis(600);
+pub const STATUS_HINT: &str = "run `hafen status` for details";
+
 /// Waits until a status shows that a condition holds.
 pub struct OperationEffectWaiter<'a> {
     client: &'a Client,
@@ -23,13 +31,22 @@ pub struct OperationEffectWaiter<'a> {
     /// Statuses are ignored until the node has applied the log up to this index.
     min_log_index: u64,
     pending_move: Option<PendingMoveOverride<'a>>,
+    /// Whether the operation is a move, a ban or a drain. These give up on a problem that needs an operator.
+    is_relocation: bool,
     /// The time from which the progress line counts.
     started_at: Instant,
 }
 
 impl<'a> OperationEffectWaiter<'a> {
     pub fn new(client: &'a Client, condition: &'a WaitFor) -> Self {
-        Self { client, condition, min_log_index: 0, pending_move: None, started_at: Instant::now() }
+        Self {
+            client,
+            condition,
+            min_log_index: 0,
+            pending_move: None,
+            is_relocation: false,
+            started_at: Instant::now(),
+        }
     }
 
     /// Creates a waiter for the effect of an operation, from the daemon's response to that operation.
@@ -47,9 +64,14 @@ impl<'a> OperationEffectWaiter<'a> {
         Self { started_at, ..self }
     }
 
-    /// If `operation` is a move or a ban, makes the wait fail as soon as the cluster abandons the move.
-    pub fn fail_if_move_abandoned(self, operation: &'a Operation) -> Self {
-        Self { pending_move: PendingMoveOverride::of(operation), ..self }
+    /// If `operation` is a move, a ban or a drain, makes the wait fail as soon as the cluster abandons the move, or a
+    /// problem that needs an operator blocks it.
+    pub fn fail_if_relocation_stalls(self, operation: &'a Operation) -> Self {
+        Self {
+            pending_move: PendingMoveOverride::of(operation),
+            is_relocation: relocation::is_relocation(operation),
+            ..self
+        }
     }
 
     /// Returns when the condition holds. Fails if the condition cannot be met without an operator, or after `timeout`.
@@ -57,22 +79,29 @@ impl<'a> OperationEffectWaiter<'a> {
         let deadline = Instant::now() + timeout;
         let mut progress_line = ProgressLine::since(self.started_at);
         let mut unplaced_timer = SustainedConditionTimer::new(UNPLACED_RESOURCE_TIMEOUT);
+        let mut operator_timer = SustainedConditionTimer::new(OPERATOR_NEEDED_CONFIRMATION);
         loop {
             let status: StatusView = self.client.get("/v1/status", &[]).await?;
             let pending_reason = match self.progress(&status).await? {
                 Progress::Reached => return Ok(()),
                 Progress::Stuck(reason) => {
-                    return Err(CliError::new(CliErrorKind::Failed, reason).hint("`hafen status` shows all of it"));
+                    return Err(CliError::new(CliErrorKind::Failed, reason).hint(STATUS_HINT));
                 }
                 Progress::Missing(pending_reason) => pending_reason,
             };
             progress_line.show(&pending_reason);
+            let blocking_task = self.blocking_operator_task(&status);
+            if operator_timer.has_expired(blocking_task.is_some())
+                && let Some(task) = blocking_task
+            {
+                return Err(operator_needed_error(&status, &task.problem));
+            }
             let unplaced_reason = self.condition.without_node(&status);
             if unplaced_timer.has_expired(unplaced_reason.is_some())
                 && let Some(reason) = unplaced_reason
             {
                 let error = CliError::new(CliErrorKind::NotPlaced, reason);
-                return Err(error.hint("it starts by itself as soon as a node may run it"));
+                return Err(error.hint("the service starts automatically as soon as a node is eligible"));
             }
             if Instant::now() >= deadline {
                 return Err(timeout_error(timeout, &pending_reason));
@@ -81,10 +110,17 @@ impl<'a> OperationEffectWaiter<'a> {
         }
     }
 
+    fn blocking_operator_task<'s>(&self, status: &'s StatusView) -> Option<&'s OperatorTask> {
+        if !self.is_relocation || status.index < self.min_log_index {
+            return None;
+        }
+        relocation::blocking_operator_task(self.condition, status)
+    }
+
     /// Checks the awaited condition against one status. Fails if the status shows that the watched move has failed.
     async fn progress(&self, status: &StatusView) -> Result<Progress, CliError> {
         if status.index < self.min_log_index {
-            return Ok(Progress::Missing("this node has not applied it yet".to_owned()));
+            return Ok(Progress::Missing("this node has not processed the request yet".to_owned()));
         }
         let progress = self.condition.progress(status);
         // Report a failed move only after all instances of the resource run again, so that the error can say where they
@@ -102,11 +138,17 @@ impl<'a> OperationEffectWaiter<'a> {
     }
 }
 
+/// The error that ends a wait because only an operator can solve `problem`.
+pub fn operator_needed_error(status: &StatusView, problem: &str) -> CliError {
+    let kind = if status.health == Health::NoQuorum { CliErrorKind::NoQuorum } else { CliErrorKind::Failed };
+    CliError::new(kind, problem).hint(STATUS_HINT)
+}
+
 /// The error for an operation that did not finish within `timeout`. `pending_reason` says what is still missing.
 pub fn timeout_error(timeout: Duration, pending_reason: &str) -> CliError {
     let timeout_text = hafen_model::duration::format(timeout);
-    CliError::new(CliErrorKind::TimedOut, format!("not done after {timeout_text}: {pending_reason}"))
-        .hint("it goes on by itself; `hafen status -w` shows how far it is")
+    CliError::new(CliErrorKind::TimedOut, format!("timed out after {timeout_text}: {pending_reason}"))
+        .hint("the cluster keeps working on it; watch the progress with `hafen status -w`")
 }
 
 /// Measures for how long a polled condition has held without a break.
@@ -162,7 +204,7 @@ impl<'a> PendingMoveOverride<'a> {
         | WaitFor::PromotedOn { instances, .. }
         | WaitFor::GoneFrom { instances, .. }) = condition
         else {
-            let message = format!("{resource}: {} was withdrawn", compat::override_label(&self.kind));
+            let message = format!("{resource}: the override `{}` was cancelled", compat::override_label(&self.kind));
             return CliError::new(CliErrorKind::Failed, message);
         };
         let failure_event = events.events.iter().find(|event| {
@@ -170,11 +212,11 @@ impl<'a> PendingMoveOverride<'a> {
         });
         let reason = match failure_event {
             Some(event) => event.text.trim_end_matches([':', ' ']),
-            None => "it was withdrawn",
+            None => "the move was cancelled",
         };
         let message =
             format!("{resource} was not moved: {reason}; {}", describe_where_instances_run(status, instances));
-        CliError::new(CliErrorKind::Failed, message).hint(format!("`hafen why {resource}` shows where it may run"))
+        CliError::new(CliErrorKind::Failed, message).hint(format!("`hafen why {resource}` shows the eligible nodes"))
     }
 }
 
@@ -183,9 +225,9 @@ fn describe_where_instances_run(status: &StatusView, instances: &[String]) -> St
     let running_rows = status.resources.iter().filter(|row| instances.contains(&row.instance) && row.is_running());
     let nodes: BTreeSet<&str> = running_rows.filter_map(|row| row.node.as_deref()).collect();
     if nodes.is_empty() {
-        return "it does not run now".to_owned();
+        return "it is not running".to_owned();
     }
-    format!("it runs on {}", Vec::from_iter(nodes).join(", "))
+    format!("it is running on {}", Vec::from_iter(nodes).join(", "))
 }
 
 #[cfg(test)]

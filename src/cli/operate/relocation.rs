@@ -7,10 +7,46 @@ use super::effect::{STATUS_POLL_INTERVAL, timeout_error};
 use crate::error::CliError;
 use crate::print::progress::ProgressLine;
 use hafen_api::Client;
-use hafen_api::types::{ResourceView, StatusView, Verdict};
+use hafen_api::types::{Health, Operation, OperatorTask, ResourceView, StatusView, Verdict, WaitFor};
 use hafen_model::Role;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
+
+pub fn is_relocation(operation: &Operation) -> bool {
+    matches!(operation, Operation::Move { .. } | Operation::Ban { .. } | Operation::Drain { .. })
+}
+
+/// The problem that keeps the unmet `condition` of a move or a drain from being met until an operator acts. Problems of
+/// other nodes and services do not count.
+pub fn blocking_operator_task<'a>(condition: &WaitFor, status: &'a StatusView) -> Option<&'a OperatorTask> {
+    let (node, awaited_instances): (&String, Vec<&String>) = match condition {
+        WaitFor::NodeEmpty { node } => {
+            (node, status.resources.iter().filter(|row| row.is_active_on(node)).map(|row| &row.instance).collect())
+        }
+        WaitFor::GoneFrom { instances, node }
+        | WaitFor::RunsOn { instances, node }
+        | WaitFor::PromotedOn { instances, node } => (node, instances.iter().collect()),
+        WaitFor::Nothing
+        | WaitFor::Stopped { .. }
+        | WaitFor::Started { .. }
+        | WaitFor::Attempt { .. }
+        | WaitFor::BackAfter { .. } => return None,
+    };
+    // An instance without an eligible node is listed while it or its dependants are still stopping, but that stop ends
+    // without an operator.
+    let has_settled = !status.resources.iter().any(|row| is_action_in_progress(row, status));
+    status.needs_operator.iter().find(|task| {
+        let blocks_everything = task.blocks_services && status.health == Health::NoQuorum;
+        let blocks_awaited_instance = awaited_instances.iter().any(|name| task.instances.contains(name));
+        blocks_everything || task.lost_node.as_ref() == Some(node) || (blocks_awaited_instance && has_settled)
+    })
+}
+
+/// Whether an instance is in the middle of an action that can still finish.
+fn is_action_in_progress(row: &ResourceView, status: &StatusView) -> bool {
+    let is_on_lost_node = status.needs_operator.iter().any(|task| task.lost_node == row.node && row.node.is_some());
+    row.phase.is_some() && !row.is_running() && row.blocked_by.is_none() && !is_on_lost_node
+}
 
 /// Waits until no service that ran before is still being moved, and returns the status of that moment. `timeout` counts
 /// from `started_at`.
@@ -107,6 +143,51 @@ mod tests {
             });
         }
         status
+    }
+
+    fn task(lost_node: Option<&str>, instance: &str) -> OperatorTask {
+        OperatorTask {
+            problem: "needs an operator".into(),
+            blocks_services: true,
+            lost_node: lost_node.map(Into::into),
+            instances: vec![instance.into()],
+        }
+    }
+
+    fn move_of(instance: &str, node: &str) -> WaitFor {
+        WaitFor::RunsOn { instances: vec![instance.into()], node: node.into() }
+    }
+
+    #[test]
+    fn a_node_that_cannot_be_fenced_ends_only_the_moves_and_drains_that_it_blocks() {
+        let mut status = status_with(&[
+            ("db", "n2", Some(Role::Started), Verdict::Blocked),
+            ("web", "n1", Some(Role::Started), Verdict::Act),
+        ]);
+        status.resources[0].phase = Some("Stopping".into());
+        status.needs_operator.push(task(Some("n2"), "db"));
+        for (condition, is_blocked) in [
+            (WaitFor::NodeEmpty { node: "n2".into() }, true),
+            (WaitFor::GoneFrom { instances: vec!["db".into()], node: "n2".into() }, true),
+            (move_of("db", "n3"), true),
+            (move_of("web", "n2"), true),
+            (WaitFor::NodeEmpty { node: "n1".into() }, false),
+            (WaitFor::GoneFrom { instances: vec!["web".into()], node: "n1".into() }, false),
+            (move_of("web", "n3"), false),
+        ] {
+            assert_eq!(blocking_operator_task(&condition, &status).is_some(), is_blocked, "{condition:?}");
+        }
+    }
+
+    #[test]
+    fn a_drain_waits_for_the_slow_stop_of_a_service_without_an_eligible_node() {
+        let mut status = status_with(&[("tape", "n1", Some(Role::Started), Verdict::Blocked)]);
+        status.resources[0].phase = Some("Stopping".into());
+        status.needs_operator.push(task(None, "tape"));
+        assert_eq!(blocking_operator_task(&WaitFor::NodeEmpty { node: "n1".into() }, &status), None);
+
+        status.resources[0].phase = None;
+        assert!(blocking_operator_task(&move_of("tape", "n2"), &status).is_some());
     }
 
     #[test]

@@ -62,10 +62,10 @@ impl ImmediateOperationArgs {
 /// The options for waiting until an operation takes effect.
 #[derive(Debug, clap::Args)]
 pub struct WaitForEffectArgs {
-    /// How long to wait for the effect before giving up with exit code 124
+    /// How long to wait for the operation to finish before giving up with exit code 124
     #[arg(long, default_value = "10m", value_parser = term::parse_duration, value_name = "TIME")]
     timeout: Duration,
-    /// Return as soon as the operation is committed to the log
+    /// Return as soon as the cluster has accepted the operation
     #[arg(long)]
     no_wait: bool,
 }
@@ -116,10 +116,8 @@ pub async fn run_operation(
         // machine.
         request.lasts_ms = term::parse_duration(until).ok().map(|duration| duration.as_millis() as u64);
     }
-    let relocates_services =
-        matches!(request.operation, Operation::Move { .. } | Operation::Ban { .. } | Operation::Drain { .. });
     let mut status_before: Option<StatusView> = None;
-    if relocates_services && options.wait_timeout.is_some() && !options.dry_run {
+    if relocation::is_relocation(&request.operation) && options.wait_timeout.is_some() && !options.dry_run {
         status_before = Some(client.get("/v1/status", &[]).await?);
     }
     let response: OperationView = client.post("/v1/operate", &request).await?;
@@ -132,7 +130,7 @@ pub async fn run_operation(
     let Some(timeout) = options.wait_timeout else { return Ok(Exit::Ok) };
     let started_at = Instant::now();
     OperationEffectWaiter::for_response(&client, &response)
-        .fail_if_move_abandoned(&request.operation)
+        .fail_if_relocation_stalls(&request.operation)
         .wait(timeout)
         .await?;
     if let Some(status_before) = &status_before {

@@ -34,9 +34,15 @@ impl ProblemDetector<'_> {
             if (has_leader || problem.kind.explains_lost_quorum())
                 && let Some(prevents) = self.prevented_until_operator_acts(problem)
             {
+                let mut instances = problem.waiting.clone();
+                if prevents == Prevents::Services {
+                    instances.extend(problem.kind.instance().map(ToString::to_string));
+                }
                 tasks.push(OperatorTask {
                     problem: text::line(problem),
                     blocks_services: prevents == Prevents::Services,
+                    lost_node: problem.kind.lost_node().map(ToString::to_string),
+                    instances,
                 });
             }
         }
@@ -138,6 +144,8 @@ mod tests {
         assert!(are_services_blocked(&cluster));
         cluster.add_fence_attempt("n2", 0, "n1");
         assert!(are_services_blocked(&cluster));
+        let task = planned_status(&cluster, DEFAULT_CONTEXT).needs_operator.remove(0);
+        assert_eq!((task.lost_node, task.instances), (Some("n2".into()), vec!["db".into()]));
     }
 
     #[test]
