@@ -31,7 +31,7 @@ $(CARGO_DEB):
 	$(CARGO) install --locked --debug --no-default-features --root target/deb-lab cargo-deb@3.8.0
 
 install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
-	@[ -x $(BIN) ] || { echo "error: $(BIN) is missing; build it with \`make dist\`, or name another with BIN=" >&2; exit 1; }
+	@[ -x $(BIN) ] || { echo "error: $(BIN) is missing; build it with \`make dist\`, or set BIN=PATH" >&2; exit 1; }
 	$(INSTALL) -D -m 0755 $(BIN) $(DESTDIR)$(PREFIX)/bin/hafen
 	$(INSTALL) -d $(DESTDIR)$(UNITDIR) $(DESTDIR)$(MANDIR) $(DESTDIR)$(BASHDIR) $(DESTDIR)$(ZSHDIR) $(DESTDIR)$(FISHDIR)
 	for unit in hafen.service hafen-shutdown.service; do \

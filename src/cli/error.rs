@@ -53,18 +53,18 @@ impl From<Exit> for ExitCode {
 
 /// The list of exit codes in `hafen --help`.
 pub const EXIT_CODES_HELP: &str = "Exit codes:
-    0  done, as desired          64  wrong usage             107  refused as unsafe
-    1  the answer is no          69  daemon not reachable    113  a resource has no node
-    2  answer unknown           70  a bug in hafen          124  timed out
+    0  success                   64  invalid usage           107  refused as unsafe
+    1  failed, or answer is no   69  daemon not reachable    113  no eligible node
+    2  result unknown            70  a bug in hafen          124  timed out
                                 105  no such object
                                 106  no quorum
 
-The manual: /usr/share/doc/hafen/install.md and the pages beside it.";
+Documentation: /usr/share/doc/hafen/ (start with install.md)";
 
 /// The hint that follows a list of findings. It names the code of the first error.
 pub fn explain_command_hint(findings: &[Diagnostic]) -> String {
     match findings.iter().min_by_key(|finding| finding.severity != Severity::Error) {
-        Some(finding) => format!("`hafen explain {}` says more about this finding", finding.code),
+        Some(finding) => format!("`hafen explain {}` explains this finding", finding.code),
         None => "`hafen validate` lists the findings".to_owned(),
     }
 }
@@ -195,17 +195,17 @@ impl From<ClientError> for CliError {
         match error {
             ClientError::Refused(error) => error.into(),
             ClientError::Unreachable { .. } => Self::new(CliErrorKind::Unreachable, text)
-                .hint("start it with `systemctl start hafen` or `hafen agent`"),
+                .hint("start the daemon with `systemctl start hafen` or `hafen agent`"),
             ClientError::Denied { .. } => {
-                Self::new(CliErrorKind::Unreachable, text).hint("use sudo, or become a member of the group `hafen`")
+                Self::new(CliErrorKind::Unreachable, text).hint("use sudo, or add your user to the group `hafen`")
             }
             ClientError::TimedOut { .. } => Self::new(CliErrorKind::TimedOut, text)
-                .hint("what was asked may still happen: look with `hafen status`"),
+                .hint("the request may still take effect; check with `hafen status`"),
             ClientError::Broken(_) => Self::new(CliErrorKind::Unreachable, text)
-                .hint("what was asked may still happen: look with `hafen status`")
-                .hint("`journalctl -u hafen` shows why the daemon ended, if it did"),
+                .hint("the request may still take effect; check with `hafen status`")
+                .hint("if the daemon has exited, `journalctl -u hafen` shows why"),
             ClientError::BadAnswer(_) => Self::new(CliErrorKind::Unreachable, text)
-                .hint("is the daemon of another version? `systemctl restart hafen` starts the installed one"),
+                .hint("the daemon may be a different version; `systemctl restart hafen` starts the installed version"),
         }
     }
 }

@@ -29,14 +29,14 @@ use std::process::ExitCode;
 /// The data directory, unless `--data-dir` or `HAFEN_DATA_DIR` names another one.
 const DEFAULT_DATA_DIR: &str = "/var/lib/hafen";
 
-/// Keeps services running on a few machines, as manifests in git describe
+/// High-availability cluster manager that is configured with manifests in git
 #[derive(Debug, Parser)]
 #[command(name = "hafen", version, after_help = error::EXIT_CODES_HELP, propagate_version = true, disable_help_subcommand = true)]
 struct Cli {
     /// The data directory of this node's daemon
     #[arg(long, global = true, env = "HAFEN_DATA_DIR", default_value = DEFAULT_DATA_DIR, value_name = "DIR")]
     data_dir: PathBuf,
-    /// When to use colour; `NO_COLOR` turns it off too
+    /// When to use colour; `NO_COLOR` also disables it
     #[arg(long, global = true, value_enum, default_value = "auto", value_name = "WHEN")]
     color: Color,
     #[command(subcommand)]
@@ -118,7 +118,7 @@ struct OutputFormatArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum OutputFormat {
-    /// Text for people
+    /// Human-readable text
     Text,
     /// The JSON document of the API
     Json,

@@ -5,13 +5,13 @@
 use super::error::{CliError, Exit};
 use hafen_sim::command::{self, CommandError, SimOutcome};
 
-/// Simulate clusters with faults: replay one seed, run many seeds, or play a script
+/// Simulate clusters with faults: replay one seed, run many seeds, or run a script
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  hafen sim replay 4711                the story of one seed
-  hafen sim replay 4711 --only 2,5     with these of its faults alone
-  hafen sim run --seeds 10000          seeds 1 to 10000, on all processors
-  hafen sim script FILE                a situation written as prose")]
+  hafen sim replay 4711                print the events of one seed
+  hafen sim replay 4711 --only 2,5     replay it with only faults 2 and 5
+  hafen sim run --seeds 10000          run seeds 1 to 10000 on all processors
+  hafen sim script FILE                run a scenario script")]
 pub struct SimCommandArgs {
     #[command(flatten)]
     simulator: command::SimArgs,

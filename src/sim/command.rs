@@ -32,7 +32,7 @@ pub enum CommandError {
 pub struct SimArgs {
     #[command(subcommand)]
     subcommand: SimCommand,
-    /// Run with this fault planted in hafen's code
+    /// Run with this bug injected into hafen's code
     #[cfg(feature = "mutants")]
     #[arg(long, global = true, value_name = "FAULT", value_parser = injected_bug_parser())]
     plant: Option<Planted>,
@@ -40,7 +40,7 @@ pub struct SimArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum SimCommand {
-    /// Run one seed and print what happens; if it breaks a promise, also print which of its faults are needed for that
+    /// Run one seed and print what happens; if it violates an invariant, also print the faults that reproduce it
     Replay {
         seed: u64,
         /// Use only these faults of the schedule, counted from 0
@@ -50,7 +50,7 @@ enum SimCommand {
         #[arg(short, long)]
         verbose: bool,
     },
-    /// Run many seeds; for the first one that breaks a promise, find the faults that are needed for that
+    /// Run many seeds; for the first one that violates an invariant, find the faults that reproduce it
     Run {
         /// How many seeds to run
         #[arg(long, default_value_t = 1_000)]
@@ -62,17 +62,17 @@ enum SimCommand {
         #[arg(long)]
         jobs: Option<usize>,
     },
-    /// Plant known faults in hafen's code, one at a time, and print which check finds each of them
+    /// Inject known bugs into hafen's code, one at a time, and print which check detects each bug
     #[cfg(feature = "mutants")]
     Mutants {
-        /// How many seeds to try for each fault
+        /// How many seeds to try for each bug
         #[arg(long, default_value_t = crate::mutants::MAX_SEEDS)]
         seeds: u64,
-        /// Only these faults, such as `OptionalMigrationCausesFencing,VotesWithRestoredDisk`
+        /// Only these bugs, such as `OptionalMigrationCausesFencing,VotesWithRestoredDisk`
         #[arg(long, value_delimiter = ',', value_parser = injected_bug_parser())]
         only: Vec<Planted>,
     },
-    /// Play scripts, and print them with what happens
+    /// Run scripts, and print each step with its result
     Script {
         /// The scripts, such as the files in src/sim/cases
         #[arg(required = true)]
@@ -130,7 +130,7 @@ fn replay(
     Ok(match run_result {
         Ok(stats) => {
             eprintln!(
-                "nothing is broken: {} entries, {} s simulated",
+                "no invariant was violated: {} log entries, {} s simulated",
                 stats.log_entry_count,
                 stats.simulated_ms / 1_000
             );
@@ -149,7 +149,7 @@ fn replay(
 fn print_minimal_faults(program: &str, schedule: &Schedule, violation: &Violation) {
     let fault_indexes = crate::shrink(schedule, violation.invariant);
     let fault_numbers: Vec<String> = fault_indexes.iter().map(ToString::to_string).collect();
-    eprintln!("{} of its {} faults do the same:", fault_indexes.len(), schedule.faults.len());
+    eprintln!("{} of the {} faults are enough to reproduce this:", fault_indexes.len(), schedule.faults.len());
     eprintln!("  {program} replay {} --only {}", schedule.seed, fault_numbers.join(","));
 }
 
@@ -197,7 +197,7 @@ fn run_seeds(
                     last_progress_at = Instant::now();
                     let passed_count = passed_count.load(Ordering::Relaxed);
                     let seeds_per_second = passed_count as f64 / started_at.elapsed().as_secs_f64();
-                    eprintln!("{passed_count} of {seed_count} seeds, {seeds_per_second:.0} a second");
+                    eprintln!("{passed_count} of {seed_count} seeds, {seeds_per_second:.0} per second");
                 }
             }
         });
@@ -205,8 +205,8 @@ fn run_seeds(
     let elapsed_seconds = started_at.elapsed().as_secs_f64();
     let passed_count = passed_count.into_inner();
     let text = format!(
-        "{passed_count} schedules from seed {first_seed} in {elapsed_seconds:.0} s ({:.0} a second and thread): {} faults, \
-         {} entries, {} fencing attempts\n",
+        "{passed_count} schedules from seed {first_seed} in {elapsed_seconds:.0} s ({:.0} per second per thread): \
+         {} faults, {} entries, {} fencing attempts\n",
         passed_count as f64 / elapsed_seconds / thread_count as f64,
         fault_count.into_inner(),
         log_entry_count.into_inner(),
@@ -219,7 +219,7 @@ fn run_seeds(
     }
     let schedule = Schedule::from_seed(failing_seed);
     match run_seed(failing_seed) {
-        Ok(_) => eprintln!("seed {failing_seed} failed, but not again: the simulation is not deterministic"),
+        Ok(_) => eprintln!("seed {failing_seed} failed, but passed when repeated: the simulation is not deterministic"),
         Err(SeedFailure::Violation(violation)) => {
             eprintln!("seed {failing_seed}: {violation}");
             print_minimal_faults(program, &schedule, &violation);

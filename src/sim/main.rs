@@ -5,7 +5,7 @@ use hafen_sim::command::{self, CommandError, SimOutcome};
 use std::io::ErrorKind;
 use std::process::ExitCode;
 
-/// Simulate clusters with faults: replay one seed, run many seeds, or play a script
+/// Simulate clusters with faults: replay one seed, run many seeds, or run a script
 #[derive(Debug, Parser)]
 #[command(name = "hafen-sim", version)]
 struct SimCli {

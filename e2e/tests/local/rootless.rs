@@ -116,7 +116,7 @@ fn a_machine_takes_the_place_of_a_dead_one_which_is_not_let_in_again() {
     assert!(output.contains("this machine replaces n3"), "{output}");
     // The daemon of the new machine has not started yet, so the same join can be repeated.
     let output = demo.sh("n3", &join_command).ok();
-    assert!(output.contains("the earlier join is in"), "{output}");
+    assert!(output.contains("the previous join was moved to"), "{output}");
     demo.on("n3");
     wait_until("the new machine votes", all_vote);
 

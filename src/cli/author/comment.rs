@@ -30,11 +30,11 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The environment variable with the forge's access token. It takes precedence over `GITHUB_TOKEN` and the like.
 const TOKEN_VARIABLE: &str = "HAFEN_FORGE_TOKEN";
 
-/// Write a plan as a comment on a merge request, or update the comment of the last run
+/// Post a plan as a comment on a merge request, or update the previous comment
 ///
-/// In a job of GitHub Actions, GitLab CI or Gitea Actions only the token is needed; the job's environment gives the
-/// rest. The token is read from `--token-file`, or else from HAFEN_FORGE_TOKEN, or else from the forge's own variable:
-/// GITHUB_TOKEN, GITLAB_TOKEN or GITEA_TOKEN.
+/// In a job of GitHub Actions, GitLab CI or Gitea Actions only the token is needed; the other options are read from the
+/// job's environment. The token is read from `--token-file`, or else from HAFEN_FORGE_TOKEN, or else from the git
+/// server's own variable: GITHUB_TOKEN, GITLAB_TOKEN or GITEA_TOKEN.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen plan --state state.json -o md | hafen comment
@@ -42,10 +42,10 @@ const TOKEN_VARIABLE: &str = "HAFEN_FORGE_TOKEN";
   hafen comment --provider gitea --url https://git.example.com --project ops/cluster --merge-request 12 \\
       --token-file /run/secrets/forge --file plan.md")]
 pub struct CommentArgs {
-    /// The forge (code hosting service) that has the merge request
+    /// The type of git server that hosts the merge request
     #[arg(long, value_enum, value_name = "NAME")]
     provider: Option<ForgeProviderArg>,
-    /// The base URL of the forge, such as `https://git.example.com`
+    /// The base URL of the git server, such as `https://git.example.com`
     #[arg(long)]
     url: Option<String>,
     /// The repository: OWNER/REPOSITORY; for GitLab a path or a number
@@ -60,7 +60,7 @@ pub struct CommentArgs {
     /// A name for this comment, to keep the comments of several clusters on one merge request apart
     #[arg(long, default_value = "hafen", value_name = "NAME")]
     context: String,
-    /// A file with the access token for the forge
+    /// A file with the access token for the git server
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// A PEM file with CAs to trust in addition to those of the machine
@@ -126,12 +126,12 @@ pub async fn run(args: &CommentArgs, _context: &CliContext) -> Result<Exit, CliE
         OutputFormat::Json => term::print_json(&comment_view)?,
         OutputFormat::Text => {
             let outcome_text = match outcome {
-                CommentOutcome::Created => "written",
-                CommentOutcome::Updated => "brought up to date",
-                CommentOutcome::Unchanged => "up to date already",
+                CommentOutcome::Created => "was created",
+                CommentOutcome::Updated => "was updated",
+                CommentOutcome::Unchanged => "is already up to date",
             };
             term::print(&format!(
-                "the comment on {} {merge_request} of {} is {outcome_text}\n",
+                "the comment on {} {merge_request} of {} {outcome_text}\n",
                 merge_request_noun(provider),
                 comment_view.project
             ))?;
@@ -162,7 +162,7 @@ async fn post_comment(
         if !error.is_transient() || try_count == MAX_POST_TRIES || retry_delay > MAX_RETRY_DELAY {
             return Err(error);
         }
-        term::print_stderr(&format!("{error}; trying again in {} s", retry_delay.as_secs()));
+        term::print_stderr(&format!("{error}; retrying in {}s", retry_delay.as_secs()));
         tokio::time::sleep(retry_delay).await;
         try_count += 1;
     }
@@ -172,16 +172,20 @@ fn forge_error_to_cli_error(request_ref: &MergeRequestRef, error: &ForgeError) -
     let kind = if error.is_transient() { CliErrorKind::ResultUnknown } else { CliErrorKind::Failed };
     let hint = match error {
         ForgeError::Unauthorized { .. } | ForgeError::Forbidden { .. } => match request_ref.provider {
-            Provider::GitHub => "the token needs the permission `pull-requests: write` (of a job: `permissions:`)",
+            Provider::GitHub => {
+                "the token needs the permission `pull-requests: write` (set it under `permissions:` in the job)"
+            }
             Provider::GitLab => {
-                "the token needs the scope `api` and the role Reporter; CI_JOB_TOKEN may not write comments"
+                "the token needs the scope `api` and the role Reporter; CI_JOB_TOKEN cannot write comments"
             }
             Provider::Gitea => "the token needs the scope `write:issue`",
         },
         ForgeError::ServerError { .. }
         | ForgeError::TimedOut
         | ForgeError::Unreachable { .. }
-        | ForgeError::Throttled { .. } => "run it again: it changes the comment that is there",
+        | ForgeError::Throttled { .. } => {
+            "run the command again; it updates an existing comment and does not post a duplicate"
+        }
         ForgeError::BadToken
         | ForgeError::BadUrl { .. }
         | ForgeError::BadProject { .. }
@@ -201,7 +205,7 @@ fn forge_error_to_cli_error(request_ref: &MergeRequestRef, error: &ForgeError) -
 fn comment_failure_message(request_ref: &MergeRequestRef, error: &ForgeError) -> String {
     let MergeRequestRef { provider, project, merge_request, .. } = request_ref;
     format!(
-        "the comment on {} {merge_request} of {project} was not written: {provider}: {error}",
+        "failed to post the comment on {} {merge_request} of {project}: {provider}: {error}",
         merge_request_noun(*provider)
     )
 }
@@ -220,22 +224,22 @@ fn resolve_merge_request(
 ) -> Result<MergeRequestRef, CliError> {
     let ci_provider = detect_ci_provider(env);
     let Some(provider) = args.provider.map(Provider::from).or(ci_provider) else {
-        return Err(missing_option_error("the forge", "--provider github|gitlab|gitea"));
+        return Err(missing_option_error("the type of git server", "--provider github|gitlab|gitea"));
     };
     // The variables of the CI job describe the forge that runs the job. Ignore them if `--provider` names a different
     // forge.
     let runs_in_ci_of_provider = ci_provider == Some(provider);
     let ci_job = if runs_in_ci_of_provider { CiJob::from_env(provider, env) } else { CiJob::default() };
     let Some(url) = args.url.clone().or(ci_job.url).or(provider.default_url().map(str::to_owned)) else {
-        return Err(missing_option_error("the forge's address", "--url https://git.example.com"));
+        return Err(missing_option_error("the git server's URL", "--url https://git.example.com"));
     };
     let Some(project) = args.project.clone().or(ci_job.project) else {
         return Err(missing_option_error("the project", "--project OWNER/REPOSITORY"));
     };
     let Some(merge_request) = args.merge_request.or(ci_job.merge_request) else {
         if runs_in_ci_of_provider {
-            return Err(CliError::usage("this job does not run for a merge request")
-                .hint("let it run for those alone, or say `--merge-request NUMBER`"));
+            return Err(CliError::usage("this CI job was not triggered by a merge request")
+                .hint("run the job only for merge requests, or pass `--merge-request NUMBER`"));
         }
         return Err(missing_option_error("the merge request", "--merge-request NUMBER"));
     };
@@ -243,8 +247,8 @@ fn resolve_merge_request(
 }
 
 fn missing_option_error(subject: &str, option: &str) -> CliError {
-    let message = format!("{subject} is not known here: this is no job of GitHub Actions, GitLab CI or Gitea Actions");
-    CliError::usage(message).hint(format!("say `{option}`"))
+    let message = format!("cannot detect {subject} outside a GitHub Actions, GitLab CI or Gitea Actions job");
+    CliError::usage(message).hint(format!("pass `{option}`"))
 }
 
 /// What the variables of a CI job say about its merge request.
@@ -312,8 +316,8 @@ fn read_token(
             return parse_token(&text, variable);
         }
     }
-    Err(CliError::usage("there is no token")
-        .hint(format!("set {TOKEN_VARIABLE} or {provider_variable}, or say `--token-file FILE`")))
+    Err(CliError::usage("no access token was given")
+        .hint(format!("set {TOKEN_VARIABLE} or {provider_variable}, or pass `--token-file FILE`")))
 }
 
 /// Parses an access token. `source` is the name of the file or environment variable that held it. Error messages show
@@ -328,7 +332,7 @@ fn read_token_file(path: &Path) -> Result<String, CliError> {
 }
 
 fn unreadable_token_error(path: &Path, reason: impl std::fmt::Display) -> CliError {
-    CliError::usage(format!("the token in `{}` cannot be read: {reason}", path.display()))
+    CliError::usage(format!("cannot read the token from `{}`: {reason}", path.display()))
 }
 
 fn read_comment_text(path: &Path) -> Result<String, CliError> {
@@ -339,11 +343,10 @@ fn read_comment_text(path: &Path) -> Result<String, CliError> {
     } else {
         File::open(path).and_then(|file| io::read_to_string(file.take(MAX_COMMENT_BYTES)))
     };
-    let text =
-        read_result.map_err(|error| CliError::result_unknown(format!("{display_name} cannot be read: {error}")))?;
+    let text = read_result.map_err(|error| CliError::result_unknown(format!("cannot read {display_name}: {error}")))?;
     if text.trim().is_empty() {
-        return Err(CliError::usage(format!("{display_name} is empty: there is nothing to say"))
-            .hint("did the command before it fail? `set -o pipefail` stops a job there"));
+        return Err(CliError::usage(format!("{display_name} is empty: there is no comment to post"))
+            .hint("the previous command may have failed; `set -o pipefail` makes the job fail in that case"));
     }
     Ok(text)
 }

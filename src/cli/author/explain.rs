@@ -2,7 +2,7 @@
 
 use crate::error::{CliError, Exit};
 
-/// Explain the code of a finding, and how to fix it
+/// Explain an error or warning code, and how to fix the problem
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen explain HA0101")]
@@ -14,7 +14,7 @@ pub struct ExplainArgs {
 pub fn run(args: &ExplainArgs) -> Result<Exit, CliError> {
     match hafen_manifest::codes::explain(&args.code) {
         Some(text) => crate::print::term::print(&text)?,
-        None => return Err(CliError::usage(format!("no finding has the code `{}`", args.code))),
+        None => return Err(CliError::usage(format!("unknown finding code `{}`", args.code))),
     }
     Ok(Exit::Ok)
 }

@@ -23,15 +23,15 @@ use std::path::{Path, PathBuf};
 /// The maximum size of standard input. The same limit applies to a manifest file.
 const MAX_STDIN_BYTES: u64 = hafen_model::git::files::MAX_FILE_BYTES;
 
-/// Write manifests in their canonical form
+/// Format manifests
 #[derive(Debug, clap::Args)]
 #[command(
-    long_about = "Write manifests in their canonical form. Only space is changed: two spaces for each level, lists below their key \
-indented like maps, one space behind `:` and `-`, no space at the ends of lines, no two empty lines, none beside `---`, `---` only between documents. \
-All comments stay, each where it is. The order of keys, quotes, the insides of {} and [] and long lines stay as they are.
-
-A file is written only if the new form reads as the same documents. One with an error of syntax is left alone. \
-A symbolic link that is named is followed; below a folder links are passed over, as `validate` does.",
+    long_about = "Format manifests. Only whitespace is changed: two spaces per level, lists indented below their key, \
+        one space after `:` and `-`, no trailing spaces, no consecutive empty lines, no empty lines next to `---`, and \
+        `---` only between documents. Comments, key order, quotes, the contents of {} and [], and long lines are \
+        kept.\n\n\
+        A file is written only if its meaning stays the same. Files with syntax errors are skipped. A symbolic link \
+        given as the path is followed; links inside a directory are skipped, as in `validate`.",
     after_help = "Examples:
   hafen fmt
   hafen fmt manifests/ --check
@@ -41,7 +41,7 @@ pub struct FmtArgs {
     /// A directory of manifests, or one file; `-` reads standard input and writes standard output
     #[arg(default_value = ".")]
     path: PathBuf,
-    /// Write nothing: print the names of files that are not in canonical form, and exit 1 if there are any
+    /// Write nothing: print the names of files that need formatting, and exit 1 if there are any
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -84,7 +84,7 @@ fn format_stdin(is_check_only: bool) -> Result<Exit, CliError> {
         }
         Err(FormatFileError::InvalidFile(findings)) => {
             findings.iter().for_each(diagnostics::print_without_source_line);
-            Err(CliError::result_unknown("standard input cannot be read as manifests"))
+            Err(CliError::result_unknown("standard input is not a valid manifest"))
         }
         Err(FormatFileError::WouldChangeContent) => {
             Err(CliError::result_unknown(format!("standard input {WOULD_CHANGE_MEANING_MESSAGE}")))
@@ -92,7 +92,7 @@ fn format_stdin(is_check_only: bool) -> Result<Exit, CliError> {
     }
 }
 
-const WOULD_CHANGE_MEANING_MESSAGE: &str = "cannot be reformatted without a change of its meaning";
+const WOULD_CHANGE_MEANING_MESSAGE: &str = "cannot be formatted without changing its meaning";
 
 /// Formats one file in place, or with `--check` only finds out whether it would change.
 fn format_file(args: &FmtArgs, file: &SourceFile) -> FormattedFile {
@@ -128,7 +128,7 @@ fn replace_atomically(path: &Path, old_content: &[u8], new_content: &[u8]) -> io
     // `chown` can clear the setuid and setgid bits, so set the permissions after the owner.
     file.set_permissions(metadata.permissions())?;
     if fs::read(&path)? != old_content {
-        return Err(io::Error::other("it was changed meanwhile"));
+        return Err(io::Error::other("the file changed while it was being formatted"));
     }
     replacement.commit()
 }
@@ -155,9 +155,9 @@ fn print_results(files: &[FormattedFile]) -> Result<(), CliError> {
 fn format_summary(files: &[FormattedFile]) -> String {
     let result_labels = [
         (FormattedResult::Changed, "formatted"),
-        (FormattedResult::WouldChange, "to be formatted"),
-        (FormattedResult::Unchanged, "as they should be"),
-        (FormattedResult::LeftAlone, "left alone"),
+        (FormattedResult::WouldChange, "would be formatted"),
+        (FormattedResult::Unchanged, "already formatted"),
+        (FormattedResult::LeftAlone, "skipped"),
     ];
     let mut parts = Vec::new();
     for (result, label) in result_labels {
@@ -166,7 +166,7 @@ fn format_summary(files: &[FormattedFile]) -> String {
             parts.push(format!("{} {label}", term::pluralize(count, "file", "files")));
         }
     }
-    if parts.is_empty() { "no manifests here".to_owned() } else { parts.join(", ") }
+    if parts.is_empty() { "no manifests found".to_owned() } else { parts.join(", ") }
 }
 
 #[cfg(test)]

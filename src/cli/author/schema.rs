@@ -24,7 +24,7 @@ pub struct SchemaArgs {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the kinds are {}", Kind::ALL.map(Kind::as_str).join(", "))]
+#[error("expected one of: {}", Kind::ALL.map(Kind::as_str).join(", "))]
 struct UnknownKind;
 
 fn parse_kind(text: &str) -> Result<Kind, UnknownKind> {

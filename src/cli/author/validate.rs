@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-/// Check manifests
+/// Check manifests for errors
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "Examples:
   hafen validate
@@ -34,17 +34,17 @@ pub struct ValidateArgs {
     #[arg(long)]
     pub deny_warnings: bool,
     /// Where the metadata of agents comes from
-    #[arg(long, value_enum, default_value_t, value_name = "WHOSE")]
+    #[arg(long, value_enum, default_value_t, value_name = "SOURCE")]
     pub agents: AgentMetadataSource,
 }
 
 /// The source of the agents' metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum AgentMetadataSource {
-    /// Installed agents are asked for their metadata; for other agents hafen's built-in metadata is used
+    /// Read the metadata of installed agents, and use hafen's built-in metadata for all others
     #[default]
     Installed,
-    /// Only hafen's built-in metadata, so that the result is the same on every machine
+    /// Use only hafen's built-in metadata, so that the result is the same on every machine
     Snapshot,
 }
 
@@ -77,7 +77,7 @@ pub fn run_with_agent_catalogue(
         Err(error) if error.kind() != ErrorKind::BrokenPipe => return CliError::from(error).report(),
         Ok(()) | Err(_) => {}
     }
-    let cluster_suffix = if has_several_clusters { " of several clusters" } else { "" };
+    let cluster_suffix = if has_several_clusters { " in several clusters" } else { "" };
     let _ = writeln!(std::io::stderr(), "{}", format_summary(files.len(), cluster_suffix, &diagnostics, waived.len()));
     exit_code(&diagnostics, args.deny_warnings)
 }
@@ -209,7 +209,7 @@ fn format_summary(file_count: usize, cluster_suffix: &str, diagnostics: &[Diagno
         }
     }
     let files_text = term::pluralize(file_count, "file", "files");
-    let waived_note = if waived_count == 0 { String::new() } else { format!(", {waived_count} waived") };
+    let waived_note = if waived_count == 0 { String::new() } else { format!(", {waived_count} suppressed") };
     let findings_text = if parts.is_empty() { "no findings".to_owned() } else { parts.join(", ") };
     format!("{files_text}{cluster_suffix}: {findings_text}{waived_note}")
 }

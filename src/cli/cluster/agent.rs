@@ -10,8 +10,8 @@ use std::time::Duration;
 
 /// Run the daemon in the foreground
 ///
-/// SIGTERM ends the daemon and leaves the resources running. The next daemon takes over their management. `hafen agent
-/// --stop` drains the node first, as a shutdown of the machine does.
+/// SIGTERM stops the daemon and leaves the resources running. The daemon manages them again when it restarts. `hafen
+/// agent --stop` drains the node first, as a shutdown of the machine does.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen agent
@@ -19,11 +19,11 @@ use std::time::Duration;
   hafen agent --stop
 
 Environment:
-  HAFEN_OCF_ROOT      where OCF agents are, instead of /usr/lib/ocf
-  HAFEN_FENCE_DIRS    where fence agents are, separated by colons, instead of /usr/sbin
-  HAFEN_BOOT_ID_FILE  a file with the boot id, instead of the kernel's: for tests of several nodes on one machine")]
+  HAFEN_OCF_ROOT      root directory of OCF agents (default: /usr/lib/ocf)
+  HAFEN_FENCE_DIRS    directories of fence agents, separated by colons (default: /usr/sbin)
+  HAFEN_BOOT_ID_FILE  file to read the boot id from, for tests with several nodes on one machine")]
 pub struct AgentArgs {
-    /// Tell the running daemon to drain this node, record in the log that the node left, and exit
+    /// Tell the running daemon to drain this node, tell the cluster that the node is shutting down, and exit
     #[arg(long)]
     stop: bool,
     /// What to log: one log level, or a log level for each module
@@ -59,7 +59,7 @@ fn log_filter_with_crate_names(filter: &str) -> String {
 
 fn start_logging(format: LogFormat, filter: &str) -> Result<(), CliError> {
     let filter = tracing_subscriber::EnvFilter::try_new(log_filter_with_crate_names(filter))
-        .map_err(|error| CliError::usage(format!("`--log {filter}` is no filter: {error}")))?;
+        .map_err(|error| CliError::usage(format!("`--log {filter}` is not a valid filter: {error}")))?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_target(false);
     match format {
         LogFormat::Text => builder.with_ansi(false).init(),

@@ -26,7 +26,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Run a git hook (called by the repository's hooks, not by people)
+/// Run a git hook (internal; called by the repository's hooks)
 #[derive(Debug, clap::Args)]
 pub struct HookArgs {
     #[arg(value_enum)]
@@ -84,7 +84,7 @@ async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
     }
     match &check_result.refusal {
         Some(refusal) => Err(push_refused_error(refusal)),
-        None if options.dry_run => Err(push_refused_error("it was a dry run")),
+        None if options.dry_run => Err(push_refused_error("this was a dry run, so nothing was changed")),
         None => Ok(Exit::Ok),
     }
 }
@@ -221,7 +221,7 @@ fn push_result_for_git(name: &str, revision: &Revision, response: Result<PushVie
         }
         Err(ClientError::Refused(error)) if error.code != hafen_api::ErrorCode::Unknown => error.message,
         Err(error @ (ClientError::Unreachable { .. } | ClientError::Denied { .. })) => {
-            format!("{error}: start it with `systemctl start hafen`")
+            format!("{error}: start the daemon with `systemctl start hafen`")
         }
         Err(
             error @ (ClientError::Refused(_)
@@ -236,7 +236,10 @@ fn push_result_for_git(name: &str, revision: &Revision, response: Result<PushVie
 /// The refusal message for a push whose outcome is unknown. The advice comes before the cause, because git may truncate
 /// the line.
 fn unknown_push_outcome_message(revision: &Revision, cause: &str) -> String {
-    format!("UNKNOWN, it may have been accepted: run `hafen status --revision {}` ({cause})", revision.short())
+    format!(
+        "result UNKNOWN, the push may have been accepted: run `hafen status --revision {}` ({cause})",
+        revision.short()
+    )
 }
 
 #[cfg(test)]

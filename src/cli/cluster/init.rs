@@ -7,7 +7,7 @@ use hafen_daemon::{self as daemon, InitOptions};
 use std::net::IpAddr;
 
 #[derive(Debug, thiserror::Error)]
-#[error("a name has letters, digits, `_`, `.` and `-`, begins with one of the first three, and has 128 at most")]
+#[error("a name must have at most 128 letters, digits, `_`, `.` or `-`, and must not start with `.` or `-`")]
 pub struct InvalidName;
 
 /// Parses the name of a node, by the same rules as manifests.
@@ -21,8 +21,8 @@ pub fn warn_if_hostname_differs(name: &str) {
         && host != name
     {
         term::print_warning(&format!(
-            "this machine is called `{}`, and some agents, such as those of DRBD and conntrackd, take that for the \
-             node's name; for them run `hostnamectl hostname {name}`",
+            "the hostname `{}` differs from the node name, but some agents (such as DRBD and conntrackd) need them to \
+             match; to fix this, run `hostnamectl hostname {name}`",
             host.display()
         ));
     }
@@ -45,7 +45,7 @@ pub struct InitArgs {
     /// Name of the cluster
     #[arg(long, default_value = "hafen", value_parser = parse_name)]
     cluster: String,
-    /// The port for the other nodes and for the API
+    /// The port for cluster traffic and the API
     #[arg(long, default_value_t = hafen_model::DEFAULT_PORT, value_name = "PORT")]
     listen: u16,
 }
@@ -60,7 +60,9 @@ pub fn run(args: &InitArgs, context: &CliContext) -> Result<Exit, CliError> {
     })?;
     term::print_stderr(&format!("{} is the first node of cluster {}", args.name, args.cluster));
     warn_if_hostname_differs(&args.name);
-    term::print_stderr("next: `systemctl enable --now hafen`, then `hafen token` here for each further node");
+    term::print_stderr(
+        "next: `systemctl enable --now hafen`, then `hafen token` on this node for each node that you add",
+    );
     Ok(Exit::Ok)
 }
 

@@ -7,13 +7,12 @@ use crate::print::term;
 use hafen_daemon::{self as daemon, JoinOptions};
 use std::net::IpAddr;
 
-/// Make this machine a node of an existing cluster
+/// Join this machine to an existing cluster
 ///
 /// `hafen token` on any node prints the token. `-` reads it from stdin, so that it does not appear in process lists.
 ///
-/// If the name belongs to a dead node, this machine replaces that node. If there is no evidence yet that the dead node
-/// is off, the command says how to provide it. A failed or interrupted `hafen join` can be repeated with the same
-/// token.
+/// If the name belongs to a dead node, this machine replaces that node. If the dead node is not confirmed off yet, the
+/// command says how to confirm it. A failed or interrupted `hafen join` can be repeated with the same token.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen join TOKEN --name n2 --addresses 192.0.2.2
@@ -27,7 +26,7 @@ pub struct JoinArgs {
     /// This node's addresses, one per network, the most important first
     #[arg(long, value_delimiter = ',', required = true, value_name = "A[,B]")]
     addresses: Vec<IpAddr>,
-    /// The port for the other nodes and for the API
+    /// The port for cluster traffic and the API
     #[arg(long, default_value_t = hafen_model::DEFAULT_PORT, value_name = "PORT")]
     listen: u16,
 }
@@ -49,11 +48,11 @@ pub fn run(args: &JoinArgs, context: &CliContext) -> Result<Exit, CliError> {
     }
     if let Some(archive_dir) = &join_result.archive_dir {
         term::print_stderr(&format!(
-            "the data of the earlier join is in {}, and may be deleted",
+            "the data from the previous join was moved to {}; you can delete it",
             archive_dir.display()
         ));
     }
     warn_if_hostname_differs(&args.name);
-    term::print_stderr(&format!("{} may join; next: `systemctl enable --now hafen`", args.name));
+    term::print_stderr(&format!("{} is ready to join; next: `systemctl enable --now hafen`", args.name));
     Ok(Exit::Ok)
 }

@@ -7,7 +7,7 @@ use hafen_agent::secrets::{self, AgeKeys};
 use hafen_api::types::KeyView;
 use std::path::PathBuf;
 
-/// Create this node's key for secrets in git, and print its public key (the age recipient)
+/// Create this node's key for encrypted secrets, and print its public key (age recipient)
 ///
 /// Secrets in manifests can be encrypted with age or SOPS: `secrets: { password: { age: … } }` or `{ sops: { file: …,
 /// key: … } }`. A node can decrypt them only if they were encrypted for its key. This command creates the key in a file
@@ -18,13 +18,13 @@ use std::path::PathBuf;
 #[command(after_help = "Examples:
   hafen keygen
   printf %s \"$PASSWORD\" | age --armor -r \"$(hafen keygen)\" -r \"$(ssh n2 hafen keygen)\"
-  hafen keygen --another      # from now on; what older keys open stays open until you remove them
+  hafen keygen --another      # add a key; older keys still decrypt until you remove them
   sops encrypt --age \"$(hafen keygen)\" --in-place secrets.enc.yaml")]
 pub struct KeygenArgs {
     /// Create an additional key and print its recipient from now on; older keys still decrypt
     #[arg(long)]
     another: bool,
-    /// Print the recipient of the existing key; create none
+    /// Print the recipient of the existing key; do not create a key
     #[arg(long, conflicts_with = "another")]
     show: bool,
     /// The file with the keys
@@ -46,8 +46,10 @@ pub fn run(args: &KeygenArgs) -> Result<Exit, CliError> {
             // Print only the first recipient, so that scripts can pass the output to age.
             term::print(&format!("{}\n", recipients.first().map_or("", String::as_str)))?;
             match recipients.len() {
-                0 | 1 => term::print_stderr(&format!("the key is in {}", args.file.display())),
-                key_count => term::print_stderr(&format!("the first of {key_count} keys in {}", args.file.display())),
+                0 | 1 => term::print_stderr(&format!("the private key is in {}", args.file.display())),
+                key_count => {
+                    term::print_stderr(&format!("this is the newest of {key_count} keys in {}", args.file.display()))
+                }
             }
         }
     }

@@ -10,7 +10,7 @@ use hafen_api::types::{Progress, ShutdownKind, ShutdownRequest, StatusView, Wait
 use hafen_log as log;
 use std::time::{Duration, Instant};
 
-/// Take this node out of the cluster for good
+/// Remove this node from the cluster permanently
 ///
 /// First remove its Node document from git, and push. The command then drains the node, stops the daemon and removes
 /// the node from the voters. The node's old data is moved to a subdirectory of its data directory. `hafen join` makes
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
   hafen leave
   hafen leave --timeout 30m")]
 pub struct LeaveArgs {
-    /// How long to wait for the daemon to end before giving up with exit code 124
+    /// How long to wait for the daemon to exit before giving up with exit code 124
     #[arg(long, default_value = "10m", value_parser = term::parse_duration, value_name = "TIME")]
     timeout: Duration,
 }
@@ -40,15 +40,15 @@ pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Durati
             // The daemon closes its socket shortly before it exits. Keep waiting while it still has the Raft log open,
             // because a service manager would not start a new daemon yet.
             Err(ClientError::Unreachable { .. } | ClientError::Broken(_)) if log::is_open(&context.data_dir) => {
-                "the daemon is ending".to_owned()
+                "the daemon is shutting down".to_owned()
             }
             Err(ClientError::Unreachable { .. } | ClientError::Broken(_)) => return Ok(Exit::Ok),
-            Err(ClientError::TimedOut { .. }) => "the daemon does not answer".to_owned(),
+            Err(ClientError::TimedOut { .. }) => "the daemon does not respond".to_owned(),
             Err(error @ (ClientError::Denied { .. } | ClientError::BadAnswer(_) | ClientError::Refused(_))) => {
                 return Err(error.into());
             }
             Ok(status) => match (WaitFor::NodeEmpty { node: status.node.clone() }).progress(&status) {
-                Progress::Reached => "everything is stopped here, leaving".to_owned(),
+                Progress::Reached => "all services on this node are stopped; leaving the cluster".to_owned(),
                 Progress::Missing(pending_reason) | Progress::Stuck(pending_reason) => pending_reason,
             },
         };
@@ -57,7 +57,7 @@ pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Durati
             let timeout_text = hafen_model::duration::format(timeout);
             return Err(CliError::new(
                 CliErrorKind::TimedOut,
-                format!("the daemon still runs after {timeout_text}: {pending_reason}"),
+                format!("the daemon is still running after {timeout_text}: {pending_reason}"),
             ));
         }
         tokio::time::sleep(STATUS_POLL_INTERVAL).await;

@@ -8,7 +8,7 @@ use hafen_api::types::{LoginRequest, LoginView, SessionView, SessionsView};
 use qrcode::render::unicode::Dense1x2;
 use std::time::Duration;
 
-/// Print a link that signs a browser in to the console
+/// Print a sign-in link for the web console
 ///
 /// The link works once, within 5 minutes. Only the link is printed on stdout.
 #[derive(Debug, clap::Args)]
@@ -17,7 +17,7 @@ use std::time::Duration;
   hafen login --author 'Ada Lovelace <ada@example.org>'
   hafen login --viewer --ttl 30d --qr")]
 pub struct LoginArgs {
-    /// The author of your commits, as `NAME <MAIL>`; by default your user at this node
+    /// The author of your commits, as `NAME <MAIL>`; default: your user name on this node
     #[arg(long, env = "HAFEN_AUTHOR")]
     author: Option<String>,
     /// Make the session read-only
@@ -33,7 +33,7 @@ pub struct LoginArgs {
     format: OutputFormatArgs,
 }
 
-/// List the sessions of the console, or end one
+/// List the sessions of the web console, or end one
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen sessions
@@ -63,14 +63,19 @@ pub async fn login(args: &LoginArgs, context: &CliContext) -> Result<Exit, CliEr
     term::print(&format!("{}\n", response.link))?;
     let session = &response.session;
     term::print_stderr(&format!(
-        "good once, for 5 minutes; {} may then {} until {}",
+        "the link works once, within 5 minutes; {} then has {} access until {}",
         session.author,
         session_permission_label(session),
         term::format_time(session.ends_ms)
     ));
-    term::print_stderr(&format!("the browser will not know the certificate; its SHA-256 is {}", response.fingerprint));
+    term::print_stderr(&format!(
+        "the browser will warn about an unknown certificate; its SHA-256 fingerprint is {}",
+        response.fingerprint
+    ));
     if session.local {
-        term::print_warning("without a quorum, or during an upgrade, a session only reads, and only on this node");
+        term::print_warning(
+            "this session is read-only and valid only on this node (no quorum, or an upgrade is in progress)",
+        );
     }
     Ok(Exit::Ok)
 }
@@ -90,7 +95,7 @@ pub async fn sessions(args: &SessionsArgs, context: &CliContext) -> Result<Exit,
 }
 
 fn format_sessions(sessions: &[SessionView]) -> String {
-    let mut rows = vec![["ID", "WHO", "MADE BY", "MAY", "UNTIL"].map(term::dim).to_vec()];
+    let mut rows = vec![["ID", "AUTHOR", "CREATED BY", "ACCESS", "EXPIRES"].map(term::dim).to_vec()];
     for session in sessions {
         let expiry_text = match session.link_ends_ms {
             Some(link_ends_ms) => format!("{} (unused link)", term::format_time(link_ends_ms)),
@@ -108,5 +113,5 @@ fn format_sessions(sessions: &[SessionView]) -> String {
 }
 
 fn session_permission_label(session: &SessionView) -> &'static str {
-    if session.may_act { "act" } else { "read" }
+    if session.may_act { "read-write" } else { "read-only" }
 }

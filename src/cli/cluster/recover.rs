@@ -5,16 +5,16 @@ use crate::error::{CliError, Exit};
 use crate::print::term;
 use hafen_daemon::{self as daemon, RecoverOptions};
 
-/// Continue with this node alone, after the other voters are lost for good
+/// Continue with this node alone, after the other voters are permanently lost
 ///
-/// For a cluster that has lost its quorum and will not get it back. Stop the daemon of the node that shall continue,
+/// For a cluster that has lost its quorum and will not get it back. Stop the daemon of the node that should continue,
 /// and run this command there. With `--off` you confirm that a node is powered off: this node then starts the services
 /// that ran there. If such a node is not off, its services run twice and data is lost. This node becomes the only
 /// voter, and the cluster's generation (the count of such recoveries) increases. The other nodes cannot return with
 /// their old data; they join again with `hafen join` and an empty data directory.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  hafen recover --alone --off n2 --reason 'burnt down; unplugged it myself'
+  hafen recover --alone --off n2 --reason 'hardware failure; unplugged it myself'
   hafen recover --alone --off n2 --off n3 --reason 'the other room has no power'")]
 pub struct RecoverArgs {
     /// Make this node the only voter
@@ -34,7 +34,7 @@ pub struct RecoverArgs {
 pub fn run(args: &RecoverArgs, context: &CliContext) -> Result<Exit, CliError> {
     debug_assert!(args.alone, "clap requires it");
     if args.reason.trim().is_empty() {
-        return Err(CliError::usage("`--reason` is empty: it stays in the log for those who ask later"));
+        return Err(CliError::usage("`--reason` must not be empty: it is recorded in the cluster log"));
     }
     if !args.yes {
         ask_for_confirmation(args)?;
@@ -47,15 +47,18 @@ pub fn run(args: &RecoverArgs, context: &CliContext) -> Result<Exit, CliError> {
         reason: args.reason.clone(),
     };
     let generation = daemon::recover(&options)?;
-    term::print_stderr(&format!("This node goes on alone, in generation {generation}, as soon as its daemon runs:"));
+    term::print_stderr(&format!("This node is now the only voter (generation {generation}). Start its daemon:"));
     term::print_stderr("  systemctl start hafen        # or: hafen agent");
     match args.off.as_slice() {
         [] => term::print_stderr(
-            "You named no node as powered off. The services of the other nodes start after `hafen fence confirm NODE --reason WHY`.",
+            "No node was confirmed off. The services of each other node start only after \
+             `hafen fence confirm NODE --reason WHY`.",
         ),
-        off_nodes => term::print_stderr(&format!("What {} ran is started here then.", off_nodes.join(", "))),
+        off_nodes => term::print_stderr(&format!("The services of {} then start on this node.", off_nodes.join(", "))),
     }
-    term::print_stderr("The others come back with an empty data directory: `hafen token` here, `hafen join` there.");
+    term::print_stderr(
+        "To add another node again, empty its data directory, then run `hafen token` here and `hafen join` there.",
+    );
     Ok(Exit::Ok)
 }
 
@@ -67,7 +70,8 @@ fn ask_for_confirmation(args: &RecoverArgs) -> Result<(), CliError> {
     if !args.off.is_empty() {
         let off_nodes_text = args.off.join(", ");
         term::print_stderr(&format!(
-            "You state that {off_nodes_text} is powered off. If not, services run twice and data is lost."
+            "Confirm that these nodes are powered off: {off_nodes_text}.\n\
+             If one is still on, services run twice and data is lost."
         ));
     }
     term::confirm_by_typing(&expected_input)

@@ -7,14 +7,14 @@ use crate::print::term;
 use hafen_daemon::{self as daemon, RenumberOptions};
 use std::net::IpAddr;
 
-/// Tell this node new addresses of nodes, while its daemon is stopped
+/// Set new node addresses on this node, while its daemon is stopped
 ///
 /// Use it if the machines got new IP addresses before the manifests were changed. The nodes then cannot reach each
 /// other, so nothing can be pushed. Stop the daemon on every node, run the same command on every node, and start the
 /// daemons. Then change `addresses` in the Node documents and push. The command can be repeated, and changes nothing
 /// else.
 ///
-/// To change addresses while the nodes reach each other, only push the changed Node documents.
+/// To change addresses while the nodes can still reach each other, just push the changed Node documents.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen renumber n1=192.0.2.11 n2=192.0.2.12 n3=192.0.2.13
@@ -31,7 +31,7 @@ enum ParseNodeAddressesError {
     MissingAddresses,
     #[error(transparent)]
     InvalidName(#[from] InvalidName),
-    #[error("`{0}` is no IP address")]
+    #[error("`{0}` is not an IP address")]
     InvalidAddress(String),
 }
 
@@ -54,7 +54,7 @@ pub fn run(args: &RenumberArgs, context: &CliContext) -> Result<Exit, CliError> 
     for (name, addresses) in node.renumbered.iter().filter(|(name, _)| **name != node.name) {
         term::print_stderr(&format!("{} expects {name} at {}", node.name, format_addresses(addresses)));
     }
-    term::print_stderr("next: the same command on every other node, then `systemctl start hafen` on each");
+    term::print_stderr("next: run the same command on every other node, then `systemctl start hafen` on each");
     term::print_stderr("then change `addresses` in the Node documents and push");
     Ok(Exit::Ok)
 }

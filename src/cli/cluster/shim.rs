@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Act as a helper program of agents (agents call this, not people)
+/// Emulate a Pacemaker tool such as crm_attribute (internal; called by resource agents)
 #[derive(Debug, clap::Args)]
 pub struct ShimArgs {
     /// The daemon's socket

@@ -6,7 +6,7 @@ use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::types::{TokenRequest, TokenRoleName, TokenView};
 use std::time::Duration;
 
-/// Create a token that lets a machine join, or a person use the API
+/// Create a token for joining a node or for API access
 ///
 /// Only the token is printed on stdout. Keep it secret until it is used or has expired.
 #[derive(Debug, clap::Args)]

@@ -9,7 +9,7 @@ use std::fmt::Write;
 const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
     ("Before a push", &["validate", "fmt", "diff", "plan", "simulate", "explain", "render", "comment"]),
     (
-        "Every day",
+        "Daily operation",
         &[
             "status",
             "overview",
@@ -32,11 +32,11 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
         ],
     ),
     (
-        "When it burns",
+        "Troubleshooting and recovery",
         &["cleanup", "ack", "fence", "rollback", "revert", "suspend", "resume", "recover", "promote", "rejoin"],
     ),
     (
-        "Rarely",
+        "Setup and administration",
         &[
             "import",
             "init",

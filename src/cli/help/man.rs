@@ -6,7 +6,7 @@ use clap_mangen::Man;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// Write the manual pages
+/// Generate the manual pages
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen man drain | man -l -
@@ -43,7 +43,7 @@ fn write_all_pages(command: &clap::Command, dir: &Path) -> std::io::Result<()> {
 
 fn subcommand_page(command: &clap::Command, name: &str) -> Result<Vec<u8>, CliError> {
     let Some(subcommand) = command.find_subcommand(name) else {
-        return Err(CliError::usage(format!("no command `{name}`")).hint("`hafen --help` lists them"));
+        return Err(CliError::usage(format!("unknown command `{name}`")).hint("`hafen --help` lists the commands"));
     };
     let mut text = Vec::new();
     Man::new(subcommand.clone()).render(&mut text)?;

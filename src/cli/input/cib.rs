@@ -14,7 +14,7 @@ use std::path::Path;
 /// The first bytes of files that gzip or bzip2 has compressed.
 const GZIP_MAGIC: &[u8] = b"\x1F\x8B";
 const BZIP2_MAGIC: &[u8] = b"BZh";
-const CIBADMIN_HINT: &str = "on a node of the cluster, `cibadmin --query > cib.xml` writes the CIB";
+const CIBADMIN_HINT: &str = "to export the CIB, run `cibadmin --query > cib.xml` on a Pacemaker node";
 
 /// Reads a CIB; `-` is standard input. `now` is the time for rules that depend on dates; default: the current time.
 pub fn read(path: &Path, now: Option<jiff::Timestamp>) -> Result<CibImport, CliError> {
@@ -38,14 +38,14 @@ fn unix_seconds(now: Option<jiff::Timestamp>) -> i64 {
 
 fn read_text(path: &Path) -> Result<String, CliError> {
     let bytes = read_and_decompress(path).map_err(|error| match error.kind() {
-        ErrorKind::IsADirectory => unreadable_file_error(path, "this is a folder, not a CIB").hint(CIBADMIN_HINT),
+        ErrorKind::IsADirectory => unreadable_file_error(path, "this is a directory, not a CIB").hint(CIBADMIN_HINT),
         _ => unreadable_file_error(path, &error),
     })?;
     if bytes.starts_with(BZIP2_MAGIC) {
-        let unpack_hint = format!("`bunzip2 -c {} > cib.xml` unpacks it", path.display());
+        let unpack_hint = format!("unpack it with `bunzip2 -c {} > cib.xml`", path.display());
         return Err(unreadable_file_error(path, "it is compressed with bzip2").hint(unpack_hint));
     }
-    text::decode(bytes).ok_or_else(|| unreadable_file_error(path, "this is no text"))
+    text::decode(bytes).ok_or_else(|| unreadable_file_error(path, "not a text file"))
 }
 
 fn import_error(path: &Path, error: &ImportError) -> CliError {
@@ -88,7 +88,11 @@ fn read_up_to_cib_limit(reader: impl Read, expected_size: usize) -> io::Result<V
 /// Prints what the import left out.
 pub fn print_import_losses(import: &CibImport) {
     for loss in &import.omissions {
-        let label = if loss.changes_plan { term::style_warning("lost") } else { term::dim("left out") };
+        let label = if loss.changes_plan {
+            term::style_warning("not imported, may change behaviour")
+        } else {
+            term::dim("not imported")
+        };
         term::print_stderr(&format!("{label}: {loss}"));
     }
 }

@@ -181,13 +181,13 @@ impl ManifestDirReader {
 
     fn read_dir(&mut self, path: &Path, prefix: &str, depth: usize) -> io::Result<()> {
         if depth > MAX_DEPTH {
-            return Err(limit_exceeded_error(path, format!("more than {MAX_DEPTH} folders deep")));
+            return Err(limit_exceeded_error(path, format!("more than {MAX_DEPTH} directories deep")));
         }
         for entry in std::fs::read_dir(path).map_err(|error| read_error(path, error))? {
             let entry = entry.map_err(|error| read_error(path, error))?;
             self.entry_count += 1;
             if self.entry_count > MAX_TREE_ENTRIES {
-                return Err(limit_exceeded_error(path, format!("more than {MAX_TREE_ENTRIES} files and folders")));
+                return Err(limit_exceeded_error(path, format!("more than {MAX_TREE_ENTRIES} files and directories")));
             }
             let path = entry.path();
             let name = entry.file_name().to_string_lossy().into_owned();

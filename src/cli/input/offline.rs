@@ -21,15 +21,15 @@ use std::path::{Path, PathBuf};
 /// The options that read a cluster from a file instead of asking the running daemon.
 #[derive(Debug, clap::Args)]
 pub struct OfflineArgs {
-    /// Use the cluster that this Pacemaker CIB describes, without a daemon; line numbers are those of the files that
+    /// Read the cluster from this Pacemaker CIB instead of the daemon; line numbers refer to the files that
     /// `import pacemaker --for-planning --out` writes
     #[arg(long, value_name = "FILE", conflicts_with_all = ["path", "state"])]
     cib: Option<PathBuf>,
-    /// Use the cluster that this State document describes, without a daemon
+    /// Read the cluster from this state file (see `hafen status --export`) instead of the daemon
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
-    /// With `--cib` or `--state`: the time to plan for, such as 2026-11-22T12:00:00Z; default: now for a CIB, the
-    /// document's own time for a State document
+    /// With `--cib` or `--state`: the time to plan for, such as 2026-11-22T12:00:00Z; default: now for a CIB, the time
+    /// of the export for a state file
     #[arg(long, value_name = "TIME")]
     now: Option<jiff::Timestamp>,
 }
@@ -86,7 +86,7 @@ impl OfflineArgs {
 /// Reads a State document.
 pub fn read_state_document(file: &Path) -> Result<StateDocument, CliError> {
     let bytes = std::fs::read(file).map_err(|error| unreadable_file_error(file, error))?;
-    let text = text::decode(bytes).ok_or_else(|| unreadable_file_error(file, "this is no text"))?;
+    let text = text::decode(bytes).ok_or_else(|| unreadable_file_error(file, "not a text file"))?;
     StateDocument::parse(&text).map_err(|error| unreadable_file_error(file, error))
 }
 
@@ -114,7 +114,7 @@ pub fn load_for_planning(
     let warning_count = diagnostics::count_with_severity(&loaded.diagnostics, Severity::Warning);
     if warning_count > 0 {
         let warnings = term::pluralize(warning_count, "warning", "warnings");
-        term::print_stderr(&format!("{}: `hafen validate {}`", term::dim(&warnings), manifests_path.display()));
+        term::print_stderr(&format!("{}; see `hafen validate {}`", term::dim(&warnings), manifests_path.display()));
     }
     Ok((spec, loaded.scenarios))
 }
@@ -126,7 +126,7 @@ fn read_cluster_from_state_file(
     now: Option<jiff::Timestamp>,
 ) -> Result<ClusterFromFile, CliError> {
     let files = manifest_dir::read_with_cwd_relative_paths(manifests_path).map_err(CliError::result_unknown)?;
-    let mut spec = load_valid_spec(&files, manifests_path, "there is no plan")?;
+    let mut spec = load_valid_spec(&files, manifests_path, "no plan can be computed")?;
     let document = read_state_document(state_file)?;
     let mut diff = None;
     if let Some(target) = &document.target {
@@ -157,7 +157,7 @@ pub fn plan_without_daemon(cluster: &ClusterFromFile) -> PlanView {
     let mut view = planned::plan_view(&cluster.spec, &cluster.state);
     view.changes = diff.changes.clone();
     for field in &diff.not_compared {
-        view.warnings.push(format!("{field} is hidden in the State document: assumed to be unchanged"));
+        view.warnings.push(format!("{field} is hidden in the state file, and is assumed to be unchanged"));
     }
     view
 }

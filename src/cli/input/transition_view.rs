@@ -148,13 +148,12 @@ fn outage_caused_by(action: &PlannedAction) -> Option<OutageView> {
 fn warnings(transition: &TransitionOutcome) -> Vec<String> {
     let mut warnings = Vec::new();
     for node in &transition.unfenced {
-        warnings.push(format!("{node} is to be switched on first"));
+        warnings.push(format!("{node} must be unfenced first"));
     }
     for action in transition.actions.iter().filter(|action| action.blocked) {
         let resource = &action.resource;
         let op = op_label(action.op);
-        warnings
-            .push(format!("{resource}: {op} is wanted, but something that does not happen would have to come before"));
+        warnings.push(format!("{resource}: {op} is blocked, because it must follow an action that will not run"));
     }
     warnings
 }

@@ -6,10 +6,10 @@ use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::types::{HistoryCommit, HistoryView, SignatureState, Standing};
 
-/// Show the commits that led to the target, and who signed them
+/// Show the commit history of the deployed revision, with signatures
 ///
 /// Newest first. Signatures are shown if the Cluster document has rules for them (`signatures`). They are checked
-/// against the signers that the target lists.
+/// against the signers that the deployed revision lists.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen history
@@ -34,14 +34,14 @@ pub async fn run(args: &HistoryArgs, context: &CliContext) -> Result<Exit, CliEr
 
 fn format_text(history: &HistoryView) -> String {
     if history.commits.is_empty() {
-        return "nothing was pushed yet\n".to_owned();
+        return "nothing has been pushed yet\n".to_owned();
     }
     term::format_table(&history.commits.iter().map(commit_row).collect::<Vec<_>>())
 }
 
 fn commit_row(commit: &HistoryCommit) -> Vec<String> {
     let target_label = match commit.standing {
-        Standing::Target => term::style_success("target"),
+        Standing::Target => term::style_success("deployed"),
         Standing::LastGood => "last good".to_owned(),
         Standing::Past => String::new(),
     };

@@ -8,15 +8,15 @@ use hafen_api::types::{LogLine, LogsView, ResourceLog};
 
 /// Show a service's log from the node where it runs or last ran
 ///
-/// For a systemd unit this is its journal. For an OCF resource or a guest it is the last output of its agent. A group
-/// or clone has one log for each member and node. The command exits with 2 if no log can be read.
+/// For a systemd unit this is its journal. For an OCF resource or a virtual machine it is the last output of its agent.
+/// A group or clone has one log for each member and node. The command exits with 2 if no log can be read.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen logs app
   hafen logs app -n 200 --node n2
   hafen logs web:1")]
 pub struct LogsArgs {
-    /// The resource, group or clone, or one replica of a clone, such as `web:1`
+    /// The resource, group or clone, or one instance of a clone, such as `web:1`
     resource: String,
     /// Read the log of this node instead
     #[arg(long)]
@@ -38,7 +38,7 @@ pub async fn run(args: &LogsArgs, context: &CliContext) -> Result<Exit, CliError
         OutputFormat::Text => term::print(&format_logs(&args.resource, &view))?,
     }
     if view.logs.iter().all(|log| log.error.is_some()) {
-        return Err(CliError::result_unknown(format!("no log of {} could be read", args.resource)));
+        return Err(CliError::result_unknown(format!("cannot read any log of {}", args.resource)));
     }
     Ok(Exit::Ok)
 }
@@ -51,7 +51,7 @@ fn format_logs(name: &str, view: &LogsView) -> String {
         text.extend(log.lines.iter().map(format_line));
     }
     for node in &view.also_failed_on {
-        text += &format!("-- {name} also failed on {node}: `hafen logs {name} --node {node}`\n");
+        text += &format!("-- {name} also failed on {node}; see `hafen logs {name} --node {node}`\n");
     }
     text
 }
@@ -62,10 +62,10 @@ fn heading(log: &ResourceLog) -> String {
         (None, Some(unit)) if log.lines.is_empty() => format!("the journal of {unit} has no entries"),
         (None, Some(unit)) => format!("journal of {unit}"),
         (None, None) if log.lines.is_empty() => {
-            "its agent printed nothing in its last run; it is not a systemd unit, so see the service's own log"
+            "no output from the last agent run, and no journal (not a systemd unit); see the service's own log"
                 .to_owned()
         }
-        (None, None) => "last output of its agent".to_owned(),
+        (None, None) => "last output of the resource agent".to_owned(),
     };
     format!("{} on {}: {description}", log.resource, log.node)
 }

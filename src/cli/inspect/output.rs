@@ -6,10 +6,10 @@ use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::client::escape;
 use hafen_api::types::OutputView;
 
-/// Show what a resource's agent printed last on this node
+/// Show the last output of a resource's agent on this node
 ///
 /// If the resource has failed on another node and has not run on this one, the output comes from that node. For a group
-/// or clone, the command shows the member or replica that failed last. For a systemd unit that failed, it shows the
+/// or clone, the command shows the member or instance that failed last. For a systemd unit that failed, it shows the
 /// exit status and the last lines of the journal.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -17,7 +17,7 @@ use hafen_api::types::OutputView;
   hafen output web:1
   hafen output my-group")]
 pub struct OutputArgs {
-    /// The resource, group or clone, or one replica of a clone, such as `web:1`
+    /// The resource, group or clone, or one instance of a clone, such as `web:1`
     resource: String,
     /// Ask this node instead of the local one
     #[arg(long)]
@@ -55,7 +55,7 @@ fn other_instances_output_hint(name: &str, other_instances: &[String]) -> Option
         return None;
     }
     let commands: Vec<String> = other_instances.iter().map(|other| format!("`hafen output {other}`")).collect();
-    Some(format!("also in {name}: {}", commands.join(", ")))
+    Some(format!("more output from {name}: {}", commands.join(", ")))
 }
 
 #[cfg(test)]

@@ -6,17 +6,17 @@ use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::report::text::format_estimate;
 use hafen_api::types::{LossesView, MapRow, Operation, OverviewView, ProblemView, StepAction, StepView, TimedAction};
 
-/// Say what is wrong, what helps, and what runs where
+/// Show problems, suggested fixes, and where each service runs
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen overview
   hafen overview --at 1342
   hafen overview --losses")]
 pub struct OverviewArgs {
-    /// Show what ran where at this index of the log, at most 30 days ago; `hafen events` shows the indexes
+    /// Show what ran where at this index of the cluster log, at most 30 days ago; `hafen events` shows the indexes
     #[arg(long, value_name = "INDEX")]
     at: Option<u64>,
-    /// Show what the loss of each node, rack, link and device would do now
+    /// Show the impact if any one node, rack, link or fencing device failed now
     #[arg(long, conflicts_with = "at")]
     losses: bool,
     #[command(flatten)]
@@ -45,7 +45,7 @@ pub async fn run(args: &OverviewArgs, context: &CliContext) -> Result<Exit, CliE
 fn format_component_loss_effects(view: LossesView) -> String {
     let mut rows: Vec<Vec<String>> = view.losses.into_iter().map(|loss| vec![loss.part, loss.answer]).collect();
     for part in view.untried {
-        rows.push(vec![part, "not tried yet: ask again".to_owned()]);
+        rows.push(vec![part, "not simulated yet; run the command again".to_owned()]);
     }
     term::format_table(&rows)
 }
@@ -53,7 +53,7 @@ fn format_component_loss_effects(view: LossesView) -> String {
 /// Formats the overview as up to five tables: the headline, the problems, the suggested commands, the pending actions,
 /// and what runs where. Empty tables are left out.
 fn format_text(view: OverviewView) -> String {
-    let log_position = format!("entry {}, {}", view.index, term::format_time(view.at_ms));
+    let log_position = format!("(log index {}, {})", view.index, term::format_time(view.at_ms));
     let mut problems = view.problems;
     if let (Some(detail), Some(first_problem)) = (view.verdict_detail, problems.first_mut()) {
         first_problem.what = detail;

@@ -15,9 +15,9 @@ use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::client::escape;
 use hafen_api::report::verdicts;
 use hafen_api::types::{
-    ChainLink, Contribution, EventWhyView, FileWhyView, LineCommit, Otherwise, WhyInstance, WhyView,
+    ChainLink, Contribution, EventWhyView, FileWhyView, LineCommit, Otherwise, Verdict, WhyInstance, WhyView,
 };
-use hafen_model::{NodeId, ResourceId, Score, Spec};
+use hafen_model::{NodeId, ResourceId, Role, Score, Spec};
 use hafen_plan as plan;
 use hafen_state::State;
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ use std::path::PathBuf;
 /// Explain why a resource runs where it does, or what led to an event
 ///
 /// Each reason that comes from a manifest is shown with its line, and with the commit that last changed that line.
-/// Exits 0 if all instances of the resource are as desired, 1 if not.
+/// Exits 0 if all instances of the resource are in their desired state, 1 if not.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen why db
@@ -44,7 +44,7 @@ pub struct WhyArgs {
     path: PathBuf,
     #[command(flatten)]
     offline: OfflineArgs,
-    /// Explain why the resource does not run on this node
+    /// Explain why the resource is not running on this node
     #[arg(long, value_name = "NODE")]
     not: Option<String>,
     /// Explain what led to the event with this index; `hafen events` shows the index
@@ -110,7 +110,7 @@ pub fn format_text(view: &WhyView) -> String {
         text += &format_alternative_placement(alternative, &commits);
     }
     if view.otherwise_cut_short {
-        text += "  not all changes that might move it there were tried: the time limit was reached\n";
+        text += "  time limit reached: other changes might also move the resource to that node\n";
     }
     text
 }
@@ -122,7 +122,7 @@ pub fn format_event_causes(view: &EventWhyView) -> String {
         view.stories.iter().map(|cause_chain| format_cause_chain(cause_chain, &commits)).collect();
     let mut text = chains.join("\n");
     if view.manifests_changed_since {
-        text += "  the manifests have changed since: line numbers refer to the current ones\n";
+        text += "  the manifests have changed since this event; line numbers refer to the current manifests\n";
     }
     text
 }
@@ -133,7 +133,8 @@ fn format_file_sets(view: &FileWhyView) -> String {
     let mut text = String::new();
     for owner in &view.owners {
         let location = owner.at.as_deref().unwrap_or_default();
-        text += &format!("{} ({location}), from {} of commit {commit}\n", term::bold(&owner.of), owner.template);
+        text +=
+            &format!("{} ({location}), rendered from {} in commit {commit}\n", term::bold(&owner.of), owner.template);
         text += &format!("  {}\n", owner.nodes.join("\n  "));
     }
     text
@@ -201,17 +202,26 @@ fn format_alternative_placement(alternative: &Otherwise, commits: &CommitsByMani
     format!("  would run on {} {}\n", alternative.node, changes.join(" and "))
 }
 
+/// Where an instance is running, and where it should run if that differs.
+fn describe_placement(instance: &WhyInstance) -> String {
+    let current = match instance.runs_on.as_slice() {
+        [] => "stopped".to_owned(),
+        nodes => format!("running on {}", nodes.join(", ")),
+    };
+    let Some(node) = &instance.assigned_to else { return format!("{current}; not assigned to any node") };
+    let role = match instance.role {
+        Some(role @ (Role::Promoted | Role::Unpromoted)) => format!(" as {role}"),
+        Some(Role::Started) | None => String::new(),
+    };
+    if instance.verdict.verdict == Verdict::Keep && instance.runs_on == [node.as_str()] {
+        format!("{current}{role}")
+    } else {
+        format!("{current}; should run on {node}{role}")
+    }
+}
+
 fn format_instance_explanation(instance: &WhyInstance, commits: &CommitsByManifestPosition<'_>) -> String {
-    let current_placement = match instance.runs_on.as_slice() {
-        [] => "runs nowhere".to_owned(),
-        nodes => format!("runs on {}", nodes.join(", ")),
-    };
-    let desired_placement = match (&instance.assigned_to, instance.role) {
-        (Some(node), Some(role)) => format!("is to be {role} on {node}"),
-        (Some(node), None) => format!("is to be on {node}"),
-        (None, _) => "is to be nowhere".to_owned(),
-    };
-    let mut text = format!("{} {current_placement}, {desired_placement}\n", term::bold(&instance.instance));
+    let mut text = format!("{}: {}\n", term::bold(&instance.instance), describe_placement(instance));
     text += &format!("  {}: {}", planner_verdict_label(instance.verdict.verdict), instance.verdict.reason);
     if let Some(location) = &instance.verdict.at {
         text += &format!(" ({})", commits.format_position_with_commit(location));
@@ -220,13 +230,16 @@ fn format_instance_explanation(instance: &WhyInstance, commits: &CommitsByManife
     if let Some(next_step) = &instance.verdict.next {
         text += &format!("  next: {next_step}\n");
     }
-    text += &format_score_contributions(&instance.contributions, commits);
+    if !instance.contributions.is_empty() {
+        text += "  placement scores:\n";
+        text += &format_score_contributions(&instance.contributions, commits);
+    }
     if !instance.promotion.is_empty() {
-        text += "  promotion\n";
+        text += "  promotion scores:\n";
         text += &format_score_contributions(&instance.promotion, commits);
     }
     if !instance.story.is_empty() {
-        text += "  last\n";
+        text += "  last event:\n";
         for line in format_cause_chain(&instance.story, commits).lines() {
             text += &format!("  {line}\n");
         }

@@ -7,18 +7,18 @@ use hafen_api::types::Operation;
 
 /// Acknowledge alarms, so that they no longer degrade the status
 ///
-/// `hafen status` lists the open alarms. An alarm whose cause is over ends by itself. `hafen events` still shows all of
-/// them.
+/// `hafen status` lists the open alarms. An alarm clears automatically when its cause is gone. `hafen events` still
+/// shows all of them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen ack n3 --reason 'new power supply'
   hafen ack --all")]
 #[command(group(clap::ArgGroup::new("alarms").required(true).args(["about", "all"])))]
 pub struct AckArgs {
-    /// The node, resource, group or clone that the alarms name
+    /// Acknowledge the alarms about this node, resource, group or clone
     #[arg(value_name = "NODE|RESOURCE")]
     about: Option<String>,
-    /// All alarms
+    /// Acknowledge all alarms
     #[arg(long)]
     all: bool,
     #[command(flatten)]

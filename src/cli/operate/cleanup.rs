@@ -5,7 +5,7 @@ use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
-/// Forget failures, so that the cluster retries the resources that they banned or blocked
+/// Clear recorded failures, so that the cluster retries banned or blocked resources
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen cleanup db
@@ -15,10 +15,10 @@ pub struct CleanupArgs {
     /// The resource, group or clone
     #[arg(required_unless_present_any = ["all", "node"])]
     resource: Option<String>,
-    /// Only failures on this node
+    /// Clear only the failures on this node
     #[arg(long)]
     node: Option<String>,
-    /// All failures
+    /// Clear all failures
     #[arg(long, conflicts_with = "resource")]
     all: bool,
     #[command(flatten)]

@@ -12,18 +12,19 @@ use std::time::Duration;
 /// How long `hafen undrain --return` waits for one guest to move back. This is the usual timeout of a live migration.
 const GUEST_RETURN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// Move everything away from a node, before maintenance on it
+/// Move all services off a node, for example before maintenance
 ///
-/// Waits until the node runs nothing. Resources that the manifests allow only on this node are listed and stopped. If a
-/// resource may run elsewhere, but no other node can run it now, the drain is refused (exit code 107). The node stays
-/// drained until `hafen undrain` or until the time of `--until`.
+/// Waits until no service is left on the node, and exits 1 at once if that needs an operator. Resources that the
+/// manifests allow only on this node are listed and stopped. If a resource may run elsewhere, but no other node can run
+/// it now, the drain is refused (exit code 107). The node stays drained until `hafen undrain` or until the time of
+/// `--until`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen drain n1 --reason 'new disk'
   hafen drain n1 --until 2h --timeout 5m
   hafen drain n1 --dry-run")]
 pub struct DrainArgs {
-    /// The node to empty
+    /// The node to drain
     node: String,
     /// Drain even if resources must stop because no other node can run them, or if some cannot be stopped and stay on
     /// the node
@@ -35,7 +36,7 @@ pub struct DrainArgs {
     wait: WaitForEffectArgs,
 }
 
-/// Let a drained node run resources again
+/// Allow a drained node to run resources again
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen undrain n1
@@ -43,7 +44,7 @@ pub struct DrainArgs {
 pub struct UndrainArgs {
     /// The drained node
     node: String,
-    /// Move back the guests that left the node during the drain, one at a time
+    /// Move back the virtual machines that left the node during the drain, one at a time
     #[arg(long = "return")]
     return_guests: bool,
     #[command(flatten)]
@@ -64,7 +65,7 @@ pub async fn undrain(args: &UndrainArgs, context: &CliContext) -> Result<Exit, C
     run_operation(context, Operation::Undrain { node: node.clone() }, options).await?;
     for resource in guests {
         if options.dry_run {
-            term::print(&format!("{resource} would return to {node}\n"))?;
+            term::print(&format!("{resource} would move back to {node}\n"))?;
             continue;
         }
         let operation = Operation::Move { resource, to: node.clone() };

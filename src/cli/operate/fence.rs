@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true,
     after_help = "Examples:
-  hafen fence n2 --reason 'hangs'
+  hafen fence n2 --reason 'node hangs'
   hafen drain n2 && hafen fence test n2
   hafen fence test n2 --level 2
   hafen fence check
@@ -43,14 +43,14 @@ pub struct FenceCommandArgs {
 
 #[derive(Debug, Subcommand)]
 enum FenceSubcommand {
-    /// Prove that a node's fencing devices work, by switching the drained node off and on
+    /// Test a node's fencing devices by powering the drained node off and on
     ///
-    /// Waits until the node is proven off, and then until it is back with a new boot. Makes one attempt with one
+    /// Waits until the node is confirmed off, and then until it is online again. Makes one attempt with one
     /// fencing level. If the attempt fails, the node stays on.
     Test(FenceTestArgs),
     /// Check now whether this node can use the fencing devices of the other nodes
     ///
-    /// Asks each device for the power state of its node, and switches nothing. Every node does this periodically; run
+    /// Asks each device for the power state of its node, and powers nothing off. Every node does this periodically; run
     /// it after you have repaired a device. Exits with 1 if a device cannot be used, and with 2 if one did not answer.
     Check {
         /// Only the devices of this node; default: those of all other nodes
@@ -58,14 +58,14 @@ enum FenceSubcommand {
         #[command(flatten)]
         format: OutputFormatArgs,
     },
-    /// Withdraw a request to fence or test a node
+    /// Cancel a request to fence or test a node
     ///
     /// An attempt that has already begun continues.
     Cancel {
         /// The node
         node: String,
     },
-    /// Disarm the watchdog of a drained node, for work during which it must not fire
+    /// Disarm the watchdog of a drained node, so that it cannot reset the node while you work on it
     ///
     /// The cluster starts nothing on the node until `hafen fence arm`.
     Disarm {
@@ -75,14 +75,14 @@ enum FenceSubcommand {
         #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
         reason: String,
     },
-    /// Let a node arm its watchdog again
+    /// Re-arm the watchdog of a node
     Arm {
         /// The node
         node: String,
     },
-    /// Declare that the fencing devices of a node work, without a test
+    /// Mark the fencing devices of a node as verified, without a test
     Trust(FenceTrustArgs),
-    /// Confirm that a node is off, when no device can prove it
+    /// Confirm that a node is off, when no fencing device can confirm it
     ///
     /// The cluster then starts the services of the node on other nodes. If the node is not off, services run twice and
     /// data is lost.
@@ -108,7 +108,7 @@ struct FenceNodeArgs {
 struct FenceTestArgs {
     #[command(flatten)]
     fence: FenceNodeArgs,
-    /// Which fencing level of the node to test, from 1
+    /// The fencing level to test; the first level is 1
     #[arg(long, default_value_t = 1, value_name = "N")]
     level: u32,
 }
@@ -117,7 +117,7 @@ struct FenceTestArgs {
 struct FenceTrustArgs {
     /// The node
     node: String,
-    /// Only this fencing level of the node, from 1; default: all
+    /// Only this fencing level; the first level is 1; default: all levels
     #[arg(long, value_name = "N")]
     level: Option<u32>,
     /// How you know that the fencing devices work
@@ -132,7 +132,7 @@ struct FenceConfirmArgs {
     /// How you know that the node is off
     #[arg(long, value_name = "TEXT")]
     reason: String,
-    /// Do not ask to type the node's name
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }
@@ -191,19 +191,19 @@ async fn check_devices(
 
 fn format_device_check(view: &FenceCheckView) -> String {
     let rows: Vec<Vec<String>> = view.devices.iter().map(device_row).collect();
-    format!("{}\n{}", term::bold(&format!("Fencing devices, asked by {}", view.node)), term::format_table(&rows))
+    format!("{}\n{}", term::bold(&format!("Fencing devices, checked from {}", view.node)), term::format_table(&rows))
 }
 
 fn device_row(device: &DeviceAnswerView) -> Vec<String> {
     let mut result = match device.answer {
-        DeviceAnswerState::Usable => term::style_success("can be used"),
-        DeviceAnswerState::Unusable => term::style_error("cannot be used"),
+        DeviceAnswerState::Usable => term::style_success("usable"),
+        DeviceAnswerState::Unusable => term::style_error("not usable"),
         DeviceAnswerState::Unknown => term::style_warning("unknown"),
     };
     if let Some(reason) = &device.why {
         result += &format!(": {reason}");
     }
-    vec![device.device.clone(), format!("of {}", device.node), result]
+    vec![device.device.clone(), format!("for {}", device.node), result]
 }
 
 /// The exit code of `hafen fence check`: 1 if a device is unusable, otherwise 2 if the state of a device is unknown,
@@ -225,14 +225,14 @@ async fn fence_node(
     level: Option<u32>,
     context: &CliContext,
 ) -> Result<Exit, CliError> {
-    let node = args.node.clone().ok_or_else(|| CliError::usage("name the node"))?;
+    let node = args.node.clone().ok_or_else(|| CliError::usage("specify the node to fence"))?;
     let client = context.client()?;
     let status: StatusView = client.get("/v1/status", &[]).await?;
     let boot = boot_id_of(&status, &node);
     let is_off = find_node(&status, &node).is_some_and(|view| view.membership == MembershipView::Fenced);
     if kind == FenceKind::Fence && is_off {
         term::print_stderr(&format!(
-            "{node} is off already{}: nothing was done",
+            "{node} is already off{}: nothing was changed",
             format_boot_id_suffix(boot.as_deref())
         ));
         return Ok(Exit::Ok);
@@ -249,7 +249,7 @@ async fn fence_node(
     let Some(timeout) = args.wait.timeout() else { return Ok(Exit::Ok) };
     let wait_started_at = Instant::now();
     OperationEffectWaiter::new(&client, &WaitFor::Attempt { attempt }).wait(timeout).await?;
-    term::print_stderr(&term::style_success("proven off"));
+    term::print_stderr(&term::style_success(&format!("{node} is confirmed off")));
     if kind == FenceKind::Test
         && let Some(boot) = boot
     {
@@ -273,10 +273,10 @@ async fn confirm_fencing(client: &Client, status: &StatusView, node: &str) -> Re
     let current_boot_id = boot_id_of(&client.get("/v1/status", &[]).await?, node);
     if current_boot_id != boot {
         let message = format!(
-            "{node} has booted since you looked{}: nothing was done",
+            "{node} has rebooted since the prompt was shown{}: nothing was changed",
             format_boot_id_suffix(current_boot_id.as_deref())
         );
-        return Err(CliError::usage(message).hint("look again: `hafen status`"));
+        return Err(CliError::usage(message).hint("check `hafen status`, then run the command again if needed"));
     }
     Ok(())
 }
@@ -293,12 +293,12 @@ async fn wait_until_rebooted(
     let status: StatusView = client.get("/v1/status", &[]).await?;
     if status.fencing.iter().any(|fencing| fencing.attempt == attempt && fencing.action == FencingAction::Off) {
         term::print_stderr(&format!(
-            "{node} stays off (`fencing.action: Off`, or fenced too often): switch it on yourself"
+            "{node} stays off (`fencing.action: Off`, or it was fenced too often); power it on manually"
         ));
         return Ok(());
     }
     OperationEffectWaiter::new(client, &WaitFor::BackAfter { node: node.clone(), boot }).wait(timeout).await?;
-    term::print_stderr(&format!("{node} {}", term::style_success("is back")));
+    term::print_stderr(&format!("{node} {}", term::style_success("is back online")));
     Ok(())
 }
 
@@ -306,7 +306,7 @@ async fn wait_until_rebooted(
 async fn confirm_node_is_off(args: &FenceConfirmArgs, context: &CliContext) -> Result<Exit, CliError> {
     let client = context.client()?;
     if args.reason.trim().is_empty() {
-        return Err(CliError::usage("an empty reason").hint("say how you know that it is off"));
+        return Err(CliError::usage("`--reason` must not be empty").hint("describe how you know that the node is off"));
     }
     let mut boot = None;
     if !args.yes {
@@ -316,7 +316,8 @@ async fn confirm_node_is_off(args: &FenceConfirmArgs, context: &CliContext) -> R
         boot = boot_id_of(&status, &args.node);
         let boot_text = format_boot_id_suffix(boot.as_deref());
         term::print_stderr(&format!(
-            "You state that {}{boot_text} is powered off; {}.\nIf it is not, its services run twice and data is lost.",
+            "Confirm that {}{boot_text} is powered off; {}.\n\
+             If it is still on, its services run twice and data is lost.",
             term::bold(&args.node),
             describe_instances_on_node(&status, &args.node)
         ));
@@ -345,13 +346,13 @@ fn format_boot_id_suffix(boot: Option<&str>) -> String {
 fn describe_instances_on_node(status: &StatusView, node: &str) -> String {
     let names: Vec<&str> =
         status.resources.iter().filter(|row| row.is_active_on(node)).map(|row| row.instance.as_str()).collect();
-    if names.is_empty() { "it runs nothing".to_owned() } else { format!("it may run {}", names.join(", ")) }
+    if names.is_empty() { "it runs no services".to_owned() } else { format!("it may be running {}", names.join(", ")) }
 }
 
 /// Asks the operator to type the node's name, to prevent mistakes.
 fn confirm_node_name(node: &str) -> Result<(), CliError> {
     term::ensure_terminal_for_confirmation()?;
-    term::print_stderr(&format!("Type the node's name to go on ({node}):"));
+    term::print_stderr(&format!("Type the node's name to continue ({node}):"));
     term::read_confirmation(node)
 }
 

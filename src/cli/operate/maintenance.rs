@@ -5,17 +5,17 @@ use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
-/// Start, stop and move nothing, while people work on the cluster
+/// Turn maintenance mode on or off; while it is on, hafen starts, stops and moves nothing
 ///
 /// Applies to the whole cluster, a node or a resource. Running services keep running. When maintenance ends, the
-/// cluster checks everything again.
+/// cluster probes the services again.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen maintenance on --until 30m --reason 'switch upgrade'
   hafen maintenance on --resource db
   hafen maintenance off --resource db")]
 pub struct MaintenanceArgs {
-    /// Begin maintenance, or end it
+    /// Turn maintenance mode on or off
     #[arg(value_enum)]
     state: OnOff,
     /// Only this node

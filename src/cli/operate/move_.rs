@@ -7,9 +7,9 @@ use hafen_api::types::Operation;
 
 /// Move a resource, group or clone to another node
 ///
-/// Waits until it runs there. If that node cannot run it now, the move is refused (exit code 107) with a hint on how to
-/// make it possible. With `--until` the resource stays there until that time. Otherwise only its stickiness keeps it
-/// there.
+/// Waits until it is running there, and exits 1 at once if that needs an operator. If the node cannot run it now, the
+/// move is refused (exit code 107) with a hint on how to make it possible. With `--until` the resource stays there
+/// until that time. Otherwise only its stickiness keeps it there.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen move db --to n2 --reason 'balance'
@@ -38,7 +38,7 @@ struct MoveDestinationArgs {
     /// The node to move it away from
     #[arg(long, value_name = "NODE")]
     away_from: Option<String>,
-    /// End earlier moves of this resource
+    /// Clear the overrides that earlier moves of this resource have created
     #[arg(long)]
     clear: bool,
 }

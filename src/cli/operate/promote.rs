@@ -5,22 +5,22 @@ use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
-/// Promote a replica, even if it lacks writes
+/// Promote a replica, even if it is not in sync
 ///
-/// For a clone with `promoteIf`. If the replica is in sync, this is a planned change of roles, as with `hafen move`.
-/// Otherwise the command says since when writes may be lost, and refuses (exit code 107) unless you pass
+/// For a clone with `promoteIf`. If the replica is in sync, this is a planned switchover, as with `hafen move`.
+/// Otherwise the command shows the time from which writes may be lost, and refuses (exit code 107) unless you pass
 /// `--accept-loss`. The previous primary then keeps its data, and stays stopped until `hafen rejoin`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen promote db-pair --on n2 --accept-loss --dry-run
-  hafen promote db-pair --on n2 --accept-loss --reason 'n1 has burnt down'")]
+  hafen promote db-pair --on n2 --accept-loss --reason 'n1 is destroyed'")]
 pub struct PromoteArgs {
     /// The clone, or its resource
     resource: String,
     /// The node of the replica
     #[arg(long, value_name = "NODE")]
     on: String,
-    /// Promote the replica although it may lack writes
+    /// Promote the replica even if recent writes are lost
     #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]

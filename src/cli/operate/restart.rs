@@ -23,7 +23,7 @@ const RESTART_OVERRIDE_TTL: Duration = Duration::from_secs(60);
 const STOP_OVERRIDE_RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// How long an interrupted command tries to start the service again.
 const INTERRUPT_CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
-const STARTS_BY_ITSELF_HINT: &str = "it starts by itself within a minute";
+const STARTS_BY_ITSELF_HINT: &str = "the service starts again automatically within a minute";
 
 /// Stop a resource, group or clone, and start it again
 ///
@@ -100,7 +100,7 @@ impl RestartOperation<'_> {
         let start_response = self.start().await?;
         warn_about_stopped_services(&start_response);
         if no_instance_will_start(&start_response) {
-            return Err(CliError::new(CliErrorKind::Failed, format!("{resource} was not running, and does not start")));
+            return Err(CliError::new(CliErrorKind::Failed, format!("{resource} was not running, and will not start")));
         }
         let result = OperationEffectWaiter::for_response(&self.client, &start_response)
             .continuing_since(self.started_at)
@@ -114,7 +114,8 @@ impl RestartOperation<'_> {
 
     /// Tries for a short time to start the service again after Ctrl-C. Returns the error to report.
     async fn abort_after_ctrl_c(&self) -> CliError {
-        let error = CliError::new(CliErrorKind::Failed, format!("interrupted; {} starts again", self.args.resource));
+        let error =
+            CliError::new(CliErrorKind::Failed, format!("interrupted; {} is being started again", self.args.resource));
         match tokio::time::timeout(INTERRUPT_CLEANUP_TIMEOUT, self.abort(error)).await {
             Ok(error) => error,
             Err(_) => CliError::new(CliErrorKind::Failed, "interrupted").hint(STARTS_BY_ITSELF_HINT),
@@ -187,8 +188,11 @@ impl RestartOperation<'_> {
 
     fn already_stopped_error(&self, stop_override: &OverrideView) -> CliError {
         let resource = &self.args.resource;
-        CliError::new(CliErrorKind::Failed, format!("{} stopped {resource}, so it is not restarted", stop_override.by))
-            .hint(format!("`hafen start {resource}` starts it"))
+        CliError::new(
+            CliErrorKind::Failed,
+            format!("cannot restart {resource}: it was stopped by {}", stop_override.by),
+        )
+        .hint(format!("start it with `hafen start {resource}`"))
     }
 
     /// The overrides that apply to the service being restarted.

@@ -7,11 +7,12 @@ use crate::print::changes::Detail;
 use crate::print::{diagnostics, term};
 use hafen_api::types::{EditView, RevertRequest};
 
-/// Revert in git the commits that were rolled back
+/// Create a git commit that reverts the rolled-back commits
 ///
-/// After a rollback, the branch `main` still contains the bad commits. This adds a commit that restores the files that
-/// the cluster runs with. It is checked like a push, and goes to `source.url` if the cluster follows one. If it needs a
-/// signature, or if the remote repository refuses it, it is printed as a patch for `git am`, and the exit code is 1.
+/// After a rollback, the branch `main` still contains the bad commits. This command adds a commit that restores the
+/// files of the deployed revision. The commit is checked like a push, and is pushed to `source.url` if that is set. If
+/// it needs a signature, or if the remote repository refuses it, it is printed as a patch for `git am`, and the exit
+/// code is 1.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen revert --dry-run
@@ -20,7 +21,7 @@ pub struct RevertArgs {
     /// Your reason, added to the commit message
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
-    /// The author of the commit, as `NAME <MAIL>`; by default your user at this node
+    /// The author of the commit, as `NAME <MAIL>`; default: your user name on this node
     #[arg(long, env = "HAFEN_AUTHOR")]
     author: Option<String>,
     /// Show what would happen, but do nothing
@@ -62,7 +63,7 @@ fn ensure_not_refused(view: &EditView) -> Result<(), CliError> {
         return Err(CliError::invalid_manifests("nothing was reverted", &view.check.diagnostics));
     }
     match &view.check.refusal {
-        Some(reason) => Err(CliError::new(CliErrorKind::Unsafe, format!("the revert is refused: {reason}"))),
+        Some(reason) => Err(CliError::new(CliErrorKind::Unsafe, format!("the revert was refused: {reason}"))),
         None => Ok(()),
     }
 }
@@ -70,7 +71,7 @@ fn ensure_not_refused(view: &EditView) -> Result<(), CliError> {
 fn only_proposed_error(view: &EditView) -> CliError {
     let (cause, sign_option) =
         if view.needs_signature { ("it needs a signature", " -S") } else { ("the remote repository refused it", "") };
-    let error = CliError::new(CliErrorKind::Failed, format!("the revert is not applied: {cause}"))
+    let error = CliError::new(CliErrorKind::Failed, format!("the revert was not applied: {cause}"))
         .hint(format!("save the patch, and run in your clone: `git am --keep-cr{sign_option} FILE && git push`"));
     match &view.branch {
         Some(branch) => error.hint(format!("the commit is also on the branch {branch}, ready for a merge request")),

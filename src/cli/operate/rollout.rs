@@ -5,22 +5,22 @@ use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
-/// Confirm that the target is good
+/// Confirm the deployed revision, so that it is not rolled back automatically
 ///
-/// If `Cluster.spec.confirmation` is set, the cluster returns to the last good target unless a new commit is confirmed
-/// in time. With `by: Health` the cluster confirms a commit by itself; this command confirms it at once.
+/// If `Cluster.spec.confirmation` is set, the cluster rolls back to the last good revision unless a new commit is
+/// confirmed in time. With `by: Health` the cluster confirms a commit by itself; this command confirms it at once.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen confirm
   hafen confirm 3f2a91c0")]
 pub struct ConfirmArgs {
-    /// Confirm only if this commit is the target; give at least four digits of its id
+    /// Confirm only if this commit is the deployed revision; give at least four digits of its id
     revision: Option<String>,
 }
 
-/// Return to the last good target
+/// Roll back to the last good revision
 ///
-/// Works without git and without the remote repository, because the cluster keeps the manifests of that target. The
+/// Works without git and without the remote repository, because the cluster keeps the manifests of that revision. The
 /// branch `main` does not move. The cluster then refuses the commit that was rolled back, and other commits with
 /// equivalent manifests. To continue, push a fix, run `hafen revert`, or push the commit again with
 /// `git push -o allow-held`. A rollback is checked in the same way as a push. `--dry-run` shows what would happen.

@@ -8,8 +8,9 @@ use hafen_api::types::Operation;
 /// Stop a resource, group or clone
 ///
 /// Waits until it is stopped. Services that depend on it are listed, and stop first. The service stays stopped until
-/// `hafen start` or until the time of `--until`, also after a push. This is no fault: `hafen status` stays healthy and
-/// says who stopped it. If the service would not stop, the command is refused (exit code 107).
+/// `hafen start` or until the time of `--until`, also after a push. This does not count as a failure: `hafen status`
+/// stays healthy and shows who stopped the service. If the service cannot be stopped now, the command is refused (exit
+/// code 107).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen stop db --reason 'new schema'
@@ -18,7 +19,7 @@ use hafen_api::types::Operation;
 pub struct StopArgs {
     /// The resource, group or clone
     resource: String,
-    /// Ask for the stop even if the service cannot stop now
+    /// Request the stop even if the service cannot stop now
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -29,7 +30,7 @@ pub struct StopArgs {
 
 /// Start a resource, group or clone that was stopped with `hafen stop`
 ///
-/// Waits until it and the services that depend on it run. Exits 113 if no node may run it. A service with
+/// Waits until it and the services that depend on it are running. Exits 113 if no node is eligible. A service with
 /// `targetRole: Stopped` starts only with a commit that changes this.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:

@@ -5,11 +5,11 @@ use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
-/// Accept no new target for a while
+/// Suspend deployments: refuse new commits until `hafen resume`
 ///
-/// Pushes are refused with your reason, and the cluster does not follow the source repository. Everything else
+/// Pushes are refused with your reason, and the cluster deploys nothing from the source repository. Everything else
 /// continues: the cluster recovers from failures and fences nodes, operators can move resources, and a commit that
-/// fails its trial is rolled back.
+/// fails its verification is rolled back.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen suspend --until 18:30 --reason 'storage is being migrated'
@@ -20,7 +20,7 @@ pub struct SuspendArgs {
     override_args: OverrideArgs,
 }
 
-/// Accept new targets again
+/// Resume deployments after `hafen suspend`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen resume")]
@@ -28,8 +28,8 @@ pub struct ResumeArgs {}
 
 pub async fn suspend(args: &SuspendArgs, context: &CliContext) -> Result<Exit, CliError> {
     if args.override_args.reason.is_empty() {
-        return Err(CliError::usage("a suspension needs a reason")
-            .hint("hafen suspend --until 2h --reason 'storage is being migrated'"));
+        return Err(CliError::usage("`hafen suspend` requires `--reason`")
+            .hint("for example: `hafen suspend --until 2h --reason 'storage is being migrated'`"));
     }
     run_operation(context, Operation::Suspend, args.override_args.options()).await
 }

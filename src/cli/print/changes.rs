@@ -95,7 +95,7 @@ fn shown_diff_lines(file: &FileChange, detail: Detail) -> Vec<String> {
     }
     let omitted_count = file.lines.len() - lines.len();
     if omitted_count > 0 {
-        lines.push(format!("and {omitted_count} more: `hafen plan --verbose`"));
+        lines.push(format!("and {omitted_count} more; `hafen plan --verbose` shows all lines"));
     }
     lines
 }
@@ -112,7 +112,7 @@ fn diff_marker(change: ChangeKind) -> String {
 pub fn describe_field_change(field: &FieldChange) -> String {
     let path = &field.path;
     match (&field.from, &field.to) {
-        (Some(from), Some(to)) if from == to => format!("{path}: {from}, and differs"),
+        (Some(from), Some(to)) if from == to => format!("{path}: {from}, value changed"),
         (Some(from), Some(to)) => format!("{path}: {} -> {}", to_single_line(from), to_single_line(to)),
         (None, Some(value)) | (Some(value), None) => format!("{path}: {}", to_single_line(value)),
         (None, None) => path.clone(),

@@ -21,14 +21,14 @@ use std::fmt::Write;
 /// The formats of `-o`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum DiagnosticsFormat {
-    /// Text for people: the source line, a mark below the problem, and a hint
+    /// Human-readable text, with the source line and a hint
     #[default]
     Text,
     /// The findings as JSON, in hafen's own schema
     Json,
-    /// SARIF 2.1.0, with waived findings as suppressed results
+    /// SARIF 2.1.0, including suppressed findings
     Sarif,
-    /// SARIF for GitHub code scanning; leaves out waived findings, because GitHub would show them as open alerts
+    /// SARIF for GitHub code scanning; omits suppressed findings, because GitHub would show them as open alerts
     SarifGithub,
     /// Annotations for GitHub Actions
     Github,
@@ -298,13 +298,14 @@ fn junit_report(diagnostics: &[Diagnostic], files: &[SourceFile]) -> String {
     let mut failure_count = 0;
     let mut test_cases_xml = String::new();
     for (file, findings) in &findings_by_file {
-        let name = if file.is_empty() { "(the whole tree)" } else { file };
+        let name = if file.is_empty() { "(all manifests)" } else { file };
         let (errors, non_errors): (Vec<&Diagnostic>, Vec<&Diagnostic>) =
             findings.iter().copied().partition(|diagnostic| is_error(diagnostic));
         let _ = writeln!(test_cases_xml, "    <testcase classname=\"hafen.validate\" name=\"{}\">", escape_xml(name));
         if let Some(first) = errors.first() {
             failure_count += 1;
-            let message = escape_xml(&format!("{} errors, the first: {}", errors.len(), first.message));
+            let message =
+                escape_xml(&format!("{}; first: {}", term::pluralize(errors.len(), "error", "errors"), first.message));
             let _ = writeln!(
                 test_cases_xml,
                 "      <failure message=\"{message}\">{}</failure>",

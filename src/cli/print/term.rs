@@ -120,9 +120,9 @@ pub fn format_time_with_millis(ms: u64) -> String {
 /// Why the value of `--until` is not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum ParseExpiryTimeError {
-    #[error("`{0}` is no time: write `10m`, `18:30`, `2026-05-01T12:00` or `2026-05-01T12:00:00Z`")]
+    #[error("`{0}` is not a valid time: use `10m`, `18:30`, `2026-05-01T12:00` or `2026-05-01T12:00:00Z`")]
     UnknownFormat(String),
-    #[error("`{0}` has passed already")]
+    #[error("`{0}` is in the past")]
     InThePast(String),
     #[error(transparent)]
     OutOfRange(#[from] jiff::Error),
@@ -193,14 +193,14 @@ pub fn pluralize(number: usize, singular: &str, plural: &str) -> String {
 
 /// Asks the operator to confirm by typing `expected_input`. Fails if the input differs.
 pub fn confirm_by_typing(expected_input: &str) -> Result<(), CliError> {
-    print_stderr(&format!("Type this to go on ({expected_input}):"));
+    print_stderr(&format!("Type `{expected_input}` to continue:"));
     read_confirmation(expected_input)
 }
 
 /// Fails if standard input is not a terminal, because then nobody can type a confirmation.
 pub fn ensure_terminal_for_confirmation() -> Result<(), CliError> {
     if !std::io::stdin().is_terminal() {
-        return Err(CliError::usage("not confirmed").hint("without a terminal, add `--yes`"));
+        return Err(CliError::usage("not confirmed: standard input is not a terminal").hint("add `--yes` to confirm"));
     }
     Ok(())
 }
@@ -209,7 +209,7 @@ pub fn ensure_terminal_for_confirmation() -> Result<(), CliError> {
 pub fn read_confirmation(expected_input: &str) -> Result<(), CliError> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
-    if line.trim() == expected_input { Ok(()) } else { Err(CliError::usage("not confirmed: nothing was done")) }
+    if line.trim() == expected_input { Ok(()) } else { Err(CliError::usage("not confirmed: nothing was changed")) }
 }
 
 #[cfg(test)]

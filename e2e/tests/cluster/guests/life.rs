@@ -123,7 +123,7 @@ fn has_its_disk_until_that_is_destroyed(hosts: &mut Hosts) {
         "! python3 -c \"import fcntl, os; f = open('{disk}', 'r+'); fcntl.lockf(f, fcntl.LOCK_EX); \
          exit(os.system('hafen vm disk destroy shop-root') != 0)\""
     );
-    assert_contains(&hosts.sh("n2", &destroy_while_locked), "is in use, and is not destroyed");
+    assert_contains(&hosts.sh("n2", &destroy_while_locked), "was not destroyed, because it is in use");
     hosts.sh("n2", &format!("cp {disk} {disk}.backup && hafen vm disk destroy shop-root && test ! -e {disk}"));
 
     let disk_checksum = hosts.sh("n1", &format!("mv {disk}.backup {disk} && sha256sum {disk}"));

@@ -46,7 +46,7 @@ fn a_device_that_fails_its_check_is_told_once_and_a_test_waits_until_the_node_is
     eprintln!("a device that fails its check (exit {:?}):\n{}", output.status, output.stdout);
     assert_eq!(output.status, Some(1));
     let check_output = cluster.hafen("n1", "fence check");
-    assert!(check_output.status == Some(1) && check_output.stdout.contains("cannot be used: "), "{check_output:#?}");
+    assert!(check_output.status == Some(1) && check_output.stdout.contains("not usable: "), "{check_output:#?}");
     let index = |cluster: &Cluster| cluster.status("n1").expect("asked")["index"].as_u64().expect("a number");
     let index_before = index(&cluster);
     std::thread::sleep(Duration::from_secs(6));

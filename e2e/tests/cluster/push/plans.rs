@@ -82,7 +82,7 @@ fn what_is_planned_is_what_is_pushed_and_nothing_else() {
     cluster.settle();
     cluster.commit(n1, &manifests_with_dummy("/run/d2", 10));
     assert_refused(&push_planned(&cluster, "n1", &id), &["another commit was pushed after the plan was made"]);
-    assert_refused(&push_planned(&cluster, "n1", "1234"), &["`1234` is not a plan id"]);
+    assert_refused(&push_planned(&cluster, "n1", "1234"), &["`1234` is not a valid plan id"]);
     assert!(cluster.find_file("/run/d2").is_none(), "what was refused changed nothing");
 }
 

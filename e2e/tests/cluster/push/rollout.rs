@@ -52,7 +52,7 @@ fn a_commit_that_is_not_healthy_in_time_is_returned_from_and_must_be_fixed() {
     cluster.push("n1", &manifests_with(TRIAL_SETTINGS, UNWRITABLE_STATE_FILE), "").ok();
     let bad_commit = main_of(&cluster, "n1");
     let output_text = cluster.hafen("n1", "status").stdout;
-    assert!(output_text.contains("on trial for another"), "{output_text}");
+    assert!(output_text.contains("being verified"), "{output_text}");
     let leader = cluster.leader("n1").expect("somebody leads");
     lab.node(&leader).stop_daemon();
     lab.node(&leader).start_daemon();
@@ -68,7 +68,7 @@ fn a_commit_that_is_not_healthy_in_time_is_returned_from_and_must_be_fixed() {
     }
     let revision_status = cluster.hafen("n2", &format!("status --revision {bad_commit}"));
     assert!(
-        revision_status.status == Some(1) && revision_status.stdout.contains("returned from"),
+        revision_status.status == Some(1) && revision_status.stdout.contains("was rolled back"),
         "{revision_status:#?}"
     );
     let status = cluster.hafen("n2", "status");

@@ -143,7 +143,7 @@ fn a_node_that_was_off_or_is_not_running_gets_what_was_pushed_meanwhile() {
     node.stop_daemon();
     let target_before = wait_for_common_target_of(&cluster, &["n1", present_node]);
     let output = cluster.push(absent_node, &manifests_variant(1), "");
-    assert_refused(&output, &["push refused: the daemon is not running", "start it with"]);
+    assert_refused(&output, &["push refused: the daemon is not running", "start the daemon with"]);
     assert_eq!(wait_for_common_target_of(&cluster, &["n1", present_node]), target_before);
 
     // Push to another node while this node is off.

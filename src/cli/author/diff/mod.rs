@@ -19,10 +19,11 @@ use hafen_model::{ManifestListing, Revision};
 use hafen_source::PathInWorkingTree;
 use std::path::{Path, PathBuf};
 
-/// Show how these manifests differ from those that the cluster follows
+/// Show how these manifests differ from the deployed revision
 ///
-/// With `--from` or `--state` the other side is a commit or a file, and no daemon is needed. Secrets are compared, but
-/// not shown. Exits 0 if there is no difference, 1 if there is one, 2 if a side cannot be read.
+/// With `--from` or `--state` the manifests are compared with a commit or a state file, and no daemon is needed.
+/// Secrets are compared, but not shown. Exits 0 if there is no difference, 1 if there is one, 2 if a side cannot be
+/// read.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen diff
@@ -40,7 +41,7 @@ pub struct DiffArgs {
     /// The new side: this commit, instead of the current files
     #[arg(long, value_name = "REV", requires = "from")]
     to: Option<String>,
-    /// The old side: the manifests that the cluster of this State document follows
+    /// The old side: the deployed revision in this state file (see `hafen status --export`)
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
     /// Show all fields, also of added and removed objects, and both the old and the new file position
@@ -53,7 +54,7 @@ pub struct DiffArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum DiffFormat {
-    /// Text for people
+    /// Human-readable text
     Text,
     /// The JSON document of the API
     Json,
@@ -64,7 +65,10 @@ enum DiffFormat {
 pub async fn run(args: &DiffArgs, context: &CliContext) -> Result<Exit, CliError> {
     let diff_view = compare(args, context).await?;
     for field in &diff_view.not_compared {
-        term::print_stderr(&format!("{}: {field} is hidden in the state: not compared", term::style_progress("note")));
+        term::print_stderr(&format!(
+            "{}: {field} is hidden in the state file, so it was not compared",
+            term::style_progress("note")
+        ));
     }
     match args.output {
         DiffFormat::Text => {
@@ -91,7 +95,7 @@ async fn compare(args: &DiffArgs, context: &CliContext) -> Result<DiffView, CliE
     let mut files = Vec::new();
     for file in read_validated_manifests(&args.path)? {
         let Some(text) = file.text() else {
-            return Err(CliError::result_unknown(format!("`{}` is no text", file.path)));
+            return Err(CliError::result_unknown(format!("`{}` is not a text file", file.path)));
         };
         files.push(FileText { path: file.path, text });
     }
@@ -165,8 +169,8 @@ fn manifests_at_commit(
 fn read_target_from_state_file(file: &Path) -> Result<(String, ManifestListing), CliError> {
     match crate::input::offline::read_state_document(file)?.target {
         Some(target) => Ok((target.revision.to_string(), target.documents)),
-        None => Err(CliError::result_unknown(format!("`{}` does not say what its cluster follows", file.display()))
-            .hint("`hafen status --export FILE` writes one that does")),
+        None => Err(CliError::result_unknown(format!("`{}` does not contain a deployed revision", file.display()))
+            .hint("create the state file with `hafen status --export FILE`")),
     }
 }
 
@@ -181,8 +185,8 @@ fn format_text(diff_view: &DiffView, detail: Detail) -> String {
 }
 
 fn old_and_new_labels(diff_view: &DiffView) -> (&str, &str) {
-    let from = diff_view.from.as_deref().map_or("nothing", crate::inspect::status::short_revision);
-    (from, diff_view.to.as_deref().map_or("the files here", crate::inspect::status::short_revision))
+    let from = diff_view.from.as_deref().map_or("an empty cluster", crate::inspect::status::short_revision);
+    (from, diff_view.to.as_deref().map_or("the local files", crate::inspect::status::short_revision))
 }
 
 fn format_markdown(diff_view: &DiffView) -> String {

@@ -15,7 +15,7 @@ use hafen_state::StateDocument;
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
 
-/// Turn another cluster's configuration into manifests
+/// Convert a Pacemaker configuration to manifests
 ///
 /// Everything that is not imported is listed on stderr, including what hafen cannot run. Exits 1 if one of these can
 /// change a plan.
@@ -32,7 +32,7 @@ pub struct ImportArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum ImportSource {
-    /// A Pacemaker CIB
+    /// Import a Pacemaker CIB
     Pacemaker(PacemakerImportArgs),
 }
 
@@ -46,7 +46,7 @@ struct PacemakerImportArgs {
     /// Write the state of the cluster to this file, for `hafen plan DIR --state FILE`
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
-    /// Also write what hafen plans but cannot run, so that the manifests give the same plans as the CIB
+    /// Also import features that hafen can plan but cannot run, so that the manifests give the same plans as the CIB
     #[arg(long)]
     for_planning: bool,
     /// The time for rules that depend on dates, such as 2026-11-22T12:00:00Z; default: now
@@ -89,7 +89,7 @@ fn print_findings(conversion: &Conversion) {
         diagnostics::print_without_source_line(diagnostic);
     }
     if conversion.errors.iter().any(|error| error.code == no_address_code) {
-        term::print_stderr("a CIB has no addresses of nodes: add `addresses` to each Node before you push");
+        term::print_stderr("a CIB does not contain node addresses: add `addresses` to each Node before you push");
     }
 }
 

@@ -17,22 +17,27 @@ fn has_nothing_to_show(plan: &PlanView) -> bool {
     plan.is_empty() && plan.warnings.is_empty() && plan.dangers.is_empty() && plan.unplaced.is_empty()
 }
 
+/// The words after "plan" that say what the manifests were compared with.
+fn describe_base(base_revision: Option<&str>) -> String {
+    base_revision.map_or_else(|| "(first deployment)".to_owned(), |revision| format!("against {revision}"))
+}
+
 /// The plan as text for people.
 pub fn format_text(plan: &PlanView, detail: Detail) -> String {
-    let base_revision = plan.from.as_deref().map_or("nothing", status::short_revision);
+    let base_revision = plan.from.as_deref().map(status::short_revision);
     if has_nothing_to_show(plan) {
-        return format!("nothing to do: the same as {base_revision}\n");
+        return format!("nothing to do: no changes from {}\n", base_revision.unwrap_or("an empty cluster"));
     }
-    let mut text = format!("plan against {base_revision}\n");
+    let mut text = format!("plan {}\n", describe_base(base_revision));
     let action_rows: Vec<Vec<String>> =
         plan.actions.iter().enumerate().map(|(index, action)| action_row(index, action, detail)).collect();
     let outage_rows: Vec<Vec<String>> = plan.outages.iter().map(outage_row).collect();
     let sections = [
         ("changes", changes::format_text(&plan.changes, detail)),
         ("actions", term::format_table(&action_rows)),
-        ("files", changes::format_files(&plan.files, detail)),
-        ("down for a while", term::format_table(&outage_rows)),
-        ("left alone", term::format_table(&untouched_resource_rows(plan))),
+        ("config files", changes::format_files(&plan.files, detail)),
+        ("expected downtime", term::format_table(&outage_rows)),
+        ("unchanged", term::format_table(&untouched_resource_rows(plan))),
     ];
     for (title, body) in sections {
         if !body.is_empty() {
@@ -44,7 +49,7 @@ pub fn format_text(plan: &PlanView, detail: Detail) -> String {
     }
     for unplaced in &plan.unplaced {
         let location = unplaced.at.as_ref().map(|location| term::dim(&format!("  {location}"))).unwrap_or_default();
-        text += &format!("{}: {}{location}\n", term::style_error("cannot be placed"), unplaced.words());
+        text += &format!("{}: {}{location}\n", term::style_error("cannot run"), unplaced.words());
     }
     for danger in &plan.dangers {
         text += &format!("{}: {danger}\n", term::style_error("unsafe"));
@@ -57,8 +62,11 @@ pub fn format_text(plan: &PlanView, detail: Detail) -> String {
 
 fn action_row(index: usize, action: &PlannedAction, detail: Detail) -> Vec<String> {
     let predecessors: Vec<String> = action.after.iter().map(|earlier| (earlier + 1).to_string()).collect();
-    let predecessors =
-        if predecessors.is_empty() { String::new() } else { term::dim(&format!("after {}", predecessors.join(", "))) };
+    let predecessors = if predecessors.is_empty() {
+        String::new()
+    } else {
+        term::dim(&format!("after step {}", predecessors.join(", ")))
+    };
     let mut row = vec![
         (index + 1).to_string(),
         impact_label(action.impact),
@@ -136,7 +144,7 @@ fn outage_row(outage: &OutageView) -> Vec<String> {
 
 fn outage_resource_label(outage: &OutageView) -> String {
     match outage.role {
-        Some(Role::Promoted) => format!("{}, promoted", outage.object),
+        Some(Role::Promoted) => format!("{} (primary)", outage.object),
         Some(Role::Started | Role::Unpromoted) | None => outage.object.clone(),
     }
 }
@@ -146,10 +154,10 @@ fn describe_outage(outage: &OutageView) -> (String, &'static str) {
     if !outage.returns {
         return ("stays down".into(), "");
     }
-    let Some(estimate) = outage.lasts else { return ("for a while".into(), "how long is not known") };
+    let Some(estimate) = outage.lasts else { return ("temporary".into(), "duration unknown") };
     let basis = match estimate.basis {
-        EstimateBasis::Measured => "as measured",
-        EstimateBasis::TimeOut => "by time-outs: not measured yet",
+        EstimateBasis::Measured => "measured earlier",
+        EstimateBasis::TimeOut => "worst case, from timeouts",
     };
     (format_estimate(estimate), basis)
 }
@@ -161,31 +169,29 @@ fn untouched_resource_rows(plan: &PlanView) -> Vec<Vec<String>> {
         rows.push(vec![untouched.resource.clone(), untouched.reason.clone(), location]);
     }
     if plan.unchanged > 0 {
-        let (singular, plural) = if rows.is_empty() { ("resource", "resources") } else { ("other", "others") };
-        let unchanged_text = if plan.unchanged == 1 { "as it was" } else { "as they were" };
-        rows.push(vec![term::pluralize(plan.unchanged as usize, singular, plural), unchanged_text.into()]);
+        let (singular, plural) =
+            if rows.is_empty() { ("resource", "resources") } else { ("other resource", "other resources") };
+        rows.push(vec![term::pluralize(plan.unchanged as usize, singular, plural)]);
     }
     rows
 }
 
 /// The plan as a comment on a merge request.
 pub fn format_markdown(plan: &PlanView) -> String {
-    let base_revision = plan
-        .from
-        .as_deref()
-        .map_or_else(|| "nothing".to_owned(), |from| changes::markdown_code(status::short_revision(from)));
+    let base_revision = plan.from.as_deref().map(|from| changes::markdown_code(status::short_revision(from)));
+    let base = describe_base(base_revision.as_deref());
     if has_nothing_to_show(plan) {
-        return format!("**hafen plan** against {base_revision}: nothing to do\n");
+        return format!("**hafen plan** {base}: nothing to do\n");
     }
-    let mut text = format!("**hafen plan** against {base_revision}: {}\n", format_plan_summary(plan));
+    let mut text = format!("**hafen plan** {base}: {}\n", format_plan_summary(plan));
     if !plan.outages.is_empty() {
         let rows = plan.outages.iter().map(markdown_outage_row).collect();
-        append_markdown_table(&mut text, &["down", "for", "", "at"], rows);
+        append_markdown_table(&mut text, &["service", "downtime", "basis", "at"], rows);
     }
     text += &changes::format_files_markdown(&plan.files);
     if !plan.actions.is_empty() {
         let rows = plan.actions.iter().enumerate().map(|(index, action)| markdown_action_row(index, action)).collect();
-        append_markdown_table(&mut text, &["#", "action", "object", "where", "takes", "why"], rows);
+        append_markdown_table(&mut text, &["#", "action", "object", "node", "duration", "reason"], rows);
     }
     if !plan.changes.is_empty() {
         text += &format!("\n<details><summary>changes: {}</summary>\n\n", changes::format_summary(&plan.changes));
@@ -237,13 +243,15 @@ fn markdown_bullet_points(plan: &PlanView) -> Vec<String> {
         bullet_points.push(format!("**unsafe**: {danger}"));
     }
     for unplaced in &plan.unplaced {
-        bullet_points.push(format!("**cannot be placed**: {}", unplaced.words()));
+        bullet_points.push(format!("**cannot run**: {}", unplaced.words()));
     }
     for warning in &plan.warnings {
         bullet_points.push(format!("warning: {warning}"));
     }
-    for row in untouched_resource_rows(plan) {
-        bullet_points.push(format!("left alone: {}: {}", row[0], row[1]));
+    for mut row in untouched_resource_rows(plan) {
+        // The third cell is the position in the manifests.
+        row.truncate(2);
+        bullet_points.push(format!("unchanged: {}", row.join(": ")));
     }
     bullet_points
 }
@@ -255,11 +263,11 @@ fn format_plan_summary(plan: &PlanView) -> String {
         parts.push(term::pluralize(plan.outages.len(), "outage", "outages"));
     }
     if let Some(longest) = plan.outages.iter().filter_map(|outage| outage.lasts).max_by_key(|estimate| estimate.ms) {
-        parts.push(format!("the longest {}", format_estimate(longest)));
+        parts.push(format!("longest: {}", format_estimate(longest)));
     }
     let permanent_outage_count = plan.outages.iter().filter(|outage| !outage.returns).count();
     if permanent_outage_count > 0 {
-        parts.push(format!("{permanent_outage_count} for good"));
+        parts.push(format!("{permanent_outage_count} permanent"));
     }
     parts.join(", ")
 }

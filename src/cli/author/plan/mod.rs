@@ -21,8 +21,8 @@ mod remote;
 
 /// Show what these manifests would do if they were pushed now
 ///
-/// Nothing is changed. Exits 0 also if there are changes; 1 if `--fail-on` matches; 2 if the manifests are not valid;
-/// 107 if a push of them would be refused as unsafe; 113 if a resource would have no node.
+/// Nothing is changed. Exits 0 even if there are changes; 1 if `--fail-on` matches; 2 if the manifests are not valid;
+/// 107 if a push of them would be refused as unsafe; 113 if a resource would have no eligible node.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen plan
@@ -38,8 +38,8 @@ pub struct PlanArgs {
     path: PathBuf,
     #[command(flatten)]
     offline: OfflineArgs,
-    /// Ask the cluster behind this git remote for the plan of the current commit; for machines that reach it only with
-    /// git. Nothing is changed there
+    /// Ask the cluster behind this git remote for the plan of the current commit; use this if you have only git access.
+    /// The cluster is not changed
     #[arg(long, value_name = "REMOTE", conflicts_with_all = ["path", "cib", "state", "now"])]
     remote: Option<String>,
     /// Exit with 1 if the plan has any of these effects
@@ -59,7 +59,7 @@ pub struct PlanArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum PlanFormat {
-    /// Text for people
+    /// Human-readable text
     Text,
     /// The JSON document of the API
     Json,
@@ -101,7 +101,7 @@ pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError
         if args.output == PlanFormat::Json {
             term::print_json(&check_result)?;
         }
-        return Err(CliError::invalid_manifests("there is no plan", &check_result.diagnostics));
+        return Err(CliError::invalid_manifests("no plan can be computed", &check_result.diagnostics));
     };
     write_plan(args, plan)?;
     exit_code_for_daemon_plan(&check_result, plan, &args.fail_on)
@@ -136,7 +136,10 @@ fn write_plan(args: &PlanArgs, plan: &PlanView) -> Result<(), CliError> {
 
 fn exit_code_for_daemon_plan(check_result: &CheckView, plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
     if let Some(refusal) = &check_result.refusal {
-        return Err(CliError::new(CliErrorKind::Unsafe, format!("a push of this would be refused: {refusal}")));
+        return Err(CliError::new(
+            CliErrorKind::Unsafe,
+            format!("a push of these manifests would be refused: {refusal}"),
+        ));
     }
     exit_code_for_plan(plan, fail_on)
 }
@@ -144,7 +147,7 @@ fn exit_code_for_daemon_plan(check_result: &CheckView, plan: &PlanView, fail_on:
 /// The exit code for a plan, whether the daemon or this process made it.
 fn exit_code_for_plan(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
     if let Some(danger) = plan.dangers.first() {
-        return Err(CliError::new(CliErrorKind::Unsafe, format!("this is unsafe: {danger}")));
+        return Err(CliError::new(CliErrorKind::Unsafe, format!("the plan is unsafe: {danger}")));
     }
     if let Some(unplaced) = plan.unplaced.first() {
         return Err(CliError::new(CliErrorKind::NotPlaced, unplaced.words()));
@@ -158,8 +161,8 @@ fn read_manifests(path: &Path) -> Result<Vec<FileText>, CliError> {
     let mut texts = Vec::new();
     for file in files {
         let Some(text) = file.text() else {
-            return Err(CliError::result_unknown(format!("`{}` is no text", file.path))
-                .hint(format!("`hafen validate {}` shows where", path.display())));
+            return Err(CliError::result_unknown(format!("`{}` is not a text file", file.path))
+                .hint(format!("`hafen validate {}` shows the position", path.display())));
         };
         texts.push(FileText { path: file.path, text });
     }

@@ -20,15 +20,15 @@ pub fn request_plan(dir: &Path, remote: &str) -> Result<CheckView, CliError> {
         return Err(handshake.handshake_error(remote));
     }
     if has_uncommitted_changes(dir) {
-        term::print_warning("changes that are not committed are not in this plan");
+        term::print_warning("uncommitted changes are not included in this plan");
     }
     let push_output = git_push(dir, remote, &format!("HEAD:{PLAN_REF}"))?;
     let Some(answer) = push_output.cluster_answer() else {
-        return Err(CliError::result_unknown(format!("`{remote}` made no plan: {}", push_output.error_message())));
+        return Err(CliError::result_unknown(format!("`{remote}` returned no plan: {}", push_output.error_message())));
     };
     serde_json::from_str(answer).map_err(|error| {
-        CliError::result_unknown(format!("the plan of `{remote}` cannot be read: {error}"))
-            .hint(format!("is it of another version than {}? Use the same here", env!("CARGO_PKG_VERSION")))
+        CliError::result_unknown(format!("cannot read the plan from `{remote}`: {error}"))
+            .hint(format!("this is hafen {}; use the same version as the cluster", env!("CARGO_PKG_VERSION")))
     })
 }
 
@@ -60,16 +60,16 @@ impl GitPushOutput {
 
     fn handshake_error(&self, remote: &str) -> CliError {
         if compat::is_plan_ref_unsupported(&self.stderr) {
-            let message = format!("the cluster behind `{remote}` is of an older release, which has no answer to this");
+            let message = format!("the cluster at `{remote}` runs an older release that does not support `--remote`");
             return CliError::result_unknown(message)
                 .hint(format!("`git push -o dry-run {remote} HEAD:main` shows its plan and changes nothing"));
         }
         // The server accepted or rejected the ref, so it is reachable, but it is an ordinary git server.
         if self.was_accepted || self.stderr.contains("[remote rejected]") || self.stderr.contains("the receiving end") {
-            return CliError::result_unknown(format!("`{remote}` is no hafen cluster; nothing was pushed"))
-                .hint("`git remote -v` lists the remotes; a cluster is NODE:/var/lib/hafen/repo.git");
+            return CliError::result_unknown(format!("`{remote}` is not a hafen cluster; nothing was pushed"))
+                .hint("`git remote -v` lists the remotes; a cluster's URL is NODE:/var/lib/hafen/repo.git");
         }
-        CliError::result_unknown(format!("`{remote}` cannot be asked: {}", self.error_message()))
+        CliError::result_unknown(format!("cannot contact `{remote}`: {}", self.error_message()))
     }
 }
 
@@ -81,7 +81,7 @@ fn git_push(dir: &Path, remote: &str, refspec: &str) -> Result<GitPushOutput, Cl
         .env("LC_ALL", "C")
         .stdin(Stdio::inherit())
         .output()
-        .map_err(|error| CliError::result_unknown(format!("git cannot be run: {error}")))?;
+        .map_err(|error| CliError::result_unknown(format!("cannot run git: {error}")))?;
     Ok(GitPushOutput {
         was_accepted: output.status.success(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),

@@ -13,11 +13,11 @@ use hafen_api::types::{RenderedDocumentView, RenderedView};
 use hafen_manifest::{self as manifest, RenderedDocument, SourceFile};
 use std::path::PathBuf;
 
-/// Show the documents of a cluster with its overlay applied, or the files of a node
+/// Show a cluster's manifests with the overlay applied, or the config files of a node
 #[derive(Debug, clap::Args)]
 #[command(
-    long_about = "Show the documents of a cluster as its overlay makes them: bases, patches and the values of variables put together. \
-The printed documents mean the same as the manifests. Fields that are not set are not shown, nor are comments.",
+    long_about = "Show a cluster's manifests with the overlay applied: bases, patches and variables are merged. \
+                  The output is equivalent to the manifests. Unset fields and comments are omitted.",
     after_help = "Examples:
   hafen render clusters/prod
   hafen render clusters/prod --show-origin
@@ -59,7 +59,9 @@ fn print_files_of_node(args: &RenderArgs, sources: &[SourceFile], node_name: &st
     let spec = crate::input::offline::load_valid_spec(sources, &args.path, "no files can be rendered")?;
     let files = node::render_node_files(&spec, node_name, &args.lost, args.of.as_deref())?;
     match args.format.output {
-        OutputFormat::Text if files.is_empty() => term::print_stderr(&format!("{node_name} gets no such files")),
+        OutputFormat::Text if files.is_empty() => {
+            term::print_stderr(&format!("{node_name} has no matching config files"))
+        }
         OutputFormat::Text => term::print(&node::format_text(&files))?,
         OutputFormat::Json => {
             term::print_json(&RenderedView { files, ..documents_to_rendered_view(Vec::new(), false) })?
@@ -72,7 +74,7 @@ fn print_documents(args: &RenderArgs, sources: &[SourceFile]) -> Result<(), CliE
     let mut rendered = manifest::render_manifests(sources);
     if rendered.diagnostics.iter().any(diagnostics::is_error) {
         diagnostics::print_errors(&rendered.diagnostics);
-        return Err(CliError::result_unknown("the manifests cannot be put together")
+        return Err(CliError::result_unknown("the manifests cannot be rendered")
             .hint(explain_command_hint(&rendered.diagnostics)));
     }
     if let Some(name) = &args.of {
@@ -90,7 +92,9 @@ fn retain_documents_generated_from(documents: &mut Vec<RenderedDocument>, name: 
     let named_documents = documents.iter().filter(|document| has_name(document, name));
     let named_document_origins: Vec<_> = named_documents.map(|document| document.origin.clone()).collect();
     if named_document_origins.is_empty() {
-        return Err(CliError::usage(format!("no document is called `{name}`")).hint("`hafen render` shows all"));
+        return Err(
+            CliError::usage(format!("no document is named `{name}`")).hint("`hafen render` shows all documents")
+        );
     }
     let address_document_name = format!("{name}-address");
     documents.retain(|document| {

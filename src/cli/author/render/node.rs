@@ -24,7 +24,7 @@ pub fn render_node_files(
     ensure_name_is_known("node", node, &node_names)?;
     if let Some(name) = owner {
         let owner_names: Vec<&str> = spec.files.sets.keys().map(|id| id.name()).collect();
-        ensure_name_is_known("owner of files", name, &owner_names)?;
+        ensure_name_is_known("document with config files named", name, &owner_names)?;
     }
     let mut state = whatif::healthy_state(spec);
     for name in lost_nodes {
@@ -55,7 +55,8 @@ fn ensure_name_is_known(noun: &str, name: &str, known_names: &[&str]) -> Result<
     if known_names.contains(&name) {
         return Ok(());
     }
-    Err(CliError::usage(format!("there is no {noun} `{name}`")).hint(format!("there are: {}", known_names.join(", "))))
+    Err(CliError::usage(format!("there is no {noun} `{name}`"))
+        .hint(format!("known names: {}", known_names.join(", "))))
 }
 
 /// The files as text for people, each below a header line.

@@ -18,11 +18,11 @@ const FAILABLE_OPERATIONS: [OpName; 5] =
 /// Why the value of `--attribute` or `--fail` is not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseFaultError {
-    #[error("write `NAME=VALUE@NODE`, such as `pingd=0@n1`")]
+    #[error("expected `NAME=VALUE@NODE`, such as `pingd=0@n1`")]
     MalformedAttribute,
-    #[error("write `RESOURCE:OPERATION@NODE`, such as `db:monitor@n1`")]
+    #[error("expected `RESOURCE:OPERATION@NODE`, such as `db:monitor@n1`")]
     MalformedOperation,
-    #[error("`{0}` is no operation that can fail here: {names}", names = failable_operation_names())]
+    #[error("cannot simulate a failure of `{0}`; expected one of: {names}", names = failable_operation_names())]
     UnknownOperation(String),
 }
 
@@ -33,20 +33,21 @@ fn failable_operation_names() -> String {
 /// The command-line options that inject faults. All faults happen at the same time.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct FaultArgs {
-    /// This node loses its power
+    /// Simulate a power loss of this node
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     pub node_down: Vec<String>,
-    /// An operation fails: a monitor fails once, immediately; a start, stop, promote or demote fails whenever it is
-    /// tried
+    /// Simulate a failing operation: a monitor fails once, immediately; a start, stop, promote or demote fails whenever
+    /// it is tried
     #[arg(long, value_name = "RESOURCE:OPERATION@NODE")]
     pub fail: Vec<FailingOperationArg>,
-    /// This fencing device no longer answers
+    /// Simulate that this fencing device does not respond
     #[arg(long, value_name = "DEVICE", value_delimiter = ',')]
     pub device_down: Vec<String>,
-    /// This network link is down; link 0 connects the first address of each node, link 1 the second, and so on
+    /// Simulate a failure of this network link; link 0 connects the first address of each node, link 1 the second, and
+    /// so on
     #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
     pub link_down: Vec<usize>,
-    /// An agent sets this node attribute, such as `pingd=0@n1` for a gateway that n1 does not reach
+    /// Simulate that an agent sets this node attribute, such as `pingd=0@n1` if n1 cannot reach its gateway
     #[arg(long, value_name = "NAME=VALUE@NODE")]
     pub attribute: Vec<AttributeArg>,
 }
@@ -139,8 +140,8 @@ fn ensure_link_exists(spec: &Spec, link: usize) -> Result<(), CliError> {
     }
     let existing_links = match link_count {
         0 => "no node has an address".to_owned(),
-        1 => "the only one is 0, that of the first addresses".to_owned(),
-        _ => format!("they are 0 to {}", link_count - 1),
+        1 => "the only link is 0, which connects the first address of each node".to_owned(),
+        _ => format!("the links are 0 to {}", link_count - 1),
     };
     Err(CliError::new(CliErrorKind::NoSuchObject, format!("there is no link {link}: {existing_links}")))
 }
@@ -157,7 +158,7 @@ fn ensure_not_group_or_clone(spec: &Spec, name: &str) -> Result<(), CliError> {
         return Err(error);
     }
     let member_names: Vec<&str> = members.iter().map(|member| member.as_str()).collect();
-    Err(error.hint(format!("{name} stands for {}: name one of these", member_names.join(", "))))
+    Err(error.hint(format!("{name} is a group or clone; use one of its members: {}", member_names.join(", "))))
 }
 
 /// Checks that a node exists and is a member of the cluster, not a remote node.
@@ -175,6 +176,6 @@ fn ensure_name_in_manifests<'a>(noun: &str, name: &str, names: impl Iterator<Ite
     Err(match suggest::closest_match(name, names.iter().copied()) {
         Some(suggestion) => error.hint(format!("did you mean `{suggestion}`?")),
         None if names.is_empty() => error,
-        None => error.hint(format!("there are {}", names[..names.len().min(MAX_NAMES_IN_HINT)].join(", "))),
+        None => error.hint(format!("known names: {}", names[..names.len().min(MAX_NAMES_IN_HINT)].join(", "))),
     })
 }

@@ -27,12 +27,12 @@ use hafen_state::State;
 use hafen_whatif::{self as whatif, FaultSimulation};
 use std::path::{Path, PathBuf};
 
-/// Show what would happen to a cluster if things failed
+/// Simulate failures, and show how the cluster would react
 ///
 /// Without `--state` the simulation begins with a healthy cluster: every node is online, every resource runs where it
 /// should, and agents and fencing devices work. The planner of the real cluster computes what happens. Nothing is
-/// touched. Exits 0 if every resource still has a node (or everything ends as expected), 1 if not or if the quorum is
-/// lost, 2 if an input cannot be read.
+/// changed. Exits 0 if every resource can still run (with `--suite`: if all scenarios pass), 1 if not or if the quorum
+/// is lost, 2 if an input cannot be read.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen simulate --node-down n1
@@ -54,11 +54,11 @@ pub struct SimulateArgs {
     survive: survive::SurviveArgs,
     #[command(flatten)]
     offline: OfflineArgs,
-    /// Instead of single faults: play every Scenario below this directory, and compare each result with the expected
+    /// Instead of single faults: run every Scenario in this directory, and compare each result with the expected
     /// one
     #[arg(long, value_name = "DIR", conflicts_with_all = ["survive", "node_down", "fail", "device_down", "link_down", "attribute"])]
     suite: Option<PathBuf>,
-    /// Instead of single faults: show how long each service is down at worst, if it fails or its node is lost
+    /// Instead of single faults: show the worst-case downtime of each service if it fails or its node is lost
     #[arg(long, conflicts_with_all = ["suite", "survive", "node_down", "fail", "device_down", "link_down", "attribute"])]
     outages: bool,
     /// Output format
@@ -68,7 +68,7 @@ pub struct SimulateArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum SimulateFormat {
-    /// Text for people
+    /// Human-readable text
     Text,
     /// The JSON document of the API
     Json,
@@ -94,9 +94,9 @@ pub fn run(args: &SimulateArgs) -> Result<Exit, CliError> {
     }
     let faults = args.faults.to_faults(&spec)?;
     if faults.is_empty() {
-        return Err(CliError::usage("name at least one fault")
-            .hint("such as `hafen simulate --node-down n1`")
-            .hint("`hafen simulate --survive 1` tries every loss"));
+        return Err(CliError::usage("specify at least one fault")
+            .hint("for example: `hafen simulate --node-down n1`")
+            .hint("`hafen simulate --survive 1` simulates every single failure"));
     }
     let placement_before = whatif::RunningResources::from_state(&state);
     let mut simulation = FaultSimulation::new(&spec, state);

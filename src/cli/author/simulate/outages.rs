@@ -47,11 +47,12 @@ pub fn format_text(view: &OutagesView) -> String {
             Some(max_outage) if outage.allowed => {
                 term::style_success(&format!("  within its maxOutage of {max_outage}"))
             }
-            Some(max_outage) => term::style_error(&format!("  its maxOutage is {max_outage}")),
+            Some(max_outage) => term::style_error(&format!("  does not meet its maxOutage of {max_outage}")),
             None => String::new(),
         };
         text += &format!("{}{limit_note}\n", term::bold(&outage.resource));
-        text += &format!("  its node is lost: {}\n  it fails: {}\n", outage.node_lost.sum, outage.fails.sum);
+        text +=
+            &format!("  if its node is lost: {}\n  if the service fails: {}\n", outage.node_lost.sum, outage.fails.sum);
     }
     text
 }

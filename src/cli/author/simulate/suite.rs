@@ -32,8 +32,9 @@ pub fn read_spec_and_scenarios(manifests_dir: &Path, suite_dir: &Path) -> Result
     let (spec, mut scenarios) = manifests::load(&files, manifests_dir)?;
     scenarios.retain(|scenario| is_path_at_or_below(&scenario.origin.file, &suite_prefix));
     if scenarios.is_empty() {
-        let message = format!("there is no document of kind Scenario below `{}`", suite_dir.display());
-        return Err(CliError::result_unknown(message).hint("manifests/mariadb/scenarios.yaml is an example"));
+        let message = format!("no Scenario document found in `{}`", suite_dir.display());
+        return Err(CliError::result_unknown(message)
+            .hint("see /usr/share/doc/hafen/examples/mariadb/scenarios.yaml for an example"));
     }
     Ok((spec, scenarios))
 }

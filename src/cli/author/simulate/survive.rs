@@ -26,11 +26,11 @@ const MAX_LISTED_FAILURE_COMBINATIONS: usize = 8;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct SurviveArgs {
-    /// Instead of single faults: try every loss of up to K nodes, racks, links and fencing devices at the same time
+    /// Instead of single faults: simulate every combination of up to K failed nodes, racks, links and fencing devices
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=8),
           conflicts_with_all = ["node_down", "fail", "device_down", "link_down", "attribute"])]
     pub survive: Option<u8>,
-    /// With `--survive`: only losses of these kinds
+    /// With `--survive`: only failures of these kinds of component
     #[arg(long, value_enum, value_delimiter = ',', requires = "survive", value_name = "KIND")]
     pub among: Vec<ComponentKindArg>,
     /// With `--survive`: the node label that names the node's rack
@@ -74,7 +74,8 @@ impl SurviveArgs {
 /// Simulates every combination of lost components, and returns the combinations that the cluster does not survive.
 pub fn survey(spec: &Spec, state: &State, options: &SurveyOptions) -> Result<SurvivalView, CliError> {
     let survival = whatif::survey(spec, state, options, &run_on_all_cores).map_err(|error| {
-        CliError::result_unknown(error).hint("take fewer at once, or only some kinds: `--among nodes`")
+        CliError::result_unknown(error)
+            .hint("use a smaller number for `--survive`, or limit the kinds: `--among nodes`")
     })?;
     Ok(survival_view(spec, options, &survival))
 }
@@ -118,7 +119,7 @@ pub fn run_on_all_cores(job_count: usize, job: &(dyn Fn(usize) + Sync)) {
 fn format_progress_bar(finished_count: usize, job_count: usize) -> String {
     let filled_width = finished_count * PROGRESS_BAR_WIDTH / job_count.max(1);
     format!(
-        "[{}{}] {finished_count} of {job_count} tried",
+        "[{}{}] {finished_count} of {job_count} simulated",
         "#".repeat(filled_width),
         "-".repeat(PROGRESS_BAR_WIDTH - filled_width)
     )
@@ -168,14 +169,18 @@ pub fn format_text(survival: &SurvivalView) -> String {
         );
     }
     if !survival.without_quorum.is_empty() {
-        text += &format!("{}\n", term::style_error("no quorum without"));
+        text += &format!("{}\n", term::style_error("quorum is lost after the failure of"));
         for loss in &survival.without_quorum {
             text += &format!("  {}\n", loss.lost.join(", "));
         }
         text.push('\n');
     }
     for loss in &survival.found {
-        text += &format!("{} {}\n", term::style_error("no home without"), term::bold(&loss.lost.join(", ")));
+        text += &format!(
+            "{} {}\n",
+            term::style_error("services cannot run after the failure of"),
+            term::bold(&loss.lost.join(", "))
+        );
         if !loss.same.is_empty() {
             let listed_losses: Vec<String> = loss
                 .same
@@ -186,23 +191,22 @@ pub fn format_text(survival: &SurvivalView) -> String {
             let omitted_count = loss.same.len().saturating_sub(MAX_LISTED_FAILURE_COMBINATIONS);
             let omitted_note = if omitted_count > 0 { format!("; and {omitted_count} more") } else { String::new() };
             text +=
-                &format!("  {}\n", term::dim(&format!("the same without: {}{omitted_note}", listed_losses.join("; "))));
+                &format!("  {}\n", term::dim(&format!("same result for: {}{omitted_note}", listed_losses.join("; "))));
         }
         text += &text::format_unplaced_resources(&loss.homeless, "  ");
         text.push('\n');
     }
     let quantifier = if survival.survives { "any" } else { "every" };
     let tested_losses_text = match survival.survive {
-        1 => format!("{quantifier} single loss"),
-        count => format!("{quantifier} loss of {count}"),
+        1 => format!("{quantifier} single failure"),
+        count => format!("{quantifier} combination of {count} failures"),
     };
     if survival.survives {
         text += &term::style_success(&format!("survives {tested_losses_text}"));
     } else {
         text += &term::style_error(&format!("does not survive {tested_losses_text}"));
     }
-    let loss_count_text = term::pluralize(survival.losses as usize, "loss", "losses");
-    text +=
-        &term::dim(&format!("  ({loss_count_text}, {} planned for; the others come to the same)\n", survival.tried));
+    let loss_count_text = term::pluralize(survival.losses as usize, "case", "cases");
+    text += &term::dim(&format!("  ({loss_count_text}, {} simulated; the rest are equivalent)\n", survival.tried));
     text
 }

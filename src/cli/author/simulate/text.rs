@@ -5,13 +5,13 @@ use hafen_api::types::{HomelessView, LackView, SimulationView, StoryLine, StoryW
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The heading above the resources that have no node to run on even before any fault.
-pub const UNPLACED_BEFORE_FAULTS_HEADING: &str = "no home, although nothing is lost";
+pub const UNPLACED_BEFORE_FAULTS_HEADING: &str = "cannot run even without a failure";
 
 /// Formats a simulation as text: the events, where each resource runs at the end, and which resources have no node.
 pub fn format_simulation(view: &SimulationView) -> String {
     let has_several_steps = view.story.last().is_some_and(|line| line.step > 1);
     let rows: Vec<Vec<String>> = view.story.iter().map(|line| event_row(line, has_several_steps)).collect();
-    let mut text = format!("{}\n{}", term::bold("what happens"), term::format_table(&rows));
+    let mut text = format!("{}\n{}", term::bold("simulated events"), term::format_table(&rows));
     text += &format_end_state(view);
     text
 }
@@ -31,21 +31,21 @@ fn event_row(line: &StoryLine, has_several_steps: bool) -> Vec<String> {
 fn event_label(kind: StoryWord) -> String {
     match kind {
         StoryWord::Fault => term::style_error("fault"),
-        StoryWord::Nothing => term::dim("nothing"),
-        StoryWord::CutOff => term::style_error("cut off"),
-        StoryWord::Heard => term::style_success("heard"),
+        StoryWord::Nothing => term::dim("no effect"),
+        StoryWord::CutOff => term::style_error("isolated"),
+        StoryWord::Heard => term::style_success("reconnected"),
         StoryWord::QuorumLost => term::style_error("no quorum"),
-        StoryWord::QuorumBack => term::style_success("quorum"),
+        StoryWord::QuorumBack => term::style_success("quorum restored"),
         StoryWord::Fence => term::style_error("fence"),
-        StoryWord::RunOut => term::style_error("run out"),
+        StoryWord::RunOut => term::style_error("watchdog"),
         StoryWord::Start => term::style_success("start"),
         StoryWord::Stop => term::style_error("stop"),
         StoryWord::Promote => term::style_success("promote"),
         StoryWord::Demote => term::style_warning("demote"),
         StoryWord::Reload => term::style_progress("reload"),
-        StoryWord::Leave | StoryWord::Arrive => term::style_progress("migrate live"),
+        StoryWord::Leave | StoryWord::Arrive => term::style_progress("live-migrate"),
         StoryWord::Fail => term::style_error("fail"),
-        StoryWord::NoEnd => term::style_error("no end"),
+        StoryWord::NoEnd => term::style_error("loop"),
     }
 }
 
@@ -64,7 +64,7 @@ fn format_moved_resources(view: &SimulationView) -> String {
             hafen_model::Role::Started => String::new(),
             role => format!(" ({role})"),
         };
-        let new_marker = if placement.stayed { String::new() } else { term::style_warning(" new") };
+        let new_marker = if placement.stayed { String::new() } else { term::style_warning(" (new)") };
         nodes_by_resource.entry(&placement.resource).or_default().push(format!("{}{role}{new_marker}", placement.node));
         if !placement.stayed {
             moved_resources.insert(&placement.resource);
@@ -76,13 +76,13 @@ fn format_moved_resources(view: &SimulationView) -> String {
         .map(|(resource, nodes)| vec![(*resource).to_owned(), nodes.join(", ")])
         .collect();
     if !rows.is_empty() {
-        text += &format!("\n{}\n{}", term::bold("what is elsewhere in the end"), term::format_table(&rows));
+        text += &format!("\n{}\n{}", term::bold("new placement"), term::format_table(&rows));
     }
     let unmoved_count = nodes_by_resource.len() - moved_resources.len();
     if unmoved_count > 0 {
         text += &format!(
             "\n{}\n",
-            term::dim(&term::pluralize(unmoved_count, "resource stays where it was", "resources stay where they were"))
+            term::dim(&term::pluralize(unmoved_count, "resource does not move", "resources do not move"))
         );
     }
     text
@@ -94,13 +94,14 @@ fn format_end_state(view: &SimulationView) -> String {
         let reachable_voter_count = view.quorum.votes;
         let voter_count = view.quorum.of;
         text += &format!(
-            "\n{}: {reachable_voter_count} of {voter_count} voters hear each other, and it takes {}; nothing is started or moved\n",
+            "\n{}: {reachable_voter_count} of {voter_count} voters are connected, {} needed; \
+             nothing is started or moved\n",
             term::style_error("no quorum"),
             voter_count / 2 + 1
         );
     }
     if !view.homeless.is_empty() {
-        text += &format!("\n{}\n{}", term::style_error("no home"), format_unplaced_resources(&view.homeless, "  "));
+        text += &format!("\n{}\n{}", term::style_error("cannot run"), format_unplaced_resources(&view.homeless, "  "));
     }
     if !view.homeless_before.is_empty() {
         text += &format!(
@@ -113,7 +114,7 @@ fn format_end_state(view: &SimulationView) -> String {
         text += &format!("\n{}: {note}\n", term::style_warning("unknown"));
     }
     if can_everything_run(view) {
-        text += &format!("\n{}\n", term::style_success("everything has a home"));
+        text += &format!("\n{}\n", term::style_success("all resources can run"));
     }
     text
 }
@@ -123,9 +124,9 @@ pub fn format_unplaced_resources(resources: &[HomelessView], indent: &str) -> St
     let mut text = String::new();
     for unplaced in resources {
         let shortfall = match unplaced.lack {
-            LackView::Nowhere => "runs nowhere",
-            LackView::TooFewCopies => "runs in too few copies",
-            LackView::NotPromoted => "is promoted nowhere",
+            LackView::Nowhere => "is stopped",
+            LackView::TooFewCopies => "has too few instances",
+            LackView::NotPromoted => "has no promoted replica",
         };
         let location = unplaced.at.as_ref().map(|location| term::dim(&format!("  {location}"))).unwrap_or_default();
         text += &format!("{indent}{} {shortfall}{location}\n", term::bold(&unplaced.resource));

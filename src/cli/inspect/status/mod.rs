@@ -28,10 +28,10 @@ const MIN_COMMIT_PREFIX_LENGTH: usize = 4;
   hafen status --revision 3f2a91c
   hafen status --export state.json")]
 pub struct StatusArgs {
-    /// Show the status again every second
+    /// Refresh the status every second
     #[arg(short, long)]
     watch: bool,
-    /// Only answer whether this commit is the target: exit 0 if it is, 1 if not
+    /// Only check whether this commit is the deployed revision: exit 0 if it is, 1 if not
     #[arg(long, value_name = "REV", conflicts_with_all = ["watch", "export"])]
     revision: Option<String>,
     /// Write the state of the cluster to a file, without secrets: for `plan`, `diff` and `why` on another machine, and
@@ -85,12 +85,12 @@ async fn watch(client: &Client, format: OutputFormat) -> Result<Exit, CliError> 
 /// Prints whether a revision is the target.
 fn report_if_revision_is_target(status: &StatusView, revision: &str) -> Result<Exit, CliError> {
     let Some(target) = &status.target else {
-        term::print("no: no revision was accepted yet\n")?;
+        term::print("no: nothing has been deployed yet\n")?;
         return Ok(Exit::NegativeResult);
     };
     if is_commit_id_prefix(revision, &target.revision) {
         term::print(&format!(
-            "yes: {} is the target, accepted {} from {}\n",
+            "yes: {} is the deployed revision, pushed at {} by {}\n",
             short_revision(&target.revision),
             term::format_time(target.accepted_ms),
             target.by
@@ -105,13 +105,13 @@ fn report_if_revision_is_target(status: &StatusView, revision: &str) -> Result<E
     {
         let time = term::format_time(rolled_back_commit.at_ms);
         term::print(&format!(
-            "no: the cluster returned from {} {time}: {}\n",
+            "no: {} was rolled back at {time}: {}\n",
             short_revision(&rolled_back_commit.revision),
             rolled_back_commit.why
         ))?;
         return Ok(Exit::NegativeResult);
     }
-    term::print(&format!("no: the target is {}\n", short_revision(&target.revision)))?;
+    term::print(&format!("no: the deployed revision is {}\n", short_revision(&target.revision)))?;
     Ok(Exit::NegativeResult)
 }
 

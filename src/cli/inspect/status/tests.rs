@@ -41,7 +41,7 @@ fn fencing_levels(name: &str, up: bool) -> Vec<LevelView> {
     };
     let level = |level, device: &str, trust| LevelView { level, devices: vec![device.into()], trust };
     match (name, up) {
-        ("n1", _) => vec![level(1, "ipmi-n1", trust("a fencing that worked", ""))],
+        ("n1", _) => vec![level(1, "ipmi-n1", trust("a successful fence", ""))],
         (_, true) => vec![level(1, "ipmi", trust("ann", "tested by hand"))],
         (_, false) => vec![level(1, "ipmi", trust("ann", "tested by hand")), level(2, "pdu", None)],
     }

@@ -20,11 +20,11 @@ pub fn format_text(status: &StatusView) -> String {
         ("last fencing", Vec::from_iter(last_fencing)),
         ("fencing levels", fencing_level_rows(status)),
         ("fencing devices", device_rows(status)),
-        ("guests", guest_rows(status)),
+        ("virtual machines", guest_rows(status)),
         ("overrides", status.overrides.iter().map(|override_| override_row(override_, status.now_ms)).collect()),
         ("alarms", alarm_rows(status)),
         ("webhooks", Vec::from_iter(refused_webhooks_row(status))),
-        ("also wrong", rows_for_remaining_problems(status)),
+        ("other problems", rows_for_remaining_problems(status)),
     ];
     let mut text = summary_line(status) + &target_commit_line(status);
     for (title, rows) in sections {
@@ -48,19 +48,21 @@ fn summary_line(status: &StatusView) -> String {
 
 /// The second line of the status: the target commit, and the node that reports this status.
 fn target_commit_line(status: &StatusView) -> String {
-    let mut reporter_text =
-        format!("as {} sees it, leader {}", status.node, status.leader.as_deref().unwrap_or("none"));
+    let mut reporter_text = match &status.leader {
+        Some(leader) => format!("view from {}, leader {leader}", status.node),
+        None => format!("view from {}, no leader", status.node),
+    };
     if status.generation > 0 {
         reporter_text += &format!(", generation {}", status.generation);
     }
     let Some(target) = &status.target else { return format!("{}\n", term::dim(&reporter_text)) };
-    let mut parts = vec![format!("target {} from {}", short_revision(&target.revision), target.by)];
+    let age = term::format_age(status.now_ms, target.accepted_ms);
+    let mut parts = vec![format!("revision {}, pushed by {} {age} ago", short_revision(&target.revision), target.by)];
     if let Some(signature) = &target.signature {
         parts.push(signature.words());
     }
-    parts.push(format!("accepted {} ago", term::format_age(status.now_ms, target.accepted_ms)));
     parts.extend(describe_commit_trial(status));
-    format!("{}; {}\n", parts.join(", "), term::dim(&reporter_text))
+    format!("{} {}\n", parts.join(", "), term::dim(&format!("({reporter_text})")))
 }
 
 /// How long the target is still on trial, or how its trial ended. `None` if the target needs no confirmation.
@@ -70,8 +72,13 @@ fn describe_commit_trial(status: &StatusView) -> Option<String> {
         TrialView::Off => None,
         TrialView::On | TrialView::Returned => {
             let remaining_time = term::format_age(rollout.until_ms?, status.now_ms);
-            let confirmation = if rollout.needs_operator() { "`hafen confirm`" } else { "confirmed when healthy" };
-            Some(format!("on trial for another {remaining_time} ({confirmation})"))
+            let condition = if rollout.needs_operator() { "confirmed with `hafen confirm`" } else { "healthy" };
+            // A revision that was restored by a rollback is never rolled back itself.
+            if rollout.trial == TrialView::On && status.last_good.is_some() {
+                Some(format!("being verified: rolled back unless {condition} within {remaining_time}"))
+            } else {
+                Some(format!("being verified: must be {condition} within {remaining_time}"))
+            }
         }
         TrialView::Passed => Some("confirmed".to_owned()),
         TrialView::Failed => Some("not confirmed in time".to_owned()),
@@ -86,8 +93,8 @@ fn node_row(node: &NodeView, status: &StatusView) -> Row {
     }
     let membership = match (node.membership, node.last_known_ms) {
         (MembershipView::Online | MembershipView::Joining, Some(last_known_ms)) => {
-            notes.push(format!("{membership_name} as of {} ago", term::format_age(status.now_ms, last_known_ms)));
-            term::style_warning("not heard")
+            notes.push(format!("last seen {membership_name} {} ago", term::format_age(status.now_ms, last_known_ms)));
+            term::style_warning("no heartbeat")
         }
         (MembershipView::Online, None) => term::style_success(&membership_name),
         (MembershipView::Joining, None) => term::style_progress(&membership_name),
@@ -116,11 +123,11 @@ fn describe_link(link: &LinkView) -> String {
     })
 }
 
-/// The coloured label for the planner's verdict on an instance: ok, acting, waiting or blocked.
+/// The coloured label for the planner's verdict on an instance: ok, in progress, waiting or blocked.
 pub fn planner_verdict_label(verdict: Verdict) -> String {
     match verdict {
         Verdict::Keep => term::style_success("ok"),
-        Verdict::Act => term::style_progress("acting"),
+        Verdict::Act => term::style_progress("in progress"),
         Verdict::Wait => term::style_warning("waiting"),
         Verdict::Blocked => term::style_error("BLOCKED"),
     }
@@ -133,7 +140,7 @@ fn resource_row(row: &ResourceView, status: &StatusView) -> Row {
         _ => String::new(),
     };
     let verdict = if is_stale && row.is_settled() {
-        term::style_warning("unknown")
+        term::style_warning("state unknown")
     } else {
         planner_verdict_label(row.verdict.verdict)
     };
@@ -152,10 +159,10 @@ fn describe_phase_or_role(row: &ResourceView, status: &StatusView) -> String {
     let Some(phase) = &row.phase else { return "-".to_owned() };
     // The node's heartbeats are missing, so it is unknown whether the resource still runs there.
     if let Some(last_known_ms) = row.last_known_ms {
-        return format!("may run, as of {} ago", term::format_age(status.now_ms, last_known_ms));
+        return format!("last seen active {} ago", term::format_age(status.now_ms, last_known_ms));
     }
     if is_on_suspect_node(row, status) {
-        return "may run".to_owned();
+        return "may still be running".to_owned();
     }
     match row.role {
         Some(role) if row.is_running() => role.to_string(),
@@ -182,21 +189,22 @@ fn resource_remarks(row: &ResourceView) -> String {
         remarks.push(row.verdict.reason.clone());
     }
     if row.fail_count > 0 {
-        remarks.push(format!("failed {} times: {}", row.fail_count, row.last_failure.as_deref().unwrap_or("unknown")));
+        let times = term::pluralize(row.fail_count as usize, "time", "times");
+        remarks.push(format!("failed {times}: {}", row.last_failure.as_deref().unwrap_or("cause unknown")));
     }
     remarks.join("; ")
 }
 
 fn fencing_attempt_row(attempt: &FencingView, now_ms: u64) -> Row {
     let outcome_label = match attempt.outcome {
-        AttemptOutcome::Open => term::style_progress("going on"),
-        AttemptOutcome::Off => term::style_success("proven off"),
+        AttemptOutcome::Open => term::style_progress("in progress"),
+        AttemptOutcome::Off => term::style_success("confirmed off"),
         AttemptOutcome::Failed => term::style_error("failed"),
         AttemptOutcome::Unknown => term::style_error("outcome unknown"),
     };
     let age = term::format_age(now_ms, attempt.ended_ms.unwrap_or(attempt.started_ms));
     let level_and_executor_text =
-        format!("level {} ({}) by {}", attempt.level, attempt.devices.join(", "), attempt.executor);
+        format!("level {} ({}), run by {}", attempt.level, attempt.devices.join(", "), attempt.executor);
     let error = attempt.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
     vec![
         attempt.node.clone(),
@@ -208,7 +216,7 @@ fn fencing_attempt_row(attempt: &FencingView, now_ms: u64) -> Row {
 }
 
 /// The rows of the table "fencing levels". One row lists all fencing levels that were never tested. A level that passed
-/// a test, or that an operator declared working, is labelled "trusted". Such levels get one row for each author and
+/// a test, or that an operator declared working, is labelled "verified". Such levels get one row for each author and
 /// reason, with the age of each test or declaration.
 fn fencing_level_rows(status: &StatusView) -> Vec<Row> {
     let mut untested_levels = Vec::new();
@@ -224,7 +232,7 @@ fn fencing_level_rows(status: &StatusView) -> Vec<Row> {
             trusted_levels_by_attribution
                 .entry(attribution(&trust.by, &trust.reason))
                 .or_default()
-                .push(format!("{name} {age} ago"));
+                .push(format!("{name} ({age} ago)"));
         }
     }
     let mut rows = Vec::new();
@@ -232,7 +240,7 @@ fn fencing_level_rows(status: &StatusView) -> Vec<Row> {
         rows.push(vec![term::style_warning("never tested"), String::new(), untested_levels.join(", ")]);
     }
     for (attribution, levels) in trusted_levels_by_attribution {
-        rows.push(vec![term::style_success("trusted"), attribution, levels.join(", ")]);
+        rows.push(vec![term::style_success("verified"), attribution, levels.join(", ")]);
     }
     rows
 }
@@ -250,8 +258,8 @@ fn device_rows(status: &StatusView) -> Vec<Row> {
     for device in &status.devices {
         for fault in &device.failing {
             rows.push(vec![
-                term::style_error("FAILS"),
-                format!("{} on {}", device.name, fault.node),
+                term::style_error("FAILING"),
+                format!("{}, checked by {}", device.name, fault.node),
                 format!("for {}", term::format_age(status.now_ms, fault.since_ms)),
                 fault.why.clone(),
             ]);
@@ -259,7 +267,7 @@ fn device_rows(status: &StatusView) -> Vec<Row> {
         if let Some(checked_ms) = device.checked_ms
             && device.failing.iter().all(|fault| fault.node != status.node)
         {
-            usable_devices.push(format!("{} {} ago", device.name, term::format_age(status.now_ms, checked_ms)));
+            usable_devices.push(format!("{} ({} ago)", device.name, term::format_age(status.now_ms, checked_ms)));
         }
     }
     if !usable_devices.is_empty() {
@@ -284,7 +292,7 @@ fn guest_rows(status: &StatusView) -> Vec<Row> {
 
 fn override_row(override_: &OverrideView, now_ms: u64) -> Row {
     let expiry = match override_.expires_ms {
-        Some(expires_ms) => format!("ends in {}", term::format_age(expires_ms, now_ms)),
+        Some(expires_ms) => format!("expires in {}", term::format_age(expires_ms, now_ms)),
         None => "until cleared".to_owned(),
     };
     vec![
@@ -309,8 +317,8 @@ fn refused_webhooks_row(status: &StatusView) -> Option<Row> {
     let webhook = status.webhook.as_ref()?;
     let last_refusal = webhook.last_refusal.as_ref()?;
     let refused_count_text =
-        format!("{} of {} to {}", webhook.refused, webhook.refused + webhook.accepted, status.node);
-    let age = format!("the last {} ago", term::format_age(status.now_ms, last_refusal.at_ms));
+        format!("{} of {} requests to {}", webhook.refused, webhook.refused + webhook.accepted, status.node);
+    let age = format!("most recently {} ago", term::format_age(status.now_ms, last_refusal.at_ms));
     Some(vec![term::style_warning("refused"), refused_count_text, age, last_refusal.why.clone()])
 }
 

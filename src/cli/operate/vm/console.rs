@@ -13,20 +13,20 @@ use tokio::sync::mpsc;
 
 /// The key that closes the console: Ctrl-], as in telnet and virsh.
 const ESCAPE_KEY: u8 = 0x1d;
-const DISCONNECTED_MESSAGE: &str = "the connection has ended; `hafen vm list` shows where the guest is";
+const DISCONNECTED_MESSAGE: &str = "console disconnected; `hafen vm list` shows the guest's state and node";
 
-/// Open the serial line of a guest, on whichever node it runs
+/// Open the serial console of a virtual machine, on any node
 ///
-/// Ctrl-] closes the console. It also closes when the guest moves or stops. `hafen events` shows who opened it. To see
-/// the guest's screen, use the web console (`hafen login`).
+/// Ctrl-] closes the console. It also closes when the guest moves or stops. `hafen events` shows who opened it. For the
+/// VNC console, use the web console (`hafen login`).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen vm console shop
   socat UNIX-LISTEN:shop.vnc,umask=077 EXEC:'hafen vm console shop --screen'")]
 pub struct VmConsoleArgs {
-    /// The guest
+    /// The virtual machine
     resource: String,
-    /// Speak VNC on standard input and output instead, for a viewer of your own
+    /// Connect standard input and output to the VNC console instead, for use with your own VNC viewer
     #[arg(long)]
     screen: bool,
 }
@@ -55,12 +55,13 @@ pub async fn run(args: &VmConsoleArgs, context: &CliContext) -> Result<Exit, Cli
     let client = context.client()?;
     let name = &args.resource;
     if args.screen && std::io::stdout().is_terminal() {
-        return Err(CliError::usage("a terminal cannot show a screen").hint("`hafen login` opens the pages that can"));
+        return Err(CliError::usage("`--screen` writes VNC data, which a terminal cannot show")
+            .hint("open the VNC console in the web console: `hafen login`"));
     }
     let mut response = client.open(&format!("/v1/guests/{}/console?screen={}", escape(name), args.screen)).await?;
     let id = response.headers().get(CONSOLE_ID_HEADER).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
     let node = ConsoleId::parse(&id).map_or("", |id| id.node);
-    term::print_stderr(&format!("connected to {name} on {node}; Ctrl-] ends it"));
+    term::print_stderr(&format!("connected to {name} on {node}; press Ctrl-] to disconnect"));
     let raw_terminal = if args.screen { None } else { RawTerminal::enable() };
     let forward_output = async {
         while let Ok(Some(chunk)) = response.chunk().await {

@@ -14,7 +14,7 @@ use hafen_model::spec::guest::SizeMib;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-/// List, start and stop virtual machines, open their consoles, and look after their disks
+/// List, start and stop virtual machines, open their consoles, and manage their disks
 ///
 /// `hafen move`, `drain`, `status` and `why` treat guests like any other resource.
 #[derive(Debug, clap::Args)]
@@ -30,20 +30,20 @@ pub struct VmArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum VmSubcommand {
-    /// List the guests: where they run, their disks, and the changes that take effect at their next start
+    /// List virtual machines with their nodes, their disks, and the changes that take effect at their next start
     #[command(after_help = "Examples:\n  hafen vm list\n  hafen vm list -o json")]
     List(OutputFormatArgs),
-    /// Start a guest that was stopped with `hafen vm stop`
+    /// Start a virtual machine that was stopped with `hafen vm stop`
     #[command(long_about = None, after_help = "Examples:\n  hafen vm start wiki")]
     Start(stop::StartArgs),
-    /// Shut a guest down, and switch it off after its `shutdownTimeout`
+    /// Shut down a virtual machine; it is powered off if it is still running after its `shutdownTimeout`
     #[command(long_about = None, after_help = "Examples:\n  hafen vm stop wiki --until 18:00")]
     Stop(stop::StopArgs),
-    /// Shut a guest down and start it again, which applies pending changes
+    /// Shut down a virtual machine and start it again, which applies pending changes
     #[command(long_about = None, after_help = "Examples:\n  hafen vm reboot wiki --dry-run")]
     Reboot(restart::RestartArgs),
     Console(console::VmConsoleArgs),
-    /// List disks, destroy those of removed guests, and choose between disk replicas
+    /// List disks, destroy those of removed guests, and choose between the copies of a replicated disk
     #[command(subcommand, after_help = "Examples:\n  hafen vm disk list")]
     Disk(DiskSubcommand),
 }
@@ -53,7 +53,7 @@ enum DiskSubcommand {
     /// List the disks, including those left over from removed guests
     #[command(after_help = "Examples:\n  hafen vm disk list")]
     List(OutputFormatArgs),
-    /// Destroy a disk that no document names any more. This cannot be undone
+    /// Destroy a disk that no manifest refers to any more. This cannot be undone
     ///
     /// On a terminal, the command asks you to type the name of the disk. Without a terminal, a disk from
     /// `hafen vm disk adopt` needs `--yes`.
@@ -67,12 +67,12 @@ enum DiskSubcommand {
         #[command(flatten)]
         wait: WaitForEffectArgs,
     },
-    /// Continue with one disk replica although the other, lost replica may be newer. The newer writes are lost
+    /// Continue with one copy of a replicated disk although the lost copy may be newer. Any newer writes are lost
     #[command(after_help = "Examples:\n  hafen vm disk accept shop-root --on n2 --dry-run")]
     Accept {
         #[command(flatten)]
         disk_args: DiskArgs,
-        /// The node with the disk replica to continue with
+        /// The node with the copy of the disk to keep
         #[arg(long, value_name = "NODE")]
         on: String,
     },
@@ -144,12 +144,12 @@ async fn confirm_disk_destruction(context: &CliContext, name: &str) -> Result<()
         return Ok(());
     };
     if std::io::stdin().is_terminal() {
-        term::print_stderr(&format!("This destroys {name} for good: {}.", disk.words()));
+        term::print_stderr(&format!("This permanently destroys {name}: {}.", disk.words()));
         return term::confirm_by_typing(name);
     }
     if disk.adopted {
-        return Err(CliError::usage(format!("not confirmed: {name} was adopted, and hafen did not make it"))
-            .hint("without a terminal, add `--yes`"));
+        return Err(CliError::usage(format!("not confirmed: {name} is an adopted disk, which hafen did not create"))
+            .hint("add `--yes` to confirm"));
     }
     Ok(())
 }
@@ -164,13 +164,13 @@ async fn wait_until_disk_destroyed(context: &CliContext, name: &str, timeout: Du
             return Ok(());
         };
         if disk.destroying.is_empty() {
-            return Err(CliError::new(CliErrorKind::Failed, format!("{name} is in use, and is not destroyed"))
-                .hint("`hafen events` says what uses it"));
+            return Err(CliError::new(CliErrorKind::Failed, format!("{name} was not destroyed, because it is in use"))
+                .hint("`hafen events` shows what is using the disk"));
         }
         progress_line.show(&format!("{name}: {}", disk.words()));
         if Instant::now() > deadline {
-            let error = CliError::new(CliErrorKind::TimedOut, format!("{name} is still there: {}", disk.words()));
-            return Err(error.hint("its nodes go on trying, also after they were away"));
+            let error = CliError::new(CliErrorKind::TimedOut, format!("{name} is not destroyed yet: {}", disk.words()));
+            return Err(error.hint("the nodes keep trying; an offline node tries again when it is back"));
         }
         tokio::time::sleep(STATUS_POLL_INTERVAL).await;
     }
@@ -189,7 +189,7 @@ async fn print_guests_or_disks(
         OutputFormat::Text => {
             let text = format_text(&view);
             if text.is_empty() {
-                term::print_stderr("there are none; `kind: VirtualMachine` describes one");
+                term::print_stderr("none found; define a virtual machine with a manifest of `kind: VirtualMachine`");
             } else {
                 term::print(&text)?;
             }
@@ -218,7 +218,7 @@ fn guest_row(guest: &GuestView, disks: &[DiskView]) -> Vec<String> {
         });
     }
     if let Some(changes) = &guest.awaits {
-        details.push(format!("from its next start on: {changes}"));
+        details.push(format!("at its next start: {changes}"));
     }
     vec![
         guest.name.clone(),
