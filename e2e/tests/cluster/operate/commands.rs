@@ -54,7 +54,7 @@ fn what_cannot_be_done_is_refused_at_once(cluster: &Cluster) {
         let output = cluster.hafen("n1", &format!("move web --to {destination_node}{dry_run_arguments}"));
         eprintln!("hafen move web --to {destination_node}{dry_run_arguments}: {output:?}");
         assert_eq!(output.status, Some(107), "{output:#?}");
-        assert!(output.stderr.contains("is in maintenance") && output.stderr.contains("hint: `hafen maintenance off`"));
+        assert!(output.stderr.contains(&format!("`hafen maintenance off --node {destination_node}`")), "{output:#?}");
     }
     assert!(started_at.elapsed() < Duration::from_secs(5), "it waited");
     cluster.hafen("n1", &format!("maintenance off --node {destination_node}")).ok();

@@ -178,10 +178,7 @@ fn describe(kind: &ProblemKind) -> Description {
         ProblemKind::FencingFailed { node, level, error } => {
             Description::new(format!("the last attempt to fence {node} did not succeed"))
                 .detail(without_full_stop(error.as_deref().unwrap_or("cause unknown")))
-                .next_step(format!(
-                    "fix the fencing device until `hafen fence check {node}` passes on another node, then run \
-                     `hafen fence trust {node} --level {level} --reason 'device fixed'`"
-                ))
+                .next_step(format!("fix the fencing device; then, {}", fence_test_hint(node, *level)))
         }
         ProblemKind::DeviceUnusable { device, nodes, reason } => {
             Description::new(format!("fencing device {device} cannot be used from {}", nodes.join(", ")))
