@@ -248,7 +248,7 @@ onEvent('input', '#edit :is(textarea, input:not([name=message]))', (_, field) =>
     const page = await fetchPage(field.form.action, { method: 'POST', body: formFields(field.form) })
     if (!page) return
     if (findOne('#plan', page)) updateElementsFrom(page, '#difference', '#plan')
-    else showToast(findOne('h1', page)?.textContent ?? 'The node refused this change')
+    else showToast(findOne('.refused p', page)?.textContent ?? 'The node refused this change')
   }, 500)
 })
 

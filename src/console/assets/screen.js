@@ -16,7 +16,7 @@ class ConsoleConnection {
       this.#consoleId = response.headers.get('hafen-console')
       if (!this.#consoleId) {
         const errorPage = new DOMParser().parseFromString(await response.text(), 'text/html')
-        throw new Error(errorPage.querySelector('h1').textContent)
+        throw new Error((errorPage.querySelector('.refused p') ?? errorPage.querySelector('h1')).textContent)
       }
       this.readyState = 'open'
       statusElement.textContent = ''
