@@ -86,15 +86,15 @@ pub enum HeartbeatRefusal {
     UnknownVersion,
     #[error("its signature is wrong")]
     BadSignature,
-    #[error("it is garbled")]
+    #[error("it is malformed")]
     Malformed,
-    #[error("it is of another cluster")]
+    #[error("it is from another cluster")]
     OtherCluster,
-    #[error("it is a repetition, or older than the last one")]
+    #[error("it is a duplicate, or older than the last heartbeat")]
     Replayed,
     #[error("its sender is not a known peer")]
     UnknownSender,
-    #[error("it bears this node's own name")]
+    #[error("its sender uses the name of this node")]
     SenderHasOwnName,
 }
 

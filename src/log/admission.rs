@@ -114,7 +114,7 @@ impl RaftParticipationGate {
         }
         let error = LogError::Reverted {
             path: self.store.path().to_path_buf(),
-            what: format!("{reporter} knows that it had {floor}, and it has {position}"),
+            what: format!("{reporter} saw it at {floor}, but it is now at {position}"),
         };
         self.store.halt_permanently(error.clone()).await;
         Err(error)
@@ -235,7 +235,7 @@ impl RaftParticipationGate {
                 self.floors.raise(self.own_id, &floor);
             }
             if let Err(error) = self.check_no_acked_data_lost(peer.as_str()).await {
-                tracing::error!(%error, "this node does not take part");
+                tracing::error!(%error, "this node cannot take part in the cluster");
                 return;
             }
         }
@@ -244,10 +244,10 @@ impl RaftParticipationGate {
         }
         match round.awaited_members() {
             AwaitedMembers::Silent(silent, _) => {
-                tracing::warn!(?silent, "takes part although some members have not answered")
+                tracing::warn!(?silent, "joining the replicated log although some members did not answer")
             }
             AwaitedMembers::Majority(_) | AwaitedMembers::Nobody => {
-                tracing::info!("no member that answered misses anything on this disk")
+                tracing::info!("the members that answered confirm that the local log is complete")
             }
         }
         self.awaited_members.send_replace(AwaitedMembers::Nobody);

@@ -13,40 +13,39 @@ const READ_ONLY_ERRNOS: [i32; 3] = [30, 13, 1];
 /// Why the log cannot be opened, or why it stopped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
-    #[error(
-        "the disk of `{path}` is full: this node acknowledges nothing any more; free some space and start it again"
-    )]
+    #[error("the disk with `{path}` is full, so this node cannot write the cluster log; free space and restart hafen")]
     DiskFull { path: PathBuf },
     #[error(
-        "`{path}` cannot be written (read-only file system or no permission): this node acknowledges nothing any more"
+        "`{path}` is not writable (read-only file system or no permission), so this node cannot write the cluster log"
     )]
     ReadOnly { path: PathBuf },
     #[error(
-        "`{path}` is damaged ({what}): this copy of the log must not be used again; move the data directory away and \
+        "`{path}` is damaged ({what}): this log must not be used again; move the data directory away and \
          join this node under a new name"
     )]
     Corrupt { path: PathBuf, what: String },
     /// This node's disk lacks data that the node had acknowledged. Another voter reported that, at this node's start or
     /// later.
     #[error(
-        "the log in `{path}` has gone back in time ({what}): the disk was restored from an old copy, emptied or lost what was \
-         written; this node must not vote with it; move the data directory away and join this node under a new name"
+        "the log in `{path}` has lost entries ({what}): the disk was restored from a backup, was emptied or lost \
+         writes; this node must not vote with this log; \
+         move the data directory away and join this node under a new name"
     )]
     Reverted { path: PathBuf, what: String },
     /// `hafen recover` has continued the cluster without this node, or another machine has replaced this node.
     #[error(
-        "the cluster goes on in generation {generation}, without this node: this node votes, starts and fences nothing any \
-         more; stop hafen here, move the folder of `{path}` away, and `hafen join` with what `hafen token` prints on a node \
-         of the cluster"
+        "the cluster continues without this node (generation {generation}), so this node no longer votes, starts \
+         services or fences; stop hafen here, move the directory of `{path}` away, run `hafen token` on a cluster \
+         node, and run `hafen join` here with that token"
     )]
     LeftBehind { path: PathBuf, generation: u64 },
     #[error("`{path}` belongs to {found}, not to {wanted}; use another data directory")]
     IdentityMismatch { path: PathBuf, found: String, wanted: String },
     #[error("`{path}` is in use by another daemon")]
     Locked { path: PathBuf },
-    #[error("entry {index} of the log cannot be read by this version ({why}): install a newer one; nothing is lost")]
+    #[error("entry {index} of the log cannot be read by this version ({why}): upgrade hafen; no data is lost")]
     UndecodableEntry { index: u64, why: String },
-    #[error("the snapshot of the log cannot be read by this version ({why}): install a newer one; nothing is lost")]
+    #[error("the snapshot of the log cannot be read by this version ({why}): upgrade hafen; no data is lost")]
     UndecodableSnapshot { why: String },
     #[error("failed to use `{path}`: {text}")]
     Io { path: PathBuf, text: String },
@@ -90,24 +89,24 @@ impl LogError {
 /// Why a change of the membership failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    #[error("this node does not lead (leader: {})", leader.as_ref().map_or("none", NodeId::as_str))]
+    #[error("this node is not the leader (leader: {})", leader.as_ref().map_or("none", NodeId::as_str))]
     NotLeader { leader: Option<NodeId> },
     #[error("`{name}` has the same raft id as member `{other}`; choose another node name")]
     RaftIdCollision { name: NodeId, other: NodeId },
     #[error("`{name}` is not a member; add it as a learner first")]
     UnknownMember { name: NodeId },
-    #[error("`{name}` is not this node's name, which is `{own}`")]
+    #[error("this node is named `{own}`, not `{name}`")]
     NotOwnName { name: NodeId, own: NodeId },
-    #[error("`{name}` has not caught up with the log yet")]
+    #[error("`{name}` is not in sync with the cluster log yet")]
     NotCaughtUp { name: NodeId },
     #[error("at least one voter must remain")]
     NoVoters,
-    #[error("the log was initialised before")]
+    #[error("the log is already initialised")]
     AlreadyInitialised,
-    #[error("another change of members is going on")]
+    #[error("another membership change is in progress")]
     InProgress,
     /// The change may or may not be committed.
-    #[error("the outcome of the change of members is unknown: {0}")]
+    #[error("the result of the membership change is unknown: {0}")]
     Unknown(String),
 }
 
@@ -120,7 +119,7 @@ impl MembershipError {
 /// Why this node did not answer an RPC of another node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RaftRequestError {
-    #[error("the request is of another cluster, generation or format")]
+    #[error("the request is for a different cluster or generation, or has an unknown format")]
     ForeignCluster,
     #[error("the request cannot be read: {0}")]
     Malformed(String),
@@ -132,11 +131,11 @@ pub enum RaftRequestError {
     /// it has the same outdated generation (number of recoveries) as this node.
     #[error("the cluster goes on in generation {generation}, without this node")]
     LeftBehind { generation: u64 },
-    #[error("this node has started and still asks the other voters what it acknowledged before")]
+    #[error("this node has just started and is still checking its log against the other voters")]
     StartupCheckPending,
-    #[error("this machine has replaced the one that the request is meant for, and has not caught up yet")]
+    #[error("this machine has replaced the one that the request is for, and is not in sync yet")]
     NotCaughtUpAfterJoin,
-    #[error("no correct member sends this request: {0}")]
+    #[error("invalid request: {0}")]
     Implausible(#[from] ImplausibleRequest),
 }
 
@@ -159,7 +158,7 @@ mod tests {
     #[test]
     fn errors_about_lost_data_tell_the_operator_what_to_do() {
         let corrupt_error = LogError::corrupt(Path::new("/log"), "a detail");
-        expect!["`/log` is damaged (a detail): this copy of the log must not be used again; move the data directory away and join this node under a new name"].assert_eq(&corrupt_error.to_string());
+        expect!["`/log` is damaged (a detail): this log must not be used again; move the data directory away and join this node under a new name"].assert_eq(&corrupt_error.to_string());
         let reverted_error = LogError::Reverted { path: "/log".into(), what: "a detail".into() };
         expect!["the log in `/log` has gone back in time (a detail): the disk was restored from an old copy, emptied or lost what was written; this node must not vote with it; move the data directory away and join this node under a new name"].assert_eq(&reverted_error.to_string());
     }

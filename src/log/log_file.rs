@@ -291,7 +291,7 @@ impl LogFile {
             loaded_log.last = Some(id);
         })?;
         if let Some((missing_index, actual_index)) = first_gap {
-            return Err(self.corrupt_error(format!("entry {actual_index} follows in place of {missing_index}")));
+            return Err(self.corrupt_error(format!("expected entry {missing_index}, found entry {actual_index}")));
         }
         loaded_log.last = loaded_log.last.or(loaded_log.purged);
         // The stored commit index is only a hint. If it pointed past the end of the log, openraft would refuse to
@@ -325,7 +325,7 @@ impl LogFile {
             Some(stored_identity) if stored_identity == *expected => Ok(()),
             Some(stored_identity) => Err(self.identity_mismatch_error(expected, &stored_identity)),
             None if has_content => {
-                Err(self.corrupt_error("it has no identity, or the log was removed while its snapshot stayed"))
+                Err(self.corrupt_error("it has no identity, or the log was deleted without its snapshot"))
             }
             None => self.write_meta(IDENTITY_KEY, expected),
         }
@@ -379,7 +379,7 @@ impl LogFile {
             let entry: RaftEntry = decode_record(&index.to_be_bytes(), bytes)
                 .map_err(|reason| self.corrupt_error(format!("entry {index}: {reason}")))?;
             if entry.get_log_id().index != index {
-                return Err(self.corrupt_error(format!("entry {index} holds an entry with another index")));
+                return Err(self.corrupt_error(format!("entry {index} has the wrong index")));
             }
             visit(entry, u32::try_from(bytes.len()).unwrap_or(u32::MAX));
         }
@@ -435,7 +435,7 @@ fn commit_durably(
 /// Runs work on the log file at `path`. A damaged file can trigger a panic inside redb, which becomes an error here.
 pub(super) fn catch_redb_panic<T>(path: &Path, work: impl FnOnce() -> T) -> Result<T, LogError> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(work))
-        .map_err(|_| LogError::corrupt(path, "its structure makes no sense"))
+        .map_err(|_| LogError::corrupt(path, "its internal structure is invalid"))
 }
 
 /// Makes changes to a directory (a new file, a rename) durable.

@@ -25,7 +25,7 @@ pub(super) enum RecordError {
     Empty,
     #[error("its format is {0}, this version reads {RECORD_FORMAT}")]
     UnknownFormat(u8),
-    #[error("it is cut off")]
+    #[error("it is truncated")]
     Truncated,
     #[error("its checksum does not match")]
     WrongChecksum,

@@ -48,7 +48,7 @@ impl<T: Transport> RaftLog<T> {
             view_receiver.wait_for(|view| view.leadership.is_self && view.leadership.applied_index > 0);
         match timeout(MEMBERSHIP_CHANGE_TIMEOUT, becomes_leader).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown("this node does not lead yet".to_owned())),
+            Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown("this node is not the leader yet".to_owned())),
         }
     }
 
@@ -201,7 +201,9 @@ impl<T: Transport> RaftLog<T> {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(RaftError::APIError(error))) => error,
             Ok(Err(RaftError::Fatal(fatal))) => return Err(MembershipError::Unknown(fatal.to_string())),
-            Err(_) => return Err(MembershipError::Unknown("no quorum confirmed it in time".to_owned())),
+            Err(_) => {
+                return Err(MembershipError::Unknown("timed out waiting for a majority of the voters".to_owned()));
+            }
         };
         Err(match error {
             ClientWriteError::ForwardToLeader(forward) => {

@@ -91,7 +91,7 @@ pub enum TransportError {
     #[error("the cluster goes on in generation {generation}, without this node")]
     LeftBehind { generation: u64 },
     /// Another machine has joined under the name of the sender.
-    #[error("another machine has taken the place of this one")]
+    #[error("another machine has replaced this node")]
     Replaced,
 }
 
@@ -237,7 +237,8 @@ impl<T: Transport> RaftPeerConnection<T> {
             .map_err(|error| Unreachable::new(&error))?;
         if body.len() > kind.max_bytes() {
             let error = RaftRequestError::TooLarge { limit: kind.max_bytes() };
-            tracing::error!(peer = %self.peer, kind = kind.as_str(), bytes = body.len(), %error, "a raft request is not sent");
+            let (kind, bytes) = (kind.as_str(), body.len());
+            tracing::error!(peer = %self.peer, kind, bytes, %error, "failed to send a raft request");
             return Err(Unreachable::new(&error));
         }
         let result = self.transport.send(&self.peer, kind, body, timeout).await;

@@ -103,7 +103,7 @@ impl<T: Transport> RaftLog<T> {
         }
         // Once it is committed, an entry that cannot be decoded would halt every node.
         if let Err(error) = codec::decode_entry(&request.entry.0) {
-            tracing::warn!(%error, "a forwarded proposal is refused");
+            tracing::warn!(%error, "refused a forwarded proposal");
             return LeaderReply::NotLeader;
         }
         let timeout = Duration::from_millis(request.timeout_ms).min(self.inner.config.propose_timeout);
@@ -133,7 +133,7 @@ impl<T: Transport> RaftLog<T> {
                 LeaderReply::NotLeader
             }
             Ok(Err(error)) => LeaderReply::Unknown(error.to_string()),
-            Err(_) => LeaderReply::Unknown("no quorum confirmed it in time".to_owned()),
+            Err(_) => LeaderReply::Unknown("timed out waiting for a majority of the voters".to_owned()),
         }
     }
 
@@ -146,7 +146,9 @@ impl<T: Transport> RaftLog<T> {
         };
         let result = tokio::select! {
             result = self.inner.transport.send(leader, RpcKind::Forward, body, timeout) => result,
-            () = self.wait_for_other_leader(leader) => Err(TransportError::Unknown("it has not answered and leads no longer".into())),
+            () = self.wait_for_other_leader(leader) => {
+                Err(TransportError::Unknown("it did not answer and is no longer the leader".into()))
+            }
         };
         match result {
             Ok(answer) => postcard::from_bytes(&answer).unwrap_or_else(|error| {

@@ -284,7 +284,7 @@ impl<T: Transport> RaftLog<T> {
     /// Stops Raft and closes the file. Later calls on the handle fail.
     pub async fn shutdown(&self) {
         if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::warn!(%error, "raft did not stop in order");
+            tracing::warn!(%error, "raft did not shut down cleanly");
         }
         self.inner.store.close().await;
         self.inner.halt.set(&LogError::Closed);
@@ -405,7 +405,7 @@ impl MetricsWatcher {
             view.leadership.is_self = false;
         });
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "raft did not stop in order");
+            tracing::warn!(%error, "raft did not shut down cleanly");
         }
     }
 

@@ -55,7 +55,7 @@ impl SingleNodeRecovery {
         // The new entry must come after the end of both the log and the snapshot. Otherwise it would count as applied,
         // and would never be read.
         let Some(index) = last_ids.iter().map(|entry_id| entry_id.index.saturating_add(1)).max() else {
-            return Err(LogError::Io { path: dir.to_path_buf(), text: "there is no log to go on with".to_owned() });
+            return Err(LogError::Io { path: dir.to_path_buf(), text: "there is no log to recover from".to_owned() });
         };
         let own_id = raft_id(&identity.node);
         let voted_term = loaded_log.vote.map_or(0, |vote: Vote| vote.leader_id().term);
@@ -76,7 +76,8 @@ impl SingleNodeRecovery {
     /// new identity of the log. This call blocks.
     pub fn commit(mut self) -> Result<LogIdentity, LogError> {
         self.log_file.write_recovery(&self.next_identity, &self.vote, &self.membership_entry, self.purge_up_to)?;
-        tracing::warn!(identity = %self.next_identity, index = self.membership_entry.index, "this node goes on alone");
+        let index = self.membership_entry.index;
+        tracing::warn!(identity = %self.next_identity, index, "recovered the cluster with this node as its only member");
         Ok(self.next_identity)
     }
 }

@@ -94,9 +94,9 @@ pub(super) fn prepend_magic_and_checksum(remaining_bytes: &[u8]) -> Bytes {
 /// Why the bytes of a snapshot file cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum SnapshotParseError {
-    #[error("the snapshot is cut off")]
+    #[error("the snapshot is truncated")]
     Truncated,
-    #[error("it is no snapshot of a format that this version reads")]
+    #[error("it is not a snapshot, or its format is unknown to this version")]
     UnknownFormat,
     #[error("the checksum of the snapshot does not match")]
     WrongChecksum,

@@ -81,7 +81,7 @@ impl LogStateMachine {
         match purged {
             Some(purged) if self.last_applied < Some(purged) => Err(LogError::corrupt(
                 &dir.join(SNAPSHOT_FILE),
-                format!("entries up to {} are only there, and it is missing or older", purged.index),
+                format!("the snapshot is missing or too old; it must contain the entries up to {}", purged.index),
             )),
             Some(_) | None => Ok(()),
         }

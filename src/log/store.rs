@@ -270,7 +270,7 @@ impl RaftLogStore {
         let file_job = move |log_file: &mut LogFile| {
             // Stop even if the record cannot be written. After a restart, the other nodes report the reason again.
             if let Err(error) = log_file.halt_permanently(&reason) {
-                tracing::error!(%error, "it could not be written down that this log must not be used again");
+                tracing::error!(%error, "failed to mark this log as unusable");
             }
             // Set the halt reason in the same queued job that writes it to disk. If two callers stop the log at once,
             // the second job is skipped, so the reported reason is the one on disk.
@@ -286,7 +286,7 @@ impl RaftLogStore {
         // An error means that the file is closed, or about to be.
         let _ = self.queue.send(|log_file| {
             if let Err(error) = log_file.flush() {
-                tracing::warn!(%error, "the log was closed, but its last hints could not be written");
+                tracing::warn!(%error, "failed to flush the log while closing it");
             }
         });
         let _ = self.queue.jobs.send(None);
@@ -328,7 +328,7 @@ fn wait_for_snapshot(
     }
     let mut halt_receiver = halt.subscribe();
     let purge_error =
-        |reason: &str| LogError::Stopped(format!("entries up to {} are not purged: {reason}", last_purged.index));
+        |reason: &str| LogError::Stopped(format!("entries up to {} were not purged: {reason}", last_purged.index));
     let runtime =
         tokio::runtime::Builder::new_current_thread().build().map_err(|error| purge_error(&error.to_string()))?;
     runtime.block_on(async {

@@ -14,9 +14,9 @@ const MAX_TERM_OR_INDEX: u64 = 1 << 62;
 /// Why no correct member can have sent a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ImplausibleRequest {
-    #[error("its vote is not one that another candidate or leader can have")]
+    #[error("its vote cannot come from another candidate or leader")]
     BadVote,
-    #[error("another node leads term {term}")]
+    #[error("another node is the leader of term {term}")]
     SecondLeader { term: u64 },
     #[error("its entries are not in sequence")]
     OutOfSequence,

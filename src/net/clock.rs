@@ -40,7 +40,7 @@ fn read_boot_id(path: &Path) -> Result<BootId, NetError> {
     let text = fs::read_to_string(path).map_err(|source| NetError::File { path: path.to_owned(), source })?;
     let text = text.trim();
     if text.is_empty() || text.len() > 64 || !text.bytes().all(|b| b.is_ascii_graphic()) {
-        return Err(NetError::Damaged { path: path.to_owned(), reason: "it holds no boot id".into() });
+        return Err(NetError::Damaged { path: path.to_owned(), reason: "it contains no boot id".into() });
     }
     Ok(BootId::new(text))
 }

@@ -17,12 +17,12 @@ pub enum NetError {
     #[error("node `{node}` did not answer: {reason}")]
     OutcomeUnknown { node: NodeId, reason: String },
     /// The peer answered with a status other than 2xx; the body is cut at [`crate::peers::MAX_ERROR_BODY_BYTES`].
-    #[error("answered {code}: {}", String::from_utf8_lossy(body))]
+    #[error("HTTP status {code}: {}", String::from_utf8_lossy(body))]
     Status { code: u16, body: Vec<u8> },
 
     #[error("this node has no identity: `{path}` does not exist (run `hafen init` or `hafen join`)", path = path.display())]
     NoIdentity { path: PathBuf },
-    #[error("this node already has an identity of cluster `{cluster_id}` in `{path}`", path = path.display())]
+    #[error("this node already belongs to cluster `{cluster_id}` (see `{path}`)", path = path.display())]
     IdentityExists { path: PathBuf, cluster_id: String },
     #[error(
         "the data directory belongs to cluster `{found}`, not to `{wanted}` (use an empty `--data-dir`, or remove `{path}`)",
@@ -41,11 +41,11 @@ pub enum NetError {
     },
     #[error("this node has no CA key and cannot sign certificates")]
     NoCaKey,
-    #[error("failed to make a certificate: {0}")]
+    #[error("failed to create a certificate: {0}")]
     Certificate(String),
     #[error("failed to set up TLS: {0}")]
     Tls(String),
-    #[error("failed to use the network at `{address}`", address = address)]
+    #[error("failed to open a socket on `{address}`", address = address)]
     Socket {
         address: std::net::SocketAddr,
         #[source]
@@ -56,8 +56,8 @@ pub enum NetError {
     #[error("`{text}` is not a join token: {reason}")]
     Token { text: String, reason: &'static str },
     /// Joining failed: no server at the addresses in the join token answered as a member of the token's cluster.
-    #[error("no address of the token could be joined: {reason}")]
+    #[error("could not join through any address in the token: {reason}")]
     Join { reason: String },
-    #[error("the system has no randomness")]
+    #[error("the system's random number generator is not available")]
     NoRandomness,
 }

@@ -191,7 +191,7 @@ impl NodeIdentity {
         }
         self.key_der().map_err(|_| damaged(&dir.join("node.key"), "not a private key in PEM"))?;
         super::tls::server_config(self)
-            .map_err(|_| damaged(&dir.join("node.key"), "it does not fit the certificate"))?;
+            .map_err(|_| damaged(&dir.join("node.key"), "it does not match the certificate"))?;
         if !super::tls::is_signed_by_own_ca(self)? {
             return Err(damaged(&dir.join("node.pem"), "it is not signed by the CA in ca.pem"));
         }
@@ -266,7 +266,7 @@ fn refuse_existing_identity(data_dir: &Path, expected_cluster: Option<&str>) -> 
     let path = identity_dir(data_dir);
     let Some(metadata) = read_metadata(&path)? else {
         if path.exists() {
-            return Err(damaged(&path, "it holds no identity.json (remove it to start again)"));
+            return Err(damaged(&path, "identity.json is missing (remove the directory to start again)"));
         }
         return Ok(());
     };
@@ -290,7 +290,7 @@ fn read_metadata(dir: &Path) -> Result<Option<IdentityMetadata>, NetError> {
     let metadata: IdentityMetadata =
         serde_json::from_str(&read_private_file(&path)?).map_err(|error| damaged(&path, error.to_string()))?;
     if metadata.format != FORMAT_VERSION {
-        return Err(damaged(&path, format!("its format is {}, this program reads {FORMAT_VERSION}", metadata.format)));
+        return Err(damaged(&path, format!("its format is {}, this version reads {FORMAT_VERSION}", metadata.format)));
     }
     Ok(Some(metadata))
 }

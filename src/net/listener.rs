@@ -160,7 +160,7 @@ pub(super) async fn serve_with_limits(
             let tls_connection = tokio::select! {
                 tls_connection = accept_tls(stream, address, &acceptor, &slots) => tls_connection,
                 () = handshake_token.cancelled() => {
-                    debug!(%address, "cut off a TLS handshake: too many are open");
+                    debug!(%address, "aborted a TLS handshake: too many are open");
                     None
                 }
             };

@@ -174,7 +174,9 @@ impl PeerClients {
             peer_link.failed_at = None;
             match self.0.build_client(node, &peer.address, link) {
                 Ok(client) => peer_link.client = client,
-                Err(error) => tracing::warn!(%node, link, %error, "kept the old connections of a link that came back"),
+                Err(error) => {
+                    tracing::warn!(%node, link, %error, "failed to reset a restored link; keeping its connections")
+                }
             }
         }
     }

@@ -204,7 +204,9 @@ impl ServerCertVerifier for PinnedCaVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let Some(ca) = intermediates.iter().find(|der| Digest::of(der) == self.ca_fingerprint) else {
-            return Err(rustls::Error::General("the server is not of the cluster that the token names".into()));
+            return Err(rustls::Error::General(
+                "the server does not belong to the cluster that issued the token".into(),
+            ));
         };
         let mut trusted_cas = RootCertStore::empty();
         trusted_cas.add(ca.clone().into_owned())?;

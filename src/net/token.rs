@@ -69,9 +69,9 @@ pub enum TokenError {
     /// There is no such record, or the secret is wrong. The error does not say which, so that it reveals nothing.
     #[error("the token is unknown")]
     Unknown,
-    #[error("the token was used before (`hafen token` makes another)")]
+    #[error("the token has already been used (create a new one with `hafen token`)")]
     Used,
-    #[error("the token has expired (`hafen token` makes another)")]
+    #[error("the token has expired (create a new one with `hafen token`)")]
     Expired,
     #[error("the token is for the role {found:?}, not {wanted:?}")]
     WrongRole { found: TokenRole, wanted: TokenRole },
@@ -164,11 +164,11 @@ impl FromStr for JoinToken {
         if base64_text.len() > MAX_TOKEN_CHARS {
             return Err(invalid_token_error("it is too long"));
         }
-        let bytes = URL_SAFE_NO_PAD.decode(base64_text).map_err(|_| invalid_token_error("it is not complete"))?;
+        let bytes = URL_SAFE_NO_PAD.decode(base64_text).map_err(|_| invalid_token_error("it is incomplete"))?;
         let (token, trailing_bytes) =
-            postcard::take_from_bytes::<Self>(&bytes).map_err(|_| invalid_token_error("it is not complete"))?;
+            postcard::take_from_bytes::<Self>(&bytes).map_err(|_| invalid_token_error("it is incomplete"))?;
         if !trailing_bytes.is_empty() || token.addresses.is_empty() {
-            return Err(invalid_token_error("it is not complete"));
+            return Err(invalid_token_error("it is incomplete"));
         }
         Ok(token)
     }
