@@ -23,7 +23,7 @@ pub fn etc_checksum(node: Node<'_>) -> String {
 
 /// How often daemons of a node have joined, according to another node.
 pub fn join_count(cluster: &Cluster, seen_by: &str, node: &str) -> usize {
-    cluster.events(seen_by).matches(&format!("{node} joined (boot")).count()
+    cluster.events(seen_by).matches(&format!("{node} joined ")).count()
 }
 
 pub fn membership(cluster: &Cluster, seen_by: &str, node: &str) -> Option<String> {

@@ -117,7 +117,7 @@ case_grow() {
 }
 
 link() { local i; for i in 1 2; do ip netns exec "$NS" bridge link set dev "n$i" isolated "$1"; done; }
-is_behind() { hafen vm disk list | grep -q "n$1 is behind"; }
+is_behind() { hafen vm disk list | grep -q "n$1 is not in sync"; }
 
 # Every second cut comes while both copies are primary.
 case_cut_links() {

@@ -61,7 +61,7 @@ case_install() {
     wait_for "all are online" on 1 '[ $(hafen status | grep -c Online) = 3 ]'
     on 1 'git init -q -b main /root/m; cd /root/m; cp /opt/hafen/cluster.yaml .; git add .
         git -c user.name=admin -c user.email=admin@example.net commit -qm cluster; git push /var/lib/hafen/repo.git main' >/dev/null
-    wait_for "the database runs" on 3 "hafen events | grep -q 'shop@n. started'"
+    wait_for "the database runs" on 3 "hafen events | grep -q 'shop started on n.'"
     settle
     on $ACTIVE 'mariadb -e "CREATE DATABASE shop; CREATE TABLE shop.orders (name TEXT)"'
     on_each "1 2 3" sync

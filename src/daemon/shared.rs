@@ -201,7 +201,8 @@ pub(super) async fn collect_events(daemon: Arc<Daemon>) {
         match batch {
             Ok(batch) => {
                 for event in batch.events.iter() {
-                    tracing::info!(index = event.index.0, kind = ?event.kind, "{}", event.text);
+                    let text = hafen_api::report::events::EventLine::from(event).verbose_text();
+                    tracing::info!(index = event.index.0, kind = ?event.kind, "{text}");
                 }
                 let redacted_events: Vec<_> = batch.events.iter().map(redacted_event).collect();
                 daemon.viewer_event_store.append(&redacted_events, batch.state.index);

@@ -57,12 +57,12 @@ impl fmt::Display for QuorumChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lost { heard_voter_count, voter_count } => {
-                write!(f, "quorum lost: {heard_voter_count} of {voter_count} voters are heard")
+                write!(f, "quorum lost: {heard_voter_count} of {voter_count} voters reachable")
             }
             Self::LeaseExpiring { age } => {
-                write!(f, "the lease runs low: nothing was acknowledged for {} ms", age.as_millis())
+                write!(f, "the watchdog lease is about to expire: not renewed for {} ms", age.as_millis())
             }
-            Self::Regained => f.write_str("quorum is back"),
+            Self::Regained => f.write_str("quorum regained"),
         }
     }
 }
@@ -205,7 +205,7 @@ impl QuorumLossHandler {
             }
             *self.restart_counts.entry(key.clone()).or_default() += 1;
             self.restarting_instances.insert(key.clone(), claim.epoch);
-            out.log_instance(key, "is restarted in place, without a quorum");
+            out.log_instance(key, "is being restarted locally, without quorum");
             self.begin_stop(cx, key, claim, ops, out);
         }
     }

@@ -123,7 +123,7 @@ impl Lifecycle {
                 scope: scope.clone(),
                 kind: OverrideKind::Shutdown,
                 by: cx.node().to_string(),
-                reason: "the node goes down".into(),
+                reason: "the daemon is stopping".into(),
                 expires_ms: None,
             };
             out.propose_unless_pending(ProposalTag::Shutdown, command);

@@ -28,15 +28,15 @@ impl fmt::Display for LocalProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::BootFenced { node, possibly_running_resources } => {
-                write!(f, "this boot of {node} was proven off: it runs nothing for the cluster; reboot {node}")?;
+                write!(f, "the cluster considers {node} fenced, so no service may run there; reboot {node}")?;
                 if !possibly_running_resources.is_empty() {
                     let names: Vec<&str> = possibly_running_resources.iter().map(ResourceId::as_str).collect();
-                    write!(f, " (found running here, perhaps elsewhere too, and not touched: {})", names.join(", "))?;
+                    write!(f, " (still running there, and possibly also elsewhere: {})", names.join(", "))?;
                 }
                 Ok(())
             }
             Self::WatchdogNotArmed { node, reason, disarm_error } => {
-                write!(f, "the watchdog of {node} is not armed, so nothing would prove it off: {reason}")?;
+                write!(f, "the watchdog of {node} is not armed, so the node cannot fence itself: {reason}")?;
                 if let Some(error) = disarm_error {
                     write!(f, "; {error}")?;
                 }
@@ -44,19 +44,24 @@ impl fmt::Display for LocalProblem {
             }
             Self::WatchdogNotDisarmed { node, error } => write!(f, "{node}: {error}"),
             Self::AgentNotRun { key, action: ActionKind::Monitor, error } => {
-                write!(f, "{key} is not monitored: {error}")
+                write!(f, "{} on {} is not being monitored: {error}", key.instance, key.node)
             }
             Self::AgentNotRun { key, action, error } => {
-                write!(f, "{action} of {key} cannot be run, and is tried again: {error}")
+                write!(f, "{action} of {} on {} could not be run, retrying: {error}", key.instance, key.node)
             }
-            Self::StepCommandRefused { key, refusal } => write!(f, "{key} cannot go on: {refusal}"),
+            Self::StepCommandRefused { key, refusal } => {
+                write!(f, "the next action for {} on {} was refused: {refusal}", key.instance, key.node)
+            }
             Self::JoinRefused { node, other_boot } => write!(
                 f,
-                "this machine is not let in: another machine with the identity of {node} is alive (boot {other_boot}); \
-                 switch one of them off, or join this one as a new node"
+                "this machine cannot join: another machine with the identity of {node} is running \
+                 (boot {other_boot}); power off one of them, or join this one as a new node"
             ),
             Self::DuplicateIdentity { node, boot, other_boot } => {
-                write!(f, "two machines have the identity of {node}: boots {boot} and {other_boot} are heard")
+                write!(
+                    f,
+                    "two machines have the identity of {node}: both send heartbeats (boots {boot} and {other_boot})"
+                )
             }
         }
     }

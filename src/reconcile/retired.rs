@@ -69,7 +69,7 @@ impl Retirement {
         let Some((key, kind)) = self.running_ops.remove(&op) else { return false };
         if kind == ActionKind::Stop {
             if !outcome.succeeded(ActionKind::Stop) {
-                out.log_instance(&key, format!("failed to stop: {:?}; it is tried again", outcome.status));
+                out.log_instance(&key, format!("failed to stop: {:?}; retrying", outcome.status));
                 self.retry_at.insert(key.clone(), now + RETRY_DELAY);
             }
             // Whatever the result of the stop is, the next probe decides whether the instance runs.
@@ -105,7 +105,7 @@ impl Retirement {
         let is_idle = self.running_ops.is_empty() && ops.is_idle();
         if is_idle && unprobed_instances.is_empty() && !has_stops_left && !self.has_finished {
             self.has_finished = true;
-            out.log("what the cluster ran here is stopped");
+            out.log("all cluster services on this node are stopped");
             // The state from a restored disk may lack some resources, so one of them may still run.
             out.emit(Effect::Exit { clean: self.reason == Some(RetirementReason::LeftBehind) });
         }

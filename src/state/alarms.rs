@@ -52,10 +52,10 @@ impl fmt::Display for AlarmEndReason<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Acknowledged { by } => write!(f, "acknowledged by {by}"),
-            Self::NodeRemoved(node) => write!(f, "{node} is no member any more"),
-            Self::NodeRebooted(node) => write!(f, "{node} has joined with another boot"),
-            Self::TargetConfirmed => f.write_str("the target is confirmed"),
-            Self::TargetReplaced => f.write_str("there is a newer target"),
+            Self::NodeRemoved(node) => write!(f, "{node} was removed from the cluster"),
+            Self::NodeRebooted(node) => write!(f, "{node} has rebooted and joined again"),
+            Self::TargetConfirmed => f.write_str("the deployed revision is confirmed"),
+            Self::TargetReplaced => f.write_str("a newer revision is deployed"),
         }
     }
 }
@@ -118,7 +118,9 @@ impl State {
         reason: &str,
     ) -> Result<(), Refusal> {
         if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
-            return Err(Refusal::NotAllowed { reason: "not every node can acknowledge alarms yet".into() });
+            return Err(Refusal::NotAllowed {
+                reason: "acknowledging alarms requires this version of hafen on every node".into(),
+            });
         }
         let reason_suffix = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
         let mut has_acknowledged = false;
@@ -126,7 +128,7 @@ impl State {
             if !alarm_indexes.contains(&alarm.raised_at) || alarm.acknowledged_by.is_some() {
                 continue;
             }
-            let text = format!("{actor} acknowledged{reason_suffix}: {}", alarm.text);
+            let text = format!("{actor} acknowledged an alarm{reason_suffix}: {}", alarm.text);
             ctx.emit_event(EventKind::Alarm, None, None, text);
             alarm.acknowledged_by = Some(actor.to_owned());
             has_acknowledged = true;

@@ -7,6 +7,7 @@ use super::{
     ClaimKey, Command, Entry, Event, EventKind, OverrideKind, OverrideScope, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL,
     State,
 };
+use crate::event::format_elapsed;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, InstanceId, LogIndex, NodeId, Reason};
 
@@ -31,12 +32,35 @@ impl ApplyContext<'_> {
             instance: instance.cloned(),
             reason: None,
             text,
+            details: None,
+            bookkeeping: false,
         });
     }
 
     /// Adds an event about the instance and the node of a claim.
     pub fn emit_claim_event(&mut self, kind: EventKind, key: &ClaimKey, text: String) {
         self.emit_event(kind, Some(&key.node), Some(&key.instance), text);
+    }
+
+    /// Adds an event such as "db started on n1 in 5 s", where `action` is "started on n1". The details get the exact
+    /// duration.
+    pub fn emit_timed_event(&mut self, kind: EventKind, key: &ClaimKey, action: &str, duration_ms: u64) {
+        self.emit_claim_event(kind, key, format!("{} {action} in {}", key.instance, format_elapsed(duration_ms)));
+        self.attach_details_to_last_event(format!("{duration_ms} ms"));
+    }
+
+    /// Sets [`Event::details`] of the last event.
+    pub fn attach_details_to_last_event(&mut self, details: String) {
+        if let Some(last_event) = self.events.last_mut() {
+            last_event.details = Some(details);
+        }
+    }
+
+    /// Sets [`Event::bookkeeping`] of the last event.
+    pub fn mark_last_event_as_bookkeeping(&mut self) {
+        if let Some(last_event) = self.events.last_mut() {
+            last_event.bookkeeping = true;
+        }
     }
 
     /// Adds a reason to the last event.
@@ -235,7 +259,7 @@ impl State {
             Command::Session(change) => self.sessions.apply(change, self.now_ms),
             Command::Disk(command) => self.apply_disk_command(ctx, command),
             Command::ConsoleOpened { guest, is_screen, by } => {
-                let console = if *is_screen { "screen" } else { "serial console" };
+                let console = if *is_screen { "VNC console" } else { "serial console" };
                 let text = format!("{by} opened the {console} of {guest}");
                 ctx.emit_event(EventKind::Console, None, Some(&InstanceId::plain(guest.clone())), text);
                 Ok(())

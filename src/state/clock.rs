@@ -27,7 +27,10 @@ impl State {
             self.now_ms = wall_ms;
         } else if elapsed_ms > MAX_CLOCK_ADVANCE_MS {
             self.now_ms = self.now_ms.saturating_add(MAX_CLOCK_ADVANCE_MS);
-            let text = format!("the leader's time stood still for {} s: nothing expired", elapsed_ms / 1_000);
+            let text = format!(
+                "the leader was paused for {} s; this time does not count towards deadlines",
+                elapsed_ms / 1_000
+            );
             self.raise_alarm(ctx, text);
             return Ok(());
         } else {
@@ -54,7 +57,7 @@ impl State {
             }
         }
         for override_ in &expired_overrides {
-            let text = format!("{} for {} expired", override_.kind.display_name(), override_.scope);
+            let text = format!("{} expired", override_.kind.describe(&override_.scope));
             self.finish_override(ctx, override_, text);
         }
         self.end_overdue_fence_attempts(ctx);

@@ -591,10 +591,10 @@ impl RequiredInstanceState {
     /// The name of this state in refusals.
     pub(crate) fn display_name(self) -> &'static str {
         match self {
-            Self::Running => "Running",
-            Self::Promoted => "Promoted",
-            Self::Gone => "Gone",
-            Self::NotPromoted => "NotPromoted",
+            Self::Running => "running",
+            Self::Promoted => "promoted",
+            Self::Gone => "stopped",
+            Self::NotPromoted => "demoted",
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Events: messages that tell operators what happened in the cluster. `hafen events`, `status` and the logs show them.
 
+use hafen_model::compat::SuspicionCause;
 use hafen_model::{InstanceId, LogIndex, NodeId, Reason};
 use serde::{Deserialize, Serialize};
 
@@ -18,8 +19,14 @@ pub struct Event {
     /// For `Assigned`: the planner's reason. It helps to find the earlier event that caused this one.
     #[serde(default)]
     pub reason: Option<Reason>,
-    /// The complete message, in one line.
+    /// What happened, as one plain sentence. A program's output may follow the first ": ".
     pub text: String,
+    /// Boot ids, epochs, counts of claims and exact durations. It never quotes a program, so viewers may read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<String>,
+    /// Whether the event only completes what an earlier one has told, although its kind is usually of interest.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bookkeeping: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
@@ -61,4 +68,51 @@ pub enum EventKind {
     Disk,
     // An operator opened the console of a guest.
     Console,
+}
+
+/// The sentence of an event, followed by its details.
+pub fn text_with_details(text: &str, details: Option<&str>) -> String {
+    details.map_or_else(|| text.to_owned(), |details| format!("{text} [{details}]"))
+}
+
+/// A measured duration as events show it: in tenths of a second if it is short, else in seconds or minutes.
+pub fn format_elapsed(ms: u64) -> String {
+    let tenths = (ms.saturating_add(50) / 100).max(1);
+    match tenths {
+        ..100 if !tenths.is_multiple_of(10) => format!("{}.{} s", tenths / 10, tenths % 10),
+        ..1_200 => format!("{} s", (tenths + 5) / 10),
+        _ => format!("{} min", (tenths + 300) / 600),
+    }
+}
+
+/// The stored reason of a suspicion as a clause about the node, such as "no heartbeat for 1.6 s".
+pub(crate) fn describe_suspicion(reason: &str) -> String {
+    let elapsed = |duration: std::time::Duration| format_elapsed(duration.as_millis() as u64);
+    match SuspicionCause::parse(reason) {
+        Some(SuspicionCause::NotHeard { silence }) => format!("no heartbeat for {}", elapsed(silence)),
+        Some(SuspicionCause::NeverHeard) => "no heartbeat since the leader was elected".to_owned(),
+        Some(SuspicionCause::PowerReadsOff { silence }) => {
+            format!("no heartbeat for {}, and its fencing device reports it as off", elapsed(silence))
+        }
+        Some(SuspicionCause::HearsTooFewVoters { duration }) => {
+            format!("it has received heartbeats from too few voters for {}", elapsed(duration))
+        }
+        None => reason.to_owned(),
+    }
+}
+
+/// A count with a regular noun: "1 claim", "2 claims".
+pub(crate) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_rounded() {
+        let texts = [0, 80, 1_594, 3_010, 9_960, 12_499, 119_000, 150_000].map(format_elapsed);
+        assert_eq!(texts, ["0.1 s", "0.1 s", "1.6 s", "3 s", "10 s", "12 s", "119 s", "3 min"]);
+    }
 }

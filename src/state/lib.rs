@@ -86,7 +86,7 @@ pub use nodes::types::{
     NodeState, PowerOnAfterFenceState, StoredNodeManifest, Suspicion, UnusableDevice, WatchdogReport,
 };
 pub use nodes::watchdog::WatchdogEvidenceError;
-pub use overrides::{Override, OverrideKind, OverrideScope};
+pub use overrides::{COMPLETED_MOVE_ACTOR, Override, OverrideKind, OverrideScope};
 pub use refusal::Refusal;
 pub use sessions::{Session, SessionChange, Sessions};
 pub use storage::document::{StateDocument, StateDocumentError};

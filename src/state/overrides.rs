@@ -7,6 +7,9 @@ use hafen_model::{InstanceId, NodeId, OverrideId, ResourceId};
 use serde::{Deserialize, Serialize};
 use std::mem::discriminant;
 
+/// The name under which the leader ends the override of a move that is complete.
+pub const COMPLETED_MOVE_ACTOR: &str = "done";
+
 /// The maximum number of overrides. Operators set far fewer by hand.
 const MAX_OVERRIDES: usize = 1_000;
 
@@ -101,7 +104,8 @@ impl State {
             && let OverrideScope::Node(node) = scope
         {
             if let Some((key, _)) = self.claims_on(node).next() {
-                let message = format!("{node} still holds the claim on {key}: `hafen drain {node}` first");
+                let message =
+                    format!("{} may still be running on {node}; run `hafen drain {node}` first", key.instance);
                 return Err(Refusal::NotAllowed { reason: message });
             }
             // The node disarms its watchdog, so an expired lease is no evidence until the node reports an armed
@@ -123,7 +127,7 @@ impl State {
             since_ms: ctx.at_ms,
             expires_ms,
         };
-        let description = format!("{} for {scope}{}", kind.display_name(), reason_suffix(reason));
+        let description = format!("{} requested{}", kind.describe(scope), reason_suffix(reason));
         ctx.emit_override_event(scope, compat::override_event_text(actor, &description));
         self.overrides.insert(self.last_override, new_override);
         if matches!(kind, OverrideKind::Maintenance) {
@@ -139,10 +143,12 @@ impl State {
         actor: &str,
     ) -> Result<(), Refusal> {
         let Some(cleared_override) = self.overrides.remove(&id) else { return Err(Refusal::NothingToDo) };
-        let text = compat::override_event_text(
-            actor,
-            &format!("{} for {} ended", cleared_override.kind.display_name(), cleared_override.scope),
-        );
+        let description = cleared_override.kind.describe(&cleared_override.scope);
+        let text = if actor == COMPLETED_MOVE_ACTOR {
+            format!("{description} is complete")
+        } else {
+            compat::override_event_text(actor, &format!("{description} ended"))
+        };
         self.finish_override(ctx, &cleared_override, text);
         Ok(())
     }
@@ -202,7 +208,28 @@ impl OverrideScope {
 }
 
 impl OverrideKind {
-    /// The name of this override in events and messages.
+    /// This override as the subject of an event, such as "move of db to n2".
+    pub(crate) fn describe(&self, scope: &OverrideScope) -> String {
+        let subject = match scope {
+            OverrideScope::Cluster => "the cluster",
+            OverrideScope::Node(node) => node.as_str(),
+            OverrideScope::Resource(resource) => resource.as_str(),
+        };
+        match self {
+            Self::Drain => format!("drain of {subject}"),
+            Self::Move { to } => format!("move of {subject} to {to}"),
+            Self::Ban { node } => format!("ban of {subject} from {node}"),
+            Self::Maintenance => format!("maintenance mode for {subject}"),
+            Self::Disarm => format!("disarming of the watchdog of {subject}"),
+            Self::Stop => format!("manual stop of {subject}"),
+            Self::Shutdown => format!("shutdown of {subject}"),
+            Self::Fence => format!("fencing of {subject}"),
+            Self::TestFence { level } => format!("test of fencing level {} of {subject}", level + 1),
+            Self::Suspend => "suspension of deployments".to_owned(),
+        }
+    }
+
+    /// The name of this override in messages.
     pub fn display_name(&self) -> &'static str {
         match self {
             Self::Drain => "drain",

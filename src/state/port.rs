@@ -21,9 +21,9 @@ pub enum ProposeError {
     #[error("no leader could be reached")]
     NoLeader,
     /// The entry may have been committed or not.
-    #[error("the outcome is unknown: {0}")]
+    #[error("it is unknown whether the change was applied: {0}")]
     Unknown(String),
-    #[error("the entry is larger than {limit} bytes")]
+    #[error("the log entry is larger than {limit} bytes")]
     TooLarge { limit: usize },
 }
 

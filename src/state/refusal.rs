@@ -116,39 +116,42 @@ impl Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::StaleIncarnation { node } => write!(f, "{node} has restarted since"),
-            Self::NotLeader => f.write_str("the proposer is no longer the leader"),
-            Self::UnknownNode { node } => write!(f, "no node `{node}`"),
+            Self::StaleIncarnation { node } => write!(f, "{node} has restarted in the meantime"),
+            Self::NotLeader => f.write_str("the node that sent the request is no longer the leader"),
+            Self::UnknownNode { node } => write!(f, "node `{node}` does not exist"),
             Self::NotOnline { node } => write!(f, "{node} is not online"),
             Self::FencedBoot { node, boot } => {
-                write!(f, "boot {boot} of {node} was proven off; reboot it to let it in")
+                write!(f, "{node} was confirmed off and must reboot before it can join again (boot {boot})")
             }
-            Self::PreviousBootNotEnded { node, boot } => write!(
-                f,
-                "boot {boot} of {node} is not over: another machine with this identity is alive, or was until just now"
-            ),
-            Self::NoClaim { key } => write!(f, "no claim on {key}"),
+            Self::PreviousBootNotEnded { node, boot } => {
+                write!(f, "another machine with the identity of {node} is running, or was until just now (boot {boot})")
+            }
+            Self::NoClaim { key } => write!(f, "{} is not active on {}", key.instance, key.node),
             Self::WrongEpoch { key } => write!(f, "the claim on {key} has been replaced by a newer one"),
-            Self::AlreadyClaimed { key } => write!(f, "{key} is claimed already"),
-            Self::NotAssigned { key } => write!(f, "{key} is not assigned (any more)"),
-            Self::LimitReached { resource, limit } => write!(f, "{resource} already runs as often as it may ({limit})"),
-            Self::OverLimit { resource } => write!(f, "more copies of {resource} run than its limits allow"),
-            Self::PreconditionNotMet { precondition } => write!(f, "{precondition} must be true first"),
-            Self::NotProbed { resource, node } => write!(f, "{node} has not said yet whether {resource} runs there"),
-            Self::WrongPhase { key } => write!(f, "{key} is not in the right phase for that"),
-            Self::StaleObservation => f.write_str("the observation is older than the last change"),
-            Self::UnknownResource { resource } => write!(f, "no resource `{resource}`"),
-            Self::IncompleteSpec { digest } => write!(f, "spec {} is not complete", digest.short()),
-            Self::BadSpec { reason } => write!(f, "the spec cannot be read: {reason}"),
+            Self::AlreadyClaimed { key } => write!(f, "{} is already active on {}", key.instance, key.node),
+            Self::NotAssigned { key } => write!(f, "{} is not assigned to {}", key.instance, key.node),
+            Self::LimitReached { resource, limit } => write!(f, "{resource} has reached its instance limit ({limit})"),
+            Self::OverLimit { resource } => write!(f, "too many instances of {resource} are active"),
+            Self::PreconditionNotMet { precondition } => write!(f, "waiting until {precondition}"),
+            Self::NotProbed { resource, node } => write!(f, "waiting for the probe of {resource} on {node}"),
+            Self::WrongPhase { key } => {
+                write!(f, "the current state of {} on {} does not allow this", key.instance, key.node)
+            }
+            Self::StaleObservation => f.write_str("the cluster state has changed in the meantime"),
+            Self::UnknownResource { resource } => write!(f, "resource `{resource}` does not exist"),
+            Self::IncompleteSpec { digest } => {
+                write!(f, "the upload of the manifests ({}) is incomplete", digest.short())
+            }
+            Self::BadSpec { reason } => write!(f, "the compiled manifests cannot be read: {reason}"),
             Self::TargetMoved { current: Some(revision) } => {
-                write!(f, "another push was accepted meanwhile, the target is now {}", revision.short())
+                write!(f, "another push was accepted first; the deployed revision is now {}", revision.short())
             }
-            Self::TargetMoved { current: None } => f.write_str("there is no target yet"),
+            Self::TargetMoved { current: None } => f.write_str("no revision is deployed yet"),
             Self::RolledBack { revision, reason } => {
-                write!(f, "the cluster returned from {}, which has the same manifests: {reason}", revision.short())
+                write!(f, "revision {} has the same manifests and was rolled back: {reason}", revision.short())
             }
-            Self::AttemptOpen { attempt } => write!(f, "fencing attempt {attempt} is still open"),
-            Self::NoAttempt { attempt } => write!(f, "no open fencing attempt {attempt}"),
+            Self::AttemptOpen { attempt } => write!(f, "fencing attempt {attempt} is still in progress"),
+            Self::NoAttempt { attempt } => write!(f, "fencing attempt {attempt} is not in progress"),
             Self::NothingToDo => f.write_str("nothing to do"),
             Self::NotAllowed { reason } => f.write_str(reason),
             Self::TooLarge { subject } => write!(f, "{subject} is too large"),

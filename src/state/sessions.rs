@@ -80,7 +80,7 @@ impl Sessions {
             SessionChange::RedeemLink { link, cookie } => {
                 let link_session = match self.get(link, now_ms) {
                     Some(session) if session.link_ends_ms.is_some() => session.clone(),
-                    Some(_) | None => return Err(Refusal::not_allowed("the link was used, or is too old")),
+                    Some(_) | None => return Err(Refusal::not_allowed("the link has expired or was already used")),
                 };
                 self.by_secret.remove(link);
                 self.by_secret.insert(*cookie, Session { link_ends_ms: None, ..link_session });

@@ -147,6 +147,8 @@ mod tests {
             instance: name.parse().ok(),
             reason: None,
             text: String::new(),
+            details: None,
+            bookkeeping: false,
         };
         let events = [("earlier", 99), ("db", 101), ("ip", 102), ("pinned", 103), ("bound", 104), ("removed", 105)];
 

@@ -1,5 +1,6 @@
 //! What a node remembers of the last 30 days: the events, and what ran where. This module does no I/O.
 
+use super::events::EventLine;
 use super::redaction::redacted_event;
 use crate::types::{MapNode, MapView, Marks, OverviewView};
 use crate::{ApiError, ErrorCode};
@@ -151,7 +152,8 @@ impl History {
             *node = MapNode { name: node.name.clone(), rack: node.rack.clone(), ..MapNode::default() };
         }
         let delta = &self.deltas[position];
-        let headline = delta.events.last().map(|event| event.text.clone()).unwrap_or_default();
+        let lines = delta.events.iter().map(EventLine::from);
+        let headline = lines.max_by_key(|line| !line.is_bookkeeping()).map(EventLine::plain_text).unwrap_or_default();
         Ok(OverviewView {
             index: delta.index,
             at_ms: delta.at_ms,

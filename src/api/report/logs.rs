@@ -122,6 +122,8 @@ mod tests {
             instance: Some(InstanceId::plain("cleaned")),
             reason: None,
             text: String::new(),
+            details: None,
+            bookkeeping: false,
         }];
         let select = |name: &str, node: Option<&str>| {
             select_logs(&state, &events, &name.parse().unwrap(), node.map(NodeId::from).as_ref())

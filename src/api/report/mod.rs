@@ -2,6 +2,7 @@
 //!
 //! This module builds on `types`, and imports neither `operate` nor `transport`.
 
+pub mod events;
 pub mod guests;
 pub mod history;
 pub mod logs;

@@ -141,6 +141,8 @@ mod tests {
                 instance: None,
                 reason: None,
                 text: String::new(),
+                details: None,
+                bookkeeping: false,
             });
         }
         events

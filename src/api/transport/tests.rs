@@ -439,6 +439,8 @@ async fn followed_events_come_as_they_happen() {
             instance: None,
             reason: None,
             text: "n1 joined".into(),
+            details: None,
+            bookkeeping: false,
         };
         backend.events.append(&[event], LogIndex(index));
         let chunk = stream.chunk().await.unwrap().unwrap();

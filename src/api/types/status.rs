@@ -501,6 +501,12 @@ pub struct EventView {
     pub node: Option<String>,
     pub instance: Option<String>,
     pub text: String,
+    /// Boot ids, epochs, counts of claims and exact durations, as `hafen events -v` shows them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<String>,
+    /// Whether the event only completes an earlier one, such as the stop on the old node after a live migration.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bookkeeping: bool,
 }
 
 impl From<&Event> for EventView {
@@ -512,6 +518,8 @@ impl From<&Event> for EventView {
             node: event.node.as_ref().map(ToString::to_string),
             instance: event.instance.as_ref().map(ToString::to_string),
             text: event.text.clone(),
+            details: event.details.clone(),
+            bookkeeping: event.bookkeeping,
         }
     }
 }

@@ -5,55 +5,95 @@ use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::Client;
 use hafen_api::client::ClientError;
+use hafen_api::report::events::EventLine;
 use hafen_api::types::{EventView, EventsView};
 use hafen_state::EventKind;
 
 /// The maximum length in bytes of one line in the stream of `hafen events --follow`. Every real event is shorter.
 const MAX_EVENT_LINE_BYTES: usize = 1024 * 1024;
 
-/// Show what happened, oldest first
+/// Show what happened in the cluster, oldest first
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen events
   hafen events -n 20 -f
+  hafen events -v
   hafen events -f -o json | jq 'select(.kind == \"Failed\")'")]
 pub struct EventsArgs {
     /// Keep running and print new events as they happen
     #[arg(short, long)]
     follow: bool,
-    /// How many events to show at most; the newest are shown
+    /// Show at most this many events: the newest, or the first ones after --after
     #[arg(short = 'n', long, default_value_t = 100, value_name = "COUNT")]
     count: usize,
-    /// Only events after this index of the log
+    /// Show only events after this log index (the number in the second column)
     #[arg(long, value_name = "INDEX")]
     after: Option<u64>,
+    /// Also show claims, notifications, boot ids, epochs and exact durations (JSON always has them)
+    #[arg(short, long)]
+    verbose: bool,
     #[command(flatten)]
     format: OutputFormatArgs,
 }
 
+impl EventsArgs {
+    fn shows(&self, event: &EventView) -> bool {
+        self.verbose || self.format.output == OutputFormat::Json || !EventLine::from(event).is_bookkeeping()
+    }
+
+    /// Drops the events beyond `count` shown ones: the oldest, or with `--after` the newest. In that case the events of
+    /// one log entry stay together, so that the last index can be used to continue.
+    fn truncate(&self, events: &mut Vec<EventView>) {
+        let shown_positions: Vec<usize> = (0..events.len()).filter(|position| self.shows(&events[*position])).collect();
+        let Some(excess_count) = shown_positions.len().checked_sub(self.count).filter(|count| *count > 0) else {
+            return;
+        };
+        if self.after.is_some() {
+            let last_index = shown_positions[..self.count].last().map(|position| events[*position].index);
+            events.retain(|event| Some(event.index) <= last_index);
+        } else {
+            events.drain(..=shown_positions[excess_count - 1]);
+        }
+    }
+}
+
 pub async fn run(args: &EventsArgs, context: &CliContext) -> Result<Exit, CliError> {
     let client = context.client()?;
-    let mut query = vec![("limit", args.count.to_string())];
-    query.extend(args.after.map(|after| ("after", after.to_string())));
-    let view: EventsView = client.get("/v1/events", &query).await?;
-    let format = args.format.output;
-    if format == OutputFormat::Json && !args.follow {
+    let view = fetch(&client, args).await?;
+    if args.format.output == OutputFormat::Json && !args.follow {
         term::print_json(&view)?;
         return Ok(Exit::Ok);
     }
     for event in &view.events {
-        print_event(event, format)?;
+        print_event(event, args)?;
     }
     if !args.follow {
         return Ok(Exit::Ok);
     }
     let last_index = view.events.last().map(|event| event.index).or(args.after);
-    follow(&client, last_index, format).await?;
-    Err(CliError::new(CliErrorKind::Unreachable, "the daemon ended").hint("`hafen status` shows whether it is back"))
+    follow(&client, last_index, args).await?;
+    Err(CliError::new(CliErrorKind::Unreachable, "the daemon closed the connection")
+        .hint("run `hafen status` to check whether it is running again"))
+}
+
+/// Fetches `count` events that are shown, and the hidden ones between them. The daemon counts both kinds, so the
+/// request is repeated with a higher limit until there are enough or the daemon has no more.
+async fn fetch(client: &Client, args: &EventsArgs) -> Result<EventsView, CliError> {
+    let mut limit = args.count;
+    loop {
+        let mut query = vec![("limit", limit.to_string())];
+        query.extend(args.after.map(|after| ("after", after.to_string())));
+        let mut view: EventsView = client.get("/v1/events", &query).await?;
+        if view.events.len() < limit || view.events.iter().filter(|event| args.shows(event)).count() >= args.count {
+            args.truncate(&mut view.events);
+            return Ok(view);
+        }
+        limit = limit.saturating_mul(2);
+    }
 }
 
 /// Prints the events after an index as they happen, until the daemon closes the stream.
-async fn follow(client: &Client, after: Option<u64>, format: OutputFormat) -> Result<(), CliError> {
+async fn follow(client: &Client, after: Option<u64>, args: &EventsArgs) -> Result<(), CliError> {
     let query = after.map(|index| ("after", index.to_string()));
     let mut stream = client.stream("/v1/events/follow", query.as_slice()).await?;
     let mut buffer: Vec<u8> = Vec::new();
@@ -62,20 +102,22 @@ async fn follow(client: &Client, after: Option<u64>, format: OutputFormat) -> Re
         while let Some(line_end) = buffer.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = buffer.drain(..=line_end).collect();
             let event: EventView = serde_json::from_slice(&line).map_err(|error| {
-                CliError::new(CliErrorKind::Unreachable, format!("an event cannot be read: {error}"))
+                CliError::new(CliErrorKind::Unreachable, format!("the daemon sent an invalid event: {error}"))
             })?;
-            print_event(&event, format)?;
+            print_event(&event, args)?;
         }
         if buffer.len() > MAX_EVENT_LINE_BYTES {
-            return Err(CliError::new(CliErrorKind::Unreachable, "an event is too long to be one"));
+            return Err(CliError::new(CliErrorKind::Unreachable, "the daemon sent an event of more than 1 MiB"));
         }
     }
     Ok(())
 }
 
-/// Prints an event as one line of text, or as one line of JSON.
-fn print_event(event: &EventView, format: OutputFormat) -> Result<(), CliError> {
-    match format {
+/// Prints an event as one line of text, or as one line of JSON, unless it is hidden.
+fn print_event(event: &EventView, args: &EventsArgs) -> Result<(), CliError> {
+    match args.format.output {
+        OutputFormat::Text if !args.shows(event) => Ok(()),
+        OutputFormat::Text if args.verbose => term::print(&format_line(event, &EventLine::from(event).verbose_text())),
         OutputFormat::Text => term::print(&format_event(event)),
         OutputFormat::Json => {
             let text =
@@ -85,8 +127,12 @@ fn print_event(event: &EventView, format: OutputFormat) -> Result<(), CliError> 
     }
 }
 
-/// Formats an event as one line.
+/// Formats an event as one line, without its details.
 pub fn format_event(event: &EventView) -> String {
+    format_line(event, &EventLine::from(event).plain_text())
+}
+
+fn format_line(event: &EventView, text: &str) -> String {
     let kind = term::json_variant_name(event.kind);
     let padded_kind = format!("{kind:<13}");
     let kind = match event.kind {
@@ -120,7 +166,7 @@ pub fn format_event(event: &EventView) -> String {
         | EventKind::Announced => padded_kind,
     };
     // A node of an earlier release may have stored a reason with line breaks.
-    let text = hafen_api::single_line(&event.text);
+    let text = hafen_api::single_line(text);
     format!("{} {:>6} {kind} {text}\n", term::dim(&term::format_time_with_millis(event.at_ms)), event.index)
 }
 
@@ -138,11 +184,41 @@ mod tests {
             node: Some("n1".into()),
             instance: Some("db".into()),
             text: "db failed on n1: monitor said\nnot running".into(),
+            details: Some("epoch 7".into()),
+            bookkeeping: false,
         };
         let plain_text = anstream::adapter::strip_str(&format_event(&event)).to_string();
         expect![[r#"
             2026-05-01T12:00:00.123Z     42 Failed        db failed on n1: monitor said not running
         "#]]
         .assert_eq(&plain_text);
+    }
+
+    #[test]
+    fn only_shown_events_count_against_the_limit() {
+        use EventKind::{Claimed, Started};
+        let shown_indexes = |verbose, after| {
+            let format = OutputFormatArgs { output: OutputFormat::Text };
+            let args = EventsArgs { follow: false, count: 2, after, verbose, format };
+            let mut events = Vec::new();
+            for (index, kind) in [(1, Started), (2, Claimed), (3, Started), (3, Started), (4, Started), (5, Claimed)] {
+                let (node, instance, text) = (None, None, String::new());
+                events.push(EventView {
+                    index,
+                    at_ms: 0,
+                    kind,
+                    node,
+                    instance,
+                    text,
+                    details: None,
+                    bookkeeping: false,
+                });
+            }
+            args.truncate(&mut events);
+            events.iter().filter(|event| args.shows(event)).map(|event| event.index).collect::<Vec<_>>()
+        };
+        assert_eq!(shown_indexes(false, None), [3, 4]);
+        assert_eq!(shown_indexes(true, None), [4, 5]);
+        assert_eq!(shown_indexes(false, Some(0)), [1, 3, 3]);
     }
 }

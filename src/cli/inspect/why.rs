@@ -275,7 +275,16 @@ mod tests {
     use hafen_state::EventKind;
 
     fn link(index: u64, kind: EventKind, text: &str) -> ChainLink {
-        let event = EventView { index, at_ms: 1_777_636_800_123, kind, node: None, instance: None, text: text.into() };
+        let event = EventView {
+            index,
+            at_ms: 1_777_636_800_123,
+            kind,
+            node: None,
+            instance: None,
+            text: text.into(),
+            details: None,
+            bookkeeping: false,
+        };
         ChainLink { event, likely: false, rule: None, revision: None }
     }
 

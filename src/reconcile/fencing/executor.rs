@@ -82,7 +82,7 @@ impl FenceExecutor {
         if let Some(missing_device) = attempt.devices.iter().find(|name| find_device(cx, attempt, name).is_none()) {
             self.on_fence_finished(
                 attempt_id,
-                FenceOutcome::Failed(format!("{missing_device} is no device of {target} any more")),
+                FenceOutcome::Failed(format!("{missing_device} is no longer a fencing device of {target}")),
             );
             return;
         }

@@ -58,7 +58,7 @@ impl FencedBoot {
         }
         let Some(key) = self.running_stops.remove(&op) else { return false };
         if !outcome.succeeded(ActionKind::Stop) {
-            out.log_instance(&key, format!("failed to stop on a boot that was proven off: {:?}", outcome.status));
+            out.log_instance(&key, format!("failed to stop after this node was confirmed off: {:?}", outcome.status));
         }
         self.finished_stops.insert(key);
         true
@@ -68,7 +68,7 @@ impl FencedBoot {
     pub fn stop_services(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
         if !self.has_logged_fencing {
             self.has_logged_fencing = true;
-            out.log("this boot was proven off: nothing may run here; reboot this machine to let it in again");
+            out.log("the cluster considers this node fenced, so no service may run here; reboot it to rejoin");
         }
         let Some(state_before_fencing) = &self.state_before_fencing else {
             self.probe_all_resources(cx, out);
@@ -109,7 +109,7 @@ impl FencedBoot {
                 let key = ClaimKey { instance: InstanceId::plain(name), node: cx.node().clone() };
                 out.log_instance(
                     &key,
-                    "runs on a boot that was proven off, and may run elsewhere too: stop it by hand or reboot",
+                    "is running on a fenced node and may also run elsewhere; stop it by hand or reboot this node",
                 );
             }
         }

@@ -109,9 +109,9 @@ enum ResetCause {
 impl fmt::Display for ResetCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::BootFenced => "this boot was proven off",
-            Self::QuorumLost => "the quorum is lost, and `quorumLoss: Fence` asks for it",
-            Self::FenceRequested => "this node is to be fenced, and has nothing but its watchdog",
+            Self::BootFenced => "the cluster considers this node fenced",
+            Self::QuorumLost => "quorum is lost, and `quorumLoss` is `Fence`",
+            Self::FenceRequested => "this node must be fenced, and has only watchdog fencing",
         })
     }
 }
@@ -170,7 +170,7 @@ impl Lease {
         if lease_inequality.holds() {
             self.watchdog = WatchdogState::Armed { timeout, device_info };
         } else {
-            let reason = format!("its time-out does not fit: {lease_inequality}");
+            let reason = format!("its timeout does not fit the lease: {lease_inequality}");
             self.log_arm_error(&reason, out);
             self.watchdog = WatchdogState::TimeoutMismatch { path, timeout, device_info, reason };
         }
@@ -207,7 +207,7 @@ impl Lease {
             && let Some(cause) = reset_cause(cx, services)
         {
             self.must_reset = true;
-            out.log(format!("{cause}: the watchdog is no longer petted and will reset this machine"));
+            out.log(format!("{cause}: the watchdog is no longer fed and will reset this node"));
         }
         let petting_deadline = self.petting_deadline(cx, services);
         if self.petted_until != Some(petting_deadline) {

@@ -197,7 +197,7 @@ fn target_status_command(cx: &Context, health: &ClusterHealth<'_>) -> Option<Com
 /// The new status of the target commit, with its description. Returns `None` if the status has not changed.
 fn changed_status(cx: &Context, revision: &Revision, health: &ClusterHealth<'_>) -> Option<(CommitState, String)> {
     let Some(entry) = cx.state.outbox.statuses.get(revision) else {
-        return Some((CommitState::Pending, "the cluster is on its way there".into()));
+        return Some((CommitState::Pending, "deployment in progress".into()));
     };
     // After the cluster was healthy once, later failures are not the fault of the commit.
     if entry.state == CommitState::Success {
@@ -211,7 +211,7 @@ fn changed_status(cx: &Context, revision: &Revision, health: &ClusterHealth<'_>)
         Trial::On { .. } | Trial::Failed { .. } => None,
         Trial::Off => match health.first_problem(cx) {
             None if cx.state.rollout.excused_until_effective.is_none() => {
-                Some((CommitState::Success, "the cluster is healthy with it".into()))
+                Some((CommitState::Success, "deployed; the cluster is healthy".into()))
             }
             Some(problem) if is_pending && cx.state.now_ms >= entry.since_ms + COMMIT_HEALTH_DEADLINE_MS => Some((
                 CommitState::Failure,

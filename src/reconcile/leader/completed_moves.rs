@@ -16,7 +16,7 @@ pub(super) fn commands_to_clear_overrides(state: &State) -> Vec<Command> {
             && let OverrideScope::Resource(resource) = &override_entry.scope
             && is_move_completed(spec, state, resource, &override_entry.kind)
         {
-            commands.push(Command::ClearOverride { id: *id, by: "done".into() });
+            commands.push(Command::ClearOverride { id: *id, by: hafen_state::COMPLETED_MOVE_ACTOR.into() });
         }
     }
     commands

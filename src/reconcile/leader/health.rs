@@ -30,7 +30,7 @@ impl ClusterHealth<'_> {
             return Some(outdated_file_set.to_string());
         }
         if !self.is_plan_idle {
-            return Some("something is still to move".to_owned());
+            return Some("some actions are still pending".to_owned());
         }
         None
     }
@@ -71,7 +71,7 @@ impl ClusterHealth<'_> {
 fn problem_in_verdict(instance: &InstanceId, verdict: &InstanceVerdict) -> Option<String> {
     match verdict {
         InstanceVerdict::Keep => None,
-        InstanceVerdict::Act => Some("something is still to be done".into()),
+        InstanceVerdict::Act => Some("an action is still pending".into()),
         InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason) => match reason {
             Reason::Unmanaged
             | Reason::NodeLost { .. }

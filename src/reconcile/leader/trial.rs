@@ -150,7 +150,7 @@ fn trial_failure_reason(
     match confirmed_by {
         ConfirmedBy::Operator => Some("nobody confirmed it in time".to_owned()),
         ConfirmedBy::Health if health.is_plan_idle => None,
-        ConfirmedBy::Health => Some("not healthy in time: something is still to move".to_owned()),
+        ConfirmedBy::Health => Some("not healthy in time: some actions are still pending".to_owned()),
     }
 }
 

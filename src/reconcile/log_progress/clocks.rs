@@ -14,7 +14,7 @@ use std::time::Duration;
 /// A wall clock that differs from the median of all nodes by more than this is reported. Change windows are set in
 /// minutes, and synchronized clocks differ by milliseconds.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
-const TIMEDATECTL_HINT: &str = "`timedatectl` there says whether it is synchronized";
+const TIMEDATECTL_HINT: &str = "check the time synchronization with `timedatectl`";
 
 /// A node's wall clock differs too much from those of the other nodes.
 #[derive(Debug, Clone)]
@@ -34,7 +34,7 @@ impl fmt::Display for ClockSkew {
             Self::FromMedian { node, skew_ms } => {
                 let distance_text = format_rough_duration(skew_ms.unsigned_abs());
                 let direction_text = if *skew_ms < 0 { "behind" } else { "ahead of" };
-                write!(f, "the clock of {node} is {distance_text} {direction_text} those of the others")?;
+                write!(f, "the clock of {node} is {distance_text} {direction_text} the other nodes")?;
             }
         }
         write!(f, "; {TIMEDATECTL_HINT}")

@@ -119,7 +119,7 @@ impl LogLag {
             let port = port_of(cx, leader);
             return Self { node, cause, since, port, from_node: name.to_string(), to_node: leader.to_string() };
         }
-        let from_node = leader.map_or_else(|| "the others".to_owned(), ToString::to_string);
+        let from_node = leader.map_or_else(|| "the other nodes".to_owned(), ToString::to_string);
         Self { node, cause, since, port: port_of(cx, name), from_node, to_node: name.to_string() }
     }
 
@@ -131,21 +131,21 @@ impl LogLag {
     /// Says what the node fails to do, without a guess at the cause. `now` is on the same monotonic clock as
     /// [`LogLag::since`].
     pub fn status_message(&self, now: Duration) -> String {
-        format!("{} is heard, but {}", self.node, self.describe_cause_and_duration(now))
+        format!("{} sends heartbeats, but {}", self.node, self.describe_cause_and_duration(now))
     }
 
     /// Describes this lag as the reason in a `Suspect` command.
     pub fn suspicion_reason(&self, now: Duration) -> String {
         let Self { port, from_node: from, to_node: to, .. } = self;
         format!(
-            "it is heard, but {} ({to} is overloaded, or TCP port {port} from {from} to {to} is closed)",
+            "it sends heartbeats, but {} ({to} is overloaded, or TCP port {port} from {from} to {to} is closed)",
             self.describe_cause_and_duration(now)
         )
     }
 
     fn describe_cause_and_duration(&self, now: Duration) -> String {
         let cause_text = match self.cause {
-            LogLagCause::NoLeader | LogLagCause::Behind => "has not followed the log for",
+            LogLagCause::NoLeader | LogLagCause::Behind => "has not kept up with the cluster log for",
             LogLagCause::LeaderUnreachable => "has not reached the leader for",
         };
         format!("{cause_text} {}", format_rough_duration(now.saturating_sub(self.since).as_millis() as u64))
@@ -242,7 +242,7 @@ impl LogProgressTracker {
         self.catch_up_goals = self.nodes_behind(cx);
         let is_too_far_behind = self.lag_beyond_limit(cx, cx.node()).is_some();
         if is_too_far_behind && !self.is_too_far_behind {
-            out.log("this node does not follow the log any more, and others do: it goes on as without a quorum");
+            out.log("this node no longer keeps up with the cluster log; acting as if quorum were lost");
         }
         self.is_too_far_behind = is_too_far_behind;
     }

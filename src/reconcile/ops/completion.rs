@@ -118,7 +118,7 @@ impl InstanceOperations {
         let error = finished_op.output_summary();
         let failing_since = self.exec_retries.record_failure(key, op.kind, claim.epoch, &error, cx.now);
         if failing_since == cx.now {
-            out.log_instance(key, format!("{} could not be run, and is tried again: {error}", op.kind));
+            out.log_instance(key, format!("{} could not be run, retrying: {error}", op.kind));
         }
         if op.kind == ActionKind::Monitor {
             self.monitors.postpone(key, self.exec_retries.next_due().unwrap_or(cx.now), cx.now);
@@ -269,7 +269,7 @@ impl FinishedOp<'_> {
             report.reading = Some(outcome.monitor_result());
         }
         if op.is_verifying_stop() {
-            report.text = format!("the stop ended, but a probe still says {:?}", outcome.monitor_result());
+            report.text = format!("the stop finished, but a probe still reports {:?}", outcome.monitor_result());
             // The probe's exit code 0 means "still running". The report is about the stop, where 0 would mean success,
             // so report 1 instead.
             if outcome.status == ExecStatus::Exited(0) {

@@ -160,7 +160,7 @@ impl InstanceOperations {
             reading: None,
             began: cx.state.index,
             duration_ms: 0,
-            text: format!("{destination} is not heard, or does not follow the log"),
+            text: format!("{destination} does not respond, or is not in sync with the cluster log"),
         };
         self.report_without_agent(cx, key, claim, ActionKind::MigrateTo, Command::Report(report));
     }

@@ -272,7 +272,7 @@ impl Sim {
         let (answers, events) = state.apply(index, entry);
         for event in events {
             let trace_level = if is_shown_in_script_trace(&event) { TraceLevel::Notable } else { TraceLevel::Step };
-            self.trace_at(trace_level, || event.text);
+            self.trace_at(trace_level, || hafen_state::event::text_with_details(&event.text, event.details.as_deref()));
         }
         for (command, answer) in entry.commands.iter().zip(&answers) {
             if let Err(refusal) = answer {

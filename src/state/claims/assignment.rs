@@ -1,8 +1,8 @@
 //! The assignment: on which node and in which role the leader wants each instance to run.
 
 use crate::apply::ApplyContext;
-use crate::{AssignedPlacement, Assignment, AssignmentChange, ClaimKey, EventKind, Refusal, State};
-use hafen_model::{Incarnation, InstanceId, LogIndex};
+use crate::{AssignedPlacement, Assignment, AssignmentChange, ClaimKey, EventKind, Membership, Refusal, State};
+use hafen_model::{Incarnation, InstanceId, LogIndex, NodeId, Reason, ResourceId, Role};
 
 impl State {
     /// Refuses a plan that was made before a node joined: the plan does not know what runs on that node.
@@ -38,7 +38,7 @@ impl State {
         {
             assignment.since_ms = old_assignment.since_ms;
         } else {
-            let text = format!("{instance} is to be {} on {}: {}", placement.role, placement.node, placement.reason);
+            let text = self.describe_assignment(instance, placement);
             ctx.emit_event(EventKind::Assigned, Some(&placement.node), Some(instance), text);
             ctx.attach_reason_to_last_event(&placement.reason);
         }
@@ -47,9 +47,60 @@ impl State {
 
     fn unassign(&mut self, ctx: &mut ApplyContext<'_>, instance: &InstanceId) {
         if let Some(old_assignment) = self.assignment.remove(instance) {
-            let text = format!("{instance} is to stop on {}", old_assignment.to.node);
-            ctx.emit_event(EventKind::Assigned, Some(&old_assignment.to.node), Some(instance), text);
+            let key = ClaimKey { instance: instance.clone(), node: old_assignment.to.node };
+            let text = if self.claims.contains_key(&key) && !self.is_suspect(&key.node) {
+                format!("stop {instance} on {}", key.node)
+            } else {
+                format!("{instance} is no longer assigned to {}", key.node)
+            };
+            ctx.emit_claim_event(EventKind::Assigned, &key, text);
         }
+    }
+
+    /// The action that a new assignment asks for and its reason, such as "move db from n1 to n2: n1 is lost".
+    fn describe_assignment(&self, instance: &InstanceId, placement: &AssignedPlacement) -> String {
+        let AssignedPlacement { node, role, reason, .. } = placement;
+        let is_primary = *role == Role::Promoted;
+        let role_suffix = if is_primary { " as primary" } else { "" };
+        let other_node = self
+            .claims_of(&instance.resource)
+            .find_map(|(key, _)| (key.instance == *instance && key.node != *node).then_some(&key.node));
+        let action = match (self.claims.get(&ClaimKey { instance: instance.clone(), node: node.clone() }), other_node) {
+            (None, None) => format!("start {instance} on {node}{role_suffix}"),
+            (None, Some(other_node)) => format!("move {instance} from {other_node} to {node}{role_suffix}"),
+            (Some(claim), _) if is_primary && claim.role != Role::Promoted => {
+                let action = format!("promote {instance} on {node}");
+                if *reason == Reason::InPlace
+                    && let Some(cause) = self.describe_missing_primary(&instance.resource)
+                {
+                    return format!("{action}: {cause}");
+                }
+                action
+            }
+            (Some(claim), _) if !is_primary && claim.role == Role::Promoted => format!("demote {instance} on {node}"),
+            (Some(_), _) => format!("keep {instance} on {node}{role_suffix}"),
+        };
+        // `InPlace` only says that the instance stays on its node, which explains none of these actions.
+        if *reason == Reason::InPlace { action } else { format!("{action}: {reason}") }
+    }
+
+    /// Why a clone needs a new primary. None if all its primaries are on nodes that respond.
+    fn describe_missing_primary(&self, resource: &ResourceId) -> Option<String> {
+        let mut primaries = self.claims_of(resource).filter(|(_, claim)| claim.role == Role::Promoted).peekable();
+        if primaries.peek().is_none() {
+            return Some(format!("{resource} has no primary"));
+        }
+        primaries.find_map(|(key, claim)| {
+            if self.is_suspect(&key.node) {
+                Some(format!("the primary on {} is lost", key.node))
+            } else {
+                claim.failure.as_ref().map(|_| format!("the primary on {} has failed", key.node))
+            }
+        })
+    }
+
+    fn is_suspect(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|node| node.membership == Membership::Suspect)
     }
 
     /// Whether `key.instance` is assigned to `key.node`.

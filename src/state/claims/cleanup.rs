@@ -1,6 +1,7 @@
 //! `hafen cleanup`: clears failures, so that the cluster tries again.
 
 use crate::apply::ApplyContext;
+use crate::event::counted;
 use crate::{EventKind, FileReportInvalidation, Refusal, State};
 use hafen_model::{NodeId, ResourceId};
 
@@ -49,13 +50,15 @@ impl State {
         });
         // Probe again: the operator may have repaired the service.
         self.probes.retain(|key, _| !scope.covers(&key.resource, &key.node));
-        let subject = resource.map_or("everything", ResourceId::as_str);
+        let subject = resource.map_or("all services", ResourceId::as_str);
+        let node_suffix = node.map(|node| format!(" on {node}")).unwrap_or_default();
         ctx.emit_event(
             EventKind::Cleanup,
             node,
             None,
-            format!("{actor}: cleaned up {subject} ({cleaned_count} records)"),
+            format!("{actor} cleared the failures of {subject}{node_suffix}"),
         );
+        ctx.attach_details_to_last_event(counted(cleaned_count, "record"));
         Ok(())
     }
 

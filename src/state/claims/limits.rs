@@ -50,10 +50,10 @@ pub enum ClaimLimitUsage<'a> {
 impl fmt::Display for ClaimLimitUsage<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Total { count, max } => write!(f, "{count} of at most {max}"),
-            Self::PerNode { node, count, max } => write!(f, "{count} on {node} of at most {max}"),
-            Self::Promoted { count, max } => write!(f, "{count} promoted of at most {max}"),
-            Self::PromotedPerNode { node, count, max } => write!(f, "{count} promoted on {node} of at most {max}"),
+            Self::Total { count, max } => write!(f, "{count} active, limit {max}"),
+            Self::PerNode { node, count, max } => write!(f, "{count} active on {node}, limit {max}"),
+            Self::Promoted { count, max } => write!(f, "{count} promoted, limit {max}"),
+            Self::PromotedPerNode { node, count, max } => write!(f, "{count} promoted on {node}, limit {max}"),
         }
     }
 }
@@ -126,7 +126,7 @@ impl State {
         for (other_key, _) in self.claims_of(resource) {
             // Each replica of a clone may have only one claim: a second claim would run the same replica twice.
             if other_key.instance == key.instance {
-                let limit = format!("{} is claimed by {}", key.instance, other_key.node);
+                let limit = format!("{} may still be running on {}", key.instance, other_key.node);
                 return Err(Refusal::LimitReached { resource: resource.clone(), limit });
             }
             total_claims += 1;

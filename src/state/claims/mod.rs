@@ -80,10 +80,12 @@ impl State {
         {
             let limit = usage.to_string();
             self.claims.remove(key);
-            self.raise_alarm(ctx, format!("granting {key} would have broken a limit ({limit}); it was not granted"));
+            let text = format!("start of {} on {} was refused: too many instances ({limit})", key.instance, key.node);
+            self.raise_alarm(ctx, text);
             return Err(Refusal::LimitReached { resource: resource.clone(), limit });
         }
-        ctx.emit_claim_event(EventKind::Claimed, key, format!("{key} granted, epoch {epoch}"));
+        ctx.emit_claim_event(EventKind::Claimed, key, format!("{} may now start {}", key.node, key.instance));
+        ctx.attach_details_to_last_event(format!("claim granted, epoch {epoch}"));
         self.record_started_guest(ctx, key);
         Ok(())
     }
@@ -124,7 +126,10 @@ impl State {
         self.check_claim_limits(key)?;
         self.check_guest_disks_usable(key)?;
         if self.spec().is_some_and(|spec| self.has_replica_diverged(spec, resource, &key.node)) {
-            return Err(Refusal::NotAllowed { reason: format!("{key} may have writes that the primary lacks") });
+            return Err(Refusal::not_allowed(format!(
+                "{} on {} may have writes that the primary lacks",
+                key.instance, key.node
+            )));
         }
         self.check_preconditions(&placement.after)?;
         self.check_pre_notification_done(ActionKind::Start, key)?;
@@ -150,15 +155,15 @@ impl State {
             self.spec().and_then(|spec| spec.unsupported_reason(&key.instance.resource, &definition.resource));
         if let Some(unsupported_feature) = unsupported_bundle.or_else(|| definition.resource.unsupported_feature()) {
             return Err(Refusal::NotAllowed {
-                reason: format!("{unsupported_feature} can be planned, but this version cannot run it"),
+                reason: format!("this version of hafen can plan {unsupported_feature}, but cannot run it"),
             });
         }
         if self.is_remote(&key.node) {
-            let reason = format!("{} is a remote node, which can be planned, but this version cannot run it", key.node);
+            let reason = format!("{} is a remote node; this version of hafen cannot run services on it", key.node);
             return Err(Refusal::NotAllowed { reason });
         }
         if self.is_watchdog_disarmed(&key.node) {
-            let reason = format!("the watchdog of {} is disarmed: nothing may be started there", key.node);
+            let reason = format!("no service may start on {} while its watchdog is disarmed", key.node);
             return Err(Refusal::NotAllowed { reason });
         }
         Ok(())
@@ -173,7 +178,10 @@ impl State {
     ) -> Result<(), Refusal> {
         for (other_key, claim) in &self.claims {
             if self.is_claim_under_old_name(other_key, claim, new_definition) {
-                let reason = format!("{} is the same service as {other_key}, which still has a claim", key.instance);
+                let reason = format!(
+                    "{} is the same service as {}, which has not stopped on {} yet",
+                    key.instance, other_key.instance, other_key.node
+                );
                 return Err(Refusal::NotAllowed { reason });
             }
         }
@@ -195,7 +203,7 @@ impl State {
             if !self.is_satisfied(condition) && !planted(Planted::OrderIgnored) {
                 let node_suffix = condition.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
                 return Err(Refusal::PreconditionNotMet {
-                    precondition: format!("{} {}{node_suffix}", condition.instance, condition.phase.display_name()),
+                    precondition: format!("{} is {}{node_suffix}", condition.instance, condition.phase.display_name()),
                 });
             }
         }
@@ -337,7 +345,7 @@ impl State {
         if let Some(spec) = self.spec()
             && let Some(reason) = self.replica_behind_reason(spec, &key.instance.resource, &key.node)
         {
-            return Err(Refusal::not_allowed(format!("{key} is not promoted: {reason}")));
+            return Err(Refusal::not_allowed(format!("{} cannot be promoted on {}: {reason}", key.instance, key.node)));
         }
         self.check_pre_notification_done(ActionKind::Promote, key)
     }
@@ -370,8 +378,13 @@ impl State {
             self.probes.insert(ProbeKey { resource: resource.clone(), node: key.node.clone() }, probe);
         }
         self.prune_unreferenced_records();
-        let text = format!("{} stopped on {}", key.instance, key.node);
-        ctx.emit_claim_event(EventKind::Stopped, key, text);
+        if self.has_migrated_away(key, &claim) {
+            let text = format!("{} cleaned up after the live migration of {}", key.node, key.instance);
+            ctx.emit_claim_event(EventKind::Stopped, key, text);
+            ctx.mark_last_event_as_bookkeeping();
+        } else {
+            ctx.emit_claim_event(EventKind::Stopped, key, format!("{} stopped on {}", key.instance, key.node));
+        }
         Ok(())
     }
 

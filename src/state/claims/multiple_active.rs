@@ -23,7 +23,9 @@ impl State {
         let active_claims =
             self.claims_of(resource).filter(|(_, claim)| claim.failure.is_none() && claim.phase != Phase::Stopping);
         if active_claims.count() > 1 && self.halted.insert(resource.clone()) {
-            let text = format!("{resource} runs more than once: it is stopped until `hafen cleanup {resource}`");
+            let text = format!(
+                "{resource} is active on several nodes; it is stopped until you run `hafen cleanup {resource}`"
+            );
             ctx.emit_event(EventKind::Failed, None, None, text);
         }
     }

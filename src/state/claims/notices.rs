@@ -18,6 +18,8 @@
 
 use super::MAX_AGENT_OUTPUT_CHARS;
 use crate::apply::{ApplyContext, truncate};
+use crate::event::counted;
+use crate::overrides::reason_suffix;
 use crate::{ClaimKey, EventKind, Phase, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{
@@ -140,10 +142,10 @@ impl State {
         }
         match self.clone_notification_for(operation, key) {
             Some((_, notification)) if notification.stage == CloneNotificationStage::Before => {
-                Err(Refusal::not_allowed(format!("the other copies are still being notified of the {operation}")))
+                Err(Refusal::not_allowed(format!("the other instances are still being notified of the {operation}")))
             }
             None if self.has_notify(&key.instance.resource) => {
-                Err(Refusal::not_allowed(format!("nobody announced the {operation}")))
+                Err(Refusal::not_allowed(format!("the other instances have not been notified of the {operation}")))
             }
             Some(_) | None => Ok(()),
         }
@@ -158,10 +160,12 @@ impl State {
             request;
         self.check_online(node, incarnation)?;
         if self.feature_level < CLONE_NOTIFY_FEATURE_LEVEL {
-            return Err(Refusal::NotAllowed { reason: "not every node knows notices yet".into() });
+            return Err(Refusal::NotAllowed {
+                reason: "clone notifications require this version of hafen on every node".into(),
+            });
         }
         if keys.len() > MAX_OPERATIONS_PER_NOTIFICATION || planned_operations.len() > MAX_OPERATIONS_PER_NOTIFICATION {
-            return Err(Refusal::TooLarge { subject: format!("the announcement for {resource}") });
+            return Err(Refusal::TooLarge { subject: format!("the notification for {resource}") });
         }
         let is_announceable =
             matches!(operation, ActionKind::Start | ActionKind::Stop | ActionKind::Promote | ActionKind::Demote);
@@ -177,13 +181,17 @@ impl State {
         }
         if operations.keys().any(|key| self.has_conflicting_operation(*operation, key)) {
             return Err(Refusal::NotAllowed {
-                reason: format!("the {operation} waits for another copy of {resource}"),
+                reason: format!("the {operation} is waiting for another instance of {resource}"),
             });
         }
         let notification_id = self.next_epoch();
         let member_names: Vec<String> = operations.keys().map(ToString::to_string).collect();
         let awaited_answers = self.notification_recipients(resource);
-        let text = format!("{operation} of {} announced to {} copies", member_names.join(", "), awaited_answers.len());
+        let text = format!(
+            "notifying {} before the {operation} of {}",
+            counted(awaited_answers.len(), "instance"),
+            member_names.join(", ")
+        );
         let notification = CloneNotification {
             resource: resource.clone(),
             operation: *operation,
@@ -264,10 +272,15 @@ impl State {
                 ExecStatus::Exited(_) | ExecStatus::NotInstalled | ExecStatus::Failed | ExecStatus::Lingering => {
                     "failed"
                 }
-                ExecStatus::NotRun => "was not run",
+                ExecStatus::NotRun => "could not be run",
             };
-            let text =
-                format!("notify {stage_text} {} of {key} {outcome_text}: {text}", pending_notification.operation);
+            let text = format!(
+                "notify action of {} on {} ({stage_text} {}) {outcome_text}{}",
+                key.instance,
+                key.node,
+                pending_notification.operation,
+                reason_suffix(text)
+            );
             ctx.emit_claim_event(EventKind::Failed, key, truncate(&text, MAX_AGENT_OUTPUT_CHARS));
         }
         Ok(())

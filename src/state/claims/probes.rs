@@ -89,7 +89,12 @@ impl State {
             None => InstanceId::plain(report.resource.clone()),
         };
         let key = ClaimKey { instance, node: report.node.clone() };
-        let text = format!("{key} was found {} without a claim", reading_name(report.reading));
+        let text = format!(
+            "{} was found {} on {}, but hafen did not start it there",
+            key.instance,
+            reading_name(report.reading),
+            key.node
+        );
         ctx.emit_claim_event(EventKind::Found, &key, text.clone());
         let mut claim = Claim {
             incarnation: report.incarnation.clone(),
@@ -137,12 +142,12 @@ impl State {
 /// The name of a probe's result in events and stored failures.
 fn reading_name(reading: MonitorResult) -> &'static str {
     match reading {
-        MonitorResult::Running => "Running",
-        MonitorResult::RunningPromoted => "RunningPromoted",
-        MonitorResult::Stopped => "Stopped",
-        MonitorResult::NotInstalled => "NotInstalled",
-        MonitorResult::Failed => "Failed",
-        MonitorResult::FailedPromoted => "FailedPromoted",
-        MonitorResult::Unknown => "Unknown",
+        MonitorResult::Running => "running",
+        MonitorResult::RunningPromoted => "running as primary",
+        MonitorResult::Stopped => "stopped",
+        MonitorResult::NotInstalled => "not installed",
+        MonitorResult::Failed => "in a failed state",
+        MonitorResult::FailedPromoted => "as a failed primary",
+        MonitorResult::Unknown => "in an unknown state",
     }
 }

@@ -36,7 +36,7 @@ impl State {
         };
         self.check_online(&key.node, &claim.incarnation)?;
         let Some(digest) = self.definition_after_reload(key, claim) else {
-            return Err(Refusal::not_allowed(format!("{key} has nothing to take over in place")));
+            return Err(Refusal::not_allowed(format!("{key} has no changes that a reload can apply")));
         };
         self.reloads.insert(key.clone(), digest);
         self.invalidate_file_reports(FileReportInvalidation::Reload, |file_set, node| {

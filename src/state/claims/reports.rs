@@ -9,6 +9,7 @@
 
 use super::MAX_AGENT_OUTPUT_CHARS;
 use crate::apply::{ApplyContext, truncate};
+use crate::overrides::reason_suffix;
 use crate::{
     Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, OperationHistory, OperationReport, Phase, Refusal, State,
 };
@@ -65,11 +66,11 @@ impl State {
         self.record_action_duration(report);
         let key = &report.key;
         let Some(claim) = self.claims.get_mut(key) else { return };
-        let duration_ms = report.duration_ms;
+        let (node, duration_ms) = (&key.node, report.duration_ms);
         match report.action {
             ActionKind::Start => {
                 claim.mark_running(ctx);
-                ctx.emit_claim_event(EventKind::Started, key, format!("{key} started in {duration_ms} ms"));
+                ctx.emit_timed_event(EventKind::Started, key, &format!("started on {node}"), duration_ms);
             }
             ActionKind::MigrateTo => {
                 claim.phase = Phase::Migrated;
@@ -77,22 +78,23 @@ impl State {
             }
             ActionKind::MigrateFrom => {
                 claim.mark_running(ctx);
-                ctx.emit_claim_event(
-                    EventKind::Started,
-                    key,
-                    format!("{key} has arrived, running, in {duration_ms} ms"),
-                );
+                let text = match self.migration_source_node(key) {
+                    Some(source_node) => format!("{} moved live from {source_node} to {node}", key.instance),
+                    None => format!("{} moved live to {node}", key.instance),
+                };
+                ctx.emit_claim_event(EventKind::Started, key, text);
+                ctx.attach_details_to_last_event(format!("migrate_from took {duration_ms} ms"));
                 self.stop_migration_source(ctx, key);
             }
             ActionKind::Promote => {
                 claim.mark_running(ctx);
                 claim.role = Role::Promoted;
-                ctx.emit_claim_event(EventKind::Promoted, key, format!("{key} promoted in {duration_ms} ms"));
+                ctx.emit_timed_event(EventKind::Promoted, key, &format!("was promoted on {node}"), duration_ms);
             }
             ActionKind::Demote => {
                 claim.mark_running(ctx);
                 claim.role = Role::Unpromoted;
-                ctx.emit_claim_event(EventKind::Demoted, key, format!("{key} demoted in {duration_ms} ms"));
+                ctx.emit_timed_event(EventKind::Demoted, key, &format!("was demoted on {node}"), duration_ms);
             }
             // The instance is promoted although the cluster did not promote it. Record that role in the claim, because
             // the planner reads the current role from there.
@@ -100,7 +102,8 @@ impl State {
                 if report.reading == Some(MonitorResult::RunningPromoted) && claim.role == Role::Unpromoted {
                     claim.role = Role::Promoted;
                     claim.changed_at = ctx.index;
-                    ctx.emit_claim_event(EventKind::Found, key, format!("{key} was found promoted"));
+                    let text = format!("{} was found promoted on {node}, but hafen did not promote it", key.instance);
+                    ctx.emit_claim_event(EventKind::Found, key, text);
                 }
             }
             // The claim switches to the new definition only now. A stop during the reload would have used the old
@@ -110,7 +113,7 @@ impl State {
                 claim.phase = Phase::Running;
                 claim.definition = definition;
                 claim.changed_at = ctx.index;
-                ctx.emit_claim_event(EventKind::Reloaded, key, format!("{key} reloaded in {duration_ms} ms"));
+                ctx.emit_timed_event(EventKind::Reloaded, key, &format!("reloaded on {node}"), duration_ms);
                 self.prune_unreferenced_records();
             }
             ActionKind::Stop | ActionKind::Notify => {}
@@ -123,7 +126,7 @@ impl State {
         let key = &report.key;
         let now_ms = self.now_ms;
         let failure_message = failure_text(report, FailureKind::NotRun);
-        ctx.emit_claim_event(EventKind::Failed, key, failure_message.clone());
+        ctx.emit_claim_event(EventKind::Failed, key, failure_event_text(report, FailureKind::NotRun));
         let history =
             self.history.entry(key.clone()).or_insert_with(|| OperationHistory::new(report.action, report.status));
         history.record_operation(report, ctx.at_ms);
@@ -177,7 +180,7 @@ impl State {
         let on_fail =
             definition.map_or(OnFail::Restart, |definition| on_fail_policy(definition, report.action, claim.role));
         let failure_message = failure_text(report, kind);
-        ctx.emit_claim_event(EventKind::Failed, key, failure_message.clone());
+        ctx.emit_claim_event(EventKind::Failed, key, failure_event_text(report, kind));
 
         let history =
             self.history.entry(key.clone()).or_insert_with(|| OperationHistory::new(report.action, report.status));
@@ -304,6 +307,32 @@ fn failure_text(report: &OperationReport, kind: FailureKind) -> String {
     let outcome = format!("{}: {}", describe_failure(kind), report.text);
     let failure_message = FailureText { action: report.action, outcome: &outcome }.format(&report.key);
     truncate(&failure_message, MAX_AGENT_OUTPUT_CHARS)
+}
+
+/// The sentence of the event about a failed action. Unlike [`failure_text`], nothing parses it.
+fn failure_event_text(report: &OperationReport, kind: FailureKind) -> String {
+    let ClaimKey { instance, node } = &report.key;
+    let action = match report.action {
+        ActionKind::MigrateTo => format!("live migration of {instance} from {node}"),
+        ActionKind::MigrateFrom => format!("live migration of {instance} to {node}"),
+        action @ (ActionKind::Start
+        | ActionKind::Stop
+        | ActionKind::Promote
+        | ActionKind::Demote
+        | ActionKind::Reload
+        | ActionKind::Monitor
+        | ActionKind::Probe
+        | ActionKind::Notify) => format!("{action} of {instance} on {node}"),
+    };
+    let summary = match kind {
+        FailureKind::Died => format!("{instance} stopped unexpectedly on {node}"),
+        FailureKind::Failed => format!("{action} failed"),
+        FailureKind::TimedOut => format!("{action} timed out"),
+        FailureKind::NotInstalled => format!("{action} failed (not installed)"),
+        FailureKind::Unknown => format!("{action} ended with an unknown result"),
+        FailureKind::NotRun => format!("{action} could not be run"),
+    };
+    summary + &reason_suffix(&truncate(report.text.trim(), MAX_AGENT_OUTPUT_CHARS))
 }
 
 /// The `onFail` policy that the manifest sets for this action and role.

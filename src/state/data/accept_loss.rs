@@ -23,12 +23,12 @@ impl State {
             return Err(Refusal::NothingToDo);
         }
         if let Some((key, _)) = self.claims_of(resource).find(|(_, claim)| claim.may_be_promoted()) {
-            let message = format!("{resource} may still be the primary on {}, and take writes there", key.node);
+            let message = format!("{resource} may still be the primary on {} and accept writes there", key.node);
             return Err(Refusal::NotAllowed { reason: message });
         }
         self.record_promotion(&spec, resource, node);
         let reason = reason_suffix(reason);
-        let text = format!("{actor} accepts the loss of the writes of {resource} that {node} does not have{reason}");
+        let text = format!("{actor} accepted the loss of all writes to {resource} that are missing on {node}{reason}");
         ctx.emit_event(EventKind::InSync, Some(node), Some(&InstanceId::plain(resource.clone())), text);
         Ok(())
     }
@@ -46,7 +46,8 @@ impl State {
         if !self.primaries.get_mut(resource).is_some_and(|primary_record| primary_record.diverged.remove(node)) {
             return Err(Refusal::NothingToDo);
         }
-        let text = format!("{actor} lets {resource} on {node} rejoin, and gives up the writes that only {node} has");
+        let text =
+            format!("{actor} allowed {resource} on {node} to rejoin; writes that exist only on {node} are discarded");
         ctx.emit_event(EventKind::InSync, Some(node), Some(&InstanceId::plain(resource.clone())), text);
         Ok(())
     }
@@ -54,13 +55,15 @@ impl State {
     /// Refuses a command unless the resource has `promoteIf` and may run on this node. Returns the target's spec.
     fn check_has_promote_if(&self, resource: &ResourceId, node: &NodeId) -> Result<Arc<Spec>, Refusal> {
         if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
-            return Err(Refusal::NotAllowed { reason: "this needs this version of hafen on every node".into() });
+            return Err(Refusal::NotAllowed {
+                reason: "this command requires this version of hafen on every node".into(),
+            });
         }
         let Some(spec) = self.spec().filter(|spec| spec.files.has_promote_if(resource)) else {
             return Err(Refusal::NotAllowed { reason: format!("{resource} has no `promoteIf`") });
         };
         if !spec.files.of_resource(resource).is_some_and(|file_set| file_set.eligible_nodes.contains_key(node)) {
-            return Err(Refusal::NotAllowed { reason: format!("the manifests do not let {resource} run on {node}") });
+            return Err(Refusal::NotAllowed { reason: format!("{node} is not an eligible node for {resource}") });
         }
         Ok(Arc::clone(spec))
     }

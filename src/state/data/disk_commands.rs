@@ -124,7 +124,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let (DiskCommand::Report { disk, .. } | DiskCommand::Decision { disk, .. }) = command;
         let Some(mut disk_record) = self.disks.get(disk).cloned() else {
-            return not_allowed_error(format!("there is no disk `{disk}`"));
+            return not_allowed_error(format!("disk `{disk}` does not exist"));
         };
         let guest = InstanceId::plain(disk_record.guest.clone());
         match command {
@@ -137,7 +137,7 @@ impl State {
             }
             DiskCommand::Decision { by, decision, .. } => {
                 let text = self.apply_disk_decision(ctx, disk, &mut disk_record, decision)?;
-                ctx.emit_event(EventKind::Disk, None, Some(&guest), format!("{by}: {text}"));
+                ctx.emit_event(EventKind::Disk, None, Some(&guest), format!("{by} {text}"));
             }
         }
         disk_record.changed_at = ctx.index;
@@ -163,7 +163,7 @@ impl State {
             DiskReport::Created(_) | DiskReport::ReplicaState { .. } => {}
             DiskReport::Creating { .. } => {
                 if disk_record.created {
-                    return not_allowed_error(format!("{disk} is made already"));
+                    return not_allowed_error(format!("disk {disk} already exists"));
                 }
                 self.check_node_writes_guest_disks(&disk_record.guest, reporter)?;
             }
@@ -173,7 +173,7 @@ impl State {
                 }
                 if node != reporter {
                     if disk_record.outdated_replicas.contains_key(reporter) {
-                        return not_allowed_error(format!("the copy of {disk} on {reporter} is behind"));
+                        return not_allowed_error(format!("the copy of {disk} on {reporter} is not in sync"));
                     }
                     self.check_node_writes_guest_disks(&disk_record.guest, reporter)?;
                 }
@@ -193,9 +193,7 @@ impl State {
                     .peer_of(reporter)
                     .is_some_and(|peer| self.has_usable_disk_replica(disk_record, peer))
                 {
-                    return not_allowed_error(
-                        "this copy may have gone back in time, and waits for the other one".into(),
-                    );
+                    return not_allowed_error("this copy may hold old data and is waiting for the other copy".into());
                 }
             }
             DiskReport::ReplicaRecreated { noted_at } => {
@@ -233,12 +231,12 @@ impl State {
             }
             DiskReport::Created(size) if disk_record.created => {
                 disk_record.size = disk_record.size.max(Some(*size));
-                Some(format!("the disk {disk} has grown: {size} {}", disk_record.location))
+                Some(format!("disk {disk} was enlarged to {size} {}", disk_record.location))
             }
             DiskReport::Created(size) => {
                 disk_record.created = true;
                 disk_record.size = Some(*size);
-                Some(format!("the disk {disk} is made: {size} {}", disk_record.location))
+                Some(format!("disk {disk} was created with {size} {}", disk_record.location))
             }
             DiskReport::ReplicaState { state, error } => {
                 let error = truncate(error, MAX_DISK_ERROR_CHARS);
@@ -248,7 +246,7 @@ impl State {
                 {
                     return None;
                 }
-                Some(format!("the disk {disk} on {reporter}: {error}"))
+                Some(format!("problem with disk {disk} on {reporter}: {error}"))
             }
             DiskReport::Behind(node) => {
                 let was_behind = disk_record.outdated_replicas.contains_key(node);
@@ -257,16 +255,16 @@ impl State {
                 } else {
                     disk_record.mark_replica_possibly_outdated(ctx, node, self.feature_level);
                 }
-                if was_behind { None } else { Some(format!("the copy of {disk} on {node} is behind")) }
+                if was_behind { None } else { Some(format!("the copy of disk {disk} on {node} is not in sync")) }
             }
             DiskReport::CaughtUp { node, .. } => {
                 disk_record.outdated_replicas.remove(node);
-                Some(format!("the copy of {disk} on {node} has caught up"))
+                Some(format!("the copy of disk {disk} on {node} is in sync"))
             }
             DiskReport::RecreatingReplica { .. } | DiskReport::Destroying => None,
             DiskReport::ReplicaRecreated { .. } => {
                 disk_record.mark_replica_outdated(ctx, reporter).must_be_recreated = false;
-                Some(format!("the copy of {disk} on {reporter} is made anew, because it may have gone back in time"))
+                Some(format!("the copy of disk {disk} on {reporter} was recreated because it may have held old data"))
             }
             DiskReport::InUse(reason) => {
                 // If the DRBD peer has destroyed its disk replica already, mark that replica as behind.
@@ -276,11 +274,11 @@ impl State {
                     disk_record.mark_replica_possibly_outdated(ctx, &peer, self.feature_level);
                 }
                 disk_record.destroy_pending_on.clear();
-                Some(format!("the disk {disk} is not destroyed: {reason}"))
+                Some(format!("disk {disk} was not destroyed: {reason}"))
             }
             DiskReport::Destroyed => {
                 disk_record.destroy_pending_on.remove(reporter);
-                Some(format!("the disk {disk} is destroyed on {reporter}"))
+                Some(format!("disk {disk} was destroyed on {reporter}"))
             }
         }
     }
@@ -296,28 +294,28 @@ impl State {
         let guest = disk_record.guest.clone();
         let location = disk_record.location.clone();
         if *decision != OperatorDiskDecision::Adopt && self.is_disk_in_use(disk) {
-            return not_allowed_error(format!("{guest} uses {disk}; `hafen vm stop {guest}` stops it"));
+            return not_allowed_error(format!("{guest} is using {disk}; run `hafen vm stop {guest}` first"));
         }
         match decision {
             OperatorDiskDecision::Adopt => {
                 disk_record.adopted = true;
-                Ok(format!("what lies {location} is adopted as the disk {disk}"))
+                Ok(format!("adopted the existing data {location} as disk {disk}"))
             }
             OperatorDiskDecision::Accept(node) => {
                 let Some(peer) = location.peer_of(node) else {
-                    return not_allowed_error(format!("{disk} lies {location}, so {node} has no copy to choose"));
+                    return not_allowed_error(format!("{disk} is stored {location}, so {node} has no copy to choose"));
                 };
                 if disk_record.replicas.get(node).is_some_and(|replica| replica.state == DiskReplicaState::Partial) {
                     return not_allowed_error(format!(
-                        "the copy of {disk} on {node} is a mixture of old and new blocks"
+                        "the copy of {disk} on {node} is inconsistent: its sync did not finish"
                     ));
                 }
                 if self.has_usable_disk_replica(disk_record, peer) {
-                    return not_allowed_error(format!("the copy of {disk} on {peer} is there, and has all writes"));
+                    return not_allowed_error(format!("the copy of {disk} on {peer} is available and has all writes"));
                 }
                 disk_record.outdated_replicas.remove(node);
                 disk_record.mark_replica_outdated(ctx, peer);
-                Ok(format!("the copy of {disk} on {node} counts; writes that only {peer} has are lost"))
+                Ok(format!("chose the copy of disk {disk} on {node}; writes that exist only on {peer} are lost"))
             }
             OperatorDiskDecision::Destroy if disk_record.orphaned_since_ms.is_none() => {
                 not_allowed_error(format!("{disk} is a disk of {guest}; remove it from that document first"))
@@ -333,9 +331,9 @@ impl State {
                 }
                 disk_record.destroy_pending_on = self.nodes_to_destroy_disk(disk_record);
                 if disk_record.destroy_pending_on.is_empty() {
-                    return not_allowed_error(format!("no node is there that reaches {disk} {location}"));
+                    return not_allowed_error(format!("no online node can access {disk} {location}"));
                 }
-                Ok(format!("the disk {disk} {location} is to be destroyed"))
+                Ok(format!("requested to destroy disk {disk} {location}"))
             }
         }
     }

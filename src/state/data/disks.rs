@@ -100,12 +100,12 @@ pub enum DiskUnusableReason {
 }
 
 impl DiskUnusableReason {
-    /// The reason as a phrase, such as "is behind". It completes a sentence about the disk replica.
+    /// The reason as a phrase, such as "is not in sync". It completes a sentence about the disk replica.
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::Behind => "is behind",
-            Self::WaitsForDrbdPeer => "waits for the other one, which may be newer",
-            Self::NotSynced => "is not synced yet",
+            Self::Behind => "is not in sync",
+            Self::WaitsForDrbdPeer => "is waiting for the other copy, which may be newer",
+            Self::NotSynced => "has not finished syncing",
             Self::Down => "is down",
         }
     }
@@ -256,7 +256,12 @@ impl State {
         for (id, disk_record) in &mut self.disks {
             if !spec_disks.contains_key(id) && disk_record.orphaned_since_ms.is_none() {
                 disk_record.orphaned_since_ms = Some(ctx.at_ms);
-                ctx.emit_event(EventKind::Disk, None, None, format!("the disk {id} is kept {}", disk_record.location));
+                ctx.emit_event(
+                    EventKind::Disk,
+                    None,
+                    None,
+                    format!("disk {id} is no longer in git; its data is kept {}", disk_record.location),
+                );
             }
         }
     }

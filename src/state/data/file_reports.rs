@@ -104,23 +104,24 @@ impl std::fmt::Display for OutOfDateFileSet<'_> {
         let name = self.file_set.name();
         let node = self.node;
         let cleanup_command = format!("`hafen cleanup {name} --node {node}`");
-        write!(f, "the files of {name} on {node} ")?;
+        let config = format!("config of {name} on {node}");
+        let update = format!("config update for {name} on {node}");
         match self.status {
-            None => write!(f, "are being brought up to date"),
-            Some(FileStatus::Ready) => write!(f, "are in place"),
-            Some(FileStatus::Deferred) => write!(f, "change when it starts or stops there"),
-            Some(FileStatus::Removed) => write!(f, "are removed"),
-            Some(FileStatus::Outdated) => write!(f, "change when it is their turn"),
-            Some(FileStatus::OnTrial) => write!(f, "are new, and on trial for a moment"),
+            None => write!(f, "{update} is in progress"),
+            Some(FileStatus::Ready) => write!(f, "{config} is up to date"),
+            Some(FileStatus::Deferred) => write!(f, "{update} is deferred until {name} starts or stops there"),
+            Some(FileStatus::Removed) => write!(f, "{config} was removed"),
+            Some(FileStatus::Outdated) => write!(f, "{update} is queued"),
+            Some(FileStatus::OnTrial) => write!(f, "new config applied on {node}; watching {name} for failures"),
             Some(FileStatus::Waiting(dependency)) => {
-                write!(f, "wait until {dependency} runs; `hafen why {dependency}`")
+                write!(f, "{update} is waiting for {dependency} to start; see `hafen why {dependency}`")
             }
-            Some(FileStatus::Unfit(reason)) => write!(f, "cannot be used: {reason}"),
+            Some(FileStatus::Unfit(reason)) => write!(f, "{config} cannot be applied: {reason}"),
             Some(FileStatus::Refused(reason)) => {
-                write!(f, "were refused, and the former ones are back: {reason}; {cleanup_command} tries again")
+                write!(f, "{update} failed and was rolled back: {reason}; retry with {cleanup_command}")
             }
             Some(FileStatus::Edited(path)) => {
-                write!(f, "differ from git: {path} was edited by hand; {cleanup_command} puts it back")
+                write!(f, "{config} differs from git: {path} was edited by hand; restore it with {cleanup_command}")
             }
         }
     }
@@ -150,7 +151,8 @@ impl State {
         if !file_report.note.is_empty()
             && previous_report.is_none_or(|previous_report| previous_report.note != file_report.note)
         {
-            ctx.emit_event(EventKind::Files, Some(node), None, format!("{file_set} on {node}: {}", file_report.note));
+            let text = format!("config of {} on {node}: {}", file_set.name(), file_report.note);
+            ctx.emit_event(EventKind::Files, Some(node), None, text);
         }
         self.store_file_report(file_set, node, file_report.clone(), *began);
         let Some(resource) = file_set.resource() else { return Ok(()) };

@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// Why a disk is not free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DiskBusyReason<'a> {
-    #[error("{user} still uses a disk of {guest}")]
+    #[error("{user} is still using a disk of {guest}")]
     InUse { user: &'a ResourceId, guest: &'a ResourceId },
     #[error("{0} is being destroyed")]
     BeingDestroyed(&'a DiskId),
@@ -21,17 +21,17 @@ pub enum DiskBusyReason<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GuestChangeError<'a> {
     #[error(
-        "{guest} runs with `{agent}`, and would be restarted; push it with `managed: false`, push without it \
-         (`-o abandon`), then push the new document"
+        "{guest} is running with agent `{agent}` and would be restarted; to avoid that, push it with \
+         `managed: false`, then remove it (push with `-o abandon`), then push the new document"
     )]
     AgentChanged { guest: &'a ResourceId, agent: &'a AgentRef },
-    #[error("{guest} runs with another UUID; write `uuid: {uuid}`, or stop it first")]
+    #[error("{guest} is running with a different UUID; set `uuid: {uuid}`, or stop it first")]
     UuidChanged { guest: &'a ResourceId, uuid: &'a str },
-    #[error("{guest} is moving; push again when it has arrived")]
+    #[error("{guest} is migrating; push again when the migration has finished")]
     Migrating { guest: &'a ResourceId },
-    #[error("{guest} runs on {node}, and its disk {disk} would lie {location}; move or stop it first")]
+    #[error("{guest} is running on {node}, which cannot access disk {disk} {location}; move or stop it first")]
     DiskUnreachable { guest: &'a ResourceId, node: &'a NodeId, disk: &'a DiskId, location: &'a DiskLocation },
-    #[error("the disk {disk} lies {location}, and a commit does not move it; give a new disk another name")]
+    #[error("disk {disk} is stored {location}, and a commit cannot move it; use another name for a new disk")]
     DiskMoved { disk: &'a DiskId, location: &'a DiskLocation },
 }
 
@@ -77,7 +77,7 @@ impl State {
     /// guest is being migrated and is paused on this node.
     pub(crate) fn check_node_writes_guest_disks(&self, guest: &ResourceId, node: &NodeId) -> Result<(), Refusal> {
         let Some((key, node_claim)) = self.claims_of(guest).find(|(key, _)| key.node == *node) else {
-            return Err(Refusal::NotAllowed { reason: format!("{node} has no claim on {guest}") });
+            return Err(Refusal::NotAllowed { reason: format!("{guest} is not running on {node}") });
         };
         if self
             .claims_of(guest)
@@ -96,7 +96,7 @@ impl State {
             return Err(Refusal::not_allowed(busy_reason));
         }
         if self.has_stale_disk_on(name, &key.node) {
-            return Err(Refusal::NotAllowed { reason: format!("a copy of {name} on {} is behind", key.node) });
+            return Err(Refusal::NotAllowed { reason: format!("a disk of {name} is not in sync on {}", key.node) });
         }
         Ok(())
     }
@@ -156,7 +156,7 @@ impl State {
         let nodes: Vec<&NodeId> =
             self.claims_of(name).filter(|(_, claim)| claim.is_running()).map(|(key, _)| &key.node).collect();
         if let [first, second, ..] = nodes[..] {
-            let text = format!("{name} runs on {first} and on {second}; both may have written to its disks");
+            let text = format!("{name} is running on both {first} and {second}; both may have written to its disks");
             self.raise_alarm(ctx, text);
         }
     }
@@ -228,7 +228,7 @@ impl State {
             for (key, claim) in self.claims_of(name) {
                 if claim.phase.is_migrating() && scope_covers(spec, scope, name, &key.node) {
                     return Err(Refusal::not_allowed(format!(
-                        "{} is moving; `hafen wait`, then try again",
+                        "{} is migrating; run `hafen wait`, then try again",
                         key.instance
                     )));
                 }

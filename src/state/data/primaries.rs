@@ -122,11 +122,11 @@ pub enum ReplicaBehindReason {
 impl ReplicaBehindReason {
     pub fn as_str(self) -> &'static str {
         match self {
-            Self::Diverged => "it has diverged: another replica was promoted without all of its writes",
-            Self::NeedsRejoin => "it is behind: its `rejoin` has not run since another copy was promoted",
-            Self::NewestDataUnknown => "it may be behind: the cluster does not know which node has the newest data",
-            Self::NotCaughtUp => "it is behind: its `promoteIf` has not said that it has caught up",
-            Self::SyncCheckJustFailed => "it may be behind: its `promoteIf` has just said no",
+            Self::Diverged => "its data has diverged (it may have writes that the new primary lacks)",
+            Self::NeedsRejoin => "it is not in sync (its `rejoin` command has not run since the last promotion)",
+            Self::NewestDataUnknown => "it may not be in sync (it is unknown which node has the newest data)",
+            Self::NotCaughtUp => "it is not in sync yet (its `promoteIf` check has not passed)",
+            Self::SyncCheckJustFailed => "it may not be in sync (its `promoteIf` check has just failed)",
         }
     }
 }
@@ -388,7 +388,7 @@ impl State {
         if !is_in_sync {
             mark_out_of_sync(ctx, primary_record, resource, node);
         } else if primary_record.in_sync.insert(node.clone()) {
-            let text = format!("{resource} on {node} has caught up, and may be promoted");
+            let text = format!("replica {resource} on {node} is in sync and can be promoted");
             ctx.emit_event(EventKind::InSync, Some(node), None, text);
         }
         Ok(())
@@ -530,7 +530,7 @@ fn mark_out_of_sync(
     node: &NodeId,
 ) {
     if primary_record.in_sync.remove(node) {
-        let text = format!("{resource} on {node} is behind, and is not promoted");
+        let text = format!("replica {resource} on {node} is not in sync and cannot be promoted");
         ctx.emit_event(EventKind::InSync, Some(node), None, text);
     }
 }

@@ -105,7 +105,7 @@ impl State {
         }
         // After a rollback, the commit already has an old status. Remove it, so that `since_ms` starts again.
         self.outbox.statuses.remove(&current_revision);
-        self.set_commit_status(ctx, &current_revision, CommitState::Pending, "the cluster is on its way there");
+        self.set_commit_status(ctx, &current_revision, CommitState::Pending, "deployment in progress");
     }
 
     /// Gives a commit that is no longer the target its final status, unless it has one.
@@ -119,10 +119,10 @@ impl State {
         if let Some(rolled_back_commit) =
             self.rollout.rolled_back.iter().find(|rolled_back_commit| rolled_back_commit.revision == *previous_revision)
         {
-            let text = format!("back to {}: {}", current_revision.short(), rolled_back_commit.reason);
+            let text = format!("rolled back to {}: {}", current_revision.short(), rolled_back_commit.reason);
             self.set_commit_status(ctx, previous_revision, CommitState::Failure, &text);
         } else if status.state == CommitState::Pending {
-            let text = format!("{} came before the cluster was healthy", current_revision.short());
+            let text = format!("replaced by {} before the cluster was healthy", current_revision.short());
             self.set_commit_status(ctx, previous_revision, CommitState::Superseded, &text);
         }
     }
@@ -163,7 +163,7 @@ impl State {
                 match &mut self.outbox.failing {
                     Some(delivery_failure) => delivery_failure.reason = reason,
                     None => {
-                        let text = format!("statuses of commits cannot be told to {provider}: {reason}");
+                        let text = format!("cannot send commit statuses to {provider}: {reason}");
                         ctx.emit_event(EventKind::Report, None, None, text);
                         self.outbox.failing = Some(StatusDeliveryFailure { since_ms: now_ms, reason });
                     }
@@ -178,13 +178,17 @@ impl State {
             StatusDelivery::GivenUp(reason) => {
                 if let Some(status) = status.filter(|status| status.delivery == StatusDeliveryState::Unsent) {
                     status.delivery = StatusDeliveryState::GivenUp;
-                    let text = format!("{provider} is not told of {}: {}", revision.short(), truncate_text(reason));
+                    let text = format!(
+                        "gave up sending the status of commit {} to {provider}: {}",
+                        revision.short(),
+                        truncate_text(reason)
+                    );
                     ctx.emit_event(EventKind::Report, None, None, text);
                 }
             }
         }
         if self.outbox.failing.take().is_some() {
-            ctx.emit_event(EventKind::Report, None, None, format!("statuses of commits are told to {provider} again"));
+            ctx.emit_event(EventKind::Report, None, None, format!("sending commit statuses to {provider} works again"));
         }
         Ok(())
     }
@@ -220,8 +224,11 @@ impl State {
         let Some(revision) = oldest_status.map(|(revision, _)| revision.clone()) else { return };
         let dropped_status = self.outbox.statuses.remove(&revision);
         if let Some(status) = dropped_status.filter(|status| status.delivery == StatusDeliveryState::Unsent) {
-            let text =
-                format!("that {} is `{}` was never told: too many newer ones wait", revision.short(), status.state);
+            let text = format!(
+                "status `{}` of commit {} was never sent because too many newer ones are queued",
+                status.state,
+                revision.short()
+            );
             ctx.emit_event(EventKind::Report, None, None, text);
         }
     }

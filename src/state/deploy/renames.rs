@@ -18,22 +18,23 @@ pub type Renames = BTreeMap<ResourceId, ResourceId>;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RenameError {
     #[error(
-        "{old_name} {critical_state}, and it is not certain whether {new_name} is the same service; rename {old_name} in a commit that \
-         changes nothing else, or remove it in a commit of its own"
+        "{old_name} {critical_state}, and hafen cannot tell whether {new_name} is the same service; \
+         rename {old_name} in a commit that changes nothing else, or remove it in a separate commit"
     )]
     Uncertain { old_name: ResourceId, new_name: ResourceId, critical_state: RenameCriticalState },
     #[error(
-        "{old_name} is replicated and in maintenance, so it cannot be renamed to {new_name}; end the maintenance, then push again"
+        "{old_name} is replicated and in maintenance, so it cannot be renamed to {new_name}; \
+         end the maintenance, then push again"
     )]
     InMaintenance { old_name: ResourceId, new_name: ResourceId },
-    #[error("{old_name} is being promoted, so it cannot be renamed to {new_name} now; `hafen wait`, then push again")]
+    #[error("{old_name} is being promoted, so it cannot be renamed to {new_name}; run `hafen wait`, then push again")]
     BeingPromoted { old_name: ResourceId, new_name: ResourceId },
 }
 
 /// The kinds of records about a service that a rename must not lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RenameCriticalState {
-    #[error("has replicas of which only some have the newest data")]
+    #[error("has replicas that may not all be in sync")]
     Replication,
     #[error("is in maintenance")]
     Maintenance,

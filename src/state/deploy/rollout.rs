@@ -316,7 +316,7 @@ impl State {
             Trial::Off | Trial::Passed { .. } => return Err(Refusal::NothingToDo),
         }
         self.rollout.trial = Trial::Passed { by: actor.to_owned(), at_ms: ctx.at_ms };
-        ctx.emit_event(EventKind::Target, None, None, format!("{} is confirmed ({actor})", revision.short()));
+        ctx.emit_event(EventKind::Target, None, None, format!("revision {} is confirmed ({actor})", revision.short()));
         Ok(())
     }
 
@@ -330,13 +330,16 @@ impl State {
     ) -> Result<(), Refusal> {
         let OverdueTrial { excused: excused_resources, is_rollback } = self.check_trial_overdue(leader, revision)?;
         if is_rollback {
-            let text = format!("the cluster returned to {}, which is not healthy either: {reason}", revision.short());
+            let text = format!("rolled back to revision {}, but it is not healthy either: {reason}", revision.short());
             self.raise_alarm_with_cause(ctx, AlarmCause::Target, text);
             self.rollout.trial = Trial::Off;
             return Ok(());
         }
         let Some(last_good) = self.last_good_spec() else {
-            let text = format!("{} is not confirmed, and nothing was good before: {reason}", revision.short());
+            let text = format!(
+                "revision {} was not confirmed, and there is no good revision to roll back to: {reason}",
+                revision.short()
+            );
             self.raise_alarm_with_cause(ctx, AlarmCause::Target, text);
             self.rollout.trial = Trial::Failed { reason: reason.to_owned(), excused: excused_resources };
             return Ok(());
@@ -357,11 +360,11 @@ impl State {
         refusal: &str,
     ) -> Result<(), Refusal> {
         let excused_resources = self.check_trial_overdue(leader, revision)?.excused;
-        let reason = format!("{reason}; the automatic rollback is refused: {refusal}");
+        let reason = format!("{reason}; the automatic rollback was refused: {refusal}");
         self.raise_alarm_with_cause(
             ctx,
             AlarmCause::Target,
-            format!("{} is not confirmed: {reason}", revision.short()),
+            format!("revision {} was not confirmed: {reason}", revision.short()),
         );
         self.rollout.trial = Trial::Failed { reason, excused: excused_resources };
         Ok(())
@@ -375,7 +378,9 @@ impl State {
             return Err(Refusal::NothingToDo);
         };
         if *until_ms > self.now_ms || self.rollout.deadline_pending {
-            return Err(Refusal::NotAllowed { reason: format!("{} has time left", revision.short()) });
+            return Err(Refusal::NotAllowed {
+                reason: format!("revision {} is still being verified", revision.short()),
+            });
         }
         Ok(OverdueTrial { excused: excused_resources.clone(), is_rollback: *is_rollback })
     }
@@ -408,8 +413,11 @@ impl State {
             at_ms: ctx.at_ms,
             reason: reason.to_owned(),
         });
-        let text =
-            format!("returned from {} to {} ({actor}): {reason}", bad_revision.short(), last_good.revision.short());
+        let text = format!(
+            "{actor} rolled back revision {} to {}: {reason}",
+            bad_revision.short(),
+            last_good.revision.short()
+        );
         let accepted_target = AcceptedTarget {
             revision: last_good.revision,
             digest: last_good.spec,
@@ -438,7 +446,12 @@ impl State {
         if self.rollout.rolled_back.len() == rolled_back_count {
             return Err(Refusal::NothingToDo);
         }
-        ctx.emit_event(EventKind::Target, None, None, format!("{} may be tried again ({actor})", revision.short()));
+        ctx.emit_event(
+            EventKind::Target,
+            None,
+            None,
+            format!("{actor} allowed revision {} to be deployed again", revision.short()),
+        );
         Ok(())
     }
 
@@ -452,5 +465,5 @@ impl State {
 }
 
 fn no_rollback_target_refusal() -> Refusal {
-    Refusal::not_allowed("there is no earlier target that was good")
+    Refusal::not_allowed("there is no earlier good revision to roll back to")
 }

@@ -77,7 +77,10 @@ impl State {
     pub fn deploy_suspension_reason(&self) -> Option<String> {
         let suspension = self.overrides.values().find(|override_| matches!(override_.kind, OverrideKind::Suspend))?;
         let reason_suffix = reason_suffix(&suspension.reason);
-        Some(format!("{} has suspended changes{reason_suffix}; `hafen resume` ends that", suspension.by))
+        Some(format!(
+            "{} has suspended deployments{reason_suffix}; run `hafen resume` to allow them again",
+            suspension.by
+        ))
     }
 
     /// Makes a spec the target.
@@ -140,7 +143,10 @@ impl State {
             self.invalidate_file_reports(crate::FileReportInvalidation::Abandoned, |file_set, node| {
                 used_file_sets.contains(file_set) && *node == key.node
             });
-            let text = format!("{key} is left as it is: it was unmanaged, and is not in git any more");
+            let text = format!(
+                "{} was removed from git, but is not stopped on {} because it is unmanaged",
+                key.instance, key.node
+            );
             ctx.emit_claim_event(EventKind::Target, &key, text);
         }
     }

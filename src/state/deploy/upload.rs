@@ -60,7 +60,7 @@ fn spec_from_chunks(digest: Digest, upload: &SpecUpload) -> Result<Spec, Refusal
         .read_to_end(&mut spec_bytes)
         .map_err(bad_spec)?;
     if Digest::of(&spec_bytes) != digest {
-        return Err(bad_spec("its digest differs"));
+        return Err(bad_spec("the checksum does not match"));
     }
     let (mut spec, remaining_bytes): (Spec, _) = postcard::take_from_bytes(&spec_bytes).map_err(bad_spec)?;
     if remaining_bytes.is_empty() {
@@ -93,14 +93,16 @@ impl State {
             || chunk_number >= chunk_count
             || bytes.len() > SPEC_CHUNK_BYTES
         {
-            return Err(Refusal::TooLarge { subject: format!("chunk {chunk_number} of {chunk_count} of a spec") });
+            return Err(Refusal::TooLarge {
+                subject: format!("chunk {chunk_number} of {chunk_count} of the compiled manifests"),
+            });
         }
         if self.specs.contains_key(&digest) {
             return Ok(());
         }
         if let Some(upload) = self.uploads.get(&digest) {
             if upload.total != chunk_count {
-                return Err(bad_spec("its chunks disagree about their number"));
+                return Err(bad_spec("the uploaded chunks disagree about their total count"));
             }
         } else if self.uploads.len() >= MAX_UPLOADS
             && let Some((&oldest_digest, _)) = self.uploads.iter().min_by_key(|(_, upload)| upload.last_chunk_at)

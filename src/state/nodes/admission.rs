@@ -67,17 +67,16 @@ impl State {
                 if used_by == name
                     && !self.admitted.contains_key(name)
                     && self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL => {}
-            Some(_) => return Err(Refusal::NotAllowed { reason: "the token was used before".into() }),
+            Some(_) => return Err(Refusal::NotAllowed { reason: "the token has already been used".into() }),
             None => {}
         }
         if self.admitted.contains_key(name) {
-            let reason =
-                format!("there is a node `{name}` already; let it `hafen leave` first, or choose another name");
+            let reason = format!("node `{name}` already exists; run `hafen leave` on it first, or choose another name");
             return Err(Refusal::NotAllowed { reason });
         }
         token.used_by = Some(name.clone());
         self.admitted.insert(name.clone(), admitted_node);
-        ctx.emit_event(EventKind::Joined, Some(name), None, format!("{name} was admitted"));
+        ctx.emit_event(EventKind::Joined, Some(name), None, format!("{name} was admitted to the cluster"));
         Ok(())
     }
 
@@ -97,7 +96,7 @@ impl State {
     /// from the Raft voters before it joins.
     pub(crate) fn apply_free_node_name(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
         if !self.is_node_name_vacant(name) {
-            return Err(Refusal::NotAllowed { reason: format!("nothing proves that the machine of {name} is off") });
+            return Err(Refusal::NotAllowed { reason: format!("the old machine of {name} is not confirmed off") });
         }
         if self.admitted.remove(name).is_none() {
             return Err(Refusal::NothingToDo);
@@ -109,7 +108,12 @@ impl State {
         {
             node.document = None;
         }
-        ctx.emit_event(EventKind::Left, Some(name), None, format!("{name} makes room for another machine"));
+        ctx.emit_event(
+            EventKind::Left,
+            Some(name),
+            None,
+            format!("the name {name} was released for a replacement machine"),
+        );
         Ok(())
     }
 }

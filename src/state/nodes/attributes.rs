@@ -46,9 +46,7 @@ impl State {
     /// Fails unless every node of the cluster supports cluster-wide attributes.
     pub fn check_cluster_attributes_supported(&self) -> Result<(), Refusal> {
         if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
-            return Err(Refusal::not_allowed(
-                "attributes of the whole cluster need this version of hafen on every node",
-            ));
+            return Err(Refusal::not_allowed("cluster-wide attributes require this version of hafen on every node"));
         }
         Ok(())
     }

@@ -31,11 +31,11 @@ impl State {
         let text = match error {
             Some(reason) => {
                 let reason = self.mark_device_unusable(ctx, node_name, device, reason)?;
-                format!("fencing device {device} cannot be used by {node_name}: {reason}")
+                format!("{node_name} cannot use fencing device {device}: {reason}")
             }
             None => {
                 self.known_node_mut(node_name)?.bad_devices.remove(device);
-                format!("fencing device {device} answers {node_name} again")
+                format!("{node_name} can use fencing device {device} again")
             }
         };
         ctx.emit_event(EventKind::FenceCheck, Some(node_name), None, text);
@@ -60,7 +60,7 @@ impl State {
                     return self.apply_device_checked(ctx, node_name, incarnation, device, None);
                 }
                 self.clear_false_off_mark(node_name, device);
-                format!("fencing device {device} is trusted by {node_name} again")
+                format!("fencing device {device} is reliable again (checked from {node_name})")
             }
             // The device is already recorded as having wrongly reported "off". That record stays, even if the device
             // now stops answering.
@@ -73,7 +73,7 @@ impl State {
             FenceDeviceCheckVerdict::Distrusted(reason) => {
                 let reason = self.mark_device_unusable(ctx, node_name, device, reason)?;
                 self.distrusted_devices.entry(node_name.clone()).or_default().insert(device.clone(), reason.clone());
-                format!("fencing device {device} is not trusted by {node_name}: {reason}")
+                format!("fencing device {device} is unreliable (checked from {node_name}): {reason}")
             }
         };
         ctx.emit_event(EventKind::FenceCheck, Some(node_name), None, text);
@@ -89,7 +89,7 @@ impl State {
         reason: &str,
     ) -> Result<String, Refusal> {
         if !self.spec().is_some_and(|spec| spec.devices.contains_key(device)) {
-            return Err(Refusal::not_allowed(format!("no fencing device `{device}`")));
+            return Err(Refusal::not_allowed(format!("fencing device `{device}` does not exist")));
         }
         let reason = truncate(reason, MAX_REASON_CHARS);
         let unusable_device = UnusableDevice { since_ms: ctx.at_ms, reason: reason.clone() };
@@ -175,7 +175,7 @@ impl State {
         }
         for attempt in self.attempts.values().filter(|attempt| self.was_off_result_disproved(attempt)) {
             for device in &attempt.devices {
-                reasons_by_device.insert(device.clone(), false_power_off_message(&attempt.node, &attempt.boot));
+                reasons_by_device.insert(device.clone(), false_power_off_message(&attempt.node));
             }
         }
         reasons_by_device
@@ -219,13 +219,13 @@ impl State {
         let node = self.known_node(node_name)?;
         if Self::fencing_level_digest(node, level) != Some(digest) {
             return Err(Refusal::NotAllowed {
-                reason: format!("level {} of {node_name} has other devices by now", level + 1),
+                reason: format!("the devices of fencing level {} of {node_name} have changed", level + 1),
             });
         }
         // Delete the verifications of earlier versions of this fencing level, which had other devices or parameters.
         self.verified_fencing_levels.retain(|key, _| !(&key.node == node_name && key.level == level));
         let reason = truncate(reason, MAX_REASON_CHARS);
-        let text = format!("{actor} vouches for level {} of the fencing of {node_name}: {reason}", level + 1);
+        let text = format!("{actor} marked fencing level {} of {node_name} as verified: {reason}", level + 1);
         let verification = FencingLevelVerification { by: actor.to_owned(), reason, at_ms: ctx.at_ms };
         self.verified_fencing_levels
             .insert(FencingLevelVerificationKey { node: node_name.clone(), level, digest }, verification);
@@ -252,11 +252,8 @@ impl State {
             else {
                 continue;
             };
-            let verification = FencingLevelVerification {
-                by: "a fencing that worked".into(),
-                reason: String::new(),
-                at_ms: ctx.at_ms,
-            };
+            let verification =
+                FencingLevelVerification { by: "a successful fence".into(), reason: String::new(), at_ms: ctx.at_ms };
             self.verified_fencing_levels
                 .insert(FencingLevelVerificationKey { node: node_name.clone(), level, digest }, verification);
         }
@@ -276,6 +273,6 @@ impl State {
 
 /// The message that is stored for a fencing device that reported "off" for a node which then sent heartbeats from the
 /// same boot.
-pub(super) fn false_power_off_message(node: &NodeId, boot: &BootId) -> String {
-    format!("it read off, but boot {boot} of {node} lived on")
+pub(super) fn false_power_off_message(node: &NodeId) -> String {
+    format!("it reported {node} as off, but {node} kept running")
 }

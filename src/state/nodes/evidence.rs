@@ -5,6 +5,7 @@
 
 use super::devices::false_power_off_message;
 use crate::apply::ApplyContext;
+use crate::event::{counted, describe_suspicion};
 use crate::{
     AlarmCause, BootWithDiskRollback, EventKind, Membership, OverrideKind, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL,
     State,
@@ -19,19 +20,24 @@ pub(crate) enum BootEndEvidence {
     Rebooted,
     FenceConfirmed,
     WatchdogElapsed { waited_ms: u64 },
-    ConfirmedOff { by: String },
+    ConfirmedOff { by: String, reason: String },
 }
 
-impl std::fmt::Display for BootEndEvidence {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Rebooted => f.write_str("it is there with a new boot"),
-            Self::FenceConfirmed => f.write_str("fencing confirmed"),
+impl BootEndEvidence {
+    /// The sentence and the details of the event that tells that a boot has ended.
+    fn event_texts(&self, node: &NodeId, boot: &BootId, ended_claim_count: usize) -> (String, String) {
+        let mut details = format!("boot {boot} ended, {} released", counted(ended_claim_count, "claim"));
+        let fact = match self {
+            Self::Rebooted => format!("{node} has rebooted"),
+            Self::FenceConfirmed => format!("{node} is confirmed off by fencing"),
             Self::WatchdogElapsed { waited_ms } => {
-                write!(f, "its lease ran out, {waited_ms} ms after it was last acknowledged, and its watchdog with it")
+                details += &format!(", lease last renewed {waited_ms} ms ago");
+                format!("{node} is confirmed off because its watchdog has expired")
             }
-            Self::ConfirmedOff { by } => write!(f, "{by} states that it is off"),
-        }
+            Self::ConfirmedOff { by, reason } => format!("{by} confirmed that {node} is off ({reason})"),
+        };
+        let consequence = if ended_claim_count > 0 { "; its services can now be recovered" } else { "" };
+        (fact + consequence, details)
     }
 }
 
@@ -53,7 +59,9 @@ impl State {
             Membership::Fenced | Membership::Left => return Err(Refusal::NotOnline { node: node_name.clone() }),
         }
         node.mark_suspect(boot, ctx.at_ms, reason);
-        ctx.emit_event(EventKind::Suspected, Some(node_name), None, format!("{node_name} is suspect: {reason}"));
+        let text = format!("{node_name} is suspected to have failed: {}", describe_suspicion(reason));
+        ctx.emit_event(EventKind::Suspected, Some(node_name), None, text);
+        ctx.attach_details_to_last_event(format!("boot {boot}"));
         Ok(())
     }
 
@@ -82,7 +90,7 @@ impl State {
         node.membership = Membership::Online;
         node.suspicion = None;
         node.since_ms = ctx.at_ms;
-        ctx.emit_event(EventKind::Cleared, Some(node_name), None, format!("{node_name} is heard again"));
+        ctx.emit_event(EventKind::Cleared, Some(node_name), None, format!("{node_name} is responding again"));
         Ok(())
     }
 
@@ -121,16 +129,16 @@ impl State {
             Membership::Online | Membership::Joining => {
                 return Err(Refusal::NotAllowed {
                     reason: format!(
-                        "{node_name} does not count as lost yet; repeat this when `hafen status` shows it as Suspect"
+                        "{node_name} is still considered online; try again when `hafen status` shows it as Suspect"
                     ),
                 });
             }
             Membership::Fenced | Membership::Left => return Err(Refusal::NothingToDo),
         }
         if reason.trim().is_empty() || actor.trim().is_empty() {
-            return Err(Refusal::NotAllowed { reason: "a name and a reason are needed".into() });
+            return Err(Refusal::NotAllowed { reason: "a name and a reason are required".into() });
         }
-        self.end_boot_confirmed_off(ctx, node_name, boot, actor, reason, "an operator confirmed it off meanwhile");
+        self.end_boot_confirmed_off(ctx, node_name, boot, actor, reason, "an operator confirmed that the node is off");
         Ok(())
     }
 
@@ -145,7 +153,7 @@ impl State {
         cancel_reason: &str,
     ) {
         self.cancel_fence_attempts_against(node_name, cancel_reason);
-        let evidence = BootEndEvidence::ConfirmedOff { by: format!("{actor} ({reason})") };
+        let evidence = BootEndEvidence::ConfirmedOff { by: actor.to_owned(), reason: reason.to_owned() };
         self.mark_boot_ended(ctx, node_name, boot, &evidence);
     }
 
@@ -165,7 +173,9 @@ impl State {
             return Err(Refusal::NothingToDo);
         }
         if nodes_off.contains(surviving_node) {
-            return Err(Refusal::NotAllowed { reason: format!("{surviving_node} itself goes on: it is not off") });
+            return Err(Refusal::NotAllowed {
+                reason: format!("{surviving_node} is the surviving node, so it cannot be off"),
+            });
         }
         self.generation = generation;
         self.admitted.retain(|node_name, _| node_name == surviving_node);
@@ -174,7 +184,8 @@ impl State {
         if self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL {
             self.clear_fence_requests(surviving_node);
         }
-        let text = format!("{actor} made {surviving_node} go on alone, in generation {generation}: {reason}");
+        let text =
+            format!("{actor} recovered the cluster with only {surviving_node} (generation {generation}): {reason}");
         ctx.emit_event(EventKind::Override, Some(surviving_node), None, text.clone());
         self.raise_alarm(ctx, text);
         self.reset_replica_sync_after_recover(ctx, surviving_node);
@@ -184,7 +195,14 @@ impl State {
                 continue;
             }
             let boot = node.incarnation.boot.clone();
-            self.end_boot_confirmed_off(ctx, node_name, &boot, actor, reason, "an operator stated that it is off");
+            self.end_boot_confirmed_off(
+                ctx,
+                node_name,
+                &boot,
+                actor,
+                reason,
+                "an operator confirmed that the node is off",
+            );
         }
         Ok(())
     }
@@ -205,7 +223,7 @@ impl State {
         if !is_proven_off || node.membership != Membership::Fenced {
             return Err(Refusal::NothingToDo);
         }
-        node.mark_suspect(boot, ctx.at_ms, "it was proven off, but lives: reboot it");
+        node.mark_suspect(boot, ctx.at_ms, "it was confirmed off, but is still running; reboot it");
         let is_first_contradiction = node.contradicted_boots.insert(boot.clone());
         let mut devices = Vec::new();
         let mut contradicted_levels = Vec::new();
@@ -213,20 +231,21 @@ impl State {
             devices.extend_from_slice(&attempt.devices);
             contradicted_levels.push(attempt.level);
         }
-        self.mark_devices_false_off(ctx, leader, &devices, &false_power_off_message(node_name, boot));
+        self.mark_devices_false_off(ctx, leader, &devices, &false_power_off_message(node_name));
         self.verified_fencing_levels
             .retain(|key, _| !(&key.node == node_name && contradicted_levels.contains(&key.level)));
         let explanation = match contradicted_levels.last() {
-            Some(level) => format!("level {} of its fencing lied and is not trusted any more", level + 1),
-            None => "whoever confirmed that erred".to_owned(),
+            Some(level) => format!("fencing level {} gave a wrong result and is no longer verified", level + 1),
+            None => "the confirmation was wrong".to_owned(),
         };
         let text =
-            format!("{node_name} was proven off, but its boot {boot} is heard: {explanation}; reboot {node_name}");
+            format!("{node_name} was confirmed off, but still sends heartbeats: {explanation}; reboot {node_name}");
         if is_first_contradiction {
             self.raise_alarm_with_cause(ctx, AlarmCause::Boot { node: node_name.clone(), boot: boot.clone() }, text);
         } else {
             ctx.emit_event(EventKind::Suspected, Some(node_name), None, text);
         }
+        ctx.attach_details_to_last_event(format!("boot {boot}"));
         Ok(())
     }
 
@@ -295,8 +314,9 @@ impl State {
         self.remove_node_overrides(node_name, OverrideKind::is_fence);
         self.clear_shutdown_override(node_name);
         self.prune_unreferenced_records();
-        let text = format!("{node_name} boot {boot} is over: {evidence}; {ended_claim_count} claims ended");
+        let (text, details) = evidence.event_texts(node_name, boot, ended_claim_count);
         ctx.emit_event(EventKind::Evidence, Some(node_name), None, text);
+        ctx.attach_details_to_last_event(details);
     }
 
     /// Removes the claims of a boot that is over, and returns their number.

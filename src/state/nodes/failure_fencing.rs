@@ -24,7 +24,7 @@ impl State {
             failure.fence = false;
             failure.blocked = true;
             let text = failure.text.trim_end_matches([':', ' ']);
-            failure.text = format!("{text}; {} is not fenced, because the stop failed on {fenced_node} too", key.node);
+            failure.text = format!("{text}; {} is not fenced, because the stop also failed on {fenced_node}", key.node);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
+use crate::event::{describe_suspicion, format_elapsed};
 use crate::{
     AlarmCause, Command, EventKind, FenceAttempt, FenceOutcome, Membership, OverrideKind, PowerOnAfterFenceState,
     Refusal, State,
@@ -21,8 +22,8 @@ pub const FENCING_RETRY_PAUSE_MS: u64 = 10_000;
 const MAX_FENCE_ATTEMPT_MS: u64 = 30 * 60_000;
 
 /// The reason that is stored if the daemon that ran the fence agents is gone before it reports a result.
-const FENCE_EXECUTOR_LOST_REASON: &str = "its executor was lost";
-const FENCE_DEADLINE_PASSED_REASON: &str = "its deadline passed";
+const FENCE_EXECUTOR_LOST_REASON: &str = "the node that ran the fence agent was lost";
+const FENCE_DEADLINE_PASSED_REASON: &str = "the attempt timed out";
 
 impl State {
     pub(crate) fn apply_fence_start(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) -> Result<(), Refusal> {
@@ -58,7 +59,7 @@ impl State {
         let levels = node.document.as_ref().map(|document| &document.node.fencing);
         if levels.and_then(|levels| levels.get(*level as usize)) != Some(devices) || devices.is_empty() {
             return Err(Refusal::NotAllowed {
-                reason: format!("level {} of {node_name} has other devices by now", level + 1),
+                reason: format!("the devices of fencing level {} of {node_name} have changed", level + 1),
             });
         }
         self.end_stale_fence_attempt(ctx, node_name)?;
@@ -89,7 +90,9 @@ impl State {
         }
         self.prune_attempts();
         let device_names: Vec<_> = devices.iter().map(|device| device.as_str()).collect();
-        let text = format!("fencing {node_name} with {} from {executor}: {reason}", device_names.join(", "));
+        // The planner's reason begins with the stored reason of the suspicion, if there is one.
+        let reason = reason.split("; ").map(describe_suspicion).collect::<Vec<_>>().join("; ");
+        let text = format!("{executor} is fencing {node_name} with {}: {reason}", device_names.join(", "));
         ctx.emit_event(EventKind::FenceStarted, Some(node_name), None, text);
         Ok(())
     }
@@ -132,7 +135,7 @@ impl State {
     /// node's disk lost data or was restored from a backup.
     pub(crate) fn forced_fence_reason(&self, node: &NodeId) -> Option<String> {
         if let Some(override_) = self.node_overrides(node).find(|override_| override_.kind.is_fence()) {
-            return Some(format!("{} asked for it: {}", override_.by, override_.reason));
+            return Some(format!("requested by {}: {}", override_.by, override_.reason));
         }
         let disk_rollback = self.disk_rollbacks.get(node)?;
         let current_boot = &self.nodes.get(node)?.incarnation.boot;
@@ -182,7 +185,10 @@ impl State {
         }
         self.mark_boot_ended(ctx, &attempt.node, &attempt.boot, &BootEndEvidence::FenceConfirmed);
         if let Some(max_fences) = exceeded_max_fences {
-            let text = format!("{} was fenced more than {max_fences} times within an hour: it stays off", attempt.node);
+            let text = format!(
+                "{} was fenced more than {max_fences} times within an hour, so it stays powered off",
+                attempt.node
+            );
             self.raise_alarm_with_cause(ctx, AlarmCause::Boot { node: attempt.node, boot: attempt.boot }, text);
         }
         Ok(())
@@ -191,7 +197,9 @@ impl State {
     /// Why the "off" that this attempt read is no evidence. None: it is evidence.
     fn power_off_rejection_reason(&self, attempt: &FenceAttempt) -> Option<String> {
         if !self.is_fencing_level_verified(attempt) {
-            return Some("it reads off, but the level was never tested and `fencing.requireTested` is set".into());
+            return Some(
+                "the device reports off, but this level is untested and `fencing.requireTested` is set".into(),
+            );
         }
         if planted(Planted::DistrustedDeviceGivesEvidence) {
             return None;
@@ -200,8 +208,8 @@ impl State {
         for device in &attempt.devices {
             if let Some(reason) = unreliable_fence_devices.get(device) {
                 return Some(format!(
-                    "it reads off, but {device} is not trusted: {reason}; look yourself, then say so: hafen fence \
-                     confirm {} --reason 'I saw that it is off'",
+                    "{device} reports off, but is unreliable: {reason}; check that the node is off, then run: \
+                     hafen fence confirm {} --reason 'I saw that it is off'",
                     attempt.node
                 ));
             }
@@ -267,16 +275,21 @@ impl State {
         let Some(attempt) = self.attempts.get_mut(&attempt_id) else { return };
         let duration_ms = ctx.at_ms.saturating_sub(attempt.started_ms);
         let (kind, text) = match &outcome {
-            FenceOutcome::Off => {
-                (EventKind::FenceSucceeded, format!("{} is off, after {duration_ms} ms", attempt.node))
-            }
+            FenceOutcome::Off => (
+                EventKind::FenceSucceeded,
+                format!("fencing of {} succeeded in {}", attempt.node, format_elapsed(duration_ms)),
+            ),
             FenceOutcome::Failed(reason) => (
                 EventKind::FenceFailed,
-                format!("fencing {} (level {}) failed: {reason}", attempt.node, attempt.level + 1),
+                format!("fencing of {} (level {}) failed: {reason}", attempt.node, attempt.level + 1),
             ),
             FenceOutcome::Unknown(reason) => (
                 EventKind::FenceFailed,
-                format!("fencing {} (level {}): outcome unknown, {reason}", attempt.node, attempt.level + 1),
+                format!(
+                    "fencing of {} (level {}) ended with an unknown result: {reason}",
+                    attempt.node,
+                    attempt.level + 1
+                ),
             ),
         };
         let node_name = attempt.node.clone();
@@ -319,7 +332,7 @@ impl State {
             None => attempt.switch_on = PowerOnAfterFenceState::Done,
             Some(reason) => {
                 attempt.switch_on = PowerOnAfterFenceState::Failed(reason.to_owned());
-                let text = format!("{} could not be switched on again: {reason}", attempt.node);
+                let text = format!("{} could not be powered on again: {reason}", attempt.node);
                 ctx.emit_event(EventKind::FenceFailed, Some(&attempt.node), None, text);
             }
         }

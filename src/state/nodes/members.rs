@@ -20,8 +20,9 @@ impl State {
         if self.leader.as_ref().is_some_and(|leader| leader.term > term) {
             return Err(Refusal::NotLeader);
         }
-        let text = format!("{node} leads (term {term})");
+        let text = format!("{node} is now the leader");
         ctx.emit_event(EventKind::Leader, Some(node), None, text);
+        ctx.attach_details_to_last_event(format!("term {term}"));
         self.leader = Some(Leader { node: node.clone(), incarnation: incarnation.clone(), term, may_set_clock: true });
         Ok(())
     }
@@ -38,13 +39,15 @@ impl State {
             return Err(Refusal::NotAllowed { reason });
         }
         if self.is_remote(node_name) {
-            let reason = format!("{node_name} is a remote node: it is reached over a resource, and never joins");
+            let reason = format!("{node_name} is a remote node: it is managed through a resource and cannot join");
             return Err(Refusal::NotAllowed { reason });
         }
         // A removed node needs a new token to come back. Its list of fenced boots was deleted with it, so nothing else
         // would keep a fenced boot out.
         if !self.admitted.contains_key(node_name) && !self.nodes.is_empty() {
-            return Err(Refusal::NotAllowed { reason: format!("{node_name} is not admitted; it needs a new token") });
+            return Err(Refusal::NotAllowed {
+                reason: format!("{node_name} is not a member of the cluster; join it with a new token"),
+            });
         }
         if let Some(node) = self.nodes.get(node_name) {
             if node.has_boot_ended(&incarnation.boot) && !planted(Planted::FencedBootRejoins) {
@@ -95,8 +98,8 @@ impl State {
         }
         self.forget_probes_on(node_name);
         self.clear_shutdown_override(node_name);
-        let text = format!("{node_name} joined (boot {}, daemon start {})", incarnation.boot, incarnation.counter);
-        ctx.emit_event(EventKind::Joined, Some(node_name), None, text);
+        ctx.emit_event(EventKind::Joined, Some(node_name), None, format!("{node_name} joined the cluster"));
+        ctx.attach_details_to_last_event(format!("boot {}, daemon start {}", incarnation.boot, incarnation.counter));
         Ok(())
     }
 
@@ -159,7 +162,7 @@ impl State {
             node.watchdog = None;
         }
         self.forget_unusable_devices(node_name);
-        ctx.emit_event(EventKind::Left, Some(node_name), None, format!("{node_name} left"));
+        ctx.emit_event(EventKind::Left, Some(node_name), None, format!("{node_name} left the cluster"));
         Ok(())
     }
 
@@ -177,7 +180,7 @@ impl State {
             return Err(Refusal::NothingToDo);
         }
         node.restarting = true;
-        ctx.emit_event(EventKind::Override, Some(node_name), None, format!("the daemon of {node_name} restarts"));
+        ctx.emit_event(EventKind::Override, Some(node_name), None, format!("hafen on {node_name} is restarting"));
         Ok(())
     }
 
@@ -232,7 +235,7 @@ impl State {
 
     fn check_no_claims_on(&self, node_name: &NodeId) -> Result<(), Refusal> {
         if let Some((key, _)) = self.claims_on(node_name).next() {
-            return Err(Refusal::not_allowed(format!("{node_name} still holds the claim on {key}")));
+            return Err(Refusal::not_allowed(format!("{} may still be running on {node_name}", key.instance)));
         }
         Ok(())
     }
@@ -249,7 +252,9 @@ impl State {
         match node.membership {
             Membership::Left | Membership::Fenced => {}
             Membership::Joining | Membership::Online | Membership::Suspect => {
-                return Err(Refusal::NotAllowed { reason: format!("{node_name} has not left and is not proven off") });
+                return Err(Refusal::NotAllowed {
+                    reason: format!("{node_name} has not left the cluster and is not confirmed off"),
+                });
             }
         }
         self.store_node_numbers(node_name);
@@ -258,7 +263,7 @@ impl State {
         self.previously_distrusted.extend(self.distrusted_devices.remove(node_name).unwrap_or_default().into_keys());
         self.history.retain(|key, _| &key.node != node_name);
         self.forget_probes_on(node_name);
-        ctx.emit_event(EventKind::Left, Some(node_name), None, format!("{node_name} was forgotten"));
+        ctx.emit_event(EventKind::Left, Some(node_name), None, format!("{node_name} was removed from the cluster"));
         Ok(())
     }
 
@@ -273,7 +278,9 @@ impl State {
             return Err(Refusal::NothingToDo);
         }
         if new_level > FEATURE_LEVEL {
-            return Err(Refusal::NotAllowed { reason: format!("feature level {new_level} is not known here") });
+            return Err(Refusal::NotAllowed {
+                reason: format!("this version of hafen does not support feature level {new_level}"),
+            });
         }
         if let Some((node_name, _)) = self.nodes.iter().find(|(_, node)| node.feature_level < new_level) {
             return Err(Refusal::NotAllowed {

@@ -18,6 +18,7 @@
 
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
+use crate::event::format_elapsed;
 use crate::storage::sections::STORAGE_FORMAT_3_FEATURE_LEVEL;
 use crate::{
     EventKind, Membership, OverrideKind, OverrideScope, Phase, Refusal, State, StoredNodeManifest, WatchdogReport,
@@ -33,19 +34,19 @@ use std::time::Duration;
 /// Why an expired watchdog lease does not prove that a node is off. The error message appears in events.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WatchdogEvidenceError {
-    #[error("{node} has no level of fencing that is its watchdog alone")]
+    #[error("{node} has no fencing level that uses only its watchdog")]
     NoWatchdogFencingLevel { node: NodeId },
-    #[error("{voters} voters are too few: without {node} no majority is left")]
+    #[error("too few voters ({voters}): there is no quorum without {node}")]
     TooFewVoters { node: NodeId, voters: usize },
     #[error("the watchdog of {node} is disarmed")]
     Disarmed { node: NodeId },
-    #[error("{node} is in maintenance, where nobody has to be off after a time")]
+    #[error("{node} is in maintenance, so its watchdog may not reset it")]
     InMaintenance { node: NodeId },
-    #[error("{instance} may still arrive on {node}")]
+    #[error("{instance} may still be migrating to {node}")]
     MigrationDestination { node: NodeId, instance: InstanceId },
     #[error("{node} has not reported an armed watchdog")]
     NotReported { node: NodeId },
-    #[error("the watchdog of {node} ({identity}) is a timer of a guest, which stands still with it")]
+    #[error("the watchdog of {node} ({identity}) is a software timer in a VM, which pauses with the VM")]
     SoftwareInGuest { node: NodeId, identity: String },
     #[error("the lease of {node} is too short: {inequality}")]
     LeaseTooShort { node: NodeId, inequality: Box<LeaseInequality> },
@@ -185,7 +186,7 @@ impl State {
         self.check_current_daemon_run(name, incarnation)?;
         if report.is_some() && self.is_watchdog_evidence_paused(name) {
             return Err(Refusal::NotAllowed {
-                reason: format!("{name} is in maintenance: its watchdog proves nothing"),
+                reason: format!("{name} is in maintenance, so its watchdog cannot be used for fencing"),
             });
         }
         let node = self.known_node_mut(name)?;
@@ -195,14 +196,14 @@ impl State {
         node.watchdog = report.cloned();
         let caveat = match self.watchdog_lease_expiry_wait(name) {
             Ok(_) => String::new(),
-            Err(error) => format!("; it proves nothing: {error}"),
+            Err(error) => format!(", but it cannot be used for fencing: {error}"),
         };
         let text = match report {
             Some(report) => format!(
-                "{name} has armed its watchdog ({}, {} s), lease {} ms{caveat}",
+                "{name} has armed its watchdog ({}, timeout {} s, lease {}){caveat}",
                 report.device.identity,
                 report.device.timeout.as_secs(),
-                report.timing.lease_ttl.as_millis()
+                format_elapsed(report.timing.lease_ttl.as_millis() as u64)
             ),
             None => format!("{name} has no armed watchdog"),
         };
@@ -225,14 +226,15 @@ impl State {
         // If the node came back and was lost again, there is a new suspicion. The time that the leader waited during
         // the old one proves nothing.
         if node.membership != Membership::Suspect || !node.has_suspicion(suspicion_number, boot) {
-            return Err(Refusal::NotAllowed { reason: format!("{name} was heard meanwhile") });
+            return Err(Refusal::NotAllowed { reason: format!("{name} has responded again") });
         }
         let required_wait = self.watchdog_lease_expiry_wait(name).map_err(Refusal::not_allowed)?;
         if u128::from(waited_ms) < required_wait.as_millis() {
-            let reason = format!("the lease of {name} runs for {} ms, not {waited_ms}", required_wait.as_millis());
+            let reason =
+                format!("the lease of {name} lasts {} ms; only {waited_ms} ms have passed", required_wait.as_millis());
             return Err(Refusal::NotAllowed { reason });
         }
-        self.cancel_fence_attempts_against(name, "its watchdog was faster");
+        self.cancel_fence_attempts_against(name, "the node's watchdog expired first");
         self.mark_boot_ended(ctx, name, boot, &BootEndEvidence::WatchdogElapsed { waited_ms });
         if let Some(node) = self.nodes.get_mut(name) {
             node.lease_expired_boot = Some(boot.clone());

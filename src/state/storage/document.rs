@@ -37,7 +37,7 @@ const DEFAULT_INDEX: LogIndex = LogIndex(1);
 pub enum StateDocumentError {
     #[error("{0}")]
     Json(String),
-    #[error("this is not a State document of hafen/v1alpha1, but `{kind}` of `{api_version}`")]
+    #[error("expected a State document of hafen/v1alpha1, found `{kind}` of `{api_version}`")]
     Kind { api_version: String, kind: String },
 }
 

@@ -154,7 +154,7 @@ impl JsonSections {
     /// Refuses sections with unknown names. Call it after all known sections were taken.
     fn check_no_unknown_sections(&self) -> Result<(), SnapshotError> {
         match self.0.keys().next() {
-            Some(name) => Err(SnapshotError::Damaged(format!("no section is called {name}"))),
+            Some(name) => Err(SnapshotError::Damaged(format!("unknown section {name}"))),
             None => Ok(()),
         }
     }

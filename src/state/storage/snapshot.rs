@@ -31,11 +31,11 @@ pub const MAX_ENTRY_BYTES: usize = 256 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    #[error("format {found} is newer than this program knows ({FORMAT}); update it")]
+    #[error("format {found} is too new (this version reads up to format {FORMAT}); upgrade hafen")]
     UnknownFormat { found: u8 },
-    #[error("section `{name}` needs feature level {level}, which this program does not know; update it")]
+    #[error("section `{name}` needs feature level {level}, which this version does not support; upgrade hafen")]
     NewerSection { name: String, level: u32 },
-    #[error("the bytes are damaged: {0}")]
+    #[error("the data is damaged: {0}")]
     Damaged(String),
 }
 
@@ -169,5 +169,5 @@ fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Snapsh
 }
 
 fn check_fully_read(remaining_bytes: &[u8]) -> Result<(), SnapshotError> {
-    if remaining_bytes.is_empty() { Ok(()) } else { Err(SnapshotError::Damaged("bytes are left over".into())) }
+    if remaining_bytes.is_empty() { Ok(()) } else { Err(SnapshotError::Damaged("unexpected bytes at the end".into())) }
 }

@@ -4,6 +4,7 @@
 mod alarms;
 mod attributes;
 mod claims;
+mod events;
 mod export;
 mod failures;
 mod fencing;

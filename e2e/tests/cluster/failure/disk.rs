@@ -56,7 +56,7 @@ fn disk_that_is_full_or_read_only_stops_its_node_with_words_and_loses_nothing() 
         cluster.hafen(&queried_node, &format!("drain {victim} --no-wait --force --reason {long_reason}"));
         cluster.hafen(&queried_node, &format!("undrain {victim}"));
     });
-    assert!(daemon_log.contains("is full: this node acknowledges nothing any more"), "{daemon_log}");
+    assert!(daemon_log.contains("is full, so this node cannot write the cluster log"), "{daemon_log}");
     assert!(cluster.serving_node().is_some(), "the service runs on");
     assert!(!was_fenced(&cluster, &queried_node), "nothing depended on it");
     let output = node.sh("timeout 10 hafen agent");
@@ -74,7 +74,7 @@ fn disk_that_is_full_or_read_only_stops_its_node_with_words_and_loses_nothing() 
     node.stop_daemon();
     node.sh(&format!("mount -o remount,ro {DATA_DIR}")).ok();
     let output = cluster.hafen(&victim, "agent");
-    assert!(output.status != Some(0) && output.stderr.contains("cannot be written (read-only"), "{output:#?}");
+    assert!(output.status != Some(0) && output.stderr.contains("is not writable (read-only"), "{output:#?}");
     let join_count_before = join_count(&cluster, &queried_node, &victim);
     node.sh(&format!("mount -o remount,rw {DATA_DIR}")).ok();
     node.start_daemon();
@@ -115,10 +115,10 @@ fn disk_that_was_restored_from_a_copy_is_refused_with_what_to_do() {
     });
     lab.wait_until(WAIT_TIMEOUT, "its daemon ends", || node.daemon_pid().is_none());
     let daemon_log = node.logs();
-    assert!(daemon_log.contains("has gone back in time"), "{daemon_log}");
+    assert!(daemon_log.contains("has lost entries"), "{daemon_log}");
     assert!(daemon_log.contains("join this node under a new name"), "{daemon_log}");
     let output = cluster.hafen(&victim, "agent");
     eprintln!("started again: exit {:?}\n{}", output.status, output.stderr);
-    assert!(output.status != Some(0) && output.stderr.contains("gone back in time"), "{output:#?}");
+    assert!(output.status != Some(0) && output.stderr.contains("has lost entries"), "{output:#?}");
     assert!(cluster.serving_node().is_some(), "the others go on");
 }

@@ -116,7 +116,7 @@ fn a_node_that_is_heard_and_hears_nobody_is_fenced(cluster: &Cluster) {
     eprintln!("{victim} hears nobody: outage {} ms", gap.as_millis());
     assert!(gap < Duration::from_secs(10), "an outage of {gap:?}");
     let events = cluster.events(&cluster.other_running_node(&victim));
-    assert!(events.contains("it hears too few of the voters"), "{events}");
+    assert!(events.contains("heartbeats from too few voters"), "{events}");
     cluster.lab.set_losses(&[]);
     wait_until_all_nodes_are_back(cluster, &victim);
     assert_ne!(cluster.lab.node(&victim).boot_id(), boot, "it was not fenced");

@@ -186,7 +186,7 @@ fn a_boot_that_was_declared_off_and_lives_raises_an_alarm_and_runs_nothing() {
             .as_array()
             .is_some_and(|alarms| alarms.iter().any(|a| a["text"].as_str().unwrap_or_default().contains(text)))
     };
-    lab.wait_until(WAIT_TIMEOUT, "the alarm is shown", || has_alarm("was proven off, but its boot"));
+    lab.wait_until(WAIT_TIMEOUT, "the alarm is shown", || has_alarm("was confirmed off, but still sends heartbeats"));
     eprintln!("the alarm is shown after {} ms", started_at.elapsed().as_millis());
     assert_eq!(membership(&cluster, &other_node, &active_node).as_deref(), Some("Suspect"));
     // The cluster accepts the node again only after a reboot.

@@ -55,8 +55,8 @@ fn moves_and_changes_without_a_restart(hosts: &mut Hosts) {
         "virsh qemu-monitor-command shop '{\"execute\":\"query-block\"}' | grep 'virtual-size\":3145728'",
     );
     for (from, to, refusal) in [
-        ("driver", "uuid: 11111111-2222-3333-4444-555555555555, driver", "runs with another UUID"),
-        ("/srv/shared", "/srv", "does not move it"),
+        ("driver", "uuid: 11111111-2222-3333-4444-555555555555, driver", "is running with a different UUID"),
+        ("/srv/shared", "/srv", "cannot move it"),
     ] {
         let mut changed_manifests = hosts.manifests.clone();
         edit(&mut changed_manifests, "shop.yaml", from, to);
@@ -176,7 +176,7 @@ fn a_running_domain_is_taken_over_and_a_browser_has_its_screen() {
     browser.run("return document.exitFullscreen()");
     browser.click("a[href$=serial]");
     wait_for_script("frame?.querySelector('.xterm-rows')?.textContent.includes('W ')");
-    assert_contains(&cluster.events("n2"), "opened the screen of wiki");
+    assert_contains(&cluster.events("n2"), "opened the VNC console of wiki");
     let viewer_curl = signed_in_curl_command(cluster, &create_login_link(cluster, "n1", "--viewer"));
     assert_contains(
         &cluster

@@ -43,7 +43,7 @@ fn mistakes_at_init_join_and_start_are_told_with_a_hint_and_cost_nothing() {
     n2.sh("hafen --data-dir /root/other init --name x --addresses 10.77.0.12 --listen 7666").ok();
     assert_fails(&n2.sh(&join_command("/root/other", &token)), 1, &["cluster", "/root/other", "hint:"]);
     n2.sh(&join_command("/root/n9", &token)).ok();
-    assert_fails(&n2.sh(&join_command("/root/n10", &token)), 1, &["used before", "hafen token"]);
+    assert_fails(&n2.sh(&join_command("/root/n10", &token)), 1, &["already been used", "hafen token"]);
     let short_lived_token = n1.sh("hafen token --ttl 1s").ok();
     std::thread::sleep(Duration::from_millis(1100));
     assert_fails(&n2.sh(&join_command("/root/n11", &short_lived_token)), 1, &["expired", "hafen token"]);
@@ -140,7 +140,7 @@ fn a_node_whose_disk_is_full_stops_acknowledging_and_says_so_while_the_others_go
     let log = node.logs();
     let last_disk_message = log.lines().rev().find(|line| line.contains("full")).unwrap_or("nothing");
     eprintln!("{victim} said: {last_disk_message}");
-    assert!(last_disk_message.contains("disk of") && last_disk_message.contains("free some space"), "{log}");
+    assert!(last_disk_message.contains("disk with") && last_disk_message.contains("free space"), "{log}");
     let mut manifests = base_manifests();
     manifests.insert("d.yaml".into(), dummy("after", "/run/after", "  targetRole: Stopped\n"));
     cluster.lab.wait_until(WAIT_TIMEOUT, "the others lead on", || {

@@ -129,7 +129,7 @@ fn suspended_or_outside_of_its_windows_no_commit_disturbs_anything() {
     cluster.hafen(&other_node, "suspend --reason audit").ok();
     assert_refused(
         &cluster.push(&other_node, &disturbing_manifests, "-o outside-window"),
-        &["has suspended changes: audit"],
+        &["has suspended deployments: audit"],
     );
     let output_without_reason = cluster.hafen(&other_node, "suspend");
     assert_eq!(output_without_reason.status, Some(64), "{output_without_reason:#?}");

@@ -381,7 +381,7 @@ fn used_and_expired_tokens_are_refused(cluster: &Cluster, outputs: &mut Recorded
     let output = n2.sh(&join_command(&token, "n8"));
     assert!(output.success(), "{output:?}");
     let output = outputs.run(n2, &join_command(&token, "n9"));
-    assert!(output.contains("the token was used before"), "{output}");
+    assert!(output.contains("the token has already been used"), "{output}");
     let viewer_token = n1.sh("hafen token --role viewer").ok();
     let output = outputs.run(n2, &join_command(&viewer_token, "n9"));
     assert!(output.contains("for the role Viewer, not Node"), "{output}");

@@ -71,7 +71,7 @@ fn files_and_service_agree_whatever_happens_to_a_single_machine() {
     assert_contains(&cluster.events("n1"), "the edited file is backed up as");
 
     cluster.push("n1", &manifests("poison"), "").ok();
-    wait_until_status_contains(&cluster, "were refused, and the former ones are back");
+    wait_until_status_contains(&cluster, "failed and was rolled back");
     wait_until_service_has_read(&cluster, "first");
 
     node.sh("cat /dev/zero >/mnt/small/filler");

@@ -133,8 +133,8 @@ fn it_is_moved_without_a_stop(cluster: &Cluster) {
         cluster.settle();
         assert_eq!(cluster.node_running("n1", name), Some(destination_node.clone()));
         let events = cluster.events("n1");
-        assert!(events.contains(&format!("{name}@{destination_node} has arrived, running")), "{events}");
-        assert!(!events.contains(&format!("{name}@{destination_node} started")), "it was started there:\n{events}");
+        assert!(events.contains(&format!("{name} moved live from {source_node} to {destination_node}")), "{events}");
+        assert!(!events.contains(&format!("{name} started on {destination_node}")), "it was started there:\n{events}");
         if name == "vm" {
             // After the migration, the source must still run a stop, although the machine is no longer there.
             assert_eq!(

@@ -142,7 +142,7 @@ fn copies_are_told_before_and_after_each_operation_and_a_hanging_one_is_not_wait
         "a stopped copy is told nothing"
     );
     let events = cluster.events(&hanging_node);
-    assert!(events.contains("notify before demote of db:"), "{events}");
+    assert!(events.contains("(before demote)"), "{events}");
     assert!(events.contains("timed out"), "{events}");
     let status = cluster.status(&hanging_node).expect("it answers");
     assert_eq!(status["resources"].as_array().map_or(0, Vec::len), 2, "{status}");

@@ -19,7 +19,7 @@ fn wait_until_caught_up(cluster: &Cluster, resource: &str, node: &str) {
         cluster,
         "n3",
         &format!(
-            "hafen events -n 1000 | grep -E '{resource}:.* promoted in|{resource} on {node} (has caught|is behind)' | tail -1 | grep -q caught"
+            "hafen events -n 1000 | grep -E '{resource}:.* was promoted on|{resource} on {node} is (not )?in sync' | tail -1 | grep -q 'is in sync'"
         ),
     );
 }
@@ -94,7 +94,7 @@ fn an_ldap_primary_fails_over_with_its_files_and_no_stale_copy_is_promoted() {
     n2.off();
     wait_for_membership(&cluster, "n3", "n2", "Fenced");
     n3.sh("rm /srv/shared/hold").ok();
-    wait_for_command(&cluster, "n3", "{ hafen why ldap; :; } | grep -q 'is behind: its `promoteIf`'");
+    wait_for_command(&cluster, "n3", "{ hafen why ldap; :; } | grep -q 'not in sync yet (its `promoteIf`'");
     assert!(!n1.sh(&address_check_command("10.77.0.101")).success() && !n3.sh(&ldap_add_command("never")).success());
 
     n2.on();

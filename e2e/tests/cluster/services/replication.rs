@@ -31,7 +31,7 @@ fn wait_until_status_contains(cluster: &Cluster, words: &str) {
 fn a_replica_that_is_behind_is_promoted_only_by_an_operator_and_the_primary_keeps_its_data() {
     let cluster = Cluster::with(3, &database_manifests("db"));
     let [n1, n2, n3] = ["n1", "n2", "n3"].map(|name| cluster.lab.node(name));
-    wait_for_command(&cluster, "n3", "hafen events -n 1000 | grep -q 'has caught up'");
+    wait_for_command(&cluster, "n3", "hafen events -n 1000 | grep -q 'is in sync'");
     cluster.hafen("n3", "promote pair --on n1").ok();
     wait_for_command(&cluster, "n1", PRIMARY_CHECK_COMMAND);
 

@@ -73,7 +73,17 @@ fn stored_events_keep_what_happened_and_lose_the_output() {
         (EventKind::Assigned, Some(Reason::Placed), "db is to be Started on n1: the best node for it"),
     ] {
         let node = Some("n1".into());
-        let event = Event { index: LogIndex(1), at_ms: 0, kind, node, instance: None, reason, text: text.into() };
+        let event = Event {
+            index: LogIndex(1),
+            at_ms: 0,
+            kind,
+            node,
+            instance: None,
+            reason,
+            text: text.into(),
+            details: None,
+            bookkeeping: false,
+        };
         let redacted = redacted_event(&event);
         assert!(!format!("{redacted:?}").contains(MARKER), "{redacted:?}");
         texts += &format!("{}\n", redacted.text.trim_end());

@@ -3,11 +3,10 @@
 //! Both leave out the cluster's bookkeeping, such as assignments and claims, and show repeated events as one entry.
 //! The event log can also show every event as it was recorded.
 
-mod compat;
-
 use super::group::member_names;
 use super::layout::Page;
 use super::widgets::{PageContext, link, render_backticks_as_code, section};
+use hafen_api::report::events::EventLine;
 use hafen_api::report::history::History;
 use hafen_model::{InstanceId, NodeId};
 use hafen_state::{Event, EventKind};
@@ -85,8 +84,9 @@ pub fn newest_first<'a>(history: &'a History, newest_events: &'a [Event]) -> imp
     history.deltas().iter().flat_map(|delta| &delta.events).chain(unrecorded_events).rev()
 }
 
+/// Whether an event gets an entry of its own. An assignment appears below the start that it explains.
 pub fn is_notable_event(event: &Event) -> bool {
-    !matches!(event.kind, EventKind::Assigned | EventKind::Claimed | EventKind::Announced | EventKind::Leader)
+    !EventLine::from(event).is_bookkeeping() && !matches!(event.kind, EventKind::Assigned | EventKind::Leader)
 }
 
 /// The newest events that match `query`, with a link to all of them. `events` must have the newest first.
@@ -191,8 +191,8 @@ fn select_entries<'a>(
             }
             continue;
         }
-        let text =
-            if query.verbose { event.text.clone() } else { compat::text_without_details(event.kind, &event.text) };
+        let line = EventLine::from(event);
+        let text = if query.verbose { line.verbose_text() } else { line.plain_text() };
         if !query.matches_text(&text) {
             continue;
         }
@@ -250,6 +250,8 @@ pub(super) mod tests {
             instance: instance.map(InstanceId::plain),
             reason: None,
             text: format!("{kind:?} {subject}"),
+            details: None,
+            bookkeeping: false,
         }
     }
 

@@ -447,7 +447,7 @@ impl DeviceSchedule {
             // The checked boot is no longer online, so the reading of "off" may have been true.
             self.record_off_reading(cx, check);
         } else if cx.contacts.has_echoed_heartbeat(&check.target, boot, heartbeat_nonce) {
-            let reason = format!("it reads off, but {} is running: what it says proves no node off", check.target);
+            let reason = format!("it reports that {} is off, but the node is running", check.target);
             self.record_verdict(cx, check, FenceDeviceCheckVerdict::Distrusted(reason));
         } else {
             return false;

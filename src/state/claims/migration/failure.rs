@@ -226,7 +226,7 @@ impl State {
             // monitor's `onFail` says.
             _ => {
                 let kind = failure_kind.unwrap_or(FailureKind::Failed);
-                let text = format!("{key} does not run there after a migration that failed");
+                let text = format!("{} is not running on {} after a failed live migration", key.instance, key.node);
                 let probe_failure = ClaimFailure::new(report.action, kind, ctx.at_ms, text);
                 if let Some(claim) = self.claims.get_mut(key) {
                     let existing_failure =
@@ -245,7 +245,7 @@ impl State {
         let failure = claim.failure.take();
         claim.phase = Phase::Running;
         claim.changed_at = ctx.index;
-        let text = format!("{key} runs on: it has not moved");
+        let text = format!("{} is still running on {} after a failed live migration", key.instance, key.node);
         ctx.emit_claim_event(EventKind::Found, key, text);
         let mut has_destination_claim = false;
         for destination_claim in self.claims_on_other_nodes_mut(key) {
@@ -327,7 +327,7 @@ impl State {
             if !requests_this_move || !scope_contains_resource(&spec, scope, resource) {
                 return true;
             }
-            let text = format!("{} for {scope} ended: {resource} could not go to {destination}", kind.display_name());
+            let text = format!("{} cancelled: {resource} could not move to {destination}", kind.describe(scope));
             ctx.emit_event(EventKind::Override, Some(destination), Some(&InstanceId::plain(resource.clone())), text);
             false
         });

@@ -141,8 +141,9 @@ impl State {
             source_claim.phase = Phase::MigratingTo;
             source_claim.changed_at = ctx.index;
         }
-        let text = format!("{destination_key} granted, epoch {epoch}: {} moves there while it runs", key.instance);
-        ctx.emit_event(EventKind::Claimed, Some(destination_node), Some(&key.instance), text);
+        let text = format!("{} may now move live from {} to {destination_node}", key.instance, key.node);
+        ctx.emit_claim_event(EventKind::Claimed, &destination_key, text);
+        ctx.attach_details_to_last_event(format!("claim granted, epoch {epoch}"));
         Ok(())
     }
 
@@ -157,13 +158,16 @@ impl State {
             claimed_definition.resource.has_same_agent_and_params(&definition.resource)
         });
         if !definition.resource.migratable || definition.clone.is_some() || !is_unchanged {
-            return Err(Refusal::not_allowed(format!("{} does not migrate as it is", source.instance)));
+            return Err(Refusal::not_allowed(format!(
+                "{} cannot move live: it is not migratable, or its parameters have changed",
+                source.instance
+            )));
         }
         let nodes = [&source.node, &destination.node];
         // A node that relies on watchdog fencing stops all its services when it loses contact with the cluster. It
         // could not stop an instance that is still arriving, because it does not see that instance yet.
         if let Some(node) = nodes.iter().find(|node| self.uses_watchdog_fencing(node)) {
-            let reason = format!("{node} is fenced by its watchdog alone: what runs there is stopped and started");
+            let reason = format!("live migration is not possible because {node} has only watchdog fencing");
             return Err(Refusal::NotAllowed { reason });
         }
         if definition.resource.agent.is_guest() && nodes.iter().any(|node| self.is_unmanaged_on(resource, node)) {
@@ -178,6 +182,24 @@ impl State {
             .iter_mut()
             .filter(move |(other_key, _)| other_key.instance == key.instance && other_key.node != key.node)
             .map(|(_, claim)| claim)
+    }
+
+    /// The node from which an instance is migrating to `destination_key.node`. None if its claim has ended.
+    pub(crate) fn migration_source_node(&self, destination_key: &ClaimKey) -> Option<NodeId> {
+        self.claims_of(&destination_key.instance.resource)
+            .find(|(key, claim)| key.instance == destination_key.instance && claim.phase.is_migration_source())
+            .map(|(key, _)| key.node.clone())
+    }
+
+    /// Whether the instance of this claim has moved live and runs on another node. Only a migration grants a second
+    /// claim on an instance.
+    pub(crate) fn has_migrated_away(&self, key: &ClaimKey, claim: &Claim) -> bool {
+        self.claims_of(&key.instance.resource).any(|(other_key, other_claim)| {
+            other_key.instance == key.instance
+                && other_claim.granted_at > claim.granted_at
+                && !other_claim.found_by_probe
+                && other_claim.is_running()
+        })
     }
 
     /// Makes the source node stop the remains of an instance that has arrived and runs on the destination node.

@@ -16,6 +16,8 @@ impl EventLogFixture {
             instance: (!resource.is_empty()).then(|| InstanceId::plain(ResourceId::new(resource))),
             reason: None,
             text: text.into(),
+            details: None,
+            bookkeeping: false,
         });
         self.0.last_mut().unwrap()
     }
