@@ -565,7 +565,7 @@ mod tests {
         expect![[r#"
             word
 
-            (ended by signal 9)"#]]
+            (killed by signal 9)"#]]
         .assert_eq(&program_result.output);
     }
 

@@ -258,7 +258,7 @@ mod tests {
         expect![[r#"
             error: the daemon is not running on this node (/x/hafen.sock)
 
-            hint: start it with `systemctl start hafen` or `hafen agent`
+            hint: start the daemon with `systemctl start hafen` or `hafen agent`
         "#]]
         .assert_eq(&error.plain_text());
     }

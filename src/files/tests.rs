@@ -132,9 +132,9 @@ fn a_template_error_is_reported_with_its_line() {
         {{ service('dbb').name }}
           /etc/a cannot be rendered: /etc/a:2: there is no service `dbb`; did you mean `db`?
         {{ params.lines }}
-          /etc/a cannot be rendered: /etc/a:2: this value has a line break or another control character; if that is meant, add `| safe`
+          /etc/a cannot be rendered: /etc/a:2: this value contains a line break or another control character; if that is intended, add `| safe`
         {{ none }}
-          /etc/a cannot be rendered: /etc/a:2: this is `none`, which cannot be written
+          /etc/a cannot be rendered: /etc/a:2: this value is `none` and cannot be written to a file
         {{ debug() }}
           /etc/a cannot be rendered: /etc/a:2: debug is unknown
         {% if %}
@@ -147,7 +147,8 @@ fn a_template_error_is_reported_with_its_line() {
           /etc/a cannot be rendered: /lib/part:2: `nothing` is not defined
     "#]].assert_eq(&messages);
     expect!["did you mean `suffix`?"].assert_eq(&render("{{ params.sufix }}").unwrap_err().help.unwrap());
-    expect!["a file may have 1 MiB, and a set 4 MiB"].assert_eq(&render("{{ 'a' * 2000000 }}").unwrap_err().message);
+    expect!["the size limit is 1 MiB for one file, and 4 MiB for all files of a document"]
+        .assert_eq(&render("{{ 'a' * 2000000 }}").unwrap_err().message);
 }
 
 /// The variables that templates can read below `prefix`, such as `node.name` below `node.`.
@@ -222,7 +223,7 @@ fn files_of_an_admin_are_never_overwritten_silently() {
         (result.status, host.read_files_with_prefix("/etc/a"), host.backups),
         (FileStatus::Ready, "ours".into(), vec![file_entry("edit")])
     );
-    expect!["/etc/a was edited by hand; the edit is kept as copy 1"].assert_eq(&result.note);
+    expect!["/etc/a was edited by hand; the edited file is backed up as copy 1"].assert_eq(&result.note);
 }
 
 #[test]

@@ -358,7 +358,7 @@ fn a_long_comment_is_cut_at_a_line_and_open_blocks_are_closed() {
         ```
         </details>
 
-        (cut here: the rest is in the log of the job)
+        (truncated; see the CI job log for the rest)
     "#]]
     .assert_eq(&truncated_comment[last_kept_line_start..]);
     // A `-->` in the context must not close the HTML comment that serves as the marker.

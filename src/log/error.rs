@@ -160,6 +160,6 @@ mod tests {
         let corrupt_error = LogError::corrupt(Path::new("/log"), "a detail");
         expect!["`/log` is damaged (a detail): this log must not be used again; move the data directory away and join this node under a new name"].assert_eq(&corrupt_error.to_string());
         let reverted_error = LogError::Reverted { path: "/log".into(), what: "a detail".into() };
-        expect!["the log in `/log` has gone back in time (a detail): the disk was restored from an old copy, emptied or lost what was written; this node must not vote with it; move the data directory away and join this node under a new name"].assert_eq(&reverted_error.to_string());
+        expect!["the log in `/log` has lost entries (a detail): the disk was restored from a backup, was emptied or lost writes; this node must not vote with this log; move the data directory away and join this node under a new name"].assert_eq(&reverted_error.to_string());
     }
 }

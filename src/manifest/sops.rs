@@ -206,8 +206,8 @@ mod tests {
         SourceFile { path: path.into(), bytes: text.as_bytes().to_vec() }
     }
 
-    const SOPS_METADATA: &str = "sops:\n  mac: ENC[AES256_GCM,data:x]\n  lastmodified: \"2026-01-01T00:00:00Z\"\n \
-        age:\n  - recipient: age1x\n    enc: abc\n";
+    const SOPS_METADATA: &str = "sops:\n  mac: ENC[AES256_GCM,data:x]\n  lastmodified: \"2026-01-01T00:00:00Z\"\n  age:\n  - \
+                        recipient: age1x\n    enc: abc\n";
 
     #[test]
     fn values_are_listed_in_order_with_their_associated_data() {
@@ -236,9 +236,9 @@ mod tests {
 
     #[test]
     fn json_is_read_like_yaml() {
-        let text = "{\n\t\"b\": {\"pw\": \"ENC[AES256_GCM,data:y]\", \"n\": 5, \"no\": null},\n\t\"a\": \
-            false,\n\t\"sops\": {\"mac\": \"ENC[AES256_GCM,data:x]\", \"lastmodified\": \"t\", \
-            \"mac_only_encrypted\": true,\n\"age\": [{\"recipient\": \"age1x\", \"enc\": \"abc\"}]}}";
+        let text = "{\n\t\"b\": {\"pw\": \"ENC[AES256_GCM,data:y]\", \"n\": 5, \"no\": null},\n\t\"a\": false,\n\t\"sops\": \
+                    {\"mac\": \"ENC[AES256_GCM,data:x]\", \"lastmodified\": \"t\", \"mac_only_encrypted\": true,\n\
+                    \"age\": [{\"recipient\": \"age1x\", \"enc\": \"abc\"}]}}";
         let sops_file = parse_file(&file("s.enc.json", text)).unwrap();
         let keys: Vec<&str> = sops_file.document.values.iter().map(|value| value.key.as_str()).collect();
         assert_eq!(keys, ["b.pw", "b.n", "a"]);

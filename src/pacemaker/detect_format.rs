@@ -44,7 +44,10 @@ mod tests {
                 "# a comment\ntotem {\n}\nnodelist {\n  node {\n  }\n}\n",
                 expect!["`corosync.conf`, which has no resources"],
             ),
-            ("node 1: n1\nprimitive vip IPaddr2 \\\n\tparams ip=192.0.2.10\n", expect!["the text of crmsh"]),
+            (
+                "node 1: n1\nprimitive vip IPaddr2 \\\n\tparams ip=192.0.2.10\n",
+                expect!["a configuration in crmsh syntax"],
+            ),
             ("Dear operator,", expect!["plain text"]),
         ];
         for (text, expected_description) in texts {

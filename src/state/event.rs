@@ -80,13 +80,13 @@ pub fn format_elapsed(ms: u64) -> String {
     let tenths = (ms.saturating_add(50) / 100).max(1);
     match tenths {
         ..100 if !tenths.is_multiple_of(10) => format!("{}.{} s", tenths / 10, tenths % 10),
-        ..1_200 => format!("{} s", (tenths + 5) / 10),
-        _ => format!("{} min", (tenths + 300) / 600),
+        ..1_200 => format!("{} s", (ms + 500) / 1_000),
+        _ => format!("{} min", ms.saturating_add(30_000) / 60_000),
     }
 }
 
 /// The stored reason of a suspicion as a clause about the node, such as "no heartbeat for 1.6 s".
-pub(crate) fn describe_suspicion(reason: &str) -> String {
+pub fn describe_suspicion(reason: &str) -> String {
     let elapsed = |duration: std::time::Duration| format_elapsed(duration.as_millis() as u64);
     match SuspicionCause::parse(reason) {
         Some(SuspicionCause::NotHeard { silence }) => format!("no heartbeat for {}", elapsed(silence)),

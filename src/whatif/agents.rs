@@ -298,7 +298,7 @@ mod tests {
         let never_placed = simulation.result().never_placed;
         assert_eq!(never_placed.len(), 1, "{never_placed:?}");
         assert_eq!(never_placed[0].shortfall, crate::AvailabilityShortfall::NotPromoted);
-        expect![": db:0 is not promoted on n1: Location dbs-n1-0; db:1 is not promoted on n2: Location dbs-n2-1"]
+        expect![": db:0 is not promoted on n1: excluded by Location dbs-n1-0; db:1 is not promoted on n2: excluded by Location dbs-n2-1"]
             .assert_eq(&never_placed[0].blockers_text());
     }
 

@@ -230,16 +230,16 @@ mod tests {
         let loaded_manifests = load_and_check("fence_apc", &[waived_service, service_required_on_n3("db")]);
         let [finding] = loaded_manifests.diagnostics.as_slice() else { panic!("{:?}", loaded_manifests.diagnostics) };
         assert!(loaded_manifests.spec.is_none());
-        expect!["`survive: 1` does not hold: db has no home without node n3: Location db keeps db off n1 (all.yaml:44:19); Location db keeps db off n2 (all.yaml:44:19)"].assert_eq(&finding.message);
+        expect!["`survive: 1` is not met: db cannot run after the loss of node n3: Location db does not allow db on n1 (all.yaml:44:19); Location db does not allow db on n2 (all.yaml:44:19)"].assert_eq(&finding.message);
     }
 
     #[test]
     fn the_survive_check_does_not_rely_on_unsupported_agents() {
         expect![[r#"
-            `survive: 1` does not hold: web has no home without node n1: it may still run on n1, which nothing proves off: hafen does not run the agent of pdu (all.yaml:13:19)
+            `survive: 1` is not met: web cannot run after the loss of node n1: it may still be running on n1, which cannot be fenced: hafen does not support the fence agent of pdu (all.yaml:13:19)
         "#]].assert_eq(&error_messages("stonith:external/sbd", "systemd:web"));
         expect![[r#"
-            `survive: 1` does not hold: web has no home, although nothing is lost: n1 cannot run web: hafen does not run `lsb:web` (all.yaml:13:19); n2 cannot run web: hafen does not run `lsb:web` (all.yaml:18:19); n3 cannot run web: hafen does not run `lsb:web` (all.yaml:23:19)
+            `survive: 1` is not met: web cannot run, even when nothing has failed: n1 cannot run web: this version of hafen cannot run `lsb:web` (all.yaml:13:19); n2 cannot run web: this version of hafen cannot run `lsb:web` (all.yaml:18:19); n3 cannot run web: this version of hafen cannot run `lsb:web` (all.yaml:23:19)
         "#]].assert_eq(&error_messages("fence_apc", "lsb:web"));
     }
 }

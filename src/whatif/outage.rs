@@ -529,9 +529,9 @@ mod tests {
         let [node_loss, failure] = bounds_text(&cluster, "db");
         expect!["1s500ms suspectAfter + 1m fencing of n1 + 40s start of disk + 1m40s start of db = 3m21s500ms"]
             .assert_eq(&node_loss);
-        expect!["10s until the monitor of disk + 20s its time-out + 1m stop of db + 20s stop of disk + 40s start of disk + 1m40s start of db = 4m10s"].assert_eq(&failure);
+        expect!["10s monitor interval of disk + 20s monitor timeout + 1m stop of db + 20s stop of disk + 40s start of disk + 1m40s start of db = 4m10s"].assert_eq(&failure);
         cluster.resource_mut("disk").operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Fence;
-        expect!["10s until the monitor of disk + 20s its time-out + 1m stop of db + 20s stop of disk + 1m fencing of n1 + 40s start of disk + 1m40s start of db = 5m10s"].assert_eq(&bounds_text(&cluster, "db")[1]);
+        expect!["10s monitor interval of disk + 20s monitor timeout + 1m stop of db + 20s stop of disk + 1m fencing of n1 + 40s start of disk + 1m40s start of db = 5m10s"].assert_eq(&bounds_text(&cluster, "db")[1]);
         cluster.set_fencing_levels("n2", 2);
         expect![
             "1s500ms suspectAfter + 1m fencing of n2, level 1 + 1m fencing of n2, level 2 + 5s start of ip = 2m6s500ms"
@@ -544,7 +544,7 @@ mod tests {
         let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
         cluster.add_resources(&["db"]);
         set_timing(&mut cluster, "db", OpName::Monitor, 20, 10);
-        expect!["10s until the monitor of db + 20s its time-out + 20s stop of db + 20s start of db = 1m10s"]
+        expect!["10s monitor interval of db + 20s monitor timeout + 20s stop of db + 20s start of db = 1m10s"]
             .assert_eq(&bounds_text(&cluster, "db")[1]);
         let deep_monitor =
             DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
@@ -553,7 +553,7 @@ mod tests {
             .depths
             .insert("db".into(), MonitorDepths { deep_monitor: Some(deep_monitor), ..MonitorDepths::default() });
         let bounds = bounds_text(&cluster, "db");
-        expect!["5m until the deep monitor of db + 1m its time-out + 20s stop of db + 20s start of db = 6m40s"]
+        expect!["5m deep monitor interval of db + 1m deep monitor timeout + 20s stop of db + 20s start of db = 6m40s"]
             .assert_eq(&bounds[1]);
         // Missing heartbeats reveal a lost node, so no monitor is part of that sum.
         expect!["1s500ms suspectAfter + 1m fencing of n1 + 20s start of db = 1m21s500ms"].assert_eq(&bounds[0]);
@@ -565,9 +565,9 @@ mod tests {
     fn an_outage_is_unbounded_without_fencing_or_a_monitor() {
         let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
         cluster.add_resources(&["a"]);
-        expect!["until an operator acts: no monitor watches a"].assert_eq(&bounds_text(&cluster, "a")[1]);
+        expect!["until an operator acts: a has no monitor operation"].assert_eq(&bounds_text(&cluster, "a")[1]);
         cluster.set_fencing_levels("n3", 0);
-        expect!["until an operator acts: nothing proves n3 off: it has no fencing devices"]
+        expect!["until an operator acts: n3 cannot be fenced: it has no fencing devices"]
             .assert_eq(&bounds_text(&cluster, "a")[0]);
     }
 
@@ -580,7 +580,7 @@ mod tests {
         let names: Vec<String> =
             worst_case_outages(&cluster.spec).into_iter().map(|outage| outage.resource.to_string()).collect();
         assert_eq!(names, ["drbd"]);
-        expect!["1s500ms suspectAfter + 1m fencing of n1 + 20s promote of drbd = 1m21s500ms"]
+        expect!["1s500ms suspectAfter + 1m fencing of n1 + 20s promotion of drbd = 1m21s500ms"]
             .assert_eq(&bounds_text(&cluster, "drbd")[0]);
     }
 }

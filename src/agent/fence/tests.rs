@@ -197,11 +197,11 @@ async fn an_agent_that_leaves_the_power_on_is_not_run() {
 
 #[test]
 fn the_failure_of_an_agent_names_the_action_and_quotes_the_agent() {
-    expect!["`off` exited with 1"].assert_eq(&exit_code_1("off", "").to_string());
+    expect!["`off` exited with status 1"].assert_eq(&exit_code_1("off", "").to_string());
     let error = FenceError::HibernationWakeUpFailed(exit_code_1("on", "Unable to connect"));
-    expect![
-        "it was off before `off`, so that it may have been saved to disk, and `on` exited with 1: Unable to connect"
-    ]
+    expect![[
+        r#"the node was already off and may only be hibernated; powering it on to rule that out failed: `on` exited with status 1: Unable to connect"#
+    ]]
     .assert_eq(&error.to_string());
 }
 

@@ -228,7 +228,7 @@ mod tests {
         assert_eq!(fs::read_to_string(victim_dir.join("a")).unwrap(), "precious");
 
         let error = FileInDir::open(&path, MissingDirPolicy::Create).err().unwrap();
-        expect!["`conf` is a link in a folder that others may write to"].assert_eq(&error.to_string());
+        expect!["`conf` is a symbolic link in a directory that other users can write to"].assert_eq(&error.to_string());
         fs::set_permissions(&shared_dir, Permissions::from_mode(0o755)).unwrap();
         assert_eq!(
             FileInDir::open(&path, MissingDirPolicy::Fail).unwrap().read().unwrap().bytes,

@@ -227,7 +227,7 @@ async fn errors_name_what_would_help() {
     let fence_request = request(FenceAgentAction::Off, 5_000, &[("url", &url), ("username", "admin")]);
     let (reading, output) = run(&fence_request, &wrong_secrets).await;
     let reason = failure_reason(reading);
-    expect!["401: the BMC refuses the user name or the password of `admin`: login required"].assert_eq(&reason);
+    expect!["the BMC rejected the user name or password of `admin` (HTTP 401): login required"].assert_eq(&reason);
     assert!(!output.contains("wrong-secret") && output.contains("GET /redfish/v1/Systems: 401"), "{output}");
     let reason = failure_reason(run_action(&url, FenceAgentAction::Off, 5_000, &[("system", "s9")]).await.0);
     expect!["there is no system `s9`; the BMC has s1"].assert_eq(&reason);
@@ -237,11 +237,12 @@ async fn errors_name_what_would_help() {
     let (_, multi_system_url) =
         start_bmc(MockBmc { systems: vec![("s1", "n1"), ("s2", "n2")], ..single_system() }).await;
     let reason = failure_reason(run_action(&multi_system_url, FenceAgentAction::Off, 5_000, &[]).await.0);
-    expect!["the BMC has 2 systems, so `system` must name one: s1, s2"].assert_eq(&reason);
+    expect!["the BMC has 2 systems; set `system` to one of them: s1, s2"].assert_eq(&reason);
     let (_, limited_url) =
         start_bmc(MockBmc { allowed_reset_types: Some(vec!["On", "GracefulShutdown"]), ..single_system() }).await;
     let reason = failure_reason(run_action(&limited_url, FenceAgentAction::Off, 5_000, &[]).await.0);
-    expect!["system `/redfish/v1/Systems/s1` cannot do `ForceOff`, only On, GracefulShutdown"].assert_eq(&reason);
+    expect!["system `/redfish/v1/Systems/s1` does not support `ForceOff`, only On, GracefulShutdown"]
+        .assert_eq(&reason);
 }
 
 #[tokio::test]

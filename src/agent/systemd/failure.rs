@@ -203,7 +203,7 @@ mod tests {
             app.service was killed by signal 9 (SIGKILL)
             app.service was killed by signal 11 (SIGSEGV) and dumped core
             app.service was killed because it ran out of memory (result oom-kill)
-            app.service exceeded a timeout of systemd (result timeout)
+            app.service exceeded a systemd timeout (result timeout)
             app.service failed (result exit-code)
             app.service failed (result a-new-result)
             ExecStartPost=/bin/check of app.service exited with status 2

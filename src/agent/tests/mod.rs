@@ -266,7 +266,7 @@ async fn an_agent_gets_its_secrets_and_they_are_redacted_in_its_output() {
     let outcome = fixture.run(ActionKind::Probe, &instance, &leaky_resource).await;
     assert_eq!(outcome.monitor_result(), MonitorResult::Stopped, "{}", outcome.output);
     expect![[r#"
-        (without its secrets: secret `passwd` (db.yaml:7:3) cannot be opened: this node has no key: there is no `$D/age.key`; `hafen keygen` makes one)
+        (the agent ran without its secrets: secret `passwd` (db.yaml:7:3) cannot be decrypted: this node has no decryption key (`$D/age.key` does not exist); create one with `hafen keygen`)
         told"#]].assert_eq(&fixture.hide_dir(&outcome.output));
     let mut distinct_outputs = BTreeSet::new();
     for kind in [ActionKind::Start, ActionKind::Monitor, ActionKind::Promote, ActionKind::Reload] {
@@ -274,8 +274,7 @@ async fn an_agent_gets_its_secrets_and_they_are_redacted_in_its_output() {
         assert_eq!(outcome.status, ExecStatus::NotRun, "{kind}");
         distinct_outputs.insert(fixture.hide_dir(&outcome.output));
     }
-    expect![[r#"
-        not run: secret `passwd` (db.yaml:7:3) cannot be opened: this node has no key: there is no `$D/age.key`; `hafen keygen` makes one"#]]
+    expect!["secret `passwd` (db.yaml:7:3) cannot be decrypted: this node has no decryption key (`$D/age.key` does not exist); create one with `hafen keygen`"]
 .assert_eq(&Vec::from_iter(distinct_outputs).join("\n"));
     assert!(!fixture.dir.path().join("up").exists(), "it was not run");
     assert_eq!(fixture.run(ActionKind::Stop, &instance, &leaky_resource).await.status, ExecStatus::Exited(0));

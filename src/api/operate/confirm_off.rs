@@ -144,8 +144,8 @@ mod tests {
     fn a_boot_that_this_node_hears_is_not_off() {
         let result = confirm_off(&[("n2", "b2", NOW_MS - 40, None)], "n1");
         expect![[r#"
-            Unsafe: n2 is heard: n1 heard it 40ms ago, so it is not off
-            hint: switch it off first; `hafen fence n2` does that where it has devices"#]]
+            Unsafe: n2 is not off: n1 received its heartbeat 40ms ago
+            hint: power it off first, for example with `hafen fence n2` if it has fencing devices"#]]
         .assert_eq(&refusal_text(result));
         assert!(confirm_off(&[("n2", "b2", NOW_MS - 1499, None)], "n1").is_err());
         assert_eq!(confirm_off(&[("n2", "b2", NOW_MS - 1500, None)], "n1"), Ok(()));
@@ -158,8 +158,8 @@ mod tests {
         let heard_by_n3 = |age_ms| [("n3", "b3", NOW_MS - 100, Some(("b2", age_ms)))];
         let result = confirm_off(&heard_by_n3(200), "n1");
         expect![[r#"
-            Unsafe: n2 is heard: n3 heard it 300ms ago, so it is not off
-            hint: switch it off first; `hafen fence n2` does that where it has devices"#]]
+            Unsafe: n2 is not off: n3 received its heartbeat 300ms ago
+            hint: power it off first, for example with `hafen fence n2` if it has fencing devices"#]]
         .assert_eq(&refusal_text(result));
         assert_eq!(confirm_off(&heard_by_n3(1400), "n1"), Ok(()));
         assert_eq!(confirm_off(&[("n3", "b3", NOW_MS, Some(("a newer one", 0)))], "n1"), Ok(()));
@@ -173,7 +173,7 @@ mod tests {
         assert_eq!(confirm_off(&[], "n3"), result_with_old_report);
         assert_eq!(confirm_off(&[("n3", "b3", NOW_MS, None)], "n3"), result_with_old_report);
         expect![[r#"
-            Unsafe: n1 does not know whether n3, which leads, hears n2
+            Unsafe: n1 cannot tell whether the leader n3 still receives heartbeats from n2
             hint: try again in a moment"#]]
         .assert_eq(&refusal_text(result_with_old_report));
         assert!(confirm_off(&[], "n2").is_err(), "it leads, as far as anybody knows");
@@ -186,11 +186,10 @@ mod tests {
         let confirm_node_off =
             |node: &str| ensure_node_is_silent(&contacts, None, &node.into(), &"b2".into(), REQUIRED_SILENCE);
         expect![[r#"
-            Unsafe: n1 has just begun to listen, and cannot say yet whether n2 is silent
+            Unsafe: hafen on n1 has just started and cannot tell yet whether n2 sends heartbeats
             hint: try again in a moment"#]]
         .assert_eq(&refusal_text(confirm_node_off("n2")));
-        expect!["Unsafe: n1 itself was asked, and answers: it is not off"]
-            .assert_eq(&refusal_text(confirm_node_off("n1")));
+        expect!["Unsafe: n1 is not off: it is answering this request"].assert_eq(&refusal_text(confirm_node_off("n1")));
         assert_eq!(confirm_node_off("n9"), Ok(()), "nobody listens for it");
     }
 }

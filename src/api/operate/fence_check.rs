@@ -145,7 +145,7 @@ mod tests {
         let progress = collect_on_n1(&cluster, None, &query_results).unwrap();
         assert!(progress.is_pending);
         assert!(matches!(rows(&progress)[0], ("pdu-n2", "n2", DeviceAnswerState::Unknown, _)), "the answer is too old");
-        expect!["it has not answered yet"].assert_eq(progress.devices[0].why.as_ref().unwrap());
+        expect!["no answer yet"].assert_eq(progress.devices[0].why.as_ref().unwrap());
         query_results = query_result("pdu-n2", "n2", 100, FenceDeviceCheckVerdict::Usable);
         query_results.extend(query_result(
             "pdu-n3",
@@ -167,7 +167,8 @@ mod tests {
         let progress = collect_on_n1(&cluster, None, &PowerQueryResults::new()).unwrap();
         assert!(!progress.is_pending);
         assert!(matches!(rows(&progress)[..], [("pdu-n2", "n2", DeviceAnswerState::Unknown, _)]));
-        expect!["its checks are switched off (`check: 0s`)"].assert_eq(progress.devices[0].why.as_ref().unwrap());
+        expect!["checks are disabled for this device (`check: 0s`)"]
+            .assert_eq(progress.devices[0].why.as_ref().unwrap());
     }
 
     #[test]
@@ -176,8 +177,8 @@ mod tests {
         let refusal_for =
             |cluster: &TestCluster, node| refusal_text(collect_on_n1(cluster, node, &PowerQueryResults::new()));
         expect![[r#"
-            Refused: the fencing devices of n1 are for the other nodes
-            hint: on another node: `hafen fence check n1`"#]]
+            Refused: n1 cannot check its own fencing devices
+            hint: run `hafen fence check n1` on another node"#]]
         .assert_eq(&refusal_for(&cluster, Some("n1")));
         expect![[r#"
             NoSuchObject: no node `n7`
@@ -186,8 +187,8 @@ mod tests {
         let mut cluster_without_devices = cluster.clone();
         cluster_without_devices.spec.nodes.values_mut().for_each(|node| node.fencing.clear());
         expect![[r#"
-            NoSuchObject: no other node has a fencing device that n1 could ask
-            hint: add `fencing:` to its Node document"#]]
+            NoSuchObject: no other node has a fencing device that n1 can check
+            hint: add `fencing:` to the Node document"#]]
         .assert_eq(&refusal_for(&cluster_without_devices, None));
         cluster_without_devices.spec.cluster.fencing.enabled = false;
         expect![[r#"

@@ -30,7 +30,7 @@ fn group_and_web() -> TestCluster {
 #[test]
 fn a_stop_names_dependent_resources_and_waits_for_all_members() {
     let prepared_operation = stop(&group_and_web(), "g").expect("nothing is in the way");
-    expect!["web stops too: it needs g"].assert_eq(&prepared_operation.stopped_service_warnings.join("\n"));
+    expect!["web stops too: it depends on g"].assert_eq(&prepared_operation.stopped_service_warnings.join("\n"));
     assert_eq!(prepared_operation.wait_for, WaitFor::Stopped { resources: vec!["ip".into(), "db".into()] });
 }
 
@@ -40,7 +40,7 @@ fn a_stop_that_the_service_would_not_follow_is_refused_unless_forced() {
     cluster.add_override(OverrideScope::Resource("g".into()), OverrideKind::Maintenance);
     expect![[r#"
         Unsafe: g would not stop: db: unmanaged or in maintenance
-        hint: `hafen why db`; `--force` stops it as soon as that is over"#]]
+        hint: see `hafen why db`, or add `--force` to stop it as soon as possible"#]]
     .assert_eq(&refusal_text(stop(&cluster, "g")));
     assert!(prepare_forced_operation(&cluster, Operation::Stop { resource: "g".into() }).is_ok());
 }
@@ -62,9 +62,9 @@ fn a_service_stopped_by_hand_is_as_desired_and_the_status_says_who_and_how_to_st
         assert_eq!(verdict.verdict, Verdict::Keep, "{name}: {}", verdict.reason);
         verdict.reason.clone()
     };
-    expect!["stopped by ann until 2026-05-01T12:00:00Z: new disk; `hafen start g` starts it"]
+    expect!["stopped by ann until 2026-05-01T12:00:00Z: new disk; to start it, run `hafen start g`"]
         .assert_eq(&reason_of("db"));
-    expect!["needs g, which ann stopped; `hafen start g` starts it"].assert_eq(&reason_of("web"));
+    expect!["depends on g, which was stopped by ann; to start it, run `hafen start g`"].assert_eq(&reason_of("web"));
 }
 
 #[test]
@@ -90,18 +90,18 @@ fn a_start_says_why_there_is_nothing_to_start() {
     let mut cluster = group_and_web();
     let prepared_operation = start(&cluster, "db").expect("no error");
     assert!(prepared_operation.commands.is_empty());
-    expect!["nothing to do: nobody stopped db"].assert_eq(&prepared_operation.summary);
+    expect!["nothing to do: db was not stopped with `hafen stop`"].assert_eq(&prepared_operation.summary);
     assert_eq!(prepared_operation.wait_for, WaitFor::Started { instances: vec!["db".into()] }, "it may have failed");
     cluster.add_override(OverrideScope::Resource("g".into()), OverrideKind::Stop);
     expect![[r#"
-        Refused: root stopped g, and db with it
-        hint: `hafen start g`"#]]
+        Refused: db is stopped because root stopped g
+        hint: run `hafen start g`"#]]
     .assert_eq(&refusal_text(start(&cluster, "db")));
     cluster.state.overrides.clear();
     cluster.resource_mut("db").target_role = TargetRole::Stopped;
     expect![[r#"
         Refused: db is stopped by its manifest
-        hint: change `targetRole: Stopped` there, commit and push"#]]
+        hint: remove `targetRole: Stopped` from the manifest, then commit and push"#]]
     .assert_eq(&refusal_text(start(&cluster, "db")));
 }
 
@@ -127,7 +127,7 @@ fn alarms_are_acknowledged_by_the_names_in_them() {
     assert_eq!(acknowledged_indexes(&cluster, Some("n3")).unwrap(), [0_u64; 0]);
     expect![[r#"
         NoSuchObject: no node or resource `n9`
-        hint: `hafen status` lists them"#]]
+        hint: `hafen status` lists the valid names"#]]
     .assert_eq(&refusal_text(acknowledged_indexes(&cluster, Some("n9"))));
 }
 

@@ -4,9 +4,7 @@ pub use crate::types::compat::resource_of;
 
 use crate::types::{EstimateBasis, EstimateView, Impact, Operation, PlanView, PlannedAction, TimedAction};
 use hafen_model::Role;
-use hafen_model::compat::SuspicionCause;
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 /// The maximum number of names that are listed in a sentence. Further names become "and 2 more".
 const MAX_NAMES_PER_SENTENCE: usize = 3;
@@ -69,22 +67,6 @@ pub fn format_time_until(estimate: EstimateView) -> String {
     match estimate.basis {
         EstimateBasis::Measured => format!("in about {duration}"),
         EstimateBasis::TimeOut => format!("within {duration}"),
-    }
-}
-
-/// Rewords the stored reason of a suspicion, whose wording is frozen. Any other reason is returned unchanged.
-pub(crate) fn describe_suspicion(reason: &str) -> String {
-    let rounded = |duration: Duration| format_duration(duration.as_millis() as u64);
-    match SuspicionCause::parse(reason) {
-        Some(SuspicionCause::NotHeard { silence }) => format!("no heartbeat for {}", rounded(silence)),
-        Some(SuspicionCause::NeverHeard) => "no heartbeat since the current leader started".to_owned(),
-        Some(SuspicionCause::PowerReadsOff { silence }) => {
-            format!("no heartbeat for {}, and its fencing device reports power off", rounded(silence))
-        }
-        Some(SuspicionCause::HearsTooFewVoters { duration }) => {
-            format!("no contact with a majority of the voters for {}", rounded(duration))
-        }
-        None => reason.to_owned(),
     }
 }
 

@@ -336,8 +336,8 @@ async fn refusal_over_socket(fake_backend: FakeBackend, request: &OperateRequest
 async fn draining_the_last_node_is_unsafe_unless_forced() {
     let error = refusal_over_socket(FakeBackend::new(db_on_n1(Membership::Fenced)), &drain_request("n1")).await;
     expect![[r#"
-        Unsafe: no other online node could run what runs on n1
-        hint: bring another node up or undrain it first, or add `--force` to stop the services"#]]
+        Unsafe: no other online node can take over the services of n1
+        hint: start or undrain another node first, or add `--force` to stop the services"#]]
     .assert_eq(&refusal_text::<()>(Err(error)));
     // A drained node cannot take over services either.
     let mut state_with_drained_n2 = db_on_n1(Membership::Online);
@@ -360,8 +360,8 @@ async fn a_node_that_is_heard_or_has_booted_since_is_not_confirmed_off() {
     backend_hearing_n2.contacts = contacts_of_n1(&[("n2", MEMBER_BOOT, 9_950, None)]);
     let error = refusal_over_socket(backend_hearing_n2, &confirm_off_request(Some(MEMBER_BOOT))).await;
     expect![[r#"
-        Unsafe: n2 is heard: n1 heard it 50ms ago, so it is not off
-        hint: switch it off first; `hafen fence n2` does that where it has devices"#]]
+        Unsafe: n2 is not off: n1 received its heartbeat 50ms ago
+        hint: power it off first, for example with `hafen fence n2` if it has fencing devices"#]]
     .assert_eq(&refusal_text::<()>(Err(error)));
     let error = refusal_over_socket(
         FakeBackend::new(db_on_n1(Membership::Suspect)),
@@ -369,8 +369,8 @@ async fn a_node_that_is_heard_or_has_booted_since_is_not_confirmed_off() {
     )
     .await;
     expect![[r#"
-        Refused: n2 has booted since you looked: its boot is boot-1, not an older one
-        hint: look again, then say it of this boot"#]]
+        Refused: n2 has rebooted in the meantime: its boot id is boot-1, not an older one
+        hint: check again that the node is off, then repeat the confirmation"#]]
     .assert_eq(&refusal_text::<()>(Err(error)));
     // The request of an older client has no field `boot`. It is accepted for the current boot.
     let (_dir, client, backend) = start_server(FakeBackend::new(db_on_n1(Membership::Suspect))).await;
@@ -485,16 +485,17 @@ async fn on_the_network_the_token_decides_and_a_refusal_has_a_reason() {
         refusals += &format!("{path} {token:?}: {}\n", error.message);
     }
     expect![[r#"
-        /v1/status None: not allowed: no token was shown
+        /v1/status None: not allowed: the request has no token
         /v1/status Some("wrong"): not allowed: the token is unknown
-        /v1/operate Some("viewer"): not allowed: a viewer's token reads, and this changes something or shows all there is
-        /v1/fence Some("viewer"): not allowed: a viewer's token reads, and this changes something or shows all there is
-        /v1/export Some("viewer"): not allowed: a viewer's token reads, and this changes something or shows all there is
-        /v1/shutdown Some("operator"): not allowed: this is answered on the machine itself only
-        /v1/push Some("operator"): not allowed: this is answered on the machine itself only
-        /v1/token Some("operator"): not allowed: this is answered on the machine itself only
-        /v1/shim Some("operator"): not allowed: this is answered on the machine itself only
-    "#]].assert_eq(&refusals);
+        /v1/operate Some("viewer"): not allowed: this request needs an operator token, not a viewer token
+        /v1/fence Some("viewer"): not allowed: this request needs an operator token, not a viewer token
+        /v1/export Some("viewer"): not allowed: this request needs an operator token, not a viewer token
+        /v1/shutdown Some("operator"): not allowed: this request is not available over the network
+        /v1/push Some("operator"): not allowed: this request is not available over the network
+        /v1/token Some("operator"): not allowed: this request is not available over the network
+        /v1/shim Some("operator"): not allowed: this request is not available over the network
+    "#]]
+    .assert_eq(&refusals);
     assert!(backend.proposed_commands.lock().unwrap().is_empty());
     assert_eq!(send_request("GET", "/v1/status", Some("viewer")).await.0, StatusCode::OK);
     assert_eq!(send_request("POST", "/v1/operate", Some("operator")).await.0, StatusCode::OK);

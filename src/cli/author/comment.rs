@@ -510,7 +510,7 @@ mod tests {
         let error = run_comment(&url, dir.path()).unwrap_err();
         assert_eq!(error.exit(), Exit::NegativeResult);
         expect![[r#"
-            error: the comment on pull request 12 of ops/cluster was not written: Gitea: the forge rejected the token
+            error: failed to post the comment on pull request 12 of ops/cluster: Gitea: the git server rejected the token
 
             hint: the token needs the scope `write:issue`
         "#]]

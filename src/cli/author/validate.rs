@@ -321,7 +321,7 @@ mod tests {
             diagnostic.file.ends_with("manifests/a.yaml") && diagnostic.message.contains("keys/admins"),
             "{diagnostic:?}"
         );
-        expect!["write the signers into `keys/admins`, from the root of the repository, one in each line (`ada@example.org ssh-ed25519 AAAA…`); then `git add keys/admins`"].assert_eq(&diagnostic.help.unwrap());
+        expect!["list the signers in `keys/admins` (relative to the repository root), one per line (`ada@example.org ssh-ed25519 AAAA…`); then run `git add keys/admins`"].assert_eq(&diagnostic.help.unwrap());
         git2::Repository::init(dir.path()).unwrap();
         std::fs::write(manifests_dir.join("keys/admins"), "").unwrap();
         assert_eq!(

@@ -237,7 +237,7 @@ fn push_result_for_git(name: &str, revision: &Revision, response: Result<PushVie
 /// the line.
 fn unknown_push_outcome_message(revision: &Revision, cause: &str) -> String {
     format!(
-        "result UNKNOWN, the push may have been accepted: run `hafen status --revision {}` ({cause})",
+        "UNKNOWN result, the push may have been accepted: run `hafen status --revision {}` ({cause})",
         revision.short()
     )
 }
@@ -278,7 +278,7 @@ mod tests {
         let refusal_error = ClientError::Refused(ApiError::new(ErrorCode::NoQuorum, "no quorum"));
         assert_eq!(refusal_reason(Err(refusal_error)), Some("no quorum".into()));
         let unreachable_error = ClientError::Unreachable { socket: "/x".into() };
-        expect!["the daemon is not running on this node (/x): start it with `systemctl start hafen`"]
+        expect!["the daemon is not running on this node (/x): start the daemon with `systemctl start hafen`"]
             .assert_eq(&refusal_reason(Err(unreachable_error)).unwrap());
     }
 

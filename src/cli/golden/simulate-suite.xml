@@ -2,7 +2,7 @@
 <testsuites>
   <testsuite name="hafen simulate" tests="2" failures="1" errors="0" skipped="0">
     <testcase classname="hafen.scenario" name="hopeful" file="cluster.yaml" line="45">
-      <failure message="tape runs nowhere, expected on n2&#10;tape has no home&#10;n1 was not fenced&#10;there is a quorum, expected none"/>
+      <failure message="tape runs on no node, expected on n2&#10;tape cannot run, but is not listed in `homeless`&#10;n1 was not fenced, expected fencing&#10;quorum is kept, expected no quorum"/>
     </testcase>
     <testcase classname="hafen.scenario" name="sober" file="cluster.yaml" line="52"/>
   </testsuite>

@@ -143,9 +143,9 @@ mod tests {
         let headings: Vec<&str> = help.lines().filter(|line| !line.starts_with(' ') && line.ends_with(':')).collect();
         expect![[r#"
             Before a push:
-            Every day:
-            When it burns:
-            Rarely:
+            Daily operation:
+            Troubleshooting and recovery:
+            Setup and administration:
             Options:
             Exit codes:"#]]
         .assert_eq(&headings.join("\n"));

@@ -337,7 +337,7 @@ mod tests {
         expected.sort();
         assert_eq!(scan_manifest_tree(&root).unwrap().skipped, expected);
         let error = read_tree(&root).unwrap_err().to_string();
-        expect!["failed to read `DIR/m/a.yaml`: symbolic links are not followed; commit a copy of the file or directory in place of the link"].assert_eq(&error.replace(dir.path().to_str().unwrap(), "DIR"));
+        expect!["failed to read `DIR/m/a.yaml`: symbolic links are not followed; commit a copy of the file or directory instead of the link"].assert_eq(&error.replace(dir.path().to_str().unwrap(), "DIR"));
         // A file that git tracks is in a push even if a rule ignores it.
         let mut index = repository.index().unwrap();
         index.add_path(Path::new("m/old.yaml.bak")).unwrap();

@@ -96,7 +96,7 @@ mod tests {
         };
         expect_golden("history.txt", &format_text(&history));
         expect![[r#"
-            nothing was pushed yet
+            nothing has been pushed yet
         "#]]
         .assert_eq(&format_text(&HistoryView::default()));
     }

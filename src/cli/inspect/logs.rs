@@ -93,9 +93,9 @@ mod tests {
         let view = LogsView { logs, also_failed_on: vec!["n2".into()], ..LogsView::default() };
         expect![[r#"
             -- app on n1: the journal of app.service has no entries
-            -- app on n1: its agent printed nothing in its last run; it is not a systemd unit, so see the service's own log
+            -- app on n1: no output from the last agent run, and no journal (not a systemd unit); see the service's own log
             -- app on n1: cannot read the log: journalctl timed out
-            -- app also failed on n2: `hafen logs app --node n2`
+            -- app also failed on n2; see `hafen logs app --node n2`
         "#]].assert_eq(&anstream::adapter::strip_str(&format_logs("app", &view)).to_string());
     }
 }

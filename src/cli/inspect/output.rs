@@ -67,6 +67,6 @@ mod tests {
     fn the_rest_of_a_group_is_named_with_its_commands() {
         assert_eq!(other_instances_output_hint("db", &[]), None);
         let hint = other_instances_output_hint("g", &["ip".into(), "fs".into()]);
-        expect!["also in g: `hafen output ip`, `hafen output fs`"].assert_eq(&hint.unwrap());
+        expect!["more output from g: `hafen output ip`, `hafen output fs`"].assert_eq(&hint.unwrap());
     }
 }

@@ -294,11 +294,11 @@ mod tests {
             link.up = true;
             link.last_heard_ms = None;
         }
-        expect!["n1 does not hear n2"]
+        expect!["n2 does not respond to n1"]
             .assert_eq(&describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap());
         status.resources[0].node = Some("n2".into());
         status.nodes[1].membership = MembershipView::Joining;
-        expect!["n1 does not hear n2, which may run db"]
+        expect!["n2 does not respond to n1 and may still be running db"]
             .assert_eq(&describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap());
         status.nodes[1].membership = MembershipView::Left;
         assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], None), None);
@@ -327,11 +327,11 @@ mod tests {
     fn a_rolled_back_commit_ends_the_wait() {
         let mut status = healthy_status();
         status.rollout.trial = TrialView::On;
-        expect!["the commit is on trial"]
+        expect!["the deployed revision is not confirmed yet"]
             .assert_eq(&describe_unmet_condition(&status, &[WaitCondition::Confirmed], None).unwrap());
         let rolled_back_commit = HeldView { revision: "bbbb1234".into(), at_ms: 1, why: "db is down".into() };
         status.rollout.held.push(rolled_back_commit);
-        expect!["the cluster returned from bbbb1234: db is down"]
+        expect!["revision bbbb1234 was rolled back: db is down"]
             .assert_eq(&rollback_reason(&status, Some("bbbb")).unwrap());
         assert_eq!(rollback_reason(&status, Some("aaaa")), None);
         assert_eq!(rollback_reason(&status, None), None);
@@ -341,7 +341,7 @@ mod tests {
     fn another_revision_than_the_target_is_waited_for() {
         let status = healthy_status();
         assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], Some("aaaa")), None);
-        expect!["the target is still aaaaaaaaaa"]
+        expect!["the deployed revision is still aaaaaaaaaa"]
             .assert_eq(&describe_unmet_condition(&status, &[], Some("bbbb")).unwrap());
     }
 }

@@ -314,12 +314,12 @@ mod tests {
         };
         let plain_text = anstream::adapter::strip_str(&format_event_causes(&view)).to_string();
         expect![[r#"
-            2026-05-01T12:00:00.123Z     12 Started       web@n1 started in 80 ms
+            2026-05-01T12:00:00.123Z     12 Started       web@n1 started in 0.1 s
                        Resource web (web.yaml:4:19, 3f2a91c0de Ada <ada@example.org> 2026-05-01)
               because  2026-05-01T12:00:00.123Z     11 Assigned      web is to be Started on n1: the best node for it
-              likely because  2026-05-01T12:00:00.123Z      9 Target        following 3f2a91c0de (ann)
+              likely because  2026-05-01T12:00:00.123Z      9 Target        deploying revision 3f2a91c0de, pushed by ann
                        3f2a91c0de Ada <ada@example.org> 2026-05-01: web: for the shop
-              the manifests have changed since: line numbers refer to the current ones
+              the manifests have changed since this event; line numbers refer to the current manifests
         "#]]
         .assert_eq(&plain_text);
     }

@@ -243,7 +243,7 @@ mod tests {
         row.phase = None;
         row.verdict.reason = "needs ip, which ann stopped".into();
         let start_condition = WaitFor::Started { instances: vec!["db".into()] };
-        expect!["db has no node: needs ip, which ann stopped"]
+        expect!["db cannot start: needs ip, which ann stopped"]
             .assert_eq(&start_condition.without_node(&status).unwrap());
         assert_eq!(start_condition.without_node(&healthy_status()), None);
     }

@@ -393,9 +393,9 @@ mod tests {
             devices: vec![usable_device, broken_device],
         };
         expect![[r#"
-            Fencing devices, asked by n1
-              pdu      of n2  can be used
-              ipmi-n2  of n2  cannot be used: wrong password
+            Fencing devices, checked from n1
+              pdu      for n2  usable
+              ipmi-n2  for n2  not usable: wrong password
         "#]]
         .assert_eq(&anstream::adapter::strip_str(&format_device_check(&view)).to_string());
     }

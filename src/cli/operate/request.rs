@@ -189,7 +189,7 @@ mod tests {
         let request = OperateRequest { dry_run: true, ..basic_request(Operation::Rollback, "") };
         let prepared = hafen_api::operate::prepare(&state, &request, "ann").unwrap();
         expect![[r#"
-            the cluster follows bbbbbbbbbb, and would return to aaaaaaaaaa; nothing was changed
+            would roll back from bbbbbbbbbb to aaaaaaaaaa; nothing was changed
             nothing would be started, stopped or moved
         "#]]
         .assert_eq(&format_dry_run(&request.operation, &prepared.summary, &PlanView::default()));

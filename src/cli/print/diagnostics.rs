@@ -494,7 +494,7 @@ spec: { params: { ä: \"<&>\" }, agnet: x, agent: systemd:a }
         let [(whole_tree_name, true), ("a b.yaml", true), ("good.yaml", false)] = names[..] else {
             panic!("{names:?}")
         };
-        expect!["(the whole tree)"].assert_eq(whole_tree_name);
+        expect!["(all manifests)"].assert_eq(whole_tree_name);
         assert!(document.descendants().any(|node| node.text().is_some_and(|text| text.contains("100% \"<x>\""))));
     }
 

@@ -186,7 +186,7 @@ mod tests {
             nodes.iter().zip(["no such user", "disk full", "no such user"].map(problem)).collect()
         };
         let refusal = judge_problems(problems(), |_, node| node.as_str() == "n2").unwrap_err();
-        expect!["the files of app cannot be used on n2: disk full; the files of app cannot be used on n1 and n3: no such user"].assert_eq(&refusal.to_string());
+        expect!["the config files of app cannot be used on n2: disk full; the config files of app cannot be used on n1 and n3: no such user"].assert_eq(&refusal.to_string());
         assert_eq!(judge_problems(problems(), |_, _| false).unwrap(), refusal.messages());
     }
 }

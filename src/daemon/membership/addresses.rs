@@ -289,7 +289,7 @@ mod tests {
         );
         let problem_message =
             address_problem_message(&waiting_config, &state, &["192.0.2.11 (no)".into()]).expect("it says so");
-        expect!["n1 waits for its address 192.0.2.11 (no): give it to the machine, or correct `addresses` of Node n1 in git; until then it uses 192.0.2.1"].assert_eq(&problem_message);
+        expect!["n1 is waiting for its address 192.0.2.11 (no): configure the address on the machine, or fix `addresses` of Node n1 in git; until then n1 uses 192.0.2.1"].assert_eq(&problem_message);
         let switched_config =
             config_with_updated_addresses(&waiting_config, &state, wanted_addresses, true).expect("it moves");
         assert_eq!((&switched_config.addresses, switched_config.pending_addresses.is_empty()), (&ip(11), true));
@@ -302,9 +302,9 @@ mod tests {
         let old_state = state(1, 2);
         assert_eq!(desired_addresses(&renumbered_config, &old_state), ip(11));
         assert_eq!(config_with_updated_addresses(&renumbered_config, &old_state, ip(11), true), None);
-        expect![
-            "git has other addresses for n1, n2 than `hafen renumber` was told: change their Node documents and push"
-        ]
+        expect![[
+            r#"the addresses of n1, n2 in git differ from those set with `hafen renumber`: update the Node documents and push"#
+        ]]
         .assert_eq(&address_problem_message(&renumbered_config, &old_state, &[]).expect("git is behind"));
         let pushed_state = state(11, 12);
         let settled_config =

@@ -133,15 +133,15 @@ mod tests {
         let suspect_node_error = name_taken_error(&state_with_n3(Membership::Suspect), &"n3".into(), &"n1".into());
         // The node has no Node document, and therefore no device with which `hafen fence` could switch it off.
         expect![[r#"
-            there is a node n3 already (Suspect), and nothing proves that its machine is off
-            without a device: switch it off by hand, then on n1 `hafen fence confirm n3 --reason 'switched it off by hand'`
-            then repeat this command: the token still works; or choose another name
+            node n3 already exists (Suspect), and its machine is not confirmed off
+            without a fencing device: power off the old machine by hand, then run `hafen fence confirm n3 --reason 'powered off by hand'` on n1
+            then repeat this command (the token is still valid), or join with another name
         "#]].assert_eq(&message_and_hints(&suspect_node_error));
         let online_node_error = name_taken_error(&state_with_n3(Membership::Online), &"n3".into(), &"n1".into());
         expect![[r#"
-            there is a node n3 already (Online), and nothing proves that its machine is off
-            without a device: switch it off by hand, wait until `hafen status` on n1 shows it as Suspect, then `hafen fence confirm n3 --reason 'switched it off by hand'` there
-            then repeat this command: the token still works; or choose another name
+            node n3 already exists (Online), and its machine is not confirmed off
+            without a fencing device: power off the old machine by hand, wait until `hafen status` on n1 shows it as Suspect, then run `hafen fence confirm n3 --reason 'powered off by hand'` there
+            then repeat this command (the token is still valid), or join with another name
         "#]].assert_eq(&message_and_hints(&online_node_error));
 
         let mut state = state_with_n3(Membership::Suspect);
@@ -163,8 +163,8 @@ mod tests {
         state.attempts.insert(AttemptId(1), attempt);
         let open_attempt_error = name_taken_error(&state, &"n3".into(), &"n1".into());
         expect![[r#"
-            there is a node n3 already (Suspect), and nothing proves that its machine is off
-            n2 is switching it off now: repeat this command as soon as `hafen status` on n1 shows it as Fenced
+            node n3 already exists (Suspect), and its machine is not confirmed off
+            n2 is fencing n3 now: repeat this command as soon as `hafen status` on n1 shows it as Fenced
         "#]]
         .assert_eq(&message_and_hints(&open_attempt_error));
     }
@@ -172,10 +172,10 @@ mod tests {
     #[test]
     fn an_unfinished_join_and_a_fenced_machine_get_different_notes() {
         let mut state = state_with_n3(Membership::Fenced);
-        expect!["this machine takes the place of n3, which is proven off"]
+        expect!["this machine replaces n3, which is confirmed off"]
             .assert_eq(&describe_replaced_machine(&state, &"n3".into()));
         state.nodes.remove("n3");
-        expect!["an earlier join as n3 did not end: this one begins anew"]
+        expect!["a previous join as n3 did not finish; starting again"]
             .assert_eq(&describe_replaced_machine(&state, &"n3".into()));
     }
 }

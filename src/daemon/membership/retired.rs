@@ -175,10 +175,10 @@ mod tests {
         let message_for = |awaited_members| startup_wait_message(&"n1".into(), &awaited_members);
         assert_eq!(message_for(AwaitedMembers::Nobody), None);
         let majority_message = message_for(AwaitedMembers::Majority(vec!["n2".into(), "n3".into()])).expect("is told");
-        expect!["n1 has started and waits for a majority of the voters: no answer yet from n2, n3"]
+        expect!["n1 has started and is waiting for a majority of the voters: no response yet from n2, n3"]
             .assert_eq(&majority_message);
         let silent_node_message =
             message_for(AwaitedMembers::Silent(vec!["n3".into()], Duration::from_secs(10))).expect("is told");
-        expect!["n1 has started and waits, for 10s at most, for an answer from n3: the cluster may have gone on there without this node"].assert_eq(&silent_node_message);
+        expect!["n1 has started and is waiting up to 10s for a response from n3: the cluster may have been recovered there without this node"].assert_eq(&silent_node_message);
     }
 }

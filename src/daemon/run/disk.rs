@@ -85,11 +85,11 @@ mod tests {
         };
         assert_eq!(warning_for(1 << 30, Some(100_000), false), None);
         assert_eq!(warning_for(1 << 30, None, false), None, "btrfs counts no files");
-        expect!["the disk of `/d` on n1 is nearly full (5 MiB left): n1 stops when it is"]
+        expect!["the disk of `/d` on n1 is nearly full (5 MiB left): hafen on n1 will stop when the disk is full"]
             .assert_eq(&warning_for(5 << 20, None, false).unwrap());
-        expect!["the disk of `/d` on n1 has room for 7 more files: n1 stops when there is none"]
+        expect!["the disk of `/d` on n1 is nearly out of inodes (7 left): hafen on n1 will stop when none are left"]
             .assert_eq(&warning_for(1 << 30, Some(7), false).unwrap());
-        expect!["the disk of `/d` on n1 is read-only: n1 stops at its next write"]
+        expect!["the disk of `/d` on n1 is read-only: hafen on n1 will stop at its next write"]
             .assert_eq(&warning_for(1 << 30, None, true).unwrap());
         assert!(FreeSpace::measure(Path::new("/")).is_some_and(|space| space.free_bytes > 0));
     }

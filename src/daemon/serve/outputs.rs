@@ -282,7 +282,7 @@ mod tests {
         let db = "db".into();
         let error_for = |name: &str| no_output_error(&cluster.state, &name.parse().unwrap(), &[&ip, &db], &"n1".into());
         // The test cluster has no target commit, so it knows only the resources that run.
-        expect!["`hafen output db` on n2 may have it"].assert_eq(&error_for("ip").hints.join("\n"));
+        expect!["try `hafen output db` on n2"].assert_eq(&error_for("ip").hints.join("\n"));
         expect!["did you mean `ip`?"].assert_eq(&error_for("ipp").hints.join("\n"));
     }
 }

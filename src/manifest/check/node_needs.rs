@@ -175,10 +175,14 @@ mod tests {
     use crate::{SourceFile, load};
     use hafen_model::AgentCatalogue;
 
-    const CLUSTER: &str = " { apiVersion: hafen/v1alpha1, kind: Cluster, metadata: { name: c }, spec: {} } --- { \
-        apiVersion: hafen/v1alpha1, kind: FencingDevice, metadata: { name: pdu }, spec: { agent: fence_apc, params: \
-        { ip: 192.0.2.250 } } } --- { apiVersion: hafen/v1alpha1, kind: Node, metadata: { name: n1 }, spec: { \
-        addresses: [192.0.2.1, '2001:db8::1'], fencing: [[pdu]] } } ---";
+    const CLUSTER: &str = "
+{ apiVersion: hafen/v1alpha1, kind: Cluster, metadata: { name: c }, spec: {} }
+---
+{ apiVersion: hafen/v1alpha1, kind: FencingDevice, metadata: { name: pdu }, spec: { agent: fence_apc, params: { ip: 192.0.2.250 } } }
+---
+{ apiVersion: hafen/v1alpha1, kind: Node, metadata: { name: n1 }, spec: { addresses: [192.0.2.1, '2001:db8::1'], fencing: [[pdu]] } }
+---
+";
 
     fn is_refused(spec: &str) -> bool {
         let resource =

@@ -144,10 +144,10 @@ fn limit_messages(text: String) -> Vec<String> {
 
 #[test]
 fn sets_that_expand_to_too_many_pairs_are_refused_at_once() {
-    expect!["these sets stand for 562500 pairs; the limit is 10000"]
+    expect!["these sets expand to 562500 pairs; the limit is 10000"]
         .assert_eq(&limit_messages(order_of_two_sets("wide", 750)).join("\n"));
     assert_eq!(limit_messages(order_of_two_sets("fits", 100)), Vec::<String>::new());
     let many_orders: String = (0..6).map(|n| order_of_two_sets(&format!("o{n}"), 100)).collect();
-    expect!["with these, all sets stand for 60000 pairs; the limit is 50000"]
+    expect!["the sets of all constraints together expand to 60000 pairs; the limit is 50000"]
         .assert_eq(&limit_messages(many_orders).join("\n"));
 }

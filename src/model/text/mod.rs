@@ -136,8 +136,8 @@ mod tests {
         expect![[r#"
             character 3 is U+00A0, which looks like a space
             character 2 is U+200B, which is invisible
-            character 1 is U+201C, which is no plain quote
-            character 4 is U+2013, which is no `-`
+            character 1 is U+201C, which is not an ASCII quote
+            character 4 is U+2013, which is not an ASCII hyphen (`-`)
         "#]]
         .assert_eq(&descriptions.concat());
         for text in ["", "a b-c 'd'", "l’été – à 5 €", "Größe", "データ", "9–17"] {

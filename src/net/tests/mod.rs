@@ -146,7 +146,7 @@ async fn a_joining_node_is_anonymous_and_talks_to_the_pinned_cluster_only() {
     let client_with_wrong_ca = pinned_client(Digest::of(b"another"), address);
     let error = client_with_wrong_ca.post_json::<_, String>("/who", &(), TIMEOUT).await.unwrap_err();
     let NetError::Join { reason } = error else { panic!("{error:?}") };
-    expect!["ADDRESS: client error (Connect): unexpected error: the server is not of the cluster that the token names"]
+    expect!["ADDRESS: client error (Connect): unexpected error: the server does not belong to the cluster that issued the token"]
         .assert_eq(&reason.replace(&address.to_string(), "ADDRESS"));
 }
 

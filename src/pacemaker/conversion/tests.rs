@@ -72,10 +72,10 @@ fn parameters_that_a_virtual_machine_lacks_are_reported_with_their_lines() {
     assert_runnable(&conversion);
     assert!(conversion.unconverted_guests.is_empty());
     expect![[r#"
-        [harmless] line 7: nvpair monitor_scripts: `monitor_scripts` is not imported into the VirtualMachine `wiki`: check the service in the guest with a Resource of its own
-        [harmless] line 8: nvpair migration_network_suffix: `migration_network_suffix` is not imported into the VirtualMachine `wiki`: `hosts.link` of the Cluster chooses the network of migrations
-        [harmless] line 9: nvpair migration_downtime: `migration_downtime` is not imported into the VirtualMachine `wiki`: it has no counterpart
-        [harmless] line 12: nvpair migration_transport: `migration_transport` is not imported into the VirtualMachine `mail`: `hosts.connect` of the Cluster chooses one transport for all guests
+        [harmless] line 7: nvpair monitor_scripts: `monitor_scripts` is not imported into the VirtualMachine `wiki`: monitor the service in the guest with a separate Resource
+        [harmless] line 8: nvpair migration_network_suffix: `migration_network_suffix` is not imported into the VirtualMachine `wiki`: `hosts.link` in the Cluster selects the migration network
+        [harmless] line 9: nvpair migration_downtime: `migration_downtime` is not imported into the VirtualMachine `wiki`: hafen has no equivalent
+        [harmless] line 12: nvpair migration_transport: `migration_transport` is not imported into the VirtualMachine `mail`: `hosts.connect` in the Cluster selects one transport for all guests
     "#]].assert_eq(&format_omissions(&conversion.import.omissions));
 }
 
@@ -101,9 +101,9 @@ fn a_fence_device_is_written_once() {
     assert_eq!((spec.devices.len(), spec.clones.len(), spec.locations.len(), spec.orders.len()), (2, 0, 0, 1));
     assert!(spec.resources["web"].managed && conversion.import.state.claims.is_empty());
     expect![[r#"
-        [harmless] line 4: op bmc-monitor: a FencingDevice has no operations: its field `check` says how often hafen checks it (left out with it: `interval`, `name`)
-        [harmless] line 4: clone pdus: it has only fence devices, which every node can use
-        [harmless] line 7: rsc_location not-on-target: a FencingDevice is not placed: hafen chooses a node other than the target to run its agent (left out with it: `node`, `score`)
+        [harmless] line 4: op bmc-monitor: a FencingDevice has no operations: its `check` field sets how often hafen checks it (also not imported: `interval`, `name`)
+        [harmless] line 4: clone pdus: it contains only fence devices, which every node can use
+        [harmless] line 7: rsc_location not-on-target: a FencingDevice needs no placement: hafen runs its agent on a node other than the one being fenced (also not imported: `node`, `score`)
         [changes the plan] line 8: rsc_order fencing-first: a FencingDevice is neither started nor placed: use `requires: Fencing` to wait for fencing
         [changes the plan] line 9: resource_ref bmc: a FencingDevice is neither started nor placed: use `requires: Fencing` to wait for fencing
     "#]].assert_eq(&format_omissions(&conversion.import.omissions));
@@ -134,15 +134,15 @@ fn what_is_only_planned_is_left_out_and_its_dependants_are_unmanaged() {
     assert_eq!(managed, [("after", false), ("before", true), ("db", false), ("gfs", false)]);
     expect![[r#"
         [changes the plan] line 3: primitive mail: hafen does not run the agent `postfix` of the class `lsb`: write a Resource with `agent: systemd:postfix`, if that unit exists
-        [changes the plan] line 3: primitive after: it needs `mail`, which is not fully imported, so it has `managed: false`: remove that once you have written a replacement
+        [changes the plan] line 3: primitive after: it depends on `mail`, which is not fully imported, so it has `managed: false`: remove that line after you have written a replacement
         [harmless] line 5: clone locks: none of its members is imported
         [changes the plan] line 5: primitive dlm: `ocf:pacemaker:controld` works only with Pacemaker, because it starts a lock manager that needs Corosync: use a file system that one node mounts at a time
-        [changes the plan] line 5: primitive gfs: it needs `locks`, which is not fully imported, so it has `managed: false`: remove that once you have written a replacement
+        [changes the plan] line 5: primitive gfs: it depends on `locks`, which is not fully imported, so it has `managed: false`: remove that line after you have written a replacement
         [changes the plan] line 7: primitive far: hafen does not run remote nodes: run hafen on that machine, and write a Node with `role: Agent`
         [changes the plan] line 8: bundle box: hafen does not run bundles: write a Clone of a Resource with `ocf:heartbeat:podman`, or of a systemd unit
-        [changes the plan] line 8: primitive db: it needs the ticket `north`, which is not fully imported, so it has `managed: false`: remove that once you have written a replacement
-        [changes the plan] line 10: rsc_order lock-first: it names something that was left out
-        [changes the plan] line 11: rsc_ticket site: hafen cannot grant tickets: set `targetRole: Stopped` for these resources at all sites but one (left out with it: `rsc`, `ticket`)
+        [changes the plan] line 8: primitive db: it depends on the ticket `north`, which is not fully imported, so it has `managed: false`: remove that line after you have written a replacement
+        [changes the plan] line 10: rsc_order lock-first: it refers to something that was not imported
+        [changes the plan] line 11: rsc_ticket site: hafen cannot grant tickets: set `targetRole: Stopped` for these resources at all sites but one (also not imported: `rsc`, `ticket`)
     "#]].assert_eq(&format_omissions(&conversion.import.omissions));
 }
 
@@ -159,7 +159,7 @@ fn a_level_is_left_out_with_a_device_that_cannot_run() {
     assert_eq!((spec.devices.len(), spec.nodes["a"].fencing.len(), spec.nodes["b"].fencing.len()), (1, 0, 1));
     expect![[r#"
         [changes the plan] line 2: primitive old: hafen does not run `external/rackpdu`: write a FencingDevice with an agent named `fence_…`
-        [changes the plan] line 3: primitive disk: `fence_scsi` takes the storage away and does not cut power: write a FencingDevice for a BMC, a PDU or the `watchdog`
+        [changes the plan] line 3: primitive disk: `fence_scsi` revokes access to storage and does not cut power: write a FencingDevice for a BMC, a PDU or the `watchdog`
         [changes the plan] line 4: fencing-level both: its device `old` is not imported: write the level in `fencing` of the Node
     "#]].assert_eq(&format_omissions(&conversion.import.omissions));
 }

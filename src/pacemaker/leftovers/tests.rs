@@ -102,13 +102,13 @@ fn unread_settings_are_reported_and_significant_ones_can_change_a_plan() {
         .replace(r#"id="near" score="200""#, r#"id="near" score-attribute="ping""#);
     let imported = import(&text, None).unwrap();
     expect![[r#"
-        [harmless] line 3: acl_role reader: hafen only distinguishes who may read and who may write
-        [harmless] line 3: alert mail-me: hafen runs no alert agents: read `hafen events -f -o json` (left out with it: `path`)
-        [harmless] line 7: nvpair o3: `no-qourum-policy` is not imported: it has no counterpart, or no effect here
-        [harmless] line 30: op dm: `colour` is not imported: it has no counterpart, or no effect here
-        [changes the plan] line 30: op dm: `requires` is not imported: it has no counterpart
+        [harmless] line 3: acl_role reader: hafen distinguishes only between read and write access
+        [harmless] line 3: alert mail-me: hafen does not run alert agents: use `hafen events -f -o json` (also not imported: `path`)
+        [harmless] line 7: nvpair o3: `no-qourum-policy` is not imported: hafen has no equivalent, or it has no effect here
+        [harmless] line 30: op dm: `colour` is not imported: hafen has no equivalent, or it has no effect here
+        [changes the plan] line 30: op dm: `requires` is not imported: hafen has no equivalent
         [changes the plan] line 34: nvpair nm1: `priority` is not imported: `many` is not valid here
-        [changes the plan] line 61: rsc_colocation near: `score-attribute` is not imported: it has no counterpart
+        [changes the plan] line 61: rsc_colocation near: `score-attribute` is not imported: hafen has no equivalent
     "#]]
     .assert_eq(&format_omissions(&imported.omissions));
     assert!(imported.has_plan_changing_omission() && !import(CIB, None).unwrap().has_plan_changing_omission());
@@ -117,27 +117,27 @@ fn unread_settings_are_reported_and_significant_ones_can_change_a_plan() {
 #[test]
 fn known_names_are_reported_where_nothing_consumes_them() {
     expect![[r#"
-        [harmless] line 1: cib: this file holds no status (the file of a node never does): planned as if all nodes were up and nothing ran; `cibadmin --query` has both
-        [harmless] line 6: nvpair o2: `batch-limit` is not imported: it has no counterpart, or no effect here
-        [harmless] line 7: nvpair o3: `stop-all-resources` is not imported: it is a manual intervention: `hafen stop` does the same for each resource
-        [harmless] line 9: nvpair o5: `no-quorum-policy=ignore` has no counterpart: give two nodes a third with `role: Witness`
-        [harmless] line 13: nvpair au1: `cpu` is not imported: utilization counts only for nodes and primitives, with a `placement-strategy`
+        [harmless] line 1: cib: this file has no status (a node's CIB file never does), so the plan assumes that all nodes are up and no resource is running; `cibadmin --query` includes the status
+        [harmless] line 6: nvpair o2: `batch-limit` is not imported: hafen has no equivalent, or it has no effect here
+        [harmless] line 7: nvpair o3: `stop-all-resources` is not imported: it is a manual override: use `hafen stop` for each resource
+        [harmless] line 9: nvpair o5: `no-quorum-policy=ignore` is not supported: add a third node with `role: Witness` to a two-node cluster
+        [harmless] line 13: nvpair au1: `cpu` is not imported: utilization applies only to nodes and primitives, with a `placement-strategy`
         [harmless] line 14: node 2: `description` is not imported: write it as a comment
-        [harmless] line 21: template spare: nothing that is imported refers to it (left out with it: `class`, `provider`, `type`)
-        [harmless] line 24: nvpair an1: `priority` is not imported: another value takes precedence, or its rule does not hold
-        [harmless] line 24: nvpair an2: `clone-max` is not imported: it has no counterpart, or no effect here
+        [harmless] line 21: template spare: no imported element refers to it (also not imported: `class`, `provider`, `type`)
+        [harmless] line 24: nvpair an1: `priority` is not imported: another value takes precedence, or its rule does not match
+        [harmless] line 24: nvpair an2: `clone-max` is not imported: hafen has no equivalent, or it has no effect here
         [changes the plan] line 26: op a1: `on-fail` is not imported: `panic` is not valid here
-        [harmless] line 26: op a1: `start-delay` is not imported: it has no counterpart, or no effect here
-        [harmless] line 27: op a2: it is disabled or overridden, or hafen does not run this operation (left out with it: `enabled`, `interval`, `name`)
-        [harmless] line 40: network: `add-host` is not imported: it has no counterpart, or no effect here
-        [harmless] line 47: rsc_order stale: it names nothing that is configured
+        [harmless] line 26: op a1: `start-delay` is not imported: hafen has no equivalent, or it has no effect here
+        [harmless] line 27: op a2: it is disabled or overridden, or hafen does not run this operation (also not imported: `enabled`, `interval`, `name`)
+        [harmless] line 40: network: `add-host` is not imported: hafen has no equivalent, or it has no effect here
+        [harmless] line 47: rsc_order stale: it refers to nothing that exists in the CIB
         [harmless] line 48: rsc_colocation idle: it has no score, or selects no node
-        [harmless] line 50: resource_ref gone: it names nothing that is configured
-        [harmless] line 54: date_spec d2: `moon` is not imported: it has no counterpart, or no effect here
-        [changes the plan] line 58: rule: `id-ref` is not imported: the reference is not followed: write its content in place
-        [harmless] line 61: tag unused: nothing that is imported refers to it (left out with it: `obj_ref`)
-        [harmless] line 62: fencing-level level: it selects no node (left out with it: `devices`, `index`)
-        [harmless] line 69: alert mail: hafen runs no alert agents: read `hafen events -f -o json` (left out with it: `path`, `recipient`, `value`)
+        [harmless] line 50: resource_ref gone: it refers to nothing that exists in the CIB
+        [harmless] line 54: date_spec d2: `moon` is not imported: hafen has no equivalent, or it has no effect here
+        [changes the plan] line 58: rule: `id-ref` is not imported: the import does not follow this reference: replace it with the content that it refers to
+        [harmless] line 61: tag unused: no imported element refers to it (also not imported: `obj_ref`)
+        [harmless] line 62: fencing-level level: it selects no node (also not imported: `devices`, `index`)
+        [harmless] line 69: alert mail: hafen does not run alert agents: use `hafen events -f -o json` (also not imported: `path`, `recipient`, `value`)
     "#]].assert_eq(&format_omissions(&import(LOSSY_CIB, Some(1_700_000_000)).unwrap().omissions));
 }
 

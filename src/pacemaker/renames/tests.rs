@@ -54,11 +54,11 @@ fn references_and_the_state_have_the_new_names() {
     assert!(state.contains("b_ro-2") && !state.contains('ö') && !state.contains('ü'), "{state}");
 
     expect![[r#"
-        [changes the plan] line 1: node 2: its name `nörd` is `n_rd` here, but a machine keeps its name: rename the machine
-        [harmless] line 1: group Gruppe ä: the name `Gruppe ä`, which is `Gruppe__` here
-        [harmless] line 1: primitive büro: the name `büro`, which is `b_ro-2` here
-        [harmless] line 1: primitive böro: the name `böro`, which is `b_ro-3` here
-        [harmless] line 2: rsc_location örtlich: the name `örtlich`, which is `_rtlich` here
+        [changes the plan] line 1: node 2: the node `nörd` is renamed to `n_rd` in the manifests: rename the machine to match
+        [harmless] line 1: group Gruppe ä: `Gruppe ä` is renamed to `Gruppe__`
+        [harmless] line 1: primitive büro: `büro` is renamed to `b_ro-2`
+        [harmless] line 1: primitive böro: `böro` is renamed to `b_ro-3`
+        [harmless] line 2: rsc_location örtlich: `örtlich` is renamed to `_rtlich`
     "#]].assert_eq(&format_omissions(&imported.omissions));
 }
 
@@ -76,10 +76,10 @@ fn a_pattern_for_an_old_name_is_reported() {
     let imported =
         import_cib(&dummy_primitive("büro"), r#"<rsc_location id="l" rsc-pattern="^bü" node="a" score="5"/>"#, "");
     expect![[r#"
-        [changes the plan] line 1: node 2: its name `nörd` is `n_rd` here, but a machine keeps its name: rename the machine
-        [harmless] line 1: primitive büro: the name `büro`, which is `b_ro` here
-        [harmless] line 2: rsc_location l: it names nothing that is configured (left out with it: `node`, `score`)
-        [changes the plan] line 2: rsc_location l: its pattern is for the name `büro`, which is `b_ro` here
+        [changes the plan] line 1: node 2: the node `nörd` is renamed to `n_rd` in the manifests: rename the machine to match
+        [harmless] line 1: primitive büro: `büro` is renamed to `b_ro`
+        [harmless] line 2: rsc_location l: it refers to nothing that exists in the CIB (also not imported: `node`, `score`)
+        [changes the plan] line 2: rsc_location l: its pattern matches `büro`, which is renamed to `b_ro`
         [harmless] line 2: status: no node is known to be up
     "#]].assert_eq(&format_omissions(&imported.omissions));
 }

@@ -17,7 +17,7 @@ fn a_configuration_alone_is_a_cib_without_a_status() {
     let [whole_cib, configuration_only] = [whole_cib, configuration_only].map(|text| import(&text, None).unwrap());
     assert_eq!((whole_cib.spec, whole_cib.state), (configuration_only.spec, configuration_only.state));
     expect![[r#"
-        [harmless] line 1: configuration: this file holds no status (the file of a node never does): planned as if all nodes were up and nothing ran; `cibadmin --query` has both
+        [harmless] line 1: configuration: this file has no status (a node's CIB file never does), so the plan assumes that all nodes are up and no resource is running; `cibadmin --query` includes the status
     "#]].assert_eq(&format_omissions(&configuration_only.omissions));
 }
 
@@ -239,8 +239,8 @@ fn a_second_monitor_and_a_stopped_role_monitor_are_reported() {
     let operations = stopped_monitor + &monitor_xml("a", r#"interval="10s""#) + &monitor_xml("b", r#"interval="20s""#);
     let imported = import_cib("", &dummy_primitive("x", &format!("<operations>{operations}</operations>")), "", "");
     expect![[r#"
-        [harmless] line 3: primitive x: copies that are to be stopped are not watched: no monitor every 30s
-        [harmless] line 3: primitive x: one monitor of each role is kept, the first: not that of every 20s
+        [harmless] line 3: primitive x: the monitor with interval 20s is not imported: only the first one for each role is kept
+        [harmless] line 3: primitive x: the monitor with interval 30s is not imported: hafen does not monitor stopped instances
     "#]]
     .assert_eq(&format_omissions(&imported.omissions));
     let monitor = &imported.spec.resources["x"].operations[&hafen_model::OpName::Monitor];
@@ -269,7 +269,7 @@ fn a_cheap_monitor_and_a_deep_one_are_both_kept() {
     let monitor = &imported.spec.resources["x"].operations[&hafen_model::OpName::Monitor];
     assert_eq!(monitor.interval, Duration::from_secs(10));
     expect![[r#"
-        [harmless] line 3: primitive x: one deep monitor is kept, the first: not that of every 10m
+        [harmless] line 3: primitive x: the deep monitor with interval 10m is not imported: only the first deep monitor is kept
     "#]]
     .assert_eq(&format_omissions(&imported.omissions));
     assert_eq!(round_trip_spec(&imported), imported.spec);
@@ -311,11 +311,12 @@ fn counts_above_the_limits_are_reported() {
         large_set_members(0).chain(large_set_members(1000)).map(|name| dummy_primitive(&name, "")).collect();
     let order = format!(r#"<rsc_order id="wide">{}{}</rsc_order>"#, large_set_xml(0), large_set_xml(1000));
     let reported_omissions = plan_changing_omissions(&primitives, &order);
-    expect!["line 3: rsc_order wide: its sets stand for 562500 pairs; the limit is 10000"]
+    expect!["line 3: rsc_order wide: its sets expand to 562500 pairs; the limit is 10000"]
         .assert_eq(&reported_omissions.join("\n"));
 
     let reported_omissions = plan_changing_omissions(&clone_xml("20000", "true"), "");
-    expect!["line 3: clone c: of its copies 10000 are planned at most"].assert_eq(&reported_omissions.join("\n"));
+    expect!["line 3: clone c: only 10000 of its instances are planned, which is the limit"]
+        .assert_eq(&reported_omissions.join("\n"));
     assert_eq!(
         plan_changing_omissions(&clone_xml("INFINITY", "false"), ""),
         Vec::<String>::new(),
@@ -323,7 +324,8 @@ fn counts_above_the_limits_are_reported() {
     );
     let reported_omissions =
         plan_changing_omissions(r#"<bundle id="b"><podman image="i" replicas="3200"/></bundle>"#, "");
-    expect!["line 3: bundle b: of its replicas 1000 are planned at most"].assert_eq(&reported_omissions.join("\n"));
+    expect!["line 3: bundle b: only 1000 of its replicas are planned, which is the limit"]
+        .assert_eq(&reported_omissions.join("\n"));
 }
 
 #[test]

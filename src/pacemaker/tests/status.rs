@@ -109,7 +109,7 @@ fn without_a_status_all_nodes_are_up_and_nothing_runs() {
         imported.state.nodes
     );
     expect![[r#"
-        [harmless] line 1: cib: this file holds no status (the file of a node never does): planned as if all nodes were up and nothing ran; `cibadmin --query` has both
+        [harmless] line 1: cib: this file has no status (a node's CIB file never does), so the plan assumes that all nodes are up and no resource is running; `cibadmin --query` includes the status
         [harmless] line 1: cib: `colour` is unknown and has no effect
     "#]].assert_eq(&format_omissions(&imported.omissions));
     assert!(!imported.has_plan_changing_omission(), "the manifests lack nothing");

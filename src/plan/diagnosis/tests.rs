@@ -137,7 +137,7 @@ fn a_lack_of_capacity_and_a_colocation_are_told_apart() {
     cluster.resource_mut("db").utilization.insert("cores".into(), 8);
     cluster.resource_mut("lab").utilization.insert("cores".into(), 8);
     let reason = reason_for(&mut cluster, "lab");
-    expect!["no node may run it: n1 runs db, which it must not run with, n2 has too little capacity (cores: 8 needed, 4 free)"].assert_eq(&reason.to_string());
+    expect!["no eligible node: it must not run with db, which is on n1; n2 has too little capacity (cores: 8 needed, 4 free)"].assert_eq(&reason.to_string());
     let stop_reasons: Vec<Reason> = cluster.graph().steps().map(|step| step.reason.clone()).collect();
     assert_eq!(stop_reasons, [reason]);
 }

@@ -19,8 +19,8 @@ use crate::index::{IndexVec, NodeIdx, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::nodes::{FenceMethod, NodeAvailability, NodeInfo, is_watchdog};
 use crate::place::score::has_other_eligible_node;
-use hafen_model::compat::SuspicionCause;
 use hafen_model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason};
+use hafen_state::event::describe_suspicion;
 use hafen_state::{
     AssignedPlacement, ClaimKey, FENCING_RETRY_PAUSE_MS, FenceAttempt, FenceOutcome, OverrideKind, OverrideScope,
 };
@@ -191,21 +191,6 @@ fn fencing_reason(ctx: &PlanContext<'_>, node_dependants: &NodeDependants<'_>, n
         "{}; {} cannot start until it is known to be stopped there",
         suspicion_reason, ctx.resources[resource].id
     ))
-}
-
-/// The stored reason of a suspicion, in words for operators. The stored wording is fixed, because it is parsed.
-fn describe_suspicion(reason: &str) -> String {
-    match SuspicionCause::parse(reason) {
-        Some(SuspicionCause::NotHeard { silence }) => format!("no heartbeat for {} ms", silence.as_millis()),
-        Some(SuspicionCause::NeverHeard) => "no heartbeat since the current leader started".to_owned(),
-        Some(SuspicionCause::PowerReadsOff { silence }) => {
-            format!("no heartbeat for {} ms, and the power status is off", silence.as_millis())
-        }
-        Some(SuspicionCause::HearsTooFewVoters { duration }) => {
-            format!("heartbeats from too few voters reached it for {} ms", duration.as_millis())
-        }
-        None => reason.to_owned(),
-    }
 }
 
 /// Resources with an instance that should start.

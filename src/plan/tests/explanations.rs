@@ -46,7 +46,8 @@ fn why_names_every_score_part_and_its_manifest_line() {
     assert!(explanation.nodes[&NodeId::from("n1")].score.is_never());
     let contributions = explanation.nodes[&NodeId::from("n1")].contributions.iter();
     let descriptions: Vec<&str> = contributions.map(|contribution| contribution.description.as_str()).collect();
-    expect!["is drained by root: a test; stickiness"].assert_eq(&descriptions.join("; "));
+    expect!["the node is drained by root: a test; already placed here (stickiness)"]
+        .assert_eq(&descriptions.join("; "));
     assert_eq!(explanation.instances[0].node, Some("n2".into()));
     assert!(crate::explain(&cluster.spec, &cluster.state, &"nothing".into()).is_none());
 }
@@ -66,8 +67,8 @@ fn why_names_the_constraints_behind_dependants_preferences() {
             .map(|cause| format!("{} {}", cause.score, cause.description))
             .collect()
     };
-    expect!["-INFINITY b: Location b-n1-0"].assert_eq(&causes_on("n1").join("; "));
-    expect!["3 c: Location c-n2-1"].assert_eq(&causes_on("n2").join("; "));
+    expect!["-INFINITY b: excluded by Location b-n1-0"].assert_eq(&causes_on("n1").join("; "));
+    expect!["3 c: preferred by Location c-n2-1"].assert_eq(&causes_on("n2").join("; "));
 }
 
 #[test]
@@ -87,7 +88,7 @@ fn why_lists_the_parts_of_each_promotion_score() {
             .collect()
     };
     let [first, second] = explanation.promotion.as_slice() else { panic!("{:?}", explanation.promotion) };
-    expect!["10 promotion score (attribute master-db); -INFINITY Location dbs-n1-0"]
+    expect!["10 promotion score (attribute master-db); -INFINITY excluded by Location dbs-n1-0"]
         .assert_eq(&contribution_texts(first).join("; "));
     expect!["5 promotion score (attribute master-db)"].assert_eq(&contribution_texts(second).join("; "));
     assert_eq!((first.promoted, second.promoted), (false, true));

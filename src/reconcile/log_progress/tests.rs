@@ -215,7 +215,7 @@ fn a_node_that_is_heard_but_cut_from_the_log_is_lost_until_it_follows_again() {
     cluster.advance_seconds(8);
     assert_eq!(cluster.membership("n2"), Membership::Online);
     for observer in [0, 2] {
-        expect!["n2 is heard, but has not followed the log for 7 s (port 7443 from n1 to n2)"]
+        expect!["n2 sends heartbeats, but has not kept up with the cluster log for 7 s (port 7443 from n1 to n2)"]
             .assert_eq(&cluster.lag_messages(observer).join("\n"));
     }
     assert!(!cluster.nodes[1].is_isolated());
@@ -301,7 +301,7 @@ fn node_whose_proposals_reach_no_leader_is_lost() {
         cluster.step(1, vec![no_leader_answer]);
         cluster.advance_seconds(1);
         if second == 9 {
-            expect!["n2 is heard, but has not reached the leader for 10 s (port 7443 from n2 to n1)"]
+            expect!["n2 sends heartbeats, but has not reached the leader for 10 s (port 7443 from n2 to n1)"]
                 .assert_eq(&cluster.lag_messages(0).join("\n"));
         }
     }
@@ -343,9 +343,9 @@ fn every_node_reports_the_skewed_clock() {
     let mut cluster = ThreeNodeCluster::new([0, 2_000, -30 * DAY_MS]);
     cluster.advance_seconds(1);
     for node in &cluster.nodes {
-        expect![
-            "the clock of n3 is 30 days behind those of the others; `timedatectl` there says whether it is synchronized"
-        ]
+        expect![[
+            r#"the clock of n3 is 30 days behind the other nodes; check the time synchronization with `timedatectl`"#
+        ]]
         .assert_eq(&node.clock_skew_messages().join("\n"));
     }
     cluster.clock_offsets_ms = [0, 59_000, 0];

@@ -432,7 +432,7 @@ fn two_live_machines_with_one_identity_are_reported() {
             peers: BTreeMap::from([(NodeId::new("n2"), contact_with_two_boots)]),
         }),
     );
-    expect!["two machines have the identity of n2: boots b2 and b are heard"]
+    expect!["two machines have the identity of n2: both send heartbeats (boots b2 and b)"]
         .assert_eq(&leader.problem_messages().join("\n"));
 }
 
@@ -447,7 +447,7 @@ fn join_blocked_by_an_old_boot_is_reported_after_a_while() {
     node.step(START, 0, refusal_event(1));
     assert!(node.problem_messages().is_empty(), "a short refusal is normal after a fast reboot");
     node.step(START + Duration::from_secs(11), 0, NodeEvent::Tick);
-    expect!["this machine is not let in: another machine with the identity of n2 is alive (boot b); switch one of them off, or join this one as a new node"].assert_eq(&node.problem_messages()[0]);
+    expect!["this machine cannot join: another machine with the identity of n2 is running (boot b); power off one of them, or join this one as a new node"].assert_eq(&node.problem_messages()[0]);
 }
 
 #[test]
@@ -485,7 +485,7 @@ fn daemon_started_on_a_fenced_boot_probes_and_reports_but_stops_nothing() {
         _ => None,
     };
     assert_eq!(later_effects.iter().filter_map(logged_instance).collect::<Vec<_>>(), ["db"]);
-    expect!["this boot of n2 was proven off: it runs nothing for the cluster; reboot n2 (found running here, perhaps elsewhere too, and not touched: db)"].assert_eq(&node.problem_messages()[0]);
+    expect!["the cluster considers n2 fenced, so no service may run there; reboot n2 (still running there, and possibly also elsewhere: db)"].assert_eq(&node.problem_messages()[0]);
 }
 
 #[test]

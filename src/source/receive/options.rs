@@ -124,7 +124,7 @@ mod tests {
         for invalid_option in ["path=/etc", "path=../x", "path=a/../..", "path=a\nb"] {
             assert!(matches!(parse_path(invalid_option), Err(ReceiveError::BadDirectory { .. })), "{invalid_option}");
         }
-        expect!["`/etc` is not a folder of the repository: write it from the root on, such as `clusters/prod`"]
+        expect!["`/etc` is not a valid directory: give the path from the repository root, such as `clusters/prod`"]
             .assert_eq(&parse_path("path=/etc").unwrap_err().to_string());
     }
 
@@ -150,8 +150,8 @@ mod tests {
             unknown push option `allow-rewnd`, did you mean `allow-rewind`?
             unknown push option `allow_removals`, did you mean `allow-removals`?
             unknown push option `ci.skip`
-            `1234` is not the id of a plan; `hafen plan --out FILE` prints one
-            `` is not the id of a plan; `hafen plan --out FILE` prints one
+            `1234` is not a valid plan id; `hafen plan --out FILE` prints one
+            `` is not a valid plan id; `hafen plan --out FILE` prints one
             push option `abandon` takes no value
             unknown push option `a [31m b`
             unknown push option ``

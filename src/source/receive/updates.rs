@@ -182,9 +182,9 @@ mod tests {
         ];
         let messages = pushes.map(|lines| refusal_message(&lines) + "\n");
         expect![[r#"
-            only the branch `main` is accepted, not `test`; to run that branch: `git push REMOTE test:main`
+            only the branch `main` is accepted, not `test`; to deploy that branch: `git push REMOTE test:main`
             only the branch `main` is accepted, not the tag `v1`; push with `--no-follow-tags` and without `--tags`
-            `main` cannot be deleted: it is what the cluster runs; to stop everything push an empty tree with `git push -o allow-removals`
+            `main` cannot be deleted: the cluster runs this branch; to stop all services, push an empty tree with `git push -o allow-removals`
             only the branch `main` is accepted, not `refs/heads/x`
             only the branch `main` is accepted, not `refs/hafen/kept/2222222222222222222222222222222222222222`
             only the branch `main` is accepted, not `[2J`

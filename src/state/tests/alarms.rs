@@ -23,7 +23,8 @@ fn last_alarm_end_reason(fixture: &StateFixture) -> Option<AlarmEndReason<'_>> {
 #[test]
 fn an_alarm_about_a_node_ends_when_the_node_is_back() {
     let mut fixture = cluster_with_node_kept_off();
-    expect!["n3 was fenced more than 0 times within an hour: it stays off"].assert_eq(&fixture.state.alarms[0].text);
+    expect!["n3 was fenced more than 0 times within an hour, so it stays powered off"]
+        .assert_eq(&fixture.state.alarms[0].text);
     assert_eq!(last_alarm_end_reason(&fixture), None);
     fixture.apply_ok(StateFixture::latest_join_command("n3", 2, 1));
     assert_eq!(last_alarm_end_reason(&fixture).unwrap(), AlarmEndReason::NodeRebooted(&"n3".into()));
@@ -37,8 +38,10 @@ fn an_acknowledged_alarm_is_over_and_stays_so_in_a_snapshot() {
         |raised_at| Command::Acknowledge { alarms: vec![raised_at], by: "ann".into(), reason: "seen".into() };
     assert_eq!(fixture.try_apply(acknowledge_command(LogIndex(1))), Err(Refusal::NothingToDo), "another alarm");
     let events = fixture.apply_for_events(acknowledge_command(raised_at));
-    expect!["ann acknowledged (seen): n3 was fenced more than 0 times within an hour: it stays off"]
-        .assert_eq(&events[0].text);
+    expect![
+        "ann acknowledged an alarm (seen): n3 was fenced more than 0 times within an hour, so it stays powered off"
+    ]
+    .assert_eq(&events[0].text);
     assert_eq!(last_alarm_end_reason(&fixture).unwrap(), AlarmEndReason::Acknowledged { by: "ann" });
     assert_eq!(fixture.try_apply(acknowledge_command(raised_at)), Err(Refusal::NothingToDo));
     assert_eq!(snapshot::decode(&snapshot::encode(&fixture.state)).unwrap(), fixture.state);

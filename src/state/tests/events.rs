@@ -45,7 +45,13 @@ fn a_live_migration_reads_as_one_move() {
     lines += &event_lines(&mut fixture, |fixture| fixture.release_command("db@n1"));
     fixture.advance("db@n2", Phase::Stopping).unwrap();
     lines += &event_lines(&mut fixture, |fixture| fixture.release_command("db@n2"));
-    expect![[r#""#]].assert_eq(&lines);
+    expect![[r#"
+        db may now move live from n1 to n2 [claim granted, epoch 2]
+        db moved live from n1 to n2 [migrate_from took 5 ms]
+        n1 cleaned up after the live migration of db (bookkeeping)
+        db stopped on n2
+    "#]]
+    .assert_eq(&lines);
 }
 
 #[test]
@@ -63,5 +69,12 @@ fn a_promotion_names_the_lost_primary() {
     let attempt = fixture.fence("n3", "n1");
     let executor = incarnation("n1", 1, 1);
     lines += &event_lines(&mut fixture, |_| Command::FenceResult { attempt, executor, outcome: FenceOutcome::Off });
-    expect![[r#""#]].assert_eq(&lines);
+    expect![[r#"
+        promote drbd:0 on n3: drbd has no primary
+        drbd:0 was promoted on n3 in 0.1 s [5 ms]
+        promote drbd:1 on n2: the primary on n3 is lost
+        fencing of n3 succeeded in 0.1 s
+        n3 is confirmed off by fencing; its services can now be recovered [boot n3-b1 ended, 1 claim released]
+    "#]]
+    .assert_eq(&lines);
 }

@@ -371,7 +371,7 @@ fn a_device_that_read_off_of_a_running_node_proves_nothing() {
     assert_eq!(fixture.state.claims.len(), 1);
     let outcome = fixture.state.attempts[&attempt].outcome.clone();
     let Some(FenceOutcome::Failed(reason)) = &outcome else { panic!("{outcome:?}") };
-    expect!["it reads off, but pdu-n3 is not trusted: it reads off, but n3 is running (seen by n2); look yourself, then say so: hafen fence confirm n3 --reason 'I saw that it is off'"].assert_eq(reason);
+    expect!["pdu-n3 reports off, but is unreliable: it reads off, but n3 is running (seen by n2); check that the node is off, then run: hafen fence confirm n3 --reason 'I saw that it is off'"].assert_eq(reason);
     // A device that does not answer stays distrusted. It is trusted again when it reads "on".
     assert_eq!(
         fixture.try_apply(device_verdict_command(&fixture, FenceDeviceCheckVerdict::Unusable("no answer".into()))),

@@ -123,7 +123,7 @@ fn a_notify_that_failed_or_timed_out_blocks_nothing_and_is_reported() {
     let timed_out_answer = fixture.notified_command("drbd:0@n1", ExecStatus::TimedOut);
     let (results, events) = fixture.state.apply(index, &Entry { at_ms: 0, commands: vec![timed_out_answer.clone()] });
     assert_eq!(results, [Ok(())]);
-    expect!["notify before stop of drbd:0@n1 timed out: no"].assert_eq(&events[0].text);
+    expect!["notify action of drbd:0 on n1 (before stop) timed out: no"].assert_eq(&events[0].text);
     assert_eq!(fixture.try_apply(timed_out_answer), Err(Refusal::NothingToDo), "an answer counts once");
     fixture.apply_ok(fixture.notified_command("drbd:1@n2", ExecStatus::Exited(1)));
     assert_eq!(fixture.notice_summary(), "Doing");
@@ -224,7 +224,7 @@ fn a_withdrawn_operation_is_refused_and_a_running_one_is_not_announced_again() {
     fixture.answer_notice("drbd:1@n2");
     fixture.apply_ok(withdraw_command(&fixture));
     let result_after_withdrawal = fixture.advance("drbd:0@n1", Phase::Promoting);
-    assert_not_allowed(result_after_withdrawal, expect!["nobody announced the promote"]);
+    assert_not_allowed(result_after_withdrawal, expect!["the other instances have not been notified of the promote"]);
     fixture.announce(ActionKind::Promote, &["drbd:0@n1"]);
     fixture.answer_notice("drbd:0@n1");
     fixture.answer_notice("drbd:1@n2");

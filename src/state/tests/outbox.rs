@@ -131,7 +131,7 @@ fn an_outage_of_the_forge_and_its_end_each_cause_one_event() {
     let recovery_events =
         fixture.apply_for_events(status_sent_command(&fixture, "2", status_number, StatusDelivery::Acknowledged));
     assert_eq!(recovery_events.len(), 1);
-    expect!["statuses of commits are told to GitLab again"].assert_eq(&recovery_events[0].text);
+    expect!["sending commit statuses to GitLab works again"].assert_eq(&recovery_events[0].text);
     assert_eq!(fixture.state.outbox.failing, None);
     // If the manifests remove `report`, the waiting statuses are dropped.
     fixture.apply_ok(status_sent_command(&fixture, "2", status_number, failed_delivery("no route")));

@@ -217,7 +217,7 @@ fn no_new_target_is_accepted_while_changes_are_suspended() {
     let set_target = Command::SetTarget { revision: revision("2"), parent: Some(revision("1")), spec, by: "b".into() };
     assert_not_allowed(
         fixture.try_apply(set_target),
-        expect!["ann has suspended changes: audit; `hafen resume` ends that"],
+        expect!["ann has suspended deployments: audit; run `hafen resume` to allow them again"],
     );
 }
 

@@ -77,7 +77,7 @@ fn an_expired_lease_ends_the_claims_of_the_boot_and_fences_it() {
 #[test]
 fn an_elapsed_lease_is_refused_if_the_node_was_heard_meanwhile() {
     let mut fixture = StateFixture::with_watchdogs();
-    fixture.assert_refused(fixture.watchdog_elapsed_command(12_000), expect!["n3 was heard meanwhile"]);
+    fixture.assert_refused(fixture.watchdog_elapsed_command(12_000), expect!["n3 has responded again"]);
     fixture.suspect("n3");
     let elapsed_in_first_suspicion = fixture.watchdog_elapsed_command(12_000);
     let clear_command = Command::ClearSuspicion {
@@ -88,7 +88,7 @@ fn an_elapsed_lease_is_refused_if_the_node_was_heard_meanwhile() {
     };
     fixture.apply_ok(clear_command);
     fixture.suspect("n3");
-    fixture.assert_refused(elapsed_in_first_suspicion, expect!["n3 was heard meanwhile"]);
+    fixture.assert_refused(elapsed_in_first_suspicion, expect!["n3 has responded again"]);
     fixture.apply_ok(fixture.watchdog_elapsed_command(12_000));
 }
 
@@ -111,7 +111,7 @@ fn the_longer_of_the_lease_a_node_runs_with_and_the_one_git_asks_for_counts() {
     fixture.suspect("n3");
     fixture.assert_refused(
         fixture.watchdog_elapsed_command(11_600),
-        expect!["the lease of n3 runs for 12000 ms, not 11600"],
+        expect!["the lease of n3 lasts 12000 ms; only 11600 ms have passed"],
     );
     fixture.apply_ok(fixture.watchdog_elapsed_command(12_000));
 
@@ -129,7 +129,7 @@ fn the_longer_of_the_lease_a_node_runs_with_and_the_one_git_asks_for_counts() {
     fixture.suspect("n3");
     fixture.assert_refused(
         fixture.watchdog_elapsed_command(19_999),
-        expect!["the lease of n3 runs for 20000 ms, not 19999"],
+        expect!["the lease of n3 lasts 20000 ms; only 19999 ms have passed"],
     );
     fixture.apply_ok(fixture.watchdog_elapsed_command(20_000));
 }
@@ -184,7 +184,7 @@ fn a_watchdog_is_disarmed_by_a_commit_and_only_where_nothing_is_claimed() {
         reason: "maintenance".into(),
         expires_ms: None,
     };
-    fixture.assert_refused(disarm_command("n3"), expect!["n3 still holds the claim on db@n3: `hafen drain n3` first"]);
+    fixture.assert_refused(disarm_command("n3"), expect!["db may still be running on n3; run `hafen drain n3` first"]);
     fixture.stop("db@n3");
     fixture.apply_ok(disarm_command("n3"));
     assert_eq!(fixture.state.nodes["n3"].watchdog, None);
@@ -197,7 +197,7 @@ fn a_watchdog_is_disarmed_by_a_commit_and_only_where_nothing_is_claimed() {
     let claim_command = fixture.claim_command("db@n3");
     assert_not_allowed(
         fixture.try_apply(claim_command),
-        expect!["the watchdog of n3 is disarmed: nothing may be started there"],
+        expect!["no service may start on n3 while its watchdog is disarmed"],
     );
 }
 
@@ -239,7 +239,7 @@ fn an_expired_lease_is_no_evidence_from_a_maintenance_until_the_next_watchdog_re
         fixture.push("3");
         fixture.start_maintenance(scope);
         let report_result = fixture.try_apply(StateFixture::watchdog_command(Some(watchdog_report())));
-        assert_not_allowed(report_result, expect!["n3 is in maintenance: its watchdog proves nothing"]);
+        assert_not_allowed(report_result, expect!["n3 is in maintenance, so its watchdog cannot be used for fencing"]);
         fixture.suspect("n3");
         assert_eq!(fixture.refused_evidence_error(), WatchdogEvidenceError::InMaintenance { node: "n3".into() });
         fixture.end_maintenance();

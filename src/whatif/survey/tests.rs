@@ -63,7 +63,7 @@ fn a_location_is_named_and_larger_losses_do_not_repeat_it() {
     let reasons: Vec<&str> =
         report.harmful_losses[0].unplaced[0].blockers.iter().map(|blocker| blocker.reason.as_str()).collect();
     assert_eq!(reasons.len(), 4, "{reasons:?}");
-    expect!["Location a-n1-0 keeps a off n2"].assert_eq(reasons[0]);
+    expect!["Location a-n1-0 does not allow a on n2"].assert_eq(reasons[0]);
     assert!(!report_text(&run_survey(&cluster, 2)).contains("node n1 + node n2: a"));
 }
 

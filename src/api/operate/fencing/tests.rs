@@ -31,31 +31,27 @@ fn prepare_fence(
 fn a_test_needs_a_drained_node_that_is_up() {
     let mut cluster = three_node_cluster();
     expect![[r#"
-        Unsafe: n1 still runs db
-        hint: drain it first: hafen drain n1"#]]
+        Unsafe: n1 is still running db
+        hint: run `hafen drain n1` first"#]]
     .assert_eq(&refusal_text(prepare_fence(&cluster, "n1", FenceKind::Test, None)));
     expect![[r#"
-        Unsafe: n2 is not drained: something may start there meanwhile
-        hint: drain it first: hafen drain n2"#]]
+        Unsafe: n2 is not drained, so a service could start there during the test
+        hint: run `hafen drain n2` first"#]]
     .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Test, None)));
     cluster.drain("n2");
     let prepared_request = prepare_fence(&cluster, "n2", FenceKind::Test, None).expect("is drained");
-    expect!["n2 is powered off to test level 1 of its fencing (pdu-n2)"].assert_eq(&prepared_request.summary);
+    expect!["powering off n2 to test fencing level 1 (pdu-n2)"].assert_eq(&prepared_request.summary);
     let kind = OverrideKind::TestFence { level: 0 };
     assert!(
         matches!(&prepared_request.commands[..], [Command::SetOverride { kind: actual_kind, .. }] if *actual_kind == kind)
     );
     assert_eq!(prepared_request.attempt, Some(cluster.state.last_attempt.0 + 1));
-    expect!["NoSuchObject: n2 has one fencing level, not a level 2"].assert_eq(&refusal_text(prepare_fence(
-        &cluster,
-        "n2",
-        FenceKind::Test,
-        Some(2),
-    )));
+    expect!["NoSuchObject: n2 has no fencing level 2: it has only one fencing level"]
+        .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Test, Some(2))));
     cluster.suspect("n2");
     expect![[r#"
-        Unsafe: n2 is Suspect, not Online: a test ends with its return
-        hint: `hafen fence n2` powers it off all the same"#]]
+        Unsafe: n2 is Suspect, but a fencing test needs an Online node
+        hint: `hafen fence n2` fences it without a test"#]]
     .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Test, None)));
 }
 
@@ -82,13 +78,13 @@ fn a_fence_that_could_not_be_attempted_is_refused() {
     let mut cluster_with_open_attempt = cluster.clone();
     cluster_with_open_attempt.add_fence_attempt("n1", 0, "n2");
     expect![[r#"
-        Unsafe: attempt 1 against n1 is going on
-        hint: wait for it: `hafen status`"#]]
+        Unsafe: n1 is already being fenced (attempt 1)
+        hint: wait until the attempt ends; `hafen status` shows its result"#]]
     .assert_eq(&refusal_text(prepare_fence(&cluster_with_open_attempt, "n1", FenceKind::Fence, None)));
     cluster.suspect("n2").suspect("n3");
     expect![[r#"
-        Unsafe: no other node is online to switch n1 off
-        hint: bring one up: `hafen status`"#]]
+        Unsafe: no other node is online to fence n1
+        hint: bring another node online; `hafen status` lists the nodes"#]]
     .assert_eq(&refusal_text(prepare_fence(&cluster, "n1", FenceKind::Fence, None)));
 }
 
@@ -116,11 +112,11 @@ fn a_node_that_is_off_is_not_fenced_again() {
     cluster.state.nodes.get_mut("n1").unwrap().membership = Membership::Fenced;
     let prepared_request = prepare_fence(&cluster, "n1", FenceKind::Fence, None).expect("there is nothing to refuse");
     assert!(prepared_request.commands.is_empty() && prepared_request.attempt.is_none(), "its next boot would be hit");
-    expect!["n1 is off already (boot boot-n1): nothing was done"].assert_eq(&prepared_request.summary);
+    expect!["nothing to do: n1 is already fenced (boot id boot-n1)"].assert_eq(&prepared_request.summary);
     cluster.state.nodes.get_mut("n1").unwrap().membership = Membership::Left;
     expect![[r#"
-        Unsafe: n1 has left the cluster, so the cluster does not fence it
-        hint: switch it off yourself"#]]
+        Unsafe: cannot fence n1: it has left the cluster
+        hint: power it off manually"#]]
     .assert_eq(&refusal_text(prepare_fence(&cluster, "n1", FenceKind::Fence, None)));
 }
 
@@ -131,8 +127,8 @@ fn a_watchdog_cannot_be_tested_from_outside() {
     let document = node_manifest_mut(&mut cluster, "n2");
     document.devices.values_mut().for_each(|device| device.agent = "watchdog".into());
     expect![[r#"
-        Unsafe: level 1 of n2 is its watchdog, which no other node can make fire
-        hint: try it out there, then say so: hafen fence trust n2 --level 1"#]]
+        Unsafe: fencing level 1 of n2 is its watchdog, which another node cannot trigger
+        hint: test the watchdog on n2, then run `hafen fence trust n2 --level 1`"#]]
     .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Test, None)));
 }
 
@@ -150,12 +146,8 @@ fn trust_is_given_to_one_level_or_all_and_never_without_a_reason() {
     };
     assert_eq!(trusted_levels(prepare_fence(&cluster, "n2", FenceKind::Trust, None).unwrap()), [0, 1]);
     assert_eq!(trusted_levels(prepare_fence(&cluster, "n2", FenceKind::Trust, Some(2)).unwrap()), [1]);
-    expect!["NoSuchObject: n2 has 2 fencing levels, not a level 0"].assert_eq(&refusal_text(prepare_fence(
-        &cluster,
-        "n2",
-        FenceKind::Trust,
-        Some(0),
-    )));
+    expect!["NoSuchObject: n2 has no fencing level 0: it has only 2 fencing levels"]
+        .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Trust, Some(0))));
     let request =
         FenceRequest { node: "n2".into(), what: FenceKind::Trust, reason: " ".into(), level: None, boot: None };
     assert_eq!(prepare(&cluster.state, &request, "anna").unwrap_err().code, ErrorCode::Usage);
@@ -164,7 +156,7 @@ fn trust_is_given_to_one_level_or_all_and_never_without_a_reason() {
 #[test]
 fn a_fence_request_can_be_cancelled() {
     let mut cluster = three_node_cluster();
-    expect!["NoSuchObject: nobody asked to fence n1"].assert_eq(&refusal_text(prepare_fence(
+    expect!["NoSuchObject: there is no request to fence n1"].assert_eq(&refusal_text(prepare_fence(
         &cluster,
         "n1",
         FenceKind::Cancel,
@@ -178,20 +170,24 @@ fn a_fence_request_can_be_cancelled() {
 #[test]
 fn a_watchdog_is_disarmed_where_nothing_runs_and_armed_again() {
     let mut cluster = three_node_cluster();
-    expect!["NoSuchObject: n2 has no level of fencing that is its watchdog alone"]
-        .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Disarm, None)));
+    expect!["NoSuchObject: n2 has no watchdog-only fencing level"].assert_eq(&refusal_text(prepare_fence(
+        &cluster,
+        "n2",
+        FenceKind::Disarm,
+        None,
+    )));
     for node in cluster.state.nodes.values_mut() {
         let mut document = (**node.document.as_ref().unwrap()).clone();
         document.devices.values_mut().for_each(|device| device.agent = "watchdog".into());
         node.document = Some(Arc::new(document));
     }
     expect![[r#"
-        Unsafe: n1 runs something, which only its watchdog would end
-        hint: `hafen drain n1` first"#]]
+        Unsafe: cannot disarm the watchdog of n1 while services are running there
+        hint: run `hafen drain n1` first"#]]
     .assert_eq(&refusal_text(prepare_fence(&cluster, "n1", FenceKind::Disarm, None)));
     let prepared_request = prepare_fence(&cluster, "n2", FenceKind::Disarm, None).expect("runs nothing");
     assert!(matches!(prepared_request.commands[..], [Command::SetOverride { kind: OverrideKind::Disarm, .. }]));
-    expect!["NoSuchObject: nobody disarmed the watchdog of n2"].assert_eq(&refusal_text(prepare_fence(
+    expect!["NoSuchObject: the watchdog of n2 is not disarmed"].assert_eq(&refusal_text(prepare_fence(
         &cluster,
         "n2",
         FenceKind::Arm,

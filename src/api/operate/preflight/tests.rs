@@ -42,8 +42,8 @@ fn a_move_to_a_node_that_cannot_use_the_files_is_refused() {
     };
     cluster.state.store_file_report(&id, &"n2".into(), report, cluster.state.index);
     expect![[r#"
-        Unsafe: db would go to n2, where its files cannot be used: no key
-        hint: `--force` sends it there"#]]
+        Unsafe: db would move to n2, where its config files have an error: no key
+        hint: add `--force` to move it anyway"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     assert!(move_to(&cluster, "g", "n3").is_ok());
 }
@@ -53,13 +53,13 @@ fn a_move_to_a_node_banned_by_failures_names_them_and_cleanup() {
     let mut cluster = group_on_n1();
     cluster.add_history("db@n2", 3);
     expect![[r#"
-        Unsafe: g cannot go to n2: db failed 3 times on n2
-        hint: `hafen cleanup db` forgets its failures"#]]
+        Unsafe: g cannot move to n2: db failed 3 times on n2
+        hint: `hafen cleanup db` clears its failures"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     cluster.add_history("db@n2", 1).start_failed = true;
     expect![[r#"
-        Unsafe: g cannot go to n2: a start of db failed on n2
-        hint: `hafen cleanup db` forgets its failures"#]]
+        Unsafe: g cannot move to n2: db failed to start on n2
+        hint: `hafen cleanup db` clears its failures"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     assert!(
         prepare_forced_operation(&cluster, Operation::Move { resource: "g".into(), to: "n2".into() }).is_ok(),
@@ -76,8 +76,8 @@ fn a_move_against_a_location_names_its_line() {
     let location_ref = hafen_model::DocumentRef { kind: hafen_model::Kind::Location, name: "g-n2-0".into() };
     cluster.spec.origins.insert(location_ref, origin);
     expect![[r#"
-        Unsafe: g cannot go to n2: Location g-n2-0 keeps ip off n2 (rules.yaml:4:1)
-        hint: change rules.yaml:4:1, and push"#]]
+        Unsafe: g cannot move to n2: Location g-n2-0 does not allow ip on n2 (rules.yaml:4:1)
+        hint: edit rules.yaml:4:1, then git push"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
 }
 
@@ -86,8 +86,8 @@ fn a_move_to_a_node_without_the_agent_or_capacity_is_refused() {
     let mut cluster = group_on_n1();
     cluster.set_probe("db", "n2", MonitorResult::NotInstalled);
     expect![[r#"
-        Unsafe: g cannot go to n2: n2 lacks what the agent of db needs
-        hint: install it there, then `hafen cleanup db`"#]]
+        Unsafe: g cannot move to n2: the agent of db or its software is not installed on n2
+        hint: install the agent and its software on n2, then `hafen cleanup db`"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     let mut cluster = group_on_n1();
     cluster.resource_mut("db").utilization.insert("memory".into(), 8);
@@ -95,8 +95,8 @@ fn a_move_to_a_node_without_the_agent_or_capacity_is_refused() {
         cluster.spec.nodes.get_mut(node).unwrap().capacity.insert("memory".into(), memory);
     }
     expect![[r#"
-        Unsafe: g cannot go to n2: n2 has no room for ip; n2 has no room for db
-        hint: change the manifests, and push"#]]
+        Unsafe: g cannot move to n2: n2 does not have enough free capacity for ip; n2 does not have enough free capacity for db
+        hint: edit the manifests, then git push"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
 }
 
@@ -105,26 +105,26 @@ fn a_move_to_an_unavailable_node_is_refused_with_reason_and_hint() {
     let mut cluster = group_on_n1();
     cluster.drain("n2");
     expect![[r#"
-        Unsafe: g cannot go to n2: n2 is drained by root: a test
-        hint: `hafen undrain n2` lets it run resources again"#]]
+        Unsafe: g cannot move to n2: n2 is drained by root: a test
+        hint: `hafen undrain n2` lets n2 run resources again"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     let mut cluster = group_on_n1();
     cluster.add_override(OverrideScope::Node("n2".into()), OverrideKind::Maintenance);
     expect![[r#"
-        Unsafe: g cannot go to n2: n2 is in maintenance
-        hint: `hafen maintenance off --node n2` ends it"#]]
+        Unsafe: g cannot move to n2: n2 is in maintenance
+        hint: `hafen maintenance off --node n2` ends the maintenance"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     let mut cluster = group_on_n1();
     cluster.state.nodes.get_mut("n2").unwrap().membership = Membership::Fenced;
     expect![[r#"
         Unsafe: n2 is not online
-        hint: `hafen status` shows which nodes are"#]]
+        hint: `hafen status` shows which nodes are online"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     let mut cluster = group_on_n1();
     cluster.add_override(OverrideScope::Cluster, OverrideKind::Maintenance);
     expect![[r#"
-        Unsafe: g cannot go to n2: n2 is in maintenance
-        hint: `hafen maintenance off --node n2` ends it"#]]
+        Unsafe: g cannot move to n2: n2 is in maintenance
+        hint: `hafen maintenance off --node n2` ends the maintenance"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
 }
 
@@ -135,8 +135,8 @@ fn a_resource_with_target_role_stopped_cannot_be_moved() {
         cluster.resource_mut(name).target_role = hafen_model::TargetRole::Stopped;
     }
     expect![[r#"
-        Unsafe: g would not go to n2: ip: it is to be stopped
-        hint: `hafen why ip`"#]]
+        Unsafe: g would not move to n2: ip: it should be stopped
+        hint: `hafen why ip` shows the details"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
 }
 
@@ -158,9 +158,9 @@ fn a_drain_that_would_stop_a_movable_resource_is_refused_with_the_reasons() {
     }
     let drain_n1 = || Operation::Drain { node: "n1".into() };
     expect![[r#"
-        Unsafe: n1 cannot be emptied: db would run nowhere: db failed 3 times on n2; db failed 3 times on n3
-        hint: `hafen cleanup db` forgets its failures
-        hint: `--force` stops it"#]]
+        Unsafe: n1 cannot be drained: db would have no eligible node: db failed 3 times on n2; db failed 3 times on n3
+        hint: `hafen cleanup db` clears its failures
+        hint: add `--force` to continue anyway and stop the affected services"#]]
     .assert_eq(&refusal_text(prepare_operation(&cluster, drain_n1())));
     let prepared_operation = prepare_forced_operation(&cluster, drain_n1()).expect("forced");
     expect!["db stops: db failed 3 times on n2; db failed 3 times on n3"]
@@ -174,7 +174,7 @@ fn a_drain_reports_and_stops_resources_that_only_this_node_may_run() {
     let mut cluster = group_on_n1();
     cluster.add_resources(&["local"]).add_running(&["local@n1"]).add_location("local", "n1", Strength::Required, 0);
     let prepared_operation = prepare_operation(&cluster, Operation::Drain { node: "n1".into() }).expect("not refused");
-    expect!["local stops: no node but n1 may run it"]
+    expect!["local stops: n1 is its only eligible node"]
         .assert_eq(&prepared_operation.stopped_service_warnings.join("\n"));
 }
 
@@ -187,15 +187,15 @@ fn a_group_that_only_this_node_may_run_is_stopped_like_a_single_resource() {
     cluster.add_resources(&["beside"]).add_running(&["beside@n1"]).colocate("beside", "g", Strength::Required, 0);
     let prepared_operation = prepare_operation(&cluster, Operation::Drain { node: "n1".into() }).expect("not refused");
     expect![[r#"
-        beside stops: no node but n1 may run it
-        db stops: no node but n1 may run it
-        ip stops: no node but n1 may run it"#]]
+        beside stops: n1 is its only eligible node
+        db stops: n1 is its only eligible node
+        ip stops: n1 is its only eligible node"#]]
     .assert_eq(&prepared_operation.stopped_service_warnings.join("\n"));
     let prepared_operation =
         prepare_operation(&cluster, Operation::Ban { resource: "g".into(), node: "n1".into() }).expect("not refused");
     expect![[r#"
-        db stops: no node but n1 may run it
-        ip stops: no node but n1 may run it"#]]
+        db stops: n1 is its only eligible node
+        ip stops: n1 is its only eligible node"#]]
     .assert_eq(&prepared_operation.stopped_service_warnings.join("\n"));
 }
 
@@ -204,8 +204,8 @@ fn a_drain_that_an_unmanaged_resource_would_ignore_is_refused() {
     let mut cluster = group_on_n1();
     cluster.add_resources(&["by-hand"]).add_running(&["by-hand@n1"]).resource_mut("by-hand").managed = false;
     expect![[r#"
-        Unsafe: n1 cannot be emptied: by-hand stays there: unmanaged or in maintenance
-        hint: `hafen why by-hand`; `--force` goes on with the rest"#]]
+        Unsafe: n1 cannot be drained: by-hand would stay there: unmanaged or in maintenance
+        hint: see `hafen why by-hand`, or add `--force` to move the other services anyway"#]]
     .assert_eq(&refusal_text(prepare_operation(&cluster, Operation::Drain { node: "n1".into() })));
 }
 
@@ -217,9 +217,9 @@ fn a_ban_that_would_leave_a_resource_unplaced_is_refused() {
     }
     let ban_from_n1 = || Operation::Ban { resource: "g".into(), node: "n1".into() };
     expect![[r#"
-        Unsafe: g cannot leave n1: db, ip would run nowhere: ip failed 3 times on n2; ip failed 3 times on n3
-        hint: `hafen cleanup ip` forgets its failures
-        hint: `--force` stops it"#]]
+        Unsafe: g cannot leave n1: db, ip would have no eligible node: ip failed 3 times on n2; ip failed 3 times on n3
+        hint: `hafen cleanup ip` clears its failures
+        hint: add `--force` to continue anyway and stop the affected services"#]]
     .assert_eq(&refusal_text(prepare_operation(&cluster, ban_from_n1())));
     cluster.state.history.clear();
     assert!(prepare_operation(&cluster, ban_from_n1()).is_ok());
@@ -244,8 +244,8 @@ fn a_move_that_the_manifests_would_reverse_is_refused_unless_it_expires() {
     cluster.add_location("g", "n1", Strength::Preferred, 100);
     expect![[r#"
         Unsafe: g would not stay on n2: the manifests prefer n1 for ip
-        hint: `hafen move g --to n2 --until 2h` keeps it there for that time
-        hint: `hafen why ip` shows what prefers n1"#]]
+        hint: `hafen move g --to n2 --until 2h` keeps it there for 2 hours
+        hint: `hafen why ip` shows why n1 is preferred"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     let operation = Operation::Move { resource: "g".into(), to: "n2".into() };
     assert!(prepare_forced_operation(&cluster, operation.clone()).is_ok(), "forced");

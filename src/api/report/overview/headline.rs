@@ -145,7 +145,7 @@ mod tests {
         let short_recovery = recovery_headline(&plan_that_starts_db(9_000)).unwrap();
         let long_recovery = recovery_headline(&plan_that_starts_db(9_000_000)).unwrap();
         assert_eq!(short_recovery.statement, long_recovery.statement);
-        expect_test::expect!["db runs in about 9 s"].assert_eq(&short_recovery.to_string());
-        expect_test::expect!["db runs in about 3 h"].assert_eq(&long_recovery.to_string());
+        expect_test::expect!["db will be up in about 9 s"].assert_eq(&short_recovery.to_string());
+        expect_test::expect!["db will be up in about 3 h"].assert_eq(&long_recovery.to_string());
     }
 }

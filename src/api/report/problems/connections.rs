@@ -188,12 +188,12 @@ mod tests {
     fn a_silent_node_is_dead_overloaded_or_without_its_daemon() {
         let lines = PORT_STATES.map(|tcp| status_of(&healthy_state(), context_with_link(false, tcp)).problems.concat());
         expect![[r#"
-            n2 is not heard. Next: `hafen events`
-            n2 is not heard: n2 answers on TCP port 7443, but its heartbeats do not arrive. Next: open UDP port 7443 between the nodes
-            n2 is not heard: n2 is overloaded or hangs (it accepts connections, but does not answer in time). Next: check the load on n2 with `uptime`
-            n2 is not heard: the host is up, but TCP port 7443 of n2 is closed. Next: run `systemctl start hafen` on n2; if it already runs, open port 7443 for TCP and UDP
-            n2 is not heard: the host does not respond, so it is off or disconnected. Next: check the power and the network of n2
-            n2 is not heard: the host does not respond, so it is off or disconnected. Next: check the power and the network of n2"#]].assert_eq(&lines.join("\n"));
+            n2 does not respond. Next: see `hafen events`
+            n2 does not respond: TCP port 7443 of n2 is open, but its UDP heartbeats do not arrive. Next: open UDP port 7443 between the nodes
+            n2 does not respond: n2 is overloaded or hung (it accepts connections, but they time out). Next: check the load on n2 with `uptime`
+            n2 does not respond: the host is up, but TCP port 7443 of n2 is closed. Next: run `systemctl start hafen` on n2; if hafen is already running, open port 7443 for TCP and UDP
+            n2 does not respond: the host is unreachable (powered off or disconnected). Next: check the power and the network of n2
+            n2 does not respond: the host is unreachable (powered off or disconnected). Next: check the power and the network of n2"#]].assert_eq(&lines.join("\n"));
     }
 
     #[test]
@@ -204,11 +204,11 @@ mod tests {
             status_of(&healthy_state(), context).problems.concat()
         };
         expect![[r#"
-            n2 lags: n2 is overloaded, or TCP port 7443 is closed from n1 to n2. Next: run `hafen status` on n1 in a few seconds to see which
+            n2 lags: n2 is overloaded, or TCP port 7443 is closed from n1 to n2. Next: run `hafen status` on n1 in a few seconds to find the cause
             n2 lags: TCP port 7443 is open, so n2 is overloaded or its disk is slow. Next: check the load on n2 with `uptime`
-            n2 lags: n2 is overloaded or hangs (it accepts connections, but does not answer in time). Next: check the load on n2 with `uptime`
+            n2 lags: n2 is overloaded or hung (it accepts connections, but they time out). Next: check the load on n2 with `uptime`
             n2 lags: TCP port 7443 of n2 is closed. Next: open TCP port 7443 in the firewall of n2
-            n2 lags: connections to TCP port 7443 of n2 time out, so it is overloaded or a firewall drops them. Next: check the load on n2 with `uptime`, and that TCP port 7443 is open
+            n2 lags: connections to TCP port 7443 of n2 time out, so n2 is overloaded or a firewall drops them. Next: check the load on n2 with `uptime`, and that TCP port 7443 is open
             n2 lags: TCP port 7443 of n2 is closed. Next: open TCP port 7443 in the firewall of n2"#]].assert_eq(&PORT_STATES.map(|tcp| line(tcp, "n1")).join("\n"));
         assert_eq!(line(Some(PortView::Open), "n3"), line(None, "n3"), "n1 cannot probe the way from n3");
     }
@@ -220,11 +220,11 @@ mod tests {
         let summaries = [PortView::Open, PortView::NoAnswer, PortView::Refused]
             .map(|tcp| status_of(&state, without_leader(true, Some(tcp))).summary);
         expect![[r#"
-            no quorum: n1 hears 2 of 2 voters, but no leader is elected. Next: wait a few seconds; if no leader is elected, check the load and the disks of the voters with `uptime` and `journalctl -u hafen`
-            no quorum: n1 hears 2 of 2 voters, but no leader is elected: n2 is overloaded or hangs (it accepts connections, but does not answer in time). Next: check the load on n2 with `uptime`
-            no quorum: n1 hears 2 of 2 voters, but no leader is elected: TCP port 7443 of n2 is closed. Next: open TCP port 7443 in the firewall of n2"#]].assert_eq(&summaries.join("\n"));
+            no quorum: n1 reaches 2 of 2 voters, but no leader has been elected. Next: wait a few seconds; if no leader is elected, check the load and the disks of the voters with `uptime` and `journalctl -u hafen`
+            no quorum: n1 reaches 2 of 2 voters, but no leader has been elected: n2 is overloaded or hung (it accepts connections, but they time out). Next: check the load on n2 with `uptime`
+            no quorum: n1 reaches 2 of 2 voters, but no leader has been elected: TCP port 7443 of n2 is closed. Next: open TCP port 7443 in the firewall of n2"#]].assert_eq(&summaries.join("\n"));
         let view = overview(&state, &status_of(&state, without_leader(true, None)), &|_| None);
-        expect!["n1 has no leader: n1 hears 2 of 2 voters, but no leader is elected"]
+        expect!["n1 has no leader: n1 reaches 2 of 2 voters, but no leader has been elected"]
             .assert_eq(&format!("{}: {}", view.verdict, view.problems[0].what));
 
         let cause_in = |context| match status_of(&state, context).detected_problems.remove(0).kind {

@@ -24,8 +24,8 @@ fn a_failure_line_has_the_agent_message_and_the_waiting_services() {
         history.last_failure = format!("start of fs@{node} failed: Couldn't mount device [/dev/sdb1] as /srv");
     }
     let status = planned_status(&cluster, DEFAULT_CONTEXT);
-    expect!["start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip wait for it. Next: read `hafen output fs`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.problems[0]);
-    expect!["degraded: start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip wait for it. Next: read `hafen output fs`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.summary);
+    expect!["start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip are waiting for it. Next: read `hafen output fs --node n2`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.problems[0]);
+    expect!["degraded: start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip are waiting for it. Next: read `hafen output fs --node n2`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.summary);
 }
 
 #[test]
@@ -133,10 +133,10 @@ fn a_resource_that_only_a_drained_node_may_run_suggests_undrain() {
     cluster.add_resources(&["ip", "db"]).add_group("g", &["ip", "db"]).add_location("g", "n1", Strength::Required, 0);
     cluster.drain("n1");
     let first_problem = |cluster: &TestCluster| planned_status(cluster, DEFAULT_CONTEXT).problems[0].clone();
-    expect!["ip is blocked: no node may run it: n1 is drained by root: a test, n2 Location g-n1-0; db waits for it. Next: `hafen undrain n1`"].assert_eq(&first_problem(&cluster));
+    expect!["ip is blocked: no eligible node: n1 is drained by root: a test; Location g-n1-0 excludes n2; db is waiting for it. Next: `hafen undrain n1`"].assert_eq(&first_problem(&cluster));
     // With this Location, ending the drain would not help any more.
     cluster.add_location("g", "n1", Strength::Forbidden, 0);
-    expect!["ip is blocked: no node may run it: n1 is drained by root: a test, n2 Location g-n1-0; db waits for it. Next: change the manifests, and push"].assert_eq(&first_problem(&cluster));
+    expect!["ip is blocked: no eligible node: n1 is drained by root: a test; Location g-n1-0 excludes n2; db is waiting for it. Next: edit the manifests, then git push"].assert_eq(&first_problem(&cluster));
 }
 
 #[test]
@@ -151,12 +151,13 @@ fn a_dead_node_is_one_line_whatever_it_ran() {
         status_of(&state, StatusContext { leader, verdicts, links, ..DEFAULT_CONTEXT })
     };
     let status = status_with(Some("n1"), Wait(Reason::Fencing { node: "n2".into() }));
-    expect!["n2 is not heard; app and web wait for it. Next: `hafen events`"].assert_eq(&status.problems.join("\n"));
+    expect!["n2 does not respond; app and web are waiting for it. Next: see `hafen events`"]
+        .assert_eq(&status.problems.join("\n"));
     let not_proven_off = Reason::NotProvenOff { node: "n2".into(), why: "it has no fencing device".into() };
     let status = status_with(Some("n1"), Blocked(not_proven_off));
-    expect!["n2 is not heard and is not proven off: it has no fencing device; app and web wait for it. Next: `hafen fence confirm n2 --reason 'unplugged it'`, if it is off"].assert_eq(&status.problems.join("\n"));
+    expect!["n2 does not respond and is not confirmed off: it has no fencing device; app and web are waiting for it. Next: make sure that n2 is powered off, then run `hafen fence confirm n2 --reason 'unplugged it'`"].assert_eq(&status.problems.join("\n"));
     let status = status_with(None, Keep);
-    expect!["no quorum: n2 is not heard, nothing can be decided. Next: switch on what is off, then `systemctl start hafen` there"].assert_eq(&status.summary);
+    expect!["no quorum: n2 does not respond, so failover is not possible. Next: check the power and the network of n2, and run `systemctl start hafen` there"].assert_eq(&status.summary);
 }
 
 #[test]
@@ -171,8 +172,9 @@ fn a_suspect_that_is_heard_is_not_called_silent() {
         status_of(&state, StatusContext { links: vec![link_to_n2(0, up, Some(9))], ..DEFAULT_CONTEXT }).problems[0]
             .clone()
     };
-    expect!["n2 is suspect: its port is closed. Next: `hafen events`"].assert_eq(&first_problem(true));
-    expect!["n2 is not heard. Next: `hafen events`"].assert_eq(&first_problem(false));
+    expect!["n2 is suspected to have failed: its port is closed. Next: see `hafen events`"]
+        .assert_eq(&first_problem(true));
+    expect!["n2 does not respond. Next: see `hafen events`"].assert_eq(&first_problem(false));
 }
 
 #[test]

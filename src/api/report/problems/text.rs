@@ -6,12 +6,13 @@
 use super::connections::{CauseAndStep, describe_missing_leader, describe_port, describe_unprobed_lag};
 use crate::format::format_timestamp;
 use crate::report::remedies::repair_nodes_hint;
-use crate::report::text::{describe_suspicion, join_names, join_names_with_verb};
+use crate::report::text::{join_names, join_names_with_verb};
 use crate::types::compat::{resource_of, without_details};
 use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, ProblemView};
 use hafen_model::compat::{self, ProblemWithFix};
 use hafen_model::{NodeId, ResourceId, duration};
 use hafen_plan::MissingAgent;
+use hafen_state::event::describe_suspicion;
 use std::collections::BTreeMap;
 
 /// The line of a problem in `hafen status`, such as "n2 does not respond; db is waiting for it. Next: …".
@@ -328,16 +329,16 @@ mod tests {
         ];
         let lines: String = kinds.into_iter().map(|kind| line(&kind.into()) + "\n").collect();
         expect![[r#"
-            n2 was not heard since the recovery. Next: `hafen status -w`
-            n2 is not heard and could not be powered off (unknown). Next: `hafen fence confirm n2 --reason 'unplugged it'`, if it is off
+            n2 has not responded since the cluster was recovered. Next: watch `hafen status -w`
+            n2 does not respond and could not be powered off (cause unknown). Next: make sure that n2 is powered off, then run `hafen fence confirm n2 --reason 'unplugged it'`
             stop of db:1 on n1 and n2 failed: busy. Next: read `hafen output db:1 --node n2`, fix the cause, then run `hafen cleanup db`
             db:1 failed on n2: it has not moved. Next: read `hafen output db:1 --node n2`, fix the cause, then run `hafen cleanup db`
             db:1 is blocked: no node. Next: `hafen why db`
-            db is not promoted: it is not known which node has the newest data; `hafen promote db --on n1 --accept-loss --dry-run` shows what would be lost
-            fencing never tested: n1 level 1, n2 level 2. Next: `hafen drain n1 && hafen fence test n1 && hafen undrain n1` on another node; it reboots n1
-            the cluster returned from aaaaaaaaaa, which is still `main`: db is down
-            the disk root: on n1: full; on n2: gone. Next: `hafen vm disk list`
-            alarm: db ran twice: on n1 and n2. Next: `hafen ack --all`, once you have seen it
+            db has no primary: no online replica is known to be in sync; hafen does not know which node has the newest data. Next: `hafen promote db --on n1 --accept-loss --dry-run` shows which writes a promotion would lose
+            fencing is not verified: level 1 of n1, level 2 of n2 have never been tested. Next: on another node, run `hafen drain n1 && hafen fence test n1 && hafen undrain n1` (this reboots n1)
+            commit aaaaaaaaaa was rolled back, but is still in git: db is down. Next: push a fix, or run `hafen revert`
+            disk root has a problem: on n1: full; on n2: gone. Next: `hafen vm disk list`
+            alarm: db ran twice: on n1 and n2. Next: acknowledge the alarm with `hafen ack --all`
         "#]]
         .assert_eq(&lines);
     }

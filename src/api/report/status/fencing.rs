@@ -1,9 +1,9 @@
 //! Builds the parts of the status that show fencing attempts, fencing devices and fencing levels.
 
 use super::StatusInput;
-use crate::report::text::describe_suspicion;
 use crate::types::{AttemptOutcome, DeviceFault, DeviceView, FencingView, LevelView, TrustView};
 use hafen_model::{AttemptId, DeviceId, NodeId};
+use hafen_state::event::describe_suspicion;
 use hafen_state::{FenceAttempt, FenceOutcome, FencingLevelVerificationKey, NodeState, State};
 use std::collections::BTreeSet;
 

@@ -1,10 +1,10 @@
 //! Builds the list of nodes in the status.
 
 use super::{StatusInput, fencing};
-use crate::report::text::describe_suspicion;
 use crate::types::compat::override_label;
 use crate::types::{MembershipView, NodeView};
 use hafen_model::NodeId;
+use hafen_state::event::describe_suspicion;
 use hafen_state::{Membership, NodeState, OverrideKind, OverrideScope};
 use std::collections::BTreeSet;
 

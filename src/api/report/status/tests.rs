@@ -109,7 +109,7 @@ fn a_claim_from_a_previous_boot_degrades_the_status() {
     };
     assert_eq!(status_with_boot(MEMBER_BOOT).health, Health::Healthy);
     let status = status_with_boot("boot-2");
-    expect!["degraded: n1 has booted anew, and has not joined yet"].assert_eq(&status.summary);
+    expect!["degraded: n1 has rebooted and has not rejoined the cluster yet"].assert_eq(&status.summary);
     assert_eq!(status.resources[0].verdict.verdict, Verdict::Act);
     assert!(status.resources[0].last_known_ms.is_some());
 }
@@ -120,7 +120,7 @@ fn without_a_leader_the_health_is_no_quorum() {
     state.nodes.insert("n2".into(), member(Membership::Suspect));
     let status = status_of(&state, StatusContext { leader: None, ..DEFAULT_CONTEXT });
     assert_eq!(status.health, Health::NoQuorum);
-    expect!["no quorum: no leader is known, nothing can be decided"].assert_eq(&status.summary);
+    expect!["no quorum: there is no leader, so the cluster cannot start or move services"].assert_eq(&status.summary);
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn without_a_leader_local_phases_are_current_and_remote_ones_are_marked_stale() 
         phases,
         [(None, None), (Some("Stopping"), None), (Some("Running"), None), (Some("Running"), stalled_since_ms)]
     );
-    expect!["stopped here, because there is no quorum"].assert_eq(&find_row("db").verdict.reason);
+    expect!["stopped on this node because there is no quorum"].assert_eq(&find_row("db").verdict.reason);
     assert_eq!(status.problems, Vec::<String>::new(), "the first line says it");
 }
 
@@ -178,8 +178,8 @@ fn a_spare_node_without_the_agent_is_reported_with_the_next_command() {
     let state = state_with_target(&cluster);
     let problems = status_of(&state, DEFAULT_CONTEXT).problems;
     expect![[r#"
-        n2 could not take over db: agent `pgsql` is not on n2. Next: fix the cause on n2, then run `hafen cleanup db`
-        n3 could not take over web: unit web is enabled at boot. Next: run `systemctl disable web` on n3, then `hafen cleanup web`"#]]
+        db cannot fail over to n2: agent `pgsql` is not on n2. Next: fix the cause on n2, then run `hafen cleanup db`
+        web cannot fail over to n3: unit web is enabled at boot. Next: run `systemctl disable web` on n3, then `hafen cleanup web`"#]]
     .assert_eq(&problems.join("\n"));
 }
 
@@ -203,7 +203,7 @@ fn a_clone_without_a_promoted_instance_is_a_problem_after_a_minute() {
 fn before_the_first_push_the_summary_asks_for_a_push() {
     let status = status_of(&State { target: None, claims: BTreeMap::new(), ..healthy_state() }, DEFAULT_CONTEXT);
     assert_eq!(status.health, Health::Unconfigured);
-    expect!["no manifests yet: push them to this node's repository"].assert_eq(&status.summary);
+    expect!["no manifests yet: push them to this node's git repository"].assert_eq(&status.summary);
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn rows_are_sorted_blocked_then_waiting_then_acting() {
     assert_eq!(instance_order, ["c-blocked", "d-nowhere", "b-acts", "a-keeps", "db"]);
     expect![[r#"
         c-blocked is blocked: unmanaged or in maintenance. Next: `hafen why c-blocked`
-        d-nowhere does not run: this site does not hold the ticket site. Next: `hafen why d-nowhere`"#]]
+        d-nowhere is not running: this site does not hold the ticket site. Next: `hafen why d-nowhere`"#]]
     .assert_eq(&status.problems.join("\n"));
     expect!["degraded: c-blocked is blocked: unmanaged or in maintenance. Next: `hafen why c-blocked` (and 1 more)"]
         .assert_eq(&status.summary);
@@ -241,10 +241,11 @@ fn a_node_that_a_recovery_left_behind_is_not_shown_as_heard() {
     assert_eq!(status_of(&state, DEFAULT_CONTEXT).health, Health::Healthy, "n2 has joined since");
     state.admitted.remove(&NodeId::new("n2"));
     let status = status_of(&state, DEFAULT_CONTEXT);
-    expect!["degraded: n2 was not heard since the recovery. Next: `hafen status -w`"].assert_eq(&status.summary);
+    expect!["degraded: n2 has not responded since the cluster was recovered. Next: watch `hafen status -w`"]
+        .assert_eq(&status.summary);
     assert!(!status.nodes[0].left_behind && status.nodes[0].notes.is_empty());
     assert!(status.nodes[1].left_behind);
-    expect!["left behind by `hafen recover`, not heard since"].assert_eq(&status.nodes[1].notes.join(", "));
+    expect!["excluded by `hafen recover`; no heartbeat since then"].assert_eq(&status.nodes[1].notes.join(", "));
     assert!(status.nodes[1].last_known_ms.is_some());
 }
 
@@ -274,7 +275,7 @@ fn a_pending_action_is_converging_and_not_degraded() {
     state.claims.insert(claim_key("db@n1"), claim(Phase::Stopping));
     let status = status_of(&state, StatusContext { verdicts: vec![("db", Act)], ..DEFAULT_CONTEXT });
     assert_eq!(status.health, Health::Converging);
-    expect!["converging: 1 resource on the way"].assert_eq(&status.summary);
+    expect!["converging: actions in progress for 1 resource"].assert_eq(&status.summary);
 }
 
 #[test]
@@ -285,8 +286,8 @@ fn lost_nodes_links_and_conditions_degrade() {
     let links = vec![link_to_n2(0, true, Some(9)), link_to_n2(1, false, Some(9))];
     let status = status_of(&state, StatusContext { links, conditions, ..DEFAULT_CONTEXT });
     expect![[r#"
-        n3 was fenced and is not back. Next: switch n3 on, and run `systemctl start hafen` there
-        link 1 to n2 is down
+        n3 was fenced and has not rejoined. Next: power on n3 and run `systemctl start hafen` there
+        network link 1 to n2 is down
         fencing level 1 of n1 was never tested"#]]
     .assert_eq(&status.problems.join("\n"));
 }
@@ -363,7 +364,7 @@ fn the_advised_trust_ends_a_failed_attempt_and_an_earlier_trust_does_not() {
         hafen_state::FencingLevelVerification { by: "ann".into(), reason: "tested".into(), at_ms: 7 };
     let key = FencingLevelVerificationKey { node: "n2".into(), level: 0, digest };
     cluster.state.verified_fencing_levels.insert(key, old_verification);
-    expect!["the last fencing of n2 did not succeed: timeout. Next: fix the fencing device until `hafen fence check n2` passes on another node, then run `hafen fence trust n2 --level 1 --reason 'device fixed'`"].assert_eq(&planned_status(&cluster, DEFAULT_CONTEXT).problems.join("\n"));
+    expect!["the last attempt to fence n2 did not succeed: timeout. Next: fix the fencing device; then, on another node, run `hafen drain n2 && hafen fence test n2 && hafen undrain n2` (this reboots n2)"].assert_eq(&planned_status(&cluster, DEFAULT_CONTEXT).problems.join("\n"));
 
     let request =
         FenceRequest { node: "n2".into(), what: FenceKind::Trust, reason: "fixed".into(), level: Some(1), boot: None };
@@ -417,7 +418,7 @@ fn the_agent_of_a_claim_is_the_one_that_started_it() {
     let status = status_of(&state, DEFAULT_CONTEXT);
     assert_eq!(status.resources[0].agent.as_deref(), Some("ocf:heartbeat:Dummy"));
     assert_eq!(status.cluster.as_deref(), Some("c"));
-    expect!["unlisted: add a Node document to use it"].assert_eq(&status.nodes[1].notes.join(", "));
+    expect!["not in the manifests: add a Node document to use it"].assert_eq(&status.nodes[1].notes.join(", "));
 }
 
 #[test]
@@ -430,7 +431,7 @@ fn an_unusable_device_degrades_and_shows_its_last_check() {
         BTreeMap::from([(DeviceId::new("pdu-n2"), DeviceCheckResult { at_ms: NOW_MS - 60_000, error: None })]);
     let status = status_of(&state, StatusContext { device_checks, ..DEFAULT_CONTEXT });
     assert_eq!(status.health, Health::Degraded);
-    expect!["fencing device pdu-n1 cannot be used by n2: no answer. Next: repair the device, then run `hafen fence check` on those nodes"].assert_eq(&status.problems.join("\n"));
+    expect!["fencing device pdu-n1 cannot be used from n2: no answer. Next: fix the device, then run `hafen fence check` on those nodes"].assert_eq(&status.problems.join("\n"));
     let [n1, n2] = status.devices.as_slice() else { panic!("{:?}", status.devices) };
     assert_eq!((n1.failing[0].node.as_str(), n1.checked_ms), ("n2", None));
     assert_eq!((n2.failing.len(), n2.checked_ms), (0, Some(NOW_MS - 60_000)));
@@ -459,7 +460,7 @@ fn fencing_levels_show_their_trust_and_a_quarantined_node_has_a_note() {
     let notes_of_n2 = |state: &State| status_of(state, DEFAULT_CONTEXT).nodes[1].notes.clone();
     assert_eq!(notes_of_n2(&state), [""; 0]);
     state.nodes.get_mut("n2").unwrap().fence_times_ms.push(cluster.state.now_ms);
-    expect!["quarantined: fenced 4 times within an hour, it stays off until you switch it on"]
+    expect!["quarantined: fenced 4 times within an hour; stays off until you power it on"]
         .assert_eq(&notes_of_n2(&state).join(", "));
 }
 
@@ -470,6 +471,6 @@ fn the_overview_offers_to_acknowledge_a_repeated_alarm_once() {
     let view = overview(&state, &status_of(&state, DEFAULT_CONTEXT), &|_| Some(Vec::new()));
     assert_eq!(view.problems.len(), 1);
     assert_eq!(view.steps[0].operation, Some(crate::types::Operation::Acknowledge { about: None }));
-    expect!["Take care: db ran twice"].assert_eq(&view.verdict);
+    expect!["Warning: db ran twice"].assert_eq(&view.verdict);
     assert_eq!(view.verdict_detail.as_deref(), Some("on n1 and n2"));
 }

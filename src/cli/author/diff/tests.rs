@@ -113,7 +113,7 @@ fn an_unreadable_side_is_an_error_not_a_difference() {
         assert_eq!(error.exit(), Exit::ResultUnknown);
         error.message
     };
-    expect!["`nowhere` names no commit of this repository"].assert_eq(&error_message(&["--from", "nowhere"]));
+    expect!["`nowhere` is not a commit in this repository"].assert_eq(&error_message(&["--from", "nowhere"]));
     repo.write("apiVersion: hafen/v1alpha1\nkind: Resorce\n");
     expect!["the manifests are not valid, so there is nothing to compare"]
         .assert_eq(&error_message(&["--from", "main"]));

@@ -58,7 +58,7 @@ fn gzip_is_read_and_bzip2_gets_an_unpack_hint() {
     expect![[r#"
         error: `DIR/pe-input-4.bz2`: it is compressed with bzip2
 
-        hint: `bunzip2 -c DIR/pe-input-4.bz2 > cib.xml` unpacks it
+        hint: unpack it with `bunzip2 -c DIR/pe-input-4.bz2 > cib.xml`
     "#]]
     .assert_eq(&error_text(&error, &dir));
 }
@@ -70,16 +70,16 @@ fn input_that_is_no_cib_hints_at_cibadmin() {
     std::fs::write(&path, "primitive vip IPaddr2 params ip=192.0.2.10").unwrap();
     let error = super::cib::read(&path, None).unwrap_err();
     expect![[r#"
-        error: `DIR/cluster.crm`: this is the text of crmsh, not a CIB
+        error: `DIR/cluster.crm`: this is a configuration in crmsh syntax, not a CIB
 
-        hint: on a node of the cluster, `cibadmin --query > cib.xml` writes the CIB
+        hint: to export the CIB, run `cibadmin --query > cib.xml` on a Pacemaker node
     "#]]
     .assert_eq(&error_text(&error, &dir));
     let error = super::cib::read(dir.path(), None).unwrap_err();
     expect![[r#"
-        error: `DIR`: this is a folder, not a CIB
+        error: `DIR`: this is a directory, not a CIB
 
-        hint: on a node of the cluster, `cibadmin --query > cib.xml` writes the CIB
+        hint: to export the CIB, run `cibadmin --query > cib.xml` on a Pacemaker node
     "#]]
     .assert_eq(&error_text(&error, &dir));
 }
@@ -119,9 +119,9 @@ fn moves_by_hand_are_in_the_state_and_not_in_the_manifests() {
     let loss_messages: Vec<String> =
         import.omissions.iter().map(|loss| format!("{}: {}", loss.element, loss.message)).collect();
     expect![[r#"
-        rsc_location cli-prefer-net: moved by hand: `hafen move net --to bravo` does the same
-        rsc_location cli-ban-disk-on-charlie: moved by hand: `hafen move disk --away-from charlie` does the same
-        rsc_location drbd-fence-by-handler-r0: DRBD set this while a copy was outdated, so the manifests leave it out"#]].assert_eq(&loss_messages.join("\n"));
+        rsc_location cli-prefer-net: manual move, not imported: use `hafen move net --to bravo`
+        rsc_location cli-ban-disk-on-charlie: manual move, not imported: use `hafen move disk --away-from charlie`
+        rsc_location drbd-fence-by-handler-r0: not imported: DRBD added this constraint while a copy of the disk was outdated"#]].assert_eq(&loss_messages.join("\n"));
 }
 
 #[test]

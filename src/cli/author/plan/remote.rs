@@ -146,9 +146,9 @@ mod tests {
         let dir = repo_with_remote(None);
         let error = request_from_origin(&dir).unwrap_err();
         expect![[r#"
-            error: `origin` is no hafen cluster; nothing was pushed
+            error: `origin` is not a hafen cluster; nothing was pushed
 
-            hint: `git remote -v` lists the remotes; a cluster is NODE:/var/lib/hafen/repo.git
+            hint: `git remote -v` lists the remotes; a cluster's URL is NODE:/var/lib/hafen/repo.git
         "#]]
         .assert_eq(&error.plain_text());
         assert_eq!(git(&dir.path().join("there"), "count-objects"), "0 objects, 0 kilobytes\n");
@@ -162,7 +162,7 @@ mod tests {
             "echo 'error: push refused: only the branch `main` is accepted, not `x`'",
         )));
         expect![[r#"
-            error: the cluster behind `origin` is of an older release, which has no answer to this
+            error: the cluster at `origin` runs an older release that does not support `--remote`
 
             hint: `git push -o dry-run origin HEAD:main` shows its plan and changes nothing
         "#]]
@@ -171,11 +171,11 @@ mod tests {
             "case $new in 0000*) echo '{PLAN_ANSWER_PREFIX}{REPLY_IF_PLAN_QUERY_IS_SUPPORTED}' ;; *) echo no daemon ;; esac"
         );
         let error = request_from_origin(&repo_with_remote(Some(&broken_hook))).unwrap_err();
-        expect!["`origin` made no plan: no daemon"].assert_eq(&error.message);
+        expect!["`origin` returned no plan: no daemon"].assert_eq(&error.message);
         let dir = repo_with_remote(None);
         let error = request_plan(&dir.path().join("here"), "nowhere").unwrap_err();
         // The rest of git's message depends on its version.
         let (own_text, _) = error.message.split_once("fatal: 'nowhere' does not appear").expect(&error.message);
-        expect!["`nowhere` cannot be asked:"].assert_eq(own_text.trim_end());
+        expect!["cannot contact `nowhere`:"].assert_eq(own_text.trim_end());
     }
 }

@@ -105,7 +105,7 @@ fn a_large_plan_is_truncated_to_fit_a_comment() {
 #[test]
 fn no_difference_is_one_line() {
     expect![[r#"
-        nothing to do: the same as nothing
+        nothing to do: no changes from an empty cluster
     "#]]
     .assert_eq(&format_text(&PlanView::default(), Detail::Concise));
 }
@@ -133,15 +133,15 @@ fn an_unplaced_resource_is_shown_in_an_otherwise_empty_plan() {
     let unplaced = Unplaced { instance: "db".into(), reason: "no node".into(), at: None, role: None };
     let plan = PlanView { unplaced: vec![unplaced], ..PlanView::default() };
     expect![[r#"
-        plan against nothing
+        plan (first deployment)
 
-        cannot be placed: db has no node: no node
+        cannot run: db cannot run: no node
     "#]]
     .assert_eq(&anstream::adapter::strip_str(&format_text(&plan, Detail::Concise)).to_string());
     expect![[r#"
-        **hafen plan** against nothing: 0 actions
+        **hafen plan** (first deployment): 0 actions
 
-        - **cannot be placed**: db has no node: no node
+        - **cannot run**: db cannot run: no node
     "#]]
     .assert_eq(&format_markdown(&plan));
     assert_eq!(exit_code_for_plan(&plan, &[]).unwrap_err().exit() as u8, 113, "also without a daemon");
@@ -160,5 +160,5 @@ fn manifests_are_read_in_order_without_hidden_ones() {
     assert_eq!(paths, [full_path("a/c.yml"), full_path("b.yaml")], "as they are called where the command runs");
     std::fs::write(dir.path().join("x.yaml"), [0xff]).unwrap();
     let error = read_manifests(dir.path()).unwrap_err();
-    expect!["`DIR/x.yaml` is no text"].assert_eq(&error.message.replace(dir.path().to_str().unwrap(), "DIR"));
+    expect!["`DIR/x.yaml` is not a text file"].assert_eq(&error.message.replace(dir.path().to_str().unwrap(), "DIR"));
 }

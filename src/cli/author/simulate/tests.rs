@@ -207,7 +207,7 @@ fn scenarios_that_end_unexpectedly_are_reported() {
     let (_, scenarios) = suite::read_spec_and_scenarios(dir.path(), suite_dir.path()).unwrap();
     assert_eq!(scenarios.iter().map(|scenario| scenario.name.as_str()).collect::<Vec<_>>(), ["sober"]);
     let error = suite::read_spec_and_scenarios(dir.path(), dir.path()).unwrap_err();
-    expect!["there is no document of kind Scenario below `DIR`"]
+    expect!["no Scenario document found in `DIR`"]
         .assert_eq(&error.message.replace(dir.path().to_str().unwrap(), "DIR"));
 }
 
@@ -247,11 +247,11 @@ fn a_never_placed_resource_is_reported_in_every_mode() {
     let diagnostics = whatif::find_availability_violations(&spec, &whatif::run_sequentially);
     let messages: Vec<&str> = diagnostics.iter().map(|diagnostic| diagnostic.message.as_str()).collect();
     expect![[r#"
-        backup may be down for longer than its `maxOutage` of 10m: until an operator acts: it has no home: tape comes before (cluster.yaml:40:19)
-        tape may be down for longer than its `maxOutage` of 2m: until an operator acts: it has no home: Location tape-is-in-n1 keeps tape off n1 (cluster.yaml:35:19); Location tape-is-in-n1 keeps tape off n2 (cluster.yaml:35:19); Location tape-is-in-n1 keeps tape off n3 (cluster.yaml:35:19)
-        `survive: 1` does not hold: there is no quorum without rack a, or link 0
-        `survive: 1` does not hold: backup has no home, although nothing is lost: tape comes before (cluster.yaml:40:19)
-        `survive: 1` does not hold: tape has no home, although nothing is lost: Location tape-is-in-n1 keeps tape off n1 (cluster.yaml:35:19); Location tape-is-in-n1 keeps tape off n2 (cluster.yaml:35:19); Location tape-is-in-n1 keeps tape off n3 (cluster.yaml:35:19)"#]].assert_eq(&messages.join("\n"));
+        backup may be down for longer than its `maxOutage` of 10m: until an operator acts: it cannot run: waiting for tape (cluster.yaml:40:19)
+        tape may be down for longer than its `maxOutage` of 2m: until an operator acts: it cannot run: Location tape-is-in-n1 does not allow tape on n1 (cluster.yaml:35:19); Location tape-is-in-n1 does not allow tape on n2 (cluster.yaml:35:19); Location tape-is-in-n1 does not allow tape on n3 (cluster.yaml:35:19)
+        `survive: 1` is not met: there is no quorum without rack a, or link 0
+        `survive: 1` is not met: backup cannot run, even when nothing has failed: waiting for tape (cluster.yaml:40:19)
+        `survive: 1` is not met: tape cannot run, even when nothing has failed: Location tape-is-in-n1 does not allow tape on n1 (cluster.yaml:35:19); Location tape-is-in-n1 does not allow tape on n2 (cluster.yaml:35:19); Location tape-is-in-n1 does not allow tape on n3 (cluster.yaml:35:19)"#]].assert_eq(&messages.join("\n"));
 
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("cluster.yaml"), text).unwrap();
@@ -263,8 +263,8 @@ fn a_never_placed_resource_is_reported_in_every_mode() {
         .map(|scenario| format!("{}: {}", scenario.name, scenario.differences.join("; ")))
         .collect();
     expect![[r#"
-        hopeful: tape runs nowhere, expected on n2; backup has no home; tape has no home; n1 was not fenced; there is a quorum, expected none
-        sober: backup runs nowhere, expected on n2; tape runs nowhere, expected on n1; backup has no home; tape has no home"#]].assert_eq(&differences.join("\n"));
+        hopeful: tape runs on no node, expected on n2; backup cannot run, but is not listed in `homeless`; tape cannot run, but is not listed in `homeless`; n1 was not fenced, expected fencing; quorum is kept, expected no quorum
+        sober: backup runs on no node, expected on n2; tape runs on no node, expected on n1; backup cannot run, but is not listed in `homeless`; tape cannot run, but is not listed in `homeless`"#]].assert_eq(&differences.join("\n"));
 }
 
 #[test]
@@ -304,12 +304,12 @@ fn faults_with_unknown_names_are_refused() {
     "#]]
     .assert_eq(&error.plain_text());
     assert!(error_for(&["--device-down", "pda"]).hints[0].contains("pdu"));
-    expect!["there is no link 2: they are 0 to 1"].assert_eq(&error_for(&["--link-down", "2"]).message);
+    expect!["there is no link 2: the links are 0 to 1"].assert_eq(&error_for(&["--link-down", "2"]).message);
     expect![[r#"
         error: the manifests have no resource `web`
 
-        hint: there are web-ip, web-server
-        hint: web stands for web-ip, web-server: name one of these
+        hint: known names: web-ip, web-server
+        hint: web is a group or clone; use one of its members: web-ip, web-server
     "#]]
     .assert_eq(&error_for(&["--fail", "web:stop@n1"]).plain_text());
     let parse_error = |text: &str| text.parse::<faults::FailingOperationArg>().unwrap_err();
@@ -325,9 +325,9 @@ fn malformed_faults_are_explained() {
         faults::ParseFaultError::UnknownOperation("reload".into()),
     ];
     expect![[r#"
-        write `NAME=VALUE@NODE`, such as `pingd=0@n1`
-        write `RESOURCE:OPERATION@NODE`, such as `db:monitor@n1`
-        `reload` is no operation that can fail here: monitor, start, stop, promote, demote"#]]
+        expected `NAME=VALUE@NODE`, such as `pingd=0@n1`
+        expected `RESOURCE:OPERATION@NODE`, such as `db:monitor@n1`
+        cannot simulate a failure of `reload`; expected one of: monitor, start, stop, promote, demote"#]]
     .assert_eq(&errors.map(|error| error.to_string()).join("\n"));
 }
 

@@ -133,7 +133,7 @@ pub fn degraded_status() -> StatusView {
     failed_resource.last_failure = Some("not running".into());
     status.resources = vec![
         resource("web:1", Some("n2"), Some("Stopping"), Verdict::Blocked, "stop failed on n2"),
-        resource("backup", None, None, Verdict::Wait, "no node may run it: n3 was fenced"),
+        resource("backup", None, None, Verdict::Wait, "no eligible node: n3 was fenced"),
         resource("web:0", Some("n1"), Some("Starting"), Verdict::Act, "n3 is lost"),
         resource("db", Some("n1"), Some("Running"), Verdict::Keep, "runs where it should"),
         failed_resource,
@@ -145,7 +145,7 @@ pub fn degraded_status() -> StatusView {
         level: 1,
         devices: vec!["ipmi-n3".into()],
         executor: "n1".into(),
-        reason: "not heard for 1.5s".into(),
+        reason: "no heartbeat for 1.5 s".into(),
         started_ms: NOW_MS - 70_000,
         ended_ms: Some(NOW_MS - 60_000),
         outcome: AttemptOutcome::Off,
@@ -221,10 +221,10 @@ fn a_drain_is_stuck_on_a_failed_stop_but_not_on_a_missing_destination() {
     use hafen_api::types::{Progress, WaitFor};
     let drain_condition = WaitFor::NodeEmpty { node: "n1".into() };
     let mut status = healthy_status();
-    status.resources = vec![resource("db", Some("n1"), Some("Stopping"), Verdict::Blocked, "no node may run it")];
+    status.resources = vec![resource("db", Some("n1"), Some("Stopping"), Verdict::Blocked, "no eligible node")];
     status.resources[0].blocked_by = None;
     let Progress::Missing(reason) = drain_condition.progress(&status) else { panic!("the drain must be pending") };
-    expect!["db still on n1"].assert_eq(&reason);
+    expect!["db is still on n1"].assert_eq(&reason);
     status.resources[0].blocked_by = Some("stop failed: timed out".into());
     let Progress::Stuck(reason) = drain_condition.progress(&status) else { panic!("the drain must be stuck") };
     expect!["db is blocked: stop failed: timed out"].assert_eq(&reason);

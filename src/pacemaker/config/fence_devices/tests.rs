@@ -68,7 +68,7 @@ fn a_single_machine_device_without_a_target_is_reported() {
     let imported = import_bmc(&[("ip", "192.0.2.1")]);
     assert!(imported.has_plan_changing_omission());
     expect![[r#"
-        [changes the plan] line 3: primitive bmc: it switches one machine, and nothing says which: leave it in `fencing` of that node
+        [changes the plan] line 3: primitive bmc: it controls only one machine, but the CIB does not say which: keep it only in `fencing` of that node
     "#]].assert_eq(&format_omissions(&imported.omissions));
     assert!(!import_bmc(&[("ip", "192.0.2.1"), ("pcmk_host_list", "n1")]).has_plan_changing_omission());
 }

@@ -204,7 +204,7 @@ fn device_that_reads_off_for_a_live_node_is_distrusted() {
     );
     let verdicts = proposed_verdicts(&node.step(now + Duration::from_secs(1), 0, contacts_event(112, 111)));
     let [FenceDeviceCheckVerdict::Distrusted(reason)] = &verdicts[..] else { panic!("{verdicts:?}") };
-    expect!["it reads off, but n2 is running: what it says proves no node off"].assert_eq(reason);
+    expect!["it reports that n2 is off, but the node is running"].assert_eq(reason);
 }
 
 /// The verdict of a node about the device `pdu-n2`, whether or not it is committed.

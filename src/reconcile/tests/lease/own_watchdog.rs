@@ -107,7 +107,7 @@ fn timeout_that_does_not_fit_the_lease_disarms_and_is_explained() {
     assert!(has_disarm_effect(&driver.take_effects()));
     let problems = driver.node.problems();
     let LocalProblem::WatchdogNotArmed { reason, .. } = &problems[0] else { panic!("{problems:?}") };
-    expect!["its time-out does not fit: (1s500ms selfStopAfter + 2s stopBudget + 2 x 30s watchdog time-out + 1s resetLatency) x (1 + 0.1%) + 1s margin = 1m5s565ms, more than 12s leaseTtl x (1 - 0.1%) = 11s988ms"].assert_eq(reason);
+    expect!["its timeout does not fit the lease: (1s500ms selfStopAfter + 2s stopBudget + 2 x 30s watchdog timeout + 1s resetLatency) x (1 + 0.1%) + 1s margin = 1m5s565ms, more than 12s leaseTtl x (1 - 0.1%) = 11s988ms"].assert_eq(reason);
     driver.hear_peers(60_000, &["n1", "n3"]);
     assert!(driver.last_op(ActionKind::Stop).is_none(), "without an armed watchdog, the lease does not stop services");
     driver.step(60_000, NodeEvent::LeaseRenewed { sent_at: clock_at(60_000) });
