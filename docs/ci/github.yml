@@ -1,7 +1,7 @@
-# Checks of hafen for a repository of manifests on GitHub: copy it to .github/workflows/hafen.yml.
+# Checks a repository of hafen manifests on GitHub. Copy this file to .github/workflows/hafen.yml.
 #
-# No credentials of the cluster are needed. What a change would do is planned against a copy of the cluster's state without
-# secrets, which a node puts on the branch `hafen-state` (README.md beside this file). Without that branch nothing is planned.
+# It needs no credentials for the cluster. A change is planned against the exported state, which has no secrets. A node
+# pushes that state to the branch `hafen-state` (see README.md beside this file). Without it, the plan is skipped.
 name: hafen
 on:
   pull_request:
@@ -14,7 +14,7 @@ permissions:
   actions: read # for the findings of a private repository
 env:
   MANIFESTS: . # the directory that the cluster follows (`source.path`)
-  HAFEN_SOURCE: https://example.com/hafen.git # where your hafen is from
+  HAFEN_SOURCE: https://example.com/hafen.git # the git repository of hafen
   HAFEN_VERSION: main # the branch or tag that your nodes run
   CODE_SECURITY: "no" # "yes" if the repository is private and has GitHub Code Security
 jobs:
@@ -24,7 +24,7 @@ jobs:
       - uses: actions/checkout@v5
       - name: Install hafen
         run: command -v hafen || (cd "$(mktemp -d)" && git clone --depth 1 --branch "$HAFEN_VERSION" "$HAFEN_SOURCE" . && cargo install --locked --path .)
-      # Findings become annotations of the lines they are about. Exit 1: findings; 2: it could not tell.
+      # Findings become annotations of their lines. Exit code 1 means findings, and 2 an unknown result.
       - name: Check
         run: hafen validate "$MANIFESTS" --agents snapshot --deny-warnings -o github
       - name: Write the findings down
@@ -46,7 +46,7 @@ jobs:
           fi
       - name: Plan
         if: steps.state.outputs.known == 'yes'
-        # 113: a service would have no node. The comment says which, and the last step fails.
+        # Exit code 113: a service has no eligible node. The comment names it, and the last step fails.
         run: |
           hafen plan "$MANIFESTS" --state "$RUNNER_TEMP/state.json" -o md > plan.md || test $? -eq 113
           cat plan.md >> "$GITHUB_STEP_SUMMARY"
@@ -56,7 +56,7 @@ jobs:
         env:
           GITHUB_TOKEN: ${{ github.token }}
         run: hafen comment --file plan.md
-      # Whoever merges something that takes a service down says so, by the label `outage-planned`.
+      # To merge a change that takes a service down, give the pull request the label `outage-planned`.
       - name: Nothing may go down
         if: steps.state.outputs.known == 'yes' && !contains(github.event.pull_request.labels.*.name, 'outage-planned')
         run: hafen plan "$MANIFESTS" --state "$RUNNER_TEMP/state.json" --fail-on outage,fence

@@ -1,10 +1,10 @@
-# Checks of hafen for a repository of manifests on GitLab: include it, or copy it to .gitlab-ci.yml.
+# Checks a repository of hafen manifests on GitLab. Include this file, or copy it to .gitlab-ci.yml.
 #
-# No credentials of the cluster are needed. What a change would do is planned against a copy of the cluster's state without
-# secrets, which a node puts on the branch `hafen-state` (README.md beside this file). Without that branch nothing is planned.
+# It needs no credentials for the cluster. A change is planned against the exported state, which has no secrets. A node
+# pushes that state to the branch `hafen-state` (see README.md beside this file). Without it, the plan is skipped.
 variables:
   MANIFESTS: . # the directory that the cluster follows (`source.path`)
-  HAFEN_SOURCE: https://example.com/hafen.git # where your hafen is from
+  HAFEN_SOURCE: https://example.com/hafen.git # the git repository of hafen
   HAFEN_VERSION: main # the branch or tag that your nodes run
 
 .hafen:
@@ -22,7 +22,7 @@ variables:
 hafen:validate:
   extends: .hafen
   script:
-    # Reports first: exit 1 says that there are findings, and the merge request should show them. 2: it could not tell.
+    # Write the reports first, so that the merge request shows the findings (exit code 1). 2 means an unknown result.
     - hafen validate "$MANIFESTS" --agents snapshot -o gitlab > gl-code-quality-report.json || test $? -eq 1
     - hafen validate "$MANIFESTS" --agents snapshot -o junit > hafen-findings.xml || test $? -eq 1
     - hafen validate "$MANIFESTS" --agents snapshot --deny-warnings
@@ -47,10 +47,10 @@ hafen:plan:
   script:
     - git fetch --depth 1 origin hafen-state || { echo "there is no branch hafen-state, nothing to plan against"; exit 0; }
     - git show FETCH_HEAD:state.json > state.json
-    # 113: a service would have no node. The plan says which, and the last line fails.
+    # Exit code 113: a service has no eligible node. The plan names it, and the last line fails.
     - hafen plan "$MANIFESTS" --state state.json -o md > plan.md || test $? -eq 113
     - cat plan.md
-    # `hafen comment --file plan.md` writes the plan on the merge request, with a token that may only comment (docs/forge.md).
+    # `hafen comment --file plan.md` posts the plan on the merge request. It needs a token (see docs/forge.md).
     # Set ALLOW_OUTAGE=yes on a pipeline for a change that takes something down on purpose.
     - test "${ALLOW_OUTAGE:-no}" = yes || hafen plan "$MANIFESTS" --state state.json --fail-on outage,fence
   artifacts:
