@@ -293,9 +293,9 @@ mod tests {
             "scripts look for this marker: {reasons:?}"
         );
         expect![[r#"
-            UNKNOWN, it may have been accepted: run `hafen status --revision aaaaaaaaaa` (no answer from the cluster)
-            UNKNOWN, it may have been accepted: run `hafen status --revision aaaaaaaaaa` (the daemon did not answer within 60 s)
-            UNKNOWN, it may have been accepted: run `hafen status --revision aaaaaaaaaa` (the outcome is unknown)"#]].assert_eq(&reasons.join("\n"));
+            UNKNOWN result, the push may have been accepted: run `hafen status --revision aaaaaaaaaa` (no answer from the cluster)
+            UNKNOWN result, the push may have been accepted: run `hafen status --revision aaaaaaaaaa` (the daemon did not answer within 60 s)
+            UNKNOWN result, the push may have been accepted: run `hafen status --revision aaaaaaaaaa` (the outcome is unknown)"#]].assert_eq(&reasons.join("\n"));
     }
 
     #[test]
