@@ -32,7 +32,7 @@ pub(super) fn rollback(state: &State, request: &OperateRequest, operator: &str) 
     } else {
         format!("rolling back from {} to {}", current_revision.short(), last_good_target.revision.short())
     };
-    let reason = if request.reason.is_empty() { "manual rollback" } else { &request.reason };
+    let reason = if request.reason.is_empty() { "an operator ran `hafen rollback`" } else { &request.reason };
     let command = Command::Rollback { from: current_revision, by: operator.to_owned(), reason: reason.to_owned() };
     Ok(PreparedOperation::new(vec![command], WaitFor::Nothing, summary))
 }

@@ -50,8 +50,9 @@ pub enum ProblemKind {
     InstanceBlocked { instance: String, reason: String, suggestion: Option<String> },
     /// An instance does not run. What it waits for is not reported as a separate problem.
     InstanceWaiting { instance: String, reason: String, suggestion: Option<String> },
-    /// Instances of a promotable clone run, but none is promoted.
-    NotPromoted { resource: ResourceId, reason: String },
+    /// Instances of a promotable clone run, but none is promoted. `needs_location` is set if hafen chooses the primary,
+    /// and no Location says where it should be.
+    NotPromoted { resource: ResourceId, reason: String, needs_location: bool },
     /// A node lacks the agent of a resource, or something that the agent needs, so it could not take the resource over.
     /// `probe_text` is the agent's explanation, and may be empty.
     AgentMissing { resource: ResourceId, node: NodeId, probe_text: String },
@@ -60,8 +61,9 @@ pub enum ProblemKind {
     ReplicaDiverged { resource: ResourceId, node: NodeId },
     /// A running replica could not take over from the primary.
     ReplicaBehind { resource: ResourceId, node: NodeId, reason: ReplicaBehindReason },
-    /// The primary is the only running replica, so nothing could take over from it.
-    NoReplica { resource: ResourceId, primary: NodeId },
+    /// The primary is the only running replica, so nothing could take over from it. `suggestion` says how to let
+    /// another node run one.
+    NoReplica { resource: ResourceId, primary: NodeId, suggestion: Option<String> },
     /// No online node is known to have all writes, so no replica is promoted. Promoting the node `candidate` would lose
     /// the fewest writes.
     NoCurrentReplica { resource: ResourceId, newest_data_on: Option<NodeId>, candidate: NodeId },

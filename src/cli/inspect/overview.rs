@@ -4,7 +4,10 @@ use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::report::text::format_estimate;
-use hafen_api::types::{LossesView, MapRow, Operation, OverviewView, ProblemView, StepAction, StepView, TimedAction};
+use hafen_api::types::{
+    LossesView, MapRow, Mark, Operation, OverviewView, ProblemView, StepAction, StepView, TimedAction,
+};
+use std::collections::BTreeMap;
 
 /// Show problems, suggested fixes, and where each service runs
 #[derive(Debug, clap::Args)]
@@ -94,7 +97,18 @@ fn action_row(action: TimedAction) -> Vec<String> {
 }
 
 fn placement_row(row: MapRow) -> Vec<String> {
-    let mut states: Vec<String> = row.marks.iter().map(|(node, mark)| format!("{} on {node}", mark.word())).collect();
-    states.extend(row.note);
-    vec![row.name, row.what, states.join(", ")]
+    let mut nodes_by_state: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (node, mark) in &row.marks {
+        let state = if *mark == Mark::Waits { "assigned to".to_owned() } else { format!("{} on", mark.word()) };
+        nodes_by_state.entry(state).or_default().push(node);
+    }
+    let states: Vec<String> =
+        nodes_by_state.iter().map(|(state, nodes)| format!("{state} {}", nodes.join(", "))).collect();
+    let states = states.join("; ");
+    let text = match row.note {
+        Some(note) if states.is_empty() => note,
+        Some(note) => format!("{note} ({states})"),
+        None => states,
+    };
+    vec![row.name, row.what, text]
 }

@@ -148,7 +148,7 @@ pub fn operator_needed_error(status: &StatusView, problem: &str) -> CliError {
 pub fn timeout_error(timeout: Duration, pending_reason: &str) -> CliError {
     let timeout_text = hafen_model::duration::format(timeout);
     CliError::new(CliErrorKind::TimedOut, format!("timed out after {timeout_text}: {pending_reason}"))
-        .hint("the cluster keeps working on it; watch the progress with `hafen status -w`")
+        .hint("nothing was cancelled; `hafen status` shows what the cluster is waiting for")
 }
 
 /// Measures for how long a polled condition has held without a break.

@@ -7,7 +7,7 @@ use crate::resolve::file_sets::CollectedFileSets;
 use crate::templates::file_index_of;
 use crate::yaml::tree::SourceSpan;
 use hafen_files::{self as files, FileSetAnalysis, MAX_FILES_PER_SET, TemplateError};
-use hafen_model::{FileSet, FileSetId, FileSets, OnChange, ResourceId, Role, Spec};
+use hafen_model::{FileSet, FileSetId, FileSets, OnChange, ResourceId, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -214,10 +214,7 @@ impl<'a> FileSetChecker<'a, '_> {
                 "use `promoted` in a template, or remove `promotable`",
             );
         }
-        let mut locations = self.spec.locations.values().filter(|location| location.role == Some(Role::Promoted));
-        if file_set.promote_if.is_some()
-            && !locations.any(|location| self.spec.primitives_of(&location.resource).contains(&name))
-        {
+        if file_set.promote_if.is_some() && !self.spec.has_location_for_primary(name) {
             let message = format!("no Location selects the replica of `{name}` that is promoted first");
             let help = "add a Location with `role: Promoted`, `strength: Preferred` and `weight: 10` for the node \
                 that has the data";

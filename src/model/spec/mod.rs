@@ -217,6 +217,12 @@ impl Spec {
             && self.guests.all.get(resource) == other.guests.all.get(resource)
     }
 
+    /// Whether a Location applies to the promoted role of a resource.
+    pub fn has_location_for_primary(&self, resource: &ResourceId) -> bool {
+        let mut locations = self.locations.values().filter(|location| location.role == Some(crate::Role::Promoted));
+        locations.any(|location| self.primitives_of(&location.resource).contains(&resource))
+    }
+
     /// The bundle that contains this resource, as a generated part or as the resource inside.
     pub fn bundle_of(&self, resource: &ResourceId) -> Option<(&ResourceId, &Bundle)> {
         self.bundles.iter().find(|(name, bundle)| bundle.parts(name).iter().any(|(_, part)| part == resource))

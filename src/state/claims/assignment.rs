@@ -78,6 +78,7 @@ impl State {
                 action
             }
             (Some(claim), _) if !is_primary && claim.role == Role::Promoted => format!("demote {instance} on {node}"),
+            (Some(claim), _) if claim.failure.is_some() => format!("recover {instance} on {node}{role_suffix}"),
             (Some(_), _) => format!("keep {instance} on {node}{role_suffix}"),
         };
         // `InPlace` only says that the instance stays on its node, which explains none of these actions.

@@ -118,7 +118,11 @@ impl std::fmt::Display for OutOfDateFileSet<'_> {
             }
             Some(FileStatus::Unfit(reason)) => write!(f, "{config} cannot be applied: {reason}"),
             Some(FileStatus::Refused(reason)) => {
-                write!(f, "{update} failed and was rolled back: {reason}; retry with {cleanup_command}")
+                write!(f, "{update} failed and was rolled back: {reason}. Next: ")?;
+                if self.file_set.resource().is_some() {
+                    write!(f, "read `hafen logs {name} --node {node}`, and ")?;
+                }
+                write!(f, "push a fix; if the cause was not in git, fix it and retry with {cleanup_command}")
             }
             Some(FileStatus::Edited(path)) => {
                 write!(f, "{config} differs from git: {path} was edited by hand; restore it with {cleanup_command}")

@@ -68,7 +68,7 @@ fn moves_and_changes_without_a_restart(hosts: &mut Hosts) {
         .insert("big.yaml".into(), ["a", "b", "c"].map(|name| guest(name, "").replace("32MiB", "1200MiB")).concat());
     edit(&mut overcommitted_manifests, "cluster.yaml", "hosts:", "survive: 1, hosts:");
     let push_output = hosts.cluster.push("n1", &overcommitted_manifests, "");
-    assert!(!push_output.success() && push_output.stdout.contains("room"), "{push_output:?}");
+    assert!(!push_output.success() && push_output.stdout.contains("HA0701"), "{push_output:?}");
 
     hosts.sh("n1", "hafen move shop --to n2");
     hosts.sh("n2", &virsh_migrate_command("shop", "n1"));

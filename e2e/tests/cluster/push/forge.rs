@@ -196,7 +196,7 @@ fn a_forge_is_told_of_every_commit_also_when_it_was_down_and_the_leader_is_lost(
     cluster.lab.wait_until(WAIT_TIMEOUT, "the cluster goes on", || cluster.find_file("/run/d2").is_some());
     let reports_forge_problem = |name: &str| {
         let problems = cluster.status(name).map(|status| status["problems"].to_string()).unwrap_or_default();
-        problems.contains("to Gitea has been failing since") && problems.contains("(503)")
+        problems.contains("to Gitea has been failing since") && problems.contains("503)")
     };
     cluster.lab.wait_until(WAIT_TIMEOUT, "every node says so", || {
         ["n1", "n2", "n3"].iter().all(|name| reports_forge_problem(name))

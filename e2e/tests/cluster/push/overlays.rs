@@ -27,7 +27,7 @@ fn a_cluster_follows_its_folder_of_a_repository_of_several() {
     let cluster = Cluster::new(3);
     let output = cluster.push("n1", &repository_files("/run/d0"), "");
     assert!(
-        output.status == Some(1) && output.stdout.contains("HA0415") && output.stdout.contains("path=FOLDER"),
+        output.status == Some(1) && output.stdout.contains("HA0415") && output.stdout.contains("path=DIR"),
         "{output:#?}"
     );
     let output = cluster.push("n1", &repository_files("/run/d0"), "-o path=base");

@@ -63,7 +63,7 @@ fn files_and_service_agree_whatever_happens_to_a_single_machine() {
     node.sh("echo renewed >/var/key; echo edit >>/etc/containers/systemd/wiki.container").ok();
     assert_refused(&cluster, &manifests("hang"), "the command timed out");
     wait_until_service_has_read(&cluster, "renewed");
-    wait_until_status_contains(&cluster, "edited by hand; `hafen cleanup wiki --node n1`");
+    wait_until_status_contains(&cluster, "edited by hand; restore it with `hafen cleanup wiki --node n1`");
     node.sh(
         "hafen cleanup wiki --node n1 && hafen wait --for synced && grep -qx edit /var/lib/hafen/files/edits/wiki.*",
     )
@@ -71,7 +71,8 @@ fn files_and_service_agree_whatever_happens_to_a_single_machine() {
     assert_contains(&cluster.events("n1"), "the edited file is backed up as");
 
     cluster.push("n1", &manifests("poison"), "").ok();
-    wait_until_status_contains(&cluster, "failed and was rolled back");
+    wait_until_status_contains(&cluster, "failed and was rolled back.*`hafen logs app --node n1`");
+    assert!(!cluster.hafen("n1", "logs app --node n1").ok().is_empty());
     wait_until_service_has_read(&cluster, "first");
 
     node.sh("cat /dev/zero >/mnt/small/filler");

@@ -225,6 +225,13 @@ impl OperationPredictor<'_> {
             return unsafe_operation_error(format!("{member} cannot be promoted on {destination}: {reason}"))
                 .hint(format!("`hafen why {member}` shows the details"));
         }
+        let unpromoted_resources = plan::unpromoted_resources(&self.spec, self.next_state, assignment);
+        if self.spec.files.hafen_chooses_primary(member)
+            && let Some(unpromoted) = unpromoted_resources.iter().find(|unpromoted| unpromoted.resource == *member)
+        {
+            return unsafe_operation_error(format!("no replica of {member} can be promoted: {}", unpromoted.reason))
+                .hint("`hafen status` shows the next step");
+        }
         let mut instances = assignment.placements.keys().filter(|id| &id.resource == member);
         let verdict = instances.next().and_then(|id| assignment.verdicts.get(id));
         let (reason, hint) = match verdict {

@@ -88,6 +88,8 @@ pub fn placement_table_view(state: &State, status: &StatusView) -> MapView {
     for row in &mut map.rows {
         let Some(instance) = most_urgent_instances.get(row.name.as_str()) else { continue };
         if instance.verdict.held_up == HeldUp::NoQuorum {
+            // Without a quorum, what the log says about other nodes may be outdated too.
+            row.marks.values_mut().filter(|mark| mark.serves()).for_each(|mark| *mark = Mark::Gone);
             row.marks.insert(status.node.clone(), Mark::Gone);
         }
         row.stopped = instance.is_settled() && !row.marks.values().any(|mark| mark.serves());
@@ -121,7 +123,8 @@ fn add_maintenance_and_failure_times(spec: &Spec, state: &State, map: &mut MapVi
 fn resource_status_note(instance: &ResourceView, marks: &Marks) -> Option<String> {
     let note = match (instance.verdict.verdict, &instance.verdict.held_up) {
         (Verdict::Keep, _) if marks.values().any(|mark| mark.serves()) => return None,
-        (Verdict::Keep, _) | (_, HeldUp::NoQuorum) => "is stopped".to_owned(),
+        (_, HeldUp::NoQuorum) => "is stopped on this node".to_owned(),
+        (Verdict::Keep, _) => "is stopped".to_owned(),
         (Verdict::Act, _) => activity_note(instance, marks).to_owned(),
         (_, HeldUp::Dependency(name) | HeldUp::Node { name, .. }) => format!("is waiting for {}", resource_of(name)),
         (_, HeldUp::NoNode) => "has no eligible node".to_owned(),

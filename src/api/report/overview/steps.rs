@@ -5,7 +5,7 @@ use crate::report::remedies::{remedy_operation, remedy_origin};
 use crate::report::text::{button_label_and_cli_command, describe_impact, resource_of};
 use crate::types::{Impact, OperateRequest, Operation, PlanView, ProblemKind, StatusView, StepView, TrialView};
 use hafen_model::{InstanceId, Kind, Origin};
-use hafen_plan as plan;
+use hafen_plan::{self as plan, Remedy};
 use hafen_state::{Command, Override, OverrideKind, OverrideScope, State};
 
 const AFTER_FIX_PREFACE: &str = "Use this after you have fixed the cause. ";
@@ -96,10 +96,11 @@ impl RemedyAdviser<'_> {
             steps.extend(self.suggest_operation(operation, preface));
         }
         steps.extend(self.suggest_if_it_starts_resource(Operation::Rollback, resource));
-        steps.extend(match remedy.as_ref().and_then(|remedy| remedy_origin(spec, remedy)) {
-            Some(origin) => Some(edit_step_at(resource, origin)),
-            None => self.edit_step(resource),
-        });
+        if let Some(origin) = remedy.as_ref().and_then(|remedy| remedy_origin(spec, remedy)) {
+            steps.push(edit_step_at(resource, origin));
+        } else if !matches!(remedy, Some(Remedy::EndOverride(_) | Remedy::ReturnNode(_))) {
+            steps.extend(self.edit_step(resource));
+        }
         steps
     }
 

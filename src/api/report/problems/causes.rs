@@ -182,7 +182,11 @@ impl<'a> RootCauseFinder<'a> {
             }
             RootCause::Unpromoted(position) => {
                 let UnpromotedResource { resource, reason, .. } = self.unpromoted_resources[position].clone();
-                ProblemKind::NotPromoted { resource, reason }.into()
+                let spec = self.detector.input.state.spec();
+                let needs_location = spec.is_some_and(|spec| {
+                    spec.files.hafen_chooses_primary(&resource) && !spec.has_location_for_primary(&resource)
+                });
+                ProblemKind::NotPromoted { resource, reason, needs_location }.into()
             }
             RootCause::Instance(name) => {
                 waiting_instances.remove(name);

@@ -6,6 +6,7 @@
 use super::text;
 use crate::types::ProblemKind;
 use hafen_model::{NodeId, ResourceId, Spec};
+use hafen_plan::{ObstacleFinder, ObstacleHint};
 use hafen_state::{FencingLevelVerificationKey, Membership, PrimaryRecord, State};
 
 /// After a start or a change of roles, a replica has this long to catch up before the status is degraded.
@@ -50,6 +51,18 @@ fn replica_problems(spec: &Spec, state: &State, now_ms: u64) -> Vec<ProblemKind>
     problems
 }
 
+/// The first step that would let a node other than the primary's run a replica, such as ending a drain. Nodes that the
+/// manifests exclude are skipped.
+fn step_that_frees_a_node(spec: &Spec, state: &State, resource: &ResourceId, primary: &NodeId) -> Option<String> {
+    for (node, obstacles) in ObstacleFinder::new(spec, state).by_node(resource) {
+        let is_excluded = obstacles.iter().any(|obstacle| matches!(obstacle.hint, ObstacleHint::ChangeManifests(_)));
+        if node != *primary && !is_excluded {
+            return obstacles.first().map(|obstacle| obstacle.hint.to_string());
+        }
+    }
+    None
+}
+
 /// Returns one problem for each running replica that could not take over from the primary. If the clone should have
 /// several replicas but only the primary runs, returns one problem that says so.
 fn standby_replica_problems(spec: &Spec, state: &State, resource: &ResourceId, primary: &NodeId) -> Vec<ProblemKind> {
@@ -57,7 +70,8 @@ fn standby_replica_problems(spec: &Spec, state: &State, resource: &ResourceId, p
     let standby_nodes: Vec<&NodeId> = standby_claims.map(|(key, _)| &key.node).collect();
     let should_have_standby = state.limits(resource).is_some_and(|limits| limits.total > 1);
     if standby_nodes.is_empty() && should_have_standby {
-        return vec![ProblemKind::NoReplica { resource: resource.clone(), primary: primary.clone() }];
+        let suggestion = step_that_frees_a_node(spec, state, resource, primary);
+        return vec![ProblemKind::NoReplica { resource: resource.clone(), primary: primary.clone(), suggestion }];
     }
     let mut problems = Vec::new();
     for node in standby_nodes {
@@ -115,4 +129,25 @@ fn unreachable_git_server_problem(state: &State) -> Option<ProblemKind> {
     let failure = state.outbox.failing.as_ref()?;
     let provider = state.git_hosting_config()?.provider;
     Some(ProblemKind::ForgeUnreachable { provider, since_ms: failure.since_ms, reason: failure.reason.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::expect;
+    use hafen_model::Strength;
+    use hafen_state::testing::TestCluster;
+
+    #[test]
+    fn a_missing_replica_names_the_drain_of_a_node_that_may_run_it() {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["db"]).add_clone("dbs", "db");
+        cluster.add_location("dbs", "n2", Strength::Forbidden, 1);
+        cluster.drain("n2");
+        let step =
+            |cluster: &TestCluster| step_that_frees_a_node(&cluster.spec, &cluster.state, &"db".into(), &"n1".into());
+        assert_eq!(step(&cluster), None);
+        cluster.drain("n3");
+        expect!["`hafen undrain n3` lets n3 run resources again"].assert_eq(&step(&cluster).unwrap());
+    }
 }

@@ -188,7 +188,7 @@ mod tests {
     fn a_silent_node_is_dead_overloaded_or_without_its_daemon() {
         let lines = PORT_STATES.map(|tcp| status_of(&healthy_state(), context_with_link(false, tcp)).problems.concat());
         expect![[r#"
-            n2 does not respond. Next: see `hafen events`
+            n2 does not respond. Next: check the power and the network of n2
             n2 does not respond: TCP port 7443 of n2 is open, but its UDP heartbeats do not arrive. Next: open UDP port 7443 between the nodes
             n2 does not respond: n2 is overloaded or hung (it accepts connections, but they time out). Next: check the load on n2 with `uptime`
             n2 does not respond: the host is up, but TCP port 7443 of n2 is closed. Next: run `systemctl start hafen` on n2; if hafen is already running, open port 7443 for TCP and UDP

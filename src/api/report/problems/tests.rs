@@ -151,7 +151,7 @@ fn a_dead_node_is_one_line_whatever_it_ran() {
         status_of(&state, StatusContext { leader, verdicts, links, ..DEFAULT_CONTEXT })
     };
     let status = status_with(Some("n1"), Wait(Reason::Fencing { node: "n2".into() }));
-    expect!["n2 does not respond; app and web are waiting for it. Next: see `hafen events`"]
+    expect!["n2 does not respond; app and web are waiting for it. Next: check the power and the network of n2"]
         .assert_eq(&status.problems.join("\n"));
     let not_proven_off = Reason::NotProvenOff { node: "n2".into(), why: "it has no fencing device".into() };
     let status = status_with(Some("n1"), Blocked(not_proven_off));
@@ -174,7 +174,7 @@ fn a_suspect_that_is_heard_is_not_called_silent() {
     };
     expect!["n2 is suspected to have failed: its port is closed. Next: see `hafen events`"]
         .assert_eq(&first_problem(true));
-    expect!["n2 does not respond. Next: see `hafen events`"].assert_eq(&first_problem(false));
+    expect!["n2 does not respond. Next: check the power and the network of n2"].assert_eq(&first_problem(false));
 }
 
 #[test]

@@ -141,10 +141,16 @@ fn describe(kind: &ProblemKind) -> Description {
                 .detail(without_full_stop(reason))
                 .next_step(suggestion.clone().unwrap_or_else(|| why_command_hint(instance)))
         }
-        ProblemKind::NotPromoted { resource, reason } => {
-            Description::new(format!("{resource} is running, but has no primary"))
-                .detail(reason)
-                .next_step(why_command_hint(resource.as_str()))
+        ProblemKind::NotPromoted { resource, reason, needs_location } => {
+            let next_step = if *needs_location {
+                format!(
+                    "add a Location for {resource} with `role: Promoted`, `strength: Preferred` and `weight: 10` on \
+                     the node that has the data, then commit and push"
+                )
+            } else {
+                why_command_hint(resource.as_str())
+            };
+            Description::new(format!("{resource} is running, but has no primary")).detail(reason).next_step(next_step)
         }
         ProblemKind::AgentMissing { resource, node, probe_text } => describe_missing_agent(resource, node, probe_text),
 
@@ -162,9 +168,11 @@ fn describe(kind: &ProblemKind) -> Description {
                     "check the replication on {node}; `hafen why {resource}` shows the state of each replica"
                 ))
         }
-        ProblemKind::NoReplica { resource, primary } => Description::new(format!("{resource} cannot fail over"))
-            .detail(format!("only the primary on {primary} is running"))
-            .next_step(why_command_hint(resource.as_str())),
+        ProblemKind::NoReplica { resource, primary, suggestion } => {
+            Description::new(format!("{resource} cannot fail over"))
+                .detail(format!("only the primary on {primary} is running"))
+                .next_step(suggestion.clone().unwrap_or_else(|| why_command_hint(resource.as_str())))
+        }
         ProblemKind::NoCurrentReplica { resource, newest_data_on, candidate } => {
             let newest_data_clause = match newest_data_on {
                 Some(node) => format!("the newest data is on {node}"),
@@ -220,7 +228,6 @@ fn describe(kind: &ProblemKind) -> Description {
 }
 
 fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
-    let events_step = "see `hafen events`";
     let confirm_step =
         format!("make sure that {node} is powered off, then run `hafen fence confirm {node} --reason 'unplugged it'`");
     match loss {
@@ -229,7 +236,7 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
         }
         NodeLoss::Suspect { reason } => Description::new(format!("{node} is suspected to have failed"))
             .detail(describe_suspicion(without_full_stop(reason)))
-            .next_step(events_step),
+            .next_step("see `hafen events`"),
         NodeLoss::LeftBehind { join_grace } => {
             let mut summary = format!("{node} has not responded since the cluster was recovered");
             if let Some(join_grace) = join_grace {
@@ -237,7 +244,8 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
             }
             Description::new(summary).next_step("watch `hafen status -w`")
         }
-        NodeLoss::NotHeard => Description::new(format!("{node} does not respond")).next_step(events_step),
+        NodeLoss::NotHeard => Description::new(format!("{node} does not respond"))
+            .next_step(format!("check the power and the network of {node}")),
         NodeLoss::NotProvenOff { reason } => {
             Description::new(format!("{node} does not respond and {}", without_full_stop(reason)))
                 .next_step(confirm_step)

@@ -54,7 +54,7 @@ pub fn summary_details(status: &StatusView) -> String {
         Health::Degraded => match status.problems.as_slice() {
             [] => String::new(),
             [only] => only.clone(),
-            [first, others @ ..] => format!("{first} (and {} more)", others.len()),
+            [first, others @ ..] => format!("{first} ({})", pluralize(others.len(), "other problem")),
         },
         Health::NoQuorum => match status.detected_problems.iter().find(|problem| problem.kind.explains_lost_quorum()) {
             Some(problem) => problems::text::line(problem),

@@ -226,8 +226,10 @@ fn rows_are_sorted_blocked_then_waiting_then_acting() {
         c-blocked is blocked: unmanaged or in maintenance. Next: `hafen why c-blocked`
         d-nowhere is not running: this site does not hold the ticket site. Next: `hafen why d-nowhere`"#]]
     .assert_eq(&status.problems.join("\n"));
-    expect!["degraded: c-blocked is blocked: unmanaged or in maintenance. Next: `hafen why c-blocked` (and 1 more)"]
-        .assert_eq(&status.summary);
+    expect![
+        "degraded: c-blocked is blocked: unmanaged or in maintenance. Next: `hafen why c-blocked` (1 other problem)"
+    ]
+    .assert_eq(&status.summary);
 }
 
 /// After `hafen recover`, the log counts an excluded node as online for some time, although its heartbeats are ignored.

@@ -324,7 +324,13 @@ pub async fn execute_operation(
     if let Some(duration_ms) = request.lasts_ms {
         request.expires_ms = Some(backend.wall_ms().saturating_add(duration_ms));
     }
-    let prepared_operation = operate::prepare(&state, &request, &caller.name)?;
+    let prepared_operation = match operate::prepare(&state, &request, &caller.name) {
+        // Without a leader the state may be outdated, and `--force` would not help.
+        Err(error) if error.code == ErrorCode::Unsafe && backend.leadership().leader.is_none() => {
+            return Err(hafen_state::port::ProposeError::NoLeader.into());
+        }
+        result => result?,
+    };
     for command in &prepared_operation.commands {
         if let Command::ConfirmOff { node, boot, .. } = command {
             let failure_detection = state.spec().map_or(FailureDetection::DEFAULT, |spec| spec.cluster.detection);

@@ -49,7 +49,7 @@ pub fn format_text(plan: &PlanView, detail: Detail) -> String {
     }
     for unplaced in &plan.unplaced {
         let location = unplaced.at.as_ref().map(|location| term::dim(&format!("  {location}"))).unwrap_or_default();
-        text += &format!("{}: {}{location}\n", term::style_error("cannot run"), unplaced.words());
+        text += &format!("{}: {}{location}\n", term::style_error("problem"), unplaced.words());
     }
     for danger in &plan.dangers {
         text += &format!("{}: {danger}\n", term::style_error("unsafe"));

@@ -135,7 +135,7 @@ fn an_unplaced_resource_is_shown_in_an_otherwise_empty_plan() {
     expect![[r#"
         plan (first deployment)
 
-        cannot run: db cannot run: no node
+        problem: db cannot run: no node
     "#]]
     .assert_eq(&anstream::adapter::strip_str(&format_text(&plan, Detail::Concise)).to_string());
     expect![[r#"

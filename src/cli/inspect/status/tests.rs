@@ -113,7 +113,7 @@ pub fn healthy_status() -> StatusView {
 pub fn degraded_status() -> StatusView {
     let mut status = healthy_status();
     status.health = Health::Degraded;
-    status.summary = "degraded: web:1 is blocked: stop failed on n2 (and 2 more) [1 override]".into();
+    status.summary = "degraded: web:1 is blocked: stop failed on n2 (2 other problems) [1 override]".into();
     status.problems = ["web:1 is blocked: stop failed on n2", "n3 was fenced and is not back", "link 0 to n2 is down"]
         .map(String::from)
         .to_vec();

@@ -55,7 +55,7 @@ pub fn strangers_and_viewers_change_nothing(console: &Console<'_>, used_link: &s
         page.contains("default-src 'none'") && !page.contains(QUEUE_STATE_FILE) && !page.contains("/act?"),
         "{page}"
     );
-    let viewer_id = cluster.lab.node("n2").sh("hafen sessions | awk '/ read /{print $1}'").ok();
+    let viewer_id = cluster.lab.node("n2").sh("hafen sessions | awk '/ read-only /{print $1}'").ok();
     browser.click(".me summary");
     browser.click("a[href='/sessions']");
     console.check_page("list-sessions");
