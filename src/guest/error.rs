@@ -28,7 +28,7 @@ pub enum GuestError {
     PeerRefused(#[from] PeerRefusal),
     #[error("disk {disk}: {cause}")]
     PrepareDiskFailed { disk: DiskId, cause: Box<GuestError> },
-    #[error("{node} cannot receive the guest: {cause}")]
+    #[error("{node} cannot take over: {cause}")]
     PrepareDestinationFailed { node: NodeId, cause: Box<GuestError> },
     #[error("cannot check whether {node} shares the disk directory: {cause}")]
     SharedStorageCheckFailed { node: NodeId, cause: Box<GuestError> },

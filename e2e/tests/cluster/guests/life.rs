@@ -78,10 +78,7 @@ fn moves_and_changes_without_a_restart(hosts: &mut Hosts) {
 fn needs_no_libvirt_to_go_on_or_to_stop(hosts: &Hosts) {
     let boot = hosts.wait_for_boot_id("shop");
     hosts.kill_libvirt("n2");
-    assert_contains(
-        &hosts.sh("n1", "! hafen move shop --to n2"),
-        "n2 cannot receive the guest: libvirt does not respond",
-    );
+    assert_contains(&hosts.sh("n1", "! hafen move shop --to n2"), "n2 cannot take over: libvirt does not respond");
     hosts.kill_libvirt("n1");
     hosts.cluster.lab.node("n1").kill_daemon();
     hosts.cluster.lab.node("n1").start_daemon();

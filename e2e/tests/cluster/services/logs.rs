@@ -99,17 +99,20 @@ fn json_on_n1(cluster: &Cluster, arguments: &str) -> Value {
 }
 
 fn units_report_their_end_and_their_journal(cluster: &Cluster) {
-    let status = cluster.hafen("n1", "status").stdout;
     for (resource, words) in [
         ("app", ["status 3", "kumquat-unit"]),
         ("early", ["ExecStartPre=/bin/sh", "status 4"]),
         ("nap", ["SIGKILL", "kumquat-nap"]),
     ] {
-        let output = json_on_n1(cluster, &format!("output {resource}"));
-        assert_eq!(output["node"], "n2");
-        for text in [status.as_str(), output["output"].as_str().expect("a text")] {
-            assert!(words.iter().all(|word| text.contains(word)) && !text.contains(SECRET), "{text}");
-        }
+        // A `daemon-reload` for another unit makes systemd forget how a command ended. The next try reports it.
+        cluster.lab.wait_until(WAIT_TIMEOUT, &format!("the end of {resource} is reported"), || {
+            let status = cluster.hafen("n1", "status").stdout;
+            let output = json_on_n1(cluster, &format!("output {resource}"));
+            assert_eq!(output["node"], "n2");
+            let texts = [status.as_str(), output["output"].as_str().expect("a text")];
+            assert!(!texts.iter().any(|text| text.contains(SECRET)), "{texts:?}");
+            texts.iter().all(|text| words.iter().all(|word| text.contains(word)))
+        });
     }
 }
 
