@@ -109,7 +109,7 @@ fn a_machine_takes_the_place_of_a_dead_one_which_is_not_let_in_again() {
     let port = demo.node_port();
     let join_command = format!("hafen join {token} --name n3 --addresses {address} --listen {port} 2>&1");
     let refused_join = demo.sh("n3", &join_command);
-    assert!(!refused_join.success() && refused_join.stdout.contains("on n1, `hafen fence n3`"), "{refused_join:#?}");
+    assert!(!refused_join.success() && refused_join.stdout.contains("`hafen fence n3` on n1"), "{refused_join:#?}");
     // Its device cannot switch it on again, so only a person can prove that it is off.
     demo.sh("n1", "hafen fence confirm n3 --reason 'it burnt down' --yes").ok();
     let output = demo.sh("n3", &join_command).ok();

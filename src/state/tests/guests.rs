@@ -3,6 +3,7 @@
 use super::*;
 use crate::data::guests::GuestChangeError;
 use hafen_model::spec::guest::{DiskLocation, GUEST_AGENT, Guest, GuestDisk, SizeMib};
+use hafen_model::text::redact::REDACTED;
 use std::sync::Arc;
 
 fn mirrored_volume(group: &str) -> DiskLocation {
@@ -205,4 +206,21 @@ fn destroying_a_disk_is_cancelled_if_it_is_in_use() {
     report_disk(&mut fixture, "n1", DiskReport::InUse("a backup reads it".into())).unwrap();
     assert!(fixture.state.disks["root"].created);
     assert_eq!(report_disk(&mut fixture, "n2", DiskReport::Destroying), Err(Refusal::NothingToDo));
+}
+
+#[test]
+fn an_export_redacts_secrets_in_reports_about_files_and_disks() {
+    let mut fixture = running_guest_cluster();
+    fixture.manifests.resource_mut("db").params.insert("password".into(), "hunter2".into());
+    fixture.push("3");
+    let note = "reload said: hunter2 is wrong".to_owned();
+    let file_report = FileReport { stamp: Digest::default(), epoch: None, status: FileStatus::Ready, note };
+    let file_set = FileSetId::Resource("db".into());
+    fixture.state.store_file_report(&file_set, &"n1".into(), file_report, LogIndex(1));
+    let disk_report = DiskReport::ReplicaState { state: DiskReplicaState::Down, error: "no image for hunter2".into() };
+    report_disk(&mut fixture, "n1", disk_report).unwrap();
+
+    let target = StateDocument::export(&fixture.state, &ManifestListing::default()).unwrap().target.unwrap();
+    assert_eq!(target.file_reports[&file_set]["n1"].report.note, format!("reload said: {REDACTED} is wrong"));
+    assert_eq!(target.disks["root"].replicas["n1"].error, format!("no image for {REDACTED}"));
 }

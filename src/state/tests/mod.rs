@@ -5,7 +5,6 @@ mod alarms;
 mod attributes;
 mod claims;
 mod events;
-mod export;
 mod failures;
 mod fencing;
 mod golden;
