@@ -109,7 +109,7 @@ fn boots_again_after_a_crash_and_a_power_cut(hosts: &Hosts) {
 fn has_its_disk_until_that_is_destroyed(hosts: &mut Hosts) {
     let disk = "/srv/shared/shop-root.raw";
     let document = hosts.manifests["shop.yaml"].clone();
-    assert_contains(&hosts.sh("n1", "! hafen vm disk destroy shop-root"), "shop uses shop-root");
+    assert_contains(&hosts.sh("n1", "! hafen vm disk destroy shop-root"), "shop is using shop-root");
     hosts.sh("n1", &format!("hafen vm stop shop && mv {disk} {disk}.away && hafen vm start shop --no-wait"));
     wait_for_command(&hosts.cluster, "n1", "hafen events | grep 'will not create an empty one'");
     hosts.sh("n1", &format!("test ! -e {disk} && mv {disk}.away {disk}"));
