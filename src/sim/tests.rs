@@ -158,6 +158,12 @@ fn an_accepted_loss_protects_the_primary_whatever_promote_if_said() {
     assert_eq!(run(&Schedule::from_seed(32_087_409)).err(), None);
 }
 
+/// With this seed, a device falsely reports a paused node as off, and that node then runs a reload that it had begun.
+#[test]
+fn a_falsely_fenced_node_reloads_with_the_parameters_that_it_knows() {
+    assert_eq!(run(&Schedule::from_seed(32_254_552)).err(), None);
+}
+
 /// With this seed, the stop of a service must wait for the failed stop of another one.
 #[test]
 fn the_advice_names_the_resource_that_has_failed() {

@@ -15,8 +15,11 @@ impl Sim {
         let request = action.request;
         if request.kind == ActionKind::Reload {
             self.stats.reload_count += 1;
+            // After a false fencing report, the log has ended the claim while its node still runs and may not know it.
+            let is_cut_off = self.hosts[action.host].is_ignored_by_checkers();
+            let state = if is_cut_off { &action.local_state } else { &action.committed_state };
             let committed_params =
-                action.committed_state.reloading_definition(&action.key).map(|definition| &definition.resource.params);
+                state.reloading_definition(&action.key).map(|definition| &definition.resource.params);
             if committed_params != Some(&request.definition.resource.params) {
                 self.report_violation(
                     Invariant::StartParameters,
