@@ -127,7 +127,7 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
     let placement_map = &ctx.cached_status.overview.map;
     let map_row = placement_map.rows.iter().find(|row| row.name == *name);
     let can_move = guest.node.is_some() && guest.problem.is_none();
-    let move_href = map_row.filter(|_| can_move).and_then(|row| move_form_url(placement_map, row));
+    let move_href = if can_move { map_row.and_then(|row| move_form_url(placement_map, row)) } else { None };
     let title = match (&guest.node, guest.parsed_state()) {
         (Some(node), _) if guest.problem.as_ref().is_some_and(|problem| problem.node.as_ref() == Some(node)) => {
             format!("{name} was last seen on {node}, which is lost")
