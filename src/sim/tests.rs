@@ -164,6 +164,12 @@ fn a_falsely_fenced_node_reloads_with_the_parameters_that_it_knows() {
     assert_eq!(run(&Schedule::from_seed(32_254_552)).err(), None);
 }
 
+/// With this seed, a leader with slow links decides on a rollback before it has learned that a third service runs.
+#[test]
+fn a_rollback_is_judged_by_what_the_leader_knew() {
+    assert_eq!(run(&Schedule::from_seed(32_388_339)).err(), None);
+}
+
 /// With this seed, the stop of a service must wait for the failed stop of another one.
 #[test]
 fn the_advice_names_the_resource_that_has_failed() {

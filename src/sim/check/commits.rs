@@ -4,9 +4,10 @@
 use super::Invariant;
 use crate::world::Sim;
 use crate::world::agents::{ServiceId, resource_service_id};
-use hafen_model::Spec;
+use hafen_model::{ResourceId, Spec};
 use hafen_state::{Command, OverrideKind, OverrideScope, STRICT_CHECKS_FEATURE_LEVEL, State};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 impl Sim {
     /// Checks that a maintenance or stop override still applies to the same services after the target has changed.
@@ -28,6 +29,16 @@ impl Sim {
         }
     }
 
+    /// Records what a leader knows when it proposes to end a trial as failed. If it has to repeat the proposal, the
+    /// first one counts, because any of them may reach the log.
+    pub fn record_rollback_decision(&mut self, host: usize, commands: &[Command]) {
+        let Some(daemon) = &self.hosts[host].daemon else { return };
+        let ends_trial = commands.iter().any(|command| matches!(command, Command::TrialOverdue { .. }));
+        if ends_trial && self.checker.state_at_rollback_decision.is_none() {
+            self.checker.state_at_rollback_decision = Some(Arc::clone(&self.states[daemon.state_index]));
+        }
+    }
+
     /// Checks a committed decision of the leader about a commit on trial: either to roll it back, or that it has taken
     /// effect.
     pub(super) fn check_commit_trial_decision(&mut self, state_before: &State, command: &Command) {
@@ -40,17 +51,14 @@ impl Sim {
 
     /// Checks that an automatic rollback removes no more running services than `maxRemovals` allows for a push.
     fn check_automatic_rollback(&mut self, state_before: &State) {
+        // Count only services that the leader knew to be running, because it could not take later starts into account.
+        let leader_state = self.checker.state_at_rollback_decision.take();
+        let leader_state = leader_state.as_deref().unwrap_or(state_before);
         let Some((spec, last_good_spec)) = state_before.spec().zip(state_before.last_good_spec()) else { return };
         let remaining_services = service_ids_of(last_good_spec);
-        // Count only services that ran before the leader decided on the rollback, because the leader could not take
-        // later starts into account.
-        let decision_earliest_ms =
-            crate::world::START_WALL_MS + self.checker.entry_written_at_ms.saturating_sub(MAX_DECISION_TO_LOG_MS);
         let mut stopped_resources = BTreeSet::new();
         for (name, resource) in &spec.resources {
-            let is_running = state_before.claims_of(name).any(|(key, claim)| {
-                claim.is_running() && claim.since_ms < decision_earliest_ms && state_before.is_online(&key.node)
-            });
+            let is_running = runs_on_online_node(state_before, name) && runs_on_online_node(leader_state, name);
             if is_running && !remaining_services.contains(&resource_service_id(name, resource)) {
                 stopped_resources.insert(name);
             }
@@ -85,8 +93,9 @@ impl Sim {
     }
 }
 
-/// The maximum delay between a leader's decision and the writing of its log entry, in ms.
-const MAX_DECISION_TO_LOG_MS: u64 = 500;
+fn runs_on_online_node(state: &State, resource: &ResourceId) -> bool {
+    state.claims_of(resource).any(|(key, claim)| claim.is_running() && state.is_online(&key.node))
+}
 
 fn service_ids_of(spec: &Spec) -> BTreeSet<ServiceId> {
     spec.resources.iter().map(|(name, resource)| resource_service_id(name, resource)).collect()

@@ -159,6 +159,8 @@ pub struct InvariantChecker {
     pub(super) without_majority_since_ms: BTreeMap<usize, u64>,
     /// The simulated time at which a leader appended the log entry that is now being applied.
     pub entry_written_at_ms: u64,
+    /// The state in which a leader proposed the end of a trial that is not committed yet.
+    state_at_rollback_decision: Option<Arc<State>>,
     /// Counts the log entries per second in which all commands were refused.
     refused_entry_rate: RateCounter,
     /// How far the cluster-wide clock was ahead of the true time when a leader last set it, in ms.

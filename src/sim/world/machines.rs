@@ -471,6 +471,7 @@ impl Sim {
             Effect::Propose { id, commands, term } => {
                 self.trace_detail(|| format!("n{host_number} proposes {}: {commands:?}", id.0));
                 self.checker.record_proposal(host, id, &commands);
+                self.record_rollback_decision(host, &commands);
                 self.propose(host, daemon_id, id, commands, term);
             }
             Effect::RunAgent { op, request } => self.run_agent(host, daemon_id, op, request),
