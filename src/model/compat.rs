@@ -22,8 +22,8 @@ pub fn probe_text(output: String) -> String {
 pub const THIS_NODE_PHRASE: &str = "this node";
 
 /// Replaces "this node" in a message with the node's name, so that the message makes sense on other nodes.
-pub fn with_node_name(text: &str, node: &NodeId) -> String {
-    text.replace(THIS_NODE_PHRASE, node.as_str())
+pub fn with_node_name(text: &str, node: &impl fmt::Display) -> String {
+    text.replace(THIS_NODE_PHRASE, &node.to_string())
 }
 
 /// The text of a probe that says what is wrong on a node, and which command fixes it.
@@ -79,6 +79,14 @@ impl<'a> FailureText<'a> {
         let (name, outcome) = text.split_once(&format!(" of {key} "))?;
         let action = ActionKind::ALL.into_iter().find(|action| action.to_string() == name)?;
         Some(Self { action, outcome: outcome.trim_end_matches([' ', ':']) })
+    }
+
+    /// A stored failure message without the instance and the node, for places that already show both.
+    pub fn without_key(text: &str, key: &impl fmt::Display) -> String {
+        match FailureText::parse(text, key) {
+            Some(FailureText { action, outcome }) => format!("{action} {outcome}"),
+            None => text.to_owned(),
+        }
     }
 }
 

@@ -125,7 +125,7 @@ impl fmt::Display for Reason {
             Self::Threshold { node, failures } => write!(f, "failed {failures} times on {node}"),
             Self::Recover { node } => write!(f, "failed on {node}"),
             Self::Changed => f.write_str("parameters changed"),
-            Self::Follows { other } => write!(f, "depends on {other}, which is stopped, restarted or moved"),
+            Self::Follows { other } => write!(f, "it depends on {other}"),
             Self::Removed => f.write_str("removed from the manifests"),
             Self::TargetRole => f.write_str("required by its `targetRole`"),
             Self::MultipleActive => f.write_str("too many instances are active"),

@@ -28,7 +28,8 @@ impl<'a> PlacementBlockerFinder<'a> {
 
     /// Collects the reasons why `resource` does not run, or is not promoted, in the finder's state.
     pub fn explain_unplaced(&self, resource: &ResourceId, shortfall: AvailabilityShortfall) -> UnplacedResource {
-        UnplacedResource { resource: resource.clone(), shortfall, blockers: self.blockers_of(resource, shortfall) }
+        let blockers = self.blockers_of(resource, shortfall);
+        UnplacedResource { resource: resource.clone(), shortfall, cause: self.cause(resource), blockers }
     }
 
     /// The cause that `hafen status` would show for a resource that is down. None if no instance of it waits.

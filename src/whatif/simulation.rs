@@ -122,8 +122,6 @@ pub struct SimulationResult {
     pub newly_unplaced: Vec<UnplacedResource>,
     /// The resources that were unplaced at the beginning and still are at the end.
     pub never_placed: Vec<UnplacedResource>,
-    /// For each of these resources that is down, the cause that `hafen status` would show at the end.
-    pub causes: BTreeMap<ResourceId, Reason>,
     /// The nodes that were proven off during the steps.
     pub fenced: BTreeSet<NodeId>,
     /// The node attributes that Location rules read but nothing sets. Maps each attribute to the first Location that
@@ -224,28 +222,26 @@ impl FaultSimulation {
     pub fn result(&self) -> SimulationResult {
         let running = RunningResources::from_state(&self.state);
         let shortfalls = running.shortfalls_since(&self.original_spec, &self.initially_running);
-        let never_placed: Vec<UnplacedResource> =
+        let mut never_placed: Vec<UnplacedResource> =
             self.initially_unplaced.iter().filter(|unplaced| is_still_unplaced(unplaced, &running)).cloned().collect();
         let mut newly_unplaced = Vec::new();
-        let mut causes = BTreeMap::new();
         if self.connectivity.has_quorum {
             let finder = PlacementBlockerFinder::new(&self.effective_spec, &self.state, &self.connectivity);
             for (resource, shortfall) in shortfalls {
                 newly_unplaced.push(finder.explain_unplaced(&resource, shortfall));
             }
-            for UnplacedResource { resource, .. } in newly_unplaced.iter().chain(&never_placed) {
-                causes.extend(finder.cause(resource).map(|cause| (resource.clone(), cause)));
+            for unplaced in &mut never_placed {
+                unplaced.cause = finder.cause(&unplaced.resource);
             }
         } else {
             for (resource, shortfall) in shortfalls {
-                newly_unplaced.push(UnplacedResource { resource, shortfall, blockers: Vec::new() });
+                newly_unplaced.push(UnplacedResource { resource, shortfall, cause: None, blockers: Vec::new() });
             }
         }
         let unset_attributes = unset_attributes(&self.original_spec, &self.state);
         SimulationResult {
             newly_unplaced,
             never_placed,
-            causes,
             connectivity: self.connectivity.clone(),
             running,
             fenced: self.fenced_nodes.clone(),
@@ -466,6 +462,11 @@ impl FaultSimulation {
                     has_failed = true;
                     SimulationEventKind::StepFailed { operation: failure.operation, key: step.key.clone() }
                 }
+                None if is_start_without_usable_files(&self.effective_spec, &dry_run.state, step) => {
+                    fail_step(dry_run, step);
+                    has_failed = true;
+                    SimulationEventKind::StepFailed { operation: OpName::Start, key: step.key.clone() }
+                }
                 None => {
                     dry_run.pretend(step);
                     SimulationEventKind::StepDone {
@@ -494,6 +495,12 @@ fn is_still_unplaced(unplaced: &UnplacedResource, running: &RunningResources) ->
 
 fn is_idle(round: &DryRunRound) -> bool {
     round.waves.is_empty() && round.fence_decisions.is_empty() && !round.assignment_changed
+}
+
+/// The planner uses a node with an error in its config files if no other node is left. The start then fails.
+fn is_start_without_usable_files(spec: &Spec, state: &State, step: &Step) -> bool {
+    let mut file_sets = spec.files.read_by(&step.key.instance.resource);
+    step.kind == StepKind::Start && file_sets.any(|file_set| state.file_error(spec, file_set, &step.key.node).is_some())
 }
 
 fn failure_matches(failure: &FailedOperation, step: &Step) -> bool {

@@ -9,7 +9,7 @@
 
 use crate::blockers::PlacementBlockerFinder;
 use crate::connectivity::Connectivity;
-use hafen_model::{InstanceId, NodeId, Origin, ResourceId, Role, Spec};
+use hafen_model::{InstanceId, NodeId, Origin, Reason, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, InstanceVerdict, ProposedAssignment};
 use hafen_state::{Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +26,8 @@ pub struct RunningResources(pub BTreeMap<ResourceId, Vec<(NodeId, Role)>>);
 pub struct UnplacedResource {
     pub resource: ResourceId,
     pub shortfall: AvailabilityShortfall,
+    /// The cause that `hafen status` would show. None if no instance of the resource waits.
+    pub cause: Option<Reason>,
     /// The reasons why it cannot run on the remaining nodes, and other reasons why it does not run.
     pub blockers: Vec<PlacementBlocker>,
 }

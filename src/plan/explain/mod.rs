@@ -26,7 +26,7 @@ use crate::place::order_edges::order_edges;
 use crate::place::placer::Placer;
 use crate::place::score::{ScoreSource, visit_score_parts};
 use hafen_model::compat::{self, ProblemWithFix};
-use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Role, Score, Spec};
+use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Role, Score, Spec, Strength};
 use hafen_state::{Override, State};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -161,9 +161,34 @@ fn to_score_contribution(
 ) -> ScoreContribution {
     ScoreContribution {
         score,
-        description: describe_score_source(source, node, score),
+        description: describe_colocation_ban(spec, resource, source, score)
+            .unwrap_or_else(|| describe_score_source(source, node, score)),
         origin: origin_of_score_source(spec, resource, source).cloned(),
         causes: Vec::new(),
+    }
+}
+
+/// Describes the ban of a mandatory Colocation with the name of the other resource, because a generated Colocation has
+/// no document that a reader could look up. None for any other part of a score.
+fn describe_colocation_ban(
+    spec: &Spec,
+    resource: &ResourceId,
+    source: &ScoreSource<'_>,
+    score: Score,
+) -> Option<String> {
+    let ScoreSource::ColocatedWith(Some(name)) = source else { return None };
+    let colocation = spec.colocations.get(*name)?;
+    if !score.is_never() || !spec.primitives_of(&colocation.resource.resource).contains(&resource) {
+        return None;
+    }
+    let partner = match colocation.with.role {
+        Some(Role::Promoted) => format!("the primary of {}", colocation.with.resource),
+        _ => colocation.with.resource.to_string(),
+    };
+    match colocation.strength {
+        Strength::Required => Some(format!("must run with {partner}, which is not placed here (Colocation {name})")),
+        Strength::Forbidden => Some(format!("must not run with {partner}, which is placed here (Colocation {name})")),
+        Strength::Preferred | Strength::Avoid => None,
     }
 }
 

@@ -5,26 +5,41 @@
 //!
 //! Deliberately absent: the list of all contributions to a score (see `explain`).
 
-use crate::explain::{describe_failures, describe_override, describe_probe, describe_unavailability};
+use crate::explain::{describe_failures, describe_override, describe_unavailability};
 use crate::index::{IndexVec, NodeIdx, PlacementUnitIdx, ResourceIdx};
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::nodes::UnavailableReason;
 use crate::place::placer::Placer;
 use crate::place::score::{ScoreSource, visit_score_parts};
-use hafen_model::compat::ColocationPartnerState;
+use hafen_model::compat::{self, ColocationPartnerState, ProblemWithFix};
 use hafen_model::{NodeId, Reason, Role, TargetRole};
 use hafen_state::{Override, OverrideKind};
 
 impl Placer<'_, '_> {
     /// Why an instance is assigned to this node.
     pub fn placement_reason(&self, resource: ResourceIdx, node: NodeIdx) -> Reason {
-        let resource_info = &self.ctx.resources[resource];
-        for override_entry in &resource_info.overrides {
-            if matches!(&override_entry.kind, OverrideKind::Move { to } if to == self.ctx.nodes[node].id) {
-                return override_reason(override_entry);
+        if let Some(move_override) = find_move_to(self.ctx, resource, node) {
+            return override_reason(move_override);
+        }
+        let live_claim = self.ctx.resources[resource].claims.first();
+        let reason = reason_for_node(self.ctx, resource, live_claim, node);
+        if let (Reason::BetterNode { .. }, Some(live_claim)) = (&reason, live_claim)
+            && let Some(partner) = self.missing_partner_on(self.ctx.placement_unit_of[resource], live_claim.node)
+        {
+            return Reason::Follows { other: self.ctx.resources[partner].id.clone() };
+        }
+        reason
+    }
+
+    /// A resource with which `unit` must run, and which is not placed on this node.
+    fn missing_partner_on(&self, unit: PlacementUnitIdx, node: NodeIdx) -> Option<ResourceIdx> {
+        for &colocation in &self.colocations_as_dependant[unit] {
+            let colocation = &self.colocations[colocation];
+            if colocation.score.is_infinite() && !self.nodes_satisfying_colocation(colocation)[node] {
+                return Some(colocation.colocated_with_resource);
             }
         }
-        reason_for_node(self.ctx, resource, resource_info.claims.first(), node)
+        None
     }
 
     /// Why no node may run a resource, with the reason for each node.
@@ -47,8 +62,7 @@ impl Placer<'_, '_> {
         visit_score_parts(self.ctx, resource, &mut |node, delta, source| {
             if delta.is_never() && !has_reason[node] {
                 has_reason[node] = true;
-                let node = self.ctx.nodes[node].id;
-                exclusions.push((node, Exclusion::from_ban(&source, node)));
+                exclusions.push((self.ctx.nodes[node].id, Exclusion::from_ban(&source)));
             }
         });
         for (node, has_reason) in has_reason.iter_enumerated() {
@@ -90,6 +104,12 @@ impl Placer<'_, '_> {
     }
 }
 
+/// The override with which an operator has moved a resource to this node.
+fn find_move_to<'a>(ctx: &PlanContext<'a>, resource: ResourceIdx, node: NodeIdx) -> Option<&'a Override> {
+    let mut overrides = ctx.resources[resource].overrides.iter().copied();
+    overrides.find(|entry| matches!(&entry.kind, OverrideKind::Move { to } if to == ctx.nodes[node].id))
+}
+
 /// Why a resource may not run on a node. The variants differ in where the node's name goes.
 #[derive(PartialEq, Eq)]
 enum Exclusion {
@@ -102,7 +122,7 @@ enum Exclusion {
 }
 
 impl Exclusion {
-    fn from_ban(source: &ScoreSource<'_>, node: &NodeId) -> Self {
+    fn from_ban(source: &ScoreSource<'_>) -> Self {
         let cause = match source {
             ScoreSource::Unavailable(unavailability) => {
                 return Self::NodeState(describe_unavailability(unavailability));
@@ -111,7 +131,9 @@ impl Exclusion {
                 return Self::NodeState(format!("is banned by {}", describe_override(override_entry)));
             }
             ScoreSource::NotInstalled("") => "the agent or its software is not installed on".to_owned(),
-            ScoreSource::NotInstalled(probe_text) => return Self::Detail(describe_probe(probe_text, node)),
+            ScoreSource::NotInstalled(probe_text) => {
+                return Self::Detail(ProblemWithFix::parse(probe_text).problem.to_owned());
+            }
             ScoreSource::FilesInvalid(error) => return Self::Detail(format!("invalid config files: {error}")),
             ScoreSource::DiskBusy(disk_busy_reason) => return Self::Detail(disk_busy_reason.to_string()),
             ScoreSource::DiskReplicaUnusable(disk, problem) => {
@@ -155,7 +177,7 @@ fn describe_exclusions(exclusions: &[(&NodeId, Exclusion)]) -> String {
         match exclusion {
             Exclusion::NodeState(state) => format!("{nodes} {state}"),
             Exclusion::Cause(cause) => format!("{cause} {nodes}"),
-            Exclusion::Detail(detail) => format!("{nodes} cannot run it: {detail}"),
+            Exclusion::Detail(detail) => format!("{nodes} cannot run it: {}", compat::with_node_name(detail, &nodes)),
         }
     });
     sentences.collect::<Vec<_>>().join("; ")
@@ -177,12 +199,17 @@ pub fn reason_for_role(
     let primaries = || resource_info.claims.iter().filter(|live_claim| live_claim.claim.role == Role::Promoted);
     let is_promoted = primaries().any(|primary| primary.node == node);
     if role == Role::Promoted && !is_promoted {
+        if let Some(move_override) = find_move_to(ctx, resource, node) {
+            return override_reason(move_override);
+        }
         let mut reasons = primaries().map(|primary| reason_for_leaving(ctx, resource, primary.node));
         reasons.find(|reason| !matches!(reason, Reason::BetterNode { .. })).unwrap_or(Reason::Placed)
     } else if role == Role::Promoted || !is_promoted {
         Reason::InPlace
     } else if resource_info.spec.target_role == TargetRole::Unpromoted {
         Reason::TargetRole
+    } else if let Some(move_override) = ctx.nodes.indexes().find_map(|other| find_move_to(ctx, resource, other)) {
+        override_reason(move_override)
     } else {
         Reason::BetterNode { from: ctx.nodes[node].id.clone() }
     }

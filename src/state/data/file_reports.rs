@@ -116,7 +116,11 @@ impl std::fmt::Display for OutOfDateFileSet<'_> {
             Some(FileStatus::Waiting(dependency)) => {
                 write!(f, "{update} is waiting for {dependency} to start; see `hafen why {dependency}`")
             }
-            Some(FileStatus::Unfit(reason)) => write!(f, "{config} cannot be applied: {reason}"),
+            Some(FileStatus::Unfit(reason)) => write!(
+                f,
+                "{config} cannot be applied: {reason}. Next: push a fix, or fix the cause on {node} and run \
+                 {cleanup_command}"
+            ),
             Some(FileStatus::Refused(reason)) => {
                 write!(f, "{update} failed and was rolled back: {reason}. Next: ")?;
                 if self.file_set.resource().is_some() {

@@ -3,7 +3,7 @@
 
 use super::map::{resource_statuses_by_node, start_orderings};
 use crate::report::planned::estimate_view;
-use crate::report::planned::simulation::unplaced_view;
+use crate::report::planned::simulation::unplaced_views;
 use crate::report::text::{describe_downtime, join_names_with_verb};
 use crate::types::{EstimateView, LackView, LossAnswer, LossesView, Mark, Marks, compat};
 use hafen_model::scenario::ScenarioFault;
@@ -95,7 +95,7 @@ fn simulate_component_failure(
     let result = simulation.result();
     let mut loss = LossAnswer {
         part: component_label,
-        homeless: result.newly_unplaced.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect(),
+        homeless: unplaced_views(spec, &result.newly_unplaced),
         keeps_quorum: result.connectivity.has_quorum,
         ..LossAnswer::default()
     };
@@ -186,17 +186,17 @@ fn describe_worst_consequence(loss: &LossAnswer) -> String {
     if !loss.keeps_quorum {
         return "the cluster loses quorum".to_owned();
     }
+    let mut clauses = Vec::new();
     for (lack, singular, plural) in [
-        (LackView::Nowhere, "cannot run", "cannot run"),
         (LackView::NotPromoted, "has no primary", "have no primary"),
+        (LackView::Nowhere, "cannot run", "cannot run"),
         (LackView::TooFewCopies, "has too few instances", "have too few instances"),
     ] {
         let affected_resources = loss.homeless.iter().filter(|unplaced| unplaced.lack == lack);
-        if let Some(clause) =
-            join_names_with_verb(affected_resources.map(|unplaced| &unplaced.resource), singular, plural)
-        {
-            return clause;
-        }
+        clauses.extend(join_names_with_verb(affected_resources.map(|unplaced| &unplaced.resource), singular, plural));
+    }
+    if !clauses.is_empty() {
+        return clauses.join("; ");
     }
     describe_downtime(loss.outages.keys(), loss.longest()).unwrap_or_else(|| "no service stops".to_owned())
 }

@@ -39,8 +39,8 @@ pub fn simulation_view(
         },
         fenced: result.fenced.iter().map(ToString::to_string).collect(),
         homes: placements,
-        homeless: unplaced_views_with_causes(spec, &result.newly_unplaced, result),
-        homeless_before: unplaced_views_with_causes(spec, &result.never_placed, result),
+        homeless: unplaced_views(spec, &result.newly_unplaced),
+        homeless_before: unplaced_views(spec, &result.never_placed),
         notes: result
             .unset_attributes
             .iter()
@@ -57,21 +57,12 @@ fn unset_node_attribute_note(name: &str, location: &str) -> String {
     )
 }
 
-fn unplaced_views_with_causes(
-    spec: &Spec,
-    resources: &[UnplacedResource],
-    result: &SimulationResult,
-) -> Vec<HomelessView> {
-    let mut views = Vec::new();
-    for unplaced in resources {
-        let cause = result.causes.get(&unplaced.resource).map(|cause| cause.message_for(&unplaced.resource));
-        views.push(HomelessView { cause, ..unplaced_view(spec, unplaced) });
-    }
-    views
+pub fn unplaced_views(spec: &Spec, resources: &[UnplacedResource]) -> Vec<HomelessView> {
+    resources.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect()
 }
 
 /// A resource that lacks a node, with what keeps it from running.
-pub fn unplaced_view(spec: &Spec, unplaced: &UnplacedResource) -> HomelessView {
+fn unplaced_view(spec: &Spec, unplaced: &UnplacedResource) -> HomelessView {
     HomelessView {
         resource: unplaced.resource.to_string(),
         lack: match unplaced.shortfall {
@@ -80,7 +71,7 @@ pub fn unplaced_view(spec: &Spec, unplaced: &UnplacedResource) -> HomelessView {
             AvailabilityShortfall::NotPromoted => LackView::NotPromoted,
         },
         at: spec.origin(Kind::Resource, unplaced.resource.as_str()).map(ToString::to_string),
-        cause: None,
+        cause: unplaced.cause.as_ref().map(|cause| cause.message_for(&unplaced.resource)),
         bars: unplaced.blockers.iter().map(placement_blocker_view).collect(),
     }
 }

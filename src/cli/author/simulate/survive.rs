@@ -6,7 +6,7 @@
 use super::{text, view};
 use crate::error::CliError;
 use crate::print::term;
-use hafen_api::types::{HomelessView, LossView, SurvivalView};
+use hafen_api::types::{LossView, SurvivalView};
 use hafen_model::Spec;
 use hafen_state::State;
 use hafen_whatif::{self as whatif, ClusterComponent, ComponentKind, SurveyOptions, SurvivalReport};
@@ -135,7 +135,7 @@ fn survival_view(spec: &Spec, options: &SurveyOptions, survival: &SurvivalReport
         harmful_losses.push(LossView {
             lost: component_names(&loss.lost_components),
             same: loss.equivalent_losses.iter().map(|components| component_names(components)).collect(),
-            homeless: unplaced_resource_views(spec, &loss.unplaced),
+            homeless: view::unplaced_views(spec, &loss.unplaced),
         });
     }
     SurvivalView {
@@ -143,7 +143,7 @@ fn survival_view(spec: &Spec, options: &SurveyOptions, survival: &SurvivalReport
         survives: survival.survives(),
         losses: survival.loss_count,
         tried: survival.simulated_loss_count,
-        homeless_before: unplaced_resource_views(spec, &survival.already_unplaced),
+        homeless_before: view::unplaced_views(spec, &survival.already_unplaced),
         without_quorum,
         found: harmful_losses,
         ..SurvivalView::default()
@@ -152,10 +152,6 @@ fn survival_view(spec: &Spec, options: &SurveyOptions, survival: &SurvivalReport
 
 fn component_names(components: &[ClusterComponent]) -> Vec<String> {
     components.iter().map(ToString::to_string).collect()
-}
-
-fn unplaced_resource_views(spec: &Spec, resources: &[whatif::UnplacedResource]) -> Vec<HomelessView> {
-    resources.iter().map(|unplaced| view::unplaced_view(spec, unplaced)).collect()
 }
 
 /// The result as text for people.
