@@ -3,12 +3,16 @@
 use crate::ApiError;
 use crate::operate::{PreparedOperation, prepare};
 use crate::types::{OperateRequest, Operation};
-use hafen_model::{BootId, Digest, Epoch, Incarnation, LogIndex, NodeId, OverrideId, Revision, Role};
+use hafen_model::{
+    BootId, Digest, Epoch, FileSet, FileSetId, FileStatus, Incarnation, LogIndex, NodeId, OverrideId, Revision, Role,
+};
 use hafen_net::HeartbeatContacts;
 use hafen_net::contacts::HeartbeatTable;
 use hafen_net::datagram::{Heartbeat, LastHeardEntry};
 use hafen_state::testing::{TestCluster, claim_key};
-use hafen_state::{Claim, Membership, NodeState, Override, OverrideKind, OverrideScope, Phase, State, Target};
+use hafen_state::{
+    Claim, FileReport, Membership, NodeState, Override, OverrideKind, OverrideScope, Phase, State, Target,
+};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -43,6 +47,20 @@ pub fn group_on_n1() -> TestCluster {
     let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
     cluster.add_resources(&["ip", "db"]).add_group("g", &["ip", "db"]).add_running(&["ip@n1", "db@n1"]);
     cluster
+}
+
+/// Gives a resource a file set on all nodes.
+pub fn give_files(cluster: &mut TestCluster, resource: &str, file_set: FileSet) {
+    let eligible_nodes = cluster.spec.nodes.keys().map(|node| (node.clone(), Vec::new())).collect();
+    let file_set = FileSet { eligible_nodes, ..file_set };
+    Arc::make_mut(&mut cluster.spec.files).sets.insert(FileSetId::Resource(resource.into()), file_set);
+}
+
+/// Records the status of the file set of a resource on a node that does not run the resource.
+pub fn report_files(cluster: &mut TestCluster, resource: &str, node: &str, status: FileStatus) {
+    let report = FileReport { stamp: Digest::default(), epoch: None, status, note: String::new() };
+    let file_set = FileSetId::Resource(resource.into());
+    cluster.state.store_file_report(&file_set, &node.into(), report, cluster.state.index);
 }
 
 /// A state with a target, but without its spec. db runs on the online node n1, and n2 runs nothing.

@@ -1,6 +1,7 @@
 //! The template language: Jinja2, strict and bounded, with no clock, randomness, environment or network.
 
 use base64::Engine as _;
+use hafen_model::text::redact::SECRET_PLACEHOLDER_PREFIX;
 use hafen_model::{Delimiters, FileSets};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Kwargs, StringInput, ValueKind};
@@ -13,8 +14,6 @@ pub(super) const MAX_TEMPLATE_INSTRUCTIONS: u64 = 1_000_000;
 /// The recursion limit of the template engine. It allows ten nested includes: the engine counts ten for each include,
 /// and one for each loop.
 const MAX_TEMPLATE_RECURSION: usize = 120;
-/// The start of the placeholder text that stands for a secret when templates are rendered without decrypting secrets.
-pub(super) const SECRET_PLACEHOLDER_PREFIX: &str = "(secret ";
 
 pub(super) fn template_environment(sets: &Arc<FileSets>, delimiters: Delimiters) -> Environment<'static> {
     let mut syntax = SyntaxConfig::builder();

@@ -1,6 +1,7 @@
 //! Renders a file set for one node and role, and notes what its templates read.
 
-use super::engine::{MAX_TEMPLATE_INSTRUCTIONS, SECRET_PLACEHOLDER_PREFIX, template_environment};
+use super::engine::{MAX_TEMPLATE_INSTRUCTIONS, template_environment};
+use hafen_model::text::redact::SECRET_PLACEHOLDER_PREFIX;
 use hafen_model::text::suggest;
 use hafen_model::{
     Delimiters, FileSet, FileSetId, FileSets, FileSource, NodeId, ResourceId, Role, SecretRefs, ServicePlacements,

@@ -16,6 +16,7 @@ mod names;
 mod overrides;
 pub(crate) mod preflight;
 pub(crate) mod replicas;
+pub mod restart;
 mod target;
 
 pub use crate::clock::{advance_log_clock, convert_expiries_to_log_clock, estimate_log_clock_ms};

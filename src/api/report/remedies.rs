@@ -15,7 +15,15 @@ use hafen_state::State;
 pub(super) fn describe_remedy(spec: &Spec, state: &State, remedy: &Remedy) -> Option<String> {
     Some(match remedy {
         Remedy::Cleanup(resource) => cleanup_command_hint(resource),
-        Remedy::RepairNodes { resource, nodes } => repair_nodes_hint(resource, nodes),
+        Remedy::RepairNodes { resource, nodes } => {
+            let hint = repair_nodes_hint(resource, nodes);
+            let has_fix = nodes.iter().any(|missing| ProblemWithFix::parse(&missing.reason).command.is_some());
+            match spec.origin(Kind::Resource, resource.as_str()) {
+                // What no node has may be misspelled.
+                Some(origin) if !has_fix => format!("push a fix if {origin} has a typo; otherwise {hint}"),
+                Some(_) | None => hint,
+            }
+        }
         Remedy::StopByHand { resource, node: Some(node) } => {
             format!("stop {resource} on {node} manually, then run `hafen cleanup {resource}`")
         }

@@ -18,24 +18,29 @@ pub fn join_names(names: &[&str]) -> String {
     }
 }
 
-/// Sorted names with the matching form of a verb: `db waits`, or `a, b, c and 2 more wait`. None if there are no names.
+/// Sorted names, with a count instead of those that are too many: `a, b, c and 2 more`. None if there are no names.
+pub fn join_first_names(names: impl IntoIterator<Item = impl AsRef<str>>) -> Option<String> {
+    let names: BTreeSet<String> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
+    if names.is_empty() {
+        return None;
+    }
+    let mut shown_names: Vec<&str> = names.iter().map(String::as_str).take(MAX_NAMES_PER_SENTENCE).collect();
+    let hidden_names_text = format!("{} more", names.len() - shown_names.len());
+    if names.len() > MAX_NAMES_PER_SENTENCE {
+        shown_names.push(&hidden_names_text);
+    }
+    Some(join_names(&shown_names))
+}
+
+/// Like [`join_first_names`], with the matching form of a verb: `db waits`, or `a, b, c and 2 more wait`.
 pub fn join_names_with_verb(
     names: impl IntoIterator<Item = impl AsRef<str>>,
     singular: &str,
     plural: &str,
 ) -> Option<String> {
     let names: BTreeSet<String> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
-    let verb = match names.len() {
-        0 => return None,
-        1 => singular,
-        _ => plural,
-    };
-    let mut shown_names: Vec<&str> = names.iter().map(String::as_str).take(MAX_NAMES_PER_SENTENCE).collect();
-    let hidden_names_text = format!("{} more", names.len() - shown_names.len());
-    if names.len() > MAX_NAMES_PER_SENTENCE {
-        shown_names.push(&hidden_names_text);
-    }
-    Some(format!("{} {verb}", join_names(&shown_names)))
+    let verb = if names.len() == 1 { singular } else { plural };
+    Some(format!("{} {verb}", join_first_names(&names)?))
 }
 
 /// Like [`join_names_with_verb`], for a phrase that is the same in singular and plural, such as "will be up".

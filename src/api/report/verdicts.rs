@@ -4,13 +4,15 @@
 //! verdict says whether an instance is as desired, has an action in progress, waits, or is blocked.
 
 pub use super::problems::degraded_health_messages;
+pub use super::problems::text::why_command_hint;
 pub use super::why::resource::why_view;
 
-use super::problems::text::cleanup_command_hint;
+use super::problems::text::{cleanup_command_hint, confirm_off_hint};
 use super::remedies::describe_remedy;
 use super::status::blockers;
 use super::text::join_names;
 use crate::types::{HeldUp, Verdict, VerdictView};
+use hafen_model::compat::FailureText;
 use hafen_model::{InstanceId, Kind, NodeId, Reason, Spec};
 use hafen_plan::{self as plan, Diagnosis, Graph, InstanceVerdict, OperatorStop, Remedy, StepKind};
 use hafen_state::{Override, OverrideKind, State};
@@ -27,12 +29,14 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
     let steps = steps_by_instance(graph);
     let mut views = BTreeMap::new();
     for (instance, verdict) in &verdicts {
-        let mut view = if let Some(stop) = operator_stops.stop_affecting(instance, verdict)
-            && !state.claims.keys().any(|key| key.instance == *instance)
-        {
-            stopped_by_operator_view(&stop)
-        } else {
-            view_hiding_harmless_waits(state, &verdicts, instance)
+        let is_active = state.claims_of(&instance.resource).any(|(key, _)| key.instance == *instance);
+        let mut view = match operator_stops.stop_affecting(instance, verdict) {
+            Some(stop) if !is_active => stopped_by_operator_view(&stop),
+            // The instance has lost its node only because it must run with the stopped service.
+            Some(_) if matches!(verdict, InstanceVerdict::Blocked(Reason::NoNode { .. })) => {
+                VerdictView::new(Verdict::Act, "stopping")
+            }
+            Some(_) | None => view_hiding_harmless_waits(state, &verdicts, instance),
         };
         if *verdict == InstanceVerdict::Act && view.verdict == Verdict::Act {
             view.reason = describe_steps(steps.get(instance).map_or(&[], Vec::as_slice)).to_owned();
@@ -124,9 +128,12 @@ pub(crate) fn verdict_view(instance: &InstanceId, verdict: &InstanceVerdict) -> 
         InstanceVerdict::Wait(reason) => (Verdict::Wait, reason),
         InstanceVerdict::Blocked(reason) => (Verdict::Blocked, reason),
     };
-    // The text of a blocking failure ends with a command that lacks the name of the resource, so it is not used here.
+    // The text of two reasons ends with a command, which belongs into the next step.
     let (text, next_step) = match reason {
         Reason::FailedBlocked { what } => (what.clone(), Some(cleanup_command_hint(&instance.resource))),
+        Reason::FencingFailed { node, why } => {
+            (format!("{node} could not be fenced ({why})"), Some(confirm_off_hint(node.as_str())))
+        }
         _ => (reason.to_string(), None),
     };
     VerdictView {
@@ -181,7 +188,8 @@ fn describe_outage_in_maintenance(state: &State, instance: &InstanceId, maintena
         if key.instance == *instance
             && let Some(failure) = &claim.failure
         {
-            return format!("{}; not restarted, because {cause}", failure.text.trim_end_matches([' ', ':', '.']));
+            let failure = FailureText::without_key(&failure.text, key);
+            return format!("{}; not restarted, because {cause}", failure.trim_end_matches([' ', ':', '.']));
         }
     }
     format!("not started, because {cause}")

@@ -118,6 +118,8 @@ impl InspectBackend for FakeBackend {
             api_version: Default::default(),
             kind: Default::default(),
             resource,
+            problems: vec![],
+            lacks_primary: false,
             instances: vec![],
             otherwise: vec![],
             otherwise_cut_short: false,

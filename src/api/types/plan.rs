@@ -227,6 +227,12 @@ pub struct WhyView {
     #[serde(default)]
     pub kind: WhyKind,
     pub resource: String,
+    /// What is wrong with the resource apart from the placement of its instances, such as a replica that is not in sync.
+    #[serde(default)]
+    pub problems: Vec<super::ProblemView>,
+    /// Whether the resource should have a primary, and none is going to be promoted.
+    #[serde(default)]
+    pub lacks_primary: bool,
     pub instances: Vec<WhyInstance>,
     /// Changes that would move the resource to the requested node. Each entry needs one or two changes. Empty if no
     /// such small change exists.
@@ -260,7 +266,7 @@ pub struct OtherwiseChange {
 impl WhyView {
     /// Whether all instances are as the manifests want them.
     pub fn as_desired(&self) -> bool {
-        self.instances.iter().all(|instance| instance.verdict.verdict == Verdict::Keep)
+        !self.lacks_primary && self.instances.iter().all(|instance| instance.verdict.verdict == Verdict::Keep)
     }
 }
 

@@ -50,9 +50,10 @@ pub enum ProblemKind {
     InstanceBlocked { instance: String, reason: String, suggestion: Option<String> },
     /// An instance does not run. What it waits for is not reported as a separate problem.
     InstanceWaiting { instance: String, reason: String, suggestion: Option<String> },
-    /// Instances of a promotable clone run, but none is promoted. `needs_location` is set if hafen chooses the primary,
-    /// and no Location says where it should be.
-    NotPromoted { resource: ResourceId, reason: String, needs_location: bool },
+    /// Instances of a promotable clone run, but none is promoted. `suggestion` says how the last primary can return.
+    NotPromoted { resource: ResourceId, reason: String, suggestion: Option<String> },
+    /// hafen chooses the primary of a resource, there has never been one, and no Location says where it should be.
+    NoFirstPrimary { resource: ResourceId },
     /// A node lacks the agent of a resource, or something that the agent needs, so it could not take the resource over.
     /// `probe_text` is the agent's explanation, and may be empty.
     AgentMissing { resource: ResourceId, node: NodeId, probe_text: String },
@@ -127,6 +128,12 @@ pub struct PortFinding {
     pub is_heard: bool,
 }
 
+impl PortFinding {
+    pub fn is_host_unreachable(&self) -> bool {
+        !self.is_heard && matches!(self.state, PortView::TimedOut | PortView::Unreachable)
+    }
+}
+
 /// What is known about a lost node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeLoss {
@@ -159,6 +166,11 @@ impl ProblemKind {
     /// Whether this problem is the reason why there is no quorum.
     pub fn explains_lost_quorum(&self) -> bool {
         matches!(self, Self::NoLeader { .. })
+    }
+
+    /// Whether this problem is that a resource has no primary.
+    pub fn is_missing_primary(&self) -> bool {
+        matches!(self, Self::NotPromoted { .. } | Self::NoFirstPrimary { .. } | Self::NoCurrentReplica { .. })
     }
 
     /// The lost node that causes this problem. None if the cause is not a lost node.

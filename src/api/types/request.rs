@@ -202,6 +202,9 @@ pub struct OperationView {
     pub stops: Vec<String>,
     /// The predicted effects.
     pub plan: Option<PlanView>,
+    /// For the dry run of a stop: why the service could not be started again. Absent if it could.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart_obstacle: Option<String>,
 }
 
 /// What a client must wait for in the cluster's status, until an operation has taken effect.

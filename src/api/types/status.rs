@@ -440,6 +440,9 @@ pub struct FencingView {
     pub outcome: AttemptOutcome,
     /// Why the attempt failed, or why its outcome is unknown.
     pub error: Option<String>,
+    /// Whether the boot that the attempt was to end is over, whatever has ended it.
+    #[serde(default)]
+    pub boot_ended: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -5,7 +5,7 @@ use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::report::text::format_estimate;
 use hafen_api::types::{
-    LossesView, MapRow, Mark, Operation, OverviewView, ProblemView, StepAction, StepView, TimedAction,
+    LossesView, MapNode, MapRow, Mark, Operation, OverviewView, ProblemView, StepAction, StepView, TimedAction,
 };
 use std::collections::BTreeMap;
 
@@ -46,26 +46,28 @@ pub async fn run(args: &OverviewArgs, context: &CliContext) -> Result<Exit, CliE
 }
 
 fn format_component_loss_effects(view: LossesView) -> String {
-    let mut rows: Vec<Vec<String>> = view.losses.into_iter().map(|loss| vec![loss.part, loss.answer]).collect();
+    let mut rows: Vec<Vec<String>> =
+        view.losses.into_iter().map(|loss| vec![format!("if {} fails", loss.part), loss.answer]).collect();
     for part in view.untried {
-        rows.push(vec![part, "not simulated yet; run the command again".to_owned()]);
+        rows.push(vec![format!("if {part} fails"), "not simulated yet; run the command again".to_owned()]);
     }
     term::format_table(&rows)
 }
 
-/// Formats the overview as up to five tables: the headline, the problems, the suggested commands, the pending actions,
-/// and what runs where. Empty tables are left out.
+/// Formats the overview as up to six tables: the headline, the problems, the suggested commands, the pending actions,
+/// the nodes that are out of service, and what runs where. Empty tables are left out.
 fn format_text(view: OverviewView) -> String {
     let log_position = format!("(log index {}, {})", view.index, term::format_time(view.at_ms));
     let mut problems = view.problems;
     if let (Some(detail), Some(first_problem)) = (view.verdict_detail, problems.first_mut()) {
         first_problem.what = detail;
     }
-    let sections: [Vec<Vec<String>>; 5] = [
+    let sections: [Vec<Vec<String>>; 6] = [
         vec![vec![term::bold(&view.verdict), term::dim(&log_position)]],
         problems.iter().filter_map(problem_row).collect(),
         view.steps.into_iter().map(suggested_command_row).collect(),
         view.under_way.into_iter().map(action_row).collect(),
+        view.map.nodes.iter().filter_map(out_of_service_row).collect(),
         view.map.rows.into_iter().map(placement_row).collect(),
     ];
     let tables: Vec<String> =
@@ -83,7 +85,7 @@ fn problem_row(problem: &ProblemView) -> Option<Vec<String>> {
 
 fn suggested_command_row(step: StepView) -> Vec<String> {
     match step.at {
-        Some(location) => vec![step.command, format!("after fixing {location}")],
+        Some(location) => vec![step.command, format!("Use this after you have fixed the manifest at {location}")],
         // Only the label names the commits that these steps undo.
         None if step.operation == Some(Operation::Rollback) || step.action == Some(StepAction::Revert) => {
             vec![step.command, format!("{}. {}", step.label, step.result)]
@@ -94,6 +96,18 @@ fn suggested_command_row(step: StepView) -> Vec<String> {
 
 fn action_row(action: TimedAction) -> Vec<String> {
     vec![action.object, action.does, format!("done in {}", format_estimate(action.ends))]
+}
+
+/// A reminder of a drain or a maintenance, which is easy to forget while the cluster is healthy.
+fn out_of_service_row(node: &MapNode) -> Option<Vec<String>> {
+    let name = &node.name;
+    if node.maintenance {
+        Some(vec![format!("{name} is in maintenance; `hafen status` shows who has set it")])
+    } else if node.drained {
+        Some(vec![format!("{name} is drained; `hafen undrain {name}` lets it run services again")])
+    } else {
+        None
+    }
 }
 
 fn placement_row(row: MapRow) -> Vec<String> {
@@ -110,5 +124,6 @@ fn placement_row(row: MapRow) -> Vec<String> {
         Some(note) => format!("{note} ({states})"),
         None => states,
     };
-    vec![row.name, row.what, text]
+    let name = if row.what == row.name { row.name } else { format!("{} ({})", row.name, row.what) };
+    vec![name, text]
 }

@@ -13,13 +13,14 @@ use crate::input::offline::{LineNumbers, OfflineArgs};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::client::escape;
-use hafen_api::report::verdicts;
+use hafen_api::report::verdicts::{self, why_command_hint};
 use hafen_api::types::{
-    ChainLink, Contribution, EventWhyView, FileWhyView, LineCommit, Otherwise, Verdict, WhyInstance, WhyView,
+    ChainLink, Contribution, EventWhyView, FileWhyView, LineCommit, Otherwise, ProblemView, Verdict, WhyInstance,
+    WhyView,
 };
 use hafen_model::{NodeId, ResourceId, Role, Score, Spec};
 use hafen_plan as plan;
-use hafen_state::State;
+use hafen_state::{EventKind, State};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -100,17 +101,31 @@ fn explain_without_daemon(args: &WhyArgs, resource: &str, spec: &Spec, state: &S
     Ok(verdicts::why_view(spec, state, &graph, &ResourceId::new(resource), excluded_node.as_ref(), &|| true)?)
 }
 
-/// One paragraph per instance: where it runs, why, and the placement scores of the nodes.
+/// The problems of the resource, and one paragraph per instance: where it runs, why, and the scores of the nodes.
 pub fn format_text(view: &WhyView) -> String {
     let commits = CommitsByManifestPosition::new(&view.commits);
-    let paragraphs: Vec<String> =
-        view.instances.iter().map(|instance| format_instance_explanation(instance, &commits)).collect();
+    let mut paragraphs = Vec::new();
+    for problem in &view.problems {
+        paragraphs.push(format_problem(problem, &view.resource));
+    }
+    for instance in &view.instances {
+        paragraphs.push(format_instance_explanation(instance, &commits));
+    }
     let mut text = paragraphs.join("\n");
     for alternative in &view.otherwise {
         text += &format_alternative_placement(alternative, &commits);
     }
     if view.otherwise_cut_short {
         text += "  time limit reached: other changes might also move the resource to that node\n";
+    }
+    text
+}
+
+fn format_problem(problem: &ProblemView, resource: &str) -> String {
+    let mut text = format!("{} {}\n", term::style_warning("problem:"), problem.what);
+    // The advice to run this very command would lead in a circle.
+    if let Some(next_step) = problem.next.as_ref().filter(|step| **step != why_command_hint(resource)) {
+        text += &format!("  next: {next_step}\n");
     }
     text
 }
@@ -164,16 +179,20 @@ fn format_commit(commit: &LineCommit) -> String {
 }
 
 /// Formats an event and its chain of causes. Below each event stands the manifest line or the commit that caused it, if
-/// one is known.
+/// one is known. A claim is left out as a cause, because it only repeats the assignment.
 fn format_cause_chain(cause_chain: &[ChainLink], commits: &CommitsByManifestPosition<'_>) -> String {
     let mut text = String::new();
     for (position, link) in cause_chain.iter().enumerate() {
+        if position > 0 && link.event.kind == EventKind::Claimed {
+            continue;
+        }
         if position > 0 {
             text += if link.likely { "  likely because  " } else { "  because  " };
         }
         text += &format_event(&link.event);
         if let Some(rule) = &link.rule {
-            text += &event_detail_line(&format!("{} ({})", rule.what, commits.format_position_with_commit(&rule.at)));
+            text +=
+                &event_detail_line(&format!("see {} ({})", rule.what, commits.format_position_with_commit(&rule.at)));
         }
         if let Some(revision) = &link.revision
             && let Some(commit) = commits.0.get(revision.as_str())
@@ -215,6 +234,8 @@ fn describe_placement(instance: &WhyInstance) -> String {
     };
     if instance.verdict.verdict == Verdict::Keep && instance.runs_on == [node.as_str()] {
         format!("{current}{role}")
+    } else if instance.runs_on == [node.as_str()] {
+        format!("assigned to {node}{role}")
     } else {
         format!("{current}; should run on {node}{role}")
     }
@@ -315,7 +336,7 @@ mod tests {
         let plain_text = anstream::adapter::strip_str(&format_event_causes(&view)).to_string();
         expect![[r#"
             2026-05-01T12:00:00.123Z     12 Started       web@n1 started in 0.1 s
-                       Resource web (web.yaml:4:19, 3f2a91c0de Ada <ada@example.org> 2026-05-01)
+                       see Resource web (web.yaml:4:19, 3f2a91c0de Ada <ada@example.org> 2026-05-01)
               because  2026-05-01T12:00:00.123Z     11 Assigned      web is to be Started on n1: the best node for it
               likely because  2026-05-01T12:00:00.123Z      9 Target        deploying revision 3f2a91c0de, pushed by ann
                        3f2a91c0de Ada <ada@example.org> 2026-05-01: web: for the shop

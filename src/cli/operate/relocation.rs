@@ -110,6 +110,8 @@ pub fn describe_result(status_before: &StatusView, status: &StatusView) -> Strin
         let row_before = running_rows(status_before).find(|row| row.resource() == resource && row.is_active_on(node));
         if row.role == Some(Role::Promoted) && row_before.is_none_or(|row_before| row_before.role != row.role) {
             changes.push(format!("{resource} is promoted on {node}"));
+        } else if row_before.is_none() && row.instance != resource {
+            changes.push(format!("a replica of {resource} runs on {node}"));
         } else if row_before.is_none() {
             changes.push(format!("{resource} runs on {node}"));
         }

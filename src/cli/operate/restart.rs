@@ -28,8 +28,8 @@ const STARTS_BY_ITSELF_HINT: &str = "the service starts again automatically with
 /// Stop a resource, group or clone, and start it again
 ///
 /// Services that depend on it stop first and start afterwards. The service starts on the same node if that node may
-/// still run it, and the same replica is promoted. Waits until everything runs again. Ctrl-C starts the service again
-/// at once; if the command is killed, that takes up to a minute.
+/// still run it, and the same replica is promoted. Nothing is stopped if no node could start it again. Waits until
+/// everything runs again. Ctrl-C starts the service again at once; if the command is killed, that takes up to a minute.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen restart db
@@ -49,10 +49,6 @@ pub struct RestartArgs {
 }
 
 pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliError> {
-    if args.dry_run {
-        let options = OperationOptions { reason: &args.reason, dry_run: true, ..Default::default() };
-        return run_operation(context, Operation::Stop { resource: args.resource.clone() }, options).await;
-    }
     let restart = RestartOperation {
         client: context.client()?,
         args,
@@ -60,6 +56,11 @@ pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliEr
         has_created_move_override: Cell::new(false),
         request_lock: Arc::default(),
     };
+    if args.dry_run {
+        restart.ensure_service_would_start().await?;
+        let options = OperationOptions { reason: &args.reason, dry_run: true, ..Default::default() };
+        return run_operation(context, Operation::Stop { resource: args.resource.clone() }, options).await;
+    }
     tokio::select! {
         result = restart.run() => result.map(|()| Exit::Ok),
         _ = tokio::signal::ctrl_c() => Err(restart.abort_after_ctrl_c().await),
@@ -83,6 +84,7 @@ impl RestartOperation<'_> {
         if let Some(stop) = self.find_stop_override(&status_before) {
             return Err(self.already_stopped_error(stop));
         }
+        self.ensure_service_would_start().await?;
         let stop_response = self.send(self.stop_request()).await?;
         warn_about_stopped_services(&stop_response);
         term::print_stderr(&format!("restarting {resource}"));
@@ -110,6 +112,15 @@ impl RestartOperation<'_> {
         result?;
         term::print_stderr(&format!("done: {resource} was restarted"));
         Ok(())
+    }
+
+    /// Fails before anything is stopped if no node could start the service again.
+    async fn ensure_service_would_start(&self) -> Result<(), CliError> {
+        let prediction = self.send(OperateRequest { dry_run: true, ..self.stop_request() }).await?;
+        match prediction.restart_obstacle {
+            Some(obstacle) => Err(CliError::new(CliErrorKind::NotPlaced, obstacle).hint("nothing was stopped")),
+            None => Ok(()),
+        }
     }
 
     /// Tries for a short time to start the service again after Ctrl-C. Returns the error to report.
@@ -293,6 +304,7 @@ mod tests {
             wait_for: WaitFor::Started { instances: instances.iter().map(ToString::to_string).collect() },
             stops: stops.iter().map(ToString::to_string).collect(),
             plan: None,
+            restart_obstacle: None,
         };
         assert!(no_instance_will_start(&start_response(&[], &["db stays stopped"])));
         assert!(

@@ -9,6 +9,8 @@ use std::ops::Range;
 
 /// The text that replaces a secret.
 pub const REDACTED: &str = "(hidden)";
+/// The start of the text that stands for a secret when templates are rendered without decrypting secrets.
+pub const SECRET_PLACEHOLDER_PREFIX: &str = "(secret ";
 
 /// A field whose name contains one of these words is secret.
 const SECRET_KEYWORDS: [&str; 9] =
@@ -125,7 +127,8 @@ fn redact_assignments(text: &str) -> String {
             }
             None => after_separator.find(VALUE_TERMINATORS).unwrap_or(after_separator.len()),
         };
-        remaining_text = if value_end > value_start && is_secret(name) {
+        let is_placeholder = after_separator[value_start..].starts_with(SECRET_PLACEHOLDER_PREFIX);
+        remaining_text = if value_end > value_start && is_secret(name) && !is_placeholder {
             redacted_text += &format!("{}{REDACTED}", &after_separator[..value_start]);
             &after_separator[value_end..]
         } else {
@@ -174,6 +177,7 @@ mod tests {
     fn passwords_within_texts_are_redacted_and_nothing_else_is() {
         for (text, expected) in [
             ("https://bob:s3c:r@t@h.example/x?y=1", "https://bob:***@h.example/x?y=1"),
+            ("TOKEN=(secret token, file /etc/t)", "TOKEN=(secret token, file /etc/t)"),
             ("https://bob:s3/cret@h.example/x@y", "https://bob:***@h.example/x@y"),
             ("https://bob:/s3//c@t@h.example", "https://bob:***@h.example"),
             ("https://bob@corp:s3/cret@h.example", "https://bob@corp:***@h.example"),

@@ -193,3 +193,12 @@ fn an_outage_after_a_node_loss_includes_fencing_and_the_start() {
     earlier_attempt.boot = hafen_model::BootId::new("an earlier one");
     assert_eq!(outages(&cluster, &cluster.spec), ["a@n1 2000 Measured"]);
 }
+
+#[test]
+fn a_move_names_the_resource_that_it_follows() {
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["db", "ip"]).add_running(&["db@n1", "ip@n1"]).colocate("ip", "db", Strength::Required, 0);
+    cluster.add_location("db", "n1", Strength::Forbidden, 0);
+    let placement = cluster.assign().placements[&instance_id("ip")].clone().expect("ip has a node");
+    assert_eq!(placement.reason, Reason::Follows { other: "db".into() });
+}

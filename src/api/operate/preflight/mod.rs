@@ -14,6 +14,8 @@
 //! An operation only gets a warning if it stops a resource that may run only on the vacated node, a resource that is
 //! colocated with such a resource, or a resource that depends on a stopped one. This module does no I/O.
 
+mod files;
+
 use super::{find_stopped_by_manifest, state_after_commands};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::Operation;
@@ -51,7 +53,7 @@ pub fn preflight(
         commands.iter().any(|command| matches!(command, Command::SetOverride { expires_ms: Some(_), .. }));
     let predictor = OperationPredictor { current_state: state, next_state: &next_state, spec, force };
     if !force && matches!(operation, Operation::Move { .. } | Operation::Ban { .. } | Operation::Drain { .. }) {
-        predictor.ensure_destination_files_usable()?;
+        files::ensure_destination_files_usable(&predictor.spec, state, &next_state)?;
     }
     match operation {
         Operation::Move { resource, to } => {
@@ -98,29 +100,6 @@ struct OperationPredictor<'a> {
 }
 
 impl OperationPredictor<'_> {
-    /// Refuses to move a running service to a node on which its configuration files have an error.
-    fn ensure_destination_files_usable(&self) -> Result<(), ApiError> {
-        if self.spec.files.is_empty() {
-            return Ok(());
-        }
-        for (InstanceId { resource, .. }, placement) in &plan::assign(&self.spec, self.next_state).placements {
-            let Some(node) = placement.as_ref().map(|placement| &placement.node) else { continue };
-            let is_arriving = self.current_state.claims_of(resource).next().is_some()
-                && self.current_state.claim_using_files(&resource.into(), node).is_none();
-            let mut file_sets = self.spec.files.read_by(resource);
-            if is_arriving
-                && let Some(reason) =
-                    file_sets.find_map(|file_set| self.current_state.file_error(&self.spec, file_set, node))
-            {
-                return Err(unsafe_operation_error(format!(
-                    "{resource} would move to {node}, where its config files have an error: {reason}"
-                ))
-                .hint("add `--force` to move it anyway"));
-            }
-        }
-        Ok(())
-    }
-
     /// The instances that will be on the node after a move. Fails if the resource, or a member of the group or clone,
     /// would not arrive there.
     fn predict_move(&self, resource: &ResourceId, destination: &NodeId) -> Result<PredictedOperationEffects, ApiError> {
@@ -222,6 +201,12 @@ impl OperationPredictor<'_> {
             return error_from_placement_obstacles(format!("{resource} cannot move to {destination}"), &obstacles);
         }
         if let Some(reason) = self.next_state.replica_behind_reason(&self.spec, member, destination) {
+            if self.current_state.claims_of(member).all(|(key, _)| key.node != *destination) {
+                return unsafe_operation_error(format!(
+                    "{member} cannot be promoted on {destination}: no replica is running there"
+                ))
+                .hint(format!("`hafen why {member}` shows where its replicas run"));
+            }
             return unsafe_operation_error(format!("{member} cannot be promoted on {destination}: {reason}"))
                 .hint(format!("`hafen why {member}` shows the details"));
         }

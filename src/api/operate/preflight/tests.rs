@@ -3,14 +3,14 @@
 use crate::ApiError;
 use crate::operate::{PreparedOperation, prepare};
 use crate::testing::{
-    group_on_n1, operate_request, prepare_forced_operation, prepare_operation, refusal_text, state_with_target,
+    give_files, group_on_n1, operate_request, prepare_forced_operation, prepare_operation, refusal_text, report_files,
+    state_with_target,
 };
 use crate::types::{OperateRequest, Operation, WaitFor};
 use expect_test::expect;
-use hafen_model::{Digest, FileSet, FileSetId, FileSets, FileStatus, MonitorResult, Strength};
+use hafen_model::{FileSet, FileStatus, MonitorResult, Strength};
 use hafen_state::testing::TestCluster;
-use hafen_state::{FileReport, Membership, OverrideKind, OverrideScope};
-use std::sync::Arc;
+use hafen_state::{Membership, OverrideKind, OverrideScope};
 
 fn move_to(cluster: &TestCluster, resource: &str, to: &str) -> Result<PreparedOperation, ApiError> {
     prepare_operation(cluster, Operation::Move { resource: resource.into(), to: to.into() })
@@ -28,23 +28,22 @@ fn a_move_to_a_node_that_may_run_it_is_accepted_and_waits_for_all_members() {
 #[test]
 fn a_move_to_a_node_that_cannot_use_the_files_is_refused() {
     let mut cluster = group_on_n1();
-    let id = FileSetId::Resource("db".into());
-    let file_set = FileSet {
-        eligible_nodes: cluster.spec.nodes.keys().map(|node| (node.clone(), Vec::new())).collect(),
-        ..FileSet::default()
-    };
-    cluster.spec.files = Arc::new(FileSets { sets: [(id.clone(), file_set)].into(), ..FileSets::default() });
-    let report = FileReport {
-        stamp: Digest::default(),
-        epoch: None,
-        status: FileStatus::Unfit("no key".into()),
-        note: String::new(),
-    };
-    cluster.state.store_file_report(&id, &"n2".into(), report, cluster.state.index);
+    give_files(&mut cluster, "db", FileSet::default());
+    report_files(&mut cluster, "db", "n2", FileStatus::Unfit("no key".into()));
     expect![[r#"
         Unsafe: db would move to n2, where its config files have an error: no key
+        hint: push a fix, or fix the cause on n2 and run `hafen cleanup db`
         hint: add `--force` to move it anyway"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
+    assert!(move_to(&cluster, "g", "n3").is_ok());
+
+    report_files(&mut cluster, "db", "n1", FileStatus::Refused("it crashed".into()));
+    expect![[r#"
+        Unsafe: db would move to n3, which has the new config that failed on n1
+        hint: push a fix for the config first
+        hint: add `--force` to move it anyway"#]]
+    .assert_eq(&refusal_text(move_to(&cluster, "g", "n3")));
+    report_files(&mut cluster, "db", "n3", FileStatus::Refused("it crashed".into()));
     assert!(move_to(&cluster, "g", "n3").is_ok());
 }
 

@@ -204,8 +204,22 @@ fn describe_worst_consequence(loss: &LossAnswer) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::state_with_target;
+    use crate::testing::{give_files, report_files, state_with_target};
+    use hafen_model::{FileSet, FileStatus};
     use hafen_state::testing::TestCluster;
+
+    #[test]
+    fn a_node_that_cannot_use_the_config_files_does_not_count_as_a_standby() {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["db"]).add_running(&["db@n1"]).store_definitions();
+        give_files(&mut cluster, "db", FileSet::default());
+        for (node, survives) in [("n2", true), ("n3", false)] {
+            report_files(&mut cluster, "db", node, FileStatus::Unfit("no key".into()));
+            let faults = [ScenarioFault::NodeDown("n1".into())];
+            let loss = simulate_component_failure(&cluster.spec, &state_with_target(&cluster), String::new(), &faults);
+            assert_eq!(loss.homeless.is_empty(), survives, "{node}");
+        }
+    }
 
     #[test]
     fn a_service_is_down_for_longer_than_what_it_waits_for() {

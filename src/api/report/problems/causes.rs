@@ -7,14 +7,14 @@
 //! Invariant: an instance that only waits for a root cause is listed in the problem of that cause. It gets no problem
 //! of its own.
 
-use super::ProblemDetector;
+use super::{ProblemDetector, replicas};
 use crate::report::text::resource_of;
 use crate::types::{
     AttemptOutcome, FencingView, HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind,
     ResourceView, Verdict,
 };
 use hafen_model::compat::FailureText;
-use hafen_model::{InstanceId, ResourceId, Role};
+use hafen_model::{InstanceId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, UnpromotedResource};
 use hafen_state::{ClaimKey, OperationHistory, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ const PROMOTION_GRACE_MS: u64 = 60_000;
 /// The root causes, the worst first.
 pub(super) fn root_causes(detector: &ProblemDetector<'_>) -> Vec<Problem> {
     let state = detector.input.state;
-    let unpromoted_resources = unpromoted_resources(state);
+    let unpromoted_resources = state.spec().map(|spec| unpromoted_resources(spec, state)).unwrap_or_default();
     let mut finder = RootCauseFinder {
         detector,
         lost_nodes: BTreeMap::new(),
@@ -55,7 +55,7 @@ pub(super) fn root_causes(detector: &ProblemDetector<'_>) -> Vec<Problem> {
         causes.push(RootCause::Node(name));
         rows_by_cause.entry(RootCause::Node(name)).or_default();
     }
-    for (position, unpromoted) in unpromoted_resources.iter().enumerate() {
+    for (position, (unpromoted, _)) in unpromoted_resources.iter().enumerate() {
         if unpromoted.is_forbidden_by_location || state.now_ms.saturating_sub(unpromoted.since_ms) >= PROMOTION_GRACE_MS
         {
             causes.push(RootCause::Unpromoted(position));
@@ -72,14 +72,19 @@ pub(super) fn root_causes(detector: &ProblemDetector<'_>) -> Vec<Problem> {
     problems
 }
 
-fn unpromoted_resources(state: &State) -> Vec<UnpromotedResource> {
-    let Some(spec) = state.spec() else { return Vec::new() };
+/// The resources that run without a primary, each with its problem.
+pub(super) fn unpromoted_resources(spec: &Spec, state: &State) -> Vec<(UnpromotedResource, ProblemKind)> {
     // Planning is expensive, so skip it in the usual case that everything is promoted.
     let promotable_clones = spec.clones.iter().filter(|(_, clone)| clone.promotable.is_some());
     if promotable_clones.flat_map(|(name, _)| spec.primitives_of(name)).all(|name| is_promoted(state, name)) {
         return Vec::new();
     }
-    plan::unpromoted_resources(spec, state, &plan::assign(spec, state))
+    let mut resources = Vec::new();
+    for unpromoted in plan::unpromoted_resources(spec, state, &plan::assign(spec, state)) {
+        let problem = replicas::unpromoted_problem(spec, state, &unpromoted);
+        resources.push((unpromoted, problem));
+    }
+    resources
 }
 
 fn is_promoted(state: &State, resource: &ResourceId) -> bool {
@@ -115,7 +120,7 @@ enum RootCause<'a> {
 struct RootCauseFinder<'a> {
     detector: &'a ProblemDetector<'a>,
     lost_nodes: BTreeMap<&'a str, &'a NodeView>,
-    unpromoted_resources: &'a [UnpromotedResource],
+    unpromoted_resources: &'a [(UnpromotedResource, ProblemKind)],
     /// The status rows of blocked or waiting instances. Each is stored under its instance name and its resource name;
     /// the most urgent row wins.
     blocked_or_waiting_rows: BTreeMap<&'a str, &'a ResourceView>,
@@ -158,7 +163,7 @@ impl<'a> RootCauseFinder<'a> {
             && let Some(position) = self
                 .unpromoted_resources
                 .iter()
-                .position(|unpromoted| unpromoted.resource.as_str() == resource_of(name))
+                .position(|(unpromoted, _)| unpromoted.resource.as_str() == resource_of(name))
         {
             return RootCause::Unpromoted(position);
         }
@@ -180,14 +185,7 @@ impl<'a> RootCauseFinder<'a> {
                 waiting_instances.extend(self.sole_instances_on(name));
                 self.lost_node_problem(self.lost_nodes[name], rows)
             }
-            RootCause::Unpromoted(position) => {
-                let UnpromotedResource { resource, reason, .. } = self.unpromoted_resources[position].clone();
-                let spec = self.detector.input.state.spec();
-                let needs_location = spec.is_some_and(|spec| {
-                    spec.files.hafen_chooses_primary(&resource) && !spec.has_location_for_primary(&resource)
-                });
-                ProblemKind::NotPromoted { resource, reason, needs_location }.into()
-            }
+            RootCause::Unpromoted(position) => self.unpromoted_resources[position].1.clone().into(),
             RootCause::Instance(name) => {
                 waiting_instances.remove(name);
                 self.instance_problem(name, self.blocked_or_waiting_rows[name])
@@ -292,8 +290,7 @@ impl<'a> RootCauseFinder<'a> {
 }
 
 /// One problem for each replica that a running clone lacks because it has failed.
-pub(super) fn failed_replica_problems(state: &State) -> Vec<Problem> {
-    let Some(spec) = state.spec() else { return Vec::new() };
+pub(super) fn failed_replica_problems(spec: &Spec, state: &State) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (resource, node) in plan::failed_replicas(spec, state) {
         let failures = recorded_failures(state, |key| key.instance.resource == resource && key.node == node);

@@ -8,6 +8,7 @@ pub(crate) mod causes;
 mod conditions;
 mod connections;
 mod operator_tasks;
+mod replicas;
 #[cfg(test)]
 mod tests;
 pub(crate) mod text;
@@ -17,15 +18,44 @@ pub(crate) use conditions::disabled_or_untested_fencing;
 
 use super::status::StatusInput;
 use crate::types::{DeviceView, DiskView, FencingView, MembershipView, NodeView, Problem, ProblemKind, ResourceView};
-use hafen_model::ResourceId;
+use hafen_model::{ResourceId, Spec};
 use hafen_plan as plan;
-use hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL;
 use hafen_state::deploy::rollout::Trial;
+use hafen_state::{STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::collections::BTreeSet;
 
 /// How long an open alarm keeps the cluster's health `Degraded`. It is a day, so that an operator who looks once a day
 /// sees the alarm.
 pub(crate) const ALARM_DEGRADES_HEALTH_FOR_MS: u64 = 24 * 3600 * 1000;
+
+/// The problems of these resources that the verdicts on their instances do not show, because those instances run where
+/// they should. Unlike the status, this allows no time for a replica to catch up.
+pub(crate) fn problems_of_running_resources(spec: &Spec, state: &State, resources: &[&ResourceId]) -> Vec<Problem> {
+    let mut kinds = Vec::new();
+    for (unpromoted, kind) in causes::unpromoted_resources(spec, state) {
+        if resources.contains(&&unpromoted.resource) {
+            kinds.push(kind);
+        }
+    }
+    for resource in resources {
+        kinds.extend(replicas::replica_problems(spec, state, resource));
+    }
+    for plan::MissingAgent { resource, node, reason } in plan::missing_agents(spec, state) {
+        if resources.contains(&&resource) {
+            kinds.push(ProblemKind::AgentMissing { resource, node, probe_text: reason });
+        }
+    }
+    let file_sets: Vec<_> = resources.iter().flat_map(|resource| spec.files.read_by(resource)).collect();
+    for files in state.out_of_date_file_sets() {
+        if file_sets.contains(&files.file_set) && !files.is_under_way() {
+            kinds.push(ProblemKind::Condition { message: files.to_string() });
+        }
+    }
+    let mut problems = causes::failed_replica_problems(spec, state);
+    problems.retain(|problem| resources.iter().any(|resource| problem.kind.instance() == Some(resource.as_str())));
+    problems.extend(kinds.into_iter().map(Problem::from));
+    problems
+}
 
 /// Detects the problems of a cluster. Its fields are the parts of the status that it examines.
 #[derive(Debug, Clone, Copy)]
@@ -56,7 +86,9 @@ impl ProblemDetector<'_> {
         let mut problems = Vec::from_iter(self.missing_leader());
         problems.extend(causes::root_causes(self));
         problems.extend(self.lagging_nodes());
-        problems.extend(causes::failed_replica_problems(self.input.state));
+        if let Some(spec) = self.input.spec() {
+            problems.extend(causes::failed_replica_problems(spec, self.input.state));
+        }
         problems.extend(problem_kinds.into_iter().map(Problem::from));
         // An alarm may be raised repeatedly, and several parts of the daemon may report the same condition.
         let mut seen_lines = BTreeSet::new();

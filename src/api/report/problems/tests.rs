@@ -12,7 +12,7 @@ use hafen_model::{ActionKind, BootId, ExecStatus, LogIndex, Reason, Role, Streng
 use hafen_plan as plan;
 use hafen_plan::InstanceVerdict::{Blocked, Keep, Wait};
 use hafen_state::testing::{TestCluster, claim_key};
-use hafen_state::{FenceOutcome, Membership, Phase};
+use hafen_state::{FenceOutcome, Membership, OverrideKind, OverrideScope, Phase};
 
 #[test]
 fn a_failure_line_has_the_agent_message_and_the_waiting_services() {
@@ -24,8 +24,8 @@ fn a_failure_line_has_the_agent_message_and_the_waiting_services() {
         history.last_failure = format!("start of fs@{node} failed: Couldn't mount device [/dev/sdb1] as /srv");
     }
     let status = planned_status(&cluster, DEFAULT_CONTEXT);
-    expect!["start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip are waiting for it. Next: read `hafen output fs --node n2`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.problems[0]);
-    expect!["degraded: start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip are waiting for it. Next: read `hafen output fs --node n2`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.summary);
+    expect!["start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv. Affected: db and ip. Next: read `hafen output fs --node n2`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.problems[0]);
+    expect!["degraded: start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv. Affected: db and ip. Next: read `hafen output fs --node n2`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.summary);
 }
 
 #[test]
@@ -133,10 +133,10 @@ fn a_resource_that_only_a_drained_node_may_run_suggests_undrain() {
     cluster.add_resources(&["ip", "db"]).add_group("g", &["ip", "db"]).add_location("g", "n1", Strength::Required, 0);
     cluster.drain("n1");
     let first_problem = |cluster: &TestCluster| planned_status(cluster, DEFAULT_CONTEXT).problems[0].clone();
-    expect!["ip is blocked: no eligible node: n1 is drained by root: a test; Location g-n1-0 excludes n2; db is waiting for it. Next: `hafen undrain n1`"].assert_eq(&first_problem(&cluster));
+    expect!["ip is blocked: no eligible node: n1 is drained by root: a test; Location g-n1-0 excludes n2. Affected: db. Next: `hafen undrain n1`"].assert_eq(&first_problem(&cluster));
     // With this Location, ending the drain would not help any more.
     cluster.add_location("g", "n1", Strength::Forbidden, 0);
-    expect!["ip is blocked: no eligible node: n1 is drained by root: a test; Location g-n1-0 excludes n2; db is waiting for it. Next: edit the manifests, then git push"].assert_eq(&first_problem(&cluster));
+    expect!["ip is blocked: no eligible node: n1 is drained by root: a test; Location g-n1-0 excludes n2. Affected: db. Next: edit the manifests, then git push"].assert_eq(&first_problem(&cluster));
 }
 
 #[test]
@@ -151,11 +151,11 @@ fn a_dead_node_is_one_line_whatever_it_ran() {
         status_of(&state, StatusContext { leader, verdicts, links, ..DEFAULT_CONTEXT })
     };
     let status = status_with(Some("n1"), Wait(Reason::Fencing { node: "n2".into() }));
-    expect!["n2 does not respond; app and web are waiting for it. Next: check the power and the network of n2"]
+    expect!["n2 does not respond. Affected: app and web. Next: check the power and the network of n2"]
         .assert_eq(&status.problems.join("\n"));
     let not_proven_off = Reason::NotProvenOff { node: "n2".into(), why: "it has no fencing device".into() };
     let status = status_with(Some("n1"), Blocked(not_proven_off));
-    expect!["n2 does not respond and is not confirmed off: it has no fencing device; app and web are waiting for it. Next: make sure that n2 is powered off, then run `hafen fence confirm n2 --reason 'unplugged it'`"].assert_eq(&status.problems.join("\n"));
+    expect!["n2 does not respond and is not confirmed off: it has no fencing device. Affected: app and web. Next: make sure that n2 is powered off, then run `hafen fence confirm n2 --reason 'unplugged it'`"].assert_eq(&status.problems.join("\n"));
     let status = status_with(None, Keep);
     expect!["no quorum: n2 does not respond, so failover is not possible. Next: check the power and the network of n2, and run `systemctl start hafen` there"].assert_eq(&status.summary);
 }
@@ -214,4 +214,12 @@ fn the_status_and_the_overview_name_a_failed_start_while_another_node_tries() {
     assert_eq!(problem.kind.failed_action(), Some(ActionKind::Start));
     assert_eq!(problem.waiting, ["web"]);
     assert_eq!(overview(&state_with_target(&cluster), &status, &|_| None).problems, status.causes);
+}
+
+#[test]
+fn a_service_that_stops_with_a_stopped_one_is_no_problem() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["db", "ip"]).add_running(&["ip@n1"]).colocate("ip", "db", Strength::Required, 0);
+    cluster.add_override(OverrideScope::Resource("db".into()), OverrideKind::Stop);
+    assert_eq!(planned_status(&cluster, DEFAULT_CONTEXT).detected_problems, []);
 }

@@ -6,7 +6,7 @@
 use super::connections::{CauseAndStep, describe_missing_leader, describe_port, describe_unprobed_lag};
 use crate::format::format_timestamp;
 use crate::report::remedies::repair_nodes_hint;
-use crate::report::text::{join_names, join_names_with_verb};
+use crate::report::text::{join_first_names, join_names};
 use crate::types::compat::{resource_of, without_details};
 use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, ProblemView};
 use hafen_model::compat::{self, ProblemWithFix};
@@ -15,11 +15,11 @@ use hafen_plan::MissingAgent;
 use hafen_state::event::describe_suspicion;
 use std::collections::BTreeMap;
 
-/// The line of a problem in `hafen status`, such as "n2 does not respond; db is waiting for it. Next: …".
+/// The line of a problem in `hafen status`, such as "n2 does not respond. Affected: db. Next: …".
 pub fn line(problem: &Problem) -> String {
     let ProblemView { what: mut line, next, .. } = view(problem);
-    if let Some(waiting_clause) = join_names_with_verb(&problem.waiting, "is waiting for it", "are waiting for it") {
-        line += &format!("; {waiting_clause}");
+    if let Some(names) = join_first_names(&problem.waiting) {
+        line += &format!(". Affected: {names}");
     }
     if let Some(next_step) = next {
         line += &format!(". Next: {next_step}");
@@ -63,6 +63,11 @@ pub fn start_node_hint(node: &str) -> String {
     format!("power on {node} and run `systemctl start hafen` there")
 }
 
+/// The advice for a lost node that the cluster cannot prove to be off.
+pub fn confirm_off_hint(node: &str) -> String {
+    format!("make sure that {node} is powered off, then run `hafen fence confirm {node} --reason 'unplugged it'`")
+}
+
 /// The parts of the text of a problem.
 struct Description {
     summary: String,
@@ -90,6 +95,10 @@ impl Description {
 fn describe_with_port(problem: &Problem) -> Description {
     let mut description = describe(&problem.kind);
     let CauseAndStep { cause, step } = match (&problem.port, &problem.kind) {
+        // That the host is unreachable would read as the reason why its fencing has failed.
+        (Some(finding), kind) if finding.is_host_unreachable() && kind.needs_fence_confirmation() => {
+            return description;
+        }
         (Some(finding), _) => describe_port(finding),
         (None, ProblemKind::NodeLagging(lag)) => describe_unprobed_lag(lag),
         (None, _) => return description,
@@ -141,17 +150,19 @@ fn describe(kind: &ProblemKind) -> Description {
                 .detail(without_full_stop(reason))
                 .next_step(suggestion.clone().unwrap_or_else(|| why_command_hint(instance)))
         }
-        ProblemKind::NotPromoted { resource, reason, needs_location } => {
-            let next_step = if *needs_location {
-                format!(
-                    "add a Location for {resource} with `role: Promoted`, `strength: Preferred` and `weight: 10` on \
-                     the node that has the data, then commit and push"
-                )
-            } else {
-                why_command_hint(resource.as_str())
-            };
-            Description::new(format!("{resource} is running, but has no primary")).detail(reason).next_step(next_step)
+        ProblemKind::NotPromoted { resource, reason, suggestion } => {
+            Description::new(format!("{resource} is running, but has no primary"))
+                .detail(reason)
+                .next_step(suggestion.clone().unwrap_or_else(|| why_command_hint(resource.as_str())))
         }
+        ProblemKind::NoFirstPrimary { resource } => Description::new(format!(
+            "{resource} is running, but has no primary"
+        ))
+        .detail("no Location selects its first primary")
+        .next_step(format!(
+            "add a Location for {resource} with `role: Promoted`, `strength: Preferred` and `weight: 10` on the \
+                 node that has the data, then commit and push"
+        )),
         ProblemKind::AgentMissing { resource, node, probe_text } => describe_missing_agent(resource, node, probe_text),
 
         ProblemKind::ReplicaDiverged { resource, node } => {
@@ -164,9 +175,7 @@ fn describe(kind: &ProblemKind) -> Description {
         ProblemKind::ReplicaBehind { resource, node, reason } => {
             Description::new(format!("replica {resource} on {node} is not ready for failover"))
                 .detail(reason.as_str())
-                .next_step(format!(
-                    "check the replication on {node}; `hafen why {resource}` shows the state of each replica"
-                ))
+                .next_step(format!("check the replication on {node}; start with `hafen logs {resource} --node {node}`"))
         }
         ProblemKind::NoReplica { resource, primary, suggestion } => {
             Description::new(format!("{resource} cannot fail over"))
@@ -228,8 +237,7 @@ fn describe(kind: &ProblemKind) -> Description {
 }
 
 fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
-    let confirm_step =
-        format!("make sure that {node} is powered off, then run `hafen fence confirm {node} --reason 'unplugged it'`");
+    let confirm_step = confirm_off_hint(node);
     match loss {
         NodeLoss::Fenced => {
             Description::new(format!("{node} was fenced and has not rejoined")).next_step(start_node_hint(node))
@@ -252,7 +260,7 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
         }
         NodeLoss::FencingFailed { error } => {
             let error = error.as_deref().unwrap_or("cause unknown");
-            Description::new(format!("{node} does not respond and could not be powered off ({error})"))
+            Description::new(format!("{node} does not respond, and fencing it failed ({error})"))
                 .next_step(confirm_step)
         }
     }
@@ -296,7 +304,8 @@ fn describe_missing_agent(resource: &ResourceId, node: &NodeId, probe_text: &str
         .next_step(next_step)
 }
 
-fn why_command_hint(instance: &str) -> String {
+/// The advice for a problem for which no better step is known.
+pub fn why_command_hint(instance: &str) -> String {
     format!("`hafen why {}`", resource_of(instance))
 }
 
@@ -338,7 +347,7 @@ mod tests {
         let lines: String = kinds.into_iter().map(|kind| line(&kind.into()) + "\n").collect();
         expect![[r#"
             n2 has not responded since the cluster was recovered. Next: watch `hafen status -w`
-            n2 does not respond and could not be powered off (cause unknown). Next: make sure that n2 is powered off, then run `hafen fence confirm n2 --reason 'unplugged it'`
+            n2 does not respond, and fencing it failed (cause unknown). Next: make sure that n2 is powered off, then run `hafen fence confirm n2 --reason 'unplugged it'`
             stop of db:1 on n1 and n2 failed: busy. Next: read `hafen output db:1 --node n2`, fix the cause, then run `hafen cleanup db`
             db:1 failed on n2: it has not moved. Next: read `hafen output db:1 --node n2`, fix the cause, then run `hafen cleanup db`
             db:1 is blocked: no node. Next: `hafen why db`

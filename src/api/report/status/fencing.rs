@@ -17,11 +17,11 @@ pub(super) fn fence_attempt_views(state: &State) -> Vec<FencingView> {
         .iter()
         .rev()
         .take(MAX_FENCE_ATTEMPTS_SHOWN)
-        .map(|(id, attempt)| fence_attempt_view(*id, attempt))
+        .map(|(id, attempt)| fence_attempt_view(state, *id, attempt))
         .collect()
 }
 
-fn fence_attempt_view(id: AttemptId, attempt: &FenceAttempt) -> FencingView {
+fn fence_attempt_view(state: &State, id: AttemptId, attempt: &FenceAttempt) -> FencingView {
     let (outcome, error) = match &attempt.outcome {
         None => (AttemptOutcome::Open, None),
         Some(FenceOutcome::Off) => (AttemptOutcome::Off, None),
@@ -42,6 +42,7 @@ fn fence_attempt_view(id: AttemptId, attempt: &FenceAttempt) -> FencingView {
         ended_ms: attempt.outcome.as_ref().map(|_| attempt.ended_ms.max(attempt.started_ms)),
         outcome,
         error,
+        boot_ended: state.nodes.get(&attempt.node).is_some_and(|member| member.has_boot_ended(&attempt.boot)),
     }
 }
 

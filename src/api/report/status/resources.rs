@@ -4,6 +4,7 @@ use super::StatusInput;
 use crate::report::problems::text::cleanup_command_hint;
 use crate::report::verdicts::ACTION_IN_PROGRESS;
 use crate::types::{HeldUp, InstancePhase, NodeView, ResourceView, Verdict, VerdictView};
+use hafen_model::compat::FailureText;
 use hafen_model::{AgentRef, InstanceId, ResourceId};
 use hafen_state::node_local::UncommittedInstancePhase;
 use hafen_state::{Claim, ClaimKey, Phase};
@@ -92,9 +93,9 @@ fn placed_instance_row(input: &StatusInput<'_>, key: &ClaimKey) -> ResourceView 
         since_ms: claim.map(|claim| claim.since_ms).or(assignment.map(|assignment| assignment.since_ms)),
         last_known_ms: None,
         verdict: instance_verdict_from_log(input, key, claim),
-        blocked_by: claim.and_then(describe_blocking_failure),
+        blocked_by: claim.and_then(|claim| describe_blocking_failure(key, claim)),
         fail_count: failure_history.map_or(0, |history| history.fail_count),
-        last_failure: last_failure.cloned(),
+        last_failure: last_failure.map(|text| FailureText::without_key(text, key)),
     };
     // Without a quorum the local node cannot record its starts and stops in the log. So for instances on the local
     // node, show the locally known phase instead of the phase in the log.
@@ -120,9 +121,12 @@ fn agent_of<'a>(input: &'a StatusInput<'_>, instance: &InstanceId, claim: Option
 }
 
 /// Describes the failure of a claim, if an operator must resolve it.
-fn describe_blocking_failure(claim: &Claim) -> Option<String> {
+fn describe_blocking_failure(key: &ClaimKey, claim: &Claim) -> Option<String> {
     let failure = claim.failure.as_ref().filter(|failure| failure.blocked)?;
-    Some(format!("{} failed: {}", failure.action, failure.text))
+    Some(match FailureText::parse(&failure.text, key) {
+        Some(FailureText { action, outcome }) => format!("{action} {outcome}"),
+        None => format!("{} failed: {}", failure.action, failure.text),
+    })
 }
 
 /// The time at which the phase in `row` was last known to be true. None if the phase is current.
@@ -155,7 +159,7 @@ fn instance_verdict_from_log(input: &StatusInput<'_>, key: &ClaimKey, claim: Opt
     if input.has_rebooted(key.node.as_str()) {
         return VerdictView::new(Verdict::Act, format!("{} has rebooted", key.node));
     }
-    if let Some(failure) = claim.and_then(describe_blocking_failure) {
+    if let Some(failure) = claim.and_then(|claim| describe_blocking_failure(key, claim)) {
         let next_step = cleanup_command_hint(&key.instance.resource);
         let verdict = VerdictView::new(Verdict::Blocked, format!("{failure}; {next_step}"));
         return VerdictView { next: Some(next_step), held_up: HeldUp::Failure(failure), ..verdict };

@@ -1,6 +1,7 @@
 //! Answers `hafen why RESOURCE`: where its instances run, and the scores that placed them there.
 
 use crate::error::{ApiError, ErrorCode};
+use crate::report::problems::{self, problems_of_running_resources};
 use crate::report::text::resource_of;
 use crate::report::verdicts::{verdict_view, verdict_views};
 use crate::types::{Contribution, Otherwise, OtherwiseChange, WhyInstance, WhyView};
@@ -27,10 +28,13 @@ pub fn why_view(
     why_not_node: Option<&NodeId>,
     has_time: &dyn Fn() -> bool,
 ) -> Result<WhyView, ApiError> {
+    let problems = problems_of_running_resources(spec, state, &spec.primitives_of(resource));
     let mut view = WhyView {
         api_version: Default::default(),
         kind: Default::default(),
         resource: resource.to_string(),
+        problems: problems.iter().map(problems::text::view).collect(),
+        lacks_primary: problems.iter().any(|problem| problem.kind.is_missing_primary()),
         instances: Vec::new(),
         otherwise: Vec::new(),
         otherwise_cut_short: false,

@@ -14,12 +14,13 @@ use super::webhook::{self, WebhookRefusal};
 use crate::error::{ApiError, ErrorCode};
 use crate::operate;
 use crate::operate::confirm_off::ensure_node_is_silent;
+use crate::operate::restart::restart_obstacle;
 use crate::report::status;
 use crate::types::{
     ApiVersion, CheckRequest, CheckView, DiffView, EventView, EventWhyView, EventsKind, EventsView, FenceCheckRequest,
-    FenceCheckView, FenceRequest, FenceView, FileWhyView, HistoryView, LogsView, OperateRequest, OperationKind,
-    OperationView, OutputView, PushRequest, PushView, ShimCall, ShimView, ShutdownRequest, StatusView, TokenRequest,
-    TokenView, WhyView,
+    FenceCheckView, FenceRequest, FenceView, FileWhyView, HistoryView, LogsView, OperateRequest, Operation,
+    OperationKind, OperationView, OutputView, PushRequest, PushView, ShimCall, ShimView, ShutdownRequest, StatusView,
+    TokenRequest, TokenView, WhyView,
 };
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Extension, Path, Query, Request, State};
@@ -346,8 +347,12 @@ pub async fn execute_operation(
         wait_for: prepared_operation.wait_for,
         stops: prepared_operation.stopped_service_warnings,
         plan: None,
+        restart_obstacle: None,
     };
     if request.dry_run {
+        if let Operation::Stop { resource } = &request.operation {
+            view.restart_obstacle = restart_obstacle(&state, &resource.as_str().into(), &prepared_operation.commands);
+        }
         view.plan = Some(backend.predict(prepared_operation.commands).await?);
         return Ok(view);
     }

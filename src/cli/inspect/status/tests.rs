@@ -139,6 +139,7 @@ pub fn degraded_status() -> StatusView {
         failed_resource,
     ];
     status.fencing = vec![FencingView {
+        boot_ended: true,
         attempt: 7,
         node: "n3".into(),
         action: FencingAction::Reboot,

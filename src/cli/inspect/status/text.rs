@@ -13,11 +13,11 @@ type Row = Vec<String>;
 
 /// The complete status as styled text.
 pub fn format_text(status: &StatusView) -> String {
-    let last_fencing = status.fencing.first().map(|attempt| fencing_attempt_row(attempt, status.now_ms));
+    let last_fencing = status.fencing.first().map(|attempt| fencing_attempt_rows(attempt, status.now_ms));
     let sections: [(&str, Vec<Row>); 10] = [
         ("nodes", status.nodes.iter().map(|node| node_row(node, status)).collect()),
         ("resources", status.resources.iter().map(|row| resource_row(row, status)).collect()),
-        ("last fencing", Vec::from_iter(last_fencing)),
+        ("last fencing", last_fencing.unwrap_or_default()),
         ("fencing levels", fencing_level_rows(status)),
         ("fencing devices", device_rows(status)),
         ("virtual machines", guest_rows(status)),
@@ -91,9 +91,10 @@ fn node_row(node: &NodeView, status: &StatusView) -> Row {
     if node.leader {
         notes.push("leader".to_owned());
     }
+    let mut since_ms = node.since_ms;
     let membership = match (node.membership, node.last_known_ms) {
         (MembershipView::Online | MembershipView::Joining, Some(last_known_ms)) => {
-            notes.push(format!("last seen {membership_name} {} ago", term::format_age(status.now_ms, last_known_ms)));
+            since_ms = Some(last_known_ms);
             term::style_warning("no heartbeat")
         }
         (MembershipView::Online, None) => term::style_success(&membership_name),
@@ -107,7 +108,7 @@ fn node_row(node: &NodeView, status: &StatusView) -> Row {
         node.name.clone(),
         node.role.map_or_else(|| "-".to_owned(), term::json_variant_name),
         membership,
-        node.since_ms.map(|since_ms| term::format_age(status.now_ms, since_ms)).unwrap_or_default(),
+        since_ms.map(|since_ms| format!("for {}", term::format_age(status.now_ms, since_ms))).unwrap_or_default(),
         links.join(", "),
         notes.join(", "),
     ]
@@ -136,7 +137,9 @@ pub fn planner_verdict_label(verdict: Verdict) -> String {
 fn resource_row(row: &ResourceView, status: &StatusView) -> Row {
     let is_stale = row.last_known_ms.is_some();
     let age = match row.since_ms {
-        Some(since_ms) if row.phase.is_some() && !is_stale => term::format_age(status.now_ms, since_ms),
+        Some(since_ms) if row.phase.is_some() && !is_stale => {
+            format!("for {}", term::format_age(status.now_ms, since_ms))
+        }
         _ => String::new(),
     };
     let verdict = if is_stale && row.is_settled() {
@@ -156,7 +159,7 @@ fn resource_row(row: &ResourceView, status: &StatusView) -> Row {
 
 /// The phase of an instance, or its role if it is running.
 fn describe_phase_or_role(row: &ResourceView, status: &StatusView) -> String {
-    let Some(phase) = &row.phase else { return "-".to_owned() };
+    let Some(phase) = &row.phase else { return "Stopped".to_owned() };
     // The node's heartbeats are missing, so it is unknown whether the resource still runs there.
     if let Some(last_known_ms) = row.last_known_ms {
         return format!("last seen active {} ago", term::format_age(status.now_ms, last_known_ms));
@@ -190,12 +193,19 @@ fn resource_remarks(row: &ResourceView) -> String {
     }
     if row.fail_count > 0 {
         let times = term::pluralize(row.fail_count as usize, "time", "times");
-        remarks.push(format!("failed {times}: {}", row.last_failure.as_deref().unwrap_or("cause unknown")));
+        // The reason of a blocked instance already quotes its failure.
+        match &row.last_failure {
+            Some(failure) if row.verdict.verdict != Verdict::Blocked => {
+                remarks.push(format!("failed {times} (last: {failure})"));
+            }
+            Some(_) | None => remarks.push(format!("failed {times}")),
+        }
     }
     remarks.join("; ")
 }
 
-fn fencing_attempt_row(attempt: &FencingView, now_ms: u64) -> Row {
+fn fencing_attempt_rows(attempt: &FencingView, now_ms: u64) -> Vec<Row> {
+    let FencingView { node, level, executor, .. } = attempt;
     let outcome_label = match attempt.outcome {
         AttemptOutcome::Open => term::style_progress("in progress"),
         AttemptOutcome::Off => term::style_success("confirmed off"),
@@ -203,16 +213,18 @@ fn fencing_attempt_row(attempt: &FencingView, now_ms: u64) -> Row {
         AttemptOutcome::Unknown => term::style_error("outcome unknown"),
     };
     let age = term::format_age(now_ms, attempt.ended_ms.unwrap_or(attempt.started_ms));
-    let level_and_executor_text =
-        format!("level {} ({}), run by {}", attempt.level, attempt.devices.join(", "), attempt.executor);
-    let error = attempt.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
-    vec![
-        attempt.node.clone(),
-        format!("{outcome_label}{error}"),
-        format!("{age} ago"),
-        level_and_executor_text,
-        attempt.reason.clone(),
-    ]
+    let devices = attempt.devices.join(", ");
+    let summary = format!("{outcome_label} {age} ago (level {level}, device {devices}, run from {executor})");
+    let mut details = vec![format!("reason: {}", attempt.reason)];
+    if let Some(error) = &attempt.error {
+        details.push(format!("error: {error}"));
+        if attempt.boot_ended {
+            details.push(format!("no longer needed: {node} was later confirmed off, or has rebooted"));
+        }
+    }
+    let mut rows = vec![vec![node.clone(), summary]];
+    rows.extend(details.into_iter().map(|detail| vec![String::new(), detail]));
+    rows
 }
 
 /// The rows of the table "fencing levels". One row lists all fencing levels that were never tested. A level that passed
@@ -223,7 +235,7 @@ fn fencing_level_rows(status: &StatusView) -> Vec<Row> {
     let mut trusted_levels_by_attribution: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for node in &status.nodes {
         for level in &node.fencing {
-            let name = format!("{} level {}", node.name, level.level);
+            let name = format!("level {} of {}", level.level, node.name);
             let Some(trust) = &level.trust else {
                 untested_levels.push(name);
                 continue;
@@ -237,10 +249,10 @@ fn fencing_level_rows(status: &StatusView) -> Vec<Row> {
     }
     let mut rows = Vec::new();
     if !untested_levels.is_empty() {
-        rows.push(vec![term::style_warning("never tested"), String::new(), untested_levels.join(", ")]);
+        rows.push(vec![term::style_warning("never tested"), untested_levels.join(", ")]);
     }
     for (attribution, levels) in trusted_levels_by_attribution {
-        rows.push(vec![term::style_success("verified"), attribution, levels.join(", ")]);
+        rows.push(vec![term::style_success("verified"), format!("{} {attribution}", levels.join(", "))]);
     }
     rows
 }
@@ -257,21 +269,21 @@ fn device_rows(status: &StatusView) -> Vec<Row> {
     let mut usable_devices = Vec::new();
     for device in &status.devices {
         for fault in &device.failing {
+            let age = term::format_age(status.now_ms, fault.since_ms);
             rows.push(vec![
-                term::style_error("FAILING"),
-                format!("{}, checked by {}", device.name, fault.node),
-                format!("for {}", term::format_age(status.now_ms, fault.since_ms)),
-                fault.why.clone(),
+                term::style_error(&format!("FAILING from {}", fault.node)),
+                format!("{} (for {age}): {}", device.name, fault.why),
             ]);
         }
         if let Some(checked_ms) = device.checked_ms
             && device.failing.iter().all(|fault| fault.node != status.node)
         {
-            usable_devices.push(format!("{} ({} ago)", device.name, term::format_age(status.now_ms, checked_ms)));
+            let age = term::format_age(status.now_ms, checked_ms);
+            usable_devices.push(format!("{} (checked {age} ago)", device.name));
         }
     }
     if !usable_devices.is_empty() {
-        rows.push(vec![term::style_success("ok"), format!("checked by {}", status.node), usable_devices.join(", ")]);
+        rows.push(vec![term::style_success(&format!("reachable from {}", status.node)), usable_devices.join(", ")]);
     }
     rows
 }

@@ -30,7 +30,7 @@ fn an_operator_finds_services_nodes_and_events() {
     browser.click("#next-failure p a");
     wait_for_element(&browser, ".losses [aria-current]");
     searches(&browser);
-    opens_a_group(&browser);
+    opens_a_group(&cluster, &browser);
     marks_drains_and_maintenance(&cluster, &browser);
     follows_a_failover(&cluster, &browser);
     reads_the_event_log(&browser);
@@ -88,7 +88,7 @@ fn searches(browser: &Browser<'_>) {
     browser.set_window_width(1440);
 }
 
-fn opens_a_group(browser: &Browser<'_>) {
+fn opens_a_group(cluster: &Cluster, browser: &Browser<'_>) {
     browser.click("#map .group a");
     browser.wait_for_text("h1", "web ");
     assert_eq!(count(browser, "#map [data-moves=web]"), 2);
@@ -96,6 +96,11 @@ fn opens_a_group(browser: &Browser<'_>) {
     previews(browser, ".verdict a[href*=stop]", "hafen stop web");
     previews(browser, ".verdict a[href*=move]", "hafen move web");
     previews(browser, ".verdict a[href*=maintenance]", "--resource web");
+    cluster.hafen("n1", "stop web").ok();
+    browser.click(".verdict a[href*='operation=start']");
+    submit_form_with_reason(browser, "web");
+    wait_for_element(browser, ".verdict a[href*='operation=stop']");
+    cluster.hafen("n1", "wait").ok();
 
     browser.click("#map a[href='/s/web-server']");
     browser.wait_for_text("h1", "web-server ");

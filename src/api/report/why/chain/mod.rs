@@ -245,10 +245,12 @@ fn event_behind_assignment_reason(earlier_events: &EarlierEvents<'_>, reason: &R
         Reason::Changed | Reason::FilesChanged | Reason::Removed | Reason::TargetRole => {
             earlier_events.recorded_cause(|candidate| candidate.kind == EventKind::Target)
         }
-        Reason::Follows { other } => earlier_events.recorded_cause(|candidate| {
-            let is_move = matches!(candidate.kind, EventKind::Assigned | EventKind::Failed | EventKind::Stopped);
-            is_move && is_about_resource(candidate, other)
-        }),
+        // One log entry assigns both resources in order of name, so the event of the other one may come later.
+        Reason::Follows { other } => earlier_events
+            .recorded_cause(|candidate| {
+                candidate.index == earlier_events.event.index && is_about_resource(candidate, other)
+            })
+            .or_else(|| earlier_events.last_event_causing_replan()),
         Reason::MultipleActive | Reason::Drift { .. } => earlier_events.recorded_cause(|candidate| {
             candidate.kind == EventKind::Found && earlier_events.is_about_same_resource(candidate)
         }),

@@ -1,0 +1,55 @@
+//! Refuses to move a running service to a node on which it would fail because of its config files.
+
+use super::unsafe_operation_error;
+use crate::error::ApiError;
+use hafen_model::{FileSetId, FileStatus, InstanceId, NodeId, Spec};
+use hafen_plan as plan;
+use hafen_state::State;
+
+/// `next_state` is `state` after the commands of the operation.
+pub(super) fn ensure_destination_files_usable(spec: &Spec, state: &State, next_state: &State) -> Result<(), ApiError> {
+    if spec.files.is_empty() {
+        return Ok(());
+    }
+    for (InstanceId { resource, .. }, placement) in &plan::assign(spec, next_state).placements {
+        let Some(node) = placement.as_ref().map(|placement| &placement.node) else { continue };
+        let is_arriving =
+            state.claims_of(resource).next().is_some() && state.claim_using_files(&resource.into(), node).is_none();
+        if !is_arriving {
+            continue;
+        }
+        for file_set in spec.files.read_by(resource) {
+            let error = if let Some(reason) = state.file_error(spec, file_set, node) {
+                unsafe_operation_error(format!(
+                    "{resource} would move to {node}, where its config files have an error: {reason}"
+                ))
+                .hint(format!("push a fix, or fix the cause on {node} and run `hafen cleanup {}`", file_set.name()))
+            } else if let Some(failed_node) = node_that_rolled_back(spec, state, file_set, node) {
+                unsafe_operation_error(format!(
+                    "{resource} would move to {node}, which has the new config that failed on {failed_node}"
+                ))
+                .hint("push a fix for the config first")
+            } else {
+                continue;
+            };
+            return Err(error.hint("add `--force` to move it anyway"));
+        }
+    }
+    Ok(())
+}
+
+/// A node on which the service has failed with the version of a file set that `destination` has. None if `destination`
+/// has rolled that version back itself.
+fn node_that_rolled_back<'a>(
+    spec: &'a Spec,
+    state: &State,
+    file_set: &FileSetId,
+    destination: &NodeId,
+) -> Option<&'a NodeId> {
+    let has_rolled_back =
+        |node: &NodeId| matches!(state.last_file_status(spec, file_set, node), Some(FileStatus::Refused(_)));
+    if has_rolled_back(destination) {
+        return None;
+    }
+    spec.nodes.keys().find(|node| has_rolled_back(node))
+}

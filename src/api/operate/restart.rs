@@ -1,0 +1,71 @@
+//! Predicts whether a service would start again after a stop, so that `hafen restart` does not leave it down.
+//!
+//! A running service may keep a node on which it could not start again. For example, a guest keeps the memory with
+//! which it was started, although its manifest now asks for more than any host has.
+
+use super::state_after_commands;
+use crate::report::verdicts::{verdict_views, why_command_hint};
+use crate::types::Verdict;
+use hafen_model::ResourceId;
+use hafen_plan::{self as plan, DryRun};
+use hafen_state::{Command, OverrideKind, OverrideScope, State};
+
+/// Why `resource` would not run again after `stop_commands` and the end of that stop, with the next step. None if it
+/// would run again.
+pub fn restart_obstacle(state: &State, resource: &ResourceId, stop_commands: &[Command]) -> Option<String> {
+    let spec = state.spec()?;
+    let mut dry_run = DryRun::new(spec, &state_after_commands(state, stop_commands).ok()?);
+    dry_run.finish();
+    let mut restarted_state = dry_run.state;
+    let scope = OverrideScope::Resource(resource.clone());
+    restarted_state.overrides.retain(|_, entry| !(entry.scope == scope && entry.kind == OverrideKind::Stop));
+    plan::assign(spec, &restarted_state).commit(&mut restarted_state);
+
+    let members = spec.primitives_of(resource);
+    let mut blocked_members = verdict_views(spec, &restarted_state, &plan::order(spec, &restarted_state));
+    blocked_members.retain(|instance, view| {
+        let has_node = restarted_state.assignment.keys().any(|assigned| assigned.resource == instance.resource);
+        members.contains(&&instance.resource) && view.verdict == Verdict::Blocked && !has_node
+    });
+    // If a part of a group runs, the members that are already down do not stand in the way of its restart.
+    let is_active = |name: &ResourceId| state.claims_of(name).next().is_some();
+    if members.iter().any(|name| is_active(name)) && !blocked_members.keys().any(|id| is_active(&id.resource)) {
+        return None;
+    }
+    // Only the member that is the root cause has a next step.
+    let (instance, view) = blocked_members.into_iter().min_by_key(|(_, view)| view.next.is_none())?;
+    let next_step = view.next.unwrap_or_else(|| why_command_hint(instance.resource.as_str()));
+    Some(format!("{instance} would not start again: {}. Next: {next_step}", view.reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{group_on_n1, prepare_operation, state_with_target};
+    use crate::types::Operation;
+    use expect_test::expect;
+    use hafen_model::{Strength, TargetRole};
+    use hafen_state::testing::TestCluster;
+
+    fn obstacle_for(cluster: &TestCluster, name: &str) -> Option<String> {
+        let stop = prepare_operation(cluster, Operation::Stop { resource: name.into() }).expect("it can be stopped");
+        restart_obstacle(&state_with_target(cluster), &name.into(), &stop.commands)
+    }
+
+    #[test]
+    fn a_restart_is_refused_only_if_the_service_would_stay_down() {
+        let mut cluster = group_on_n1();
+        cluster.add_location("g", "n1", Strength::Required, 0);
+        assert_eq!(obstacle_for(&cluster, "g"), None);
+        cluster.drain("n1");
+        expect!["ip would not start again: no eligible node: n1 is drained by root: a test; Location g-n1-0 excludes n2, n3. Next: `hafen undrain n1`"].assert_eq(&obstacle_for(&cluster, "g").expect("no node is left"));
+    }
+
+    #[test]
+    fn a_member_that_is_already_down_does_not_prevent_the_restart_of_its_group() {
+        let mut cluster = TestCluster::new(&["n1"]);
+        cluster.add_resources(&["ip", "db", "web"]).add_group("g", &["ip", "db", "web"]).add_running(&["ip@n1"]);
+        cluster.resource_mut("db").target_role = TargetRole::Stopped;
+        assert_eq!(obstacle_for(&cluster, "g"), None);
+    }
+}
