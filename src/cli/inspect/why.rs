@@ -124,7 +124,7 @@ pub fn format_text(view: &WhyView) -> String {
 fn format_problem(problem: &ProblemView, resource: &str) -> String {
     let mut text = format!("{} {}\n", term::style_warning("problem:"), problem.what);
     // The advice to run this very command would lead in a circle.
-    if let Some(next_step) = problem.next.as_ref().filter(|step| **step != why_command_hint(resource)) {
+    if let Some(next_step) = problem.next.as_ref().filter(|step| !step.contains(&why_command_hint(resource))) {
         text += &format!("  next: {next_step}\n");
     }
     text

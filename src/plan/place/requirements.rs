@@ -269,10 +269,9 @@ fn prevent_partial_group_start(placer: &mut Placer<'_, '_>, members: &[ResourceI
     if ctx.resources[members[0]].clone.is_some() {
         return prevent_partial_replica_start(placer, members).into_iter().collect();
     }
-    let missing_member = members.iter().find(|member| {
+    let missing_member = wanted_members(ctx, members).iter().find(|member| {
         let mut instances = placer.placements[ctx.placement_unit_of[**member]].iter().flatten();
-        ctx.resources[**member].stop_reason.is_none()
-            && !instances.any(|instance| instance.node.is_some() || instance.is_immovable)
+        !instances.any(|instance| instance.node.is_some() || instance.is_immovable)
     });
     let Some(&missing_member) = missing_member else { return Vec::new() };
     let reason =
@@ -321,11 +320,13 @@ fn first_missing_member(
     members: &[ResourceIdx],
     instance: &PlacedInstance,
 ) -> Option<ResourceIdx> {
-    members
-        .iter()
-        .copied()
-        .skip(instance.running_member_count)
-        .find(|member| ctx.resources[*member].stop_reason.is_none())
+    wanted_members(ctx, members).get(instance.running_member_count).copied()
+}
+
+/// The members of a group that should run. A member that is to be stopped also stops all members after it.
+fn wanted_members<'m>(ctx: &PlanContext<'_>, members: &'m [ResourceIdx]) -> &'m [ResourceIdx] {
+    let count = members.iter().take_while(|member| ctx.resources[**member].stop_reason.is_none()).count();
+    &members[..count]
 }
 
 /// Whether an instance was running before this plan: it has a claim or a committed assignment. The assignment counts

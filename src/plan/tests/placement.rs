@@ -337,3 +337,15 @@ fn mark_as_live_cluster(cluster: &mut TestCluster) {
     let incarnation = crate::testing::incarnation("n1");
     cluster.state.leader = Some(hafen_state::Leader { node: "n1".into(), incarnation, term: 1, may_set_clock: false });
 }
+
+#[test]
+fn the_members_before_a_stopped_member_of_a_group_start() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["fs", "ip", "web"]).add_group("g", &["fs", "ip", "web"]);
+    cluster.resource_mut("ip").target_role = TargetRole::Stopped;
+    assert_eq!(cluster.steps_text(), "!Start fs@n1");
+
+    cluster.state.assignment.clear();
+    cluster.add_clone("all", "g");
+    assert_eq!(cluster.steps_text(), "!Start fs:0@n1");
+}

@@ -135,7 +135,9 @@ pub fn format_unplaced_resources(resources: &[HomelessView], indent: &str) -> St
         {
             text += &format!("{indent}  cause: {cause}\n");
         }
-        for blocker in &unplaced.bars {
+        // A reason that does not name its node is the same for each node.
+        let mut seen_reasons = BTreeSet::new();
+        for blocker in unplaced.bars.iter().filter(|blocker| seen_reasons.insert(&blocker.why)) {
             let location = blocker.at.as_ref().map(|location| term::dim(&format!("  {location}"))).unwrap_or_default();
             text += &format!("{indent}  - {}{location}\n", blocker.why);
         }

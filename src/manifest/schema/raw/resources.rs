@@ -68,7 +68,8 @@ inheritable! {
         scores_of: Option<ScoresOf>,
     }
 
-    /// Resources that run together on one node. They start in order and stop in reverse order.
+    /// Resources that run together on one node. They start in order and stop in reverse order. A group starts only if
+    /// all members can run, apart from one that is stopped on purpose and those after it.
     struct RawGroup {
         /// Names of resources.
         members: Vec<RawName>,
