@@ -82,6 +82,8 @@ pub enum OutputCapture {
     StdoutAndStderr,
     /// Only standard output: the last [`MAX_METADATA_BYTES`] bytes.
     StdoutOnly,
+    /// Only standard output: the first [`MAX_METADATA_BYTES`] bytes.
+    StartOfStdout,
 }
 
 /// The result of a program.
@@ -107,10 +109,7 @@ enum SpawnError {
 /// Runs a program until it ends or its time is up.
 pub async fn run(program: Program) -> ProgramResult {
     let timeout = program.timeout;
-    let max_bytes = match program.capture {
-        OutputCapture::StdoutAndStderr => MAX_CAPTURED_OUTPUT_BYTES,
-        OutputCapture::StdoutOnly => MAX_METADATA_BYTES,
-    };
+    let mut captured = CapturedOutput::new(program.capture);
     let stdin_text = program.stdin.clone();
     let path = program.path.clone();
     // Run this on a thread that may block: the child opens files before it executes the program, and `spawn` waits for
@@ -126,29 +125,28 @@ pub async fn run(program: Program) -> ProgramResult {
     if let Some(stdin_text) = stdin_text {
         feed_stdin(&mut child, stdin_text);
     }
-    let mut output_tail = OutputTail::new(max_bytes);
-    if wait_for_exit(&pidfd, &mut pipe, &mut output_tail, timeout).await == WaitOutcome::TimedOut {
+    if wait_for_exit(&pidfd, &mut pipe, &mut captured, timeout).await == WaitOutcome::TimedOut {
         // List the descendants before the program is killed. While the program lives, it adopts their orphans
         // (PR_SET_CHILD_SUBREAPER). Once it is dead, they get another parent, and nothing shows where they came from.
         let descendants = child.id().map(|pid| descendants_of(&[pid as i32])).unwrap_or_default();
         let unkillable_child = terminate_group(child, &pidfd).await;
-        read_remaining_output(pipe, &mut output_tail);
+        read_remaining_output(pipe, &mut captured);
         let survivors = processes_alive_after_wait(descendants).await;
         return ProgramResult {
             status: ExecStatus::TimedOut,
-            output: output_tail.into_text(),
+            output: captured.into_text(),
             unkillable_child,
             survivors,
         };
     }
     let wait_result = child.wait().await;
-    read_remaining_output(pipe, &mut output_tail);
-    let status = exec_status_of(wait_result, &mut output_tail);
-    ProgramResult { status, output: output_tail.into_text(), unkillable_child: None, survivors: Vec::new() }
+    read_remaining_output(pipe, &mut captured);
+    let status = exec_status_of(wait_result, &mut captured);
+    ProgramResult { status, output: captured.into_text(), unkillable_child: None, survivors: Vec::new() }
 }
 
 /// The status of a program that has ended. If it has no exit code, the reason is appended to its output.
-fn exec_status_of(wait_result: io::Result<ExitStatus>, output_tail: &mut OutputTail) -> ExecStatus {
+fn exec_status_of(wait_result: io::Result<ExitStatus>, captured: &mut CapturedOutput) -> ExecStatus {
     let explanation = match wait_result {
         Ok(exit_status) => match exit_status.code() {
             Some(code) => return ExecStatus::Exited(code),
@@ -156,7 +154,7 @@ fn exec_status_of(wait_result: io::Result<ExitStatus>, output_tail: &mut OutputT
         },
         Err(error) => format!("\n(the exit status could not be read: {error})"),
     };
-    output_tail.push(explanation.as_bytes());
+    captured.push(explanation.as_bytes());
     ExecStatus::Failed
 }
 
@@ -203,7 +201,7 @@ fn spawn_child_process(program: Program) -> io::Result<(Child, io::PipeReader)> 
     command.stdin(if program.stdin.is_some() { Stdio::piped() } else { Stdio::null() });
     match program.capture {
         OutputCapture::StdoutAndStderr => command.stderr(writer.try_clone()?),
-        OutputCapture::StdoutOnly => command.stderr(Stdio::null()),
+        OutputCapture::StdoutOnly | OutputCapture::StartOfStdout => command.stderr(Stdio::null()),
     };
     command.stdout(writer);
     let cgroup_fd_and_timer_slack =
@@ -316,7 +314,7 @@ fn feed_stdin(child: &mut Child, stdin_text: Zeroizing<String>) {
 async fn wait_for_exit(
     pidfd: &AsyncFd<OwnedFd>,
     pipe: &mut Option<pipe::Receiver>,
-    output_tail: &mut OutputTail,
+    captured: &mut CapturedOutput,
     timeout: Duration,
 ) -> WaitOutcome {
     let deadline = tokio::time::sleep(timeout);
@@ -326,7 +324,7 @@ async fn wait_for_exit(
             _ = pidfd.readable() => return WaitOutcome::Exited,
             () = &mut deadline => return WaitOutcome::TimedOut,
             () = wait_readable(pipe) => {
-                if let Some(receiver) = pipe && read_available_output(receiver, output_tail) == PipeRead::Eof {
+                if let Some(receiver) = pipe && read_available_output(receiver, captured) == PipeRead::Eof {
                     *pipe = None;
                 }
             }
@@ -349,12 +347,12 @@ enum PipeRead {
     Eof,
 }
 
-fn read_available_output(pipe: &pipe::Receiver, output_tail: &mut OutputTail) -> PipeRead {
+fn read_available_output(pipe: &pipe::Receiver, captured: &mut CapturedOutput) -> PipeRead {
     let mut chunk = [0; READ_CHUNK_BYTES];
     match pipe.try_read(&mut chunk) {
         Ok(0) => PipeRead::Eof,
         Ok(length) => {
-            output_tail.push(&chunk[..length]);
+            captured.push(&chunk[..length]);
             PipeRead::Bytes(length)
         }
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => PipeRead::WouldBlock,
@@ -364,7 +362,7 @@ fn read_available_output(pipe: &pipe::Receiver, output_tail: &mut OutputTail) ->
 
 /// Reads what is left in the pipe. If a daemon that the agent started still holds the pipe, a task keeps it open and
 /// empties it: closing it would kill that daemon with SIGPIPE at its next write.
-fn read_remaining_output(pipe: Option<pipe::Receiver>, output_tail: &mut OutputTail) {
+fn read_remaining_output(pipe: Option<pipe::Receiver>, captured: &mut CapturedOutput) {
     let Some(pipe) = pipe else { return };
     let mut bytes_read = 0;
     while bytes_read < MAX_OUTPUT_BYTES_AFTER_EXIT {
@@ -374,14 +372,14 @@ fn read_remaining_output(pipe: Option<pipe::Receiver>, output_tail: &mut OutputT
         match unsafe { libc::read(pipe.as_raw_fd(), chunk.as_mut_ptr().cast(), chunk.len()) } {
             0 => return,
             length if length > 0 => {
-                output_tail.push(&chunk[..length as usize]);
+                captured.push(&chunk[..length as usize]);
                 bytes_read += length as usize;
             }
             _ => break,
         }
     }
     tokio::spawn(async move {
-        let mut discarded_output = OutputTail::new(0);
+        let mut discarded_output = CapturedOutput::default();
         while pipe.readable().await.is_ok() && read_available_output(&pipe, &mut discarded_output) != PipeRead::Eof {}
     });
 }
@@ -415,16 +413,27 @@ async fn processes_alive_after_wait(mut descendants: Vec<ProcessInfo>) -> Vec<Pr
     descendants
 }
 
-/// The last bytes of a stream.
-struct OutputTail {
+/// The last or the first bytes of a stream. The default keeps nothing.
+#[derive(Default)]
+struct CapturedOutput {
     buffer: Vec<u8>,
     max_bytes: usize,
+    keeps_start: bool,
     is_truncated: bool,
 }
 
-impl OutputTail {
-    fn new(max_bytes: usize) -> Self {
-        Self { buffer: Vec::new(), max_bytes, is_truncated: false }
+impl CapturedOutput {
+    fn new(capture: OutputCapture) -> Self {
+        let max_bytes = match capture {
+            OutputCapture::StdoutAndStderr => MAX_CAPTURED_OUTPUT_BYTES,
+            OutputCapture::StdoutOnly | OutputCapture::StartOfStdout => MAX_METADATA_BYTES,
+        };
+        Self {
+            buffer: Vec::new(),
+            max_bytes,
+            keeps_start: capture == OutputCapture::StartOfStdout,
+            is_truncated: false,
+        }
     }
 
     fn push(&mut self, bytes: &[u8]) {
@@ -441,7 +450,11 @@ impl OutputTail {
 
     fn trim(&mut self) {
         if self.buffer.len() > self.max_bytes {
-            self.buffer.drain(..self.buffer.len() - self.max_bytes);
+            if self.keeps_start {
+                self.buffer.truncate(self.max_bytes);
+            } else {
+                self.buffer.drain(..self.buffer.len() - self.max_bytes);
+            }
             self.is_truncated = true;
         }
     }

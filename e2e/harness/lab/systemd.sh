@@ -40,4 +40,4 @@ KillMode=none
 Environment=PATH=$PATH HAFEN_BOOT_ID_FILE=$HAFEN_BOOT_ID_FILE OCF_ROOT=$OCF_ROOT HOME=/root LANG=C.UTF-8
 ExecStart=/bin/bash -c '[ ! -e /srv/shared/.lab/$NAME.stack ] || /opt/lab/stack.sh start; cat /run/hafen-boot-id >/srv/shared/.lab/$NAME.up'
 UNIT
-exec env -i container=hafen-lab PATH="$PATH" /lib/systemd/systemd --log-target=console --show-status=no
+exec env -i container=hafen-lab PATH="$PATH" /lib/systemd/systemd --log-target=journal --show-status=no

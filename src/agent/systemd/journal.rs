@@ -7,7 +7,7 @@
 //! secrets.
 
 use crate::command::{self, CommandFailure};
-use crate::process::{OutputCapture, Program, ProgramResult};
+use crate::process::{OutputCapture, Program, ProgramResult, TRUNCATION_MARKER};
 use hafen_model::ExecStatus;
 use serde_json::Value;
 use std::time::Duration;
@@ -82,10 +82,10 @@ async fn read_entries(
     let mut words = vec![journalctl, "--quiet", "--no-pager", "--all", "--reverse", "--output=json", "--namespace=*"];
     words.extend([unit_option.as_str(), &lines_option, &fields_option]);
     words.extend(filters);
-    let program = Program { capture: OutputCapture::StdoutOnly, ..command::program(&words, timeout) };
+    let program = Program { capture: OutputCapture::StartOfStdout, ..command::program(&words, timeout) };
     let ProgramResult { status, output, .. } = run_within_timeout(program).await?;
     match status {
-        ExecStatus::Exited(0) => Ok(output.lines().rev().filter_map(parse_entry).collect()),
+        ExecStatus::Exited(0) => Ok(parse_newest_first(&output)),
         ExecStatus::NotInstalled => Err(UnitLogError::NotInstalled),
         ExecStatus::TimedOut => Err(UnitLogError::TimedOut),
         ExecStatus::Exited(_) | ExecStatus::Failed | ExecStatus::NotRun | ExecStatus::Lingering => {
@@ -104,6 +104,21 @@ async fn run_within_timeout(program: Program) -> Result<ProgramResult, UnitLogEr
     }
 }
 
+/// Parses the output of `journalctl --reverse`, and returns the oldest entry first.
+fn parse_newest_first(output: &str) -> Vec<UnitLogEntry> {
+    let mut entries: Vec<UnitLogEntry> = output.lines().rev().filter_map(parse_entry).collect();
+    if output.starts_with(TRUNCATION_MARKER) {
+        let notice = UnitLogEntry {
+            at_ms: entries.first().map_or(0, |oldest| oldest.at_ms),
+            process: "hafen".to_owned(),
+            message: "older lines are left out, because they are too long".to_owned(),
+            is_progress_message: true,
+        };
+        entries.insert(0, notice);
+    }
+    entries
+}
+
 /// Parses one line of `journalctl --output=json`.
 fn parse_entry(line: &str) -> Option<UnitLogEntry> {
     let fields: Value = serde_json::from_str(line).ok()?;
@@ -112,14 +127,18 @@ fn parse_entry(line: &str) -> Option<UnitLogEntry> {
     let pid = fields["_PID"].as_str();
     let priority = fields["PRIORITY"].as_str().and_then(|priority| priority.parse::<u8>().ok());
     let is_about_outcome = OUTCOME_FIELDS.iter().any(|name| fields.get(name).is_some());
+    let message = field_text(&fields["MESSAGE"])?;
+    // The message about a skipped job is the only one that names the unmet setting, as in `(ConditionPathExists=/a)`.
+    let names_unmet_condition = message.contains("(Condition");
+    let is_routine = is_about_outcome || priority > Some(WARNING_PRIORITY);
     Some(UnitLogEntry {
         at_ms: at_micros / 1_000,
         process: match pid {
             Some(pid) => format!("{identifier}[{pid}]"),
             None => identifier,
         },
-        message: field_text(&fields["MESSAGE"])?,
-        is_progress_message: pid == Some("1") && (is_about_outcome || priority > Some(WARNING_PRIORITY)),
+        message,
+        is_progress_message: pid == Some("1") && is_routine && !names_unmet_condition,
     })
 }
 
@@ -173,6 +192,17 @@ mod tests {
             let entry = parse_entry(&format!(r#"{{"__REALTIME_TIMESTAMP":"5000",{fields}}}"#));
             assert_eq!(entry.as_ref().map(|entry| (entry.message.as_str(), entry.is_progress_message)), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn the_newest_entries_are_kept_if_the_output_is_too_long() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("journalctl");
+        let entry = format!(r#"{{"__REALTIME_TIMESTAMP":"&000","MESSAGE":"{}"}}"#, "x".repeat(1_000));
+        std::fs::write(&path, format!("#!/bin/sh\nseq 2000 -1 1 | sed 's/.*/{entry}/'\n")).unwrap();
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+        let entries = read_entries(path.to_str().unwrap(), "a", 2_000, &[], Duration::from_secs(30)).await.unwrap();
+        assert_eq!((entries[0].process.as_str(), entries.last().unwrap().at_ms), ("hafen", 2_000));
     }
 
     #[tokio::test]

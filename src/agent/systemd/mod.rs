@@ -259,6 +259,9 @@ impl Systemd {
         {
             return Ok(result);
         }
+        if state.active_state != "active" && state.has_invalid_file() {
+            return Ok((ExecStatus::Exited(1), format!("the unit file of {unit} is invalid")));
+        }
         self.install_drop_in(unit).await?;
         let job_result = self.run_job(&bus, "StartUnit", unit, "replace").await?;
         let state = SystemdUnitState::read(&bus, &path).await.map_err(SystemdError::mark_job_request_sent)?;
@@ -273,6 +276,10 @@ impl Systemd {
             // OCF 1.1: stopping a unit that is not installed succeeds. If only the unit's file was removed, the unit
             // may still run.
             return Ok((ExecStatus::Exited(0), format!("unit {unit} is not installed on {THIS_NODE_PHRASE}")));
+        }
+        // systemd refuses to stop such a unit. A failed stop would fence the node, although nothing runs.
+        if state.has_invalid_file() && state.active_state == "inactive" {
+            return Ok((ExecStatus::Exited(0), String::new()));
         }
         // During a shutdown of the host, systemd already has a stop job for this unit. That job waits for hafen, and
         // hafen waits for this stop. The job mode `ignore-dependencies` breaks this deadlock: the unit then stops

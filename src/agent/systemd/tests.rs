@@ -20,7 +20,7 @@ fn as_root_real_units_run_on_a_lab_node() {
     fs::copy(std::env::current_exe().unwrap(), lab.shared().join("tests")).unwrap();
     let command = "/srv/shared/tests systemd::tests::a_real_unit --ignored --test-threads=1";
     let output = lab.node("n1").sh_for(command, Duration::from_secs(120)).ok();
-    assert!(output.contains("2 passed"), "{output}");
+    assert!(output.contains("3 passed"), "{output}");
 }
 
 fn assert_is_lab_node() {
@@ -82,9 +82,32 @@ async fn a_real_unit_that_hangs_times_out_and_one_that_is_enabled_bans_the_node(
     for kind in [ActionKind::Probe, ActionKind::Start] {
         let (status, output) = systemd.run_action(kind, &unit, timeout).await;
         assert_eq!(status, ExecStatus::NotInstalled);
-        assert_eq!(ProblemWithFix::parse(&output).command, Some(format!("systemctl disable {unit}").as_str()));
+        assert_eq!(
+            ProblemWithFix::parse(&output).command,
+            Some(format!("systemctl disable --runtime {unit}").as_str())
+        );
     }
     systemctl(&["--runtime", "disable"]);
     let _ = fs::remove_file(file);
     fs::remove_dir_all(Path::new(RUNTIME_UNIT_DIR).join(format!("{unit}.d"))).unwrap();
+}
+
+#[tokio::test]
+#[ignore = "run by `as_root_real_units_run_on_a_lab_node`"]
+async fn a_real_unit_that_systemd_does_not_start_has_its_reason() {
+    assert_is_lab_node();
+    let systemd = Systemd::new();
+    let timeout = Duration::from_secs(20);
+    for (name, text, reason_from_systemd) in [
+        ("twice", "[Service]\nExecStart=/bin/true\nExecStart=/bin/true\n", "more than one ExecStart="),
+        ("unmet", "[Unit]\nConditionPathExists=/nowhere\n[Service]\nExecStart=/bin/true\n", "/nowhere"),
+    ] {
+        let unit = format!("hafen-test-{name}.service");
+        fs::write(Path::new(RUNTIME_UNIT_DIR).join(&unit), text).unwrap();
+        systemd.run_action(ActionKind::Probe, &unit, timeout).await;
+        let (status, output) = systemd.run_action(ActionKind::Start, &unit, timeout).await;
+        assert_eq!(status, ExecStatus::Exited(1));
+        assert!(output.contains(reason_from_systemd), "{output}");
+        assert_eq!(systemd.run_action(ActionKind::Stop, &unit, timeout).await.0, ExecStatus::Exited(0));
+    }
 }

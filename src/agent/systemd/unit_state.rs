@@ -98,6 +98,11 @@ impl SystemdUnitState {
         Some((ExecStatus::NotInstalled, reason))
     }
 
+    /// Whether systemd has found an error in the file of the unit, which it has then written to the journal.
+    pub(super) fn has_invalid_file(&self) -> bool {
+        matches!(self.load_state.as_str(), "bad-setting" | "error")
+    }
+
     /// A warning that systemd would start the unit at boot, without asking the cluster. None if the unit is not
     /// enabled.
     fn enabled_at_boot_warning(&self, unit: &str) -> Option<String> {
@@ -109,7 +114,9 @@ impl SystemdUnitState {
         }
         let problem =
             format!("unit {unit} is enabled at boot, so systemd would start it outside the cluster's control");
-        Some(ProblemWithFix { problem: &problem, command: Some(&format!("systemctl disable {unit}")) }.to_string())
+        let option = if self.unit_file_state == "enabled-runtime" { " --runtime" } else { "" };
+        let command = format!("systemctl disable{option} {unit}");
+        Some(ProblemWithFix { problem: &problem, command: Some(&command) }.to_string())
     }
 
     /// The answer of a monitor or probe. None while the unit is starting or stopping.
