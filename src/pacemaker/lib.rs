@@ -384,6 +384,11 @@ fn build_spec<'a>(
         // `standby` and `maintenance` become overrides in the state, not node labels.
         definition.labels.remove("standby");
         definition.labels.remove("maintenance");
+        if scope.is_for_running() && !definition.labels.is_empty() {
+            let names = Vec::from_iter(definition.labels.keys().map(String::as_str)).join("`, `");
+            let message = format!("only rules, not agents, can read the attributes that became labels: `{names}`");
+            omissions.add_harmless_omission(node.element, message);
+        }
         definition.capacity = node.capacity.clone();
         definition.fencing = fencing_levels(configuration, node_properties, &fence_devices, scope, omissions);
         node_definitions.insert(NodeId::new(node_properties.name), definition);

@@ -163,9 +163,16 @@ impl Repo {
     /// Formats a commit as a patch mail, which `git am` can apply.
     pub fn format_patch(&self, revision: &Revision) -> Result<String, SourceError> {
         let git = self.open_libgit2()?;
-        let patch_mail =
-            git2::Email::from_commit(&self.find_commit(&git, revision)?, &mut git2::EmailCreateOptions::new());
-        Ok(String::from_utf8_lossy(patch_mail.map_err(|error| self.git_error("making a patch", error))?.as_slice())
-            .into_owned())
+        let commit = self.find_commit(&git, revision)?;
+        let format_mail = |is_binary: bool| {
+            let mut options = git2::EmailCreateOptions::new();
+            options.diff_options().show_binary(true).force_binary(is_binary);
+            git2::Email::from_commit(&commit, &mut options).map_err(|error| self.git_error("making a patch", error))
+        };
+        if let Ok(text) = std::str::from_utf8(format_mail(false)?.as_slice()) {
+            return Ok(text.to_owned());
+        }
+        // A binary patch is ASCII, so it carries files in other encodings than UTF-8 unchanged.
+        Ok(String::from_utf8_lossy(format_mail(true)?.as_slice()).into_owned())
     }
 }

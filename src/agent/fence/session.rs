@@ -293,8 +293,11 @@ pub(super) fn build_stdin(
     let device_port_name = device.targets.get(&request.target).map_or(request.target.as_str(), String::as_str);
     let mut parameters: BTreeMap<&str, &str> = BTreeMap::new();
 
-    // Prefer the parameter `plug` to its deprecated name `port`. Agents that know `plug` declare both.
-    if let Some(name) = ["plug", "port"].into_iter().find(|name| agent_accepts_parameter(metadata, name)) {
+    // Prefer the parameter `plug` to its deprecated name `port`. Agents that know `plug` declare both. If the
+    // manifest sets `port`, add neither, because `fence_xvm` refuses to get both.
+    if !device.params.contains_key("port")
+        && let Some(name) = ["plug", "port"].into_iter().find(|name| agent_accepts_parameter(metadata, name))
+    {
         parameters.insert(name, device_port_name);
     }
     if agent_accepts_parameter(metadata, "nodename") {

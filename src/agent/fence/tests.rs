@@ -260,4 +260,6 @@ fn an_agent_drops_its_own_timeouts_unless_the_manifest_sets_one() {
     assert_eq!(*build_stdin(&request, Some(&metadata), &DecryptedSecrets::new()).unwrap(), "disable_timeout=true\n");
     request.device.params.insert("login_timeout".into(), "9".into());
     assert_eq!(*build_stdin(&request, Some(&metadata), &DecryptedSecrets::new()).unwrap(), "login_timeout=9\n");
+    request.device.params = [("port".into(), "7".into())].into();
+    assert_eq!(*build_stdin(&request, None, &DecryptedSecrets::new()).unwrap(), "nodename=n2\nport=7\n");
 }

@@ -203,7 +203,8 @@ impl<'a> LocationReader<'_, 'a> {
             Some(node_properties) => node_properties.name,
             None if self.bundle_node_names.contains(&name) => name,
             None => {
-                omissions.drop_harmless_element(element, format!("there is no node `{name}`"));
+                omissions
+                    .drop_harmless_element(element, format!("the node `{name}` does not exist, or is not imported"));
                 return None;
             }
         };

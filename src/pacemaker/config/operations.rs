@@ -363,6 +363,8 @@ pub(crate) fn report_dropped_operations(
         }
         let message = if deep_monitor.is_some() && op.check_level_or_zero() > imported_op.check_level_or_zero() {
             format!("the deep monitor with interval {interval} is not imported: only the first deep monitor is kept")
+        } else if imported_op.name != op.name {
+            format!("the {} is not imported: hafen has one operation for it and {}", op.name, imported_op.name)
         } else {
             format!(
                 "the {} with interval {interval} is not imported: only the first one for each role is kept",

@@ -190,3 +190,17 @@ fn defaults_reach_unlisted_operations_and_self_fencing_is_kept() {
     assert_eq!(spec.cluster.quorum_loss, QuorumLoss::Fence);
     assert_eq!(conversion.import.omissions, []);
 }
+
+#[test]
+fn a_node_attribute_is_reported_because_agents_cannot_read_a_label() {
+    let text = format!(
+        r#"<cib><configuration><nodes><node id="1" uname="a"><instance_attributes id="a">{}</instance_attributes></node>
+        </nodes><resources/></configuration></cib>"#,
+        nvpair("hana_site", "east")
+    );
+    let conversion = convert(&text, None, Purpose::Run, &read_test_domain).unwrap();
+    expect![[r#"
+        [harmless] line 1: cib: this file has no status (a node's CIB file never does), so the plan assumes that all nodes are up and no resource is running; `cibadmin --query` includes the status
+        [harmless] line 1: node 1: only rules, not agents, can read the attributes that became labels: `hana_site`
+    "#]].assert_eq(&format_omissions(&conversion.import.omissions));
+}

@@ -29,3 +29,20 @@ fn a_revert_restores_changed_deleted_and_added_files_and_no_others() {
     assert_eq!(repo.diff_files(Some(&good), &revert).unwrap(), ["other/kept.yaml"]);
     assert!(repo.is_ancestor(&bad, &revert).unwrap());
 }
+
+#[test]
+fn a_patch_applies_to_a_file_that_is_not_utf_8() {
+    let fixture = GitFixture::new();
+    let path = fixture.work_dir().join("notes.txt");
+    std::fs::write(&path, b"B\xfcro 1\n").unwrap();
+    fixture.commit("first");
+    std::fs::write(&path, b"B\xfcro 2\n").unwrap();
+    let second = fixture.commit("second");
+    let repo = fixture.repo();
+    fixture.copy_revision(&repo, &second);
+
+    git(&fixture.work_dir(), &["reset", "--quiet", "--hard", "HEAD~"]);
+    fixture.write("second.patch", &repo.format_patch(&second).unwrap());
+    git(&fixture.work_dir(), &["am", "--quiet", "--keep-cr", "second.patch"]);
+    assert_eq!(std::fs::read(&path).unwrap(), b"B\xfcro 2\n");
+}

@@ -175,7 +175,9 @@ fn describe(kind: &ProblemKind) -> Description {
         ProblemKind::ReplicaBehind { resource, node, reason } => {
             Description::new(format!("replica {resource} on {node} is not ready for failover"))
                 .detail(reason.as_str())
-                .next_step(format!("check the replication on {node}; `hafen why {resource}` shows the state of each replica"))
+                .next_step(format!(
+                    "check the replication on {node}; `hafen why {resource}` shows the state of each replica"
+                ))
         }
         ProblemKind::NoReplica { resource, primary, suggestion } => {
             Description::new(format!("{resource} cannot fail over"))

@@ -18,6 +18,8 @@ use std::time::Duration;
 pub(crate) const FENCER_PARAM_PREFIX: &str = "pcmk_";
 /// The standard parameters that tell a fence agent which node (plug) to switch. hafen supports all of them.
 const PLUG_SELECTION_PARAMS: [&str; 3] = ["port", "plug", "nodename"];
+/// For these agents `domain` is an old name of `port`. They refuse to get the guest under two names.
+const AGENTS_WITH_DOMAIN_AS_PORT: [&str; 2] = ["fence_xvm", "fence_virt"];
 
 const HOST_LIST_SEPARATORS: &[char] = &[' ', ',', ';', '\t', '\n'];
 const HOST_MAP_SEPARATORS: &[char] = &[';', ' ', '\t', '\n'];
@@ -72,8 +74,14 @@ pub(crate) fn read_fence_device(
     let params = FencerParams(primitive);
     let mut device = fence_device_with_defaults;
     device.params = primitive.params.consume_matching(|name| !name.starts_with(FENCER_PARAM_PREFIX));
+    if AGENTS_WITH_DOMAIN_AS_PORT.contains(&device.agent.as_str())
+        && !device.params.contains_key("port")
+        && let Some(domain) = device.params.remove("domain")
+    {
+        device.params.insert("port".to_owned(), domain);
+    }
     let plug_by_node = parse_per_node_values(params.consume("host_map").unwrap_or_default(), nodes);
-    let fixed_node = PLUG_SELECTION_PARAMS.iter().find_map(|name| find_node(primitive.params.get(&[name])?, nodes));
+    let fixed_node = PLUG_SELECTION_PARAMS.iter().find_map(|name| find_node(device.params.get(*name)?, nodes));
     let fenceable_nodes = find_fenceable_nodes(&params, &plug_by_node, fixed_node, nodes);
     let only_node = fenceable_nodes.as_ref().filter(|nodes| nodes.len() == 1).and_then(BTreeSet::first);
 

@@ -56,6 +56,13 @@ fn a_host_map_gives_the_plug_of_each_node() {
 }
 
 #[test]
+fn the_domain_of_fence_xvm_is_its_port() {
+    let imported = import_cib(&device_xml("xvm", &[("domain", "n2")]).replace("fence_apc", "fence_xvm"), "");
+    assert_eq!(imported.spec.devices["xvm"].params, [("port".to_owned(), "n2".to_owned())].into());
+    assert_eq!(["n1", "n2"].map(|node| format_levels(&imported.spec, node)), ["", "xvm"]);
+}
+
+#[test]
 fn a_plug_that_names_a_node_means_that_node() {
     let imported = import_cib(&(device_xml("a", &[("port", "n1")]) + &device_xml("b", &[("port", "7")])), "");
     assert_eq!(["n1", "n2"].map(|node| format_levels(&imported.spec, node)), ["a b", "b"]);
