@@ -114,7 +114,15 @@ pub fn drain_override(node: &str, expires_ms: Option<u64>) -> Override {
 
 /// A request without a reason, an expiry or any option.
 pub fn operate_request(operation: Operation) -> OperateRequest {
-    OperateRequest { operation, reason: String::new(), expires_ms: None, lasts_ms: None, dry_run: false, force: false }
+    OperateRequest {
+        operation,
+        reason: String::new(),
+        expires_ms: None,
+        lasts_ms: None,
+        dry_run: false,
+        force: false,
+        only_own: false,
+    }
 }
 
 pub fn prepare_operation(cluster: &TestCluster, operation: Operation) -> Result<PreparedOperation, ApiError> {

@@ -194,7 +194,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
         if let Operation::ConfirmOff { boot, .. } = &mut operation {
             boot.clone_from(&self.boot);
         }
-        Ok(OperateRequest { operation, reason, expires_ms: None, lasts_ms, dry_run: false, force })
+        Ok(OperateRequest { operation, reason, expires_ms: None, lasts_ms, dry_run: false, force, only_own: false })
     }
 
     fn prepare_return(&self, node: &str) -> Result<PreparedReturn, ApiError> {

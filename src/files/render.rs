@@ -110,7 +110,14 @@ pub struct TemplateError {
 
 impl fmt::Display for TemplateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} cannot be rendered: {}:{}: {}", self.path, self.template, self.line, self.message)
+        let Self { path, template, line, message, .. } = self;
+        // A template that is written in a manifest is named by the path of that manifest, `#` and a digest.
+        match template.rsplit_once('#') {
+            Some((manifest, digest)) if digest.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
+                write!(f, "{path} cannot be rendered: line {line} of its `text` in {manifest}: {message}")
+            }
+            Some(_) | None => write!(f, "{path} cannot be rendered: {template}:{line}: {message}"),
+        }
     }
 }
 

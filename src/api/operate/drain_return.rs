@@ -38,6 +38,7 @@ pub fn prepare_return(
         lasts_ms: None,
         dry_run: false,
         force: false,
+        only_own: false,
     };
     let mut commands = prepare(state, &request, operator)?.commands;
     let spec = state.spec().ok_or_else(ApiError::no_manifests)?;

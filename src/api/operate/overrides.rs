@@ -7,7 +7,7 @@ use crate::error::{ApiError, ErrorCode};
 use crate::types::compat::override_label;
 use crate::types::{OperateRequest, WaitFor};
 use hafen_model::{NodeId, ResourceId};
-use hafen_state::{Command, Membership, NodeState, OverrideKind, OverrideScope, State};
+use hafen_state::{Command, Membership, NodeState, Override, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 
 /// An operator's request to set or end an override, with the current state and the operator's name.
@@ -89,7 +89,7 @@ impl OverrideRequest<'_> {
         let mut enclosing_stop_override = None;
         for (id, override_) in &self.state.overrides {
             let OverrideScope::Resource(stopped_resource) = &override_.scope else { continue };
-            if override_.kind != OverrideKind::Stop {
+            if override_.kind != OverrideKind::Stop || !self.may_clear(override_) {
                 continue;
             }
             let stopped_members = member_resources(self.state, stopped_resource);
@@ -165,6 +165,12 @@ impl OverrideRequest<'_> {
         }]
     }
 
+    fn may_clear(&self, override_: &Override) -> bool {
+        let is_own =
+            override_.by == self.operator && override_.reason == self.request.reason && override_.expires_ms.is_some();
+        is_own || !self.request.only_own
+    }
+
     /// Prepares the commands that end every override for which `should_clear` returns true. Fails if there is no such
     /// override.
     fn prepare_clearing_overrides(
@@ -176,7 +182,7 @@ impl OverrideRequest<'_> {
             .state
             .overrides
             .iter()
-            .filter(|(_, override_)| should_clear(&override_.scope, &override_.kind))
+            .filter(|(_, override_)| should_clear(&override_.scope, &override_.kind) && self.may_clear(override_))
             .collect();
         let Some((_, first_override)) = matching_overrides.first() else {
             return Err(ApiError::new(ErrorCode::NoSuchObject, not_found_message));

@@ -102,8 +102,9 @@ pub enum NoLeaderCause {
     Excluded,
     /// The other voters have a leader, which this node does not follow. `port` is this node's own.
     NotFollowing { port: u16 },
-    /// A majority of the voters is heard, but has elected nobody. `faulty_ports` are those that do not answer.
-    NotElected { heard_voters: usize, voters: usize, faulty_ports: Vec<PortFinding> },
+    /// A majority of the voters is heard, but this node knows no leader. One of the `silent_voters` may lead the
+    /// others. `faulty_ports` are those of heard voters that do not answer.
+    NotElected { silent_voters: Vec<String>, faulty_ports: Vec<PortFinding> },
 }
 
 /// A node that sends heartbeats, but does not keep up with the log.

@@ -182,6 +182,10 @@ pub struct OperateRequest {
     /// from running twice still apply.
     #[serde(default)]
     pub force: bool,
+    /// For an operation that ends overrides: end only the expiring ones that the same user has set with the same
+    /// `reason`. A command that sets overrides for its own use then leaves those of other operators in force.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_own: bool,
 }
 
 /// The answer to an operation. With `dryRun` nothing was committed.

@@ -184,7 +184,7 @@ fn describe_unmet_condition(
     }
     let Some(target) = &status.target else { return Some("no manifests have been pushed yet".to_owned()) };
     if !is_awaited_target(status, revision) {
-        return Some(format!("the deployed revision is still {}", short_revision(&target.revision)));
+        return Some(format!("another revision is deployed: {}", short_revision(&target.revision)));
     }
     wait_conditions.iter().find_map(|condition| condition.why_unmet(status))
 }
@@ -341,7 +341,7 @@ mod tests {
     fn another_revision_than_the_target_is_waited_for() {
         let status = healthy_status();
         assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], Some("aaaa")), None);
-        expect!["the deployed revision is still aaaaaaaaaa"]
+        expect!["another revision is deployed: aaaaaaaaaa"]
             .assert_eq(&describe_unmet_condition(&status, &[], Some("bbbb")).unwrap());
     }
 }

@@ -7,7 +7,7 @@ use crate::error::{CliError, CliErrorKind};
 use crate::print::progress::ProgressLine;
 use hafen_api::Client;
 use hafen_api::types::{
-    EventsView, Health, Operation, OperationView, OperatorTask, Progress, StatusView, WaitFor, compat,
+    EventsView, Health, Operation, OperationView, OperatorTask, ProblemView, Progress, StatusView, WaitFor, compat,
 };
 use hafen_state::{EventKind, OverrideKind, OverrideScope};
 use std::collections::BTreeSet;
@@ -31,22 +31,13 @@ pub struct OperationEffectWaiter<'a> {
     /// Statuses are ignored until the node has applied the log up to this index.
     min_log_index: u64,
     pending_move: Option<PendingMoveOverride<'a>>,
-    /// Whether the operation is a move, a ban or a drain. These give up on a problem that needs an operator.
-    is_relocation: bool,
-    /// The time from which the progress line counts.
+    /// The time from which the progress line and the timeout count.
     started_at: Instant,
 }
 
 impl<'a> OperationEffectWaiter<'a> {
     pub fn new(client: &'a Client, condition: &'a WaitFor) -> Self {
-        Self {
-            client,
-            condition,
-            min_log_index: 0,
-            pending_move: None,
-            is_relocation: false,
-            started_at: Instant::now(),
-        }
+        Self { client, condition, min_log_index: 0, pending_move: None, started_at: Instant::now() }
     }
 
     /// Creates a waiter for the effect of an operation, from the daemon's response to that operation.
@@ -59,24 +50,19 @@ impl<'a> OperationEffectWaiter<'a> {
         Self { min_log_index: index, ..self }
     }
 
-    /// Lets the progress line count from the beginning of a command that waits several times.
+    /// Lets the progress line and the timeout count from the beginning of a command that waits several times.
     pub fn continuing_since(self, started_at: Instant) -> Self {
         Self { started_at, ..self }
     }
 
-    /// If `operation` is a move, a ban or a drain, makes the wait fail as soon as the cluster abandons the move, or a
-    /// problem that needs an operator blocks it.
-    pub fn fail_if_relocation_stalls(self, operation: &'a Operation) -> Self {
-        Self {
-            pending_move: PendingMoveOverride::of(operation),
-            is_relocation: relocation::is_relocation(operation),
-            ..self
-        }
+    /// If `operation` is a move or a ban, makes the wait fail as soon as the cluster abandons it.
+    pub fn fail_if_move_is_abandoned(self, operation: &'a Operation) -> Self {
+        Self { pending_move: PendingMoveOverride::of(operation), ..self }
     }
 
     /// Returns when the condition holds. Fails if the condition cannot be met without an operator, or after `timeout`.
     pub async fn wait(&self, timeout: Duration) -> Result<(), CliError> {
-        let deadline = Instant::now() + timeout;
+        let deadline = self.started_at + timeout;
         let mut progress_line = ProgressLine::since(self.started_at);
         let mut unplaced_timer = SustainedConditionTimer::new(UNPLACED_RESOURCE_TIMEOUT);
         let mut operator_timer = SustainedConditionTimer::new(OPERATOR_NEEDED_CONFIRMATION);
@@ -104,17 +90,30 @@ impl<'a> OperationEffectWaiter<'a> {
                 return Err(error.hint("the service starts automatically as soon as a node is eligible"));
             }
             if Instant::now() >= deadline {
-                return Err(timeout_error(timeout, &pending_reason));
+                let mut error = timeout_error(timeout, &pending_reason);
+                error.hints.extend(self.cause_of_missing_start(&status).map(ProblemView::with_next_step));
+                return Err(error);
             }
             tokio::time::sleep(STATUS_POLL_INTERVAL).await;
         }
     }
 
+    fn cause_of_missing_start<'s>(&self, status: &'s StatusView) -> Option<&'s ProblemView> {
+        let WaitFor::Started { instances } = self.condition else { return None };
+        let is_awaited = |name: &String| instances.contains(name);
+        status.causes.iter().find(|cause| cause.instance.iter().chain(&cause.affects).any(is_awaited))
+    }
+
     fn blocking_operator_task<'s>(&self, status: &'s StatusView) -> Option<&'s OperatorTask> {
-        if !self.is_relocation || status.index < self.min_log_index {
+        if status.index < self.min_log_index {
             return None;
         }
         relocation::blocking_operator_task(self.condition, status)
+    }
+
+    /// Fails if a move that had arrived was undone, for example because a dependant could not start on the new node.
+    pub async fn ensure_move_was_not_undone(&self, status: &StatusView) -> Result<(), CliError> {
+        self.progress(status).await.map(drop)
     }
 
     /// Checks the awaited condition against one status. Fails if the status shows that the watched move has failed.
@@ -207,9 +206,10 @@ impl<'a> PendingMoveOverride<'a> {
             let message = format!("{resource}: the override `{}` was cancelled", compat::override_label(&self.kind));
             return CliError::new(CliErrorKind::Failed, message);
         };
-        let failure_event = events.events.iter().find(|event| {
-            event.kind == EventKind::Failed && event.instance.as_ref().is_some_and(|name| instances.contains(name))
-        });
+        // The failure of another service is the cause only if the moved one has not failed itself.
+        let failures = events.events.iter().filter(|event| event.kind == EventKind::Failed);
+        let failure_event =
+            failures.min_by_key(|event| !event.instance.as_ref().is_some_and(|name| instances.contains(name)));
         let reason = match failure_event {
             Some(event) => event.text.trim_end_matches([':', ' ']),
             None => "the move was cancelled",

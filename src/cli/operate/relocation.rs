@@ -3,10 +3,11 @@
 //! The daemon names only the instances that the operator asked for. Their addresses and dependants start later, so this
 //! module compares the status with the one from before the operation.
 
-use super::effect::{STATUS_POLL_INTERVAL, timeout_error};
-use crate::error::CliError;
+use super::effect::{STATUS_HINT, STATUS_POLL_INTERVAL, operator_needed_error, timeout_error};
+use crate::error::{CliError, CliErrorKind};
 use crate::print::progress::ProgressLine;
 use hafen_api::Client;
+use hafen_api::report::text::resource_of;
 use hafen_api::types::{Health, Operation, OperatorTask, ResourceView, StatusView, Verdict, WaitFor};
 use hafen_model::Role;
 use std::collections::BTreeSet;
@@ -16,8 +17,8 @@ pub fn is_relocation(operation: &Operation) -> bool {
     matches!(operation, Operation::Move { .. } | Operation::Ban { .. } | Operation::Drain { .. })
 }
 
-/// The problem that keeps the unmet `condition` of a move or a drain from being met until an operator acts. Problems of
-/// other nodes and services do not count.
+/// The problem that keeps the unmet `condition` of a move, a drain or a stop from being met until an operator acts.
+/// Problems of other nodes and services do not count.
 pub fn blocking_operator_task<'a>(condition: &WaitFor, status: &'a StatusView) -> Option<&'a OperatorTask> {
     let (node, awaited_instances): (&String, Vec<&String>) = match condition {
         WaitFor::NodeEmpty { node } => {
@@ -26,11 +27,13 @@ pub fn blocking_operator_task<'a>(condition: &WaitFor, status: &'a StatusView) -
         WaitFor::GoneFrom { instances, node }
         | WaitFor::RunsOn { instances, node }
         | WaitFor::PromotedOn { instances, node } => (node, instances.iter().collect()),
-        WaitFor::Nothing
-        | WaitFor::Stopped { .. }
-        | WaitFor::Started { .. }
-        | WaitFor::Attempt { .. }
-        | WaitFor::BackAfter { .. } => return None,
+        WaitFor::Stopped { resources } => {
+            let mut rows = status.resources.iter().filter(|row| resources.iter().any(|name| name == row.resource()));
+            return rows.find_map(|row| task_for_lost_node_of(row, status));
+        }
+        WaitFor::Nothing | WaitFor::Started { .. } | WaitFor::Attempt { .. } | WaitFor::BackAfter { .. } => {
+            return None;
+        }
     };
     // An instance without an eligible node is listed while it or its dependants are still stopping, but that stop ends
     // without an operator.
@@ -42,10 +45,14 @@ pub fn blocking_operator_task<'a>(condition: &WaitFor, status: &'a StatusView) -
     })
 }
 
+/// The task to deal with the lost node on which an instance may still be running.
+fn task_for_lost_node_of<'a>(row: &ResourceView, status: &'a StatusView) -> Option<&'a OperatorTask> {
+    status.needs_operator.iter().find(|task| task.lost_node.as_ref().is_some_and(|node| row.is_active_on(node)))
+}
+
 /// Whether an instance is in the middle of an action that can still finish.
 fn is_action_in_progress(row: &ResourceView, status: &StatusView) -> bool {
-    let is_on_lost_node = status.needs_operator.iter().any(|task| task.lost_node == row.node && row.node.is_some());
-    row.phase.is_some() && !row.is_running() && row.blocked_by.is_none() && !is_on_lost_node
+    row.phase.is_some() && !row.is_running() && row.blocked_by.is_none() && task_for_lost_node_of(row, status).is_none()
 }
 
 /// Waits until no service that ran before is still being moved, and returns the status of that moment. `timeout` counts
@@ -59,6 +66,11 @@ pub async fn wait_for_dependants(
     let mut progress_line = ProgressLine::since(started_at);
     loop {
         let status: StatusView = client.get("/v1/status", &[]).await?;
+        if let Some(task) =
+            rows_on_newly_lost_nodes(status_before, &status).find_map(|row| task_for_lost_node_of(row, &status))
+        {
+            return Err(operator_needed_error(&status, &task.problem));
+        }
         let moving_resources = Vec::from_iter(moving_resources(status_before, &status));
         if moving_resources.is_empty() {
             return Ok(status);
@@ -89,7 +101,36 @@ fn moving_resources<'a>(status_before: &StatusView, status: &'a StatusView) -> B
             resources.insert(row.resource());
         }
     }
+    resources.extend(rows_on_newly_lost_nodes(status_before, status).map(ResourceView::resource));
     resources
+}
+
+/// The instances that have arrived on a node during the operation, if that node no longer responds.
+fn rows_on_newly_lost_nodes<'a>(
+    status_before: &StatusView,
+    status: &'a StatusView,
+) -> impl Iterator<Item = &'a ResourceView> {
+    status.resources.iter().filter(|row| {
+        let was_there =
+            running_rows(status_before).any(|before| before.instance == row.instance && before.node == row.node);
+        row.last_known_ms.is_some() && !was_there
+    })
+}
+
+/// Fails if a service that ran before is down because of a failure. A service without an eligible node is no error,
+/// because the daemon has warned about it, or `--force` has allowed it.
+pub fn ensure_no_service_has_failed(status_before: &StatusView, status: &StatusView) -> Result<(), CliError> {
+    let resources_before = running_resources(status_before);
+    let resources_now = running_resources(status);
+    for cause in status.causes.iter().filter(|cause| cause.failed_on.is_some()) {
+        let mut resources = cause.instance.iter().chain(&cause.affects).map(|instance| resource_of(instance));
+        if let Some(resource) = resources.find(|name| resources_before.contains(name) && !resources_now.contains(name))
+        {
+            let message = format!("{resource} is down: {}", cause.with_next_step());
+            return Err(CliError::new(CliErrorKind::Failed, message).hint(STATUS_HINT));
+        }
+    }
+    Ok(())
 }
 
 /// Whether an action on an instance is due or in progress. After a failed start, that includes the first try on each
@@ -127,7 +168,7 @@ mod tests {
     use super::*;
     use crate::inspect::status::tests::healthy_status;
     use expect_test::expect;
-    use hafen_api::types::VerdictView;
+    use hafen_api::types::{ProblemView, VerdictView};
 
     /// A status with one row for each instance, node, role and verdict. An instance without a role does not run.
     fn status_with(rows: &[(&str, &str, Option<Role>, Verdict)]) -> StatusView {
@@ -172,6 +213,8 @@ mod tests {
             (WaitFor::NodeEmpty { node: "n2".into() }, true),
             (WaitFor::GoneFrom { instances: vec!["db".into()], node: "n2".into() }, true),
             (move_of("db", "n3"), true),
+            (WaitFor::Stopped { resources: vec!["db".into()] }, true),
+            (WaitFor::Stopped { resources: vec!["web".into()] }, false),
             (move_of("web", "n2"), true),
             (WaitFor::NodeEmpty { node: "n1".into() }, false),
             (WaitFor::GoneFrom { instances: vec!["web".into()], node: "n1".into() }, false),
@@ -199,6 +242,33 @@ mod tests {
         assert!(is_being_acted_on(&row));
         row.fail_count = 1;
         assert!(!is_being_acted_on(&row));
+    }
+
+    #[test]
+    fn a_move_is_not_done_while_its_destination_does_not_respond() {
+        let status_before = status_with(&[("db", "n1", Some(Role::Started), Verdict::Keep)]);
+        let mut status = status_with(&[("db", "n2", Some(Role::Started), Verdict::Keep)]);
+        status.resources[0].last_known_ms = Some(1);
+        assert_eq!(moving_resources(&status_before, &status), ["db"].into());
+        assert!(moving_resources(&status, &status).is_empty());
+    }
+
+    #[test]
+    fn a_drain_fails_if_a_service_that_ran_has_failed_to_start_elsewhere() {
+        let status_before = status_with(&[("db", "n1", Some(Role::Started), Verdict::Keep)]);
+        let mut status = status_with(&[("db", "n2", None, Verdict::Wait)]);
+        assert_eq!(ensure_no_service_has_failed(&status_before, &status), Ok(()));
+        status.causes.push(ProblemView {
+            what: "start of db on n2 failed".into(),
+            node: None,
+            instance: Some("db".into()),
+            failed_on: Some("n2".into()),
+            since_ms: None,
+            affects: Vec::new(),
+            next: None,
+        });
+        assert_eq!(ensure_no_service_has_failed(&status_before, &status).unwrap_err().kind, CliErrorKind::Failed);
+        assert_eq!(ensure_no_service_has_failed(&status, &status), Ok(()));
     }
 
     #[test]

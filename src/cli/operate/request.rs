@@ -98,6 +98,7 @@ pub fn basic_request(operation: Operation, reason: &str) -> OperateRequest {
         lasts_ms: None,
         dry_run: false,
         force: false,
+        only_own: false,
     }
 }
 
@@ -129,12 +130,12 @@ pub async fn run_operation(
     term::print_stderr(&response.summary);
     let Some(timeout) = options.wait_timeout else { return Ok(Exit::Ok) };
     let started_at = Instant::now();
-    OperationEffectWaiter::for_response(&client, &response)
-        .fail_if_relocation_stalls(&request.operation)
-        .wait(timeout)
-        .await?;
+    let waiter = OperationEffectWaiter::for_response(&client, &response).fail_if_move_is_abandoned(&request.operation);
+    waiter.wait(timeout).await?;
     if let Some(status_before) = &status_before {
         let status = relocation::wait_for_dependants(&client, status_before, started_at, timeout).await?;
+        waiter.ensure_move_was_not_undone(&status).await?;
+        relocation::ensure_no_service_has_failed(status_before, &status)?;
         term::print_stderr(&relocation::describe_result(status_before, &status));
     }
     Ok(Exit::Ok)

@@ -3,7 +3,7 @@
 //! The stop is an override that ends after a minute, and this command renews it while it waits. So a command that is
 //! killed leaves nothing stopped.
 
-use super::effect::{OperationEffectWaiter, timeout_error};
+use super::effect::{OperationEffectWaiter, STATUS_HINT, timeout_error};
 use super::request::{OperationOptions, basic_request, run_operation, warn_about_stopped_services};
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
@@ -23,6 +23,7 @@ const RESTART_OVERRIDE_TTL: Duration = Duration::from_secs(60);
 const STOP_OVERRIDE_RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// How long an interrupted command tries to start the service again.
 const INTERRUPT_CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+const CANCELLED_HINT: &str = "the restart was cancelled; a service that is already stopping starts again afterwards";
 const STARTS_BY_ITSELF_HINT: &str = "the service starts again automatically within a minute";
 
 /// Stop a resource, group or clone, and start it again
@@ -92,21 +93,15 @@ impl RestartOperation<'_> {
             return Err(self.abort(error).await);
         }
         self.ensure_no_other_stop_override().await?;
-
-        // A move or ban by an operator already says where the service is to run, and must outlast the restart.
-        if !self.overrides(&status_before).any(OverrideView::is_move_or_ban)
-            && let Some(node) = only_node_before_stop(&status_before, &stop_response.wait_for)
-        {
-            self.create_move_override(node).await?;
-        }
-        let start_response = self.start().await?;
+        let previous_node = only_node_before_stop(&status_before, &stop_response.wait_for);
+        let start_response = self.start_on(previous_node).await.map_err(|error| error.hint(STARTS_BY_ITSELF_HINT))?;
         warn_about_stopped_services(&start_response);
         if no_instance_will_start(&start_response) {
             return Err(CliError::new(CliErrorKind::Failed, format!("{resource} was not running, and will not start")));
         }
         let result = OperationEffectWaiter::for_response(&self.client, &start_response)
             .continuing_since(self.started_at)
-            .wait(self.remaining_time())
+            .wait(self.args.timeout)
             .await;
         self.remove_move_override().await;
         result?;
@@ -116,7 +111,13 @@ impl RestartOperation<'_> {
 
     /// Fails before anything is stopped if no node could start the service again.
     async fn ensure_service_would_start(&self) -> Result<(), CliError> {
-        let prediction = self.send(OperateRequest { dry_run: true, ..self.stop_request() }).await?;
+        let prediction = match self.send(OperateRequest { dry_run: true, ..self.stop_request() }).await {
+            // The daemon's hint offers `--force`, which only `hafen stop` has.
+            Err(error) if error.kind == CliErrorKind::Unsafe => {
+                return Err(CliError::new(error.kind, error.message).hint(STATUS_HINT));
+            }
+            result => result?,
+        };
         match prediction.restart_obstacle {
             Some(obstacle) => Err(CliError::new(CliErrorKind::NotPlaced, obstacle).hint("nothing was stopped")),
             None => Ok(()),
@@ -142,6 +143,16 @@ impl RestartOperation<'_> {
         let start_result = self.start().await;
         self.remove_move_override().await;
         if start_result.is_ok() { error } else { error.hint(STARTS_BY_ITSELF_HINT) }
+    }
+
+    async fn start_on(&self, previous_node: Option<String>) -> Result<OperationView, CliError> {
+        // A move or ban by an operator already says where the service is to run, and must outlast the restart.
+        if let Some(node) = previous_node
+            && !self.overrides(&self.fetch_status().await?).any(OverrideView::is_move_or_ban)
+        {
+            self.create_move_override(node).await?;
+        }
+        self.start().await
     }
 
     async fn start(&self) -> Result<OperationView, CliError> {
@@ -172,12 +183,14 @@ impl RestartOperation<'_> {
             let waiter = OperationEffectWaiter::new(&self.client, &stop_response.wait_for)
                 .starting_at_index(log_index)
                 .continuing_since(self.started_at);
-            match waiter.wait(self.remaining_time().min(STOP_OVERRIDE_RENEW_INTERVAL)).await {
+            let renewal_time = self.started_at.elapsed() + STOP_OVERRIDE_RENEW_INTERVAL;
+            match waiter.wait(self.args.timeout.min(renewal_time)).await {
                 Err(error) if error.kind == CliErrorKind::TimedOut => {}
                 result => return result,
             }
-            if self.remaining_time().is_zero() {
-                return Err(timeout_error(self.args.timeout, &format!("{} is still stopping", self.args.resource)));
+            if self.started_at.elapsed() >= self.args.timeout {
+                let error = timeout_error(self.args.timeout, &format!("{} has not stopped yet", self.args.resource));
+                return Err(CliError { hints: vec![CANCELLED_HINT.to_owned()], ..error });
             }
             self.ensure_no_other_stop_override().await?;
             let renewal_response = self.send(OperateRequest { force: true, ..self.stop_request() }).await?;
@@ -216,12 +229,8 @@ impl RestartOperation<'_> {
         self.overrides(status).find(|override_| override_.has_kind(&OverrideKind::Stop))
     }
 
-    fn remaining_time(&self) -> Duration {
-        self.args.timeout.saturating_sub(self.started_at.elapsed())
-    }
-
     fn request(&self, operation: Operation) -> OperateRequest {
-        basic_request(operation, &self.args.reason)
+        OperateRequest { only_own: true, ..basic_request(operation, &self.args.reason) }
     }
 
     /// A request for an override that ends by itself if this command is killed.

@@ -10,7 +10,7 @@ use hafen_api::types::{EditView, RevertRequest};
 /// Create a git commit that reverts the rolled-back commits
 ///
 /// After a rollback, the branch `main` still contains the bad commits. This command adds a commit that restores the
-/// files of the deployed revision. The commit is checked like a push, and is pushed to `source.url` if that is set. If
+/// manifests and templates of the deployed revision. The commit is checked like a push, and is pushed to `source.url` if that is set. If
 /// it needs a signature, or if the remote repository refuses it, it is printed as a patch for `git am`, and the exit
 /// code is 1.
 #[derive(Debug, clap::Args)]

@@ -20,7 +20,6 @@ use hafen_model::{Digest, Revision};
 use hafen_source::{Repo, SourceError};
 use hafen_state::State;
 use std::collections::BTreeSet;
-use std::path::Path;
 
 /// The commits on `main` after the last good one. None if there are none.
 pub(crate) async fn read_undoable_commits(daemon: &Daemon, state: &State) -> Result<Option<UndoableCommits>, GitError> {
@@ -96,7 +95,8 @@ impl Rollback {
         })
     }
 
-    /// The files that differ between the target and `main`, and are in the cluster's directory or are read from there.
+    /// The files that differ between the target and `main`, and that the cluster reads in one of them. Other files
+    /// of the same commits, such as a runbook, stay as they are.
     fn changed_paths(&self, repo: &Repo) -> Result<Vec<String>, SourceError> {
         let mut used_paths = BTreeSet::new();
         for revision in [&self.target, &self.tip] {
@@ -104,7 +104,7 @@ impl Rollback {
                 .extend(read_manifests(repo, revision, &self.manifest_dir)?.files.into_iter().map(|file| file.path));
         }
         let mut paths = repo.diff_files(Some(&self.target), &self.tip)?;
-        paths.retain(|path| Path::new(path).starts_with(&self.manifest_dir) || used_paths.contains(path));
+        paths.retain(|path| used_paths.contains(path));
         Ok(paths)
     }
 }

@@ -1,7 +1,9 @@
-//! Decides whether the start of an instance is a retry after a failed start.
+//! Decides whether the start of an instance is a retry after a failed start, and what that means for its dependants.
 
-use hafen_model::{InstanceId, NodeId, Reason};
+use crate::InstanceVerdict;
+use hafen_model::{InstanceId, NodeId, Reason, ResourceId};
 use hafen_state::{ClaimKey, OperationHistory, State};
+use std::collections::BTreeMap;
 
 /// The failed start after which an instance that does not run is started on `next_node`. None if it is an ordinary
 /// start.
@@ -23,16 +25,53 @@ pub(super) fn retried_start(state: &State, instance: &InstanceId, next_node: &No
     Some(Reason::Backoff { node: (*node).clone(), until_ms: failed_start.retry_ms })
 }
 
+/// Lets the instances that need a retried resource wait for it. They have a node only during each try, so they would
+/// otherwise alternate between waiting and blocked.
+pub(super) fn mark_waits_for_retried_starts(verdicts: &mut BTreeMap<InstanceId, InstanceVerdict>) {
+    let mut awaited_resources = Vec::new();
+    let mut dependants: BTreeMap<ResourceId, Vec<InstanceId>> = BTreeMap::new();
+    for (instance, verdict) in verdicts.iter() {
+        let (InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason)) = verdict else { continue };
+        if let Reason::Backoff { .. } = reason {
+            awaited_resources.push(instance.resource.clone());
+        } else if let Some(prerequisite) = reason.prerequisite() {
+            dependants.entry(prerequisite.resource).or_default().push(instance.clone());
+        }
+    }
+    while let Some(resource) = awaited_resources.pop() {
+        for dependant in dependants.remove(&resource).unwrap_or_default() {
+            if let Some(verdict @ InstanceVerdict::Blocked(Reason::NoNode { .. })) = verdicts.get_mut(&dependant) {
+                let instance = InstanceId::plain(resource.clone());
+                *verdict = InstanceVerdict::Wait(Reason::After { instance, role: None });
+            }
+            awaited_resources.push(dependant.resource);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use crate::testing::{TestCluster, TestClusterPlanning};
     use crate::{InstanceVerdict, diagnose};
-    use hafen_model::Reason;
+    use hafen_model::{Reason, Strength};
     use hafen_state::testing::instance_id;
 
     fn verdict_on_db(cluster: &mut TestCluster) -> InstanceVerdict {
         cluster.commit();
         diagnose(&cluster.spec, &cluster.state, &cluster.graph()).verdicts[&instance_id("db")].clone()
+    }
+
+    #[test]
+    fn services_that_need_a_retried_one_wait_between_its_tries() {
+        let mut cluster = TestCluster::new(&["n1"]);
+        cluster.add_resources(&["db", "ip", "fs"]).probe_all();
+        cluster.colocate("ip", "fs", Strength::Required, 0);
+        cluster.colocate("db", "ip", Strength::Required, 0);
+        let history = cluster.add_history("fs@n1", 1);
+        history.start_failed = true;
+        history.retry_ms = u64::MAX;
+        let expected_reason = Reason::After { instance: instance_id("ip"), role: None };
+        assert_eq!(verdict_on_db(&mut cluster), InstanceVerdict::Wait(expected_reason));
     }
 
     #[test]

@@ -42,7 +42,7 @@ fn a_patch_applies_to_a_file_that_is_not_utf_8() {
     fixture.copy_revision(&repo, &second);
 
     git(&fixture.work_dir(), &["reset", "--quiet", "--hard", "HEAD~"]);
-    fixture.write("second.patch", &repo.format_patch(&second).unwrap());
+    fixture.write("second.patch", repo.format_patch(&second).unwrap());
     git(&fixture.work_dir(), &["am", "--quiet", "--keep-cr", "second.patch"]);
     assert_eq!(std::fs::read(&path).unwrap(), b"B\xfcro 2\n");
 }

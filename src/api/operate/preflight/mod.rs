@@ -279,7 +279,7 @@ impl OperationPredictor<'_> {
     }
 
     /// Predicts which instances will run after `hafen start`. Adds a warning for each member of a group or clone that
-    /// its manifest keeps stopped.
+    /// its manifest or another override keeps stopped.
     fn predict_start(&self, resource: &ResourceId) -> PredictedOperationEffects {
         let current_assignment = plan::assign(&self.spec, self.current_state);
         let next_assignment = plan::assign(&self.spec, self.next_state);
@@ -291,7 +291,16 @@ impl OperationPredictor<'_> {
             }
         }
         let mut stopped_service_warnings = Vec::new();
+        let operator_stops = plan::operator_stops(&self.spec, self.next_state, &next_assignment.verdicts);
         for member in self.spec.primitives_of(resource) {
+            if let Some(stop) =
+                operator_stops.stop_affecting(&InstanceId::plain(member.clone()), &InstanceVerdict::Keep)
+            {
+                // The later members of a group cannot start without this one.
+                stopped_service_warnings
+                    .push(format!("{member} stays stopped: {} has stopped it", stop.stop_override.by));
+                break;
+            }
             if let Some((_, location)) = find_stopped_by_manifest(&self.spec, [member]) {
                 stopped_service_warnings
                     .push(format!("{member} stays stopped: its manifest says `targetRole: Stopped`{location}"));

@@ -251,3 +251,24 @@ fn a_move_that_the_manifests_would_reverse_is_refused_unless_it_expires() {
     let request = OperateRequest { expires_ms: Some(u64::MAX), ..operate_request(operation) };
     assert!(prepare(&state_with_target(&cluster), &request, "anna").is_ok(), "kept there as long as it was asked for");
 }
+
+#[test]
+fn the_start_that_ends_a_restart_keeps_the_overrides_of_other_operators() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["ip", "db", "web"]).add_group("g", &["ip", "db", "web"]);
+    cluster.add_override(OverrideScope::Resource("db".into()), OverrideKind::Stop);
+    cluster.add_override(OverrideScope::Resource("g".into()), OverrideKind::Ban { node: "n2".into() });
+    for kind in [OverrideKind::Stop, OverrideKind::Move { to: "n1".into() }] {
+        let own_override = cluster.add_override(OverrideScope::Resource("g".into()), kind);
+        (own_override.by, own_override.reason, own_override.expires_ms) =
+            ("anna".into(), "restart".into(), Some(u64::MAX));
+    }
+    let prepare_own = |operation| {
+        let request = OperateRequest { reason: "restart".into(), only_own: true, ..operate_request(operation) };
+        prepare(&state_with_target(&cluster), &request, "anna").expect("there is an own override")
+    };
+    let start = prepare_own(Operation::Start { resource: "g".into() });
+    assert_eq!((start.commands.len(), start.wait_for), (1, WaitFor::Started { instances: vec!["ip".into()] }));
+    assert_eq!(start.stopped_service_warnings.len(), 1);
+    assert_eq!(prepare_own(Operation::Unmove { resource: "g".into() }).commands.len(), 1);
+}

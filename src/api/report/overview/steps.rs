@@ -141,6 +141,7 @@ impl RemedyAdviser<'_> {
             lasts_ms: None,
             dry_run: true,
             force: false,
+            only_own: false,
         };
         let commands = (self.prepare_commands)(&request)?;
         predict(self.state, commands, self.status.now_ms).ok()

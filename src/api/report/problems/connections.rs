@@ -42,7 +42,9 @@ impl ProblemDetector<'_> {
         let mut faulty_ports: Vec<PortFinding> =
             heard_voters.iter().filter_map(|node| self.port_finding(node)).collect();
         faulty_ports.retain(|finding| finding.state != PortView::Open);
-        Some(NoLeaderCause::NotElected { heard_voters: heard_voters.len(), voters: voters.len(), faulty_ports })
+        let silent_voters = self.nodes.iter().filter(is_voter).filter(|node| !node.is_heard(this_node));
+        let silent_voters = silent_voters.map(|node| node.name.clone()).collect();
+        Some(NoLeaderCause::NotElected { silent_voters, faulty_ports })
     }
 
     pub(super) fn lagging_nodes(&self) -> Vec<Problem> {
@@ -112,7 +114,7 @@ pub(super) fn describe_port(finding: &PortFinding) -> CauseAndStep {
             format!("{}, and that TCP port {port} is open", check_load_step(node)),
         ),
         (PortView::TimedOut | PortView::Unreachable, false) => (
-            "the host is unreachable (powered off or disconnected)".to_owned(),
+            "it is powered off, or the network from this node to it is down".to_owned(),
             format!("check the power and the network of {node}"),
         ),
     };
@@ -138,9 +140,16 @@ pub(super) fn describe_missing_leader(node: &str, cause: &NoLeaderCause) -> Caus
             cause: format!("the other voters have a leader, but {node} is overloaded or its TCP port {port} is closed"),
             step: "run `hafen status` on another node to find the cause".to_owned(),
         },
-        NoLeaderCause::NotElected { heard_voters, voters, faulty_ports } => {
-            let mut cause = format!("{node} reaches {heard_voters} of {voters} voters, but no leader has been elected");
-            let descriptions: Vec<CauseAndStep> = faulty_ports.iter().map(describe_port).collect();
+        NoLeaderCause::NotElected { silent_voters, faulty_ports } => {
+            let mut cause = format!("{node} reaches a majority of the voters, but has no leader");
+            let mut descriptions: Vec<CauseAndStep> = faulty_ports.iter().map(describe_port).collect();
+            if !silent_voters.is_empty() {
+                let names = silent_voters.join(", ");
+                descriptions.push(CauseAndStep {
+                    cause: format!("it cannot reach {names}"),
+                    step: format!("wait a few seconds for an election, then check the network from {node} to {names}"),
+                });
+            }
             if descriptions.is_empty() {
                 let step = "wait a few seconds; if no leader is elected, check the load and the disks of the voters with \
                             `uptime` and `journalctl -u hafen`";
@@ -192,8 +201,8 @@ mod tests {
             n2 does not respond: TCP port 7443 of n2 is open, but its UDP heartbeats do not arrive. Next: open UDP port 7443 between the nodes
             n2 does not respond: n2 is overloaded or hung (it accepts connections, but they time out). Next: check the load on n2 with `uptime`
             n2 does not respond: the host is up, but TCP port 7443 of n2 is closed. Next: run `systemctl start hafen` on n2; if hafen is already running, open port 7443 for TCP and UDP
-            n2 does not respond: the host is unreachable (powered off or disconnected). Next: check the power and the network of n2
-            n2 does not respond: the host is unreachable (powered off or disconnected). Next: check the power and the network of n2"#]].assert_eq(&lines.join("\n"));
+            n2 does not respond: it is powered off, or the network from this node to it is down. Next: check the power and the network of n2
+            n2 does not respond: it is powered off, or the network from this node to it is down. Next: check the power and the network of n2"#]].assert_eq(&lines.join("\n"));
     }
 
     #[test]
@@ -220,11 +229,11 @@ mod tests {
         let summaries = [PortView::Open, PortView::NoAnswer, PortView::Refused]
             .map(|tcp| status_of(&state, without_leader(true, Some(tcp))).summary);
         expect![[r#"
-            no quorum: n1 reaches 2 of 2 voters, but no leader has been elected. Next: wait a few seconds; if no leader is elected, check the load and the disks of the voters with `uptime` and `journalctl -u hafen`
-            no quorum: n1 reaches 2 of 2 voters, but no leader has been elected: n2 is overloaded or hung (it accepts connections, but they time out). Next: check the load on n2 with `uptime`
-            no quorum: n1 reaches 2 of 2 voters, but no leader has been elected: TCP port 7443 of n2 is closed. Next: open TCP port 7443 in the firewall of n2"#]].assert_eq(&summaries.join("\n"));
+            no quorum: n1 reaches a majority of the voters, but has no leader. Next: wait a few seconds; if no leader is elected, check the load and the disks of the voters with `uptime` and `journalctl -u hafen`
+            no quorum: n1 reaches a majority of the voters, but has no leader: n2 is overloaded or hung (it accepts connections, but they time out). Next: check the load on n2 with `uptime`
+            no quorum: n1 reaches a majority of the voters, but has no leader: TCP port 7443 of n2 is closed. Next: open TCP port 7443 in the firewall of n2"#]].assert_eq(&summaries.join("\n"));
         let view = overview(&state, &status_of(&state, without_leader(true, None)), &|_| None);
-        expect!["n1 has no leader: n1 reaches 2 of 2 voters, but no leader has been elected"]
+        expect!["n1 has no leader: n1 reaches a majority of the voters, but has no leader"]
             .assert_eq(&format!("{}: {}", view.verdict, view.problems[0].what));
 
         let cause_in = |context| match status_of(&state, context).detected_problems.remove(0).kind {
