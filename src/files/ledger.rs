@@ -152,6 +152,11 @@ impl FileLedger {
         self.is_newest_checked && self.failure_with_newest.is_none() && self.previous.is_some()
     }
 
+    /// Why the previous version is in use instead of the newest. None if the service has not failed with the newest.
+    pub fn failure_with_newest(&self) -> Option<&str> {
+        self.failure_with_newest.as_deref()
+    }
+
     pub(super) fn end_trial(&mut self) {
         if self.is_on_trial() {
             self.previous = None;

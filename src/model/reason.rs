@@ -157,7 +157,8 @@ impl fmt::Display for Reason {
             Self::NoQuorum => f.write_str("no quorum"),
             Self::Unmanaged => f.write_str("unmanaged or in maintenance"),
             Self::FailedBlocked { what } => f.write_str(&describe_blocking_failure(what, "RESOURCE")),
-            Self::Backoff { node, .. } => write!(f, "start failed on {node} and is being retried"),
+            // `node` is where the next try is due, which need not be where the latest one has failed.
+            Self::Backoff { .. } => f.write_str("its start failed and is being retried"),
             Self::SameAs { old } => {
                 write!(f, "waiting for {old} to stop, which is the same service under its old name")
             }

@@ -147,10 +147,11 @@ impl RunnerInner {
         if outcome.succeeded(request.kind) {
             return self.record_files_as_loaded(request, installed_files, files.role, outcome).await;
         }
+        let output = self.output_of_failure(request, &outcome);
         if self.try_revert_to_previous_files(request, files, &outcome).await {
             return self.retry_action_with_previous_files(request, files).await;
         }
-        ActionResult::new(outcome.status, outcome.output)
+        ActionResult::new(outcome.status, output)
     }
 
     /// Repeats a failed action with the previous version of the files. It never reports "not run", because the agent
@@ -168,11 +169,21 @@ impl RunnerInner {
         if outcome.succeeded(request.kind) {
             return self.record_files_as_loaded(request, installed_files, files.role, outcome).await;
         }
+        let output = self.output_of_failure(request, &outcome);
         // The action fails with the previous files too, and is not run a third time. This call only records that the
         // new files were not the cause.
         self.try_revert_to_previous_files(request, files, &outcome).await;
         let status = if outcome.status == ExecStatus::NotRun { ExecStatus::Failed } else { outcome.status };
-        ActionResult::new(status, outcome.output)
+        ActionResult::new(status, output)
+    }
+
+    /// The output of a failed action. If the action ran with the previous files, the failure with the newest ones comes
+    /// first, because those are the files that an operator finds in git.
+    fn output_of_failure(&self, request: &AgentRequest, outcome: &AgentOutcome) -> String {
+        let records = self.file_host.store.records(&(&request.instance.resource).into()).unwrap_or_default();
+        let Some(failure_with_newest) = records.ledger.failure_with_newest() else { return outcome.output.clone() };
+        let failure = CommandFailure::new(outcome.status, &records.ledger.redact(outcome.output.clone()));
+        format!("with the new config: {failure_with_newest}\nwith the previous config: {failure}")
     }
 
     async fn install_files(&self, request: &AgentRequest, files: &ActionFileHandling) -> FileResult<LoadedFilesDigest> {

@@ -15,6 +15,8 @@ const SHORT_RUN: Duration = Duration::from_secs(2);
 /// The settings with the commands of a start, in the order in which systemd runs them.
 const START_COMMAND_SETTINGS: [&str; 3] = ["ExecStartPre", "ExecStart", "ExecStartPost"];
 const RELOAD_COMMAND_SETTING: &str = "ExecReload";
+/// The exit status with which systemd reports that it could not execute a program.
+const EXEC_FAILED_STATUS: i32 = 203;
 
 /// One command of a setting such as `ExecStartPre`: path, arguments, whether a failure is ignored, two times of its
 /// start, two times of its end, process id, `si_code` and status.
@@ -85,9 +87,10 @@ impl UnitRunResult {
 
     fn describe_failed_process(&self, unit: &str) -> String {
         let main_failure = self.main_process.filter(|end| *end != ProcessEnd::Exited(0));
-        // If another command fails, systemd terminates the main process, whose end is then not the cause.
+        // If another command fails, systemd terminates the main process, whose end is then not the cause. A program
+        // that cannot be executed is always named, because its path may have a typo.
         if let Some((command, end)) = &self.failed_start_command
-            && main_failure != Some(*end)
+            && (main_failure != Some(*end) || *end == ProcessEnd::Exited(EXEC_FAILED_STATUS))
         {
             return format!("{command} of {unit} {end}");
         }
@@ -135,7 +138,7 @@ impl std::fmt::Display for ProcessEnd {
 fn setup_failure(status: i32) -> Option<&'static str> {
     match status {
         200 => Some("cannot enter WorkingDirectory="),
-        203 => Some("cannot execute the program"),
+        EXEC_FAILED_STATUS => Some("cannot execute the program"),
         216 => Some("cannot switch to Group="),
         217 => Some("cannot switch to User="),
         226 => Some("cannot set up the namespace"),

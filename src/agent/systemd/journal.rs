@@ -36,6 +36,8 @@ pub struct UnitLogEntry {
     pub message: String,
     /// Whether this is one of systemd's messages about the progress of the unit, which never name a cause.
     is_progress_message: bool,
+    /// Whether this is one of systemd's messages about a start of the unit.
+    is_start_message: bool,
 }
 
 /// Why the journal could not be read.
@@ -63,7 +65,13 @@ pub(super) async fn messages_of_failed_run(unit: &str, since_micros: u64) -> Res
         0 => "--boot".to_owned(),
         _ => format!("--since=@{}.{:06}", since_micros / 1_000_000, since_micros % 1_000_000),
     };
-    let entries = read_entries(JOURNALCTL, unit, FAILURE_ENTRY_COUNT, &[&filter], FAILURE_READ_TIMEOUT).await?;
+    let mut entries = read_entries(JOURNALCTL, unit, FAILURE_ENTRY_COUNT, &[&filter], FAILURE_READ_TIMEOUT).await?;
+    // Without the time of the start, systemd's message about it separates this run from earlier ones.
+    if since_micros == 0
+        && let Some(start_position) = entries.iter().rposition(|entry| entry.is_start_message)
+    {
+        entries.drain(..start_position);
+    }
     Ok(entries.into_iter().filter(|entry| !entry.is_progress_message).map(|entry| entry.message).collect())
 }
 
@@ -113,6 +121,7 @@ fn parse_newest_first(output: &str) -> Vec<UnitLogEntry> {
             process: "hafen".to_owned(),
             message: "older lines are left out, because they are too long".to_owned(),
             is_progress_message: true,
+            is_start_message: false,
         };
         entries.insert(0, notice);
     }
@@ -138,6 +147,7 @@ fn parse_entry(line: &str) -> Option<UnitLogEntry> {
             None => identifier,
         },
         message,
+        is_start_message: pid == Some("1") && fields["JOB_TYPE"] == "start",
         is_progress_message: pid == Some("1") && is_routine && !names_unmet_condition,
     })
 }

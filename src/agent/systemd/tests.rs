@@ -20,7 +20,7 @@ fn as_root_real_units_run_on_a_lab_node() {
     fs::copy(std::env::current_exe().unwrap(), lab.shared().join("tests")).unwrap();
     let command = "/srv/shared/tests systemd::tests::a_real_unit --ignored --test-threads=1";
     let output = lab.node("n1").sh_for(command, Duration::from_secs(120)).ok();
-    assert!(output.contains("3 passed"), "{output}");
+    assert!(output.contains("4 passed"), "{output}");
 }
 
 fn assert_is_lab_node() {
@@ -100,6 +100,7 @@ async fn a_real_unit_that_systemd_does_not_start_has_its_reason() {
     let timeout = Duration::from_secs(20);
     for (name, text, reason_from_systemd) in [
         ("twice", "[Service]\nExecStart=/bin/true\nExecStart=/bin/true\n", "more than one ExecStart="),
+        ("typo", "[Service]\nType=exec\nExecStart=/bin/slepe\n", "ExecStart=/bin/slepe of"),
         ("unmet", "[Unit]\nConditionPathExists=/nowhere\n[Service]\nExecStart=/bin/true\n", "/nowhere"),
     ] {
         let unit = format!("hafen-test-{name}.service");
@@ -110,4 +111,24 @@ async fn a_real_unit_that_systemd_does_not_start_has_its_reason() {
         assert!(output.contains(reason_from_systemd), "{output}");
         assert_eq!(systemd.run_action(ActionKind::Stop, &unit, timeout).await.0, ExecStatus::Exited(0));
     }
+}
+
+#[tokio::test]
+#[ignore = "run by `as_root_real_units_run_on_a_lab_node`"]
+async fn a_real_unit_is_not_explained_by_an_earlier_run() {
+    assert_is_lab_node();
+    let unit = "hafen-test-again.service";
+    let script = "test -e /run/again && exec sleep 1000; touch /run/again; echo fatal error; sleep 0.2; exit 1";
+    fs::write(Path::new(RUNTIME_UNIT_DIR).join(unit), format!("[Service]\nExecStart=/bin/sh -c '{script}'\n")).unwrap();
+    let systemd = Systemd::new();
+    let run_action = async |kind| systemd.run_action(kind, unit, Duration::from_secs(20)).await;
+    run_action(ActionKind::Start).await;
+    systemd.wait_until_inactive(unit).await.unwrap();
+    assert!(run_action(ActionKind::Monitor).await.1.contains("fatal error"));
+    run_action(ActionKind::Stop).await;
+
+    assert_eq!(run_action(ActionKind::Start).await.0, ExecStatus::Exited(0));
+    assert!(std::process::Command::new("systemctl").args(["stop", unit]).status().unwrap().success());
+    let (status, output) = run_action(ActionKind::Monitor).await;
+    assert_eq!((status, output.contains("fatal error")), (ExecStatus::Exited(7), false), "{output}");
 }

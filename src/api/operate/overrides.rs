@@ -4,6 +4,8 @@
 use super::PreparedOperation;
 use super::names::{assigned_instances, find_stopped_by_manifest, member_resources, resolve_node, resolve_resource};
 use crate::error::{ApiError, ErrorCode};
+use crate::report::overview::operation_that_ends_override;
+use crate::report::text::button_label_and_cli_command;
 use crate::types::compat::override_label;
 use crate::types::{OperateRequest, WaitFor};
 use hafen_model::{NodeId, ResourceId};
@@ -134,9 +136,17 @@ impl OverrideRequest<'_> {
     }
 
     pub fn end_maintenance(&self, scope: OverrideScope) -> Result<PreparedOperation, ApiError> {
-        self.prepare_clearing_overrides(format!("{scope} is not in maintenance"), |other_scope, kind| {
+        let result = self.prepare_clearing_overrides(format!("{scope} is not in maintenance"), |other_scope, kind| {
             *other_scope == scope && *kind == OverrideKind::Maintenance
-        })
+        });
+        let Err(mut error) = result else { return result };
+        for other in self.state.overrides.values().filter(|other| other.kind == OverrideKind::Maintenance) {
+            if let Some(operation) = operation_that_ends_override(other) {
+                let (_, command) = button_label_and_cli_command(&operation);
+                error = error.hint(format!("`{command}` ends the maintenance of {}", other.scope));
+            }
+        }
+        Err(error)
     }
 
     pub fn suspend(&self) -> PreparedOperation {

@@ -82,6 +82,11 @@ impl ResourceView {
     pub fn has_phase(&self, phase: Phase) -> bool {
         self.phase.as_deref() == Some(InstancePhase::Claimed(phase).as_str())
     }
+
+    /// Whether the instance has failed, and was not stopped since.
+    pub fn has_failed(&self) -> bool {
+        self.phase.as_deref() == Some(InstancePhase::Failed.as_str())
+    }
 }
 
 /// The `reason` of the verdict for an instance that is as its manifest describes it.

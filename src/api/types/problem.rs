@@ -45,6 +45,8 @@ pub enum ProblemKind {
         /// Where the latest failure is recorded.
         key: ClaimKey,
         failure: InstanceFailure,
+        /// Whether that node has gone back to the previous config files, because the service failed with the new ones.
+        has_previous_config: bool,
     },
     /// An instance cannot continue without an operator, and has no recorded failure.
     InstanceBlocked { instance: String, reason: String, suggestion: Option<String> },

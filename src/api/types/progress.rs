@@ -75,11 +75,14 @@ impl WaitFor {
         for name in instances.iter().filter(|name| !has_started(status, name)) {
             let row = rows_of_instance_or_resource(status, name).next()?;
             // The verdict is `Keep` if an operator stopped something that the instance needs.
-            let will_stay_down = row.phase.is_none() && matches!(row.verdict.verdict, Verdict::Blocked | Verdict::Keep);
+            let is_down = row.phase.is_none() || row.has_failed();
+            let will_stay_down = is_down && matches!(row.verdict.verdict, Verdict::Blocked | Verdict::Keep);
             if !will_stay_down {
                 return None;
             }
-            reason.get_or_insert_with(|| format!("{name} cannot start: {}", row.verdict.reason));
+            let next_step = row.verdict.next.as_ref().filter(|_| !row.is_settled());
+            let advice = next_step.map(|step| format!(". Next: {step}")).unwrap_or_default();
+            reason.get_or_insert_with(|| format!("{name} cannot start: {}{advice}", row.verdict.reason));
         }
         reason
     }

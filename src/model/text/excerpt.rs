@@ -112,8 +112,10 @@ fn summarize_lines(lines: &[&str], max_chars: usize) -> String {
             positions.push(position);
         }
     }
-    if positions.is_empty() {
-        positions.extend(lines.len().checked_sub(1));
+    if positions.is_empty()
+        && let Some(last_line) = lines.last()
+    {
+        return shorten(&format!("no error message{LINE_SEPARATOR}last output: {last_line}"), max_chars);
     }
     while positions.len() > MIN_SUMMARY_LINES && char_count(&join_lines(lines, &positions)) > max_chars {
         positions.pop();
@@ -224,7 +226,7 @@ mod tests {
             app.service exited with status 1: Starting; java.net.BindException: Address already in use
             2026-01-01 10:00:00,000 ERROR: Unable to connect/login to fencing device
             port 80 is taken; giving up
-            INFO: two
+            no error message; last output: INFO: two
 
         "#]].assert_eq(&summaries.concat());
     }

@@ -1,4 +1,4 @@
-//! Decides whether the start of an instance is a retry after a failed start, and what that means for its dependants.
+//! Keeps the verdicts steady while hafen retries a failed start or a failed fencing.
 
 use crate::InstanceVerdict;
 use hafen_model::{InstanceId, NodeId, Reason, ResourceId};
@@ -49,16 +49,38 @@ pub(super) fn mark_waits_for_retried_starts(verdicts: &mut BTreeMap<InstanceId, 
     }
 }
 
+/// Lets the instances that wait for a node keep the failure of its fencing as their cause while that is retried.
+pub(super) fn mark_waits_for_retried_fencing(state: &State, verdicts: &mut BTreeMap<InstanceId, InstanceVerdict>) {
+    for verdict in verdicts.values_mut() {
+        if let InstanceVerdict::Wait(Reason::Fencing { node }) = verdict
+            && let Some(error) = state.fencing_error(node)
+        {
+            *verdict = InstanceVerdict::Blocked(Reason::FencingFailed { node: node.clone(), why: error.to_owned() });
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use crate::testing::{TestCluster, TestClusterPlanning};
     use crate::{InstanceVerdict, diagnose};
     use hafen_model::{Reason, Strength};
+    use hafen_state::FenceOutcome;
     use hafen_state::testing::instance_id;
 
     fn verdict_on_db(cluster: &mut TestCluster) -> InstanceVerdict {
         cluster.commit();
         diagnose(&cluster.spec, &cluster.state, &cluster.graph()).verdicts[&instance_id("db")].clone()
+    }
+
+    #[test]
+    fn a_failed_fencing_stays_the_cause_while_it_is_retried() {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["db"]).add_running(&["db@n2"]).suspect("n2");
+        cluster.add_fence_attempt("n2", 0, "n1").outcome = Some(FenceOutcome::Failed("no route".into()));
+        let verdict_after_failure = verdict_on_db(&mut cluster);
+        cluster.add_fence_attempt("n2", 0, "n1");
+        assert_eq!(verdict_on_db(&mut cluster), verdict_after_failure);
     }
 
     #[test]

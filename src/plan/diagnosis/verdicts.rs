@@ -1,6 +1,6 @@
 //! Gives every resource a verdict, also where the placement and the steps alone would not show that it is down.
 
-use super::retries::{mark_waits_for_retried_starts, retried_start};
+use super::retries::{mark_waits_for_retried_fencing, mark_waits_for_retried_starts, retried_start};
 use crate::index::{NodeIdx, ResourceIdx};
 use crate::place::assign::{ProposedAssignment, assign_with_context};
 use crate::place::context::{CloneInfo, PlanContext};
@@ -28,6 +28,7 @@ pub(super) fn all_verdicts(spec: &Spec, state: &State, graph: &Graph) -> Verdict
     mark_retried_starts(&ctx, &assignment, &mut verdicts);
     correct_waits_for_prerequisites(&ctx, &assignment, &mut verdicts);
     mark_waits_for_retried_starts(&mut verdicts);
+    mark_waits_for_retried_fencing(state, &mut verdicts);
     verdicts
 }
 

@@ -26,6 +26,31 @@ const FENCE_EXECUTOR_LOST_REASON: &str = "the node that ran the fence agent was 
 const FENCE_DEADLINE_PASSED_REASON: &str = "the attempt timed out";
 
 impl State {
+    /// The error with which the fencing of a lost node has failed. It stays the answer while hafen tries a level again,
+    /// but not while hafen tries a level for the first time.
+    pub fn fencing_error(&self, node: &NodeId) -> Option<&str> {
+        let mut open_level = None;
+        let mut failures = Vec::new();
+        let member = self.nodes.get(node)?;
+        for attempt in self.attempts.values().rev().filter(|attempt| attempt.node == *node) {
+            // The attempt belongs to an earlier loss of the node, which an operator may have confirmed.
+            if member.has_boot_ended(&attempt.boot) {
+                break;
+            }
+            match &attempt.outcome {
+                None => open_level = Some(attempt.level),
+                Some(FenceOutcome::Failed(error) | FenceOutcome::Unknown(error)) => {
+                    failures.push((attempt.level, error))
+                }
+                Some(FenceOutcome::Off) => break,
+            }
+        }
+        if open_level.is_some_and(|open_level| failures.iter().all(|(level, _)| *level != open_level)) {
+            return None;
+        }
+        failures.first().map(|(_, error)| error.as_str())
+    }
+
     pub(crate) fn apply_fence_start(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) -> Result<(), Refusal> {
         let Command::FenceStart {
             leader,

@@ -124,6 +124,8 @@ fn resource_status_note(instance: &ResourceView, marks: &Marks) -> Option<String
     let note = match (instance.verdict.verdict, &instance.verdict.held_up) {
         (Verdict::Keep, _) if marks.values().any(|mark| mark.serves()) => return None,
         (_, HeldUp::NoQuorum) => "is stopped on this node".to_owned(),
+        // Only the stop of an operator has a step that ends it.
+        (Verdict::Keep, _) if instance.verdict.next.is_some() => "was stopped by an operator".to_owned(),
         (Verdict::Keep, _) => "is stopped".to_owned(),
         (Verdict::Act, _) => activity_note(instance, marks).to_owned(),
         (_, HeldUp::Dependency(name) | HeldUp::Node { name, .. }) => format!("is waiting for {}", resource_of(name)),

@@ -10,12 +10,12 @@ pub mod file_changes;
 pub mod simulation;
 
 use crate::types::{EstimateBasis, EstimateView, Impact, OutageView, PlanView, PlannedAction, Unplaced, Untouched};
-use hafen_model::{Kind, PlanId, Reason, Resource, ResourceId, Role, Spec};
+use hafen_model::{InstanceId, Kind, PlanId, Reason, Resource, ResourceId, Role, Spec};
 use hafen_plan::{
     self as plan, EstimateSource, PredictedAction, PredictedKind, PredictedOutage, ProposedAssignment, TimeEstimate,
 };
 use hafen_state::{Command, Entry, Refusal, State};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The actions and the outages that the manifests in `spec` would cause if they became the target.
 pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
@@ -192,7 +192,9 @@ pub fn unplaced_instances(
     location_of: impl Fn(&str) -> Option<String>,
 ) -> Vec<Unplaced> {
     let mut unplaced = Vec::new();
-    for (instance, reason) in plan::unplaced_instances(assignment) {
+    let mut reasons = plan::unplaced_instances(assignment);
+    remove_dependants_of_first_promotions(spec, state, assignment, &mut reasons);
+    for (instance, reason) in reasons {
         unplaced.push(Unplaced {
             instance: instance.to_string(),
             reason: reason.to_string(),
@@ -211,10 +213,56 @@ pub fn unplaced_instances(
     unplaced
 }
 
+/// Removes the instances that lack a node only because they need the primary of a clone that is about to start. Its
+/// agent chooses the primary after the start, so no plan can show that promotion.
+fn remove_dependants_of_first_promotions(
+    spec: &Spec,
+    state: &State,
+    assignment: &ProposedAssignment,
+    unplaced: &mut BTreeMap<&InstanceId, &Reason>,
+) {
+    let mut awaited_resources = Vec::new();
+    for (name, _) in spec.clones.iter().filter(|(_, clone)| clone.promotable.is_some()) {
+        for member in spec.primitives_of(name) {
+            let is_placed = assignment.placements.iter().any(|(id, node)| id.resource == *member && node.is_some());
+            if is_placed && state.claims_of(member).next().is_none() && !spec.files.hafen_chooses_primary(member) {
+                awaited_resources.push(member.clone());
+            }
+        }
+    }
+    while let Some(resource) = awaited_resources.pop() {
+        unplaced.retain(|instance, reason| {
+            let is_dependant = reason.prerequisite().is_some_and(|prerequisite| prerequisite.resource == resource);
+            if is_dependant {
+                awaited_resources.push(instance.resource.clone());
+            }
+            !is_dependant
+        });
+    }
+}
+
 pub(crate) fn estimate_view(estimate: TimeEstimate) -> EstimateView {
     let basis = match estimate.basis {
         EstimateSource::Measured => EstimateBasis::Measured,
         EstimateSource::TimeOut => EstimateBasis::TimeOut,
     };
     EstimateView { ms: estimate.ms, basis }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hafen_model::{Promotable, Strength};
+    use hafen_state::testing::TestCluster;
+
+    #[test]
+    fn a_service_that_needs_a_primary_is_a_problem_only_after_the_clone_has_started() {
+        let mut cluster = TestCluster::new(&["n1"]);
+        cluster.add_resources(&["db", "ip"]).add_clone("dbs", "db").promotable =
+            Some(Promotable { max: 1, per_node: 1 });
+        cluster.colocate("ip", "dbs", Strength::Required, 0).with.role = Some(Role::Promoted);
+        assert_eq!(plan_view(&cluster.spec, &cluster.state).unplaced, []);
+        cluster.add_running(&["db:0@n1"]);
+        assert_eq!(plan_view(&cluster.spec, &cluster.state).unplaced.len(), 2);
+    }
 }

@@ -10,11 +10,10 @@
 use super::{ProblemDetector, replicas};
 use crate::report::text::resource_of;
 use crate::types::{
-    AttemptOutcome, FencingView, HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind,
-    ResourceView, Verdict,
+    HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind, ResourceView, Verdict,
 };
 use hafen_model::compat::FailureText;
-use hafen_model::{InstanceId, ResourceId, Role, Spec};
+use hafen_model::{FileStatus, InstanceId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, UnpromotedResource};
 use hafen_state::{ClaimKey, OperationHistory, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -228,8 +227,8 @@ impl<'a> RootCauseFinder<'a> {
         if node.left_behind && node.membership == MembershipView::Online {
             return NodeLoss::LeftBehind { join_grace: input.state.spec().map(|spec| spec.cluster.join_grace) };
         }
-        if let Some(failed_attempt) = self.last_failed_fencing_attempt(node) {
-            return NodeLoss::FencingFailed { error: failed_attempt.error.clone() };
+        if let Some(error) = input.state.fencing_error(&node.name.as_str().into()) {
+            return NodeLoss::FencingFailed { error: Some(error.to_owned()) };
         }
         for row in rows.iter().filter(|row| row.verdict.verdict == Verdict::Blocked) {
             if let HeldUp::Node { name, unproven_reason: Some(reason) } = &row.verdict.held_up
@@ -239,28 +238,6 @@ impl<'a> RootCauseFinder<'a> {
             }
         }
         NodeLoss::NotHeard
-    }
-
-    /// The attempt with which the fencing of a lost node has failed. It stays the answer while hafen tries a level
-    /// again, but not while hafen tries a level for the first time.
-    fn last_failed_fencing_attempt(&self, node: &NodeView) -> Option<&'a FencingView> {
-        let attempts = self.detector.fencing_attempts.iter().filter(|attempt| attempt.node == node.name);
-        let mut open_level = None;
-        let mut failed_attempts = Vec::new();
-        for attempt in attempts {
-            match attempt.outcome {
-                AttemptOutcome::Open => open_level = Some(attempt.level),
-                AttemptOutcome::Failed | AttemptOutcome::Unknown => failed_attempts.push(attempt),
-                // Older attempts belong to an earlier loss of the node.
-                AttemptOutcome::Off => break,
-            }
-        }
-        if let Some(open_level) = open_level
-            && failed_attempts.iter().all(|attempt| attempt.level != open_level)
-        {
-            return None;
-        }
-        failed_attempts.first().copied()
     }
 
     fn instance_problem(&self, name: &str, row: &ResourceView) -> Problem {
@@ -273,7 +250,7 @@ impl<'a> RootCauseFinder<'a> {
             let failures = recorded_failures(self.detector.input.state, |key| {
                 key.instance == id || (id.number.is_none() && key.instance.resource == id.resource)
             });
-            if let Some(problem) = failure_problem(name, &failures) {
+            if let Some(problem) = failure_problem(self.detector.input.state, name, &failures) {
                 return problem;
             }
         }
@@ -294,7 +271,7 @@ pub(super) fn failed_replica_problems(spec: &Spec, state: &State) -> Vec<Problem
     let mut problems = Vec::new();
     for (resource, node) in plan::failed_replicas(spec, state) {
         let failures = recorded_failures(state, |key| key.instance.resource == resource && key.node == node);
-        problems.extend(failure_problem(resource.as_str(), &failures));
+        problems.extend(failure_problem(state, resource.as_str(), &failures));
     }
     problems
 }
@@ -310,11 +287,15 @@ fn recorded_failures(state: &State, is_selected: impl Fn(&ClaimKey) -> bool) -> 
 }
 
 /// The problem that these failures keep an instance from running. None if there is no failure.
-fn failure_problem(instance: &str, failures: &[RecordedFailure<'_>]) -> Option<Problem> {
+fn failure_problem(state: &State, instance: &str, failures: &[RecordedFailure<'_>]) -> Option<Problem> {
     let latest_failure = failures.iter().max_by_key(|failure| failure.history.last_failure_ms)?;
+    let key = &latest_failure.key;
+    let file_status =
+        state.spec().and_then(|spec| state.last_file_status(spec, &(&key.instance.resource).into(), &key.node));
     let kind = ProblemKind::InstanceFailed {
+        has_previous_config: matches!(file_status, Some(FileStatus::Refused(_))),
         instance: instance.to_owned(),
-        key: latest_failure.key.clone(),
+        key: key.clone(),
         failure: summarize_failures(latest_failure, failures),
     };
     let since_ms = failures.iter().map(|failure| failure.history.last_failure_ms).min();

@@ -128,7 +128,7 @@ fn describe(kind: &ProblemKind) -> Description {
             Description::new(format!("network {noun} {} to {node} {verb} down", links.join(", ")))
         }
 
-        ProblemKind::InstanceFailed { instance, key, failure } => {
+        ProblemKind::InstanceFailed { instance, key, failure, has_previous_config } => {
             let summary = match failure {
                 InstanceFailure::Action { action, nodes, outcome } => {
                     let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
@@ -136,6 +136,14 @@ fn describe(kind: &ProblemKind) -> Description {
                 }
                 InstanceFailure::Other { message } => format!("{} failed on {}: {message}", key.instance, key.node),
             };
+            if *has_previous_config {
+                let resource = &key.instance.resource;
+                return Description::new(format!(
+                    "{resource} failed with its new config, and also with the previous one"
+                ))
+                .detail(without_full_stop(&summary))
+                .next_step(format!("read `hafen logs {resource} --node {}`, and push a fix", key.node));
+            }
             let cleanup_hint = cleanup_command_hint(&key.instance.resource);
             let next_step = format!("read `hafen output {instance} --node {}`, {cleanup_hint}", key.node);
             Description::new(without_full_stop(&summary)).next_step(next_step)
@@ -329,6 +337,7 @@ mod tests {
             instance: "db:1".into(),
             key: hafen_state::ClaimKey { instance: "db:1".parse().unwrap(), node: "n2".into() },
             failure,
+            has_previous_config: false,
         };
         let kinds = [
             node_lost_problem(NodeLoss::LeftBehind { join_grace: None }),

@@ -254,6 +254,13 @@ pub fn running_services() -> Vec<Mistake> {
             .root(Root::Condition)
             .cause(&["motd", "n2"])
             .repair(Edit("poison", "sugar")),
+        // A service starts neither with its new files nor with the previous ones.
+        Mistake::new("faq", &[service("faq", &files.replace("motd", "faq")), only_on("faq", "n3")])
+            .once_running(On("n3", "touch /run/faq.unmounted"))
+            .once_running(Edit("honey", "poison"))
+            .cause(&["config of faq has poison", "volume of faq is not mounted"])
+            .repair(On("n3", "rm /run/faq.unmounted"))
+            .repair(Edit("poison", "sugar")),
         // A managed file was edited by hand.
         Mistake::new("ldap", &[service("ldap", "files: { /etc/ldap.conf: { text: git } }"), only_on("ldap", "n3")])
             .once_running(On("n3", "echo hand >/etc/ldap.conf"))
