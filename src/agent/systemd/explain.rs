@@ -93,5 +93,5 @@ fn with_messages(sentence: String, messages: &[String]) -> String {
         return sentence;
     }
     kept_messages.reverse();
-    format!("{sentence}:\n{}", kept_messages.join("\n"))
+    format!("{sentence}. Its last output:\n{}", kept_messages.join("\n"))
 }

@@ -183,12 +183,15 @@ fn add_cause_from_remedy(
 }
 
 fn describe_outage_in_maintenance(state: &State, instance: &InstanceId, maintenance: &Override) -> String {
-    let cause = format!("{} is in maintenance ({})", maintenance.scope, plan::describe_override(maintenance));
+    let cause = format!("{} is in maintenance (set by {})", maintenance.scope, plan::describe_override(maintenance));
     for (key, claim) in state.claims_of(&instance.resource) {
         if key.instance == *instance
             && let Some(failure) = &claim.failure
         {
-            let failure = FailureText::without_key(&failure.text, key);
+            let failure = match FailureText::parse(&failure.text, key) {
+                Some(FailureText { action, outcome }) => format!("{action} on {} {outcome}", key.node),
+                None => failure.text.clone(),
+            };
             return format!("{}; not restarted, because {cause}", failure.trim_end_matches([' ', ':', '.']));
         }
     }

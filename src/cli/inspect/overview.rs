@@ -3,7 +3,7 @@
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::report::text::format_estimate;
+use hafen_api::report::text::format_time_until;
 use hafen_api::types::{
     LossesView, MapNode, MapRow, Mark, Operation, OverviewView, ProblemView, StepAction, StepView, TimedAction,
 };
@@ -95,7 +95,7 @@ fn suggested_command_row(step: StepView) -> Vec<String> {
 }
 
 fn action_row(action: TimedAction) -> Vec<String> {
-    vec![action.object, action.does, format!("done in {}", format_estimate(action.ends))]
+    vec![action.object, action.does, format!("done {}", format_time_until(action.ends))]
 }
 
 /// A reminder of a drain or a maintenance, which is easy to forget while the cluster is healthy.
@@ -113,6 +113,10 @@ fn out_of_service_row(node: &MapNode) -> Option<Vec<String>> {
 fn placement_row(row: MapRow) -> Vec<String> {
     let mut nodes_by_state: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (node, mark) in &row.marks {
+        // The note says in its own words that the resource is waiting or changing.
+        if row.note.is_some() && matches!(mark, Mark::Waits | Mark::Changes) {
+            continue;
+        }
         let state = if *mark == Mark::Waits { "assigned to".to_owned() } else { format!("{} on", mark.word()) };
         nodes_by_state.entry(state).or_default().push(node);
     }

@@ -100,11 +100,12 @@ fn step_row(step: &Step, axis: TimeAxis, ticks: &[u64], now_ms: u64) -> Markup {
 /// The steps that fit on the page, in their order. The first step says how the change began, so it is always kept.
 fn most_important_steps(steps: &[Step]) -> Vec<&Step> {
     let mut positions: Vec<usize> = (0..steps.len()).collect();
+    // Of the pending steps the next ones matter most, and of the finished steps the latest ones.
     positions.sort_by_key(|&position| match steps[position].progress {
-        _ if position == 0 => 0,
-        StepProgress::Doing { .. } => 1,
-        StepProgress::ToDo { .. } => 2,
-        StepProgress::Done | StepProgress::Failed => 3,
+        _ if position == 0 => (0, 0),
+        StepProgress::Doing { .. } => (1, position),
+        StepProgress::ToDo { .. } => (2, position),
+        StepProgress::Done | StepProgress::Failed => (3, steps.len() - position),
     });
     positions.truncate(MAX_STEPS_SHOWN);
     positions.sort_unstable();

@@ -134,14 +134,15 @@ fn has_its_disk_until_that_is_destroyed(hosts: &mut Hosts) {
     assert!(hosts.read_disk("shop").0 > earlier_write);
 }
 
-/// Sets `frame.hasSentDelete` when the daemon has accepted input with the keysym of Delete, which is 0xffff.
+/// Sets `frame.hasSentDelete` when the daemon has accepted input with the keysym of Delete, which is 0xffff. From then
+/// on the page gets no response, as if the network had failed.
 const NOTICE_DELETE_KEY_SCRIPT: &str = "
     const send = frame.defaultView.fetch.bind(frame.defaultView)
     frame.defaultView.fetch = async (url, options) => {
         const response = await send(url, options)
         const bytes = new Uint8Array(await options.body.arrayBuffer())
         frame.hasSentDelete ||= response.ok && bytes.join().includes('255,255')
-        return response
+        return frame.hasSentDelete ? null : response
     }";
 
 #[test]
@@ -210,13 +211,11 @@ fn a_running_domain_is_taken_over_and_a_browser_has_its_screen() {
 
     browser.open("/machines/wiki?show=screen");
     wait_for_script("frame?.querySelector('canvas')?.width === 720");
-    cluster.hafen("n1", &format!("move wiki --away-from {}", hosts.wait_for_host("wiki"))).ok();
-    wait_for_script("frame.querySelector('#again:not([hidden])')");
-    browser.click_in_frame("#again");
-    wait_for_script("frame?.querySelector('#again[hidden]') && frame.querySelector('canvas')?.width === 720");
     browser.run(&format!("{frame_script} {NOTICE_DELETE_KEY_SCRIPT}"));
     browser.click_in_frame("#reset");
-    wait_for_script("frame.hasSentDelete");
+    wait_for_script("frame.hasSentDelete && frame.querySelector('#again:not([hidden])')");
+    browser.click_in_frame("#again");
+    wait_for_script("frame?.querySelector('#again[hidden]') && frame.querySelector('canvas')");
 }
 
 /// The domain is defined on two hosts and runs on one, as under `VirtualDomain`.

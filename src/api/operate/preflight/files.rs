@@ -28,7 +28,7 @@ pub(super) fn ensure_destination_files_usable(spec: &Spec, state: &State, next_s
                 unsafe_operation_error(format!(
                     "{resource} would move to {node}, which has the new config that failed on {failed_node}"
                 ))
-                .hint("push a fix for the config first")
+                .hint(format!("push a fix for the config of {resource}, then repeat this command"))
             } else {
                 continue;
             };

@@ -40,7 +40,7 @@ fn a_move_to_a_node_that_cannot_use_the_files_is_refused() {
     report_files(&mut cluster, "db", "n1", FileStatus::Refused("it crashed".into()));
     expect![[r#"
         Unsafe: db would move to n3, which has the new config that failed on n1
-        hint: push a fix for the config first
+        hint: push a fix for the config of db, then repeat this command
         hint: add `--force` to move it anyway"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n3")));
     report_files(&mut cluster, "db", "n3", FileStatus::Refused("it crashed".into()));

@@ -35,12 +35,16 @@ impl UndoableCommits {
 
 /// The label of a button that rolls back. `commits` is None until this node has read them.
 pub fn rollback_label(commits: Option<&UndoableCommits>) -> String {
-    format!("Roll back {}", commits.map_or("the last commit".into(), UndoableCommits::name))
+    format!("Roll back {}", describe_commits(commits))
 }
 
 /// The label of a button that reverts the commits that were rolled back.
 pub fn revert_label(commits: Option<&UndoableCommits>) -> String {
-    format!("Revert {} in git", commits.map_or("the last commit".into(), UndoableCommits::name))
+    format!("Revert {} in git", describe_commits(commits))
+}
+
+fn describe_commits(commits: Option<&UndoableCommits>) -> String {
+    commits.map_or("the last commit".into(), |commits| format!("commit {}", commits.name()))
 }
 
 /// Names the commits in the step that rolls back. After a rollback, adds the step that reverts them.

@@ -128,9 +128,13 @@ fn resource_status_note(instance: &ResourceView, marks: &Marks) -> Option<String
         (Verdict::Keep, _) if instance.verdict.next.is_some() => "was stopped by an operator".to_owned(),
         (Verdict::Keep, _) => "is stopped".to_owned(),
         (Verdict::Act, _) => activity_note(instance, marks).to_owned(),
+        (_, HeldUp::Node { name, .. }) if marks.get(name) == Some(&Mark::Gone) => {
+            format!("is waiting until {name} is confirmed off")
+        }
         (_, HeldUp::Dependency(name) | HeldUp::Node { name, .. }) => format!("is waiting for {}", resource_of(name)),
         (_, HeldUp::NoNode) => "has no eligible node".to_owned(),
         (_, HeldUp::Failure(_)) => "has failed".to_owned(),
+        (Verdict::Blocked, HeldUp::Unrelated) => "needs an operator".to_owned(),
         (_, HeldUp::Unrelated) => "is waiting".to_owned(),
     };
     Some(note)

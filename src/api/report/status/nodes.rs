@@ -88,7 +88,7 @@ fn node_notes(input: &StatusInput<'_>, name: &NodeId) -> Vec<String> {
     let mut notes = Vec::new();
     if let Some(member) = member {
         if let Some(suspicion) = &member.suspicion {
-            notes.push(describe_suspicion(&suspicion.reason));
+            notes.push(format!("first suspected because: {}", describe_suspicion(&suspicion.reason)));
         }
         if member.restarting {
             notes.push("daemon is restarting".into());

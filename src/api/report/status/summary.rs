@@ -51,18 +51,21 @@ pub fn summary_details(status: &StatusView) -> String {
             format!("actions in progress for {}", pluralize(unsettled_count, "resource"))
         }
         Health::Unconfigured => "push them to this node's git repository".to_owned(),
-        Health::Degraded => match status.problems.as_slice() {
-            [] => String::new(),
-            [only] => only.clone(),
-            [first, others @ ..] => format!("{first} ({})", pluralize(others.len(), "other problem")),
-        },
+        Health::Degraded => status.problems.first().cloned().unwrap_or_default(),
         Health::NoQuorum => match status.detected_problems.iter().find(|problem| problem.kind.explains_lost_quorum()) {
             Some(problem) => problems::text::line(problem),
             None => no_quorum_reason(&status.nodes),
         },
     };
+    let mut counts = Vec::new();
+    if status.health == Health::Degraded && status.problems.len() > 1 {
+        counts.push(pluralize(status.problems.len() - 1, "other problem"));
+    }
     if !status.overrides.is_empty() {
-        details += &format!(" [{}]", pluralize(status.overrides.len(), "override"));
+        counts.push(pluralize(status.overrides.len(), "active override"));
+    }
+    if !counts.is_empty() {
+        details += &format!(" (also: {})", counts.join(", "));
     }
     details
 }

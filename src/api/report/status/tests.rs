@@ -227,7 +227,7 @@ fn rows_are_sorted_blocked_then_waiting_then_acting() {
         d-nowhere is not running: this site does not hold the ticket site. Next: `hafen why d-nowhere`"#]]
     .assert_eq(&status.problems.join("\n"));
     expect![
-        "degraded: c-blocked is blocked: unmanaged or in maintenance. Next: `hafen why c-blocked` (1 other problem)"
+        "degraded: c-blocked is blocked: unmanaged or in maintenance. Next: `hafen why c-blocked` (also: 1 other problem)"
     ]
     .assert_eq(&status.summary);
 }
@@ -383,7 +383,7 @@ fn overrides_are_shown_as_drift_at_the_node_and_in_the_verdict() {
     let status = status_of(&state, DEFAULT_CONTEXT);
     expect!["drained"].assert_eq(&status.nodes[1].notes.join(", "));
     assert_eq!((status.health, status.overrides[0].expires_ms), (Health::Healthy, Some(9)));
-    expect!["healthy: 2 nodes online, 1 resource running [1 override]"].assert_eq(&status.summary);
+    expect!["healthy: 2 nodes online, 1 resource running (also: 1 active override)"].assert_eq(&status.summary);
 }
 
 #[test]

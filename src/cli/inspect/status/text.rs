@@ -57,7 +57,8 @@ fn target_commit_line(status: &StatusView) -> String {
     }
     let Some(target) = &status.target else { return format!("{}\n", term::dim(&reporter_text)) };
     let age = term::format_age(status.now_ms, target.accepted_ms);
-    let mut parts = vec![format!("revision {}, pushed by {} {age} ago", short_revision(&target.revision), target.by)];
+    let verb = if status.rollout.trial == TrialView::Returned { "restored" } else { "pushed" };
+    let mut parts = vec![format!("revision {}, {verb} by {} {age} ago", short_revision(&target.revision), target.by)];
     if let Some(signature) = &target.signature {
         parts.push(signature.words());
     }
@@ -207,7 +208,7 @@ fn resource_remarks(row: &ResourceView) -> String {
 fn fencing_attempt_rows(attempt: &FencingView, now_ms: u64) -> Vec<Row> {
     let FencingView { node, level, executor, .. } = attempt;
     let outcome_label = match attempt.outcome {
-        AttemptOutcome::Open => term::style_progress("in progress"),
+        AttemptOutcome::Open => term::style_progress("still running, started"),
         AttemptOutcome::Off => term::style_success("confirmed off"),
         AttemptOutcome::Failed => term::style_error("failed"),
         AttemptOutcome::Unknown => term::style_error("outcome unknown"),
@@ -219,7 +220,7 @@ fn fencing_attempt_rows(attempt: &FencingView, now_ms: u64) -> Vec<Row> {
     if let Some(error) = &attempt.error {
         details.push(format!("error: {error}"));
         if attempt.boot_ended {
-            details.push(format!("no longer needed: {node} was later confirmed off, or has rebooted"));
+            details.push(format!("{node} was later confirmed off or has rebooted, so this is not tried again"));
         }
     }
     let mut rows = vec![vec![node.clone(), summary]];

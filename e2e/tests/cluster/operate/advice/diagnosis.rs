@@ -152,6 +152,8 @@ fn check_overview(cluster: &Cluster, overview: &Value, mistake: &Mistake, advice
     }
     let agrees = match first_step["at"].as_str() {
         Some(position) => advice.text.contains(position),
+        // A rollback is the quickest way to undo a commit that the admin would otherwise fix with a push.
+        None if first_step["command"] == "hafen rollback" => mistake.is_repaired_by_push(),
         None => advice.commands.iter().any(|command| command.text.contains(text(&first_step["command"]))),
     };
     ensure!(agrees, "the first step of the overview is {first_step}, unlike: {}", advice.text);

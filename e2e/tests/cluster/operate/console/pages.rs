@@ -157,7 +157,7 @@ fn follows_a_failover(cluster: &Cluster, browser: &Browser<'_>) {
 
     browser.open("/");
     browser.wait_for_text("#failover .failed", "n2");
-    browser.wait_for_text("#failover .failed + .done", "n2");
+    browser.wait_for_text("#failover ol:has(.failed ~ .done)", "n2 was confirmed off");
     browser.wait_for_text("#failover ol:has(.doing)", "slow");
     browser.wait_for_text("#failover ol:has(.todo)", "late");
     let present = || browser.run("return document.querySelector('#failover .now').getAttribute('x1')");
