@@ -20,6 +20,7 @@
 //! This crate makes no decisions. The caller decides whether an action may run (claims), when it runs, and what follows
 //! from its outcome. For each instance the caller runs at most one action at a time, apart from monitors.
 
+mod address;
 pub mod catalogue;
 mod cgroup;
 mod command;

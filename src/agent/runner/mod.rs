@@ -28,6 +28,7 @@ use super::process_info::ProcessInfo;
 use super::redact::{redact, secret_values};
 use super::secrets::{self, DecryptedSecrets, SecretError};
 use super::systemd::{ReloadMethod, Systemd, UnitLogEntry, UnitLogError};
+use crate::address::describe_missing_network;
 use crate::exit_watcher::{ExitWatchers, ProcessDeath};
 use hafen_model::compat::THIS_NODE_PHRASE;
 use hafen_model::{
@@ -308,7 +309,13 @@ impl RunnerInner {
                 ActionResult::new(ExecStatus::Failed, reason)
             }
         };
-        let (status, output) = self.handle_leftover_processes(&request, agent, result).await;
+        let (status, mut output) = self.handle_leftover_processes(&request, agent, result).await;
+        if request.kind == ActionKind::Start
+            && matches!(status, ExecStatus::Exited(1..))
+            && let Some(cause) = describe_missing_network(&request.definition.resource)
+        {
+            output = format!("{cause}. The agent's output:\n{output}");
+        }
         redacted_values.extend(secret_values(&request.definition.resource.params));
         // A service may print the secrets of its files at any time, not only in an action that installs them.
         let output = self.file_host.store.redact(redact(output, &redacted_values));

@@ -110,7 +110,7 @@ pub fn manifests() -> Vec<Mistake> {
         // An address is in a network to which no interface belongs.
         Mistake::new("www", &[service("www", "address: 10.99.0.5/24")])
             .root(Root::Resource("www-address"))
-            .cause(&["www-address"])
+            .cause(&["www-address", "10.99.0.5"])
             .dependants(&["www"])
             .repair(Edit("10.99.0.5", "10.77.0.105")),
         // A Location matches no node.
