@@ -111,6 +111,11 @@ impl Reason {
     }
 }
 
+/// Who did something, and why if they gave a reason. The reason is quoted, because it is not hafen's own text.
+pub fn operator_and_reason(operator: &str, reason: &str) -> String {
+    if reason.is_empty() { operator.to_owned() } else { format!("{operator}, reason \"{reason}\"") }
+}
+
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -119,8 +124,7 @@ impl fmt::Display for Reason {
             Self::BetterNode { from } => write!(f, "{from} is no longer the best eligible node"),
             Self::NodeLost { node } => write!(f, "{node} is lost"),
             Self::Draining { node } => write!(f, "{node} is drained"),
-            Self::Override { by, reason } if reason.is_empty() => write!(f, "requested by {by}"),
-            Self::Override { by, reason } => write!(f, "requested by {by}: {reason}"),
+            Self::Override { by, reason } => write!(f, "requested by {}", operator_and_reason(by, reason)),
             Self::Threshold { node, failures: 1 } => write!(f, "failed once on {node}"),
             Self::Threshold { node, failures } => write!(f, "failed {failures} times on {node}"),
             Self::Recover { node } => write!(f, "failed on {node}"),

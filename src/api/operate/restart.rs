@@ -58,7 +58,7 @@ mod tests {
         cluster.add_location("g", "n1", Strength::Required, 0);
         assert_eq!(obstacle_for(&cluster, "g"), None);
         cluster.drain("n1");
-        expect!["ip would not start again: no eligible node: n1 is drained by root: a test; Location g-n1-0 excludes n2, n3. Next: `hafen undrain n1`"].assert_eq(&obstacle_for(&cluster, "g").expect("no node is left"));
+        expect![[r#"ip would not start again: no eligible node: n1 is drained by root, reason "a test"; Location g-n1-0 excludes n2, n3. Next: `hafen undrain n1`"#]].assert_eq(&obstacle_for(&cluster, "g").expect("no node is left"));
     }
 
     #[test]

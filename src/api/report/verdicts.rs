@@ -5,7 +5,7 @@
 
 pub use super::problems::degraded_health_messages;
 pub use super::problems::text::why_command_hint;
-pub use super::why::resource::why_view;
+pub use super::why::resource::{mark_as_outdated, why_view};
 
 use super::problems::text::{cleanup_command_hint, confirm_off_hint};
 use super::remedies::describe_remedy;
@@ -82,15 +82,12 @@ fn stopped_by_operator_view(stop: &OperatorStop<'_>) -> VerdictView {
     let stop_override = stop.stop_override;
     let mut reason;
     if stop.is_stopped_directly {
-        reason = format!("stopped by {}", stop_override.by);
+        reason = format!("stopped by {}", plan::describe_override(stop_override));
         if let Some(expires_ms) = stop_override.expires_ms
             && let Ok(seconds) = i64::try_from(expires_ms / 1000)
             && let Ok(time) = jiff::Timestamp::from_second(seconds)
         {
-            reason += &format!(" until {time}");
-        }
-        if !stop_override.reason.is_empty() {
-            reason += &format!(": {}", stop_override.reason);
+            reason += &format!(", until {time}");
         }
     } else {
         reason = format!("depends on {}, which was stopped by {}", stop.stopped_name, stop_override.by);
@@ -192,7 +189,7 @@ fn describe_outage_in_maintenance(state: &State, instance: &InstanceId, maintena
                 Some(FailureText { action, outcome }) => format!("{action} on {} {outcome}", key.node),
                 None => failure.text.clone(),
             };
-            return format!("{}; not restarted, because {cause}", failure.trim_end_matches([' ', ':', '.']));
+            return format!("not restarted, because {cause}; {}", failure.trim_end_matches([' ', ':', '.']));
         }
     }
     format!("not started, because {cause}")

@@ -276,6 +276,9 @@ pub struct WhyInstance {
     pub instance: String,
     /// The nodes on which the instance runs now.
     pub runs_on: Vec<String>,
+    /// Whether `runsOn` is only the last that is known, because that node is lost or there is no quorum.
+    #[serde(default)]
+    pub state_unknown: bool,
     /// The node on which the instance should run.
     pub assigned_to: Option<String>,
     pub role: Option<Role>,

@@ -4,7 +4,7 @@
 //! it in `report/problems/mod.rs`. These types are never serialized; the documents of the API carry their text.
 
 use super::PortView;
-use hafen_model::{ActionKind, NodeId, Provider, ResourceId, Revision};
+use hafen_model::{ActionKind, NodeId, Origin, Provider, ResourceId, Revision};
 use hafen_state::{ClaimKey, ReplicaBehindReason};
 use std::time::Duration;
 
@@ -47,6 +47,10 @@ pub enum ProblemKind {
         failure: InstanceFailure,
         /// Whether that node has gone back to the previous config files, because the service failed with the new ones.
         has_previous_config: bool,
+        /// Where the manifests define the resource.
+        origin: Option<Origin>,
+        /// A node that could run the resource if it were not drained.
+        drained_standby: Option<NodeId>,
     },
     /// An instance cannot continue without an operator, and has no recorded failure.
     InstanceBlocked { instance: String, reason: String, suggestion: Option<String> },

@@ -85,7 +85,10 @@ fn problem_row(problem: &ProblemView) -> Option<Vec<String>> {
 
 fn suggested_command_row(step: StepView) -> Vec<String> {
     match step.at {
-        Some(location) => vec![step.command, format!("Use this after you have fixed the manifest at {location}")],
+        Some(location) => vec![
+            step.command,
+            format!("Use this after you have fixed the manifest at {location}, if the cause is there"),
+        ],
         // Only the label names the commits that these steps undo.
         None if step.operation == Some(Operation::Rollback) || step.action == Some(StepAction::Revert) => {
             vec![step.command, format!("{}. {}", step.label, step.result)]

@@ -9,7 +9,7 @@ use crate::operate::effect::{
 };
 use crate::print::progress::ProgressLine;
 use crate::print::term;
-use hafen_api::types::{AttemptOutcome, Health, MembershipView, StatusView, TrialView, Verdict};
+use hafen_api::types::{AttemptOutcome, Health, MembershipView, ProblemView, StatusView, TrialView, Verdict};
 use std::time::{Duration, Instant};
 
 /// `hafen wait` fails if the cluster has been idle but unhealthy for this long, because waiting longer does not help.
@@ -100,7 +100,12 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
                 Ok(status) if status.health == Health::NoQuorum => {
                     CliError::new(CliErrorKind::NoQuorum, pending_reason)
                 }
-                Ok(_) => timeout_error(args.timeout, &pending_reason),
+                Ok(status) => {
+                    let mut error = timeout_error(args.timeout, &pending_reason);
+                    let mut causes = status.causes.iter().filter(|cause| !pending_reason.contains(&cause.what));
+                    error.hints.extend(causes.next().map(ProblemView::with_next_step));
+                    error
+                }
             });
         }
         tokio::time::sleep(STATUS_POLL_INTERVAL).await;

@@ -225,6 +225,7 @@ fn format_alternative_placement(alternative: &Otherwise, commits: &CommitsByMani
 fn describe_placement(instance: &WhyInstance) -> String {
     let current = match instance.runs_on.as_slice() {
         [] => "stopped".to_owned(),
+        nodes if instance.state_unknown => format!("last seen running on {}", nodes.join(", ")),
         nodes => format!("running on {}", nodes.join(", ")),
     };
     let Some(node) = &instance.assigned_to else { return format!("{current}; not assigned to any node") };
@@ -232,7 +233,7 @@ fn describe_placement(instance: &WhyInstance) -> String {
         Some(role @ (Role::Promoted | Role::Unpromoted)) => format!(" as {role}"),
         Some(Role::Started) | None => String::new(),
     };
-    if instance.verdict.verdict == Verdict::Keep && instance.runs_on == [node.as_str()] {
+    if (instance.verdict.verdict == Verdict::Keep || instance.state_unknown) && instance.runs_on == [node.as_str()] {
         format!("{current}{role}")
     } else if instance.runs_on == [node.as_str()] {
         format!("assigned to {node}{role}")

@@ -67,6 +67,9 @@ pub(crate) async fn why(
         Ok::<_, ApiError>(view)
     });
     let mut view = task.await.map_err(ApiError::internal)??;
+    if backend.leadership().leader.is_none() {
+        verdicts::mark_as_outdated(&mut view);
+    }
     view.commits = find_commits_for_lines(daemon, &mut cache, referenced_manifest_locations(&view)).await;
     Ok(view)
 }

@@ -331,7 +331,7 @@ fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, score: Score) 
         ScoreSource::PromotionScore(None) => "no promotion score".into(),
         ScoreSource::PromotionBanned(reason) => format!("not promotable: {reason}"),
         ScoreSource::Dependant(Some(name)) => format!("{effect} by a dependent resource (Colocation {name})"),
-        ScoreSource::Dependant(None) => format!("{effect} by later members of the group"),
+        ScoreSource::Dependant(None) => format!("{effect} by the group members that start after it"),
     }
 }
 
@@ -364,11 +364,7 @@ pub(crate) fn describe_probe(probe_text: &str, node: &NodeId) -> String {
 
 /// Who set an override, and their reason if they gave one.
 pub fn describe_override(override_entry: &Override) -> String {
-    if override_entry.reason.is_empty() {
-        override_entry.by.clone()
-    } else {
-        format!("{}: {}", override_entry.by, override_entry.reason)
-    }
+    hafen_model::reason::operator_and_reason(&override_entry.by, &override_entry.reason)
 }
 
 /// The manifest line that causes a part of a score.

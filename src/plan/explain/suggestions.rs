@@ -375,7 +375,7 @@ mod tests {
         cluster.drain("n2");
         expect![[r#"
             [
-                "without the drain of node n2 (root: a test) and if it could not run on n1",
+                "without the drain of node n2 (root, reason \"a test\") and if it could not run on n1",
             ]
         "#]]
         .assert_debug_eq(&suggestions_for(&cluster, "web", "n2"));

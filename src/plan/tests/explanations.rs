@@ -46,7 +46,7 @@ fn why_names_every_score_part_and_its_manifest_line() {
     assert!(explanation.nodes[&NodeId::from("n1")].score.is_never());
     let contributions = explanation.nodes[&NodeId::from("n1")].contributions.iter();
     let descriptions: Vec<&str> = contributions.map(|contribution| contribution.description.as_str()).collect();
-    expect!["the node is drained by root: a test; already placed here (stickiness)"]
+    expect![[r#"the node is drained by root, reason "a test"; already placed here (stickiness)"#]]
         .assert_eq(&descriptions.join("; "));
     assert_eq!(explanation.instances[0].node, Some("n2".into()));
     assert!(crate::explain(&cluster.spec, &cluster.state, &"nothing".into()).is_none());

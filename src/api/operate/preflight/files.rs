@@ -2,9 +2,9 @@
 
 use super::unsafe_operation_error;
 use crate::error::ApiError;
-use hafen_model::{FileSetId, FileStatus, InstanceId, NodeId, Spec};
+use hafen_model::{FileSetId, FileStatus, InstanceId, NodeId, Role, Spec};
 use hafen_plan as plan;
-use hafen_state::State;
+use hafen_state::{AssignedPlacement, State};
 
 /// `next_state` is `state` after the commands of the operation.
 pub(super) fn ensure_destination_files_usable(spec: &Spec, state: &State, next_state: &State) -> Result<(), ApiError> {
@@ -12,9 +12,12 @@ pub(super) fn ensure_destination_files_usable(spec: &Spec, state: &State, next_s
         return Ok(());
     }
     for (InstanceId { resource, .. }, placement) in &plan::assign(spec, next_state).placements {
-        let Some(node) = placement.as_ref().map(|placement| &placement.node) else { continue };
-        let is_arriving =
-            state.claims_of(resource).next().is_some() && state.claim_using_files(&resource.into(), node).is_none();
+        let Some(AssignedPlacement { node, role, .. }) = placement else { continue };
+        // The files of a primary may differ from those of a replica, so a promotion counts like an arrival.
+        let is_arriving = match state.claim_on(resource, node) {
+            Some(claim) => *role == Role::Promoted && claim.role != Role::Promoted,
+            None => state.claims_of(resource).next().is_some(),
+        };
         if !is_arriving {
             continue;
         }

@@ -232,7 +232,7 @@ impl OperationPredictor<'_> {
                     Some((_, node)) => {
                         (format!("{node} still has a higher score"), format!("`hafen why {member}` shows the details"))
                     }
-                    None => ("it should be stopped".to_owned(), format!("`hafen why {member}` shows the details")),
+                    None => ("it is stopped on purpose".to_owned(), format!("`hafen why {member}` shows by whom")),
                 }
             }
         };

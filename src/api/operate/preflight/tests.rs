@@ -104,7 +104,7 @@ fn a_move_to_an_unavailable_node_is_refused_with_reason_and_hint() {
     let mut cluster = group_on_n1();
     cluster.drain("n2");
     expect![[r#"
-        Unsafe: g cannot move to n2: n2 is drained by root: a test
+        Unsafe: g cannot move to n2: n2 is drained by root, reason "a test"
         hint: `hafen undrain n2` lets n2 run resources again"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     let mut cluster = group_on_n1();
@@ -134,8 +134,8 @@ fn a_resource_with_target_role_stopped_cannot_be_moved() {
         cluster.resource_mut(name).target_role = hafen_model::TargetRole::Stopped;
     }
     expect![[r#"
-        Unsafe: g would not move to n2: ip: it should be stopped
-        hint: `hafen why ip` shows the details"#]]
+        Unsafe: g would not move to n2: ip: it is stopped on purpose
+        hint: `hafen why ip` shows by whom"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
 }
 

@@ -92,8 +92,14 @@ pub fn placement_table_view(state: &State, status: &StatusView) -> MapView {
             row.marks.values_mut().filter(|mark| mark.serves()).for_each(|mark| *mark = Mark::Gone);
             row.marks.insert(status.node.clone(), Mark::Gone);
         }
+        if status.leader.is_none() && instance.is_settled() && instance.last_known_ms.is_some() {
+            let other_marks = row.marks.iter_mut().filter(|(node, mark)| **node != status.node && mark.serves());
+            other_marks.for_each(|(_, mark)| *mark = Mark::Gone);
+            row.note = Some("is in an unknown state".to_owned());
+            continue;
+        }
         row.stopped = instance.is_settled() && !row.marks.values().any(|mark| mark.serves());
-        row.note = resource_status_note(instance, &row.marks);
+        row.note = resource_status_note(instance, &row.marks, &status.node);
     }
     map
 }
@@ -120,10 +126,10 @@ fn add_maintenance_and_failure_times(spec: &Spec, state: &State, map: &mut MapVi
 
 /// A short note for the row of a resource that is not in its desired state, such as "has failed". None if the resource
 /// runs as desired.
-fn resource_status_note(instance: &ResourceView, marks: &Marks) -> Option<String> {
+fn resource_status_note(instance: &ResourceView, marks: &Marks, local_node: &str) -> Option<String> {
     let note = match (instance.verdict.verdict, &instance.verdict.held_up) {
         (Verdict::Keep, _) if marks.values().any(|mark| mark.serves()) => return None,
-        (_, HeldUp::NoQuorum) => "is stopped on this node".to_owned(),
+        (_, HeldUp::NoQuorum) => format!("is stopped on {local_node}, and its state elsewhere is unknown"),
         // Only the stop of an operator has a step that ends it.
         (Verdict::Keep, _) if instance.verdict.next.is_some() => "was stopped by an operator".to_owned(),
         (Verdict::Keep, _) => "is stopped".to_owned(),

@@ -13,7 +13,7 @@ use crate::types::{
     HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind, ResourceView, Verdict,
 };
 use hafen_model::compat::FailureText;
-use hafen_model::{FileStatus, InstanceId, ResourceId, Role, Spec};
+use hafen_model::{FileStatus, InstanceId, Kind, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, UnpromotedResource};
 use hafen_state::{ClaimKey, OperationHistory, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -290,16 +290,26 @@ fn recorded_failures(state: &State, is_selected: impl Fn(&ClaimKey) -> bool) -> 
 fn failure_problem(state: &State, instance: &str, failures: &[RecordedFailure<'_>]) -> Option<Problem> {
     let latest_failure = failures.iter().max_by_key(|failure| failure.history.last_failure_ms)?;
     let key = &latest_failure.key;
-    let file_status =
-        state.spec().and_then(|spec| state.last_file_status(spec, &(&key.instance.resource).into(), &key.node));
+    let resource = &key.instance.resource;
+    let spec = state.spec();
+    let file_status = spec.and_then(|spec| state.last_file_status(spec, &resource.into(), &key.node));
     let kind = ProblemKind::InstanceFailed {
         has_previous_config: matches!(file_status, Some(FileStatus::Refused(_))),
         instance: instance.to_owned(),
+        origin: spec.and_then(|spec| spec.origin(Kind::Resource, resource.as_str())).cloned(),
+        drained_standby: spec.and_then(|spec| drained_standby(spec, state, resource)),
         key: key.clone(),
         failure: summarize_failures(latest_failure, failures),
     };
     let since_ms = failures.iter().map(|failure| failure.history.last_failure_ms).min();
     Some(Problem { since_ms, ..kind.into() })
+}
+
+/// A node that could run a resource if it were not drained.
+fn drained_standby(spec: &Spec, state: &State, resource: &ResourceId) -> Option<NodeId> {
+    let mut drained_nodes =
+        spec.nodes.keys().filter(|node| state.is_online(node) && state.drain_override(node).is_some());
+    drained_nodes.find(|node| plan::obstacles_on_node(spec, state, resource, node).len() == 1).cloned()
 }
 
 impl RecordedFailure<'_> {

@@ -167,7 +167,7 @@ mod tests {
         let mut cluster = replicated_cluster();
         cluster.add_running(&["db:0@n2", "db:1@n3"]).drain("n1");
         record_primary(&mut cluster, "n1");
-        expect!["db is running, but has no primary: the newest data is on n1, but n1 is drained by root: a test. Next: `hafen undrain n1` lets n1 run resources again"].assert_eq(&why_db(&cluster).problems[0].with_next_step());
+        expect![[r#"db is running, but has no primary: the newest data is on n1, but n1 is drained by root, reason "a test". Next: `hafen undrain n1` lets n1 run resources again"#]].assert_eq(&why_db(&cluster).problems[0].with_next_step());
     }
 
     #[test]

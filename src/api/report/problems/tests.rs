@@ -133,10 +133,10 @@ fn a_resource_that_only_a_drained_node_may_run_suggests_undrain() {
     cluster.add_resources(&["ip", "db"]).add_group("g", &["ip", "db"]).add_location("g", "n1", Strength::Required, 0);
     cluster.drain("n1");
     let first_problem = |cluster: &TestCluster| planned_status(cluster, DEFAULT_CONTEXT).problems[0].clone();
-    expect!["ip is blocked: no eligible node: n1 is drained by root: a test; Location g-n1-0 excludes n2. Affected: db. Next: `hafen undrain n1`"].assert_eq(&first_problem(&cluster));
+    expect![[r#"ip is blocked: no eligible node: n1 is drained by root, reason "a test"; Location g-n1-0 excludes n2. Affected: db. Next: `hafen undrain n1`"#]].assert_eq(&first_problem(&cluster));
     // With this Location, ending the drain would not help any more.
     cluster.add_location("g", "n1", Strength::Forbidden, 0);
-    expect!["ip is blocked: no eligible node: n1 is drained by root: a test; Location g-n1-0 excludes n2. Affected: db. Next: edit the manifests, then git push"].assert_eq(&first_problem(&cluster));
+    expect![[r#"ip is blocked: no eligible node: n1 is drained by root, reason "a test"; Location g-n1-0 excludes n2. Affected: db. Next: edit the manifests, then git push"#]].assert_eq(&first_problem(&cluster));
 }
 
 #[test]
@@ -222,4 +222,14 @@ fn a_service_that_stops_with_a_stopped_one_is_no_problem() {
     cluster.add_resources(&["db", "ip"]).add_running(&["ip@n1"]).colocate("ip", "db", Strength::Required, 0);
     cluster.add_override(OverrideScope::Resource("db".into()), OverrideKind::Stop);
     assert_eq!(planned_status(&cluster, DEFAULT_CONTEXT).detected_problems, []);
+}
+
+#[test]
+fn a_failed_service_names_the_drained_node_that_could_run_it() {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    cluster.add_resources(&["db"]).drain("n2").drain("n3").add_location("db", "n2", Strength::Forbidden, 0);
+    let history = cluster.add_history("db@n1", 1);
+    (history.start_failed, history.retry_ms) = (true, u64::MAX);
+    history.last_failure = "start of db@n1 failed: no such user".into();
+    expect!["start of db on n1 failed: no such user. Next: read `hafen output db --node n1`, fix the cause, then run `hafen cleanup db`. `hafen undrain n3` would let it try n3"].assert_eq(&planned_status(&cluster, DEFAULT_CONTEXT).problems[0]);
 }

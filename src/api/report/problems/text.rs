@@ -128,7 +128,7 @@ fn describe(kind: &ProblemKind) -> Description {
             Description::new(format!("network {noun} {} to {node} {verb} down", links.join(", ")))
         }
 
-        ProblemKind::InstanceFailed { instance, key, failure, has_previous_config } => {
+        ProblemKind::InstanceFailed { instance, key, failure, has_previous_config, origin, drained_standby } => {
             let summary = match failure {
                 InstanceFailure::Action { action, nodes, outcome } => {
                     let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
@@ -145,7 +145,13 @@ fn describe(kind: &ProblemKind) -> Description {
                 .next_step(format!("read `hafen logs {resource} --node {}`, and push a fix", key.node));
             }
             let cleanup_hint = cleanup_command_hint(&key.instance.resource);
-            let next_step = format!("read `hafen output {instance} --node {}`, {cleanup_hint}", key.node);
+            let mut next_step = format!("read `hafen output {instance} --node {}`, {cleanup_hint}", key.node);
+            if let Some(origin) = origin {
+                next_step += &format!(", or push a fix if the cause is in the manifest ({origin})");
+            }
+            if let Some(node) = drained_standby {
+                next_step += &format!(". `hafen undrain {node}` would let it try {node}");
+            }
             Description::new(without_full_stop(&summary)).next_step(next_step)
         }
         ProblemKind::InstanceBlocked { instance, reason, suggestion } => {
@@ -338,6 +344,8 @@ mod tests {
             key: hafen_state::ClaimKey { instance: "db:1".parse().unwrap(), node: "n2".into() },
             failure,
             has_previous_config: false,
+            origin: None,
+            drained_standby: None,
         };
         let kinds = [
             node_lost_problem(NodeLoss::LeftBehind { join_grace: None }),

@@ -3,8 +3,8 @@
 use crate::error::{ApiError, ErrorCode};
 use crate::report::problems::{self, problems_of_running_resources};
 use crate::report::text::resource_of;
-use crate::report::verdicts::{verdict_view, verdict_views};
-use crate::types::{Contribution, Otherwise, OtherwiseChange, WhyInstance, WhyView};
+use crate::report::verdicts::{verdict_view, verdict_views, why_command_hint};
+use crate::types::{Contribution, HeldUp, Otherwise, OtherwiseChange, Verdict, VerdictView, WhyInstance, WhyView};
 use hafen_model::text::suggest;
 use hafen_model::{InstanceId, NodeId, ResourceId, Score, Spec};
 use hafen_plan::{self as plan, Explanation, Graph, ScoreContribution, SearchCoverage, SuggestedChange};
@@ -69,6 +69,7 @@ pub fn why_view(
             runs_on: state.claims.keys().filter(|key| key.instance == *id).map(|key| key.node.to_string()).collect(),
             assigned_to: instance.node.as_ref().map(ToString::to_string),
             role: instance.role,
+            state_unknown: state.claims.keys().any(|key| key.instance == *id && !state.is_online(&key.node)),
             verdict: verdicts.get(id).cloned().unwrap_or_else(|| verdict_view(id, &instance.verdict)),
             story: Vec::new(),
             contributions: contributions.clone(),
@@ -87,6 +88,7 @@ pub fn why_view(
                 runs_on: Vec::new(),
                 assigned_to: None,
                 role: None,
+                state_unknown: false,
                 verdict: verdict.clone(),
                 story: Vec::new(),
                 contributions: contributions.clone(),
@@ -94,7 +96,21 @@ pub fn why_view(
             });
         }
     }
+    for WhyInstance { verdict, .. } in &mut view.instances {
+        if let HeldUp::Dependency(dependency) = &verdict.held_up {
+            verdict.next.get_or_insert_with(|| why_command_hint(dependency));
+        }
+    }
     Ok(view)
+}
+
+/// Corrects an answer of a node that has no leader, because its state may be outdated.
+pub fn mark_as_outdated(view: &mut WhyView) {
+    for instance in &mut view.instances {
+        instance.state_unknown = !instance.runs_on.is_empty();
+        let verdict = VerdictView::new(Verdict::Wait, "this node has no quorum, so this answer may be outdated");
+        instance.verdict = VerdictView { next: Some("`hafen status`".to_owned()), ..verdict };
+    }
 }
 
 fn unknown_resource_error(spec: &Spec, resource: &ResourceId) -> ApiError {
@@ -119,7 +135,7 @@ fn score_rows_of_nodes(explanation: &Explanation, why_not_node: Option<&NodeId>)
     nodes.sort_by_key(|(name, node)| (Reverse(node.score), *name));
     let mut rows = Vec::new();
     for (name, node) in nodes {
-        if node.contributions.is_empty() && why_not_node == Some(name) {
+        if node.contributions.is_empty() {
             let reason = "eligible; no constraint or preference applies".to_owned();
             rows.push(Contribution { node: name.to_string(), score: 0, reason, at: None });
         }

@@ -152,6 +152,9 @@ fn read_spec_and_state(args: &SimulateArgs) -> Result<(Spec, State), CliError> {
         return Ok(spec_and_state);
     }
     let spec = manifests::read_spec(&args.path)?;
+    if args.output == SimulateFormat::Text {
+        term::print_stderr(&term::dim("assuming a healthy cluster; `hafen overview --losses` uses its current state"));
+    }
     let state = whatif::healthy_state(&spec);
     Ok((spec, state))
 }

@@ -258,9 +258,9 @@ fn fencing_level_rows(status: &StatusView) -> Vec<Row> {
     rows
 }
 
-/// Who did something, and why if they gave a reason: `by ann: new disk`.
+/// Who did something and why, for a cell of a table: `by ann, reason "new disk"`.
 fn attribution(by: &str, reason: &str) -> String {
-    if reason.is_empty() { format!("by {by}") } else { format!("by {by}: {reason}") }
+    format!("by {}", hafen_model::reason::operator_and_reason(by, reason))
 }
 
 /// One row for each failure of a fencing device, and one row for all devices that the node reporting this status can
