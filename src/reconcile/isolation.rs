@@ -27,6 +27,9 @@ pub(crate) struct QuorumLossHandler {
     /// The instances whose stop failed while there was no quorum. Each stop is tried only once: after that, the other
     /// nodes must fence this node.
     failed_stops: BTreeMap<ClaimKey, Epoch>,
+    /// The instances whose stop failed without a quorum while the log still expected a start, promotion or reload. That
+    /// operation must not be repeated on a partly stopped service, so the stop is committed and repeated instead.
+    partly_stopped_claims: BTreeMap<ClaimKey, Epoch>,
     /// The instances that are being stopped and started again on this node, each with the epoch of its claim.
     restarting_instances: BTreeMap<ClaimKey, Epoch>,
     /// The running starts and stops that the log does not know about, because they began without a quorum.
@@ -94,9 +97,9 @@ pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease) -> Option<Quorum
 }
 
 impl QuorumLossHandler {
-    /// Whether this node has stopped the instance without recording that in the log.
+    /// Whether this node has stopped the instance, fully or in part, and must still record that in the log.
     pub fn has_uncommitted_stop(&self, key: &ClaimKey) -> bool {
-        self.locally_stopped_claims.contains_key(key)
+        self.locally_stopped_claims.contains_key(key) || self.partly_stopped_claims.contains_key(key)
     }
 
     /// Whether the instance under this claim is stopped, although the log does not know that yet.
@@ -106,7 +109,7 @@ impl QuorumLossHandler {
 
     /// Whether this node has stopped any instance that the log still lists as running.
     pub fn has_uncommitted_stops(&self) -> bool {
-        !self.locally_stopped_claims.is_empty()
+        !self.locally_stopped_claims.is_empty() || !self.partly_stopped_claims.is_empty()
     }
 
     /// The phases of local instances that the log does not know yet, such as a stop that ran without a quorum.
@@ -175,11 +178,13 @@ impl QuorumLossHandler {
         if cx.is_isolated() {
             return;
         }
-        self.locally_stopped_claims.retain(|key, epoch| {
-            cx.own_claim_with_epoch(key, *epoch).is_some_and(|claim| claim.phase != Phase::Stopping)
-        });
-        for (key, epoch) in &self.locally_stopped_claims {
-            out.propose_for_claim(key, cx.advance_phase_command(key, *epoch, Phase::Stopping));
+        for claims in [&mut self.locally_stopped_claims, &mut self.partly_stopped_claims] {
+            claims.retain(|key, epoch| {
+                cx.own_claim_with_epoch(key, *epoch).is_some_and(|claim| claim.phase != Phase::Stopping)
+            });
+            for (key, epoch) in claims {
+                out.propose_for_claim(key, cx.advance_phase_command(key, *epoch, Phase::Stopping));
+            }
         }
     }
 
@@ -319,8 +324,11 @@ impl QuorumLossHandler {
         self.uncommitted_ops.remove(key);
         if *succeeded {
             self.locally_stopped_claims.insert(key.clone(), claim.epoch);
-        } else {
-            self.failed_stops.insert(key.clone(), claim.epoch);
+            return;
+        }
+        self.failed_stops.insert(key.clone(), claim.epoch);
+        if matches!(claim.phase, Phase::Starting | Phase::Promoting | Phase::Reloading) {
+            self.partly_stopped_claims.insert(key.clone(), claim.epoch);
         }
     }
 

@@ -183,6 +183,7 @@ mod tests {
         );
         assert_eq!((waiting.parsed_state(), &waiting.problem), (Some(GuestState::Stopped), &failed.problem));
         assert_eq!((stopped.parsed_state(), stopped.problem), (Some(GuestState::Stopped), None));
-        expect![[r#"stopped by root, reason "a test"; to start it, run `hafen start lab`"#]].assert_eq(&stopped.reason.unwrap());
+        expect![[r#"stopped by root, reason "a test"; to start it, run `hafen start lab`"#]]
+            .assert_eq(&stopped.reason.unwrap());
     }
 }

@@ -138,6 +138,14 @@ impl IsolationFixture {
         self.step(NodeEvent::Committed(Arc::new(self.state.clone())));
     }
 
+    /// Tells the node that the results of its open proposals are unknown.
+    fn lose_answers(&mut self) {
+        for id in std::mem::take(&mut self.open_proposals) {
+            let result = Err(ProposeError::Unknown("the answer was lost".into()));
+            self.step(NodeEvent::ProposalAnswered { id, result });
+        }
+    }
+
     fn running_kinds(&self) -> Vec<ActionKind> {
         self.running_ops.iter().map(|(_, kind)| *kind).collect()
     }
@@ -232,13 +240,36 @@ fn lost_answer_does_not_reload_a_service_stopped_without_quorum() {
     fixture.finish_op(ActionKind::Stop, 0);
     fixture.finish_op(ActionKind::Probe, 7);
     fixture.regain_quorum();
-    for id in std::mem::take(&mut fixture.open_proposals) {
-        fixture
-            .step(NodeEvent::ProposalAnswered { id, result: Err(ProposeError::Unknown("the answer was lost".into())) });
-    }
+    fixture.lose_answers();
     fixture.advance_ms(3_000);
     assert_eq!(fixture.running_kinds(), [], "nothing runs until the stop is committed");
     assert!(!fixture.open_proposals.is_empty());
+}
+
+/// The report of the first start may still reach the log. The service would then count as running, and its dependants
+/// would start, in the middle of a second start.
+#[test]
+fn start_is_not_repeated_after_a_failed_stop_without_quorum() {
+    let mut fixture = IsolationFixture::with_cluster(|cluster| {
+        cluster.resource_mut("log").quorum_loss = QuorumLoss::Stop;
+        cluster.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Starting, Role::Started);
+    });
+    fixture.elect_leader();
+    fixture.regain_quorum();
+    fixture.finish_op(ActionKind::Start, 0);
+    fixture.lose_quorum();
+    fixture.finish_op(ActionKind::Stop, 1);
+    fixture.regain_quorum();
+    fixture.lose_answers();
+    fixture.advance_ms(3_000);
+    assert_eq!(fixture.running_kinds(), [], "nothing runs until the stop is committed");
+
+    fixture.state.index = LogIndex(fixture.state.index.0 + 1);
+    fixture.state.claims.get_mut(&claim_key("log@n1")).unwrap().phase = Phase::Stopping;
+    fixture.step(NodeEvent::Committed(Arc::new(fixture.state.clone())));
+    fixture.lose_answers();
+    fixture.advance_ms(1_000);
+    assert_eq!(fixture.running_kinds(), [ActionKind::Stop]);
 }
 
 /// A stop that began without a quorum is still running when the quorum returns. A service that depends on the stopping
@@ -327,10 +358,7 @@ fn start_with_a_lost_report_is_not_reported_as_never_run() {
     fixture.lose_quorum();
     fixture.finish_op_with_status(ActionKind::Stop, ExecStatus::NotRun);
     fixture.regain_quorum();
-    for id in std::mem::take(&mut fixture.open_proposals) {
-        fixture
-            .step(NodeEvent::ProposalAnswered { id, result: Err(ProposeError::Unknown("the answer was lost".into())) });
-    }
+    fixture.lose_answers();
     fixture.proposed_commands.clear();
     for _ in 0..300 {
         fixture.advance_ms(100);
