@@ -14,8 +14,9 @@ use super::text::join_names;
 use crate::types::{HeldUp, Verdict, VerdictView};
 use hafen_model::compat::FailureText;
 use hafen_model::{InstanceId, Kind, NodeId, Reason, Spec};
-use hafen_plan::{self as plan, Diagnosis, Graph, InstanceVerdict, OperatorStop, Remedy, StepKind};
+use hafen_plan::{self as plan, Diagnosis, Graph, InstanceVerdict, OperatorStop, Remedy, Setting, StepKind};
 use hafen_state::{Override, OverrideKind, State};
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 /// The reason for an instance that hafen acts on, if nothing more specific is known.
@@ -27,9 +28,19 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
     let operator_stops = plan::operator_stops(spec, state, &verdicts);
 
     let steps = steps_by_instance(graph);
+    let views_after_maintenance = LazyCell::new(|| views_after_maintenance(spec, state));
     let mut views = BTreeMap::new();
     for (instance, verdict) in &verdicts {
         let is_active = state.claims_of(&instance.resource).any(|(key, _)| key.instance == *instance);
+        // A maintenance is not the cause of a stop that was asked for.
+        if !is_active
+            && *verdict == InstanceVerdict::Blocked(Reason::Unmanaged)
+            && let Some(view) = views_after_maintenance.get(instance)
+            && view.verdict == Verdict::Keep
+        {
+            views.insert(instance.clone(), view.clone());
+            continue;
+        }
         let mut view = match operator_stops.stop_affecting(instance, verdict) {
             Some(stop) if !is_active => stopped_by_operator_view(&stop),
             // The instance has lost its node only because it must run with the stopped service.
@@ -49,6 +60,16 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
         views.insert(instance.clone(), view);
     }
     views
+}
+
+/// The views that would follow if operators ended all maintenance. Empty if there is none to end.
+fn views_after_maintenance(spec: &Spec, state: &State) -> BTreeMap<InstanceId, VerdictView> {
+    if !state.overrides.values().any(|entry| entry.kind == OverrideKind::Maintenance) {
+        return BTreeMap::new();
+    }
+    let mut later_state = state.clone();
+    later_state.overrides.retain(|_, entry| entry.kind != OverrideKind::Maintenance);
+    verdict_views(spec, &later_state, &plan::order(spec, &later_state))
 }
 
 fn steps_by_instance(graph: &Graph) -> BTreeMap<&InstanceId, Vec<(&StepKind, &NodeId)>> {
@@ -170,11 +191,17 @@ fn add_cause_from_remedy(
                 view.reason = describe_outage_in_maintenance(state, instance, maintenance);
             }
         }
+        Remedy::ChangeSetting { setting: Setting::Managed, .. } => {
+            view.reason = "not started, because its manifest has `managed: false`".to_owned();
+        }
+        Remedy::ChangeSetting { setting: Setting::NoMaintenance, .. } => {
+            view.reason = "not started, because its manifest has `maintenance: true`".to_owned();
+        }
         Remedy::ReturnNode(node) => view.held_up = HeldUp::Node { name: node.to_string(), unproven_reason: None },
         Remedy::RepairNodes { .. }
         | Remedy::StopByHand { node: Some(_), .. }
         | Remedy::ChangeManifests(_)
-        | Remedy::ChangeSetting { .. }
+        | Remedy::ChangeSetting { setting: Setting::Started, .. }
         | Remedy::RepairDisk(_) => {}
     }
 }

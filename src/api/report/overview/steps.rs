@@ -8,6 +8,7 @@ use hafen_model::{InstanceId, Kind, Origin};
 use hafen_plan::{self as plan, Remedy};
 use hafen_state::{Command, Override, OverrideKind, OverrideScope, State};
 
+const IF_CAUSED_BY_COMMIT_PREFACE: &str = "Use this if the cause is in that change. ";
 const AFTER_FIX_PREFACE: &str = "Use this after you have fixed the cause. ";
 
 /// Returns the commands that a request would become, or None if it would be refused. The caller provides this, because
@@ -77,7 +78,7 @@ impl RemedyAdviser<'_> {
         // Suggest a rollback only if this resource has changed since the last good commit. It is not enough that the
         // rollback's plan starts the resource: if a retry of the start is pending, every plan does that.
         if self.changed_since_last_good_commit(resource)
-            && let Some(rollback) = self.suggest_if_it_starts_resource(Operation::Rollback, resource)
+            && let Some(rollback) = self.suggest_rollback_that_starts(resource)
         {
             return [Some(rollback), edit_step, retry_step].into_iter().flatten().collect();
         }
@@ -95,7 +96,7 @@ impl RemedyAdviser<'_> {
             let preface = if let Operation::Cleanup { .. } = operation { AFTER_FIX_PREFACE } else { "" };
             steps.extend(self.suggest_operation(operation, preface));
         }
-        steps.extend(self.suggest_if_it_starts_resource(Operation::Rollback, resource));
+        steps.extend(self.suggest_rollback_that_starts(resource));
         if let Some(origin) = remedy.as_ref().and_then(|remedy| remedy_origin(spec, remedy)) {
             steps.push(edit_step_at(resource, origin));
         } else if !matches!(remedy, Some(Remedy::EndOverride(_) | Remedy::ReturnNode(_))) {
@@ -123,13 +124,13 @@ impl RemedyAdviser<'_> {
         Some(suggestion_view(operation, preface, &plan))
     }
 
-    /// Suggests an operation to the operator. None if the operation would be refused, or would not start `resource`.
-    fn suggest_if_it_starts_resource(&self, operation: Operation, resource: &str) -> Option<StepView> {
-        let plan = self.dry_run(&operation)?;
+    /// Suggests a rollback. None if it would be refused, or would not start `resource`.
+    fn suggest_rollback_that_starts(&self, resource: &str) -> Option<StepView> {
+        let plan = self.dry_run(&Operation::Rollback)?;
         if !plan.actions.iter().any(|action| resource_of(&action.object) == resource && action.impact != Impact::Stop) {
             return None;
         }
-        Some(suggestion_view(operation, "", &plan))
+        Some(suggestion_view(Operation::Rollback, IF_CAUSED_BY_COMMIT_PREFACE, &plan))
     }
 
     /// The plan that would follow from an operation. None if it would be refused.

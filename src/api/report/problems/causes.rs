@@ -325,6 +325,7 @@ fn summarize_failures(latest_failure: &RecordedFailure<'_>, failures: &[Recorded
     };
     let same_action_failures =
         failures.iter().filter(|failure| failure.parse().is_some_and(|text| text.action == action));
-    let nodes = same_action_failures.map(|failure| failure.key.node.to_string()).collect();
-    InstanceFailure::Action { action, nodes, outcome: outcome.to_owned() }
+    // Several replicas may have failed on one node.
+    let nodes: BTreeSet<String> = same_action_failures.map(|failure| failure.key.node.to_string()).collect();
+    InstanceFailure::Action { action, nodes: nodes.into_iter().collect(), outcome: outcome.to_owned() }
 }

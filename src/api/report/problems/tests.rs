@@ -233,3 +233,17 @@ fn a_failed_service_names_the_drained_node_that_could_run_it() {
     history.last_failure = "start of db@n1 failed: no such user".into();
     expect!["start of db on n1 failed: no such user. Next: read `hafen output db --node n1`, fix the cause, then run `hafen cleanup db`. `hafen undrain n3` would let it try n3"].assert_eq(&planned_status(&cluster, DEFAULT_CONTEXT).problems[0]);
 }
+
+#[test]
+fn a_stop_stays_the_cause_during_a_maintenance() {
+    for scope in [OverrideScope::Cluster, OverrideScope::Resource("g".into())] {
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.add_resources(&["fs", "db"]).add_group("g", &["fs", "db"]).probe_all();
+        cluster.add_override(OverrideScope::Resource("fs".into()), OverrideKind::Stop);
+        cluster.add_override(scope, OverrideKind::Maintenance);
+        let status = planned_status(&cluster, DEFAULT_CONTEXT);
+        assert_eq!(status.problems, Vec::<String>::new());
+        let next_steps: Vec<_> = status.resources.iter().map(|row| row.verdict.next.as_deref()).collect();
+        assert_eq!(next_steps, [Some("`hafen start fs`"); 2]);
+    }
+}
