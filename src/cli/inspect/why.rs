@@ -5,7 +5,7 @@
 //! event. If the daemon is asked, each manifest line is shown with the commit that last changed it. Exit codes: 0 as
 //! desired (or the event is known); 1 not as desired; 2 a file cannot be read; 105 no such resource or event.
 
-use super::events::format_event;
+use super::events::format_event_as_sentence;
 use super::history::format_utc_date;
 use super::status::{planner_verdict_label, short_revision};
 use crate::error::{CliError, Exit};
@@ -187,9 +187,9 @@ fn format_cause_chain(cause_chain: &[ChainLink], commits: &CommitsByManifestPosi
             continue;
         }
         if position > 0 {
-            text += if link.likely { "  likely because  " } else { "  because  " };
+            text += if link.likely { "  probably because " } else { "  because " };
         }
-        text += &format_event(&link.event);
+        text += &format_event_as_sentence(&link.event);
         if let Some(rule) = &link.rule {
             text +=
                 &event_detail_line(&format!("see {} ({})", rule.what, commits.format_position_with_commit(&rule.at)));
@@ -205,7 +205,7 @@ fn format_cause_chain(cause_chain: &[ChainLink], commits: &CommitsByManifestPosi
 
 /// An indented and dimmed line below an event.
 fn event_detail_line(text: &str) -> String {
-    format!("           {}\n", term::dim(text))
+    format!("    {}\n", term::dim(text))
 }
 
 /// Formats one set of changes that would move the resource to the node of `--not`.
@@ -261,7 +261,7 @@ fn format_instance_explanation(instance: &WhyInstance, commits: &CommitsByManife
         text += &format_score_contributions(&instance.promotion, commits);
     }
     if !instance.story.is_empty() {
-        text += "  last event:\n";
+        text += "  last event, and what led to it:\n";
         for line in format_cause_chain(&instance.story, commits).lines() {
             text += &format!("  {line}\n");
         }
@@ -336,11 +336,11 @@ mod tests {
         };
         let plain_text = anstream::adapter::strip_str(&format_event_causes(&view)).to_string();
         expect![[r#"
-            2026-05-01T12:00:00.123Z     12 Started       web@n1 started in 0.1 s
-                       see Resource web (web.yaml:4:19, 3f2a91c0de Ada <ada@example.org> 2026-05-01)
-              because  2026-05-01T12:00:00.123Z     11 Assigned      web is to be Started on n1: the best node for it
-              likely because  2026-05-01T12:00:00.123Z      9 Target        deploying revision 3f2a91c0de, pushed by ann
-                       3f2a91c0de Ada <ada@example.org> 2026-05-01: web: for the shop
+            web@n1 started in 0.1 s (2026-05-01T12:00:00.123Z, event 12)
+                see Resource web (web.yaml:4:19, 3f2a91c0de Ada <ada@example.org> 2026-05-01)
+              because web is to be Started on n1: the best node for it (2026-05-01T12:00:00.123Z, event 11)
+              probably because deploying revision 3f2a91c0de, pushed by ann (2026-05-01T12:00:00.123Z, event 9)
+                3f2a91c0de Ada <ada@example.org> 2026-05-01: web: for the shop
               the manifests have changed since this event; line numbers refer to the current manifests
         "#]]
         .assert_eq(&plain_text);

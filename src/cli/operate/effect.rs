@@ -87,7 +87,7 @@ impl<'a> OperationEffectWaiter<'a> {
                 && let Some(reason) = unplaced_reason
             {
                 let error = CliError::new(CliErrorKind::NotPlaced, reason);
-                return Err(error.hint("the service starts automatically once that cause is gone"));
+                return Err(error.hint("the start stays requested, and happens by itself as soon as it is possible"));
             }
             if Instant::now() >= deadline {
                 let mut error = timeout_error(timeout, &pending_reason);

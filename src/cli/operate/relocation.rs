@@ -157,8 +157,11 @@ pub fn describe_result(status_before: &StatusView, status: &StatusView) -> Strin
             changes.push(format!("{resource} runs on {node}"));
         }
     }
-    for resource in running_resources(status_before).difference(&running_resources(status)) {
-        changes.push(format!("{resource} is stopped (see `hafen why {resource}`)"));
+    let stopped: Vec<&str> = running_resources(status_before).difference(&running_resources(status)).copied().collect();
+    match stopped.as_slice() {
+        [] => {}
+        [resource] => changes.push(format!("{resource} is stopped (see `hafen why {resource}`)")),
+        resources => changes.push(format!("these are stopped: {} (see `hafen status`)", resources.join(", "))),
     }
     if changes.is_empty() { "done".to_owned() } else { format!("done: {}", changes.join(", ")) }
 }

@@ -315,7 +315,12 @@ fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, score: Score) 
         ScoreSource::MovedAfterFailure => "failed here (onFail: Move)".into(),
         ScoreSource::NotInstalled("") => "the agent or its software is not installed".into(),
         ScoreSource::NotInstalled(probe_text) => format!("cannot run here: {}", describe_probe(probe_text, node)),
-        ScoreSource::FilesInvalid(reason) => format!("the config files cannot be used here: {reason}"),
+        ScoreSource::FilesInvalid(reason) if score.is_never() => {
+            format!("the config files cannot be used here: {reason}")
+        }
+        ScoreSource::FilesInvalid(reason) => {
+            format!("last resort, because the config files have an error here: {reason}")
+        }
         ScoreSource::RejoinAwaitsPrimary => "the replica is not in sync, and `rejoin` needs a primary".into(),
         ScoreSource::Diverged => {
             "the replica may have writes that the primary lacks; waiting for `hafen rejoin`".into()

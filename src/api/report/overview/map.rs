@@ -140,7 +140,7 @@ fn resource_status_note(instance: &ResourceView, marks: &Marks, local_node: &str
         (_, HeldUp::Dependency(name) | HeldUp::Node { name, .. }) => format!("is waiting for {}", resource_of(name)),
         (_, HeldUp::NoNode) => "has no eligible node".to_owned(),
         (_, HeldUp::Failure(_)) => "has failed".to_owned(),
-        (Verdict::Blocked, HeldUp::Unrelated) => "needs an operator".to_owned(),
+        (Verdict::Blocked, HeldUp::Unrelated) => "is blocked until an operator acts".to_owned(),
         (_, HeldUp::Unrelated) => "is waiting".to_owned(),
     };
     Some(note)

@@ -208,10 +208,10 @@ fn resource_remarks(row: &ResourceView) -> String {
 fn fencing_attempt_rows(attempt: &FencingView, now_ms: u64) -> Vec<Row> {
     let FencingView { node, level, executor, .. } = attempt;
     let outcome_label = match attempt.outcome {
-        AttemptOutcome::Open => term::style_progress("still running, started"),
+        AttemptOutcome::Open => term::style_progress("fencing is still running; it began"),
         AttemptOutcome::Off => term::style_success("confirmed off"),
-        AttemptOutcome::Failed => term::style_error("failed"),
-        AttemptOutcome::Unknown => term::style_error("outcome unknown"),
+        AttemptOutcome::Failed => term::style_error("fencing failed"),
+        AttemptOutcome::Unknown => term::style_error("fencing ended with an unknown outcome"),
     };
     let age = term::format_age(now_ms, attempt.ended_ms.unwrap_or(attempt.started_ms));
     let devices = attempt.devices.join(", ");
