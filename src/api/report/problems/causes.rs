@@ -153,7 +153,7 @@ impl<'a> RootCauseFinder<'a> {
         // Instances may wait for each other in a cycle.
         let mut visited = BTreeSet::new();
         while let HeldUp::Dependency(name) = &current_row.verdict.held_up
-            && let Some(blocker) = self.blocked_or_waiting_rows.get(name.as_str()).copied()
+            && let Some(blocker) = self.row_of_dependency(name)
             && visited.insert(current_row.instance.as_str())
         {
             current_row = blocker;
@@ -174,6 +174,15 @@ impl<'a> RootCauseFinder<'a> {
             Some(node) => RootCause::Node(&node.name),
             None => RootCause::Instance(&current_row.instance),
         }
+    }
+
+    /// The row of a dependency that is blocked or waits. A clone without any replica has one row for all of them.
+    fn row_of_dependency(&self, instance: &str) -> Option<&'a ResourceView> {
+        if let Some(row) = self.blocked_or_waiting_rows.get(instance) {
+            return Some(row);
+        }
+        let resource = resource_of(instance);
+        self.blocked_or_waiting_rows.get(resource).copied().filter(|row| row.instance == resource)
     }
 
     /// Builds the problem for a root cause. `rows` are the status rows of the instances that it blocks or delays.

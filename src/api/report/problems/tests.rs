@@ -247,3 +247,17 @@ fn a_stop_stays_the_cause_during_a_maintenance() {
         assert_eq!(next_steps, [Some("`hafen start fs`"); 2]);
     }
 }
+
+#[test]
+fn a_clone_that_runs_nowhere_is_the_cause_for_what_waits_for_a_replica() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["app", "relay"]).add_clone("relays", "relay");
+    cluster.add_order("relays", "app");
+    cluster.probe_all().add_assignment("app@n1", Role::Started);
+    let history = cluster.add_history("relay:0@n1", 1);
+    (history.start_failed, history.retry_ms) = (true, u64::MAX);
+    history.last_failure = "start of relay:0@n1 failed: no such user".into();
+    let status = planned_status(&cluster, DEFAULT_CONTEXT);
+    assert_eq!(status.problems.len(), 1, "{:?}", status.problems);
+    assert_eq!(status.detected_problems[0].waiting, ["app"]);
+}
