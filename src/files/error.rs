@@ -18,8 +18,8 @@ pub enum FileError {
     CheckFailed { program: String, output: String },
     #[error("`{program}` failed: {output}")]
     OnChangeFailed { program: String, output: String },
-    #[error("the config files could not be prepared; `hafen status` shows the cause")]
-    NoUsableFileVersion,
+    #[error("the config files could not be prepared; `hafen why {}` shows the cause", .0.name())]
+    NoUsableFileVersion(hafen_model::FileSetId),
 }
 
 impl FileError {

@@ -57,7 +57,7 @@ impl<'a, M: FileHost> Installer<'a, M> {
         let ledger = Arc::clone(&self.ledger);
         let Some(version) = self.file_version_for_action(&ledger, kind) else {
             check_result?;
-            return Err(FileError::NoUsableFileVersion);
+            return Err(FileError::NoUsableFileVersion(self.id.clone()));
         };
         let has_loaded_version =
             version.files_by_role().any(|files| self.progress.loaded_digest == Some(digest_of(files)));

@@ -30,7 +30,9 @@ pub fn steps(
     if !is_drained(&node) {
         let adviser = RemedyAdviser { state, status, prepare_commands };
         let drain = Operation::Drain { node: node.to_string() };
-        let Some(drain_step) = adviser.suggest_operation(drain, "A fencing test needs a drained node. ") else {
+        let Some(drain_step) =
+            adviser.suggest_operation(drain, "Use this first, because a fencing test needs a drained node. ")
+        else {
             return Vec::new();
         };
         steps.push(drain_step);

@@ -7,13 +7,14 @@
 //! Invariant: an instance that only waits for a root cause is listed in the problem of that cause. It gets no problem
 //! of its own.
 
+use super::text::cleanup_command_hint;
 use super::{ProblemDetector, replicas};
 use crate::report::text::resource_of;
 use crate::types::{
     HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind, ResourceView, Verdict,
 };
 use hafen_model::compat::FailureText;
-use hafen_model::{FileStatus, InstanceId, Kind, NodeId, ResourceId, Role, Spec};
+use hafen_model::{ExecStatus, FileStatus, InstanceId, Kind, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, UnpromotedResource};
 use hafen_state::{ClaimKey, OperationHistory, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -301,6 +302,18 @@ fn failure_problem(state: &State, instance: &str, failures: &[RecordedFailure<'_
     let key = &latest_failure.key;
     let resource = &key.instance.resource;
     let spec = state.spec();
+    let since_ms = failures.iter().map(|failure| failure.history.last_failure_ms).min();
+    // The agent has no output for a start that was not run. Only the node's report about its files has the cause.
+    if latest_failure.history.last_status == ExecStatus::NotRun
+        && let Some(error) = spec.and_then(|spec| state.file_error(spec, &resource.into(), &key.node))
+    {
+        let kind = ProblemKind::InstanceBlocked {
+            instance: instance.to_owned(),
+            reason: format!("its config files cannot be used on {}: {error}", key.node),
+            suggestion: Some(cleanup_command_hint(resource)),
+        };
+        return Some(Problem { since_ms, ..kind.into() });
+    }
     let file_status = spec.and_then(|spec| state.last_file_status(spec, &resource.into(), &key.node));
     let kind = ProblemKind::InstanceFailed {
         has_previous_config: matches!(file_status, Some(FileStatus::Refused(_))),
@@ -310,7 +323,6 @@ fn failure_problem(state: &State, instance: &str, failures: &[RecordedFailure<'_
         key: key.clone(),
         failure: summarize_failures(latest_failure, failures),
     };
-    let since_ms = failures.iter().map(|failure| failure.history.last_failure_ms).min();
     Some(Problem { since_ms, ..kind.into() })
 }
 

@@ -5,10 +5,10 @@ use crate::report::status::tests::{
     DEFAULT_CONTEXT, StatusContext, healthy_state, link_to_n2, planned_status, status_of,
 };
 use crate::report::verdicts;
-use crate::testing::{claim, member, state_with_target};
+use crate::testing::{claim, give_files, member, report_files, state_with_target};
 use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, StatusView};
 use expect_test::expect;
-use hafen_model::{ActionKind, BootId, ExecStatus, LogIndex, Reason, Role, Strength};
+use hafen_model::{ActionKind, BootId, ExecStatus, FileSet, FileStatus, LogIndex, Reason, Role, Strength};
 use hafen_plan as plan;
 use hafen_plan::InstanceVerdict::{Blocked, Keep, Wait};
 use hafen_state::testing::{TestCluster, claim_key};
@@ -260,4 +260,16 @@ fn a_clone_that_runs_nowhere_is_the_cause_for_what_waits_for_a_replica() {
     let status = planned_status(&cluster, DEFAULT_CONTEXT);
     assert_eq!(status.problems.len(), 1, "{:?}", status.problems);
     assert_eq!(status.detected_problems[0].waiting, ["app"]);
+}
+
+#[test]
+fn a_start_that_lacked_its_config_files_has_their_error_as_its_cause() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["wiki"]).store_definitions();
+    give_files(&mut cluster, "wiki", FileSet::default());
+    report_files(&mut cluster, "wiki", "n1", FileStatus::Unfit("failed to read secret `pw`".into()));
+    let history = cluster.add_history("wiki@n1", 1);
+    (history.start_failed, history.retry_ms, history.last_status) = (true, u64::MAX, ExecStatus::NotRun);
+    history.last_failure = "start of wiki@n1 was not run: the config files could not be prepared".into();
+    expect!["wiki is blocked: its config files cannot be used on n1: failed to read secret `pw`. Next: fix the cause, then run `hafen cleanup wiki`"].assert_eq(&planned_status(&cluster, DEFAULT_CONTEXT).problems[0]);
 }

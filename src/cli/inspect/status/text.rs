@@ -216,7 +216,7 @@ fn fencing_attempt_rows(attempt: &FencingView, now_ms: u64) -> Vec<Row> {
     let age = term::format_age(now_ms, attempt.ended_ms.unwrap_or(attempt.started_ms));
     let devices = attempt.devices.join(", ");
     let summary = format!("{outcome_label} {age} ago (level {level}, device {devices}, run from {executor})");
-    let mut details = vec![format!("reason: {}", attempt.reason)];
+    let mut details = vec![format!("reason for fencing: {}", attempt.reason)];
     if let Some(error) = &attempt.error {
         details.push(format!("error: {error}"));
         if attempt.boot_ended {
