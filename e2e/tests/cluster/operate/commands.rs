@@ -136,7 +136,7 @@ fn a_service_is_restarted_where_it_runs_and_stays_stopped_until_it_is_started(cl
     let output = cluster.hafen("n1", "status");
     eprintln!("{}", output.stdout);
     assert_eq!(output.status, healthy_exit_code, "a stop by hand is no fault");
-    assert!(output.stdout.contains(": new disk; to start it, run `hafen start web`"), "{}", output.stdout);
+    assert!(output.stdout.contains("\"new disk\"; to start it, run `hafen start web`"), "{}", output.stdout);
     cluster.hafen("n1", "wait --for synced").ok();
     let output = cluster.hafen("n1", "restart web");
     assert_eq!((output.status, override_count(cluster)), (Some(1), 1), "somebody wants it stopped: {output:?}");
