@@ -41,8 +41,9 @@ fn bring_back(sim: &mut Sim, host: usize) {
 
 #[test]
 fn guests_keep_their_promises_under_faults() {
-    // With the last seed, the DRBD primary loses its disk, and then its link to the other replica.
-    for seed in (7..).step_by(12).take(40).chain([652_473_007]) {
+    // With seed 652473007, the DRBD primary loses its disk, and then its link to the other replica. With seed 32948755,
+    // its reports arrive in a burst after a long cut.
+    for seed in (7..).step_by(12).take(40).chain([652_473_007, 32_948_755]) {
         assert_eq!(run(&Schedule::from_seed(seed)).err(), None, "seed {seed}");
     }
 }

@@ -270,6 +270,7 @@ impl Sim {
     /// Runs until the end: first the faults, then until the cluster has nothing left to do.
     pub fn run(&mut self) -> Result<RunStats, Violation> {
         let mut stable_period: Option<StablePeriod> = None;
+        let mut has_skipped_busy_period = false;
         while let Some(((at_ms, _), sim_event)) = self.event_queue.pop_first() {
             self.now_ms = at_ms;
             let is_heartbeat = matches!(sim_event, SimEvent::SendHeartbeats);
@@ -287,9 +288,16 @@ impl Sim {
             let required_ms = if self.uses_long_stable_period { LONG_STABLE_PERIOD_MS } else { STABLE_PERIOD_MS };
             match stable_period {
                 Some(period) if period.started_at_ms >= self.last_operator_action_at_ms => {
-                    if self.now_ms > period.started_at_ms + required_ms {
+                    if self.now_ms <= period.started_at_ms + required_ms {
+                        continue;
+                    }
+                    if has_skipped_busy_period || self.states.len() - period.state_count <= MAX_IDLE_LOG_ENTRIES {
                         return self.run_final_checks(period);
                     }
+                    // Proposals that a cut link has held back arrive in one burst. Only a node that writes in the next
+                    // period too writes without need.
+                    has_skipped_busy_period = true;
+                    stable_period = None;
                 }
                 Some(_) | None => {
                     stable_period = Some(StablePeriod { started_at_ms: self.now_ms, state_count: self.states.len() })
