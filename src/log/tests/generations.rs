@@ -89,7 +89,7 @@ async fn a_silent_member_is_named_and_awaited_for_a_limited_time() {
     start_recovered(&cluster, &next_identity).await;
     for name in ["n1", "n2"] {
         assert_left_behind(&cluster, name).await;
-        assert!(!cluster.node(name).leadership().is_self);
+        wait_until("that it no longer leads", || !cluster.node(name).leadership().is_self).await;
     }
     cluster.stop_all().await;
 }
