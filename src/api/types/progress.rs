@@ -80,8 +80,10 @@ impl WaitFor {
             if !will_stay_down {
                 return None;
             }
-            let next_step = row.verdict.next.as_ref().filter(|_| !row.is_settled());
-            let advice = next_step.map(|step| format!(". Next: {step}")).unwrap_or_default();
+            let advice = match &row.verdict.next {
+                Some(step) if !row.is_settled() => format!(". Next: {step}"),
+                Some(_) | None => String::new(),
+            };
             reason.get_or_insert_with(|| format!("{name} cannot start: {}{advice}", row.verdict.reason));
         }
         reason

@@ -27,9 +27,10 @@ pub(super) fn settled_replica_problems(spec: &Spec, state: &State, now_ms: u64) 
 /// The problems of one resource. Empty unless it has a `promoteIf`.
 pub(super) fn replica_problems(spec: &Spec, state: &State, resource: &ResourceId) -> Vec<ProblemKind> {
     let mut problems = Vec::new();
-    let Some(primary) = state.primaries.get(resource).filter(|_| spec.files.has_promote_if(resource)) else {
+    if !spec.files.has_promote_if(resource) {
         return problems;
-    };
+    }
+    let Some(primary) = state.primaries.get(resource) else { return problems };
     let file_set = spec.files.of_resource(resource);
     for node in &primary.diverged {
         if file_set.is_some_and(|file_set| file_set.eligible_nodes.contains_key(node)) {
