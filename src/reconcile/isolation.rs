@@ -22,14 +22,11 @@ use std::time::Duration;
 /// Tracks the stops and restarts that this node has run without a quorum, which the log does not know about.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct QuorumLossHandler {
-    /// The instances that this node has stopped without recording it in the log, each with the epoch of its claim.
-    locally_stopped_claims: BTreeMap<ClaimKey, Epoch>,
-    /// The instances whose stop failed while there was no quorum. Each stop is tried only once: after that, the other
-    /// nodes must fence this node.
+    /// The stops that have ended without a quorum, and that this node must still record in the log.
+    uncommitted_stops: BTreeMap<ClaimKey, UncommittedStop>,
+    /// The instances whose stop failed while there was no quorum. Each stop is tried only once for each loss of the
+    /// quorum: after that, the other nodes must fence this node.
     failed_stops: BTreeMap<ClaimKey, Epoch>,
-    /// The instances whose stop failed without a quorum while the log still expected a start, promotion or reload. That
-    /// operation must not be repeated on a partly stopped service, so the stop is committed and repeated instead.
-    partly_stopped_claims: BTreeMap<ClaimKey, Epoch>,
     /// The instances that are being stopped and started again on this node, each with the epoch of its claim.
     restarting_instances: BTreeMap<ClaimKey, Epoch>,
     /// The running starts and stops that the log does not know about, because they began without a quorum.
@@ -40,6 +37,14 @@ pub(crate) struct QuorumLossHandler {
     is_in_maintenance: bool,
     /// When this node learned that the last maintenance was over.
     maintenance_ended_at: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct UncommittedStop {
+    /// The epoch of the claim under which the stop ran.
+    epoch: Epoch,
+    /// Whether a probe has found the instance stopped. If not, it may be partly stopped.
+    succeeded: bool,
 }
 
 /// Why this node begins or ceases to act as a node without a quorum.
@@ -99,17 +104,21 @@ pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease) -> Option<Quorum
 impl QuorumLossHandler {
     /// Whether this node has stopped the instance, fully or in part, and must still record that in the log.
     pub fn has_uncommitted_stop(&self, key: &ClaimKey) -> bool {
-        self.locally_stopped_claims.contains_key(key) || self.partly_stopped_claims.contains_key(key)
+        self.uncommitted_stops.contains_key(key)
     }
 
     /// Whether the instance under this claim is stopped, although the log does not know that yet.
     pub fn is_stopped_locally(&self, key: &ClaimKey, claim: &Claim, ops: &InstanceOperations) -> bool {
-        self.locally_stopped_claims.get(key) == Some(&claim.epoch) || ops.is_claim_release_pending(key)
+        self.has_stop_succeeded(key, claim.epoch) || ops.is_claim_release_pending(key)
+    }
+
+    fn has_stop_succeeded(&self, key: &ClaimKey, epoch: Epoch) -> bool {
+        self.uncommitted_stops.get(key).is_some_and(|stop| stop.epoch == epoch && stop.succeeded)
     }
 
     /// Whether this node has stopped any instance that the log still lists as running.
     pub fn has_uncommitted_stops(&self) -> bool {
-        !self.locally_stopped_claims.is_empty() || !self.partly_stopped_claims.is_empty()
+        !self.uncommitted_stops.is_empty()
     }
 
     /// The phases of local instances that the log does not know yet, such as a stop that ran without a quorum.
@@ -119,7 +128,7 @@ impl QuorumLossHandler {
         ops: &InstanceOperations,
     ) -> BTreeMap<ClaimKey, UncommittedInstancePhase> {
         let mut phases = BTreeMap::new();
-        if !cx.is_isolated() && self.locally_stopped_claims.is_empty() && self.uncommitted_ops.is_empty() {
+        if !cx.is_isolated() && self.uncommitted_stops.is_empty() && self.uncommitted_ops.is_empty() {
             return phases;
         }
         for (key, _) in cx.local_claims() {
@@ -141,9 +150,7 @@ impl QuorumLossHandler {
             && *op_epoch == epoch
         {
             Some(*phase)
-        } else if self.locally_stopped_claims.get(key) == Some(&epoch)
-            || (cx.is_isolated() && ops.is_claim_release_pending(key))
-        {
+        } else if self.has_stop_succeeded(key, epoch) || (cx.is_isolated() && ops.is_claim_release_pending(key)) {
             Some(UncommittedInstancePhase::Stopped)
         } else if self.failed_stops.get(key) == Some(&epoch) {
             Some(UncommittedInstancePhase::StopFailed)
@@ -178,13 +185,11 @@ impl QuorumLossHandler {
         if cx.is_isolated() {
             return;
         }
-        for claims in [&mut self.locally_stopped_claims, &mut self.partly_stopped_claims] {
-            claims.retain(|key, epoch| {
-                cx.own_claim_with_epoch(key, *epoch).is_some_and(|claim| claim.phase != Phase::Stopping)
-            });
-            for (key, epoch) in claims {
-                out.propose_for_claim(key, cx.advance_phase_command(key, *epoch, Phase::Stopping));
-            }
+        self.uncommitted_stops.retain(|key, stop| {
+            cx.own_claim_with_epoch(key, stop.epoch).is_some_and(|claim| claim.phase != Phase::Stopping)
+        });
+        for (key, stop) in &self.uncommitted_stops {
+            out.propose_for_claim(key, cx.advance_phase_command(key, stop.epoch, Phase::Stopping));
         }
     }
 
@@ -322,13 +327,13 @@ impl QuorumLossHandler {
             return;
         }
         self.uncommitted_ops.remove(key);
-        if *succeeded {
-            self.locally_stopped_claims.insert(key.clone(), claim.epoch);
-            return;
+        if !*succeeded && cx.is_isolated() {
+            self.failed_stops.insert(key.clone(), claim.epoch);
         }
-        self.failed_stops.insert(key.clone(), claim.epoch);
-        if matches!(claim.phase, Phase::Starting | Phase::Promoting | Phase::Reloading) {
-            self.partly_stopped_claims.insert(key.clone(), claim.epoch);
+        // The log may still expect a start, promotion or reload. That operation must not be repeated on a partly
+        // stopped service, so even a failed stop is committed and repeated then.
+        if *succeeded || matches!(claim.phase, Phase::Starting | Phase::Promoting | Phase::Reloading) {
+            self.uncommitted_stops.insert(key.clone(), UncommittedStop { epoch: claim.epoch, succeeded: *succeeded });
         }
     }
 

@@ -200,6 +200,18 @@ fn failed_stop_cancels_the_restart_in_place() {
 }
 
 #[test]
+fn stop_that_fails_after_the_quorum_is_back_is_tried_again_at_the_next_loss() {
+    let mut fixture = IsolationFixture::new();
+    fixture.commit_quorum_loss_stop();
+    fixture.lose_quorum();
+    fixture.finish_op(ActionKind::Monitor, 0);
+    fixture.regain_quorum();
+    fixture.finish_op(ActionKind::Stop, 1);
+    fixture.lose_quorum();
+    assert_eq!(fixture.running_kinds(), [ActionKind::Stop]);
+}
+
+#[test]
 fn restart_interrupted_by_quorum_is_not_resumed_after_the_next_loss() {
     let mut fixture = IsolationFixture::new();
     fixture.lose_quorum();
