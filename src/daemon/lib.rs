@@ -181,7 +181,7 @@ fn hint_for(error: &DaemonError) -> Option<String> {
         DaemonError::Net(NetError::OtherCluster { .. }) => {
             "run `hafen token` on a node of the cluster that you want to join"
         }
-        DaemonError::Net(NetError::Token { .. } | NetError::Join { .. }) => {
+        DaemonError::Net(NetError::Token { .. } | NetError::EmptyToken | NetError::Join { .. }) => {
             "run `hafen token` on a node of the cluster, and copy the whole token"
         }
         DaemonError::Net(NetError::Damaged { .. }) | DaemonError::Damaged { .. } => {

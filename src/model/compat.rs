@@ -5,6 +5,7 @@
 //! So their wording never changes, and only this module writes and parses them. All other messages may be reworded
 //! freely.
 
+use crate::reason::operator_and_reason;
 use crate::{ActionKind, NodeId, ResourceId, Revision};
 use std::fmt;
 use std::time::Duration;
@@ -57,6 +58,17 @@ impl fmt::Display for ProblemWithFix<'_> {
             Some(command) => write!(f, "{}{}{command}{}", self.problem, Self::COMMAND_PREFIX, Self::COMMAND_SUFFIX),
             None => f.write_str(self.problem),
         }
+    }
+}
+
+/// What stands between hafen's own explanation of a failure and the output that it quotes.
+pub const QUOTED_OUTPUT_SEPARATOR: &str = ". Output:";
+
+/// Splits a message about a failure into hafen's own words and the output that it quotes.
+pub fn split_quoted_output(message: &str) -> (&str, Option<&str>) {
+    match message.split_once(QUOTED_OUTPUT_SEPARATOR) {
+        Some((explanation, output)) => (explanation, Some(output.trim_start())),
+        None => (message, None),
     }
 }
 
@@ -191,13 +203,15 @@ pub fn revision_of_new_target_event(text: &str) -> Option<&str> {
 }
 
 /// The text of an event about an override that an operator has set or ended.
-pub fn override_event_text(actor: &str, description: &str) -> String {
-    format!("{actor}: {description}")
+pub fn override_event_text(description: &str, actor: &str, reason: &str) -> String {
+    format!("{description} by {}", operator_and_reason(actor, reason))
 }
 
-/// Whether [`override_event_text`] produced this string for the operator `actor`.
+/// Whether [`override_event_text`] produced this string for the operator `actor`. Released versions stored the actor
+/// first.
 pub fn is_override_event_by(text: &str, actor: &str) -> bool {
-    text.starts_with(&override_event_text(actor, ""))
+    let without_reason = text.split_once(", reason \"").map_or(text, |(start, _)| start);
+    without_reason.ends_with(&override_event_text("", actor, "")) || text.starts_with(&format!("{actor}: "))
 }
 
 #[cfg(test)]
@@ -270,5 +284,7 @@ mod tests {
         assert_eq!(revision_of_new_target_event("3f2a91c0de is confirmed (ann)"), None);
         assert!(is_override_event_by("ann: drain for node n1", "ann"));
         assert!(!is_override_event_by("anna: drain for node n1", "ann"));
+        let text = override_event_text("drain of n1 requested", "ann", "asked by bob");
+        assert!(is_override_event_by(&text, "ann") && !is_override_event_by(&text, "bob"));
     }
 }

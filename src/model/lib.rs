@@ -52,6 +52,7 @@ pub use spec::constraint::{
     Colocation, ColocationEnd, Discovery, Location, NodeSelector, Order, OrderAction, OrderEnd, OrderStrength, Strength,
 };
 pub use spec::constraint_sets::{ColocationSet, ColocationSets, OrderSet, OrderSets};
+pub use spec::dependencies::Dependencies;
 pub use spec::depth::{CHECK_LEVEL_VARIABLE, DeepMonitor, MonitorDepths, OCF_CHECK_LEVELS};
 pub use spec::file_sets::{
     ActionFileHandling, CommandLine, Delimiters, FileSet, FileSetId, FileSetPart, FileSets, FileSource, FileStatus,

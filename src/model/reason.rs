@@ -149,12 +149,11 @@ impl fmt::Display for Reason {
             Self::After { instance, role: None } => write!(f, "waiting for {instance}"),
             Self::NoNode { why } => match MissingColocationPartner::parse(why) {
                 // The stored wording is fixed, because it is parsed.
-                Some(MissingColocationPartner { partner, state }) => {
-                    let place = match state {
-                        ColocationPartnerState::RunsNowhere => "",
-                        ColocationPartnerState::NotOnNode => " on the chosen node",
-                    };
-                    write!(f, "no eligible node: it must run with {partner}, which is not running{place}")
+                Some(MissingColocationPartner { partner, state: ColocationPartnerState::RunsNowhere }) => {
+                    write!(f, "no eligible node: it must run with {partner}, which is not running")
+                }
+                Some(MissingColocationPartner { partner, state: ColocationPartnerState::NotOnNode }) => {
+                    write!(f, "no eligible node: it must run with {partner}, which cannot start on the same node")
                 }
                 None => write!(f, "no eligible node: {why}"),
             },

@@ -55,6 +55,8 @@ pub enum NetError {
     Thread(#[source] io::Error),
     #[error("`{text}` is not a join token: {reason}")]
     Token { text: String, reason: &'static str },
+    #[error("the join token is empty")]
+    EmptyToken,
     /// Joining failed: no server at the addresses in the join token answered as a member of the token's cluster.
     #[error("could not join through any address in the token: {reason}")]
     Join { reason: String },

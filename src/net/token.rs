@@ -159,6 +159,9 @@ impl FromStr for JoinToken {
         let invalid_token_error =
             |reason| NetError::Token { text: text.chars().take(12).collect::<String>() + "…", reason };
         let text = text.trim();
+        if text.is_empty() {
+            return Err(NetError::EmptyToken);
+        }
         let base64_text =
             text.strip_prefix(TOKEN_PREFIX).ok_or_else(|| invalid_token_error("it does not start with `hafen1.`"))?;
         if base64_text.len() > MAX_TOKEN_CHARS {

@@ -127,8 +127,8 @@ impl State {
             since_ms: ctx.at_ms,
             expires_ms,
         };
-        let description = format!("{} requested{}", kind.describe(scope), reason_suffix(reason));
-        ctx.emit_override_event(scope, compat::override_event_text(actor, &description));
+        let description = format!("{} requested", kind.describe(scope));
+        ctx.emit_override_event(scope, compat::override_event_text(&description, actor, reason));
         self.overrides.insert(self.last_override, new_override);
         if matches!(kind, OverrideKind::Maintenance) {
             self.clear_watchdog_reports();
@@ -147,7 +147,7 @@ impl State {
         let text = if actor == COMPLETED_MOVE_ACTOR {
             format!("{description} is complete")
         } else {
-            compat::override_event_text(actor, &format!("{description} ended"))
+            compat::override_event_text(&format!("{description} ended"), actor, "")
         };
         self.finish_override(ctx, &cleared_override, text);
         Ok(())
@@ -185,7 +185,7 @@ impl ApplyContext<'_> {
     }
 }
 
-/// The reason that an operator gave, as the end of a sentence. Empty if there is none.
+/// The reason or the output that explains something, as the end of a sentence. Empty if there is none.
 pub(crate) fn reason_suffix(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(": {reason}") }
 }
@@ -209,7 +209,7 @@ impl OverrideScope {
 
 impl OverrideKind {
     /// This override as the subject of an event, such as "move of db to n2".
-    pub(crate) fn describe(&self, scope: &OverrideScope) -> String {
+    pub fn describe(&self, scope: &OverrideScope) -> String {
         let subject = match scope {
             OverrideScope::Cluster => "the cluster",
             OverrideScope::Node(node) => node.as_str(),

@@ -30,7 +30,7 @@ use super::secrets::{self, DecryptedSecrets, SecretError};
 use super::systemd::{ReloadMethod, Systemd, UnitLogEntry, UnitLogError};
 use crate::address::describe_missing_network;
 use crate::exit_watcher::{ExitWatchers, ProcessDeath};
-use hafen_model::compat::THIS_NODE_PHRASE;
+use hafen_model::compat::{QUOTED_OUTPUT_SEPARATOR, THIS_NODE_PHRASE};
 use hafen_model::{
     ActionKind, AgentOutcome, AgentRef, AgentRequest, ExecStatus, FileSetId, InstanceId, NodeId, OnChange,
 };
@@ -314,7 +314,7 @@ impl RunnerInner {
             && matches!(status, ExecStatus::Exited(1..))
             && let Some(cause) = describe_missing_network(&request.definition.resource)
         {
-            output = format!("{cause}. The agent's output:\n{output}");
+            output = format!("{cause}{QUOTED_OUTPUT_SEPARATOR}\n{output}");
         }
         redacted_values.extend(secret_values(&request.definition.resource.params));
         // A service may print the secrets of its files at any time, not only in an action that installs them.

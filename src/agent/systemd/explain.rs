@@ -10,6 +10,7 @@ use super::unit_state::SystemdUnitState;
 use super::{Systemd, UnitActionResult, journal};
 use crate::process::MAX_CAPTURED_OUTPUT_BYTES;
 use hafen_model::ExecStatus;
+use hafen_model::compat::QUOTED_OUTPUT_SEPARATOR;
 use std::time::{Duration, SystemTime};
 
 /// How long systemd may take to say how a unit ended. The recovery of the service waits for it.
@@ -93,5 +94,5 @@ fn with_messages(sentence: String, messages: &[String]) -> String {
         return sentence;
     }
     kept_messages.reverse();
-    format!("{sentence}. Its last output:\n{}", kept_messages.join("\n"))
+    format!("{sentence}{QUOTED_OUTPUT_SEPARATOR}\n{}", kept_messages.join("\n"))
 }

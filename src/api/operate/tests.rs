@@ -64,7 +64,8 @@ fn a_service_stopped_by_hand_is_as_desired_and_the_status_says_who_and_how_to_st
     };
     expect![[r#"stopped by ann, reason "new disk", until 2026-05-01T12:00:00Z; to start it, run `hafen start g`"#]]
         .assert_eq(&reason_of("db"));
-    expect!["depends on g, which was stopped by ann; to start it, run `hafen start g`"].assert_eq(&reason_of("web"));
+    expect!["stopped because it depends on g, which ann has stopped; to start it, run `hafen start g`"]
+        .assert_eq(&reason_of("web"));
 }
 
 #[test]

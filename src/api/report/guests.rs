@@ -179,7 +179,7 @@ mod tests {
         });
         assert_eq!(
             (failed.parsed_state(), failed.problem.as_ref()),
-            (Some(GuestState::Failed), Some(&status.causes[0]))
+            (Some(GuestState::Failed), status.causes().next())
         );
         assert_eq!((waiting.parsed_state(), &waiting.problem), (Some(GuestState::Stopped), &failed.problem));
         assert_eq!((stopped.parsed_state(), stopped.problem), (Some(GuestState::Stopped), None));

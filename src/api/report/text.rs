@@ -132,18 +132,29 @@ fn action_phrase(action: &PlannedAction) -> String {
 /// Summarizes how a plan affects the users of the services, such as "db will be down for about 9 s". The worst effect
 /// comes first.
 pub fn describe_impact(plan: &PlanView) -> String {
+    describe_impact_except(plan, &BTreeSet::new())
+}
+
+/// Like [`describe_impact`], but says nothing about the instances in `ignored`.
+pub(crate) fn describe_impact_except(plan: &PlanView, ignored: &BTreeSet<&str>) -> String {
     let mut clauses = Vec::new();
     let fenced_nodes = plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object);
     clauses.extend(join_names_with_phrase(fenced_nodes, "will be fenced"));
-    clauses.extend(join_names_with_phrase(permanent_outages(plan, None), "will stay down"));
-    let unpromoted_resources = permanent_outages(plan, Some(Role::Promoted)).map(resource_of);
+    let mut staying_down = permanent_outages(plan, None, ignored);
+    let stopping = plan.actions.iter().filter(|action| action.impact == Impact::Stop);
+    let stopping: Vec<&str> = stopping.filter_map(|action| staying_down.take(action.object.as_str())).collect();
+    clauses.extend(join_names_with_phrase(stopping, "will stop and stay down"));
+    clauses.extend(join_names_with_phrase(staying_down, "will stay down"));
+    let unpromoted_resources = permanent_outages(plan, Some(Role::Promoted), ignored).into_iter().map(resource_of);
     clauses.extend(join_names_with_phrase(unpromoted_resources, "will have no primary"));
 
-    let temporary_outages = plan.outages.iter().filter(|outage| outage.returns);
+    let temporary_outages =
+        plan.outages.iter().filter(|outage| outage.returns && !ignored.contains(outage.object.as_str()));
     let longest_outage = temporary_outages.clone().filter_map(|outage| outage.lasts).max();
     clauses.extend(describe_downtime(temporary_outages.map(|outage| &outage.object), longest_outage));
 
-    let start_actions = timed_actions_with_impact(plan, &[Impact::Start]);
+    let mut start_actions = timed_actions_with_impact(plan, &[Impact::Start]);
+    start_actions.retain(|start| !ignored.contains(start.object.as_str()));
     let starting_instances = start_actions.iter().map(|start| &start.object);
     if let Some(starting_clause) = join_names_with_phrase(starting_instances, "will be up") {
         let time_until_started = start_actions.iter().map(|start| start.ends).max().unwrap_or_default();
@@ -153,10 +164,12 @@ pub fn describe_impact(plan: &PlanView) -> String {
 }
 
 /// The instances that will not run after a plan or, with `Role::Promoted`, that will not be promoted.
-fn permanent_outages(plan: &PlanView, role: Option<Role>) -> impl Iterator<Item = &str> {
-    let outages = plan.outages.iter().filter(move |outage| !outage.returns && outage.role == role);
-    let unplaced = plan.unplaced.iter().filter(move |unplaced| unplaced.role == role);
-    outages.map(|outage| outage.object.as_str()).chain(unplaced.map(|unplaced| unplaced.instance.as_str()))
+fn permanent_outages<'a>(plan: &'a PlanView, role: Option<Role>, ignored: &BTreeSet<&str>) -> BTreeSet<&'a str> {
+    let outages = plan.outages.iter().filter(|outage| !outage.returns && outage.role == role);
+    let unplaced = plan.unplaced.iter().filter(|unplaced| unplaced.role == role);
+    let instances =
+        outages.map(|outage| outage.object.as_str()).chain(unplaced.map(|unplaced| unplaced.instance.as_str()));
+    instances.filter(|instance| !ignored.contains(instance)).collect()
 }
 
 /// The label of a button for an operation, and the command that does the same.

@@ -3,7 +3,7 @@
 //! It builds a [`VerdictView`] for each instance from the manifests, the state and the graph of planned actions. A
 //! verdict says whether an instance is as desired, has an action in progress, waits, or is blocked.
 
-pub use super::problems::degraded_health_messages;
+pub use super::problems::degrading_problems;
 pub use super::problems::text::why_command_hint;
 pub use super::why::resource::{mark_as_outdated, why_view};
 
@@ -12,7 +12,7 @@ use super::remedies::describe_remedy;
 use super::status::blockers;
 use super::text::join_names;
 use crate::types::{HeldUp, Verdict, VerdictView};
-use hafen_model::compat::FailureText;
+use hafen_model::compat::{FailureText, QUOTED_OUTPUT_SEPARATOR};
 use hafen_model::{InstanceId, Kind, NodeId, Reason, Spec};
 use hafen_plan::{self as plan, Diagnosis, Graph, InstanceVerdict, OperatorStop, Remedy, Setting, StepKind};
 use hafen_state::{Override, OverrideKind, State};
@@ -111,7 +111,7 @@ fn stopped_by_operator_view(stop: &OperatorStop<'_>) -> VerdictView {
             reason += &format!(", until {time}");
         }
     } else {
-        reason = format!("depends on {}, which was stopped by {}", stop.stopped_name, stop_override.by);
+        reason = format!("stopped because it depends on {}, which {} has stopped", stop.stopped_name, stop_override.by);
     }
     let start_command = format!("`hafen start {}`", stop.stopped_name);
     reason += &format!("; to start it, run {start_command}");
@@ -149,9 +149,10 @@ pub(crate) fn verdict_view(instance: &InstanceId, verdict: &InstanceVerdict) -> 
     // The text of two reasons ends with a command, which belongs into the next step.
     let (text, next_step) = match reason {
         Reason::FailedBlocked { what } => (what.clone(), Some(cleanup_command_hint(&instance.resource))),
-        Reason::FencingFailed { node, why } => {
-            (format!("{node} could not be fenced ({why})"), Some(confirm_off_hint(node.as_str())))
-        }
+        Reason::FencingFailed { node, why } => (
+            format!("{node} could not be fenced{QUOTED_OUTPUT_SEPARATOR} {why}"),
+            Some(confirm_off_hint(node.as_str())),
+        ),
         _ => (reason.to_string(), None),
     };
     VerdictView {
@@ -214,9 +215,9 @@ fn describe_outage_in_maintenance(state: &State, instance: &InstanceId, maintena
         {
             let failure = match FailureText::parse(&failure.text, key) {
                 Some(FailureText { action, outcome }) => format!("{action} on {} {outcome}", key.node),
-                None => failure.text.clone(),
+                None => format!("failure: {}", failure.text),
             };
-            return format!("not restarted, because {cause}; {}", failure.trim_end_matches([' ', ':', '.']));
+            return format!("not restarted, because {cause}. Its {}", failure.trim_end_matches([' ', ':', '.']));
         }
     }
     format!("not started, because {cause}")

@@ -16,9 +16,9 @@ use crate::report::status::UnreplicatedLocalState;
 use crate::transport::guest_console::OpenConsole;
 use crate::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
-    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, PushRequest, PushView,
-    RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView,
-    WhyView,
+    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, ProblemKind,
+    PushRequest, PushView, RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView, TextView, TokenRequest,
+    TokenView, VerdictView, WhyView,
 };
 use axum::body::Bytes;
 use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
@@ -71,9 +71,8 @@ pub trait StatusBackend: WebhookBackend {
     fn links(&self) -> Vec<LinkView>;
     /// The planner's verdict for each instance of the newest state.
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView>;
-    /// Messages about what degrades the cluster's health, such as untested fencing levels or a git server that cannot
-    /// be read.
-    fn conditions(&self) -> Vec<String>;
+    /// What degrades the cluster's health, such as untested fencing levels or a git server that cannot be read.
+    fn conditions(&self) -> Vec<ProblemKind>;
     /// The results of this node's last checks of fencing devices.
     fn device_checks(&self) -> Arc<BTreeMap<DeviceId, DeviceCheckResult>>;
     /// The changes of local services that this node could not commit because it has no quorum.

@@ -97,7 +97,7 @@ impl StatusBackend for FakeBackend {
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
         BTreeMap::new()
     }
-    fn conditions(&self) -> Vec<String> {
+    fn conditions(&self) -> Vec<crate::types::ProblemKind> {
         vec![]
     }
     fn device_checks(&self) -> Arc<BTreeMap<hafen_model::DeviceId, hafen_state::node_local::DeviceCheckResult>> {

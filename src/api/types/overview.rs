@@ -28,6 +28,9 @@ pub struct OverviewView {
     pub steps: Vec<StepView>,
     /// The actions that are pending or in progress, and need no operator.
     pub under_way: Vec<TimedAction>,
+    /// One sentence for each override that an operator must end, with the command that ends it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overrides: Vec<String>,
     pub map: MapView,
 }
 

@@ -6,6 +6,7 @@ use super::{
 use hafen_model::{Diagnostic, Role, Severity};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The differences between the manifests and the deployed revision, and the actions that would apply them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -288,6 +289,9 @@ pub struct WhyInstance {
     /// For promotable clones: the reasons for and against promotion on the current node.
     #[serde(default)]
     pub promotion: Vec<Contribution>,
+    /// The last failure of the resource on each node on which it has failed since the last cleanup.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub last_failures: BTreeMap<String, String>,
     /// The last event about the instance and its causes, the nearest cause first.
     #[serde(default)]
     pub story: Vec<ChainLink>,

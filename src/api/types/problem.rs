@@ -60,6 +60,8 @@ pub enum ProblemKind {
     NotPromoted { resource: ResourceId, reason: String, suggestion: Option<String> },
     /// hafen chooses the primary of a resource, there has never been one, and no Location says where it should be.
     NoFirstPrimary { resource: ResourceId },
+    /// The config files of a resource or of a Files document are not in effect on a node.
+    ConfigFiles { message: String, suggestion: Option<String> },
     /// A node lacks the agent of a resource, or something that the agent needs, so it could not take the resource over.
     /// `probe_text` is the agent's explanation, and may be empty.
     AgentMissing { resource: ResourceId, node: NodeId, probe_text: String },

@@ -19,18 +19,17 @@ pub struct StatusView {
     /// The node that answers.
     pub node: String,
     pub health: Health,
-    /// The state of the cluster in one line. `hafen status` prints it first.
+    /// The state of the cluster in one line.
     pub summary: String,
     /// The reasons why the cluster is not healthy, the worst first.
     pub problems: Vec<String>,
-    /// The entries of `problems` in structured form. They are not serialized, so only the daemon that builds the status
+    /// The typed problems behind `problems`. They are not serialized, so only the daemon that builds the status
     /// has them.
     #[serde(skip)]
     pub detected_problems: Vec<super::Problem>,
-    /// The problems that a lost node or an instance causes. They are not serialized; clients get them from
-    /// `GET /v1/overview`.
-    #[serde(skip)]
-    pub causes: Vec<super::ProblemView>,
+    /// The entries of `problems`, in the same order, with their parts in separate fields.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problem_details: Vec<super::ProblemView>,
     pub target: Option<TargetView>,
     /// The last good revision, to which a rollback returns.
     pub last_good: Option<TargetView>,
@@ -79,6 +78,18 @@ pub struct StatusView {
     /// The webhooks that the answering node got since its daemon started. Null if there were none.
     #[serde(default)]
     pub webhook: Option<WebhookView>,
+}
+
+impl StatusView {
+    /// The problems that a lost node or an instance causes.
+    pub fn causes(&self) -> impl Iterator<Item = &super::ProblemView> {
+        self.problem_details.iter().filter(|problem| problem.node.is_some() || problem.instance.is_some())
+    }
+
+    /// The parts of an entry of `problems`. None if the daemon is too old to send them.
+    pub fn details_of(&self, problem: &str) -> Option<&super::ProblemView> {
+        self.problem_details.get(self.problems.iter().position(|listed| listed == problem)?)
+    }
 }
 
 /// A problem that lasts until an operator acts.
@@ -272,6 +283,13 @@ pub struct TrustView {
     /// The reason that the operator gave. Empty if the fencing level was verified by a successful fence.
     pub reason: String,
     pub at_ms: u64,
+}
+
+impl TrustView {
+    /// Whether the level has really powered the node off. Otherwise an operator has marked it as verified.
+    pub fn is_proven(&self) -> bool {
+        self.reason.is_empty()
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]

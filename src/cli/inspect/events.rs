@@ -132,12 +132,6 @@ fn format_event(event: &EventView) -> String {
     format_line(event, &EventLine::from(event).plain_text())
 }
 
-/// One line with the text of an event first, for a chain of causes.
-pub fn format_event_as_sentence(event: &EventView) -> String {
-    let time_and_index = format!("({}, event {})", term::format_time_with_millis(event.at_ms), event.index);
-    format!("{} {}\n", hafen_api::single_line(&EventLine::from(event).plain_text()), term::dim(&time_and_index))
-}
-
 fn format_line(event: &EventView, text: &str) -> String {
     let kind = term::json_variant_name(event.kind);
     let padded_kind = format!("{kind:<13}");

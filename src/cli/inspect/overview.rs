@@ -1,13 +1,11 @@
 //! `hafen overview`: the start page of the web console, as text.
 
 use crate::error::{CliError, Exit};
-use crate::print::term;
+use crate::print::{problems, term};
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::report::text::format_time_until;
-use hafen_api::types::{
-    LossesView, MapNode, MapRow, Mark, Operation, OverviewView, ProblemView, StepAction, StepView, TimedAction,
-};
-use std::collections::BTreeMap;
+use hafen_api::types::{LossesView, MapRow, Mark, Operation, OverviewView, StepAction, StepView, TimedAction};
+use std::net::IpAddr;
 
 /// Show problems, suggested fixes, and where each service runs
 #[derive(Debug, clap::Args)]
@@ -54,83 +52,62 @@ fn format_component_loss_effects(view: LossesView) -> String {
     term::format_table(&rows)
 }
 
-/// Formats the overview as up to six tables: the headline, the problems, the suggested commands, the pending actions,
-/// the nodes that are out of service, and what runs where. Empty tables are left out.
+/// Formats the overview: the headline, and then each section that is not empty.
 fn format_text(view: OverviewView) -> String {
-    let log_position = format!("(log index {}, {})", view.index, term::format_time(view.at_ms));
-    let mut problems = view.problems;
-    if let (Some(detail), Some(first_problem)) = (view.verdict_detail, problems.first_mut()) {
-        first_problem.what = detail;
-    }
-    let sections: [Vec<Vec<String>>; 6] = [
-        vec![vec![term::bold(&view.verdict), term::dim(&log_position)]],
-        problems.iter().filter_map(problem_row).collect(),
-        view.steps.into_iter().map(suggested_command_row).collect(),
-        view.under_way.into_iter().map(action_row).collect(),
-        view.map.nodes.iter().filter_map(out_of_service_row).collect(),
-        view.map.rows.into_iter().map(placement_row).collect(),
+    let time = term::dim(&format!("(as of {})", term::format_time(view.at_ms)));
+    let mut text = format!("{} {time}\n", term::bold(&view.verdict));
+    let action_rows: Vec<Vec<String>> = view.under_way.into_iter().map(action_row).collect();
+    let placement_rows: Vec<Vec<String>> = view.map.rows.into_iter().map(placement_row).collect();
+    let sections = [
+        ("problems", problems::format_list(&view.problems)),
+        ("suggested commands", view.steps.iter().map(format_suggested_command).collect()),
+        ("in progress", term::format_table(&action_rows)),
+        ("overrides", view.overrides.iter().map(|reminder| format!("  {reminder}\n")).collect()),
+        ("resources", term::format_table(&placement_rows)),
     ];
-    let tables: Vec<String> =
-        sections.iter().filter(|rows| !rows.is_empty()).map(|rows| term::format_table(rows)).collect();
-    tables.join("\n")
-}
-
-/// A problem and its next step. The text of the problem is empty if the verdict has said all of it.
-fn problem_row(problem: &ProblemView) -> Option<Vec<String>> {
-    if problem.what.is_empty() {
-        return Some(vec![format!("Next: {}", problem.next.as_ref()?)]);
+    for (title, body) in sections {
+        if !body.is_empty() {
+            text += &format!("\n{}\n{body}", term::bold(title));
+        }
     }
-    Some(vec![problem.with_next_step()])
+    text
 }
 
-fn suggested_command_row(step: StepView) -> Vec<String> {
-    match step.at {
-        Some(location) => vec![
-            step.command,
-            format!("Use this after you have fixed the manifest at {location}, if the cause is there"),
-        ],
+fn format_suggested_command(step: &StepView) -> String {
+    let explanation = match &step.at {
+        Some(position) => format!("Use this after you have fixed the manifest at {position}, if the cause is there"),
         // Only the label names the commits that these steps undo.
         None if step.operation == Some(Operation::Rollback) || step.action == Some(StepAction::Revert) => {
-            vec![step.command, format!("{}. {}", step.label, step.result)]
+            format!("{}. {}", step.label, step.result)
         }
-        None => vec![step.command, step.result],
-    }
+        None => step.result.clone(),
+    };
+    format!("  {}\n    {explanation}\n", step.command)
 }
 
 fn action_row(action: TimedAction) -> Vec<String> {
     vec![action.object, action.does, format!("done {}", format_time_until(action.ends))]
 }
 
-/// A reminder of a drain or a maintenance, which is easy to forget while the cluster is healthy.
-fn out_of_service_row(node: &MapNode) -> Option<Vec<String>> {
-    let name = &node.name;
-    if node.maintenance {
-        Some(vec![format!("{name} is in maintenance; `hafen status` shows who has set it")])
-    } else if node.drained {
-        Some(vec![format!("{name} is drained; `hafen undrain {name}` lets it run services again")])
-    } else {
-        None
-    }
-}
-
 fn placement_row(row: MapRow) -> Vec<String> {
-    let mut nodes_by_state: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for (node, mark) in &row.marks {
-        // The note says in its own words that the resource is waiting or changing.
-        if row.note.is_some() && matches!(mark, Mark::Waits | Mark::Changes) {
-            continue;
-        }
-        let state = if *mark == Mark::Waits { "assigned to".to_owned() } else { format!("{} on", mark.word()) };
-        nodes_by_state.entry(state).or_default().push(node);
-    }
-    let states: Vec<String> =
-        nodes_by_state.iter().map(|(state, nodes)| format!("{state} {}", nodes.join(", "))).collect();
-    let states = states.join("; ");
-    let text = match row.note {
-        Some(note) if states.is_empty() => note,
-        Some(note) => format!("{note} ({states})"),
-        None => states,
+    let nodes_with = |wanted: Mark| {
+        let nodes = row.marks.iter().filter(|(_, mark)| **mark == wanted).map(|(node, _)| node.as_str());
+        Some(nodes.collect::<Vec<_>>().join(", ")).filter(|nodes| !nodes.is_empty())
     };
-    let name = if row.what == row.name { row.name } else { format!("{} ({})", row.name, row.what) };
-    vec![name, text]
+    let mut parts = Vec::new();
+    for mark in [Mark::Promoted, Mark::Runs] {
+        parts.extend(nodes_with(mark).map(|nodes| format!("{} on {nodes}", mark.word())));
+    }
+    let is_serving = !parts.is_empty();
+    // A note says in its own words that the resource has failed, waits or changes.
+    match &row.note {
+        Some(note) => parts.push(note.clone()),
+        None => parts.extend(nodes_with(Mark::Failed).map(|nodes| format!("failed earlier on {nodes}"))),
+    }
+    if !is_serving {
+        parts.extend(nodes_with(Mark::Gone).map(|nodes| format!("{} on {nodes}", Mark::Gone.word())));
+    }
+    // The name of an agent would read like a remark.
+    let name = if row.what.parse::<IpAddr>().is_ok() { format!("{} ({})", row.name, row.what) } else { row.name };
+    vec![name, parts.join("; ")]
 }

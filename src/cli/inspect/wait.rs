@@ -5,7 +5,7 @@ use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::operate::effect::{
     OPERATOR_NEEDED_CONFIRMATION, STATUS_HINT, STATUS_POLL_INTERVAL, SustainedConditionTimer, operator_needed_error,
-    timeout_error,
+    problem_error, timeout_error,
 };
 use crate::print::progress::ProgressLine;
 use crate::print::term;
@@ -102,7 +102,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
                 }
                 Ok(status) => {
                     let mut error = timeout_error(args.timeout, &pending_reason);
-                    let mut causes = status.causes.iter().filter(|cause| !pending_reason.contains(&cause.what));
+                    let mut causes = status.causes().filter(|cause| !pending_reason.contains(&cause.what));
                     error.hints.extend(causes.next().map(ProblemView::with_next_step));
                     error
                 }
@@ -137,7 +137,8 @@ fn error_if_operator_needed(status: &StatusView, conditions: &[WaitCondition]) -
         && status.health == Health::Degraded
         && WaitCondition::Synced.why_unmet(status).is_none()
     {
-        return Some(CliError::new(CliErrorKind::Failed, &status.needs_operator.first()?.problem).hint(SYNCED_HINT));
+        let task = status.needs_operator.first()?;
+        return Some(problem_error(CliErrorKind::Failed, status, &task.problem).hint(SYNCED_HINT));
     }
     None
 }

@@ -4,6 +4,7 @@
 
 use super::relocation;
 use crate::error::{CliError, CliErrorKind};
+use crate::print::problems;
 use crate::print::progress::ProgressLine;
 use hafen_api::Client;
 use hafen_api::types::{
@@ -101,7 +102,7 @@ impl<'a> OperationEffectWaiter<'a> {
     fn cause_of_missing_start<'s>(&self, status: &'s StatusView) -> Option<&'s ProblemView> {
         let WaitFor::Started { instances } = self.condition else { return None };
         let is_awaited = |name: &String| instances.contains(name);
-        status.causes.iter().find(|cause| cause.instance.iter().chain(&cause.affects).any(is_awaited))
+        status.causes().find(|cause| cause.instance.iter().chain(&cause.affects).any(is_awaited))
     }
 
     fn blocking_operator_task<'s>(&self, status: &'s StatusView) -> Option<&'s OperatorTask> {
@@ -140,7 +141,15 @@ impl<'a> OperationEffectWaiter<'a> {
 /// The error that ends a wait because only an operator can solve `problem`.
 pub fn operator_needed_error(status: &StatusView, problem: &str) -> CliError {
     let kind = if status.health == Health::NoQuorum { CliErrorKind::NoQuorum } else { CliErrorKind::Failed };
-    CliError::new(kind, problem).hint(STATUS_HINT)
+    problem_error(kind, status, problem).hint(STATUS_HINT)
+}
+
+/// An error for a problem of the status, with its next step as the first hint.
+pub fn problem_error(kind: CliErrorKind, status: &StatusView, problem: &str) -> CliError {
+    let Some(details) = status.details_of(problem) else { return CliError::new(kind, problem) };
+    let mut error = CliError::new(kind, problems::format_description(details).trim_end());
+    error.hints.extend(details.next.clone());
+    error
 }
 
 /// The error for an operation that did not finish within `timeout`. `pending_reason` says what is still missing.

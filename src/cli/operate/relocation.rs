@@ -122,7 +122,7 @@ fn rows_on_newly_lost_nodes<'a>(
 pub fn ensure_no_service_has_failed(status_before: &StatusView, status: &StatusView) -> Result<(), CliError> {
     let resources_before = running_resources(status_before);
     let resources_now = running_resources(status);
-    for cause in status.causes.iter().filter(|cause| cause.failed_on.is_some()) {
+    for cause in status.causes().filter(|cause| cause.failed_on.is_some()) {
         let mut resources = cause.instance.iter().chain(&cause.affects).map(|instance| resource_of(instance));
         if let Some(resource) = resources.find(|name| resources_before.contains(name) && !resources_now.contains(name))
         {
@@ -261,7 +261,7 @@ mod tests {
         let status_before = status_with(&[("db", "n1", Some(Role::Started), Verdict::Keep)]);
         let mut status = status_with(&[("db", "n2", None, Verdict::Wait)]);
         assert_eq!(ensure_no_service_has_failed(&status_before, &status), Ok(()));
-        status.causes.push(ProblemView {
+        status.problem_details.push(ProblemView {
             what: "start of db on n2 failed".into(),
             node: None,
             instance: Some("db".into()),

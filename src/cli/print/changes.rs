@@ -113,6 +113,15 @@ pub fn describe_field_change(field: &FieldChange) -> String {
     let path = &field.path;
     match (&field.from, &field.to) {
         (Some(from), Some(to)) if from == to => format!("{path}: {from}, value changed"),
+        // The value of this field is only a digest.
+        (Some(_), Some(_)) if path.starts_with("files") && path.ends_with(".content") => {
+            format!("{}: its template has changed", path.trim_end_matches(".content"))
+        }
+        (Some(from), Some(to)) if from.contains('\n') && to.contains('\n') => {
+            let equal_line_count = from.lines().zip(to.lines()).take_while(|(old, new)| old == new).count();
+            let line_of = |text: &str| to_single_line(text.lines().nth(equal_line_count).unwrap_or_default().trim());
+            format!("{path}, first change in line {}: {} -> {}", equal_line_count + 1, line_of(from), line_of(to))
+        }
         (Some(from), Some(to)) => format!("{path}: {} -> {}", to_single_line(from), to_single_line(to)),
         (None, Some(value)) | (Some(value), None) => format!("{path}: {}", to_single_line(value)),
         (None, None) => path.clone(),

@@ -30,7 +30,7 @@ pub const MAX_EVENTS_LOADED_PER_PAGE: usize = 300;
 pub fn should_show_simulated_outages(CachedStatus { status, overview, .. }: &CachedStatus) -> bool {
     let is_small = overview.map.rows.len() <= MAX_ROWS_BEFORE_COLLAPSING
         && overview.map.nodes.len() <= MAX_COLUMNS_BEFORE_COLLAPSING;
-    is_small && status.leader.is_some() && status.causes.is_empty() && overview.under_way.is_empty()
+    is_small && status.leader.is_some() && status.causes().next().is_none() && overview.under_way.is_empty()
 }
 
 pub fn cluster_page(

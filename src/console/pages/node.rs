@@ -261,7 +261,7 @@ fn fencing_level(ctx: PageContext<'_>, level: &LevelView) -> Markup {
         p {
             (level.devices.join(", ")) ": "
             @match &level.trust {
-                Some(trust) if trust.reason.is_empty() => { "verified by a successful fence, " (ctx.time_element(trust.at_ms)) }
+                Some(trust) if trust.is_proven() => { "verified by a successful fence, " (ctx.time_element(trust.at_ms)) }
                 Some(trust) => { "marked as verified by " (trust.by) ", " (ctx.time_element(trust.at_ms)) ": " (trust.reason) }
                 None => { (icon("warn")) "never tested" }
             }

@@ -127,6 +127,9 @@ pub(super) fn placement_reasons(ctx: PageContext<'_>, explanation: &WhyView, row
                                 small { (ctx.manifest_line_link(contribution.at.as_deref())) }
                             }
                         }
+                        @if let Some(failure) = explanation.instances.first().and_then(|first| first.last_failures.get(&node.name)) {
+                            p { "Last failure: " (render_backticks_as_code(failure)) }
+                        }
                         @if contributions.iter().all(|contribution| contribution.node != node.name) {
                             span.soft { "No preference for or against this node" }
                         }

@@ -22,8 +22,8 @@ use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::transport::socket;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
-    FenceView, HistoryView, LineCommit, LinkView, LogsView, NodeLag, OutputView, PlanView, PushRequest, PushView,
-    RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView, TextView, VerdictView, WhyView,
+    FenceView, HistoryView, LineCommit, LinkView, LogsView, NodeLag, OutputView, PlanView, ProblemKind, PushRequest,
+    PushView, RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView, TextView, VerdictView, WhyView,
 };
 use hafen_api::{ApiError, Caller, ErrorCode, UnreplicatedLocalState, Webhooks};
 use hafen_manifest::{SourceFile, SourceTree};
@@ -114,17 +114,19 @@ impl Daemon {
     }
 
     /// What degrades the cluster's health. The arguments are all inputs that may quote an agent.
-    pub(super) fn conditions_of(&self, state: &State, reconciler_problems: Vec<String>) -> Vec<String> {
-        let mut conditions: Vec<String> = lock(&self.status_problems).values().cloned().collect();
+    pub(super) fn conditions_of(&self, state: &State, reconciler_problems: Vec<String>) -> Vec<ProblemKind> {
+        let mut messages: Vec<String> = lock(&self.status_problems).values().cloned().collect();
         let now_ms = {
             let reconciler_status = self.parts.reconciler_status.borrow();
-            conditions.extend(reconciler_problems);
-            conditions.extend(reconciler_status.clock_warnings.iter().cloned());
+            messages.extend(reconciler_problems);
+            messages.extend(reconciler_status.clock_warnings.iter().cloned());
             let (log_clock_ms, seen_at) = reconciler_status.log_clock_sample;
             hafen_api::operate::advance_log_clock(log_clock_ms, net::clock::time_since_boot().saturating_sub(seen_at))
         };
-        conditions.extend(verdicts::degraded_health_messages(state, now_ms));
-        conditions.extend(self.parts.agent_outputs.warnings());
+        let to_condition = |message: String| ProblemKind::Condition { message };
+        let mut conditions: Vec<ProblemKind> = messages.into_iter().map(to_condition).collect();
+        conditions.extend(verdicts::degrading_problems(state, now_ms));
+        conditions.extend(self.parts.agent_outputs.warnings().into_iter().map(to_condition));
         conditions
     }
 }
@@ -161,7 +163,7 @@ impl StatusBackend for Daemon {
         verdicts::verdict_views(spec, &state, &self.parts.reconciler_status.borrow().action_graph)
     }
 
-    fn conditions(&self) -> Vec<String> {
+    fn conditions(&self) -> Vec<ProblemKind> {
         self.conditions_of(&self.log().state(), self.reconciler_problems())
     }
 

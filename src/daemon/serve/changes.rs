@@ -5,6 +5,7 @@
 
 use crate::shared::Daemon;
 use hafen_api::transport::backend::{ClusterBackend, StatusBackend};
+use hafen_api::types::ProblemKind;
 use hafen_api::types::{NodeLag, PortView};
 use hafen_model::{LogIndex, NodeId};
 use hafen_reconcile::UncommittedInstancePhase;
@@ -30,7 +31,7 @@ struct StatusInputs {
     /// comparing addresses is enough to detect a change.
     action_graph_pointer: usize,
     leader: Option<NodeId>,
-    problem_messages: Vec<String>,
+    conditions: Vec<ProblemKind>,
     uncommitted_phases: BTreeMap<ClaimKey, UncommittedInstancePhase>,
     lags: Vec<NodeLag>,
 }
@@ -44,7 +45,7 @@ impl StatusInputs {
             state_index: daemon.log().state().index,
             action_graph_pointer: Arc::as_ptr(&daemon.graph()).addr(),
             leader: daemon.leadership().leader,
-            problem_messages: daemon.conditions(),
+            conditions: daemon.conditions(),
             uncommitted_phases: local_state.uncommitted,
             lags: local_state.lags,
         }

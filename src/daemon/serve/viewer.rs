@@ -26,8 +26,9 @@ use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::transport::secrets::GitServerSecretError;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
-    FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, PushRequest, PushView, RevertRequest,
-    ShimCall, ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
+    FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, ProblemKind, PushRequest, PushView,
+    RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView,
+    WhyView,
 };
 use hafen_api::{Access, ApiError, ApiListener, Caller, UnreplicatedLocalState, Webhooks};
 use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
@@ -154,7 +155,7 @@ impl StatusBackend for ViewerBackend {
         verdicts::verdict_views(spec, &snapshot.state, &snapshot.graph())
     }
 
-    fn conditions(&self) -> Vec<String> {
+    fn conditions(&self) -> Vec<ProblemKind> {
         let mut reconciler_problems = self.daemon.reconciler_problems();
         reconciler_problems.iter_mut().for_each(redact_message);
         self.daemon.conditions_of(&self.state(), reconciler_problems)

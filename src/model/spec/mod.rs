@@ -4,6 +4,7 @@ pub mod bundle;
 pub mod constraint;
 pub mod constraint_sets;
 pub mod defaults;
+pub(crate) mod dependencies;
 pub(crate) mod depth;
 pub(crate) mod file_sets;
 pub mod guest;

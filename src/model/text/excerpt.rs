@@ -39,19 +39,25 @@ const ERROR_WORDS: [&str; 22] = [
 const HARMLESS_LEVELS: [&str; 7] = ["INFO:", "DEBUG:", "WARNING:", "[NOTICE]", "[WARNING]", "[notice]", "[warn]"];
 /// How programs point to their help after an error.
 const HELP_HINTS: [&str; 2] = ["use '-h'", "--help' for more"];
+/// Words of a last error that says only that the program gives up, in lower case.
+const CLOSING_WORDS: [&str; 6] = ["exiting", "aborting", "giving up", "test failed", "errors found", "terminating"];
 /// The number of lines that a summary has at most, apart from a heading.
 const MAX_SUMMARY_LINES: usize = 3;
-/// A summary keeps this many lines even if they must be shortened, because it is never certain which one is the cause.
+/// A summary keeps this many lines even if they must be shortened, because it is seldom certain which one is the cause.
 const MIN_SUMMARY_LINES: usize = 2;
 /// A part of a text that is shorter than this says nothing any more.
 const MIN_PART_CHARS: usize = 50;
+/// What stands for the middle of a line.
+const ELLIPSIS: &str = " … ";
+/// A cut moves by at most this many characters to reach the end of a word.
+const MAX_PARTIAL_WORD_CHARS: usize = 15;
 /// What stands between two lines of output that are written as one.
 const LINE_SEPARATOR: &str = "; ";
 
 /// One line of at most `max_chars` characters that says why a program failed. If the first line of the output ends with
 /// a colon, it is a heading, and is always kept.
 pub fn summarize(output: &str, max_chars: usize) -> String {
-    let lines = non_empty_lines(output);
+    let lines: Vec<&str> = non_empty_lines(output).into_iter().map(without_time_stamp).collect();
     if let [heading, rest @ ..] = lines.as_slice()
         && heading.ends_with(':')
         && !rest.is_empty()
@@ -75,12 +81,12 @@ pub fn cause_and_last_lines(output: &str, count: usize) -> Vec<&str> {
     positions.into_iter().map(|position| lines[position]).collect()
 }
 
-/// Writes several lines of output as one. A line that ends with a colon is continued by the next one.
+/// Writes several lines of output as one. A line that ends with a colon or a full stop needs no separator.
 pub fn join(lines: &[&str]) -> String {
     let mut text = String::new();
     for line in lines {
         if !text.is_empty() {
-            text.push_str(if text.ends_with(':') { " " } else { LINE_SEPARATOR });
+            text.push_str(if text.ends_with([':', '.']) { " " } else { LINE_SEPARATOR });
         }
         text.push_str(without_exit_reason_prefix(line));
     }
@@ -117,7 +123,10 @@ fn summarize_lines(lines: &[&str], max_chars: usize) -> String {
     {
         return shorten(&format!("no error message{LINE_SEPARATOR}last output: {last_line}"), max_chars);
     }
-    while positions.len() > MIN_SUMMARY_LINES && char_count(&join_lines(lines, &positions)) > max_chars {
+    while let [_, .., last] = positions[..]
+        && (positions.len() > MIN_SUMMARY_LINES || is_closing_remark(lines[last]))
+        && char_count(&join_lines(lines, &positions)) > max_chars
+    {
         positions.pop();
     }
     shorten(&join_lines(lines, &positions), max_chars)
@@ -149,6 +158,29 @@ fn is_error(line: &str) -> bool {
     !is_harmless(line) && ERROR_WORDS.iter().any(|word| lower_case_line.contains(word))
 }
 
+fn is_closing_remark(line: &str) -> bool {
+    let lower_case_line = line.to_ascii_lowercase();
+    CLOSING_WORDS.iter().any(|word| lower_case_line.contains(word))
+}
+
+/// A log line without the date and the time at its start, such as `Dec 26 19:56:45` or `2026/12/26 19:57:02`. The
+/// failure has a time of its own.
+fn without_time_stamp(line: &str) -> &str {
+    let mut rest = line;
+    for _ in 0..3 {
+        let Some((word, after_word)) = rest.split_once(' ') else { break };
+        rest = after_word.trim_start();
+        let is_time = word.matches(':').count() == 2 && word.chars().all(|c| c.is_ascii_digit() || ":.,".contains(c));
+        if is_time {
+            return rest;
+        }
+        if word.len() != "Dec".len() && !word.starts_with(|c: char| c.is_ascii_digit()) {
+            break;
+        }
+    }
+    line
+}
+
 /// Whether a line is a progress message, a frame of a stack trace or a pointer to the help.
 fn is_harmless(line: &str) -> bool {
     let is_stack_frame = line.starts_with("at ") || line.starts_with("File \"");
@@ -170,16 +202,24 @@ fn non_empty_lines(output: &str) -> Vec<&str> {
     output.lines().map(str::trim).filter(|line| !line.is_empty()).collect()
 }
 
-/// Replaces the middle of a text with an ellipsis. Two thirds of what remains are its end.
+/// Replaces the middle of a text with an ellipsis, between words if possible. Two thirds of what remains are its end.
 fn remove_middle(text: &str, max_chars: usize) -> String {
     let length = char_count(text);
     if length <= max_chars {
         return text.to_owned();
     }
-    let Some(kept_chars) = max_chars.checked_sub(1) else { return String::new() };
+    let Some(kept_chars) = max_chars.checked_sub(char_count(ELLIPSIS)) else { return String::new() };
     let start: String = text.chars().take(kept_chars / 3).collect();
     let end: String = text.chars().skip(length - (kept_chars - kept_chars / 3)).collect();
-    format!("{start}…{end}")
+    let start = match start.rsplit_once(' ') {
+        Some((words, partial_word)) if char_count(partial_word) <= MAX_PARTIAL_WORD_CHARS => words,
+        Some(_) | None => &start,
+    };
+    let end = match end.split_once(' ') {
+        Some((partial_word, words)) if char_count(partial_word) <= MAX_PARTIAL_WORD_CHARS => words,
+        Some(_) | None => &end,
+    };
+    format!("{}{ELLIPSIS}{}", start.trim_end(), end.trim_start())
 }
 
 fn char_count(text: &str) -> usize {
@@ -193,7 +233,7 @@ mod tests {
 
     /// The outputs of failed programs, in the formats of nginx, Filesystem, virsh, HAProxy, Python, Java and a fence
     /// agent.
-    const OUTPUTS: [&str; 10] = [
+    const OUTPUTS: [&str; 11] = [
         "nginx: [emerg] unknown directive \"lisen\" in /etc/nginx/nginx.conf:3\n\
          nginx: configuration file /etc/nginx/nginx.conf test failed",
         "INFO: Running start for /dev/sdb1 on /srv\nmount: /srv: special device /dev/sdb1 does not exist.\n\
@@ -204,6 +244,8 @@ mod tests {
          \"node-name\":\"libvirt-1-storage\",\"auto-read-only\":true}: Could not open '/srv/wiki.qcow2': Permission denied",
         "[NOTICE] (7) : haproxy version is 2.6\n[ALERT] (7) : parsing [/etc/h.cfg:9] : unknown keyword 'bnid'\n\
          [ALERT] (7) : Error(s) found in configuration file : /etc/h.cfg\n[ALERT] (7) : Fatal errors found in configuration.",
+        "haproxy.service exited with status 1 right after its start. Output:\n[ALERT] (7) : Binding [/etc/h.cfg:7] for \
+         proxy f: cannot bind socket (Address in use) for [192.0.2.7:80]\n[ALERT] (7) : Some protocols failed! Exiting.",
         "Traceback (most recent call last):\n  File \"/srv/app.py\", line 1, in <module>\n    import flask\n\
          ModuleNotFoundError: No module named 'flask'",
         "app.service exited with status 1:\nStarting\njava.net.BindException: Address already in use\n\
@@ -219,12 +261,13 @@ mod tests {
         let summaries = OUTPUTS.map(|output| summarize(output, 180) + "\n");
         expect![[r#"
             nginx: [emerg] unknown directive "lisen" in /etc/nginx/nginx.conf:3; nginx: configuration file /etc/nginx/nginx.conf test failed
-            mount: /srv: special device /dev/sdb1 does not exist.; dmesg(1) may have more information after failed mount system call.; Couldn't mount device [/dev/sdb1] as /srv
-            error: Failed to start domain 'wiki'; error: internal error: process exited while con…libvirt-1-storage","auto-read-only":true}: Could not open '/srv/wiki.qcow2': Permission denied
+            mount: /srv: special device /dev/sdb1 does not exist. dmesg(1) may have more information after failed mount system call. Couldn't mount device [/dev/sdb1] as /srv
+            error: Failed to start domain 'wiki'; error: internal error: process exited while … ibvirt-1-storage","auto-read-only":true}: Could not open '/srv/wiki.qcow2': Permission denied
             [ALERT] (7) : parsing [/etc/h.cfg:9] : unknown keyword 'bnid'; [ALERT] (7) : Error(s) found in configuration file : /etc/h.cfg; [ALERT] (7) : Fatal errors found in configuration.
+            haproxy.service exited with status 1 right after its start. Output: [ALERT] (7) : Binding [/etc/h.cfg:7] for proxy f: cannot bind socket (Address in use) for [192.0.2.7:80]
             Traceback (most recent call last): import flask; ModuleNotFoundError: No module named 'flask'
             app.service exited with status 1: Starting; java.net.BindException: Address already in use
-            2026-01-01 10:00:00,000 ERROR: Unable to connect/login to fencing device
+            ERROR: Unable to connect/login to fencing device
             port 80 is taken; giving up
             no error message; last output: INFO: two
 

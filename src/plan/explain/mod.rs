@@ -120,7 +120,6 @@ pub fn explain(spec: &Spec, state: &State, resource: &ResourceId) -> Option<Expl
         let contribution = to_score_contribution(spec, first_id, ctx.nodes[node].id, score, &source);
         entry.contributions.push(ScoreContribution { causes, ..contribution });
     }
-    add_last_failures(&ctx, first_member, &mut nodes);
     let instances = explain_instances(spec, state, &ctx, resource);
     for instance in instances.iter().filter(|explained| &explained.instance.resource == ctx.resources[first_member].id)
     {
@@ -134,24 +133,6 @@ pub fn explain(spec: &Spec, state: &State, resource: &ResourceId) -> Option<Expl
     Some(Explanation { resource: resource.clone(), origin, instances, nodes, promotion })
 }
 
-/// Lists the last failure on each node. The bans say only that something failed, and not what.
-fn add_last_failures(ctx: &PlanContext<'_>, resource: ResourceIdx, nodes: &mut BTreeMap<NodeId, NodeExplanation>) {
-    for (node, history) in &ctx.resources[resource].history {
-        if history.fail_count > 0
-            && !history.last_failure.is_empty()
-            && let Some(entry) = nodes.get_mut(ctx.nodes[*node].id)
-        {
-            let description = format!("last failure: {}", history.last_failure);
-            entry.contributions.push(ScoreContribution {
-                score: Score::ZERO,
-                description,
-                origin: None,
-                causes: Vec::new(),
-            });
-        }
-    }
-}
-
 fn to_score_contribution(
     spec: &Spec,
     resource: &ResourceId,
@@ -161,23 +142,34 @@ fn to_score_contribution(
 ) -> ScoreContribution {
     ScoreContribution {
         score,
-        description: describe_colocation_ban(spec, resource, source, score)
+        description: describe_partner(spec, resource, source, score)
             .unwrap_or_else(|| describe_score_source(source, node, score)),
         origin: origin_of_score_source(spec, resource, source).cloned(),
         causes: Vec::new(),
     }
 }
 
-/// Describes the ban of a mandatory Colocation with the name of the other resource, because a generated Colocation has
+/// Describes a score that comes from another resource with the name of that resource, because a generated Colocation has
 /// no document that a reader could look up. None for any other part of a score.
-fn describe_colocation_ban(
-    spec: &Spec,
-    resource: &ResourceId,
-    source: &ScoreSource<'_>,
-    score: Score,
-) -> Option<String> {
-    let ScoreSource::ColocatedWith(Some(name)) = source else { return None };
-    let colocation = spec.colocations.get(*name)?;
+fn describe_partner(spec: &Spec, resource: &ResourceId, source: &ScoreSource<'_>, score: Score) -> Option<String> {
+    match source {
+        ScoreSource::ColocatedWith(Some(name)) => describe_colocation_ban(spec, resource, name, score),
+        ScoreSource::ColocatedWith(None) => {
+            let group = spec.group_of(resource)?;
+            let previous = spec.groups[group].members.iter().take_while(|member| *member != resource).last()?;
+            let negation = if score.is_never() { "not " } else { "" };
+            Some(format!("must run with {previous} (Group {group}), which is {negation}placed here"))
+        }
+        ScoreSource::Dependant(Some(name)) => {
+            let dependant = &spec.colocations.get(*name)?.resource.resource;
+            Some(format!("{} by {dependant}, which follows {resource} (Colocation {name})", describe_effect(score)))
+        }
+        _ => None,
+    }
+}
+
+fn describe_colocation_ban(spec: &Spec, resource: &ResourceId, name: &str, score: Score) -> Option<String> {
+    let colocation = spec.colocations.get(name)?;
     if !score.is_never() || !spec.primitives_of(&colocation.resource.resource).contains(&resource) {
         return None;
     }
@@ -293,13 +285,9 @@ fn explain_instances(
 /// Describes one part of a node's score for the operator. The text is shown beside the node's name, sometimes without
 /// the score.
 fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, score: Score) -> String {
-    let effect = match score.cmp(&Score::ZERO) {
-        Ordering::Less if score.is_never() => "excluded",
-        Ordering::Less => "avoided",
-        Ordering::Equal => "allowed",
-        Ordering::Greater => "preferred",
-    };
+    let effect = describe_effect(score);
     match source {
+        ScoreSource::Unavailable(UnavailableReason::Maintenance) => "nothing starts here during the maintenance".into(),
         ScoreSource::Unavailable(unavailability) => format!("the node {}", describe_unavailability(unavailability)),
         ScoreSource::NotOptedIn => "not selected by any Location (`symmetric: false`)".into(),
         ScoreSource::Location(name) => format!("{effect} by Location {name}"),
@@ -337,6 +325,15 @@ fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, score: Score) 
         ScoreSource::PromotionBanned(reason) => format!("not promotable: {reason}"),
         ScoreSource::Dependant(Some(name)) => format!("{effect} by a dependent resource (Colocation {name})"),
         ScoreSource::Dependant(None) => format!("{effect} by the group members that start after it"),
+    }
+}
+
+fn describe_effect(score: Score) -> &'static str {
+    match score.cmp(&Score::ZERO) {
+        Ordering::Less if score.is_never() => "excluded",
+        Ordering::Less => "avoided",
+        Ordering::Equal => "allowed",
+        Ordering::Greater => "preferred",
     }
 }
 

@@ -277,5 +277,5 @@ fn the_stored_failure_holds_the_cause_at_the_end_of_a_long_line() {
     let outcome = AgentOutcome { status: ExecStatus::Exited(1), output, duration: Duration::ZERO };
     fixture.step(NodeEvent::OpFinished { op, outcome });
     let stored_failure = &fixture.state.history[&claim_key("db@n1")].last_failure;
-    assert!(stored_failure.ends_with(&format!("{CAUSE}; giving up")), "{stored_failure}");
+    assert!(stored_failure.ends_with(CAUSE), "{stored_failure}");
 }

@@ -38,7 +38,7 @@ impl State {
         {
             assignment.since_ms = old_assignment.since_ms;
         } else {
-            let text = self.describe_assignment(instance, placement);
+            let text = format!("decided to {}", self.describe_assignment(instance, placement));
             ctx.emit_event(EventKind::Assigned, Some(&placement.node), Some(instance), text);
             ctx.attach_reason_to_last_event(&placement.reason);
         }
@@ -49,7 +49,7 @@ impl State {
         if let Some(old_assignment) = self.assignment.remove(instance) {
             let key = ClaimKey { instance: instance.clone(), node: old_assignment.to.node };
             let text = if self.claims.contains_key(&key) && !self.is_suspect(&key.node) {
-                format!("stop {instance} on {}", key.node)
+                format!("decided to stop {instance} on {}", key.node)
             } else {
                 format!("{instance} is no longer assigned to {}", key.node)
             };

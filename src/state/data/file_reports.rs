@@ -97,40 +97,58 @@ impl OutOfDateFileSet<'_> {
     pub fn is_behind(&self) -> bool {
         self.is_under_way() || (self.in_use && !matches!(self.status, Some(FileStatus::Edited(_))))
     }
+
+    /// The state of the files, without advice.
+    pub fn description(&self) -> String {
+        let name = self.file_set.name();
+        let node = self.node;
+        let config = format!("config of {name} on {node}");
+        let update = format!("config update for {name} on {node}");
+        match self.status {
+            None => format!("{update} is in progress"),
+            Some(FileStatus::Ready) => format!("{config} is up to date"),
+            Some(FileStatus::Deferred) => format!("{update} is deferred until {name} starts or stops there"),
+            Some(FileStatus::Removed) => format!("{config} was removed"),
+            Some(FileStatus::Outdated) => format!("{update} is queued"),
+            Some(FileStatus::OnTrial) => format!("new config applied on {node}; watching {name} for failures"),
+            Some(FileStatus::Waiting(dependency)) => format!("{update} is waiting for {dependency} to start"),
+            Some(FileStatus::Unfit(reason)) => format!("{config} cannot be applied: {reason}"),
+            Some(FileStatus::Refused(reason)) => format!("{update} failed and was rolled back: {reason}"),
+            Some(FileStatus::Edited(path)) => format!("{config} differs from git: {path} was edited by hand"),
+        }
+    }
+
+    /// What an operator can do, with each command in backticks. None if nothing is wrong.
+    pub fn next_step(&self) -> Option<String> {
+        let name = self.file_set.name();
+        let node = self.node;
+        let cleanup_command = format!("`hafen cleanup {name} --node {node}`");
+        match self.status? {
+            FileStatus::Ready
+            | FileStatus::Deferred
+            | FileStatus::Removed
+            | FileStatus::Outdated
+            | FileStatus::OnTrial => None,
+            FileStatus::Waiting(dependency) => Some(format!("`hafen why {dependency}`")),
+            FileStatus::Unfit(_) => Some(format!("push a fix, or fix the cause on {node} and run {cleanup_command}")),
+            FileStatus::Refused(_) => {
+                let fix = format!("push a fix; if the cause was not in git, fix it and retry with {cleanup_command}");
+                match self.file_set.resource() {
+                    Some(_) => Some(format!("read `hafen logs {name} --node {node}`, and {fix}")),
+                    None => Some(fix),
+                }
+            }
+            FileStatus::Edited(_) => Some(format!("restore it with {cleanup_command}")),
+        }
+    }
 }
 
 impl std::fmt::Display for OutOfDateFileSet<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let name = self.file_set.name();
-        let node = self.node;
-        let cleanup_command = format!("`hafen cleanup {name} --node {node}`");
-        let config = format!("config of {name} on {node}");
-        let update = format!("config update for {name} on {node}");
-        match self.status {
-            None => write!(f, "{update} is in progress"),
-            Some(FileStatus::Ready) => write!(f, "{config} is up to date"),
-            Some(FileStatus::Deferred) => write!(f, "{update} is deferred until {name} starts or stops there"),
-            Some(FileStatus::Removed) => write!(f, "{config} was removed"),
-            Some(FileStatus::Outdated) => write!(f, "{update} is queued"),
-            Some(FileStatus::OnTrial) => write!(f, "new config applied on {node}; watching {name} for failures"),
-            Some(FileStatus::Waiting(dependency)) => {
-                write!(f, "{update} is waiting for {dependency} to start; see `hafen why {dependency}`")
-            }
-            Some(FileStatus::Unfit(reason)) => write!(
-                f,
-                "{config} cannot be applied: {reason}. Next: push a fix, or fix the cause on {node} and run \
-                 {cleanup_command}"
-            ),
-            Some(FileStatus::Refused(reason)) => {
-                write!(f, "{update} failed and was rolled back: {reason}. Next: ")?;
-                if self.file_set.resource().is_some() {
-                    write!(f, "read `hafen logs {name} --node {node}`, and ")?;
-                }
-                write!(f, "push a fix; if the cause was not in git, fix it and retry with {cleanup_command}")
-            }
-            Some(FileStatus::Edited(path)) => {
-                write!(f, "{config} differs from git: {path} was edited by hand; restore it with {cleanup_command}")
-            }
+        f.write_str(&self.description())?;
+        match self.next_step() {
+            Some(next_step) => write!(f, ". Next: {next_step}"),
+            None => Ok(()),
         }
     }
 }

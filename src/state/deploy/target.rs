@@ -12,7 +12,7 @@ use crate::{
 };
 use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{Digest, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
+use hafen_model::{Dependencies, Digest, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -209,6 +209,20 @@ impl State {
             }
         }
         self.forget_failures_of(&changed_resources);
+        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
+            self.forget_failures_of_dependants(next_spec, &changed_resources);
+        }
+    }
+
+    /// A service may have failed because of something that it needs, such as an address with a typo. A service that
+    /// still has a claim keeps its failures, so that a failed stop stays blocked.
+    fn forget_failures_of_dependants(&mut self, spec: &Spec, changed_resources: &BTreeSet<ResourceId>) {
+        if changed_resources.is_empty() || self.failed_resources().next().is_none() {
+            return;
+        }
+        let mut dependants = Dependencies::of(spec).dependants_of(changed_resources);
+        dependants.retain(|resource| self.claims_of(resource).next().is_none());
+        self.history.retain(|key, _| !dependants.contains(&key.instance.resource));
     }
 
     /// Changes claims, failures, overrides and the records of replicas as a push of this spec would. Used on a clone of

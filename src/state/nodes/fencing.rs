@@ -117,7 +117,7 @@ impl State {
         let device_names: Vec<_> = devices.iter().map(|device| device.as_str()).collect();
         // The planner's reason begins with the stored reason of the suspicion, if there is one.
         let reason = reason.split("; ").map(describe_suspicion).collect::<Vec<_>>().join("; ");
-        let text = format!("{executor} is fencing {node_name} with {}: {reason}", device_names.join(", "));
+        let text = format!("{executor} began to fence {node_name} with {}: {reason}", device_names.join(", "));
         ctx.emit_event(EventKind::FenceStarted, Some(node_name), None, text);
         Ok(())
     }

@@ -28,7 +28,7 @@ fn a_live_migration_reads_as_one_move() {
     fixture.run("db@n1");
     let reason = Reason::Draining { node: "n1".into() };
     let lines = event_lines(&mut fixture, |fixture| assign_command(fixture, "db@n2", Role::Started, reason.clone()));
-    assert_eq!(lines, format!("move db from n1 to n2: {reason}\n"));
+    assert_eq!(lines, format!("decided to move db from n1 to n2: {reason}\n"));
     let mut lines = event_lines(&mut fixture, |fixture| {
         let (key, claim) = (claim_key("db@n1"), fixture.claim_at("db@n1"));
         let assignment = fixture.state.assignment[&key.instance].index;
@@ -70,9 +70,9 @@ fn a_promotion_names_the_lost_primary() {
     let executor = incarnation("n1", 1, 1);
     lines += &event_lines(&mut fixture, |_| Command::FenceResult { attempt, executor, outcome: FenceOutcome::Off });
     expect![[r#"
-        promote drbd:0 on n3: drbd has no primary
+        decided to promote drbd:0 on n3: drbd has no primary
         drbd:0 was promoted on n3 in 0.1 s [5 ms]
-        promote drbd:1 on n2: the primary on n3 is lost
+        decided to promote drbd:1 on n2: the primary on n3 is lost
         fencing of n3 succeeded in 0.1 s
         n3 is confirmed off by fencing; its services can now be recovered [boot n3-b1 ended, 1 claim released]
     "#]]

@@ -161,6 +161,29 @@ fn a_push_that_changes_the_files_of_a_resource_clears_its_failures() {
     assert_eq!(has_failure_after_file_change(FEATURE_LEVEL, &files_document, "web"), (true, true));
 }
 
+#[test]
+fn a_push_that_changes_a_prerequisite_clears_the_failures_of_a_service_that_is_down() {
+    for (feature_level, changed_resource, is_down, is_cleared) in [
+        (FEATURE_LEVEL, "ip", true, true),
+        (FEATURE_LEVEL, "ip", false, false),
+        (FEATURE_LEVEL, "mail", true, false),
+        (STORAGE_FORMAT_3_FEATURE_LEVEL, "ip", true, false),
+    ] {
+        let mut fixture = StateFixture::new();
+        fixture.state.feature_level = feature_level;
+        fixture.run("db@n1");
+        fixture.monitor("db@n1", MonitorResult::Failed).unwrap();
+        fixture.manifests.add_resources(&["ip", "mail"]).add_order("ip", "db");
+        fixture.push("2");
+        if is_down {
+            fixture.state.claims.clear();
+        }
+        fixture.manifests.resource_mut(changed_resource).params.insert("typo".into(), "fixed".into());
+        fixture.push("3");
+        assert_eq!(fixture.state.failed_resources().next().is_none(), is_cleared, "{changed_resource}");
+    }
+}
+
 /// Whether a failure of `db` is carried over by a push that renames it, and gives its files this version.
 fn has_failure_after_rename(version_of_files: Digest) -> bool {
     let mut fixture = StateFixture::new();

@@ -51,7 +51,10 @@ fn files_and_service_agree_whatever_happens_to_a_single_machine() {
     }
     assert_eq!(etc_checksum(node), etc_before);
 
-    assert_contains(&deploy(&cluster, "n1", &manifests("first")), "~ any existing file is backed up and overwritten");
+    assert_contains(
+        &deploy(&cluster, "n1", &manifests("first")),
+        "if the file already exists, it is backed up and overwritten",
+    );
     wait_until_service_has_read(&cluster, "sesame");
     assert_eq!(node.sh("stat -c '%U %a' /mnt/small/b /etc/app").ok(), "nobody 600\nroot 755");
     assert_contains(&node.sh("ip address").ok(), "10.77.0.105/24");

@@ -1,7 +1,6 @@
 //! The steps of the overview that test the fencing of a node. This module does no I/O.
 
 use super::steps::{OperationToCommandsFn, RemedyAdviser};
-use crate::report::problems::{disabled_or_untested_fencing, text};
 use crate::types::{Operation, ProblemKind, StatusView, StepAction, StepView};
 use hafen_model::NodeId;
 use hafen_state::State;
@@ -19,7 +18,7 @@ pub fn steps(
     is_testable: IsTestableFn<'_>,
 ) -> Vec<StepView> {
     let is_drained = |node: &NodeId| state.drain_override(node).is_some() || !state.nodes[node].may_run_resources();
-    let testable_levels = levels_to_test(state, status).into_iter().filter(|(node, level)| is_testable(node, *level));
+    let testable_levels = levels_to_test(status).into_iter().filter(|(node, level)| is_testable(node, *level));
     let Some((node, level)) =
         testable_levels.min_by_key(|(node, _)| (!is_drained(node), state.claims_on(node).count()))
     else {
@@ -28,7 +27,7 @@ pub fn steps(
     let mut steps = Vec::new();
     let mut result = format!("Powers {node} off and on again");
     if !is_drained(&node) {
-        let adviser = RemedyAdviser { state, status, prepare_commands };
+        let adviser = RemedyAdviser::new(state, status, prepare_commands);
         let drain = Operation::Drain { node: node.to_string() };
         let Some(drain_step) =
             adviser.suggest_operation(drain, "Use this first, because a fencing test needs a drained node. ")
@@ -57,19 +56,13 @@ pub fn fence_test_command(node: &str, level: u32) -> String {
 }
 
 /// The nodes and levels (from 1) that the worst problem is about.
-fn levels_to_test(state: &State, status: &StatusView) -> Vec<(NodeId, u32)> {
+fn levels_to_test(status: &StatusView) -> Vec<(NodeId, u32)> {
     let Some(worst_problem) = status.detected_problems.first().filter(|_| status.leader.is_some()) else {
         return Vec::new();
     };
-    if let ProblemKind::FencingFailed { node, level, .. } = &worst_problem.kind {
-        return vec![(node.as_str().into(), *level)];
+    match &worst_problem.kind {
+        ProblemKind::FencingFailed { node, level, .. } => vec![(node.as_str().into(), *level)],
+        ProblemKind::FencingUntested { levels } => levels.clone(),
+        _ => Vec::new(),
     }
-    // Untested fencing reaches the status as a message, so detect it again and compare.
-    if let Some(problem) = state.spec().and_then(|spec| disabled_or_untested_fencing(spec, state))
-        && text::line(&problem.clone().into()) == text::line(worst_problem)
-        && let ProblemKind::FencingUntested { levels } = problem
-    {
-        return levels;
-    }
-    Vec::new()
 }

@@ -69,7 +69,11 @@ fn lost_node_headline(status: &StatusView, node: &str, problem: &Problem, plan: 
     } else if problem.waiting.is_empty() && status.resources.iter().all(|row| row.is_settled()) {
         Headline::without_estimate(format!("{node} is lost. No service is down because of it"))
     } else {
-        Headline::without_estimate(format!("{node} is lost{}", describe_waiting_resources(problem)))
+        let resources = problem.waiting.iter().map(|instance| resource_of(instance));
+        Headline::without_estimate(match join_names_with_phrase(resources, "cannot fail over yet") {
+            Some(clause) => format!("{node} is lost, and {clause}"),
+            None => format!("{node} is lost"),
+        })
     }
 }
 

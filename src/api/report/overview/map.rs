@@ -2,7 +2,7 @@
 //! node. A cell holds a `Mark`, the status of the resource on that node. This module does no I/O.
 
 use crate::report::problems::causes::is_lost;
-use crate::report::text::resource_of;
+use crate::report::text::{join_first_names, resource_of};
 use crate::types::{
     CapacityView, HeldUp, MapNode, MapRow, MapView, Mark, Marks, ResourceView, StatusView, UnmanagedReason, Verdict,
 };
@@ -99,7 +99,10 @@ pub fn placement_table_view(state: &State, status: &StatusView) -> MapView {
             continue;
         }
         row.stopped = instance.is_settled() && !row.marks.values().any(|mark| mark.serves());
-        row.note = resource_status_note(instance, &row.marks, &status.node);
+        row.note = resource_status_note(state, instance, &row.marks, &status.node);
+        if instance.instance != row.name && row.marks.values().any(|mark| mark.serves()) {
+            row.note = row.note.take().map(|note| format!("has a replica that {note}"));
+        }
     }
     map
 }
@@ -126,24 +129,36 @@ fn add_maintenance_and_failure_times(spec: &Spec, state: &State, map: &mut MapVi
 
 /// A short note for the row of a resource that is not in its desired state, such as "has failed". None if the resource
 /// runs as desired.
-fn resource_status_note(instance: &ResourceView, marks: &Marks, local_node: &str) -> Option<String> {
+fn resource_status_note(state: &State, instance: &ResourceView, marks: &Marks, local_node: &str) -> Option<String> {
+    let resource = ResourceId::new(instance.resource());
+    let is_managed = state.spec().and_then(|spec| spec.resources.get(&resource)).is_some_and(|found| found.managed);
+    let is_in_maintenance =
+        is_managed && marks.keys().any(|node| state.is_unmanaged_on(&resource, &node.as_str().into()));
     let note = match (instance.verdict.verdict, &instance.verdict.held_up) {
         (Verdict::Keep, _) if marks.values().any(|mark| mark.serves()) => return None,
         (_, HeldUp::NoQuorum) => format!("is stopped on {local_node}, and its state elsewhere is unknown"),
         // Only the stop of an operator has a step that ends it.
-        (Verdict::Keep, _) if instance.verdict.next.is_some() => "was stopped by an operator".to_owned(),
+        (Verdict::Keep, _) if instance.verdict.next.is_some() => "is stopped because of a manual stop".to_owned(),
         (Verdict::Keep, _) => "is stopped".to_owned(),
         (Verdict::Act, _) => activity_note(instance, marks).to_owned(),
         (_, HeldUp::Node { name, .. }) if marks.get(name) == Some(&Mark::Gone) => {
-            format!("is waiting until {name} is confirmed off")
+            format!("stays blocked until {name} is confirmed off")
         }
         (_, HeldUp::Dependency(name) | HeldUp::Node { name, .. }) => format!("is waiting for {}", resource_of(name)),
         (_, HeldUp::NoNode) => "has no eligible node".to_owned(),
-        (_, HeldUp::Failure(_)) => "has failed".to_owned(),
-        (Verdict::Blocked, HeldUp::Unrelated) => "is blocked until an operator acts".to_owned(),
+        (_, HeldUp::Failure(_)) => failure_note(marks),
+        (Verdict::Blocked, HeldUp::Unrelated) if is_in_maintenance => {
+            "is not started during the maintenance".to_owned()
+        }
+        (Verdict::Blocked, HeldUp::Unrelated) => "is blocked".to_owned(),
         (_, HeldUp::Unrelated) => "is waiting".to_owned(),
     };
     Some(note)
+}
+
+fn failure_note(marks: &Marks) -> String {
+    let nodes = marks.iter().filter(|(_, mark)| **mark == Mark::Failed).map(|(node, _)| node);
+    join_first_names(nodes).map_or_else(|| "has failed".to_owned(), |nodes| format!("has failed on {nodes}"))
 }
 
 /// The note for an instance that has an action due or in progress.

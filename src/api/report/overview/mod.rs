@@ -12,9 +12,9 @@ pub use steps::{OperationToCommandsFn, operation_that_ends_override};
 
 use super::planned::plan_view;
 use super::problems;
-use super::text::{actions_with_time_estimates, resource_of};
+use super::text::{actions_with_time_estimates, button_label_and_cli_command, resource_of};
 use crate::types::{OverviewView, PlanView, StatusView};
-use hafen_state::State;
+use hafen_state::{Override, State};
 use std::collections::BTreeSet;
 use steps::RemedyAdviser;
 
@@ -37,7 +37,7 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationT
     }
     let steps = match status.leader {
         Some(_) => {
-            RemedyAdviser { state, status, prepare_commands }.steps(problems.first().map(|problem| &problem.kind))
+            RemedyAdviser::new(state, status, prepare_commands).steps(problems.first().map(|problem| &problem.kind))
         }
         None => Vec::new(),
     };
@@ -51,9 +51,17 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationT
         problems: problems.iter().map(problems::text::view).collect(),
         steps,
         under_way: actions_with_time_estimates(&plan),
+        overrides: state.overrides.values().filter_map(describe_open_override).collect(),
         map,
         ..Default::default()
     }
+}
+
+/// A reminder of an override, which is easy to forget while the cluster is healthy. None if no command ends it.
+fn describe_open_override(entry: &Override) -> Option<String> {
+    let (_, command) = button_label_and_cli_command(&operation_that_ends_override(entry)?);
+    let operator = hafen_plan::describe_override(entry);
+    Some(format!("{}, requested by {operator}. To end it, run `{command}`", entry.kind.describe(&entry.scope)))
 }
 
 /// What the cluster has yet to do by itself. Empty if everything is settled, or if there is no leader to do it.

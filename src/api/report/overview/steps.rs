@@ -2,11 +2,12 @@
 
 use crate::report::planned::predict;
 use crate::report::remedies::{remedy_operation, remedy_origin};
-use crate::report::text::{button_label_and_cli_command, describe_impact, resource_of};
+use crate::report::text::{button_label_and_cli_command, describe_impact_except, resource_of};
 use crate::types::{Impact, OperateRequest, Operation, PlanView, ProblemKind, StatusView, StepView, TrialView};
-use hafen_model::{InstanceId, Kind, Origin};
+use hafen_model::{InstanceId, Kind, Origin, ResourceId};
 use hafen_plan::{self as plan, Remedy};
 use hafen_state::{Command, Override, OverrideKind, OverrideScope, State};
+use std::collections::BTreeSet;
 
 const IF_CAUSED_BY_COMMIT_PREFACE: &str = "Use this if the cause is in that change. ";
 const AFTER_FIX_PREFACE: &str = "Use this after you have fixed the cause. ";
@@ -36,12 +37,24 @@ pub fn operation_that_ends_override(override_: &Override) -> Option<Operation> {
 
 /// Suggests steps with which an operator can solve a problem.
 pub(super) struct RemedyAdviser<'a> {
-    pub state: &'a State,
-    pub status: &'a StatusView,
-    pub prepare_commands: OperationToCommandsFn<'a>,
+    state: &'a State,
+    status: &'a StatusView,
+    prepare_commands: OperationToCommandsFn<'a>,
+    /// The instances that other problems than the worst one keep down. A step is not credited with their retries, nor
+    /// blamed for their failures.
+    instances_with_other_problems: BTreeSet<&'a str>,
 }
 
-impl RemedyAdviser<'_> {
+impl<'a> RemedyAdviser<'a> {
+    pub fn new(state: &'a State, status: &'a StatusView, prepare_commands: OperationToCommandsFn<'a>) -> Self {
+        let mut instances_with_other_problems = BTreeSet::new();
+        for problem in status.detected_problems.iter().skip(1) {
+            instances_with_other_problems.extend(problem.kind.instance());
+            instances_with_other_problems.extend(problem.waiting.iter().map(String::as_str));
+        }
+        Self { state, status, prepare_commands, instances_with_other_problems }
+    }
+
     /// The suggested steps for `problem`, or else for a commit on trial. The best step comes first.
     pub fn steps(&self, problem: Option<&ProblemKind>) -> Vec<StepView> {
         if let Some(problem) = problem
@@ -121,7 +134,7 @@ impl RemedyAdviser<'_> {
     /// be refused.
     pub fn suggest_operation(&self, operation: Operation, preface: &str) -> Option<StepView> {
         let plan = self.dry_run(&operation)?;
-        Some(suggestion_view(operation, preface, &plan))
+        Some(self.suggestion_view(operation, preface, &plan))
     }
 
     /// Suggests a rollback. None if it would be refused, or would not start `resource`.
@@ -130,7 +143,33 @@ impl RemedyAdviser<'_> {
         if !plan.actions.iter().any(|action| resource_of(&action.object) == resource && action.impact != Impact::Stop) {
             return None;
         }
-        Some(suggestion_view(Operation::Rollback, IF_CAUSED_BY_COMMIT_PREFACE, &plan))
+        Some(self.suggestion_view(Operation::Rollback, IF_CAUSED_BY_COMMIT_PREFACE, &plan))
+    }
+
+    fn suggestion_view(&self, operation: Operation, preface: &str, plan: &PlanView) -> StepView {
+        let (label, command) = button_label_and_cli_command(&operation);
+        // The operator fixes the files before a cleanup, and a rollback replaces them.
+        let keeps_files = !matches!(operation, Operation::Cleanup { .. } | Operation::Rollback);
+        let result = match self.start_with_unusable_files(plan).filter(|_| keeps_files) {
+            Some((instance, node)) => {
+                format!("{preface}{instance} will then fail to start on {node}, unless you fix its config files there")
+            }
+            None => format!("{preface}{}", describe_impact_except(plan, &self.instances_with_other_problems)),
+        };
+        StepView { label, result, command, operation: Some(operation), action: None, at: None }
+    }
+
+    /// An instance that a plan starts on a node where its config files have an error, and that node.
+    fn start_with_unusable_files<'p>(&self, plan: &'p PlanView) -> Option<(&'p str, &'p str)> {
+        let spec = self.state.spec()?;
+        for action in plan.actions.iter().filter(|action| matches!(action.impact, Impact::Start | Impact::Move)) {
+            let Some(node) = action.node.as_deref() else { continue };
+            let resource = ResourceId::new(resource_of(&action.object));
+            if spec.files.read_by(&resource).any(|files| self.state.file_error(spec, files, &node.into()).is_some()) {
+                return Some((&action.object, node));
+            }
+        }
+        None
     }
 
     /// The plan that would follow from an operation. None if it would be refused.
@@ -158,10 +197,4 @@ fn edit_step_at(resource: &str, origin: &Origin) -> StepView {
         action: None,
         at: Some(origin.to_string()),
     }
-}
-
-fn suggestion_view(operation: Operation, preface: &str, plan: &PlanView) -> StepView {
-    let (label, command) = button_label_and_cli_command(&operation);
-    let result = format!("{preface}{}", describe_impact(plan));
-    StepView { label, result, command, operation: Some(operation), action: None, at: None }
 }

@@ -132,7 +132,7 @@ impl FileSetComparison<'_> {
             let change = ChangeKind::between(old_file.as_ref(), new_file.as_ref());
             let mut lines = Vec::new();
             if old_file.is_none() && self.adopts_existing_file(&path) {
-                lines.push("~ any existing file is backed up and overwritten".to_owned());
+                lines.push("~ note: if the file already exists, it is backed up and overwritten".to_owned());
             }
             if let Some(new_file) = &new_file {
                 lines

@@ -158,7 +158,12 @@ impl PlanViewBuilder<'_> {
         new_resource: &Resource,
     ) -> &'static str {
         let state = self.state;
-        if state.claims_of(name).next().is_none() {
+        let is_running = state.claims_of(name).next().is_some();
+        let is_in_maintenance =
+            new_resource.managed && self.spec.resource_nodes().all(|node| state.is_unmanaged_on(name, node));
+        if !is_running && is_in_maintenance {
+            "not running, and not started until the maintenance ends"
+        } else if !is_running {
             "not running, so no action is needed"
         } else if !new_resource.managed || new_resource.maintenance {
             "not touched: unmanaged or in maintenance"

@@ -1,23 +1,18 @@
 //! Detects the problems that follow from the state alone, and that degrade the cluster although all services run.
 //!
-//! The daemon adds its own warnings, which do not follow from the state. It then passes both kinds to the status as
-//! messages.
+//! The daemon adds its own warnings, which do not follow from the state. It then passes both kinds to the status.
 
-use super::{replicas, text};
+use super::replicas;
 use crate::types::ProblemKind;
 use hafen_model::Spec;
-use hafen_state::{FencingLevelVerificationKey, Membership, State};
+use hafen_state::{FencingLevelVerificationKey, Membership, OutOfDateFileSet, State};
 
-/// Messages about everything that degrades the cluster although its services run: configuration files, replicas,
-/// fencing, and reports to the git server. `now_ms` is the current time by the clock in the Raft log.
-pub fn degraded_health_messages(state: &State, now_ms: u64) -> Vec<String> {
-    degrading_problems(state, now_ms).into_iter().map(|kind| text::line(&kind.into())).collect()
-}
-
-pub(super) fn degrading_problems(state: &State, now_ms: u64) -> Vec<ProblemKind> {
+/// Everything that degrades the cluster although its services run: configuration files, replicas, fencing, and reports
+/// to the git server. `now_ms` is the current time by the clock in the Raft log.
+pub fn degrading_problems(state: &State, now_ms: u64) -> Vec<ProblemKind> {
     let mut problems = Vec::new();
     for file_set in state.out_of_date_file_sets().iter().filter(|file_set| !file_set.is_under_way()) {
-        problems.push(ProblemKind::Condition { message: file_set.to_string() });
+        problems.push(config_files_problem(file_set));
     }
     if let Some(spec) = state.spec() {
         problems.extend(replicas::settled_replica_problems(spec, state, now_ms));
@@ -27,9 +22,13 @@ pub(super) fn degrading_problems(state: &State, now_ms: u64) -> Vec<ProblemKind>
     problems
 }
 
+pub(super) fn config_files_problem(file_set: &OutOfDateFileSet<'_>) -> ProblemKind {
+    ProblemKind::ConfigFiles { message: file_set.description(), suggestion: file_set.next_step() }
+}
+
 /// The problem that fencing is disabled although several nodes run services, or that some fencing levels were never
 /// tested.
-pub(crate) fn disabled_or_untested_fencing(spec: &Spec, state: &State) -> Option<ProblemKind> {
+fn disabled_or_untested_fencing(spec: &Spec, state: &State) -> Option<ProblemKind> {
     if !spec.cluster.fencing.enabled {
         return (spec.resource_nodes().count() > 1).then_some(ProblemKind::FencingDisabled);
     }

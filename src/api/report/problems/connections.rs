@@ -141,7 +141,7 @@ pub(super) fn describe_missing_leader(node: &str, cause: &NoLeaderCause) -> Caus
             step: "run `hafen status` on another node to find the cause".to_owned(),
         },
         NoLeaderCause::NotElected { silent_voters, faulty_ports } => {
-            let mut cause = format!("{node} reaches a majority of the voters, but has no leader");
+            let mut cause = format!("{node} reaches a majority of the voters, but no election has succeeded");
             let mut descriptions: Vec<CauseAndStep> = faulty_ports.iter().map(describe_port).collect();
             if !silent_voters.is_empty() {
                 let names = silent_voters.join(", ");
@@ -229,11 +229,11 @@ mod tests {
         let summaries = [PortView::Open, PortView::NoAnswer, PortView::Refused]
             .map(|tcp| status_of(&state, without_leader(true, Some(tcp))).summary);
         expect![[r#"
-            no quorum: n1 reaches a majority of the voters, but has no leader. Next: wait a few seconds; if no leader is elected, check the load and the disks of the voters with `uptime` and `journalctl -u hafen`
-            no quorum: n1 reaches a majority of the voters, but has no leader: n2 is overloaded or hung (it accepts connections, but they time out). Next: check the load on n2 with `uptime`
-            no quorum: n1 reaches a majority of the voters, but has no leader: TCP port 7443 of n2 is closed. Next: open TCP port 7443 in the firewall of n2"#]].assert_eq(&summaries.join("\n"));
+            no quorum: n1 reaches a majority of the voters, but no election has succeeded. Next: wait a few seconds; if no leader is elected, check the load and the disks of the voters with `uptime` and `journalctl -u hafen`
+            no quorum: n1 reaches a majority of the voters, but no election has succeeded: n2 is overloaded or hung (it accepts connections, but they time out). Next: check the load on n2 with `uptime`
+            no quorum: n1 reaches a majority of the voters, but no election has succeeded: TCP port 7443 of n2 is closed. Next: open TCP port 7443 in the firewall of n2"#]].assert_eq(&summaries.join("\n"));
         let view = overview(&state, &status_of(&state, without_leader(true, None)), &|_| None);
-        expect!["n1 has no leader: n1 reaches a majority of the voters, but has no leader"]
+        expect!["n1 has no leader: n1 reaches a majority of the voters, but no election has succeeded"]
             .assert_eq(&format!("{}: {}", view.verdict, view.problems[0].what));
 
         let cause_in = |context| match status_of(&state, context).detected_problems.remove(0).kind {

@@ -13,8 +13,7 @@ mod replicas;
 mod tests;
 pub(crate) mod text;
 
-pub use conditions::degraded_health_messages;
-pub(crate) use conditions::disabled_or_untested_fencing;
+pub use conditions::degrading_problems;
 
 use super::status::StatusInput;
 use crate::types::{DeviceView, DiskView, FencingView, MembershipView, NodeView, Problem, ProblemKind, ResourceView};
@@ -48,7 +47,7 @@ pub(crate) fn problems_of_running_resources(spec: &Spec, state: &State, resource
     let file_sets: Vec<_> = resources.iter().flat_map(|resource| spec.files.read_by(resource)).collect();
     for files in state.out_of_date_file_sets() {
         if file_sets.contains(&files.file_set) && !files.is_under_way() {
-            kinds.push(ProblemKind::Condition { message: files.to_string() });
+            kinds.push(conditions::config_files_problem(&files));
         }
     }
     let mut problems = causes::failed_replica_problems(spec, state);
@@ -80,7 +79,7 @@ impl ProblemDetector<'_> {
         problem_kinds.extend(self.down_links());
         problem_kinds.extend(self.open_alarms());
         problem_kinds.extend(self.failed_trial_problem());
-        problem_kinds.extend(self.daemon_warning_problems());
+        problem_kinds.extend(self.input.conditions.iter().cloned());
         problem_kinds.extend(self.faulty_disks());
 
         let mut problems = Vec::from_iter(self.missing_leader());
@@ -208,10 +207,6 @@ impl ProblemDetector<'_> {
         let rolled_back_commit = state.rollout.rolled_back.iter().find(|commit| commit.revision == *git_tip);
         let reason = rolled_back_commit.map(|commit| commit.reason.clone()).unwrap_or_default();
         Some(ProblemKind::RolledBack { revision: git_tip.clone(), reason })
-    }
-
-    fn daemon_warning_problems(&self) -> Vec<ProblemKind> {
-        self.input.conditions.iter().map(|message| ProblemKind::Condition { message: message.clone() }).collect()
     }
 
     fn faulty_disks(&self) -> Vec<ProblemKind> {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a problem that may end by itself is not listed. In doubt, a wait goes on.
 
-use super::{ProblemDetector, conditions, text};
+use super::{ProblemDetector, text};
 use crate::types::{
     AttemptOutcome, MembershipView, NoLeaderCause, NodeLoss, OperatorTask, Problem, ProblemKind, ResourceView, Verdict,
 };
@@ -22,14 +22,9 @@ enum Prevents {
 impl ProblemDetector<'_> {
     /// Those of `problems` that only an operator can solve.
     pub fn operator_tasks(&self, problems: &[Problem]) -> Vec<OperatorTask> {
-        // `problems` has these only as messages.
-        let degrading_problems: Vec<Problem> = conditions::degrading_problems(self.input.state, self.input.now_ms())
-            .into_iter()
-            .map(Problem::from)
-            .collect();
         let has_leader = self.input.leadership.leader.is_some();
         let mut tasks = Vec::new();
-        for problem in problems.iter().chain(&degrading_problems) {
+        for problem in problems {
             // Without a leader the state may be outdated.
             if (has_leader || problem.kind.explains_lost_quorum())
                 && let Some(prevents) = self.prevented_until_operator_acts(problem)
@@ -130,9 +125,11 @@ mod tests {
 
     #[test]
     fn untested_fencing_only_degrades() {
-        let tasks = planned_status(&cluster(), DEFAULT_CONTEXT).needs_operator;
+        let conditions = vec![ProblemKind::FencingUntested { levels: vec![("n1".into(), 1)] }];
+        let context = || StatusContext { conditions: conditions.clone(), ..DEFAULT_CONTEXT };
+        let tasks = planned_status(&cluster(), context()).needs_operator;
         assert!(matches!(tasks.as_slice(), [OperatorTask { blocks_services: false, .. }]), "{tasks:?}");
-        assert_eq!(planned_status(&cluster(), StatusContext { leader: None, ..DEFAULT_CONTEXT }).needs_operator, []);
+        assert_eq!(planned_status(&cluster(), StatusContext { leader: None, ..context() }).needs_operator, []);
     }
 
     #[test]

@@ -213,7 +213,7 @@ fn the_status_and_the_overview_name_a_failed_start_while_another_node_tries() {
     let [problem] = status.detected_problems.as_slice() else { panic!("{:?}", status.problems) };
     assert_eq!(problem.kind.failed_action(), Some(ActionKind::Start));
     assert_eq!(problem.waiting, ["web"]);
-    assert_eq!(overview(&state_with_target(&cluster), &status, &|_| None).problems, status.causes);
+    assert_eq!(overview(&state_with_target(&cluster), &status, &|_| None).problems, status.problem_details);
 }
 
 #[test]

@@ -48,7 +48,9 @@ pub fn view(problem: &Problem) -> ProblemView {
 /// The problem without its details, for a headline.
 pub fn title(kind: &ProblemKind) -> String {
     match kind {
-        ProblemKind::Alarm { message, .. } | ProblemKind::Condition { message } => without_details(message).to_owned(),
+        ProblemKind::Alarm { message, .. }
+        | ProblemKind::Condition { message }
+        | ProblemKind::ConfigFiles { message, .. } => without_details(message).to_owned(),
         _ => describe(kind).summary,
     }
 }
@@ -132,7 +134,10 @@ fn describe(kind: &ProblemKind) -> Description {
             let summary = match failure {
                 InstanceFailure::Action { action, nodes, outcome } => {
                     let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
-                    format!("{action} of {} on {} {outcome}", key.instance, join_names(&nodes))
+                    // On several nodes, different replicas may have failed.
+                    let subject =
+                        if nodes.len() > 1 { resource_of(instance).to_owned() } else { key.instance.to_string() };
+                    format!("{action} of {subject} on {} {outcome}", join_names(&nodes))
                 }
                 InstanceFailure::Other { message } => format!("{} failed on {}: {message}", key.instance, key.node),
             };
@@ -177,6 +182,9 @@ fn describe(kind: &ProblemKind) -> Description {
             "add a Location for {resource} with `role: Promoted`, `strength: Preferred` and `weight: 10` on the \
                  node that has the data, then commit and push"
         )),
+        ProblemKind::ConfigFiles { message, suggestion } => {
+            Description { next_step: suggestion.clone(), ..Description::new(without_full_stop(message)) }
+        }
         ProblemKind::AgentMissing { resource, node, probe_text } => describe_missing_agent(resource, node, probe_text),
 
         ProblemKind::ReplicaDiverged { resource, node } => {
@@ -276,7 +284,8 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
         }
         NodeLoss::FencingFailed { error } => {
             let error = error.as_deref().unwrap_or("cause unknown");
-            Description::new(format!("{node} does not respond, and fencing it failed ({error})"))
+            Description::new(format!("{node} does not respond, and fencing it failed"))
+                .detail(without_full_stop(error))
                 .next_step(confirm_step)
         }
     }
@@ -366,8 +375,8 @@ mod tests {
         let lines: String = kinds.into_iter().map(|kind| line(&kind.into()) + "\n").collect();
         expect![[r#"
             n2 has not responded since the cluster was recovered. Next: watch `hafen status -w`
-            n2 does not respond, and fencing it failed (cause unknown). Next: make sure that n2 is powered off, then run `hafen fence confirm n2 --reason 'unplugged it'`
-            stop of db:1 on n1 and n2 failed: busy. Next: read `hafen output db:1 --node n2`, fix the cause, then run `hafen cleanup db`
+            n2 does not respond, and fencing it failed: cause unknown. Next: make sure that n2 is powered off, then run `hafen fence confirm n2 --reason 'unplugged it'`
+            stop of db on n1 and n2 failed: busy. Next: read `hafen output db:1 --node n2`, fix the cause, then run `hafen cleanup db`
             db:1 failed on n2: it has not moved. Next: read `hafen output db:1 --node n2`, fix the cause, then run `hafen cleanup db`
             db:1 is blocked: no node. Next: `hafen why db`
             db has no primary: no online replica is known to be in sync; hafen does not know which node has the newest data. Next: `hafen promote db --on n1 --accept-loss --dry-run` shows which writes a promotion would lose

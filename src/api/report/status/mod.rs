@@ -19,8 +19,8 @@ use super::guests;
 use super::problems::{self, ProblemDetector};
 use crate::clock::estimate_log_clock_ms;
 use crate::types::{
-    AlarmView, ApiVersion, GroupView, LinkView, NodeLag, OverrideView, SignatureView, StatusKind, StatusView,
-    TargetView, VerdictView, compat,
+    AlarmView, ApiVersion, GroupView, LinkView, NodeLag, OverrideView, ProblemKind, SignatureView, StatusKind,
+    StatusView, TargetView, VerdictView, compat,
 };
 use hafen_model::{BootId, DeviceId, InstanceId, NodeId, ResourceId, Spec};
 use hafen_state::node_local::{DeviceCheckResult, UncommittedInstancePhase};
@@ -57,7 +57,7 @@ pub struct StatusInput<'a> {
     pub boots: &'a BTreeMap<NodeId, BootId>,
     pub verdicts: &'a BTreeMap<InstanceId, VerdictView>,
     /// Warnings of the daemon that degrade the cluster's health, such as untested fencing levels.
-    pub conditions: &'a [String],
+    pub conditions: &'a [ProblemKind],
     /// The results of this node's last checks of fencing devices.
     pub device_checks: &'a BTreeMap<DeviceId, DeviceCheckResult>,
     pub unreplicated_state: &'a UnreplicatedLocalState,
@@ -109,8 +109,6 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
     let problems = detector.detect();
     let needs_operator = detector.operator_tasks(&problems);
     let guests = guests::guest_views(state, &problems, &resources);
-    let root_cause_problems =
-        problems.iter().filter(|problem| problem.kind.lost_node().is_some() || problem.kind.instance().is_some());
     // The summary line already says why there is no quorum.
     let listed_problems = problems.iter().filter(|problem| !problem.kind.explains_lost_quorum());
     let mut outdated_file_sets = state.out_of_date_file_sets();
@@ -123,8 +121,8 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         node: input.node.to_string(),
         health: summary::overall_health(input, &problems, &resources, &fencing_attempts),
         summary: String::new(),
-        problems: listed_problems.map(problems::text::line).collect(),
-        causes: root_cause_problems.map(problems::text::view).collect(),
+        problems: listed_problems.clone().map(problems::text::line).collect(),
+        problem_details: listed_problems.map(problems::text::view).collect(),
         detected_problems: problems,
         target: state.target.as_ref().map(|target| target_view(target, input.signature)),
         last_good: state.last_good.as_ref().map(|target| target_view(target, None)),

@@ -28,7 +28,7 @@ pub(crate) struct StatusContext {
     pub verdicts: Vec<(&'static str, plan::InstanceVerdict)>,
     pub links: Vec<LinkView>,
     pub boots: BTreeMap<NodeId, BootId>,
-    pub conditions: Vec<String>,
+    pub conditions: Vec<ProblemKind>,
     pub device_checks: BTreeMap<DeviceId, DeviceCheckResult>,
     pub unreplicated_state: UnreplicatedLocalState,
     pub wall_ms: u64,
@@ -284,7 +284,7 @@ fn a_pending_action_is_converging_and_not_degraded() {
 fn lost_nodes_links_and_conditions_degrade() {
     let mut state = healthy_state();
     state.nodes.insert("n3".into(), member(Membership::Fenced));
-    let conditions = vec!["fencing level 1 of n1 was never tested".to_owned()];
+    let conditions = vec![ProblemKind::Condition { message: "fencing level 1 of n1 was never tested".to_owned() }];
     let links = vec![link_to_n2(0, true, Some(9)), link_to_n2(1, false, Some(9))];
     let status = status_of(&state, StatusContext { links, conditions, ..DEFAULT_CONTEXT });
     expect![[r#"

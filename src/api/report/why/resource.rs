@@ -5,11 +5,13 @@ use crate::report::problems::{self, problems_of_running_resources};
 use crate::report::text::resource_of;
 use crate::report::verdicts::{verdict_view, verdict_views, why_command_hint};
 use crate::types::{Contribution, HeldUp, Otherwise, OtherwiseChange, Verdict, VerdictView, WhyInstance, WhyView};
+use hafen_model::compat::FailureText;
 use hafen_model::text::suggest;
 use hafen_model::{InstanceId, NodeId, ResourceId, Score, Spec};
 use hafen_plan::{self as plan, Explanation, Graph, ScoreContribution, SearchCoverage, SuggestedChange};
 use hafen_state::State;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 /// All reasons for the placement of a resource, group or clone.
 ///
@@ -71,6 +73,7 @@ pub fn why_view(
             role: instance.role,
             state_unknown: state.claims.keys().any(|key| key.instance == *id && !state.is_online(&key.node)),
             verdict: verdicts.get(id).cloned().unwrap_or_else(|| verdict_view(id, &instance.verdict)),
+            last_failures: last_failures(state, &id.resource),
             story: Vec::new(),
             contributions: contributions.clone(),
             promotion: promotion_scores,
@@ -90,6 +93,7 @@ pub fn why_view(
                 role: None,
                 state_unknown: false,
                 verdict: verdict.clone(),
+                last_failures: last_failures(state, member),
                 story: Vec::new(),
                 contributions: contributions.clone(),
                 promotion: Vec::new(),
@@ -102,6 +106,17 @@ pub fn why_view(
         }
     }
     Ok(view)
+}
+
+/// The last failure of a resource on each node. The scores say only that something failed, and not what.
+fn last_failures(state: &State, resource: &ResourceId) -> BTreeMap<String, String> {
+    let mut failures = BTreeMap::new();
+    for (key, history) in &state.history {
+        if key.instance.resource == *resource && history.fail_count > 0 && !history.last_failure.is_empty() {
+            failures.insert(key.node.to_string(), FailureText::without_key(&history.last_failure, key));
+        }
+    }
+    failures
 }
 
 /// Corrects an answer of a node that has no leader, because its state may be outdated.

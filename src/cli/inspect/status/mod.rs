@@ -2,7 +2,7 @@
 
 mod text;
 
-pub use text::{format_text, planner_verdict_label};
+pub use text::{describe_verdict, format_text};
 
 use crate::error::{CliError, Exit};
 use crate::print::term;

@@ -71,7 +71,7 @@ fn resource(instance: &str, node: Option<&str>, phase: Option<&str>, verdict: Ve
 pub fn healthy_status() -> StatusView {
     StatusView {
         detected_problems: Vec::new(),
-        causes: Vec::new(),
+        problem_details: Vec::new(),
         pending_files: Vec::new(),
         blocked_files: Vec::new(),
         needs_operator: Vec::new(),

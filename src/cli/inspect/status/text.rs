@@ -1,11 +1,12 @@
-//! Formats a status as text: two lines of summary, and then one table for each section.
+//! Formats a status as text: a summary, and then one table for each section.
 
 use super::short_revision;
-use crate::print::term;
+use crate::print::{problems, term};
 use hafen_api::types::{
     AttemptOutcome, FencingView, Health, LinkView, MembershipView, NodeView, OverrideView, ResourceView, StatusView,
-    TrialView, Verdict,
+    TrialView, TrustView, Verdict, VerdictView,
 };
+use hafen_model::compat::split_quoted_output;
 use std::collections::BTreeMap;
 
 /// The cells of one line of a table.
@@ -13,8 +14,8 @@ type Row = Vec<String>;
 
 /// The complete status as styled text.
 pub fn format_text(status: &StatusView) -> String {
-    let last_fencing = status.fencing.first().map(|attempt| fencing_attempt_rows(attempt, status.now_ms));
-    let sections: [(&str, Vec<Row>); 10] = [
+    let last_fencing = status.fencing.first().map(|attempt| fencing_attempt_rows(attempt, status));
+    let sections: [(&str, Vec<Row>); 9] = [
         ("nodes", status.nodes.iter().map(|node| node_row(node, status)).collect()),
         ("resources", status.resources.iter().map(|row| resource_row(row, status)).collect()),
         ("last fencing", last_fencing.unwrap_or_default()),
@@ -24,19 +25,34 @@ pub fn format_text(status: &StatusView) -> String {
         ("overrides", status.overrides.iter().map(|override_| override_row(override_, status.now_ms)).collect()),
         ("alarms", alarm_rows(status)),
         ("webhooks", Vec::from_iter(refused_webhooks_row(status))),
-        ("other problems", rows_for_remaining_problems(status)),
     ];
-    let mut text = summary_line(status) + &target_commit_line(status);
+    let mut text = format_summary(status) + &target_commit_line(status);
     for (title, rows) in sections {
         if !rows.is_empty() {
             text += &format!("\n{}\n{}", term::bold(title), term::format_table(&rows));
         }
     }
+    let remaining_problems = format_remaining_problems(status);
+    if !remaining_problems.is_empty() {
+        text += &format!("\n{}\n{remaining_problems}", term::bold("other problems"));
+    }
     text
 }
 
-fn summary_line(status: &StatusView) -> String {
+/// The health of the cluster. If it is degraded, the worst problem follows.
+fn format_summary(status: &StatusView) -> String {
     let cluster = status.cluster.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
+    if status.health == Health::Degraded
+        && let [worst_problem, other_problems @ ..] = status.problem_details.as_slice()
+    {
+        let line = term::style_warning(&format!("degraded: {}", problems::first_line(worst_problem)));
+        let mut text = format!("{cluster}{line}\n{}", problems::format_details(worst_problem, "  "));
+        if !other_problems.is_empty() {
+            let count = term::pluralize(other_problems.len(), "other problem", "other problems");
+            text += &format!("  See also {count} below\n");
+        }
+        return text;
+    }
     let line = match status.health {
         Health::Healthy => term::style_success(&status.summary),
         Health::Converging | Health::Unconfigured => term::style_progress(&status.summary),
@@ -46,7 +62,7 @@ fn summary_line(status: &StatusView) -> String {
     format!("{cluster}{line}\n")
 }
 
-/// The second line of the status: the target commit, and the node that reports this status.
+/// The line after the summary: the target commit, and the node that reports this status.
 fn target_commit_line(status: &StatusView) -> String {
     let mut reporter_text = match &status.leader {
         Some(leader) => format!("view from {}, leader {leader}", status.node),
@@ -107,7 +123,7 @@ fn node_row(node: &NodeView, status: &StatusView) -> Row {
     let links: Vec<String> = node.links.iter().map(describe_link).collect();
     vec![
         node.name.clone(),
-        node.role.map_or_else(|| "-".to_owned(), term::json_variant_name),
+        node.role.map_or_else(|| "not in the manifests".to_owned(), term::json_variant_name),
         membership,
         since_ms.map(|since_ms| format!("for {}", term::format_age(status.now_ms, since_ms))).unwrap_or_default(),
         links.join(", "),
@@ -125,14 +141,20 @@ fn describe_link(link: &LinkView) -> String {
     })
 }
 
-/// The coloured label for the planner's verdict on an instance: ok, in progress, waiting or blocked.
-pub fn planner_verdict_label(verdict: Verdict) -> String {
-    match verdict {
+/// The planner's verdict on an instance with its reason, such as "BLOCKED: no eligible node: n1 is offline". The output
+/// that the reason quotes is left out, because the instance's problem shows it.
+pub fn describe_verdict(verdict: &VerdictView) -> String {
+    let (reason, _) = split_quoted_output(&verdict.reason);
+    let label = match verdict.verdict {
+        // Only the stop of an operator has a step that ends it.
+        Verdict::Keep if verdict.next.is_some() => return term::style_warning(reason),
+        Verdict::Wait if reason.starts_with("waiting ") => return term::style_warning(reason),
         Verdict::Keep => term::style_success("ok"),
         Verdict::Act => term::style_progress("in progress"),
         Verdict::Wait => term::style_warning("waiting"),
         Verdict::Blocked => term::style_error("BLOCKED"),
-    }
+    };
+    if reason.is_empty() { label } else { format!("{label}: {reason}") }
 }
 
 fn resource_row(row: &ResourceView, status: &StatusView) -> Row {
@@ -143,18 +165,21 @@ fn resource_row(row: &ResourceView, status: &StatusView) -> Row {
         }
         _ => String::new(),
     };
+    // An instance that an operator stopped counts as settled, but has no phase. Its reason says who stopped it.
+    let is_unremarkable = row.verdict.is_as_desired() || (row.is_settled() && row.phase.is_some());
     let verdict = if is_stale && row.is_settled() {
         term::style_warning("state unknown")
+    } else if is_unremarkable {
+        term::style_success("ok")
     } else {
-        planner_verdict_label(row.verdict.verdict)
+        describe_verdict(&row.verdict)
     };
     vec![
         row.instance.clone(),
-        row.node.clone().unwrap_or_else(|| "-".to_owned()),
+        row.node.clone().unwrap_or_else(|| "no node".to_owned()),
         describe_phase_or_role(row, status),
         age,
-        verdict,
-        resource_remarks(row),
+        verdict + &describe_past_failures(row),
     ]
 }
 
@@ -182,30 +207,19 @@ fn is_on_suspect_node(row: &ResourceView, status: &StatusView) -> bool {
     })
 }
 
-/// The last column of an instance's row: why it is not as desired, and how often it failed. Empty if there is nothing
-/// unusual.
-fn resource_remarks(row: &ResourceView) -> String {
-    let mut remarks = Vec::new();
-    // An instance that an operator stopped counts as settled, but has no phase. Show its reason, because the reason
-    // says who stopped the instance and until when.
-    let is_unremarkable = row.verdict.is_as_desired() || (row.is_settled() && row.phase.is_some());
-    if !is_unremarkable && !row.verdict.reason.is_empty() {
-        remarks.push(row.verdict.reason.clone());
+/// The failures from which an instance has recovered. A failure that still has an effect is listed as a problem.
+fn describe_past_failures(row: &ResourceView) -> String {
+    if row.fail_count == 0 || !row.is_settled() {
+        return String::new();
     }
-    if row.fail_count > 0 {
-        let times = term::pluralize(row.fail_count as usize, "time", "times");
-        // The reason of a blocked instance already quotes its failure.
-        match &row.last_failure {
-            Some(failure) if row.verdict.verdict != Verdict::Blocked => {
-                remarks.push(format!("failed {times} (last: {failure})"));
-            }
-            Some(_) | None => remarks.push(format!("failed {times}")),
-        }
+    let times = term::pluralize(row.fail_count as usize, "time", "times");
+    match &row.last_failure {
+        Some(failure) => format!("; failed {times} earlier (last: {})", split_quoted_output(failure).0),
+        None => format!("; failed {times} earlier"),
     }
-    remarks.join("; ")
 }
 
-fn fencing_attempt_rows(attempt: &FencingView, now_ms: u64) -> Vec<Row> {
+fn fencing_attempt_rows(attempt: &FencingView, status: &StatusView) -> Vec<Row> {
     let FencingView { node, level, executor, .. } = attempt;
     let outcome_label = match attempt.outcome {
         AttemptOutcome::Open => term::style_progress("fencing is still running; it began"),
@@ -213,14 +227,17 @@ fn fencing_attempt_rows(attempt: &FencingView, now_ms: u64) -> Vec<Row> {
         AttemptOutcome::Failed => term::style_error("fencing failed"),
         AttemptOutcome::Unknown => term::style_error("fencing ended with an unknown outcome"),
     };
-    let age = term::format_age(now_ms, attempt.ended_ms.unwrap_or(attempt.started_ms));
+    let age = term::format_age(status.now_ms, attempt.ended_ms.unwrap_or(attempt.started_ms));
     let devices = attempt.devices.join(", ");
     let summary = format!("{outcome_label} {age} ago (level {level}, device {devices}, run from {executor})");
     let mut details = vec![format!("reason for fencing: {}", attempt.reason)];
     if let Some(error) = &attempt.error {
         details.push(format!("error: {error}"));
         if attempt.boot_ended {
-            details.push(format!("{node} was later confirmed off or has rebooted, so this is not tried again"));
+            let is_off =
+                status.nodes.iter().any(|view| view.name == *node && view.membership == MembershipView::Fenced);
+            let event = if is_off { "was confirmed off" } else { "has rebooted" };
+            details.push(format!("no retry is needed, because {node} {event} after this attempt"));
         }
     }
     let mut rows = vec![vec![node.clone(), summary]];
@@ -228,34 +245,29 @@ fn fencing_attempt_rows(attempt: &FencingView, now_ms: u64) -> Vec<Row> {
     rows
 }
 
-/// The rows of the table "fencing levels". One row lists all fencing levels that were never tested. A level that passed
-/// a test, or that an operator declared working, is labelled "verified". Such levels get one row for each author and
-/// reason, with the age of each test or declaration.
+/// The rows of the table "fencing levels". Nodes whose level is in the same state share a row.
 fn fencing_level_rows(status: &StatusView) -> Vec<Row> {
-    let mut untested_levels = Vec::new();
-    let mut trusted_levels_by_attribution: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut nodes_by_level_and_state: BTreeMap<(u32, String), Vec<&str>> = BTreeMap::new();
     for node in &status.nodes {
         for level in &node.fencing {
-            let name = format!("level {} of {}", level.level, node.name);
-            let Some(trust) = &level.trust else {
-                untested_levels.push(name);
-                continue;
-            };
-            let age = term::format_age(status.now_ms, trust.at_ms);
-            trusted_levels_by_attribution
-                .entry(attribution(&trust.by, &trust.reason))
-                .or_default()
-                .push(format!("{name} ({age} ago)"));
+            let state = describe_verification(level.trust.as_ref(), status.now_ms);
+            nodes_by_level_and_state.entry((level.level, state)).or_default().push(&node.name);
         }
     }
     let mut rows = Vec::new();
-    if !untested_levels.is_empty() {
-        rows.push(vec![term::style_warning("never tested"), untested_levels.join(", ")]);
-    }
-    for (attribution, levels) in trusted_levels_by_attribution {
-        rows.push(vec![term::style_success("verified"), format!("{} {attribution}", levels.join(", "))]);
+    for ((level, state), nodes) in nodes_by_level_and_state {
+        rows.push(vec![format!("level {level} of {}", nodes.join(", ")), state]);
     }
     rows
+}
+
+fn describe_verification(trust: Option<&TrustView>, now_ms: u64) -> String {
+    let Some(trust) = trust else { return term::style_warning("never tested") };
+    let age = term::format_age(now_ms, trust.at_ms);
+    if trust.is_proven() {
+        return format!("{} by a successful fence {age} ago", term::style_success("verified"));
+    }
+    format!("{} {age} ago {}", term::style_success("marked as verified"), attribution(&trust.by, &trust.reason))
 }
 
 /// Who did something and why, for a cell of a table: `by ann, reason "new disk"`.
@@ -263,28 +275,24 @@ fn attribution(by: &str, reason: &str) -> String {
     format!("by {}", hafen_model::reason::operator_and_reason(by, reason))
 }
 
-/// One row for each failure of a fencing device, and one row for all devices that the node reporting this status can
-/// use.
+/// One row for each failure of a fencing device, and one for each device that the reporting node can use.
 fn device_rows(status: &StatusView) -> Vec<Row> {
     let mut rows = Vec::new();
-    let mut usable_devices = Vec::new();
     for device in &status.devices {
         for fault in &device.failing {
             let age = term::format_age(status.now_ms, fault.since_ms);
             rows.push(vec![
-                term::style_error(&format!("FAILING from {}", fault.node)),
-                format!("{} (for {age}): {}", device.name, fault.why),
+                device.name.clone(),
+                format!("{} (for {age}): {}", term::style_error(&format!("NOT USABLE from {}", fault.node)), fault.why),
             ]);
         }
         if let Some(checked_ms) = device.checked_ms
             && device.failing.iter().all(|fault| fault.node != status.node)
         {
             let age = term::format_age(status.now_ms, checked_ms);
-            usable_devices.push(format!("{} (checked {age} ago)", device.name));
+            let state = term::style_success(&format!("reachable from {}", status.node));
+            rows.push(vec![device.name.clone(), format!("{state} (checked {age} ago)")]);
         }
-    }
-    if !usable_devices.is_empty() {
-        rows.push(vec![term::style_success(&format!("reachable from {}", status.node)), usable_devices.join(", ")]);
     }
     rows
 }
@@ -335,9 +343,12 @@ fn refused_webhooks_row(status: &StatusView) -> Option<Row> {
     Some(vec![term::style_warning("refused"), refused_count_text, age, last_refusal.why.clone()])
 }
 
-/// One row for each problem that the summary line does not show. The summary line of a degraded cluster shows the first
-/// problem.
-fn rows_for_remaining_problems(status: &StatusView) -> Vec<Row> {
+/// The problems that the summary does not show. The summary of a degraded cluster shows the first problem.
+fn format_remaining_problems(status: &StatusView) -> String {
     let count_in_summary = if status.health == Health::Degraded { 1 } else { 0 };
-    status.problems.iter().skip(count_in_summary).map(|problem| vec![problem.clone()]).collect()
+    if let Some(remaining_problems @ [_, ..]) = status.problem_details.get(count_in_summary..) {
+        return problems::format_list(remaining_problems);
+    }
+    // Older daemons send each problem only as one line.
+    status.problems.iter().skip(count_in_summary).map(|problem| format!("  {problem}\n")).collect()
 }

@@ -1,6 +1,7 @@
 //! Checks what hafen says about one mistake, on all nodes and in all commands that show it.
 
 use hafen_harness::cluster::Cluster;
+use hafen_model::compat::split_quoted_output;
 use serde_json::Value;
 
 use super::commands::{ADMIN_NODE, AdvisedCommand, commands_in};
@@ -80,17 +81,26 @@ pub fn read_advice(cluster: &Cluster, mistake: &Mistake) -> Result<Advice, Strin
     let status = json(cluster, ADMIN_NODE, "status");
     ensure!(status["health"] == "Degraded", "the cluster is {}", status["health"]);
     let status_text = cluster.hafen(ADMIN_NODE, "status").stdout;
-    let Some(line) = status_text.lines().find(|line| line.contains(text(&problem["what"]))) else {
+    let Some(lines) = lines_about(&status_text, problem) else {
         return Err(format!("the status does not show {problem}:\n{status_text}"));
     };
-    ensure!(line.contains(text(&problem["next"])), "the status does not advise as {problem} does: {line}");
-    let advice = Advice { text: line.to_owned(), commands: commands_in(line) };
+    ensure!(lines.contains(text(&problem["next"])), "the status does not advise as {problem} does: {lines}");
+    let advice = Advice { commands: commands_in(&lines), text: lines };
     check_points_to_wrong_document(&advice, mistake)?;
     check_rows(cluster, &status, mistake, &advice)?;
     check_overview(cluster, &overview, mistake, &advice)?;
     let wait_output = cluster.hafen(ADMIN_NODE, "wait --timeout 1ms");
     ensure!(!wait_output.success() && !wait_output.stderr.is_empty(), "`hafen wait` answers {wait_output:?}");
     Ok(advice)
+}
+
+/// The first line of a problem in the text of the status, and the labelled lines below it.
+fn lines_about(status_text: &str, problem: &Value) -> Option<String> {
+    let (cause, _) = split_quoted_output(text(&problem["what"]));
+    let mut lines = status_text.lines().skip_while(|line| !line.ends_with(cause));
+    let first_line = lines.next()?;
+    let is_detail = |line: &&str| ["Output:", "Affected:", "Next:"].iter().any(|label| line.trim().starts_with(label));
+    Some(Vec::from_iter([first_line].into_iter().chain(lines.take_while(is_detail))).join("\n"))
 }
 
 /// The problem that names the root cause. It must list the dependants, which get no problems of their own.

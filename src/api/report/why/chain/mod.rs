@@ -7,14 +7,18 @@
 //! [`MAX_CAUSE_CHAIN_LEN`] events. The log records every decision, but not always its cause. In that case the latest
 //! event that could be the cause is taken, and marked `likely`.
 
+use crate::report::events::EventLine;
 use crate::types::{ChainLink, EventView, RuleView};
 use hafen_model::compat;
-use hafen_model::{Kind, NodeId, Reason, ResourceId, Spec};
+use hafen_model::{Dependencies, Kind, NodeId, Reason, ResourceId, Spec};
 use hafen_state::{Event, EventKind};
 
 /// The maximum number of events in a chain of causes. Tracing a start back to a lost node takes five, and nobody reads
 /// a much longer chain.
 const MAX_CAUSE_CHAIN_LEN: usize = 12;
+
+/// The leader decides within moments of whatever makes it plan again, so an older event is not guessed to be the cause.
+const MAX_GUESSED_CAUSE_AGE_MS: u64 = 10_000;
 
 /// The earlier event that caused an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +41,7 @@ impl CausingEvent {
 
 /// The event at `position` and its causes, the nearest cause first. Empty if there is no such event.
 pub fn cause_chain(events: &[Event], position: usize, spec: Option<&Spec>) -> Vec<ChainLink> {
+    let dependencies = spec.map(Dependencies::of).unwrap_or_default();
     let mut chain: Vec<ChainLink> = Vec::new();
     let mut next_cause = Some(CausingEvent::recorded(position));
     while chain.len() < MAX_CAUSE_CHAIN_LEN
@@ -54,15 +59,18 @@ pub fn cause_chain(events: &[Event], position: usize, spec: Option<&Spec>) -> Ve
             rule: manifest_reference,
             revision: target_revision(event),
         });
-        next_cause = find_cause(&EarlierEvents { events: &events[..cause.position], event });
+        next_cause =
+            find_cause(&EarlierEvents { events: &events[..cause.position], event, dependencies: &dependencies });
     }
     chain
 }
 
-/// The newest event about an instance, by the instance's name. Overrides by operators do not count.
+/// The newest event about an instance, by the instance's name. Overrides and bookkeeping do not count.
 pub fn latest_event_position(events: &[Event], instance: &str) -> Option<usize> {
     events.iter().rposition(|event| {
-        event.kind != EventKind::Override && event.instance.as_ref().is_some_and(|id| id.to_string() == instance)
+        event.kind != EventKind::Override
+            && !EventLine::from(event).is_bookkeeping()
+            && event.instance.as_ref().is_some_and(|id| id.to_string() == instance)
     })
 }
 
@@ -82,17 +90,13 @@ fn target_revision(event: &Event) -> Option<String> {
 struct EarlierEvents<'a> {
     events: &'a [Event],
     event: &'a Event,
+    dependencies: &'a Dependencies<'a>,
 }
 
 impl EarlierEvents<'_> {
     /// The latest earlier event that matches `predicate`, marked as a certain cause.
     fn recorded_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<CausingEvent> {
         self.events.iter().rposition(predicate).map(CausingEvent::recorded)
-    }
-
-    /// The latest earlier event that matches `predicate`, marked as only a likely cause.
-    fn likely_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<CausingEvent> {
-        self.events.iter().rposition(predicate).map(CausingEvent::likely)
     }
 
     /// The position of the last event of one of these kinds about this node.
@@ -112,9 +116,12 @@ impl EarlierEvents<'_> {
         self.event.instance.as_ref().is_some_and(|instance| is_about_resource(candidate, &instance.resource))
     }
 
-    /// The latest event that makes the planner compute a new assignment.
+    /// The latest event that makes the planner compute a new assignment, marked as only a likely cause. The failure of
+    /// another resource counts only if the event's resource needs that one.
     fn last_event_causing_replan(&self) -> Option<CausingEvent> {
-        self.likely_cause(|event| match event.kind {
+        let instance = self.event.instance.as_ref();
+        let prerequisites = instance.map(|id| self.dependencies.prerequisites_of(&id.resource)).unwrap_or_default();
+        let position = self.events.iter().rposition(|event| match event.kind {
             EventKind::Target
             | EventKind::Joined
             | EventKind::Left
@@ -123,7 +130,10 @@ impl EarlierEvents<'_> {
             | EventKind::Evidence
             | EventKind::Override
             | EventKind::Cleanup => true,
-            EventKind::Failed | EventKind::Found => self.is_about_same_resource(event),
+            EventKind::Failed | EventKind::Found => {
+                self.is_about_same_resource(event)
+                    || event.instance.as_ref().is_some_and(|id| prerequisites.contains(&id.resource))
+            }
             EventKind::Assigned
             | EventKind::Claimed
             | EventKind::Started
@@ -143,7 +153,9 @@ impl EarlierEvents<'_> {
             | EventKind::Disk
             | EventKind::Console
             | EventKind::Report => false,
-        })
+        })?;
+        let age_ms = self.event.at_ms.saturating_sub(self.events[position].at_ms);
+        (age_ms <= MAX_GUESSED_CAUSE_AGE_MS).then_some(CausingEvent::likely(position))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::*;
 use hafen_model::{InstanceId, LogIndex};
+use hafen_state::testing::TestCluster;
 
 struct EventLogFixture(Vec<Event>);
 
@@ -98,4 +99,17 @@ fn no_chain_is_longer_than_its_limit_and_each_link_is_older() {
         assert!(links.windows(2).all(|pair| pair[0].event.index > pair[1].event.index));
     }
     assert!(log.chain_texts(299).len() > 1);
+}
+
+#[test]
+fn a_guessed_cause_is_recent_and_may_be_the_failure_of_a_prerequisite() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["db", "web", "mail"]).add_order("db", "web");
+    let mut log = EventLogFixture(Vec::new());
+    log.add(EventKind::Joined, "n1", "", "n1 joined");
+    log.add(EventKind::Failed, "n1", "db", "db failed").at_ms = 60_000;
+    log.add(EventKind::Assigned, "n1", "web", "stop web").at_ms = 60_000;
+    log.add(EventKind::Assigned, "n1", "mail", "stop mail").at_ms = 60_000;
+    assert_eq!(cause_chain(&log.0, 2, Some(&cluster.spec))[1].event.text, "db failed");
+    assert_eq!(cause_chain(&log.0, 3, Some(&cluster.spec)).len(), 1);
 }
