@@ -72,6 +72,9 @@ pub fn split_quoted_output(message: &str) -> (&str, Option<&str>) {
     }
 }
 
+/// The start of the outcome of an action whose agent answered "not installed".
+pub const NOT_INSTALLED_OUTCOME: &str = "says it is not installed";
+
 /// The text of a failed action, such as "start of db@n1 failed: no such device".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FailureText<'a> {
@@ -93,10 +96,19 @@ impl<'a> FailureText<'a> {
         Some(Self { action, outcome: outcome.trim_end_matches([' ', ':']) })
     }
 
+    /// The outcome for people. An agent also answers "not installed" for other things that a node lacks, which its
+    /// message then names.
+    pub fn readable_outcome(self) -> String {
+        match self.outcome.strip_prefix(NOT_INSTALLED_OUTCOME) {
+            Some(cause) if !cause.is_empty() => format!("was not possible{cause}"),
+            Some(_) | None => self.outcome.to_owned(),
+        }
+    }
+
     /// A stored failure message without the instance and the node, for places that already show both.
     pub fn without_key(text: &str, key: &impl fmt::Display) -> String {
         match FailureText::parse(text, key) {
-            Some(FailureText { action, outcome }) => format!("{action} {outcome}"),
+            Some(failure) => format!("{} {}", failure.action, failure.readable_outcome()),
             None => text.to_owned(),
         }
     }

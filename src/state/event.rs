@@ -92,7 +92,7 @@ pub fn describe_suspicion(reason: &str) -> String {
         Some(SuspicionCause::NotHeard { silence }) => format!("no heartbeat for {}", elapsed(silence)),
         Some(SuspicionCause::NeverHeard) => "no heartbeat since the leader was elected".to_owned(),
         Some(SuspicionCause::PowerReadsOff { silence }) => {
-            format!("no heartbeat for {}, and its fencing device suggests that it is off", elapsed(silence))
+            format!("no heartbeat for {}, and its power status reads \"off\"", elapsed(silence))
         }
         Some(SuspicionCause::HearsTooFewVoters { duration }) => {
             format!("it has received heartbeats from too few voters for {}", elapsed(duration))

@@ -143,8 +143,12 @@ pub(crate) fn describe_impact_except(plan: &PlanView, ignored: &BTreeSet<&str>) 
     let mut staying_down = permanent_outages(plan, None, ignored);
     let stopping = plan.actions.iter().filter(|action| action.impact == Impact::Stop);
     let stopping: Vec<&str> = stopping.filter_map(|action| staying_down.take(action.object.as_str())).collect();
-    clauses.extend(join_names_with_phrase(stopping, "will stop and stay down"));
-    clauses.extend(join_names_with_phrase(staying_down, "will stay down"));
+    let (replicas, services): (Vec<&str>, Vec<&str>) = stopping.iter().partition(|name| resource_of(name) != **name);
+    clauses.extend(join_names_with_phrase(services, "will stop and stay down"));
+    let lacks_node = plan.unplaced.iter().any(|unplaced| staying_down.contains(unplaced.instance.as_str()));
+    let phrase = if lacks_node { "will stay down, because no node is eligible" } else { "will stay down" };
+    clauses.extend(join_names_with_phrase(staying_down, phrase));
+    clauses.extend(join_names_with_phrase(replicas, "will be stopped"));
     let unpromoted_resources = permanent_outages(plan, Some(Role::Promoted), ignored).into_iter().map(resource_of);
     clauses.extend(join_names_with_phrase(unpromoted_resources, "will have no primary"));
 

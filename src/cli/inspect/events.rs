@@ -133,7 +133,12 @@ fn format_event(event: &EventView) -> String {
 }
 
 fn format_line(event: &EventView, text: &str) -> String {
-    let kind = term::json_variant_name(event.kind);
+    let kind = match event.kind {
+        EventKind::Target => "Deploy".to_owned(),
+        EventKind::Assigned => "Placement".to_owned(),
+        EventKind::Evidence => "NodeDown".to_owned(),
+        kind => term::json_variant_name(kind),
+    };
     let padded_kind = format!("{kind:<13}");
     let kind = match event.kind {
         EventKind::Failed | EventKind::Suspected | EventKind::FenceFailed | EventKind::Alarm => {

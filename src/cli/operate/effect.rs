@@ -224,8 +224,14 @@ impl<'a> PendingMoveOverride<'a> {
             None => "the move was cancelled",
         };
         let message =
-            format!("{resource} was not moved: {reason}; {}", describe_where_instances_run(status, instances));
-        CliError::new(CliErrorKind::Failed, message).hint(format!("`hafen why {resource}` shows the eligible nodes"))
+            format!("{resource} was not moved; {}\n  Cause: {reason}", describe_where_instances_run(status, instances));
+        let hint = match failure_event.and_then(|event| event.instance.as_deref()) {
+            Some(failed) => {
+                format!("fix the cause, run `hafen cleanup {}`, and repeat the move", compat::resource_of(failed))
+            }
+            None => format!("`hafen why {resource}` shows the eligible nodes"),
+        };
+        CliError::new(CliErrorKind::Failed, message).hint(hint)
     }
 }
 

@@ -231,10 +231,7 @@ async fn fence_node(
     let boot = boot_id_of(&status, &node);
     let is_off = find_node(&status, &node).is_some_and(|view| view.membership == MembershipView::Fenced);
     if kind == FenceKind::Fence && is_off {
-        term::print_stderr(&format!(
-            "{node} is already off{}: nothing was changed",
-            format_boot_id_suffix(boot.as_deref())
-        ));
+        term::print_stderr(&format!("{node} is already off: nothing was changed"));
         return Ok(Exit::Ok);
     }
     if !args.yes {
@@ -262,9 +259,8 @@ async fn fence_node(
 async fn confirm_fencing(client: &Client, status: &StatusView, node: &str) -> Result<(), CliError> {
     let boot = boot_id_of(status, node);
     term::print_stderr(&format!(
-        "{}{} will be powered off; {}",
+        "{} will be powered off; {}",
         term::bold(node),
-        format_boot_id_suffix(boot.as_deref()),
         describe_instances_on_node(status, node)
     ));
     confirm_node_name(node)?;
@@ -272,10 +268,7 @@ async fn confirm_fencing(client: &Client, status: &StatusView, node: &str) -> Re
     // ignores the boot id in the request.
     let current_boot_id = boot_id_of(&client.get("/v1/status", &[]).await?, node);
     if current_boot_id != boot {
-        let message = format!(
-            "{node} has rebooted since the prompt was shown{}: nothing was changed",
-            format_boot_id_suffix(current_boot_id.as_deref())
-        );
+        let message = format!("{node} has rebooted since the prompt was shown: nothing was changed");
         return Err(CliError::usage(message).hint("check `hafen status`, then run the command again if needed"));
     }
     Ok(())
@@ -311,12 +304,11 @@ async fn confirm_node_is_off(args: &FenceConfirmArgs, context: &CliContext) -> R
     let mut boot = None;
     if !args.yes {
         let status: StatusView = client.get("/v1/status", &[]).await?;
-        // Send the boot id that the prompt shows. If the node reboots while the operator is typing, the confirmation
+        // Send the boot id from the time of the prompt. If the node reboots while the operator is typing, the confirmation
         // must not apply to the new boot.
         boot = boot_id_of(&status, &args.node);
-        let boot_text = format_boot_id_suffix(boot.as_deref());
         term::print_stderr(&format!(
-            "Confirm that {}{boot_text} is powered off; {}.\n\
+            "Confirm that {} is powered off; {}.\n\
              If it is still on, its services run twice and data is lost.",
             term::bold(&args.node),
             describe_instances_on_node(&status, &args.node)
@@ -335,11 +327,6 @@ fn find_node<'a>(status: &'a StatusView, name: &str) -> Option<&'a NodeView> {
 
 fn boot_id_of(status: &StatusView, node: &str) -> Option<String> {
     find_node(status, node)?.boot.clone()
-}
-
-/// Formats ` (boot ID)`, to append to a node name. Empty if the node never joined the cluster and so has no boot id.
-fn format_boot_id_suffix(boot: Option<&str>) -> String {
-    boot.map(|boot| format!(" (boot {boot})")).unwrap_or_default()
 }
 
 /// Says which instances a node may be running.

@@ -163,7 +163,7 @@ pub fn describe_result(status_before: &StatusView, status: &StatusView) -> Strin
         [resource] => changes.push(format!("{resource} is stopped (see `hafen why {resource}`)")),
         resources => changes.push(format!("these are stopped: {} (see `hafen status`)", resources.join(", "))),
     }
-    if changes.is_empty() { "done".to_owned() } else { format!("done: {}", changes.join(", ")) }
+    if changes.is_empty() { "done: no service had to move".to_owned() } else { format!("done: {}", changes.join(", ")) }
 }
 
 #[cfg(test)]

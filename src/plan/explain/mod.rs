@@ -324,7 +324,7 @@ fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, score: Score) 
         ScoreSource::PromotionScore(None) => "no promotion score".into(),
         ScoreSource::PromotionBanned(reason) => format!("not promotable: {reason}"),
         ScoreSource::Dependant(Some(name)) => format!("{effect} by a dependent resource (Colocation {name})"),
-        ScoreSource::Dependant(None) => format!("{effect} by the group members that start after it"),
+        ScoreSource::Dependant(None) => format!("{effect} by the other members of its group"),
     }
 }
 

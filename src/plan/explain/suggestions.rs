@@ -283,13 +283,17 @@ impl<'a> WantedPlacement<'a> {
             }
             HypotheticalEdit::BringOnline => format!("if {node} were online"),
             HypotheticalEdit::ClearFailures => {
-                let name = self.members().next().map_or("", ResourceId::as_str);
-                format!("if its failures on {node} were cleared (`hafen cleanup {name}`)")
+                let failures =
+                    self.state.history.iter().filter(|(key, history)| key.node == *node && history.fail_count > 0);
+                let mut failed_resources = failures.map(|(key, _)| &key.instance.resource);
+                let failed_member = failed_resources.find(|failed| self.members().any(|member| member == *failed));
+                let name = failed_member.or(self.members().next()).map_or("", ResourceId::as_str);
+                format!("if the failures of {name} on {node} were cleared (`hafen cleanup {name}`)")
             }
             HypotheticalEdit::ClearStickiness => "without stickiness (`stickiness: 0`)".to_owned(),
             HypotheticalEdit::SetTargetRoleStarted => "if it were enabled (`targetRole: Started`)".to_owned(),
             HypotheticalEdit::ClearUtilization => format!("if {node} had enough free capacity"),
-            HypotheticalEdit::DrainNode(current_node) => format!("if it could not run on {current_node}"),
+            HypotheticalEdit::DrainNode(current_node) => format!("if it had to leave {current_node}"),
         };
         SuggestedChange { description, origin: self.origin_of(edit).cloned() }
     }

@@ -328,11 +328,13 @@ fn failure_event_text(report: &OperationReport, kind: FailureKind) -> String {
         FailureKind::Died => format!("{instance} stopped unexpectedly on {node}"),
         FailureKind::Failed => format!("{action} failed"),
         FailureKind::TimedOut => format!("{action} timed out"),
-        FailureKind::NotInstalled => format!("{action} failed (not installed)"),
+        FailureKind::NotInstalled if report.text.trim().is_empty() => format!("{action} failed (not installed)"),
+        FailureKind::NotInstalled => format!("{action} was not possible"),
         FailureKind::Unknown => format!("{action} ended with an unknown result"),
         FailureKind::NotRun => format!("{action} could not be run"),
     };
-    summary + &reason_suffix(&truncate(report.text.trim(), MAX_AGENT_OUTPUT_CHARS))
+    let output = truncate(report.text.trim(), MAX_AGENT_OUTPUT_CHARS);
+    summary + &reason_suffix(&hafen_model::compat::with_node_name(&output, &report.key.node))
 }
 
 /// The `onFail` policy that the manifest sets for this action and role.
@@ -346,7 +348,7 @@ fn describe_failure(kind: FailureKind) -> &'static str {
         FailureKind::Died => "found it not running",
         FailureKind::Failed => "failed",
         FailureKind::TimedOut => "timed out",
-        FailureKind::NotInstalled => "says it is not installed",
+        FailureKind::NotInstalled => hafen_model::compat::NOT_INSTALLED_OUTCOME,
         FailureKind::Unknown => "has an unknown outcome",
         FailureKind::NotRun => "was not run",
     }

@@ -27,7 +27,7 @@ pub fn steps(
     let mut steps = Vec::new();
     let mut result = format!("Powers {node} off and on again");
     if !is_drained(&node) {
-        let adviser = RemedyAdviser::new(state, status, prepare_commands);
+        let adviser = RemedyAdviser { state, status, prepare_commands };
         let drain = Operation::Drain { node: node.to_string() };
         let Some(drain_step) =
             adviser.suggest_operation(drain, "Use this first, because a fencing test needs a drained node. ")

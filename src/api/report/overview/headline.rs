@@ -82,7 +82,7 @@ fn instance_problem_headline(instance: &str, problem: &Problem) -> String {
         Some(ActionKind::Start) => "failed to start",
         Some(ActionKind::Stop) => "failed to stop",
         _ if problem.kind.failed_on().is_some() => "has failed",
-        _ => "cannot run",
+        _ => "is down",
     };
     format!("{instance} {verb_phrase}{}", describe_waiting_resources(problem))
 }

@@ -148,7 +148,7 @@ fn resource_status_note(state: &State, instance: &ResourceView, marks: &Marks, l
         (_, HeldUp::NoNode) => "has no eligible node".to_owned(),
         (_, HeldUp::Failure(_)) => failure_note(marks),
         (Verdict::Blocked, HeldUp::Unrelated) if is_in_maintenance => {
-            "is not started during the maintenance".to_owned()
+            "is down, and stays down until the maintenance ends".to_owned()
         }
         (Verdict::Blocked, HeldUp::Unrelated) => "is blocked".to_owned(),
         (_, HeldUp::Unrelated) => "is waiting".to_owned(),

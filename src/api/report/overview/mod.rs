@@ -37,7 +37,7 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationT
     }
     let steps = match status.leader {
         Some(_) => {
-            RemedyAdviser::new(state, status, prepare_commands).steps(problems.first().map(|problem| &problem.kind))
+            RemedyAdviser { state, status, prepare_commands }.steps(problems.first().map(|problem| &problem.kind))
         }
         None => Vec::new(),
     };

@@ -37,24 +37,12 @@ pub fn operation_that_ends_override(override_: &Override) -> Option<Operation> {
 
 /// Suggests steps with which an operator can solve a problem.
 pub(super) struct RemedyAdviser<'a> {
-    state: &'a State,
-    status: &'a StatusView,
-    prepare_commands: OperationToCommandsFn<'a>,
-    /// The instances that other problems than the worst one keep down. A step is not credited with their retries, nor
-    /// blamed for their failures.
-    instances_with_other_problems: BTreeSet<&'a str>,
+    pub state: &'a State,
+    pub status: &'a StatusView,
+    pub prepare_commands: OperationToCommandsFn<'a>,
 }
 
-impl<'a> RemedyAdviser<'a> {
-    pub fn new(state: &'a State, status: &'a StatusView, prepare_commands: OperationToCommandsFn<'a>) -> Self {
-        let mut instances_with_other_problems = BTreeSet::new();
-        for problem in status.detected_problems.iter().skip(1) {
-            instances_with_other_problems.extend(problem.kind.instance());
-            instances_with_other_problems.extend(problem.waiting.iter().map(String::as_str));
-        }
-        Self { state, status, prepare_commands, instances_with_other_problems }
-    }
-
+impl RemedyAdviser<'_> {
     /// The suggested steps for `problem`, or else for a commit on trial. The best step comes first.
     pub fn steps(&self, problem: Option<&ProblemKind>) -> Vec<StepView> {
         if let Some(problem) = problem
@@ -154,9 +142,24 @@ impl<'a> RemedyAdviser<'a> {
             Some((instance, node)) => {
                 format!("{preface}{instance} will then fail to start on {node}, unless you fix its config files there")
             }
-            None => format!("{preface}{}", describe_impact_except(plan, &self.instances_with_other_problems)),
+            None => format!("{preface}{}", describe_impact_except(plan, &self.instances_with_other_problems(plan))),
         };
         StepView { label, result, command, operation: Some(operation), action: None, at: None }
+    }
+
+    /// The instances that other problems than the worst one keep down after a plan. A step is neither blamed for them,
+    /// nor credited with the retries of their failed starts.
+    fn instances_with_other_problems(&self, plan: &PlanView) -> BTreeSet<&str> {
+        let acting_instances: BTreeSet<&str> = plan.actions.iter().map(|action| action.object.as_str()).collect();
+        let mut instances = BTreeSet::new();
+        for problem in self.status.detected_problems.iter().skip(1) {
+            for instance in problem.waiting.iter().map(String::as_str).chain(problem.kind.instance()) {
+                if problem.kind.failed_on().is_some() || !acting_instances.contains(instance) {
+                    instances.insert(instance);
+                }
+            }
+        }
+        instances
     }
 
     /// An instance that a plan starts on a node where its config files have an error, and that node.

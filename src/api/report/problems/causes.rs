@@ -13,7 +13,7 @@ use crate::report::text::resource_of;
 use crate::types::{
     HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind, ResourceView, Verdict,
 };
-use hafen_model::compat::FailureText;
+use hafen_model::compat::{FailureText, with_node_name};
 use hafen_model::{ExecStatus, FileStatus, InstanceId, Kind, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, UnpromotedResource};
 use hafen_state::{ClaimKey, OperationHistory, State};
@@ -346,7 +346,8 @@ fn summarize_failures(latest_failure: &RecordedFailure<'_>, failures: &[Recorded
     };
     let same_action_failures =
         failures.iter().filter(|failure| failure.parse().is_some_and(|text| text.action == action));
+    let outcome = with_node_name(&FailureText { action, outcome }.readable_outcome(), &latest_failure.key.node);
     // Several replicas may have failed on one node.
     let nodes: BTreeSet<String> = same_action_failures.map(|failure| failure.key.node.to_string()).collect();
-    InstanceFailure::Action { action, nodes: nodes.into_iter().collect(), outcome: outcome.to_owned() }
+    InstanceFailure::Action { action, nodes: nodes.into_iter().collect(), outcome }
 }

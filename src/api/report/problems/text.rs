@@ -224,7 +224,7 @@ fn describe(kind: &ProblemKind) -> Description {
         }
         ProblemKind::DeviceUnusable { device, nodes, reason } => {
             Description::new(format!("fencing device {device} cannot be used from {}", nodes.join(", ")))
-                .detail(reason)
+                .detail(format!("its check has failed{} {reason}", compat::QUOTED_OUTPUT_SEPARATOR))
                 .next_step("fix the device, then run `hafen fence check` on those nodes")
         }
         ProblemKind::FencingDisabled => Description::new("fencing is disabled")
@@ -239,9 +239,9 @@ fn describe(kind: &ProblemKind) -> Description {
                 .detail(reason)
         }
         ProblemKind::RolledBack { revision, reason } => {
-            Description::new(format!("commit {} was rolled back, but is still in git", revision.short()))
+            Description::new(format!("commit {} is still in git, but was rolled back", revision.short()))
                 .detail(without_full_stop(reason))
-                .next_step("push a fix, or run `hafen revert`")
+                .next_step("push a fix, or run `hafen revert`, which adds a commit that undoes it")
         }
         ProblemKind::ForgeUnreachable { provider, since_ms, reason } => Description::new(format!(
             "reporting commit statuses to {provider} has been failing since {}",

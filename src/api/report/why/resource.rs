@@ -5,7 +5,7 @@ use crate::report::problems::{self, problems_of_running_resources};
 use crate::report::text::resource_of;
 use crate::report::verdicts::{verdict_view, verdict_views, why_command_hint};
 use crate::types::{Contribution, HeldUp, Otherwise, OtherwiseChange, Verdict, VerdictView, WhyInstance, WhyView};
-use hafen_model::compat::FailureText;
+use hafen_model::compat::{FailureText, with_node_name};
 use hafen_model::text::suggest;
 use hafen_model::{InstanceId, NodeId, ResourceId, Score, Spec};
 use hafen_plan::{self as plan, Explanation, Graph, ScoreContribution, SearchCoverage, SuggestedChange};
@@ -100,6 +100,9 @@ pub fn why_view(
             });
         }
     }
+    // The scores are those of the first member of a group.
+    let members = spec.primitives_of(resource);
+    view.instances.sort_by_key(|view| members.iter().position(|name| name.as_str() == resource_of(&view.instance)));
     for WhyInstance { verdict, .. } in &mut view.instances {
         if let HeldUp::Dependency(dependency) = &verdict.held_up {
             verdict.next.get_or_insert_with(|| why_command_hint(dependency));
@@ -113,7 +116,8 @@ fn last_failures(state: &State, resource: &ResourceId) -> BTreeMap<String, Strin
     let mut failures = BTreeMap::new();
     for (key, history) in &state.history {
         if key.instance.resource == *resource && history.fail_count > 0 && !history.last_failure.is_empty() {
-            failures.insert(key.node.to_string(), FailureText::without_key(&history.last_failure, key));
+            let failure = FailureText::without_key(&history.last_failure, key);
+            failures.insert(key.node.to_string(), with_node_name(&failure, &key.node));
         }
     }
     failures

@@ -156,7 +156,7 @@ fn describe_outage(outage: &OutageView) -> (String, &'static str) {
     }
     let Some(estimate) = outage.lasts else { return ("temporary".into(), "duration unknown") };
     let basis = match estimate.basis {
-        EstimateBasis::Measured => "measured earlier",
+        EstimateBasis::Measured => "estimated from earlier runs",
         EstimateBasis::TimeOut => "worst case, from timeouts",
     };
     (format_estimate(estimate), basis)

@@ -73,7 +73,8 @@ fn target_commit_line(status: &StatusView) -> String {
     }
     let Some(target) = &status.target else { return format!("{}\n", term::dim(&reporter_text)) };
     let age = term::format_age(status.now_ms, target.accepted_ms);
-    let verb = if status.rollout.trial == TrialView::Returned { "restored" } else { "pushed" };
+    let verb =
+        if status.rollout.trial == TrialView::Returned || status.rollout.tip.is_some() { "restored" } else { "pushed" };
     let mut parts = vec![format!("revision {}, {verb} by {} {age} ago", short_revision(&target.revision), target.by)];
     if let Some(signature) = &target.signature {
         parts.push(signature.words());
@@ -160,7 +161,8 @@ pub fn describe_verdict(verdict: &VerdictView) -> String {
 fn resource_row(row: &ResourceView, status: &StatusView) -> Row {
     let is_stale = row.last_known_ms.is_some();
     let age = match row.since_ms {
-        Some(since_ms) if row.phase.is_some() && !is_stale => {
+        // The time is that of the start, and not of the failure.
+        Some(since_ms) if row.phase.is_some() && !is_stale && !row.has_failed() => {
             format!("for {}", term::format_age(status.now_ms, since_ms))
         }
         _ => String::new(),

@@ -27,7 +27,7 @@ pub fn format_text(view: &WhyView) -> String {
     }
     let mut text = paragraphs.join("\n");
     for alternative in &view.otherwise {
-        text += &format_alternative_placement(alternative, &references);
+        text += &format!("\n{} {}", view.resource, format_alternative_placement(alternative, &references));
     }
     if view.otherwise_cut_short {
         text += "  time limit reached: other changes might also move the resource to that node\n";
@@ -146,7 +146,7 @@ fn format_alternative_placement(alternative: &Otherwise, references: &ManifestRe
         }
         changes.push(text);
     }
-    format!("  would run on {} {}\n", alternative.node, changes.join(" and "))
+    format!("would run on {} {}\n", alternative.node, changes.join(" and "))
 }
 
 /// Where an instance is running, and where it should run if that differs.
@@ -157,12 +157,15 @@ fn describe_placement(instance: &WhyInstance) -> String {
         nodes => format!("running on {}", nodes.join(", ")),
     };
     let Some(node) = &instance.assigned_to else { return current };
+    let is_blocked = instance.verdict.verdict == Verdict::Blocked;
     let role = match instance.role {
         Some(role @ (Role::Promoted | Role::Unpromoted)) => format!(" as {role}"),
         Some(Role::Started) | None => String::new(),
     };
     if (instance.verdict.verdict == Verdict::Keep || instance.state_unknown) && instance.runs_on == [node.as_str()] {
         format!("{current}{role}")
+    } else if instance.runs_on == [node.as_str()] && is_blocked && instance.last_failures.contains_key(node) {
+        format!("failed on {node}")
     } else if instance.runs_on == [node.as_str()] {
         format!("assigned to {node}{role}")
     } else {
@@ -222,11 +225,12 @@ fn format_scores(contributions: &[Contribution], references: &mut ManifestRefere
     let detail_row = |text: &str| vec![String::new(), String::new(), format!("  {}", term::dim(text))];
     let mut rows = Vec::new();
     for Contribution { node, score, reason, at } in contributions {
+        if let Some(part) = reason.strip_prefix("  ") {
+            rows.push(detail_row(&format!("because of {part}")));
+            continue;
+        }
         let score = Score::new(i64::from(*score)).to_string();
-        rows.push(match reason.strip_prefix("  ") {
-            Some(part) => detail_row(&format!("this includes the score {score} of {part}")),
-            None => vec![node.clone(), format!("{score:>9}"), reason.clone()],
-        });
+        rows.push(vec![node.clone(), format!("{score:>9}"), reason.clone()]);
         if let Some(reference) = at.as_ref().and_then(|position| references.format_once(position)) {
             rows.push(detail_row(&format!("defined at {reference}")));
         }

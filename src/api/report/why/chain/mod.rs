@@ -301,11 +301,16 @@ fn manifest_explaining_event(spec: &Spec, event: &Event) -> Option<RuleView> {
         }
         EventKind::Suspected | EventKind::Cleared => {
             let name = spec.cluster.name.as_str();
-            manifest_reference_view(spec, Kind::Cluster, name, format!("`detection` of Cluster {name}"))
+            manifest_reference_view(
+                spec,
+                Kind::Cluster,
+                name,
+                format!("the failure detection (`detection`) of Cluster {name}"),
+            )
         }
         EventKind::FenceStarted | EventKind::FenceSucceeded | EventKind::FenceFailed => {
             let name = event.node.as_ref()?.as_str();
-            manifest_reference_view(spec, Kind::Node, name, format!("`fencing` of Node {name}"))
+            manifest_reference_view(spec, Kind::Node, name, format!("the fencing of Node {name}"))
         }
         EventKind::Found
         | EventKind::Target
