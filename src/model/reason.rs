@@ -127,7 +127,7 @@ impl fmt::Display for Reason {
             Self::Override { by, reason } => write!(f, "requested by {}", operator_and_reason(by, reason)),
             Self::Threshold { node, failures: 1 } => write!(f, "failed once on {node}"),
             Self::Threshold { node, failures } => write!(f, "failed {failures} times on {node}"),
-            Self::Recover { node } => write!(f, "failed on {node}"),
+            Self::Recover { node } => write!(f, "it had failed on {node}"),
             Self::Changed => f.write_str("parameters changed"),
             Self::Follows { other } => write!(f, "it depends on {other}"),
             Self::Removed => f.write_str("removed from the manifests"),

@@ -213,11 +213,9 @@ fn describe_outage_in_maintenance(state: &State, instance: &InstanceId, maintena
         if key.instance == *instance
             && let Some(failure) = &claim.failure
         {
-            let failure = match FailureText::parse(&failure.text, key) {
-                Some(FailureText { action, outcome }) => format!("{action} on {} {outcome}", key.node),
-                None => format!("failure: {}", failure.text),
-            };
-            return format!("not restarted, because {cause}. Its {}", failure.trim_end_matches([' ', ':', '.']));
+            let failure = FailureText::without_key(&failure.text, key);
+            let failure = failure.trim_end_matches([' ', ':', '.']);
+            return format!("it has failed on {}, and is not restarted because {cause}. Failure: {failure}", key.node);
         }
     }
     format!("not started, because {cause}")

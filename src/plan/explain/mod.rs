@@ -307,7 +307,7 @@ fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, score: Score) 
             format!("the config files cannot be used here: {reason}")
         }
         ScoreSource::FilesInvalid(reason) => {
-            format!("last resort, because the config files have an error here: {reason}")
+            format!("last resort, because its config files cannot be written on {node}: {reason}")
         }
         ScoreSource::RejoinAwaitsPrimary => "the replica is not in sync, and `rejoin` needs a primary".into(),
         ScoreSource::Diverged => {

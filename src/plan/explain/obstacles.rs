@@ -26,7 +26,7 @@ use std::fmt;
 /// One reason why a node may not run a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacementObstacle {
-    /// The reason as text for the operator, such as "db failed to start on n1".
+    /// The reason as text for the operator, such as "n1 is offline".
     pub reason: String,
     /// The manifest line that causes the obstacle.
     pub origin: Option<Origin>,
@@ -267,7 +267,7 @@ fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &ScoreSource<
             format!("{resource} is banned from {node} by {}", describe_override(override_entry))
         }
         ScoreSource::FailureThreshold(fail_count) => format!("{resource} {} on {node}", describe_failures(*fail_count)),
-        ScoreSource::StartFailed { .. } => format!("{resource} failed to start on {node}"),
+        ScoreSource::StartFailed { .. } => format!("an earlier start of {resource} on {node} has failed"),
         ScoreSource::MovedAfterFailure => format!("{resource} failed on {node} (onFail: Move)"),
         ScoreSource::NotInstalled("") => format!("the agent of {resource} or its software is not installed on {node}"),
         ScoreSource::NotInstalled(text) => format!("{node} cannot run {resource}: {}", describe_probe(text, node)),
@@ -307,7 +307,7 @@ pub(crate) fn obstacle_hint(
             format!("`hafen move {moved_name} --clear` removes the override")
         }
         ScoreSource::FailureThreshold(_) | ScoreSource::StartFailed { .. } | ScoreSource::MovedAfterFailure => {
-            format!("`hafen cleanup {resource}` clears its failures")
+            format!("read `hafen output {resource} --node {node}`, fix the cause, then run `hafen cleanup {resource}`")
         }
         ScoreSource::NotInstalled(probe_text) => match ProblemWithFix::parse(probe_text).command {
             Some(command) => format!("run `{command}` on {node}, then `hafen cleanup {resource}`"),

@@ -72,7 +72,7 @@ fn a_commit_that_is_not_healthy_in_time_is_returned_from_and_must_be_fixed() {
         "{revision_status:#?}"
     );
     let status = cluster.hafen("n2", "status");
-    assert!(status.status == Some(1) && status.stdout.contains("is still in git: not healthy in time"), "{status:#?}");
+    assert!(status.status == Some(1) && status.stdout.contains("was rolled back: not healthy in time"), "{status:#?}");
 
     // Push the same manifests as another commit, which is refused. Then push a fix on top of the bad commit.
     assert_refused(

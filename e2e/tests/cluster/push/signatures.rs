@@ -94,7 +94,7 @@ fn a_push_is_taken_only_if_those_who_may_change_what_it_touches_signed_it() {
     let index = &cause_chain[0]["event"]["index"];
     let output = cluster.hafen("n1", &format!("why --event {index}")).ok();
     assert!(
-        output.contains("because") && output.contains(&second_commit[..10]) && output.contains("dummies.yaml:3:"),
+        output.contains("led to this") && output.contains(&second_commit[..10]) && output.contains("dummies.yaml:3:"),
         "{output}"
     );
     eprintln!("{output}");

@@ -66,7 +66,8 @@ fn files_and_service_agree_whatever_happens_to_a_single_machine() {
     node.sh("echo renewed >/var/key; echo edit >>/etc/containers/systemd/wiki.container").ok();
     assert_refused(&cluster, &manifests("hang"), "the command timed out");
     wait_until_service_has_read(&cluster, "renewed");
-    wait_until_status_contains(&cluster, "edited by hand; restore it with `hafen cleanup wiki --node n1`");
+    wait_until_status_contains(&cluster, "was edited by hand");
+    wait_until_status_contains(&cluster, "Next: restore it with `hafen cleanup wiki --node n1`");
     node.sh(
         "hafen cleanup wiki --node n1 && hafen wait --for synced && grep -qx edit /var/lib/hafen/files/edits/wiki.*",
     )

@@ -163,7 +163,7 @@ fn a_failed_move_leaves_it_where_it_runs(cluster: &Cluster) {
     cluster.lab.node("n1").sh("touch /srv/shared/deaf").ok();
     let output = cluster.hafen("n1", &format!("move vm --to {destination_node}"));
     assert_eq!(output.status, Some(1), "{output:#?}");
-    assert!(output.stderr.contains("vm was not moved: live migration of vm"), "{output:#?}");
+    assert!(output.stderr.contains("Cause: live migration of vm"), "{output:#?}");
     assert!(output.stderr.contains(&format!("it is running on {source_node}")), "{output:#?}");
     cluster.lab.node("n1").sh("rm /srv/shared/deaf").ok();
     cluster.settle();

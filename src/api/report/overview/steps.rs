@@ -142,6 +142,10 @@ impl RemedyAdviser<'_> {
             Some((instance, node)) => {
                 format!("{preface}{instance} will then fail to start on {node}, unless you fix its config files there")
             }
+            // The plan is empty until the probes that follow a maintenance have run.
+            None if plan.actions.is_empty() && matches!(operation, Operation::EndMaintenance { .. }) => {
+                "hafen then restarts what has failed, together with the services that depend on it".to_owned()
+            }
             None => format!("{preface}{}", describe_impact_except(plan, &self.instances_with_other_problems(plan))),
         };
         StepView { label, result, command, operation: Some(operation), action: None, at: None }

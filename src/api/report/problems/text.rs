@@ -141,21 +141,24 @@ fn describe(kind: &ProblemKind) -> Description {
                 }
                 InstanceFailure::Other { message } => format!("{} failed on {}: {message}", key.instance, key.node),
             };
+            let resource = &key.instance.resource;
             if *has_previous_config {
-                let resource = &key.instance.resource;
                 return Description::new(format!(
                     "{resource} failed with its new config, and also with the previous one"
                 ))
                 .detail(without_full_stop(&summary))
                 .next_step(format!("read `hafen logs {resource} --node {}`, and push a fix", key.node));
             }
-            let cleanup_hint = cleanup_command_hint(&key.instance.resource);
-            let mut next_step = format!("read `hafen output {instance} --node {}`, {cleanup_hint}", key.node);
-            if let Some(origin) = origin {
-                next_step += &format!(", or push a fix if the cause is in the manifest ({origin})");
+            let mut next_step = format!("read `hafen output {instance} --node {}`", key.node);
+            match origin {
+                Some(origin) => {
+                    next_step += &format!(". If the cause is in the manifest ({origin}), push a fix. Otherwise ")
+                }
+                None => next_step += ", ",
             }
+            next_step += &cleanup_command_hint(resource);
             if let Some(node) = drained_standby {
-                next_step += &format!(". `hafen undrain {node}` would let it try {node}");
+                next_step += &format!(". To let {resource} try {node}, run `hafen undrain {node}`");
             }
             Description::new(without_full_stop(&summary)).next_step(next_step)
         }

@@ -81,7 +81,7 @@ impl<'a> ManifestReferences<'a> {
 
     fn format(&self, position: &str) -> String {
         match self.commits.get(position) {
-            Some(commit) => format!("{position}, last changed in {}", format_commit(commit)),
+            Some(commit) => format!("{position} (this line is from {})", format_commit(commit)),
             None => position.to_owned(),
         }
     }
@@ -142,7 +142,7 @@ fn format_alternative_placement(alternative: &Otherwise, references: &ManifestRe
     for change in &alternative.changes {
         let mut text = change.what.clone();
         if let Some(location) = &change.at {
-            text += &term::dim(&format!(" ({})", references.format(location)));
+            text += &term::dim(&format!(", see {}", references.format(location)));
         }
         changes.push(text);
     }
@@ -154,6 +154,9 @@ fn describe_placement(instance: &WhyInstance) -> String {
     let current = match instance.runs_on.as_slice() {
         [] => "stopped".to_owned(),
         nodes if instance.state_unknown => format!("last seen running on {}", nodes.join(", ")),
+        [node] if instance.verdict.verdict != Verdict::Keep && instance.last_failures.contains_key(node) => {
+            format!("failed on {node}")
+        }
         nodes => format!("running on {}", nodes.join(", ")),
     };
     let Some(node) = &instance.assigned_to else { return current };
@@ -165,7 +168,7 @@ fn describe_placement(instance: &WhyInstance) -> String {
     if (instance.verdict.verdict == Verdict::Keep || instance.state_unknown) && instance.runs_on == [node.as_str()] {
         format!("{current}{role}")
     } else if instance.runs_on == [node.as_str()] && is_blocked && instance.last_failures.contains_key(node) {
-        format!("failed on {node}")
+        current
     } else if instance.runs_on == [node.as_str()] {
         format!("assigned to {node}{role}")
     } else {

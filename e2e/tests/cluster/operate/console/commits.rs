@@ -153,7 +153,7 @@ pub fn reverts_in_git(console: &Console<'_>) {
     browser.open("/");
     browser.wait_for_text(".steps li:first-child a[href='/revert']", SUBJECT);
     console.check_page("rolled-back");
-    wait_for_command(cluster, "n2", &format!("hafen overview | grep \"hafen revert.*{SUBJECT}\""));
+    wait_for_command(cluster, "n2", &format!("hafen overview | grep -A1 '^  hafen revert' | grep \"{SUBJECT}\""));
     assert_contains(&cluster.hafen("n2", "status").stdout, "`hafen revert`");
     browser.click(".steps a[href='/revert']");
     browser.press("[name=message]", "It was too slow");
