@@ -349,7 +349,7 @@ mod tests {
         // The Location that keeps db off n2 does not matter for n3, so no suggestion names it.
         expect![[r#"
             [
-                "if it could not run on n1",
+                "if it had to leave n1",
             ]
         "#]]
         .assert_debug_eq(&suggestions_for(&cluster, "db", "n3"));
@@ -363,7 +363,7 @@ mod tests {
         cluster.suspect("n3");
         expect![[r#"
             [
-                "without the Location `db-n2-0` and if it could not run on n1",
+                "without the Location `db-n2-0` and if it had to leave n1",
             ]
         "#]]
         .assert_debug_eq(&suggestions_for(&cluster, "db", "n2"));
@@ -379,7 +379,7 @@ mod tests {
         cluster.drain("n2");
         expect![[r#"
             [
-                "without the drain of node n2 (root, reason \"a test\") and if it could not run on n1",
+                "without the drain of node n2 (root, reason \"a test\") and if it had to leave n1",
             ]
         "#]]
         .assert_debug_eq(&suggestions_for(&cluster, "web", "n2"));

@@ -53,12 +53,12 @@ fn a_move_to_a_node_banned_by_failures_names_them_and_cleanup() {
     cluster.add_history("db@n2", 3);
     expect![[r#"
         Unsafe: g cannot move to n2: db failed 3 times on n2
-        hint: `hafen cleanup db` clears its failures"#]]
+        hint: read `hafen output db --node n2`, fix the cause, then run `hafen cleanup db`"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     cluster.add_history("db@n2", 1).start_failed = true;
     expect![[r#"
-        Unsafe: g cannot move to n2: db failed to start on n2
-        hint: `hafen cleanup db` clears its failures"#]]
+        Unsafe: g cannot move to n2: an earlier start of db on n2 has failed
+        hint: read `hafen output db --node n2`, fix the cause, then run `hafen cleanup db`"#]]
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     assert!(
         prepare_forced_operation(&cluster, Operation::Move { resource: "g".into(), to: "n2".into() }).is_ok(),
@@ -158,7 +158,8 @@ fn a_drain_that_would_stop_a_movable_resource_is_refused_with_the_reasons() {
     let drain_n1 = || Operation::Drain { node: "n1".into() };
     expect![[r#"
         Unsafe: n1 cannot be drained: db would have no eligible node: db failed 3 times on n2; db failed 3 times on n3
-        hint: `hafen cleanup db` clears its failures
+        hint: read `hafen output db --node n2`, fix the cause, then run `hafen cleanup db`
+        hint: read `hafen output db --node n3`, fix the cause, then run `hafen cleanup db`
         hint: add `--force` to continue anyway and stop the affected services"#]]
     .assert_eq(&refusal_text(prepare_operation(&cluster, drain_n1())));
     let prepared_operation = prepare_forced_operation(&cluster, drain_n1()).expect("forced");
@@ -217,7 +218,8 @@ fn a_ban_that_would_leave_a_resource_unplaced_is_refused() {
     let ban_from_n1 = || Operation::Ban { resource: "g".into(), node: "n1".into() };
     expect![[r#"
         Unsafe: g cannot leave n1: db, ip would have no eligible node: ip failed 3 times on n2; ip failed 3 times on n3
-        hint: `hafen cleanup ip` clears its failures
+        hint: read `hafen output ip --node n2`, fix the cause, then run `hafen cleanup ip`
+        hint: read `hafen output ip --node n3`, fix the cause, then run `hafen cleanup ip`
         hint: add `--force` to continue anyway and stop the affected services"#]]
     .assert_eq(&refusal_text(prepare_operation(&cluster, ban_from_n1())));
     cluster.state.history.clear();

@@ -231,7 +231,7 @@ fn a_failed_service_names_the_drained_node_that_could_run_it() {
     let history = cluster.add_history("db@n1", 1);
     (history.start_failed, history.retry_ms) = (true, u64::MAX);
     history.last_failure = "start of db@n1 failed: no such user".into();
-    expect!["start of db on n1 failed: no such user. Next: read `hafen output db --node n1`, fix the cause, then run `hafen cleanup db`. `hafen undrain n3` would let it try n3"].assert_eq(&planned_status(&cluster, DEFAULT_CONTEXT).problems[0]);
+    expect!["start of db on n1 failed: no such user. Next: read `hafen output db --node n1`, fix the cause, then run `hafen cleanup db`. To let db try n3, run `hafen undrain n3`"].assert_eq(&planned_status(&cluster, DEFAULT_CONTEXT).problems[0]);
 }
 
 #[test]

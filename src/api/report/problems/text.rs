@@ -384,7 +384,7 @@ mod tests {
             db:1 is blocked: no node. Next: `hafen why db`
             db has no primary: no online replica is known to be in sync; hafen does not know which node has the newest data. Next: `hafen promote db --on n1 --accept-loss --dry-run` shows which writes a promotion would lose
             fencing is not verified: level 1 of n1, level 2 of n2 have never been tested. Next: on another node, run `hafen drain n1 && hafen fence test n1 && hafen undrain n1` (this reboots n1)
-            commit aaaaaaaaaa was rolled back, but is still in git: db is down. Next: push a fix, or run `hafen revert`
+            commit aaaaaaaaaa is still in git, but was rolled back: db is down. Next: push a fix, or run `hafen revert`, which adds a commit that undoes it
             disk root has a problem: on n1: full; on n2: gone. Next: `hafen vm disk list`
             alarm: db ran twice: on n1 and n2. Next: acknowledge the alarm with `hafen ack --all`
         "#]]

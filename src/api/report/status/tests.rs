@@ -433,7 +433,7 @@ fn an_unusable_device_degrades_and_shows_its_last_check() {
         BTreeMap::from([(DeviceId::new("pdu-n2"), DeviceCheckResult { at_ms: NOW_MS - 60_000, error: None })]);
     let status = status_of(&state, StatusContext { device_checks, ..DEFAULT_CONTEXT });
     assert_eq!(status.health, Health::Degraded);
-    expect!["fencing device pdu-n1 cannot be used from n2: no answer. Next: fix the device, then run `hafen fence check` on those nodes"].assert_eq(&status.problems.join("\n"));
+    expect!["fencing device pdu-n1 cannot be used from n2: its check has failed. Output: no answer. Next: fix the device, then run `hafen fence check` on those nodes"].assert_eq(&status.problems.join("\n"));
     let [n1, n2] = status.devices.as_slice() else { panic!("{:?}", status.devices) };
     assert_eq!((n1.failing[0].node.as_str(), n1.checked_ms), ("n2", None));
     assert_eq!((n2.failing.len(), n2.checked_ms), (0, Some(NOW_MS - 60_000)));

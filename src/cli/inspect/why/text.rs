@@ -151,23 +151,23 @@ fn format_alternative_placement(alternative: &Otherwise, references: &ManifestRe
 
 /// Where an instance is running, and where it should run if that differs.
 fn describe_placement(instance: &WhyInstance) -> String {
+    let is_held_up = matches!(instance.verdict.verdict, Verdict::Wait | Verdict::Blocked);
     let current = match instance.runs_on.as_slice() {
         [] => "stopped".to_owned(),
         nodes if instance.state_unknown => format!("last seen running on {}", nodes.join(", ")),
-        [node] if instance.verdict.verdict != Verdict::Keep && instance.last_failures.contains_key(node) => {
+        [node] if is_held_up && instance.last_failures.contains_key(node) => {
             format!("failed on {node}")
         }
         nodes => format!("running on {}", nodes.join(", ")),
     };
     let Some(node) = &instance.assigned_to else { return current };
-    let is_blocked = instance.verdict.verdict == Verdict::Blocked;
     let role = match instance.role {
         Some(role @ (Role::Promoted | Role::Unpromoted)) => format!(" as {role}"),
         Some(Role::Started) | None => String::new(),
     };
     if (instance.verdict.verdict == Verdict::Keep || instance.state_unknown) && instance.runs_on == [node.as_str()] {
         format!("{current}{role}")
-    } else if instance.runs_on == [node.as_str()] && is_blocked && instance.last_failures.contains_key(node) {
+    } else if instance.runs_on == [node.as_str()] && is_held_up && instance.last_failures.contains_key(node) {
         current
     } else if instance.runs_on == [node.as_str()] {
         format!("assigned to {node}{role}")
@@ -292,7 +292,7 @@ mod tests {
                   commit 3f2a91c0de by Ada <ada@example.org> on 2026-05-01, with the message "web: for the shop"
               2026-05-01T12:00:00.123Z  web is to be Started on n1: the best node for it (event 11)
               2026-05-01T12:00:00.123Z  web@n1 started in 0.1 s (event 12)
-                  Resource web is defined at web.yaml:4:19, last changed in commit 3f2a91c0de by Ada <ada@example.org> on 2026-05-01
+                  Resource web is defined at web.yaml:4:19 (this line is from commit 3f2a91c0de by Ada <ada@example.org> on 2026-05-01)
               the manifests have changed since this event; line numbers refer to the current manifests
         "#]]
         .assert_eq(&plain_text);
