@@ -138,7 +138,8 @@ impl RemedyAdviser<'_> {
         let (label, command) = button_label_and_cli_command(&operation);
         // The operator fixes the files before a cleanup, and a rollback replaces them.
         let keeps_files = !matches!(operation, Operation::Cleanup { .. } | Operation::Rollback);
-        let result = match self.start_with_unusable_files(plan).filter(|_| keeps_files) {
+        let failing_start = if keeps_files { self.start_with_unusable_files(plan) } else { None };
+        let result = match failing_start {
             Some((instance, node)) => {
                 format!("{preface}{instance} will then fail to start on {node}, unless you fix its config files there")
             }

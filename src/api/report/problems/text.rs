@@ -15,7 +15,7 @@ use hafen_plan::MissingAgent;
 use hafen_state::event::describe_suspicion;
 use std::collections::BTreeMap;
 
-/// The line of a problem in `hafen status`, such as "n2 does not respond. Affected: db. Next: …".
+/// A problem as one line, for the JSON of the status, such as "n2 does not respond. Affected: db. Next: …".
 pub fn line(problem: &Problem) -> String {
     let ProblemView { what: mut line, next, .. } = view(problem);
     if let Some(names) = join_first_names(&problem.waiting) {
