@@ -170,6 +170,12 @@ fn a_rollback_is_judged_by_what_the_leader_knew() {
     assert_eq!(run(&Schedule::from_seed(32_388_339)).err(), None);
 }
 
+/// With this seed, a promotion is granted without a `promoteIf`. A maintenance delays it until a commit has added one.
+#[test]
+fn promote_if_does_not_judge_a_promotion_that_was_granted_before() {
+    assert_eq!(run(&Schedule::from_seed(33_153_249)).err(), None);
+}
+
 /// With this seed, the stop of a service must wait for the failed stop of another one.
 #[test]
 fn the_advice_names_the_resource_that_has_failed() {

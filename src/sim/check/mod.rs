@@ -376,6 +376,7 @@ impl Sim {
         self.check_fence_request_boot_is_current(&state_before, entry, answers);
         self.check_failed_migrations(&state_before, state, entry, answers);
         self.check_overrides_survive_commit(&state_before, state);
+        self.exempt_unchecked_promotions(&state_before, state);
         for command in accepted_commands(entry, answers) {
             self.check_commit_trial_decision(&state_before, command);
             self.check_fencing_for_failed_stops(&state_before, command);

@@ -8,7 +8,7 @@ use super::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
 use crate::check::Invariant;
 use hafen_model::{ActionKind, AgentRequest, ResourceId, Role};
 use hafen_reconcile::NodeEvent;
-use hafen_state::{Command, Membership, STRICT_CHECKS_FEATURE_LEVEL};
+use hafen_state::{Command, Membership, Phase, STRICT_CHECKS_FEATURE_LEVEL, State};
 use std::collections::BTreeMap;
 
 /// The maximum period of writes that a failover may lose, in ms (see docs/safety.md). With the settings of a schedule,
@@ -247,6 +247,25 @@ impl Sim {
         if runs_rejoin_command && has_diverged_writes_to_keep {
             let message = format!("{} rejoins on n{}, and nobody has given up its writes", request.instance, host + 1);
             self.report_violation(Invariant::ReplicaData, message);
+        }
+    }
+
+    /// Stops counting a replica as stale when the log grants its promotion while the service has no `promoteIf`. The
+    /// cluster treats that replica as the latest primary from then on, even if its agent runs only after a commit has
+    /// added a `promoteIf`.
+    pub fn exempt_unchecked_promotions(&mut self, state_before: &State, state: &State) {
+        let Some(spec) = state.spec() else { return };
+        for (key, claim) in &state.claims {
+            let was_promoting = state_before.claims.get(key).is_some_and(|before| before.phase == Phase::Promoting);
+            if claim.phase != Phase::Promoting || was_promoting || spec.files.has_promote_if(&key.instance.resource) {
+                continue;
+            }
+            let host = self.host_index(&key.node);
+            for (service_id, database) in &mut self.databases.0 {
+                if is_claim_for_service(state, &key.instance, claim, service_id) {
+                    database.replica_mut(host).is_stale = false;
+                }
+            }
         }
     }
 
