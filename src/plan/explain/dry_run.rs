@@ -10,7 +10,9 @@ use crate::order::graph::{Graph, Step, StepKind};
 use crate::order::order_without_notifications;
 use crate::place::fencing::FenceDecision;
 use hafen_model::compat::CLAIM_RELEASED_PROBE_TEXT;
-use hafen_model::{ActionKind, CloneSpec, Epoch, InstanceDefinition, MonitorResult, NodeId, ResourceId, Role, Spec};
+use hafen_model::{
+    ActionKind, CloneSpec, Epoch, InstanceDefinition, LogIndex, MonitorResult, NodeId, ResourceId, Role, Spec,
+};
 use hafen_state::query::definition_with_clone;
 use hafen_state::{Claim, ClaimKey, Membership, Phase, Probe, ProbeKey, State, StoredNodeManifest};
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,16 +102,14 @@ impl<'a> DryRun<'a> {
 
     /// Commits the assignment, and returns what can be done now without doing it.
     pub fn decide(&mut self) -> DryRunRound {
+        // The planner compares log indexes to tell whether a stop came after an assignment.
+        self.state.index = LogIndex(self.state.index.0 + 1);
         let assignment = assign(self.spec, &self.state);
         let assignment_changed = assignment.commit(&mut self.state);
         // A prediction does not show the `notify` operations of clones, so do not plan them.
         let graph = order_without_notifications(self.spec, &self.state);
         let mut waves = graph.waves();
-        // Drop the waves after the first probe. The dependants of an unprobed resource are left alone for now, but the
-        // next plan may restart them.
-        if let Some(probe_wave) = waves.iter().position(|wave| wave.iter().any(|step| step.kind == StepKind::Probe)) {
-            waves.truncate(probe_wave + 1);
-        }
+        waves.truncate(count_waves_before_replanning(&waves));
         DryRunRound {
             assignment_changed,
             waves,
@@ -247,6 +247,24 @@ impl<'a> DryRun<'a> {
         let action = if role == Role::Promoted { ActionKind::Promote } else { ActionKind::Demote };
         self.state.record_role_change(self.spec, key, action);
     }
+}
+
+/// How many of the leading waves are carried out as planned, although a real cluster plans again after each step.
+fn count_waves_before_replanning(waves: &[Vec<Step>]) -> usize {
+    let mut has_stopped = false;
+    for (position, wave) in waves.iter().enumerate() {
+        let contains = |kind: StepKind| wave.iter().any(|step| step.kind == kind);
+        // A stop frees a node or a replica number, so the next plan may start other instances than this one.
+        if has_stopped && contains(StepKind::Start) {
+            return position;
+        }
+        // The dependants of an unprobed resource are left alone for now, but the next plan may restart them.
+        if contains(StepKind::Probe) {
+            return position + 1;
+        }
+        has_stopped |= contains(StepKind::Stop);
+    }
+    waves.len()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use hafen_model::{Colocation, Influence, ResourceId, Role, Score};
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 /// A colocation between two placement units. The `dependant` is placed relative to the unit in `colocated_with`
 /// (Pacemaker's `rsc` and `with-rsc`).
@@ -38,6 +39,10 @@ impl ColocationEdge<'_> {
         self.score.is_infinite() || self.score.is_never()
     }
 
+    fn applies_to_all_roles_on_one_node(&self) -> bool {
+        self.dependant_role.is_none() && self.colocated_with_role.is_none() && self.node_label.is_none()
+    }
+
     /// The colocation's score divided by infinity, from -1 to 1. The dependant's node scores are multiplied by this
     /// factor before they are added to those of the `with` resource.
     pub fn factor(&self) -> f64 {
@@ -54,6 +59,21 @@ impl ColocationEdge<'_> {
     pub fn priority_sort_key(&self, ctx: &PlanContext<'_>) -> [Option<Reverse<i32>>; 2] {
         [self.dependant, self.colocated_with]
             .map(|unit| Some(Reverse(ctx.resources[ctx.first_member_of_unit(unit)?].spec.priority)))
+    }
+}
+
+/// Keeps an `Avoid` colocation from influencing its `with` resource if the dependant must run with that resource anyway.
+/// Otherwise the `with` resource would move away from its dependant, which follows it, again and again.
+fn remove_influence_of_futile_avoidance(edges: &mut [ColocationEdge<'_>]) {
+    let mut required_pairs = BTreeSet::new();
+    for edge in edges.iter().filter(|edge| edge.score.is_infinite() && edge.applies_to_all_roles_on_one_node()) {
+        required_pairs.insert((edge.dependant, edge.colocated_with));
+    }
+    for edge in edges {
+        let is_avoidance = edge.score < Score::ZERO && !edge.is_mandatory() && edge.applies_to_all_roles_on_one_node();
+        if is_avoidance && required_pairs.contains(&(edge.dependant, edge.colocated_with)) {
+            edge.has_influence = false;
+        }
     }
 }
 
@@ -75,6 +95,7 @@ impl<'a> PlanContext<'a> {
                 }
             }
         }
+        remove_influence_of_futile_avoidance(&mut edges);
         edges.into()
     }
 

@@ -8,10 +8,10 @@ use crate::index::{ColocationIdx, NodeIdx, NodeScores, PlacementUnitIdx, Resourc
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{PlacementUnit, PlanContext};
 use crate::place::placer::Placer;
-use crate::place::score::{ScoreSource, add_scores};
+use crate::place::score::{ScoreSource, add_scores, sticky_node};
 use hafen_model::Score;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An amount for each kind of capacity, such as `cpu` or `memory`.
 pub type CapacityAmounts<'a> = BTreeMap<&'a str, i64>;
@@ -162,8 +162,8 @@ impl Placer<'_, '_> {
         scores
     }
 
-    /// The running resources that a `Forbidden` colocation keeps apart from `resource`, and that already run on their
-    /// best node.
+    /// The resources that a `Forbidden` colocation keeps apart from `resource`, and that run or restart on their best
+    /// node.
     fn anti_colocated_resources_evicted_by(
         &self,
         unit: PlacementUnitIdx,
@@ -180,10 +180,10 @@ impl Placer<'_, '_> {
                 continue;
             }
             let own_scores = &self.base_scores[dependant].scores;
-            for node in ctx.resources[dependant].claims.iter().map(|live_claim| live_claim.node) {
+            for node in ctx.occupied_nodes(dependant) {
                 let is_on_best_node =
                     !own_scores[node].is_never() && own_scores.iter().all(|score| *score <= own_scores[node]);
-                if is_on_best_node && ctx.runs_on(dependant, node) && !ctx.runs_on(resource, node) {
+                if is_on_best_node && !ctx.runs_on(resource, node) {
                     evicted_dependants.push(AntiColocatedResource { node, resource: dependant, colocation_index });
                 }
             }
@@ -254,6 +254,24 @@ impl PlanContext<'_> {
     /// The sum of a resource's utilization over all kinds of capacity. It is a rough size, used only for sorting.
     pub fn total_utilization(&self, resource: ResourceIdx) -> i64 {
         self.utilization(resource).fold(0, |sum, (_, amount)| sum.saturating_add(amount))
+    }
+
+    /// The nodes on which an uncloned resource runs, or is being restarted. A restart counts, because otherwise a
+    /// waiting service would take the node between the stop and the start.
+    fn occupied_nodes(&self, resource: ResourceIdx) -> BTreeSet<NodeIdx> {
+        let mut nodes = BTreeSet::new();
+        for live_claim in &self.resources[resource].claims {
+            if self.runs_on(resource, live_claim.node) {
+                nodes.insert(live_claim.node);
+            }
+        }
+        if let Some(node) = self.assigned_node(resource)
+            && sticky_node(self, resource) == Some(node)
+            && self.nodes[node].is_available()
+        {
+            nodes.insert(node);
+        }
+        nodes
     }
 
     /// Whether a healthy instance of the resource runs on this node.

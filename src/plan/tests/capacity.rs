@@ -1,6 +1,8 @@
 //! When a running service makes room for another one.
 
 use super::*;
+use crate::explain::dry_run::DryRun;
+use crate::testing::format_step;
 
 /// Three nodes with 9 units of memory each, and services of these sizes.
 fn cluster_with_service_sizes(sizes: &[(&str, i64)]) -> TestCluster {
@@ -108,4 +110,18 @@ fn a_forbidden_colocation_drives_a_service_out_only_if_that_is_needed() {
     assert_eq!(cluster_with_lost_node.suspect("n1").placement_text(), "b@n2", "not before n1 is proven off");
     cluster.resource_mut("b").priority = 1;
     assert_eq!(cluster.placement_text(), "b@n2");
+}
+
+#[test]
+fn a_service_that_restarts_keeps_its_node_against_a_less_important_one() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["a", "b"]);
+    cluster.colocate("b", "a", Strength::Forbidden, 0);
+    cluster.resource_mut("b").priority = 1;
+    cluster.add_running(&["b@n1"]);
+    cluster.resource_mut("b").params.insert("port".into(), "81".into());
+    let mut dry_run = DryRun::new(&cluster.spec, &cluster.state);
+    while dry_run.round() {}
+    let steps: Vec<String> = dry_run.done.iter().map(format_step).collect();
+    assert_eq!(steps, ["Stop b@n1", "Start b@n1"]);
 }

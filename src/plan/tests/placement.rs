@@ -1,6 +1,7 @@
 //! Scores, colocations and groups: which node runs what.
 
 use super::*;
+use crate::explain::dry_run::DryRun;
 
 #[test]
 fn locations_prefer_avoid_and_forbid() {
@@ -348,4 +349,37 @@ fn the_members_before_a_stopped_member_of_a_group_start() {
     cluster.state.assignment.clear();
     cluster.add_clone("all", "g");
     assert_eq!(cluster.steps_text(), "!Start fs:0@n1");
+}
+
+#[test]
+fn a_service_does_not_flee_from_one_that_must_follow_it() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["a", "b", "c", "other"]).add_group("g", &["b", "c"]);
+    cluster.colocate("b", "a", Strength::Avoid, 1);
+    cluster.colocate("c", "a", Strength::Required, 0);
+    cluster.resource_mut("other").priority = 1;
+    for name in ["a", "b", "c", "other"] {
+        cluster.resource_mut(name).stickiness = 1;
+    }
+    cluster.add_running(&["a@n1", "b@n1", "c@n1", "other@n1"]);
+    assert_eq!(cluster.placement_text(), "a@n1 b@n1 c@n1 other@n1");
+}
+
+#[test]
+fn the_stop_of_a_move_does_not_change_its_destination() {
+    let mut cluster = TestCluster::new(&["n1", "n3"]);
+    cluster.add_resources(&["a", "b", "c", "d"]).add_group("g", &["b", "c"]);
+    cluster.colocate("b", "a", Strength::Avoid, 1);
+    cluster.colocate("d", "b", Strength::Forbidden, 0);
+    cluster.add_location("b", "n1", Strength::Preferred, 1);
+    cluster.add_location("b", "n3", Strength::Preferred, 1);
+    cluster.add_location("d", "n3", Strength::Required, 0);
+    for name in ["a", "b", "c", "d"] {
+        cluster.resource_mut(name).stickiness = 1;
+    }
+    cluster.add_running(&["a@n1", "b@n1", "c@n1", "d@n3"]).probe_all();
+    let mut dry_run = DryRun::new(&cluster.spec, &cluster.state);
+    assert!((0..10).any(|_| !dry_run.round()));
+    let steps: Vec<String> = dry_run.done.iter().map(format_step).collect();
+    assert_eq!(steps, ["Stop a@n1", "Start a@n3"]);
 }
