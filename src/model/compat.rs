@@ -105,6 +105,11 @@ impl<'a> FailureText<'a> {
         }
     }
 
+    /// The agent's explanation, if it has answered "not installed". It may be empty.
+    pub fn not_installed_cause(self) -> Option<&'a str> {
+        Some(self.outcome.strip_prefix(NOT_INSTALLED_OUTCOME)?.trim_start_matches([':', ' ']))
+    }
+
     /// A stored failure message without the instance and the node, for places that already show both.
     pub fn without_key(text: &str, key: &impl fmt::Display) -> String {
         match FailureText::parse(text, key) {

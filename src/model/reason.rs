@@ -25,7 +25,7 @@ pub enum Reason {
     Threshold { node: NodeId, failures: u32 },
     /// The instance failed and is restarted on the same node.
     Recover { node: NodeId },
-    /// The instance's parameters changed.
+    /// The instance's agent or parameters changed.
     Changed,
     /// A resource that this one needs is restarted or moved.
     Follows { other: ResourceId },
@@ -128,7 +128,7 @@ impl fmt::Display for Reason {
             Self::Threshold { node, failures: 1 } => write!(f, "failed once on {node}"),
             Self::Threshold { node, failures } => write!(f, "failed {failures} times on {node}"),
             Self::Recover { node } => write!(f, "it had failed on {node}"),
-            Self::Changed => f.write_str("parameters changed"),
+            Self::Changed => f.write_str("its definition changed"),
             Self::Follows { other } => write!(f, "it depends on {other}"),
             Self::Removed => f.write_str("removed from the manifests"),
             Self::TargetRole => f.write_str("required by its `targetRole`"),

@@ -83,7 +83,8 @@ pub enum ProblemKind {
     DeviceUnusable { device: String, nodes: Vec<String>, reason: String },
     /// Fencing is disabled in a cluster with several nodes that run resources.
     FencingDisabled,
-    /// These fencing levels, counted from 1, were neither tested nor declared to work.
+    /// These fencing levels, counted from 1, were neither tested nor declared to work. The one whose test disturbs the
+    /// fewest services comes first.
     FencingUntested { levels: Vec<(NodeId, u32)> },
 
     /// The target was not confirmed in time. There is an earlier good commit to roll back to.

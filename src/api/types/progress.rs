@@ -167,7 +167,7 @@ fn reboot_progress(status: &StatusView, node: &str, previous_boot: &str) -> Prog
 
 fn fencing_progress(status: &StatusView, attempt: u64) -> Progress {
     let Some(attempt_view) = status.fencing.iter().find(|attempt_view| attempt_view.attempt == attempt) else {
-        return Progress::Missing(format!("fencing is pending (attempt {attempt})"));
+        return Progress::Missing("waiting for the fencing to begin".to_owned());
     };
     match attempt_view.outcome {
         AttemptOutcome::Off => Progress::Reached,
@@ -178,7 +178,8 @@ fn fencing_progress(status: &StatusView, attempt: u64) -> Progress {
             attempt_view.devices.join(", ")
         )),
         AttemptOutcome::Failed | AttemptOutcome::Unknown => Progress::Stuck(format!(
-            "fencing attempt {attempt} did not succeed: {}",
+            "fencing of {} did not succeed: {}",
+            attempt_view.node,
             attempt_view.error.as_deref().unwrap_or("cause unknown")
         )),
     }

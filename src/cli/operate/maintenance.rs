@@ -18,6 +18,9 @@ pub struct MaintenanceArgs {
     /// Turn maintenance mode on or off
     #[arg(value_enum)]
     state: OnOff,
+    /// The other commands take a name here, so users try that. It gets an error that names the two options.
+    #[arg(hide = true)]
+    misplaced_name: Option<String>,
     /// Only this node
     #[arg(long, conflicts_with = "resource")]
     node: Option<String>,
@@ -35,6 +38,9 @@ enum OnOff {
 }
 
 pub async fn run(args: &MaintenanceArgs, context: &CliContext) -> Result<Exit, CliError> {
+    if let Some(name) = &args.misplaced_name {
+        return Err(misplaced_name_error(args.state, name));
+    }
     let node = args.node.clone();
     let resource = args.resource.clone();
     let operation = match args.state {
@@ -42,4 +48,26 @@ pub async fn run(args: &MaintenanceArgs, context: &CliContext) -> Result<Exit, C
         OnOff::Off => Operation::EndMaintenance { node, resource },
     };
     run_operation(context, operation, args.override_args.options()).await
+}
+
+fn misplaced_name_error(state: OnOff, name: &str) -> CliError {
+    let command = match state {
+        OnOff::On => "hafen maintenance on",
+        OnOff::Off => "hafen maintenance off",
+    };
+    CliError::usage(format!("`{name}` needs `--resource` or `--node` before it"))
+        .hint(format!("for a resource, group or clone, run `{command} --resource {name}`"))
+        .hint(format!("for a node, run `{command} --node {name}`"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_without_an_option_gets_both_commands() {
+        let hints = misplaced_name_error(OnOff::Off, "db").hints;
+        assert!(hints[0].ends_with("`hafen maintenance off --resource db`"), "{hints:?}");
+        assert!(hints[1].ends_with("`hafen maintenance off --node db`"), "{hints:?}");
+    }
 }

@@ -148,6 +148,9 @@ pub fn describe_result(status_before: &StatusView, status: &StatusView) -> Strin
     for row in running_rows(status) {
         let Some(node) = &row.node else { continue };
         let resource = row.resource();
+        if was_starting(status_before, resource) {
+            continue;
+        }
         let row_before = running_rows(status_before).find(|row| row.resource() == resource && row.is_active_on(node));
         if row.role == Some(Role::Promoted) && row_before.is_none_or(|row_before| row_before.role != row.role) {
             changes.push(format!("{resource} is promoted on {node}"));
@@ -164,6 +167,12 @@ pub fn describe_result(status_before: &StatusView, status: &StatusView) -> Strin
         resources => changes.push(format!("these are stopped: {} (see `hafen status`)", resources.join(", "))),
     }
     if changes.is_empty() { "done: no service had to move".to_owned() } else { format!("done: {}", changes.join(", ")) }
+}
+
+/// Whether hafen was already about to start a resource, so that its start is not a result of the operation.
+fn was_starting(status_before: &StatusView, resource: &str) -> bool {
+    let mut rows = status_before.resources.iter().filter(|row| row.resource() == resource).peekable();
+    rows.peek().is_some() && rows.all(|row| !row.is_running() && row.verdict.verdict == Verdict::Act)
 }
 
 #[cfg(test)]
@@ -272,6 +281,14 @@ mod tests {
         });
         assert_eq!(ensure_no_service_has_failed(&status_before, &status).unwrap_err().kind, CliErrorKind::Failed);
         assert_eq!(ensure_no_service_has_failed(&status, &status), Ok(()));
+    }
+
+    #[test]
+    fn a_start_that_was_already_due_is_not_a_result_of_a_move() {
+        let running = Some(Role::Started);
+        let status_before = status_with(&[("db", "n1", running, Verdict::Keep), ("web", "n3", None, Verdict::Act)]);
+        let status = status_with(&[("db", "n2", running, Verdict::Keep), ("web", "n3", running, Verdict::Keep)]);
+        expect!["done: db runs on n2"].assert_eq(&describe_result(&status_before, &status));
     }
 
     #[test]

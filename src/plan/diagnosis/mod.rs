@@ -17,6 +17,7 @@ mod verdicts;
 
 pub use remedy::{Remedy, Setting};
 pub use verdicts::failed_replicas;
+pub(crate) use verdicts::nodes_banned_only_by_failures;
 
 use crate::{Graph, InstanceVerdict};
 use hafen_model::{InstanceId, Spec};

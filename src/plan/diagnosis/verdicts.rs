@@ -234,7 +234,7 @@ pub fn failed_replicas(spec: &Spec, state: &State) -> Vec<(ResourceId, NodeId)> 
     failed_replicas
 }
 
-pub(super) fn nodes_banned_only_by_failures(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Vec<NodeIdx> {
+pub(crate) fn nodes_banned_only_by_failures(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Vec<NodeIdx> {
     let mut banned_by_failures = BTreeSet::new();
     let mut banned_otherwise = BTreeSet::new();
     visit_score_parts(ctx, resource, &mut |node, delta, source| {

@@ -8,6 +8,7 @@
 //!
 //! Deliberately absent: the choice of a node (see `assign`).
 
+use crate::diagnosis::nodes_banned_only_by_failures;
 use crate::explain::{
     describe_failures, describe_override, describe_probe, describe_unavailability, origin_of_score_source,
 };
@@ -17,7 +18,7 @@ use crate::place::evictions::solve_placement;
 use crate::place::nodes::UnavailableReason;
 use crate::place::order_edges::order_edges;
 use crate::place::score::{ScoreSource, has_several_eligible_nodes, visit_score_parts};
-use hafen_model::compat::ProblemWithFix;
+use hafen_model::compat::{FailureText, ProblemWithFix};
 use hafen_model::{MonitorResult, NodeId, Origin, ResourceId, Spec};
 use hafen_state::{DiskBusyReason, OverrideScope, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,13 +168,15 @@ pub fn resources_that_can_fail_over(spec: &Spec, state: &State) -> BTreeSet<Reso
 pub struct MissingAgent {
     pub resource: ResourceId,
     pub node: NodeId,
-    /// The message of the probe that reported "not installed". It may be empty.
+    /// The message of the probe or start that reported "not installed". It may be empty.
     pub reason: String,
 }
 
-/// Finds the nodes that cannot take over a running resource only because its agent is not installed there.
+/// Finds the nodes that cannot take over a running resource only because a probe or a start has found that its agent is
+/// not installed there.
 pub fn missing_agents(spec: &Spec, state: &State) -> Vec<MissingAgent> {
-    if !state.probes.values().any(|probe| probe.reading == MonitorResult::NotInstalled) {
+    let refused_starts = starts_refused_as_not_installed(state);
+    if refused_starts.is_empty() && !state.probes.values().any(|probe| probe.reading == MonitorResult::NotInstalled) {
         return Vec::new();
     }
     let ctx = PlanContext::new(spec, state);
@@ -183,7 +186,34 @@ pub fn missing_agents(spec: &Spec, state: &State) -> Vec<MissingAgent> {
             nodes_missing_agent.extend(missing_agents_of(&ctx, resource));
         }
     }
+    for refused_start in refused_starts {
+        let (Some(&resource), Some(node)) =
+            (ctx.resource_indexes.get(&refused_start.resource), ctx.node_indexes.get(&refused_start.node))
+        else {
+            continue;
+        };
+        let resource_info = &ctx.resources[resource];
+        // A clone reports such a node as a failed replica.
+        let runs_elsewhere = resource_info.clone.is_none()
+            && resource_info.claims.iter().any(|live_claim| live_claim.node != *node && live_claim.claim.is_running());
+        if resource_info.is_managed && runs_elsewhere && nodes_banned_only_by_failures(&ctx, resource).contains(node) {
+            nodes_missing_agent.push(refused_start);
+        }
+    }
     nodes_missing_agent
+}
+
+fn starts_refused_as_not_installed(state: &State) -> Vec<MissingAgent> {
+    let mut refused_starts = Vec::new();
+    for (key, history) in state.history.iter().filter(|(_, history)| history.start_failed) {
+        if let Some(failure) = FailureText::parse(&history.last_failure, key)
+            && let Some(cause) = failure.not_installed_cause()
+        {
+            let resource = key.instance.resource.clone();
+            refused_starts.push(MissingAgent { resource, node: key.node.clone(), reason: cause.to_owned() });
+        }
+    }
+    refused_starts
 }
 
 /// The nodes that may not run a resource only because its agent is not installed there.

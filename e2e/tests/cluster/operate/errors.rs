@@ -104,6 +104,28 @@ fn a_node_without_the_agent_does_not_run_it_and_says_why() {
 }
 
 #[test]
+fn a_move_and_a_drain_fail_if_the_service_cannot_start_on_its_new_node() {
+    let cluster = Cluster::with(2, &base_manifests());
+    cluster.settle();
+    let mut manifests = base_manifests();
+    manifests.insert("shop.yaml".into(), dummy("shop", "/run/shop/state", ""));
+    for node in ["n1", "n2"] {
+        cluster.lab.node(node).sh("mkdir /run/shop").ok();
+    }
+    cluster.push("n1", &manifests, "").ok();
+    cluster.hafen("n1", "wait --for synced").ok();
+    let (source, _) = cluster.find_file("/run/shop/state").expect("it runs");
+    let destination = cluster.other_running_node(&source);
+    cluster.lab.node(&destination).sh("rmdir /run/shop").ok();
+
+    assert_fails(&cluster.hafen("n1", &format!("move shop --to {destination}")), 1, &["shop", &destination]);
+    cluster.hafen("n1", "wait --for synced").ok();
+    cluster.hafen("n1", "cleanup shop").ok();
+    cluster.settle();
+    assert_fails(&cluster.hafen("n1", &format!("drain {source}")), 1, &["shop", "No such file or directory"]);
+}
+
+#[test]
 fn a_node_whose_disk_is_full_stops_acknowledging_and_says_so_while_the_others_go_on() {
     let cluster = Cluster::with(3, &base_manifests());
     cluster.settle();

@@ -1,6 +1,7 @@
 //! The steps of the overview that test the fencing of a node. This module does no I/O.
 
 use super::steps::{OperationToCommandsFn, RemedyAdviser};
+use crate::report::problems::is_ready_for_fence_test;
 use crate::types::{Operation, ProblemKind, StatusView, StepAction, StepView};
 use hafen_model::NodeId;
 use hafen_state::State;
@@ -17,16 +18,12 @@ pub fn steps(
     prepare_commands: OperationToCommandsFn<'_>,
     is_testable: IsTestableFn<'_>,
 ) -> Vec<StepView> {
-    let is_drained = |node: &NodeId| state.drain_override(node).is_some() || !state.nodes[node].may_run_resources();
-    let testable_levels = levels_to_test(status).into_iter().filter(|(node, level)| is_testable(node, *level));
-    let Some((node, level)) =
-        testable_levels.min_by_key(|(node, _)| (!is_drained(node), state.claims_on(node).count()))
-    else {
+    let Some((node, level)) = levels_to_test(status).into_iter().find(|(node, level)| is_testable(node, *level)) else {
         return Vec::new();
     };
     let mut steps = Vec::new();
     let mut result = format!("Powers {node} off and on again");
-    if !is_drained(&node) {
+    if !is_ready_for_fence_test(state, &node) {
         let adviser = RemedyAdviser { state, status, prepare_commands };
         let drain = Operation::Drain { node: node.to_string() };
         let Some(drain_step) =

@@ -152,11 +152,16 @@ impl RemedyAdviser<'_> {
         StepView { label, result, command, operation: Some(operation), action: None, at: None }
     }
 
-    /// The instances that other problems than the worst one keep down after a plan. A step is neither blamed for them,
-    /// nor credited with the retries of their failed starts.
+    /// The instances that an operator's stop, or other problems than the worst one, keep down after a plan. A step is
+    /// neither blamed for them, nor credited with the retries of their failed starts.
     fn instances_with_other_problems(&self, plan: &PlanView) -> BTreeSet<&str> {
         let acting_instances: BTreeSet<&str> = plan.actions.iter().map(|action| action.object.as_str()).collect();
         let mut instances = BTreeSet::new();
+        for row in self.status.resources.iter().filter(|row| row.phase.is_none() && row.is_settled()) {
+            if !acting_instances.contains(row.instance.as_str()) {
+                instances.insert(row.instance.as_str());
+            }
+        }
         for problem in self.status.detected_problems.iter().skip(1) {
             for instance in problem.waiting.iter().map(String::as_str).chain(problem.kind.instance()) {
                 if problem.kind.failed_on().is_some() || !acting_instances.contains(instance) {

@@ -254,15 +254,9 @@ impl<'a> RootCauseFinder<'a> {
         let instance = name.to_owned();
         let suggestion = row.verdict.next.clone();
         if let HeldUp::Failure(_) = row.verdict.held_up
-            && let Ok(id) = name.parse::<InstanceId>()
+            && let Some(problem) = failed_instance_problem(self.detector.input.state, name)
         {
-            // A clone without any replica has one row, which stands for the failures of all its replicas.
-            let failures = recorded_failures(self.detector.input.state, |key| {
-                key.instance == id || (id.number.is_none() && key.instance.resource == id.resource)
-            });
-            if let Some(problem) = failure_problem(self.detector.input.state, name, &failures) {
-                return problem;
-            }
+            return problem;
         }
         let reason = match &row.verdict.held_up {
             HeldUp::Failure(description) => description.clone(),
@@ -274,6 +268,16 @@ impl<'a> RootCauseFinder<'a> {
             ProblemKind::InstanceWaiting { instance, reason, suggestion }.into()
         }
     }
+}
+
+/// The problem that its own failures keep an instance from running. None if no failure is recorded.
+pub(crate) fn failed_instance_problem(state: &State, instance: &str) -> Option<Problem> {
+    let id = instance.parse::<InstanceId>().ok()?;
+    // A clone without any replica has one row, which stands for the failures of all its replicas.
+    let failures = recorded_failures(state, |key| {
+        key.instance == id || (id.number.is_none() && key.instance.resource == id.resource)
+    });
+    failure_problem(state, instance, &failures)
 }
 
 /// One problem for each replica that a running clone lacks because it has failed.

@@ -4,7 +4,7 @@
 
 use super::replicas;
 use crate::types::ProblemKind;
-use hafen_model::Spec;
+use hafen_model::{NodeId, Spec};
 use hafen_state::{FencingLevelVerificationKey, Membership, OutOfDateFileSet, State};
 
 /// Everything that degrades the cluster although its services run: configuration files, replicas, fencing, and reports
@@ -46,7 +46,14 @@ fn disabled_or_untested_fencing(spec: &Spec, state: &State) -> Option<ProblemKin
             }
         }
     }
+    untested_levels
+        .sort_by_cached_key(|(node, _)| (!is_ready_for_fence_test(state, node), state.claims_on(node).count()));
     if untested_levels.is_empty() { None } else { Some(ProblemKind::FencingUntested { levels: untested_levels }) }
+}
+
+/// Whether a node can be tested without a drain.
+pub(crate) fn is_ready_for_fence_test(state: &State, node: &NodeId) -> bool {
+    state.drain_override(node).is_some() || state.nodes.get(node).is_some_and(|node| !node.may_run_resources())
 }
 
 fn unreachable_git_server_problem(state: &State) -> Option<ProblemKind> {

@@ -14,6 +14,7 @@ mod tests;
 pub(crate) mod text;
 
 pub use conditions::degrading_problems;
+pub(crate) use conditions::is_ready_for_fence_test;
 
 use super::status::StatusInput;
 use crate::types::{DeviceView, DiskView, FencingView, MembershipView, NodeView, Problem, ProblemKind, ResourceView};

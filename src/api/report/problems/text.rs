@@ -13,7 +13,7 @@ use hafen_model::compat::{self, ProblemWithFix};
 use hafen_model::{NodeId, ResourceId, duration};
 use hafen_plan::MissingAgent;
 use hafen_state::event::describe_suspicion;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A problem as one line, for the JSON of the status, such as "n2 does not respond. Affected: db. Next: …".
 pub fn line(problem: &Problem) -> String {
@@ -297,7 +297,7 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
 /// Advises only the first test, because nodes are tested one after the other.
 fn describe_untested_fencing(levels: &[(NodeId, u32)]) -> Description {
     let mut nodes_by_level: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
-    for (node, level) in levels {
+    for (node, level) in BTreeSet::from_iter(levels) {
         nodes_by_level.entry(*level).or_default().push(node.as_str());
     }
     let names: Vec<String> =

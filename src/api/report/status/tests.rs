@@ -184,6 +184,19 @@ fn a_spare_node_without_the_agent_is_reported_with_the_next_command() {
 }
 
 #[test]
+fn a_spare_node_that_refused_a_start_is_reported_like_one_without_the_agent() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["web"]).add_running(&["web@n1"]).probe_all();
+    let history = cluster.add_history("web@n2", 1);
+    history.start_failed = true;
+    history.last_failure =
+        "start of web@n2 says it is not installed: unit web is enabled at boot: run `systemctl disable web` on this node"
+            .into();
+    let problems = status_of(&state_with_target(&cluster), DEFAULT_CONTEXT).problems;
+    expect!["web cannot fail over to n2: unit web is enabled at boot. Next: run `systemctl disable web` on n2, then `hafen cleanup web`"].assert_eq(&problems.join("\n"));
+}
+
+#[test]
 fn a_clone_without_a_promoted_instance_is_a_problem_after_a_minute() {
     let mut cluster = TestCluster::new(&["n1", "n2"]);
     cluster.add_resources(&["db"]).add_clone("dbs", "db").promotable =

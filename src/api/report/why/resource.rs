@@ -103,9 +103,13 @@ pub fn why_view(
     // The scores are those of the first member of a group.
     let members = spec.primitives_of(resource);
     view.instances.sort_by_key(|view| members.iter().position(|name| name.as_str() == resource_of(&view.instance)));
-    for WhyInstance { verdict, .. } in &mut view.instances {
+    for WhyInstance { instance, verdict, .. } in &mut view.instances {
         if let HeldUp::Dependency(dependency) = &verdict.held_up {
             verdict.next.get_or_insert_with(|| why_command_hint(dependency));
+        } else if let HeldUp::Failure(_) = verdict.held_up
+            && let Some(problem) = problems::causes::failed_instance_problem(state, instance)
+        {
+            verdict.next = problems::text::view(&problem).next;
         }
     }
     Ok(view)

@@ -149,10 +149,9 @@ pub fn describe_verdict(verdict: &VerdictView) -> String {
     let label = match verdict.verdict {
         // Only the stop of an operator has a step that ends it.
         Verdict::Keep if verdict.next.is_some() => return term::style_warning(reason),
-        Verdict::Wait if reason.starts_with("waiting ") => return term::style_warning(reason),
         Verdict::Keep => term::style_success("ok"),
         Verdict::Act => term::style_progress("in progress"),
-        Verdict::Wait => term::style_warning("waiting"),
+        Verdict::Wait => term::style_warning("pending"),
         Verdict::Blocked => term::style_error("BLOCKED"),
     };
     if reason.is_empty() { label } else { format!("{label}: {reason}") }

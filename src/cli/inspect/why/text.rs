@@ -151,6 +151,10 @@ fn format_alternative_placement(alternative: &Otherwise, references: &ManifestRe
 
 /// Where an instance is running, and where it should run if that differs.
 fn describe_placement(instance: &WhyInstance) -> String {
+    // The claim of a failed start lasts until its cleanup, and that of the next try begins before its result.
+    if instance.verdict.retrying && !instance.state_unknown {
+        return "not running".to_owned();
+    }
     let is_held_up = matches!(instance.verdict.verdict, Verdict::Wait | Verdict::Blocked);
     let current = match instance.runs_on.as_slice() {
         [] => "stopped".to_owned(),
