@@ -29,6 +29,8 @@ pub struct Job {
     pub kind: JobKind,
     /// The service has failed with the newest files on another node.
     pub refused_elsewhere: bool,
+    /// The service has run successfully with the newest files on another node, in the promoted role if it has one.
+    pub has_worked_elsewhere: bool,
     /// The resources that have a claim on the node.
     pub claimed: BTreeSet<ResourceId>,
 }
@@ -228,6 +230,13 @@ impl<M: FileHost> Installer<'_, M> {
         let newest_version_problem = self
             .prepare_newest_version(job, set, template_reads)
             .unwrap_or_else(|error| Some(file_status_for_error(&error)));
+        // A standby never tries its files. Without this, a crash after a failover would restore files of any age.
+        if job.has_worked_elsewhere
+            && job.activity == ServiceActivity::Idle
+            && matches!(newest_version_problem, None | Some(FileStatus::Deferred))
+        {
+            self.update_ledger(FileLedger::drop_unused_previous_version)?;
+        }
         let status = self.reconcile_installable_files(job, set)?;
         // `Outdated` and `OnTrial` make the cluster act, so they take precedence over a problem with the newest
         // version.
@@ -246,7 +255,7 @@ impl<M: FileHost> Installer<'_, M> {
         match job.activity {
             ServiceActivity::Busy => return Ok(FileStatus::Deferred),
             ServiceActivity::Runs(role) => {
-                return self.reconcile_running_service_files(version, role, &set.on_change, edit_policy);
+                return self.reconcile_running_service_files(job, version, role, &set.on_change, edit_policy);
             }
             ServiceActivity::Idle | ServiceActivity::Unknown => {}
         }
@@ -435,6 +444,7 @@ impl<M: FileHost> Installer<'_, M> {
     /// Reconciles the files of a service that runs in this role.
     fn reconcile_running_service_files(
         &mut self,
+        job: &Job,
         version: &FileSetVersion,
         role: Role,
         on_change: &OnChange,
@@ -457,10 +467,10 @@ impl<M: FileHost> Installer<'_, M> {
                 return Ok(FileStatus::OnTrial);
             }
             // An unpromoted replica has not tried the files of the promoted role. If those files have changed, keep the
-            // previous version as a fallback.
+            // previous version as a fallback until the primary has run with them.
             let has_same_promoted_files =
                 self.ledger.previous.as_ref().is_some_and(|previous| previous.promoted_files == version.promoted_files);
-            if role != Role::Unpromoted || has_same_promoted_files {
+            if role != Role::Unpromoted || has_same_promoted_files || job.has_worked_elsewhere {
                 self.update_ledger(FileLedger::end_trial)?;
             }
         }

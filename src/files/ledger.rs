@@ -53,7 +53,7 @@ pub struct FileLedger {
     /// The newest rendered files differ from the previous ones only because a service has moved to another node.
     #[serde(rename = "only_moved")]
     has_only_placement_changed: bool,
-    /// The version to fall back to, until the service has run successfully with `newest`.
+    /// The version to fall back to, until the service has run successfully with `newest`, here or on another node.
     #[serde(rename = "former")]
     pub(super) previous: Option<FileSetVersion>,
     #[serde(rename = "held")]
@@ -159,6 +159,13 @@ impl FileLedger {
 
     pub(super) fn end_trial(&mut self) {
         if self.is_on_trial() {
+            self.previous = None;
+        }
+    }
+
+    /// Drops the version to fall back to, unless this node has already fallen back to it.
+    pub(super) fn drop_unused_previous_version(&mut self) {
+        if self.failure_with_newest.is_none() {
             self.previous = None;
         }
     }

@@ -195,6 +195,7 @@ fn reconcile_job(id: &FileSetId, sets: FileSets) -> Job {
         activity: ServiceActivity::Idle,
         kind: JobKind::Reconcile,
         refused_elsewhere: false,
+        has_worked_elsewhere: false,
         claimed: Default::default(),
     }
 }
@@ -344,6 +345,15 @@ fn a_service_that_runs_on_without_hafen_keeps_its_files() {
     );
 }
 
+/// Does what the runner of agents does with the files of `db` around a successful start.
+fn start_db(host: &mut InMemoryFileHost, epoch: Epoch, has_service_just_failed: bool) {
+    let mut installer = Installer::open(host, db_set_id()).unwrap();
+    let action_files =
+        ActionFileHandling { role: Role::Started, on_change: None, rejoin: None, has_service_just_failed };
+    let loaded_digest = installer.install_files_for_action(ActionKind::Start, Some(epoch), &action_files).unwrap();
+    installer.mark_files_as_loaded(loaded_digest, Role::Started).unwrap();
+}
+
 #[test]
 fn a_service_that_fails_on_trial_returns_to_files_that_no_node_has_refused() {
     let mut host = host_with_admin_files();
@@ -352,13 +362,21 @@ fn a_service_that_fails_on_trial_returns_to_files_that_no_node_has_refused() {
             .run(&mut host);
     }
     for (epoch, has_service_just_failed, text) in [(1, false, "worse"), (2, true, "good")] {
-        let mut installer = Installer::open(&mut host, db_set_id()).unwrap();
-        let action_files =
-            ActionFileHandling { role: Role::Started, on_change: None, rejoin: None, has_service_just_failed };
-        let loaded_digest =
-            installer.install_files_for_action(ActionKind::Start, Some(Epoch(epoch)), &action_files).unwrap();
-        installer.mark_files_as_loaded(loaded_digest, Role::Started).unwrap();
+        start_db(&mut host, Epoch(epoch), has_service_just_failed);
         assert_eq!(host.read_files_with_prefix("/etc/a"), text);
+    }
+}
+
+#[test]
+fn a_standby_keeps_its_previous_files_only_until_the_new_ones_have_worked_elsewhere() {
+    for (has_worked_elsewhere, text_after_crash) in [(false, "old"), (true, "new")] {
+        let mut host = host_with_admin_files();
+        reconcile_job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "old")])).run(&mut host);
+        let job = reconcile_job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "new")]));
+        Job { has_worked_elsewhere, ..job }.run(&mut host);
+        start_db(&mut host, Epoch(1), false);
+        start_db(&mut host, Epoch(2), true);
+        assert_eq!(host.read_files_with_prefix("/etc/a"), text_after_crash);
     }
 }
 

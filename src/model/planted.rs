@@ -162,6 +162,8 @@ planted_faults! {
     NodeAddressAccepted,
     /// A live migration begins before the destination node has applied its own claim.
     MigratesBeforeClaimIsApplied,
+    /// A standby keeps its previous config files although the new ones have worked on another node.
+    StandbyKeepsPreviousFiles,
 }
 
 /// Whether this fault is switched on in this thread.

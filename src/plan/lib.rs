@@ -31,7 +31,7 @@ mod target_checks;
 #[cfg(test)]
 mod testing;
 
-pub use diagnosis::{Diagnosis, Remedy, Setting, diagnose, failed_replicas};
+pub use diagnosis::{Diagnosis, Remedy, Setting, diagnose, failed_replicas, instances_in_progress};
 pub use explain::dry_run::{DryRun, DryRunRound};
 pub use explain::obstacles::{
     MissingAgent, ObstacleCause, ObstacleFinder, ObstacleHint, PlacementObstacle, can_fail_over, missing_agents,

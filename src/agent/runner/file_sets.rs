@@ -218,7 +218,7 @@ impl RunnerInner {
     ) -> bool {
         let is_start = request.kind == ActionKind::Start;
         let has_read_files = is_start || files.on_change.is_some();
-        if outcome.status == ExecStatus::NotRun || !has_read_files {
+        if matches!(outcome.status, ExecStatus::NotRun | ExecStatus::NotInstalled) || !has_read_files {
             return false;
         }
         let records = self.file_host.store.records(&(&request.instance.resource).into());

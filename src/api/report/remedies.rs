@@ -83,9 +83,14 @@ pub(super) fn repair_nodes_hint(resource: &ResourceId, nodes: &[MissingAgent]) -
     }
     let node_names = join_names(&node_names);
     match command {
-        Some(command) => format!("run `{command}` on {node_names}, then `hafen cleanup {resource}`"),
+        Some(command) => run_fix_hint(command, &node_names, resource),
         None => format!("fix the cause on {node_names}, then run `hafen cleanup {resource}`"),
     }
+}
+
+/// The advice to run a command that lets these nodes run a resource again.
+pub(super) fn run_fix_hint(command: &str, node_names: &str, resource: &ResourceId) -> String {
+    format!("run `{command}` on {node_names}, then `hafen cleanup {resource}`")
 }
 
 fn setting_as_yaml(setting: Setting) -> &'static str {

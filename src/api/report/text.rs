@@ -6,7 +6,7 @@ use crate::types::{EstimateBasis, EstimateView, Impact, Operation, PlanView, Pla
 use hafen_model::Role;
 use std::collections::BTreeSet;
 
-/// The maximum number of names that are listed in a sentence. Further names become "and 2 more".
+/// How many names of a long list a sentence shows. The others become "and 2 more".
 const MAX_NAMES_PER_SENTENCE: usize = 3;
 
 /// Lists names as in a sentence: `db`, `db and ip`, or `db, ip and web`.
@@ -24,9 +24,12 @@ pub fn join_first_names(names: impl IntoIterator<Item = impl AsRef<str>>) -> Opt
     if names.is_empty() {
         return None;
     }
-    let mut shown_names: Vec<&str> = names.iter().map(String::as_str).take(MAX_NAMES_PER_SENTENCE).collect();
-    let hidden_names_text = format!("{} more", names.len() - shown_names.len());
-    if names.len() > MAX_NAMES_PER_SENTENCE {
+    let mut shown_names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let hidden_count = names.len().saturating_sub(MAX_NAMES_PER_SENTENCE);
+    let hidden_names_text = format!("{hidden_count} more");
+    // "1 more" is no shorter than the name itself.
+    if hidden_count > 1 {
+        shown_names.truncate(MAX_NAMES_PER_SENTENCE);
         shown_names.push(&hidden_names_text);
     }
     Some(join_names(&shown_names))

@@ -17,7 +17,7 @@ use hafen_model::{InstanceId, Kind, NodeId, Reason, Spec};
 use hafen_plan::{self as plan, Diagnosis, Graph, InstanceVerdict, OperatorStop, Remedy, Setting, StepKind};
 use hafen_state::{Override, OverrideKind, State};
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The reason for an instance that hafen acts on, if nothing more specific is known.
 pub(super) const ACTION_IN_PROGRESS: &str = "action in progress";
@@ -28,6 +28,7 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
     let operator_stops = plan::operator_stops(spec, state, &verdicts);
 
     let steps = steps_by_instance(graph);
+    let instances_in_progress = plan::instances_in_progress(&verdicts);
     let views_after_maintenance = LazyCell::new(|| views_after_maintenance(spec, state));
     let mut views = BTreeMap::new();
     for (instance, verdict) in &verdicts {
@@ -47,7 +48,7 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
             Some(_) if matches!(verdict, InstanceVerdict::Blocked(Reason::NoNode { .. })) => {
                 VerdictView::new(Verdict::Act, "stopping")
             }
-            Some(_) | None => view_hiding_harmless_waits(state, &verdicts, instance),
+            Some(_) | None => view_hiding_harmless_waits(state, instance, verdict, &instances_in_progress),
         };
         if *verdict == InstanceVerdict::Act && view.verdict == Verdict::Act {
             view.reason = describe_steps(steps.get(instance).map_or(&[], Vec::as_slice)).to_owned();
@@ -122,13 +123,12 @@ fn stopped_by_operator_view(stop: &OperatorStop<'_>) -> VerdictView {
 /// in progress. An unmanaged instance that runs is shown as settled.
 fn view_hiding_harmless_waits(
     state: &State,
-    verdicts: &BTreeMap<InstanceId, InstanceVerdict>,
     instance: &InstanceId,
+    verdict: &InstanceVerdict,
+    instances_in_progress: &BTreeSet<InstanceId>,
 ) -> VerdictView {
-    match &verdicts[instance] {
-        InstanceVerdict::Wait(reason @ Reason::After { instance: dependency, .. })
-            if verdicts.get(dependency) == Some(&InstanceVerdict::Act) =>
-        {
+    match verdict {
+        InstanceVerdict::Wait(reason) if instances_in_progress.contains(instance) => {
             VerdictView::new(Verdict::Act, reason.to_string())
         }
         InstanceVerdict::Blocked(reason @ Reason::Unmanaged) if state.is_instance_running_and_idle(instance) => {

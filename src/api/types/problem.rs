@@ -51,6 +51,8 @@ pub enum ProblemKind {
         origin: Option<Origin>,
         /// A node that could run the resource if it were not drained.
         drained_standby: Option<NodeId>,
+        /// The command that removes the cause on the node of `key`, if hafen knows one.
+        fix_command: Option<String>,
     },
     /// An instance cannot continue without an operator, and has no recorded failure.
     InstanceBlocked { instance: String, reason: String, suggestion: Option<String> },

@@ -160,6 +160,9 @@ pub fn describe_result(status_before: &StatusView, status: &StatusView) -> Strin
             changes.push(format!("{resource} runs on {node}"));
         }
     }
+    for row in replicas_without_replacement(status_before, status) {
+        changes.extend(row.node.as_ref().map(|node| format!("the replica of {} on {node} is stopped", row.resource())));
+    }
     let stopped: Vec<&str> = running_resources(status_before).difference(&running_resources(status)).copied().collect();
     match stopped.as_slice() {
         [] => {}
@@ -167,6 +170,20 @@ pub fn describe_result(status_before: &StatusView, status: &StatusView) -> Strin
         resources => changes.push(format!("these are stopped: {} (see `hafen status`)", resources.join(", "))),
     }
     if changes.is_empty() { "done: no service had to move".to_owned() } else { format!("done: {}", changes.join(", ")) }
+}
+
+/// The replicas that have stopped, of those clones that now run with fewer replicas.
+fn replicas_without_replacement<'a>(status_before: &'a StatusView, status: &StatusView) -> Vec<&'a ResourceView> {
+    let mut stopped_rows = Vec::new();
+    for row in running_rows(status_before).filter(|row| row.instance != row.resource()) {
+        let count_before = running_rows(status_before).filter(|other| other.resource() == row.resource()).count();
+        let replicas: Vec<&ResourceView> =
+            running_rows(status).filter(|other| other.resource() == row.resource()).collect();
+        if (1..count_before).contains(&replicas.len()) && replicas.iter().all(|replica| replica.node != row.node) {
+            stopped_rows.push(row);
+        }
+    }
+    stopped_rows
 }
 
 /// Whether hafen was already about to start a resource, so that its start is not a result of the operation.
@@ -281,6 +298,15 @@ mod tests {
         });
         assert_eq!(ensure_no_service_has_failed(&status_before, &status).unwrap_err().kind, CliErrorKind::Failed);
         assert_eq!(ensure_no_service_has_failed(&status, &status), Ok(()));
+    }
+
+    #[test]
+    fn a_drain_names_the_replica_that_it_has_stopped() {
+        let running = Some(Role::Started);
+        let status_before =
+            status_with(&[("ntp:0", "n1", running, Verdict::Keep), ("ntp:1", "n2", running, Verdict::Keep)]);
+        let status = status_with(&[("ntp:0", "n1", running, Verdict::Keep)]);
+        expect!["done: the replica of ntp on n2 is stopped"].assert_eq(&describe_result(&status_before, &status));
     }
 
     #[test]

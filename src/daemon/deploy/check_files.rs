@@ -7,7 +7,7 @@
 
 use crate::shared::Daemon;
 use futures_util::future::join_all;
-use hafen_api::report::planned::file_changes::planned_placements;
+use hafen_api::report::planned::file_changes::placements_after_push;
 use hafen_api::report::text::join_names;
 use hafen_files::{FileSetProblem, placements_for_test_rendering};
 use hafen_model::{FileSetId, FileSets, NodeId, ServicePlacements, Spec};
@@ -92,7 +92,7 @@ pub(crate) async fn check_files_on_all_nodes(
     if spec.files.is_empty() {
         return Ok(Vec::new());
     }
-    let new_placements = planned_placements(spec, state);
+    let new_placements = placements_after_push(spec, state);
     let file_sets = file_sets_to_check(spec, state, &new_placements);
     let request = CheckFileSetsRequest {
         placements: placements_for_test_rendering(&file_sets, new_placements.clone()),

@@ -148,6 +148,7 @@ pub(crate) fn local_agent_output(daemon: &Daemon, instance: InstanceId) -> Resul
         // These OCF codes are hafen's own. They would be mistaken for the unit's exit status, which is in the output.
         ExecStatus::Exited(1) if is_unit => "failed".into(),
         ExecStatus::Exited(7) if is_unit => "not running".into(),
+        ExecStatus::NotInstalled if is_unit => "the unit cannot be used".into(),
         ExecStatus::Exited(code) => format!("exit status {code}"),
         ExecStatus::TimedOut => format!("timed out after {}", duration::format(run.request.timeout)),
         ExecStatus::NotInstalled => "not installed".into(),

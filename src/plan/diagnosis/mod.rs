@@ -16,8 +16,8 @@ mod tests;
 mod verdicts;
 
 pub use remedy::{Remedy, Setting};
-pub use verdicts::failed_replicas;
 pub(crate) use verdicts::nodes_banned_only_by_failures;
+pub use verdicts::{failed_replicas, instances_in_progress};
 
 use crate::{Graph, InstanceVerdict};
 use hafen_model::{InstanceId, Spec};

@@ -194,11 +194,33 @@ fn is_placed_only_unpromoted(assignment: &ProposedAssignment, instance: &Instanc
     roles.peek().is_some() && roles.all(|role| role == Role::Unpromoted)
 }
 
+/// The instances on which hafen acts, and those that only wait for such an instance, directly or through others.
+pub fn instances_in_progress(verdicts: &BTreeMap<InstanceId, InstanceVerdict>) -> BTreeSet<InstanceId> {
+    let mut unvisited = Vec::new();
+    let mut dependants: BTreeMap<&InstanceId, Vec<&InstanceId>> = BTreeMap::new();
+    for (instance, verdict) in verdicts {
+        match verdict {
+            InstanceVerdict::Act => unvisited.push(instance),
+            InstanceVerdict::Wait(Reason::After { instance: dependency, .. }) => {
+                dependants.entry(dependency).or_default().push(instance);
+            }
+            InstanceVerdict::Keep | InstanceVerdict::Wait(_) | InstanceVerdict::Blocked(_) => {}
+        }
+    }
+    let mut instances = BTreeSet::new();
+    while let Some(instance) = unvisited.pop() {
+        instances.insert(instance.clone());
+        unvisited.extend(dependants.remove(instance).unwrap_or_default());
+    }
+    instances
+}
+
 /// Lets an instance keep the verdict of its failed start while the start is retried, on any node. Otherwise the
 /// cause would disappear from the status during each try.
 fn mark_retried_starts(ctx: &PlanContext<'_>, assignment: &ProposedAssignment, verdicts: &mut Verdicts) {
+    let active_instances = instances_in_progress(verdicts);
     for (instance, verdict) in verdicts.iter_mut() {
-        if *verdict != InstanceVerdict::Act {
+        if !active_instances.contains(instance) {
             continue;
         }
         let Some(&resource) = ctx.resource_indexes.get(&instance.resource) else { continue };

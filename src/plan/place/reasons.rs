@@ -94,7 +94,7 @@ impl Placer<'_, '_> {
             let partner = self.ctx.resources[colocation.colocated_with_resource].id;
             let runs_partner = self.nodes_satisfying_colocation(colocation)[node];
             if colocation.score.is_infinite() && !runs_partner {
-                return Exclusion::Cause(format!("it must run with {partner}, which is not on"));
+                return Exclusion::Cause(format!("it must run with {partner}, which is not assigned to"));
             }
             if colocation.score.is_never() && runs_partner {
                 return Exclusion::Cause(format!("it must not run with {partner}, which is on"));

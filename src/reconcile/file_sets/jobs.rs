@@ -3,7 +3,10 @@
 
 use crate::context::Context;
 use hafen_files::{FileJobResult, ServiceActivity};
-use hafen_model::{Digest, Epoch, FileSet, FileSetId, FileStatus, LogIndex, OnChange, ResourceId, ServicePlacements};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{
+    Digest, Epoch, FileSet, FileSetId, FileStatus, LogIndex, OnChange, ResourceId, Role, ServicePlacements,
+};
 use hafen_plan::StepKind;
 use hafen_state::{Claim, FileReport, FileReportRecord, NodeFileReport, Phase, ProbeKey};
 use std::collections::BTreeMap;
@@ -193,6 +196,32 @@ fn is_service_about_to_stop(cx: &Context, id: &FileSetId, file_set: &FileSet) ->
     cx.graph.steps().any(|step| {
         step.kind == StepKind::Stop && step.key.node == *cx.node() && step.key.instance.resource == *service
     })
+}
+
+/// Whether the service has passed its trial with the target's version of a file set on another node, and has rejected
+/// it nowhere. This is not among the [`FileJobInputs`], because a failover changes it and must not wait for a job. The
+/// next periodic check is early enough.
+pub(super) fn have_files_worked_elsewhere(cx: &Context, id: &FileSetId) -> bool {
+    let (Some(spec), Some(target), Some(resource)) = (cx.state.spec(), &cx.state.target, id.resource()) else {
+        return false;
+    };
+    let Some(file_set) = spec.files.sets.get(id) else { return false };
+    if are_files_rejected_anywhere(cx, id, file_set.inputs_digest) || planted(Planted::StandbyKeepsPreviousFiles) {
+        return false;
+    }
+    for (key, claim) in cx.state.claims_of(resource) {
+        // With `onChange: Ignore`, a node reports its files as ready before the service has read them.
+        let has_read_files =
+            file_set.on_change != OnChange::Ignore || (claim.granted_at > target.accepted_at && !claim.found_by_probe);
+        if key.node != *cx.node()
+            && matches!(service_activity_from_claim(claim), ServiceActivity::Runs(Role::Started | Role::Promoted))
+            && has_read_files
+            && cx.state.file_status(spec, id, &key.node) == Some(&FileStatus::Ready)
+        {
+            return true;
+        }
+    }
+    false
 }
 
 fn are_files_rejected_anywhere(cx: &Context, id: &FileSetId, files_digest: Digest) -> bool {

@@ -129,6 +129,26 @@ fn replica_that_dies_after_a_change_keeps_it_from_the_primary() {
 }
 
 #[test]
+fn a_crash_after_a_failover_does_not_restore_files_that_were_replaced_long_ago() {
+    let mut sim = converged_sim(3);
+    let old_primary = host_with_role(&sim, Role::Promoted).unwrap();
+    let standby = host_with_role(&sim, Role::Unpromoted).unwrap();
+    sim.inject_fault(Fault::TemplateChange("second".into()));
+    sim.run_until(sim.now_ms + 40_000).unwrap();
+    sim.power_off(old_primary);
+    run_until_condition(&mut sim, |sim| host_with_role(sim, Role::Promoted) == Some(standby));
+    sim.hosts[standby].services.remove("/run/dir");
+    sim.run_until(sim.now_ms + 30_000).unwrap();
+    assert!(has_loaded(&sim, standby, "second"), "{:?}", sim.hosts[standby].disk.config_last_read_by_service);
+}
+
+hafen_model::found_by!(
+    planted_standby_keeps_previous_files,
+    StandbyKeepsPreviousFiles,
+    a_crash_after_a_failover_does_not_restore_files_that_were_replaced_long_ago
+);
+
+#[test]
 fn a_resource_that_returns_to_git_is_promoted_where_its_data_is() {
     let mut sim = converged_sim(3);
     let old_primary = host_with_role(&sim, Role::Promoted).unwrap();

@@ -48,10 +48,14 @@ impl RemedyAdviser<'_> {
         if let Some(problem) = problem
             && let Some(instance) = problem.instance()
         {
-            return match problem.failed_on() {
-                Some(_) => self.remedies_for_failed_resource(resource_of(instance)),
-                None => self.remedies_for_blocked_instance(instance),
-            };
+            if problem.failed_on().is_none() {
+                return self.remedies_for_blocked_instance(instance);
+            }
+            let mut steps = self.remedies_for_failed_resource(resource_of(instance));
+            if let ProblemKind::InstanceFailed { drained_standby: Some(node), .. } = problem {
+                steps.extend(self.suggest_operation(Operation::Undrain { node: node.to_string() }, ""));
+            }
+            return steps;
         }
         let mut steps = Vec::new();
         if let Some(problem @ ProblemKind::NodeLost { node, .. }) = problem
@@ -81,6 +85,10 @@ impl RemedyAdviser<'_> {
         if self.changed_since_last_good_commit(resource)
             && let Some(rollback) = self.suggest_rollback_that_starts(resource)
         {
+            // A commit with which the cluster has been healthy is a less likely cause.
+            if self.state.rollout.excused_until_effective.is_none() {
+                return [retry_step, edit_step, Some(rollback)].into_iter().flatten().collect();
+            }
             return [Some(rollback), edit_step, retry_step].into_iter().flatten().collect();
         }
         [retry_step, edit_step].into_iter().flatten().collect()

@@ -17,8 +17,15 @@ use std::time::Duration;
 /// one.
 const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The nodes on which the planner would place the resources if `spec` became the target.
-pub fn planned_placements(spec: &Spec, state: &State) -> ServicePlacements {
+/// The nodes on which the planner would place the resources if `spec` became the target. The push clears the
+/// failures of what it changes, so those keep no resource off a node.
+pub fn placements_after_push(spec: &Spec, state: &State) -> ServicePlacements {
+    let mut next_state = state.clone();
+    next_state.preview_target_change(spec);
+    planned_placements(spec, &next_state)
+}
+
+fn planned_placements(spec: &Spec, state: &State) -> ServicePlacements {
     let assignment = plan::assign(spec, state);
     let placed_instances =
         assignment.placements.iter().filter_map(|(instance, placement)| Some((instance, placement.as_ref()?)));
@@ -224,4 +231,20 @@ fn diff_lines(old: Option<&RenderedFile>, new: &RenderedFile) -> Vec<String> {
         lines.push(format!("{} {}", line.tag(), line.value().trim_end_matches('\n')));
     }
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_push_that_fixes_a_service_places_it_where_it_had_failed() {
+        let mut cluster = hafen_state::testing::TestCluster::new(&["n1"]);
+        cluster.state.feature_level = hafen_state::FEATURE_LEVEL;
+        cluster.add_resources(&["db"]).probe_all().add_history("db@n1", 3);
+        let state = crate::testing::state_with_target(&cluster);
+        assert!(placements_after_push(&cluster.spec, &state).is_empty());
+        cluster.resource_mut("db").params.insert("typo".into(), "fixed".into());
+        assert_eq!(placements_after_push(&cluster.spec, &state)["db"].nodes, [NodeId::new("n1")]);
+    }
 }

@@ -13,7 +13,7 @@ use crate::report::text::resource_of;
 use crate::types::{
     HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind, ResourceView, Verdict,
 };
-use hafen_model::compat::{FailureText, with_node_name};
+use hafen_model::compat::{FailureText, ProblemWithFix, with_node_name};
 use hafen_model::{ExecStatus, FileStatus, InstanceId, Kind, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, UnpromotedResource};
 use hafen_state::{ClaimKey, OperationHistory, State};
@@ -324,6 +324,7 @@ fn failure_problem(state: &State, instance: &str, failures: &[RecordedFailure<'_
         instance: instance.to_owned(),
         origin: spec.and_then(|spec| spec.origin(Kind::Resource, resource.as_str())).cloned(),
         drained_standby: spec.and_then(|spec| drained_standby(spec, state, resource)),
+        fix_command: ProblemWithFix::parse(&latest_failure.history.last_failure).command.map(str::to_owned),
         key: key.clone(),
         failure: summarize_failures(latest_failure, failures),
     };
@@ -350,6 +351,8 @@ fn summarize_failures(latest_failure: &RecordedFailure<'_>, failures: &[Recorded
     };
     let same_action_failures =
         failures.iter().filter(|failure| failure.parse().is_some_and(|text| text.action == action));
+    // The command that fixes the cause becomes the next step.
+    let outcome = ProblemWithFix::parse(outcome).problem;
     let outcome = with_node_name(&FailureText { action, outcome }.readable_outcome(), &latest_failure.key.node);
     // Several replicas may have failed on one node.
     let nodes: BTreeSet<String> = same_action_failures.map(|failure| failure.key.node.to_string()).collect();

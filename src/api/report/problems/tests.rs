@@ -217,6 +217,22 @@ fn the_status_and_the_overview_name_a_failed_start_while_another_node_tries() {
 }
 
 #[test]
+fn a_chain_of_starts_is_no_problem_unless_one_of_them_has_failed_before() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["ip", "db", "web"]).probe_all().add_order("ip", "db");
+    cluster.add_order("db", "web");
+    plan::assign(&cluster.spec, &cluster.state).commit(&mut cluster.state);
+    assert_eq!(planned_status(&cluster, DEFAULT_CONTEXT).detected_problems, []);
+
+    let history = cluster.add_history("db@n1", 1);
+    history.start_failed = true;
+    history.last_failure =
+        "start of db@n1 says it is not installed: unit db is enabled at boot: run `systemctl disable db` on this node"
+            .into();
+    expect!["start of db on n1 was not possible: unit db is enabled at boot. Affected: web. Next: run `systemctl disable db` on n1, then `hafen cleanup db`"].assert_eq(&planned_status(&cluster, DEFAULT_CONTEXT).problems.join("\n"));
+}
+
+#[test]
 fn a_service_that_stops_with_a_stopped_one_is_no_problem() {
     let mut cluster = TestCluster::new(&["n1", "n2"]);
     cluster.add_resources(&["db", "ip"]).add_running(&["ip@n1"]).colocate("ip", "db", Strength::Required, 0);

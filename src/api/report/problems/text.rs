@@ -5,7 +5,7 @@
 
 use super::connections::{CauseAndStep, describe_missing_leader, describe_port, describe_unprobed_lag};
 use crate::format::format_timestamp;
-use crate::report::remedies::repair_nodes_hint;
+use crate::report::remedies::{repair_nodes_hint, run_fix_hint};
 use crate::report::text::{join_first_names, join_names};
 use crate::types::compat::{resource_of, without_details};
 use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, ProblemView};
@@ -130,7 +130,15 @@ fn describe(kind: &ProblemKind) -> Description {
             Description::new(format!("network {noun} {} to {node} {verb} down", links.join(", ")))
         }
 
-        ProblemKind::InstanceFailed { instance, key, failure, has_previous_config, origin, drained_standby } => {
+        ProblemKind::InstanceFailed {
+            instance,
+            key,
+            failure,
+            has_previous_config,
+            origin,
+            drained_standby,
+            fix_command,
+        } => {
             let summary = match failure {
                 InstanceFailure::Action { action, nodes, outcome } => {
                     let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
@@ -142,21 +150,26 @@ fn describe(kind: &ProblemKind) -> Description {
                 InstanceFailure::Other { message } => format!("{} failed on {}: {message}", key.instance, key.node),
             };
             let resource = &key.instance.resource;
+            let node = &key.node;
             if *has_previous_config {
                 return Description::new(format!(
                     "{resource} failed with its new config, and also with the previous one"
                 ))
                 .detail(without_full_stop(&summary))
-                .next_step(format!("read `hafen logs {resource} --node {}`, and push a fix", key.node));
+                .next_step(format!(
+                    "read `hafen logs {resource} --node {node}`. If the cause is in git, push a fix. Otherwise {}",
+                    cleanup_command_hint(resource)
+                ));
             }
-            let mut next_step = format!("read `hafen output {instance} --node {}`", key.node);
-            match origin {
-                Some(origin) => {
-                    next_step += &format!(". If the cause is in the manifest ({origin}), push a fix. Otherwise ")
-                }
-                None => next_step += ", ",
-            }
-            next_step += &cleanup_command_hint(resource);
+            let read_step = format!("read `hafen output {instance} --node {node}`");
+            let mut next_step = match (fix_command, origin) {
+                (Some(command), _) => run_fix_hint(command, node.as_str(), resource),
+                (None, Some(origin)) => format!(
+                    "{read_step}. If the cause is in the manifest ({origin}), push a fix. Otherwise {}",
+                    cleanup_command_hint(resource)
+                ),
+                (None, None) => format!("{read_step}, {}", cleanup_command_hint(resource)),
+            };
             if let Some(node) = drained_standby {
                 next_step += &format!(". To let {resource} try {node}, run `hafen undrain {node}`");
             }
@@ -358,6 +371,7 @@ mod tests {
             has_previous_config: false,
             origin: None,
             drained_standby: None,
+            fix_command: None,
         };
         let kinds = [
             node_lost_problem(NodeLoss::LeftBehind { join_grace: None }),

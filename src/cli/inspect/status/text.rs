@@ -291,8 +291,8 @@ fn device_rows(status: &StatusView) -> Vec<Row> {
             && device.failing.iter().all(|fault| fault.node != status.node)
         {
             let age = term::format_age(status.now_ms, checked_ms);
-            let state = term::style_success(&format!("reachable from {}", status.node));
-            rows.push(vec![device.name.clone(), format!("{state} (checked {age} ago)")]);
+            let state = term::style_success(&format!("answered a check from {}", status.node));
+            rows.push(vec![device.name.clone(), format!("{state} {age} ago")]);
         }
     }
     rows

@@ -18,13 +18,14 @@ use std::collections::{BTreeMap, BTreeSet};
 pub fn format_text(view: &WhyView) -> String {
     let mut references = ManifestReferences::new(&view.commits);
     let mut paragraphs = Vec::new();
-    for problem in &view.problems {
-        paragraphs.push(format_problem(problem, &view.resource));
-    }
     for (position, instance) in view.instances.iter().enumerate() {
         // The replicas of a clone and the members of a group have their placement scores in common.
         paragraphs.push(format_instance(instance, position == 0, &mut references));
     }
+    // Why an instance is down matters more than a problem of a standby.
+    let is_any_instance_down = view.instances.iter().any(|instance| instance.runs_on.is_empty());
+    let position = if is_any_instance_down { paragraphs.len() } else { 0 };
+    paragraphs.splice(position..position, view.problems.iter().map(|problem| format_problem(problem, &view.resource)));
     let mut text = paragraphs.join("\n");
     for alternative in &view.otherwise {
         text += &format!("\n{} {}", view.resource, format_alternative_placement(alternative, &references));
