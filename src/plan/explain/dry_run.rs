@@ -155,7 +155,7 @@ impl<'a> DryRun<'a> {
             recorded_at: self.state.index,
             text: text.to_owned(),
         };
-        self.state.probes.insert(ProbeKey { resource: resource.clone(), node: key.node.clone() }, probe);
+        self.state.store_probe(ProbeKey { resource: resource.clone(), node: key.node.clone() }, probe);
     }
 
     fn apply_start(&mut self, key: ClaimKey) {

@@ -7,7 +7,8 @@
 use super::{MAX_AGENT_OUTPUT_CHARS, is_promotable};
 use crate::apply::{ApplyContext, truncate};
 use crate::{
-    Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, Phase, Probe, ProbeKey, ProbeReport, Refusal, State,
+    Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, Phase, Probe, ProbeKey, ProbeReport, Refusal,
+    STRICT_CHECKS_FEATURE_LEVEL, State,
 };
 use hafen_model::{ActionKind, Digest, InstanceDefinition, InstanceId, MonitorResult, NodeId, Role};
 use std::sync::Arc;
@@ -45,9 +46,25 @@ impl State {
             recorded_at: ctx.index,
             text: truncate(&report.text, MAX_AGENT_OUTPUT_CHARS),
         };
-        self.probes.insert(key, probe);
+        self.store_probe(key, probe);
         self.claim_if_found_running(ctx, report, digest, &definition);
         Ok(())
+    }
+
+    /// Stores the result of a probe. Changed parameters are probed between the stop and the start of a restart. That
+    /// probe keeps the record of the stop, from which the planner knows that the service sticks to this node.
+    pub fn store_probe(&mut self, key: ProbeKey, mut probe: Probe) {
+        let assignment = self.assignment.get(&InstanceId::plain(key.resource.clone()));
+        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL
+            && probe.reading == MonitorResult::Stopped
+            && assignment.is_some_and(|assignment| assignment.to.node == key.node)
+            && let Some(previous_probe) = self.probes.get(&key)
+            && previous_probe.is_from_claim_release()
+            && previous_probe.incarnation.boot == probe.incarnation.boot
+        {
+            probe.text.clone_from(&previous_probe.text);
+        }
+        self.probes.insert(key, probe);
     }
 
     /// Discards all probe results of a node, so that it must probe every resource again.

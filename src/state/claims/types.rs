@@ -113,7 +113,7 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Whether this record was created by the release of a claim, and not by a real probe.
+    /// Whether this record was created by the release of a claim. A probe may have confirmed it since.
     pub fn is_from_claim_release(&self) -> bool {
         self.text == hafen_model::compat::CLAIM_RELEASED_PROBE_TEXT
     }

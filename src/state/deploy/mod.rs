@@ -1,5 +1,6 @@
 //! The target: how a commit becomes the target, its trial, and the commit statuses for the git hosting service.
 
+mod failures;
 pub(crate) mod outbox;
 pub(crate) mod renames;
 pub mod rollout;

@@ -134,8 +134,10 @@ impl State {
     }
 
     /// Moves overrides and records to the names of the next spec. Call it while the previous spec is still the target.
-    pub(crate) fn apply_renames(&mut self, next_spec: &Spec) {
-        let Some(spec) = self.spec_if_feature_level(STRICT_CHECKS_FEATURE_LEVEL).cloned() else { return };
+    pub(crate) fn apply_renames(&mut self, next_spec: &Spec) -> Renames {
+        let Some(spec) = self.spec_if_feature_level(STRICT_CHECKS_FEATURE_LEVEL).cloned() else {
+            return Renames::new();
+        };
         let renames = self.detect_renames(next_spec).unwrap_or_default();
         if !planted(Planted::RenameEndsOverride) {
             self.rename_overrides(&spec, next_spec, &renames);
@@ -154,6 +156,7 @@ impl State {
                 self.rename_history(old_name, new_name);
             }
         }
+        renames
     }
 
     fn rename_primary_record(&mut self, old_name: &ResourceId, new_name: &ResourceId) {

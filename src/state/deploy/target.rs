@@ -12,7 +12,7 @@ use crate::{
 };
 use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{Dependencies, Digest, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
+use hafen_model::{Digest, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -92,10 +92,10 @@ impl State {
     ) {
         let AcceptedTarget { revision, digest, by, is_rollback } = accepted_target;
         self.reprobe_newly_managed(&spec);
-        self.apply_renames(&spec);
+        let renames = self.apply_renames(&spec);
         self.record_owners_of_removed_files(&spec);
         self.drop_removed_unmanaged_claims(ctx, &spec);
-        self.clear_failures_of_changed_resources(&spec);
+        self.clear_failures_of_changed_resources(&spec, &renames);
         let unhealthy_definitions = self.take_previous_target();
         self.target = Some(Target { revision, spec: digest, accepted_at: ctx.index, accepted_ms: ctx.at_ms, by });
         self.update_definitions_from_spec(&spec);
@@ -188,63 +188,14 @@ impl State {
         }
     }
 
-    /// Forgets the failures of the resources that the next spec changes, so that they are started again.
-    fn clear_failures_of_changed_resources(&mut self, next_spec: &Spec) {
-        let Some(current_spec) = self.spec_if_feature_level(STORAGE_FORMAT_3_FEATURE_LEVEL) else { return };
-        if planted(Planted::FailuresOutliveChange) {
-            return;
-        }
-        let failed_resources: BTreeSet<&ResourceId> = self.failed_resources().collect();
-        let mut changed_resources = BTreeSet::new();
-        for (name, current_resource) in &current_spec.resources {
-            let Some(next_resource) = next_spec.resources.get(name) else { continue };
-            // Nodes of the previous release ignore changes of files and guests, and all nodes must agree.
-            let is_unchanged = if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && failed_resources.contains(name) {
-                current_spec.runs_resource_identically(next_spec, name)
-            } else {
-                current_resource.has_same_run_settings(next_resource)
-            };
-            if !is_unchanged {
-                changed_resources.insert(name.clone());
-            }
-        }
-        self.forget_failures_of(&changed_resources);
-        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
-            self.forget_failures_of_dependants(next_spec, &changed_resources);
-        }
-    }
-
-    /// A service may have failed because of something that it needs, such as an address with a typo. A service that
-    /// still has a claim keeps its failures, so that a failed stop stays blocked.
-    fn forget_failures_of_dependants(&mut self, spec: &Spec, changed_resources: &BTreeSet<ResourceId>) {
-        if changed_resources.is_empty() || self.failed_resources().next().is_none() {
-            return;
-        }
-        let mut dependants = Dependencies::of(spec).dependants_of(changed_resources);
-        dependants.retain(|resource| self.claims_of(resource).next().is_none());
-        self.history.retain(|key, _| !dependants.contains(&key.instance.resource));
-    }
-
     /// Changes claims, failures, overrides and the records of replicas as a push of this spec would. Used on a clone of
     /// the state, to predict the effect of a commit.
     pub fn preview_target_change(&mut self, next_spec: &Spec) {
-        self.apply_renames(next_spec);
+        let renames = self.apply_renames(next_spec);
         for key in self.removed_unmanaged_claims(next_spec) {
             self.claims.remove(&key);
         }
-        self.clear_failures_of_changed_resources(next_spec);
-    }
-
-    fn forget_failures_of(&mut self, changed_resources: &BTreeSet<ResourceId>) {
-        self.history.retain(|key, _| !changed_resources.contains(&key.instance.resource));
-        self.fenced_for_stop.retain(|resource, _| !changed_resources.contains(resource));
-        for (key, claim) in &mut self.claims {
-            if changed_resources.contains(&key.instance.resource)
-                && let Some(failure) = &mut claim.failure
-            {
-                failure.blocked = false;
-            }
-        }
+        self.clear_failures_of_changed_resources(next_spec, &renames);
     }
 
     /// Lets settings that do not concern the agent, such as time-outs and `onFail`, take effect on running instances.

@@ -184,6 +184,72 @@ fn a_push_that_changes_a_prerequisite_clears_the_failures_of_a_service_that_is_d
     }
 }
 
+/// A cluster in which `db` needs `ip`, and has failed on n1.
+fn fixture_with_failed_dependant() -> StateFixture {
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    fixture.run("db@n1");
+    fixture.monitor("db@n1", MonitorResult::Failed).unwrap();
+    fixture.manifests.add_resources(&["ip"]).add_order("ip", "db");
+    fixture.push("2");
+    fixture
+}
+
+fn rename_in_manifests(fixture: &mut StateFixture, old_name: &str, new_name: &str) {
+    let spec = &mut fixture.manifests.spec;
+    let resource = spec.resources.remove(old_name).unwrap();
+    spec.resources.insert(new_name.into(), resource);
+    for end in spec.orders.values_mut().flat_map(|order| [&mut order.first, &mut order.then]) {
+        if end.resource.as_str() == old_name {
+            end.resource = new_name.into();
+        }
+    }
+}
+
+#[test]
+fn changed_files_of_a_prerequisite_clear_the_failures_of_a_service_that_is_down() {
+    let mut fixture = fixture_with_failed_dependant();
+    fixture.state.claims.clear();
+    Arc::make_mut(&mut fixture.manifests.spec.files).sets.insert(FileSetId::Resource("ip".into()), FileSet::default());
+    fixture.push("3");
+    assert_eq!(fixture.state.failed_resources().next(), None);
+}
+
+#[test]
+fn a_renamed_prerequisite_clears_failures_only_if_it_changes_too() {
+    for is_changed in [false, true] {
+        let mut fixture = fixture_with_failed_dependant();
+        fixture.state.claims.clear();
+        rename_in_manifests(&mut fixture, "ip", "address");
+        if is_changed {
+            fixture.manifests.resource_mut("address").params.insert("typo".into(), "fixed".into());
+        }
+        fixture.push("3");
+        assert_eq!(fixture.state.failed_resources().next().is_none(), is_changed);
+    }
+}
+
+#[test]
+fn a_renamed_service_with_a_claim_keeps_its_failures_when_a_prerequisite_changes() {
+    let mut fixture = fixture_with_failed_dependant();
+    rename_in_manifests(&mut fixture, "db", "database");
+    fixture.manifests.resource_mut("ip").params.insert("typo".into(), "fixed".into());
+    fixture.push("3");
+    assert!(fixture.state.history.contains_key(&claim_key("database@n1")));
+}
+
+#[test]
+fn a_probe_between_the_stop_and_the_start_of_a_restart_keeps_the_record_of_the_stop() {
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    fixture.run("db@n1");
+    fixture.stop("db@n1");
+    fixture.apply_ok(fixture.probe_command("db", "n1", MonitorResult::Stopped));
+    assert!(
+        fixture.state.probes[&crate::ProbeKey { resource: "db".into(), node: "n1".into() }].is_from_claim_release()
+    );
+}
+
 /// Whether a failure of `db` is carried over by a push that renames it, and gives its files this version.
 fn has_failure_after_rename(version_of_files: Digest) -> bool {
     let mut fixture = StateFixture::new();

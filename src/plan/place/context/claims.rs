@@ -40,26 +40,11 @@ impl<'a> PlanContext<'a> {
         self.state.probes.get(&key).filter(|probe| probe.is_from_claim_release()).map(|probe| probe.recorded_at)
     }
 
-    /// The node on which an uncloned resource was stopped so that it can start on its assigned node. None if the
-    /// resource has a claim, or if it is leaving that node because its start has failed there.
-    pub fn source_of_unfinished_move(&self, resource: ResourceIdx) -> Option<NodeIdx> {
-        let resource_info = &self.resources[resource];
-        if !resource_info.claims.is_empty() {
-            return None;
-        }
-        let assignment = self.assignment.get(&self.instance_id(resource, None))?;
-        let mut last_stop = None;
-        for node in self.nodes.indexes() {
-            if let Some(stopped_at) = self.log_index_of_stop(resource, node)
-                && stopped_at >= assignment.index
-            {
-                last_stop = last_stop.max(Some((stopped_at, node)));
-            }
-        }
-        let (_, source) = last_stop?;
-        let has_start_failed =
-            resource_info.history.iter().any(|(node, record)| *node == source && record.start_failed);
-        if has_start_failed { None } else { Some(source) }
+    /// Whether an uncloned resource has stopped on some node since it got its assignment, as it does during a move.
+    pub fn has_stopped_since_assignment(&self, resource: ResourceIdx) -> bool {
+        let Some(assignment) = self.assignment.get(&self.instance_id(resource, None)) else { return false };
+        let mut stops = self.nodes.indexes().filter_map(|node| self.log_index_of_stop(resource, node));
+        stops.any(|stopped_at| stopped_at >= assignment.index)
     }
 
     /// Whether a claim was started with the parameters of the current definition.

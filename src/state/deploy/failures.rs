@@ -1,0 +1,74 @@
+//! Which failures a new target clears, so that a push which fixes a service also starts it.
+
+use super::renames::Renames;
+use crate::{STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL, State};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{Dependencies, ResourceId, Spec};
+use std::collections::BTreeSet;
+
+impl State {
+    /// Forgets the failures of the resources that the next spec changes, so that they are started again.
+    pub(super) fn clear_failures_of_changed_resources(&mut self, next_spec: &Spec, renames: &Renames) {
+        let Some(current_spec) = self.spec_if_feature_level(STORAGE_FORMAT_3_FEATURE_LEVEL) else { return };
+        if planted(Planted::FailuresOutliveChange) {
+            return;
+        }
+        let failed_resources: BTreeSet<&ResourceId> = self.failed_resources().collect();
+        let mut changed_resources = BTreeSet::new();
+        for (name, current_resource) in &current_spec.resources {
+            let Some(next_resource) = next_spec.resources.get(name) else { continue };
+            // Nodes of the previous release ignore changes of files and guests, and all nodes must agree.
+            let is_unchanged = if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && failed_resources.contains(name) {
+                current_spec.runs_resource_identically(next_spec, name)
+            } else {
+                current_resource.has_same_run_settings(next_resource)
+            };
+            if !is_unchanged {
+                changed_resources.insert(name.clone());
+            }
+        }
+        self.forget_failures_of(&changed_resources);
+        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
+            self.forget_failures_of_dependants(next_spec, renames);
+        }
+    }
+
+    fn forget_failures_of(&mut self, changed_resources: &BTreeSet<ResourceId>) {
+        self.history.retain(|key, _| !changed_resources.contains(&key.instance.resource));
+        self.fenced_for_stop.retain(|resource, _| !changed_resources.contains(resource));
+        for (key, claim) in &mut self.claims {
+            if changed_resources.contains(&key.instance.resource)
+                && let Some(failure) = &mut claim.failure
+            {
+                failure.blocked = false;
+            }
+        }
+    }
+
+    /// A service may have failed because of something that it needs, such as an address with a typo. A service that
+    /// still has a claim keeps its failures, so that a failed stop stays blocked.
+    fn forget_failures_of_dependants(&mut self, next_spec: &Spec, renames: &Renames) {
+        let Some(current_spec) = self.spec() else { return };
+        if self.failed_resources().next().is_none() {
+            return;
+        }
+        let changed_resources =
+            next_spec.resources.keys().filter(|name| is_new_or_changed(current_spec, next_spec, name));
+        let mut dependants = Dependencies::of(next_spec).dependants_of(changed_resources);
+        for key in self.claims.keys() {
+            // A claim keeps the old name of a renamed service.
+            dependants.remove(renames.get(&key.instance.resource).unwrap_or(&key.instance.resource));
+        }
+        self.history.retain(|key, _| !dependants.contains(&key.instance.resource));
+    }
+}
+
+/// Whether the next spec runs a resource differently than the current one does. A new name alone is no change.
+fn is_new_or_changed(current_spec: &Spec, next_spec: &Spec, name: &ResourceId) -> bool {
+    if current_spec.resources.contains_key(name) {
+        return !current_spec.runs_resource_identically(next_spec, name);
+    }
+    let mut removed_names =
+        current_spec.resources.keys().filter(|old_name| !next_spec.resources.contains_key(*old_name));
+    !removed_names.any(|old_name| current_spec.runs_renamed_resource_identically(old_name, next_spec, name))
+}
