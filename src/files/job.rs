@@ -29,8 +29,9 @@ pub struct Job {
     pub kind: JobKind,
     /// The service has failed with the newest files on another node.
     pub refused_elsewhere: bool,
-    /// The service has run successfully with the newest files on another node, in the promoted role if it has one.
-    pub has_worked_elsewhere: bool,
+    /// The other nodes on which the service runs successfully with their files of this commit, in the promoted role if
+    /// it has one.
+    pub nodes_with_working_files: BTreeSet<NodeId>,
     /// The resources that have a claim on the node.
     pub claimed: BTreeSet<ResourceId>,
 }
@@ -231,7 +232,7 @@ impl<M: FileHost> Installer<'_, M> {
             .prepare_newest_version(job, set, template_reads)
             .unwrap_or_else(|error| Some(file_status_for_error(&error)));
         // A standby never tries its files. Without this, a crash after a failover would restore files of any age.
-        if job.has_worked_elsewhere
+        if self.ledger.has_change_worked_on(&job.nodes_with_working_files)
             && job.activity == ServiceActivity::Idle
             && matches!(newest_version_problem, None | Some(FileStatus::Deferred))
         {
@@ -332,7 +333,7 @@ impl<M: FileHost> Installer<'_, M> {
         let service = service_of_file_set(&self.id, set).cloned();
         self.update_ledger(|ledger| {
             ledger.last_nodes = last_nodes.collect();
-            ledger.store_newest_version(version, set.inputs_digest, installed_version);
+            ledger.store_newest_version(version, set, installed_version);
             ledger.refused_elsewhere |= job.refused_elsewhere;
             ledger.service = service;
         })?;
@@ -470,7 +471,8 @@ impl<M: FileHost> Installer<'_, M> {
             // previous version as a fallback until the primary has run with them.
             let has_same_promoted_files =
                 self.ledger.previous.as_ref().is_some_and(|previous| previous.promoted_files == version.promoted_files);
-            if role != Role::Unpromoted || has_same_promoted_files || job.has_worked_elsewhere {
+            let has_worked_on_primary = self.ledger.has_change_worked_on(&job.nodes_with_working_files);
+            if role != Role::Unpromoted || has_same_promoted_files || has_worked_on_primary {
                 self.update_ledger(FileLedger::end_trial)?;
             }
         }

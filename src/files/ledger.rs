@@ -3,7 +3,7 @@
 
 use crate::analysis::digest_of;
 use hafen_model::text::redact::REDACTED;
-use hafen_model::{CommandLine, Digest, Epoch, NodeId, OnChange, ResourceId, Role};
+use hafen_model::{CommandLine, Digest, Epoch, FileSet, NodeId, OnChange, ResourceId, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -50,6 +50,11 @@ pub struct FileLedger {
     /// The digest of the templates and other inputs in the commit from which `newest` was rendered.
     #[serde(rename = "stamp")]
     inputs_digest: Digest,
+    /// The sample renderings of that commit, for all eligible nodes ([`FileSet::eligible_nodes`]).
+    sample_digests: BTreeMap<NodeId, Vec<Digest>>,
+    /// The nodes whose files were changed by the commit that brought `newest`. Only those nodes try that change. It is
+    /// empty after a renewed secret, because nobody knows when the other nodes get theirs.
+    nodes_with_same_change: BTreeSet<NodeId>,
     /// The newest rendered files differ from the previous ones only because a service has moved to another node.
     #[serde(rename = "only_moved")]
     has_only_placement_changed: bool,
@@ -163,6 +168,11 @@ impl FileLedger {
         }
     }
 
+    /// Whether the change that `newest` brings has worked on one of these nodes, which run the same commit.
+    pub(super) fn has_change_worked_on(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        !self.nodes_with_same_change.is_disjoint(nodes)
+    }
+
     /// Drops the version to fall back to, unless this node has already fallen back to it.
     pub(super) fn drop_unused_previous_version(&mut self) {
         if self.failure_with_newest.is_none() {
@@ -174,12 +184,20 @@ impl FileLedger {
     pub(super) fn store_newest_version(
         &mut self,
         version: FileSetVersion,
-        inputs_digest: Digest,
+        file_set: &FileSet,
         installed_version: Option<Digest>,
     ) {
-        let is_same_commit = std::mem::replace(&mut self.inputs_digest, inputs_digest) == inputs_digest;
+        let is_same_commit =
+            std::mem::replace(&mut self.inputs_digest, file_set.inputs_digest) == file_set.inputs_digest;
+        let old_sample_digests = std::mem::replace(&mut self.sample_digests, file_set.eligible_nodes.clone());
         if self.newest.as_ref() == Some(&version) {
             return;
+        }
+        self.nodes_with_same_change.clear();
+        for (node, digests) in &self.sample_digests {
+            if old_sample_digests.get(node).is_some_and(|old_digests| old_digests != digests) {
+                self.nodes_with_same_change.insert(node.clone());
+            }
         }
         let has_same_secrets = self.newest.as_ref().is_some_and(|newest| newest.secrets == version.secrets);
         self.has_only_placement_changed =

@@ -195,7 +195,7 @@ fn reconcile_job(id: &FileSetId, sets: FileSets) -> Job {
         activity: ServiceActivity::Idle,
         kind: JobKind::Reconcile,
         refused_elsewhere: false,
-        has_worked_elsewhere: false,
+        nodes_with_working_files: Default::default(),
         claimed: Default::default(),
     }
 }
@@ -368,12 +368,20 @@ fn a_service_that_fails_on_trial_returns_to_files_that_no_node_has_refused() {
 }
 
 #[test]
-fn a_standby_keeps_its_previous_files_only_until_the_new_ones_have_worked_elsewhere() {
-    for (has_worked_elsewhere, text_after_crash) in [(false, "old"), (true, "new")] {
+fn a_standby_keeps_its_previous_files_until_the_same_change_has_worked_on_another_node() {
+    let job_with_texts = |own_text: &str, text_on_n2: &str| {
+        let mut sets = file_sets(&db_set_id(), &[("/etc/a", own_text)]);
+        let sample_digests = vec![analysis::digest_of(&text_on_n2)];
+        sets.sets.get_mut(&db_set_id()).unwrap().eligible_nodes.insert("n2".into(), sample_digests);
+        reconcile_job(&db_set_id(), sets)
+    };
+    for (text_on_n2, works_on_n2, text_after_crash) in
+        [("new", false, "old"), ("old", true, "old"), ("new", true, "new")]
+    {
         let mut host = host_with_admin_files();
-        reconcile_job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "old")])).run(&mut host);
-        let job = reconcile_job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "new")]));
-        Job { has_worked_elsewhere, ..job }.run(&mut host);
+        job_with_texts("old", "old").run(&mut host);
+        let nodes_with_working_files = works_on_n2.then(|| "n2".into()).into_iter().collect();
+        Job { nodes_with_working_files, ..job_with_texts("new", text_on_n2) }.run(&mut host);
         start_db(&mut host, Epoch(1), false);
         start_db(&mut host, Epoch(2), true);
         assert_eq!(host.read_files_with_prefix("/etc/a"), text_after_crash);

@@ -55,6 +55,7 @@ pub use place::assign::{ProposedAssignment, assign};
 pub use place::fencing::FenceDecision;
 pub use place::promotion::promotion_attribute_name;
 pub use place::runnable::mark_unsupported_resources;
+pub use place::unfinished_moves::is_override_needed_to_finish_moves;
 pub use target_checks::{TargetProposal, TargetRefusal, WaivedChecks, check_target};
 
 use hafen_model::Reason;

@@ -49,11 +49,13 @@ impl std::fmt::Display for AgentFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let action = self.action;
         match self.status {
-            ExecStatus::Exited(code) => write!(f, "`{action}` exited with status {code}")?,
+            ExecStatus::Exited(code) => write!(f, "the fence agent's `{action}` action exited with status {code}")?,
             ExecStatus::NotInstalled => f.write_str("the agent or its interpreter is not installed")?,
-            ExecStatus::Failed | ExecStatus::Lingering => write!(f, "`{action}` was killed by a signal")?,
-            ExecStatus::NotRun => write!(f, "`{action}` could not be run")?,
-            ExecStatus::TimedOut => write!(f, "`{action}` timed out")?,
+            ExecStatus::Failed | ExecStatus::Lingering => {
+                write!(f, "the fence agent's `{action}` action was killed by a signal")?
+            }
+            ExecStatus::NotRun => write!(f, "the fence agent's `{action}` action could not be run")?,
+            ExecStatus::TimedOut => write!(f, "the fence agent's `{action}` action timed out")?,
         }
         if !self.message.is_empty() {
             write!(f, ": {}", self.message)?;

@@ -139,7 +139,7 @@ fn cleanup(
         (None, None) => "cleared all failures".to_owned(),
     };
     if is_file_set {
-        summary += "; its config files are checked against git again";
+        summary += "; hafen now applies its config files from git again";
     }
     let members: Vec<Option<ResourceId>> = match &resource {
         Some(name) => member_resources(state, name).into_iter().map(Some).collect(),

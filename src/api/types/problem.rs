@@ -87,7 +87,11 @@ pub enum ProblemKind {
     FencingDisabled,
     /// These fencing levels, counted from 1, were neither tested nor declared to work. The one whose test disturbs the
     /// fewest services comes first.
-    FencingUntested { levels: Vec<(NodeId, u32)> },
+    FencingUntested {
+        levels: Vec<(NodeId, u32)>,
+        /// A node that is not online. A test would take a second node out of the cluster, so it must wait.
+        offline_node: Option<NodeId>,
+    },
 
     /// The target was not confirmed in time. There is an earlier good commit to roll back to.
     TargetUnconfirmed { reason: String },

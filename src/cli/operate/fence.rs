@@ -235,7 +235,7 @@ async fn fence_node(
         return Ok(Exit::Ok);
     }
     if !args.yes {
-        confirm_fencing(&client, &status, &node).await?;
+        confirm_fencing(&client, &status, &node, kind).await?;
     }
     let request =
         FenceRequest { node: node.clone(), what: kind, reason: args.reason.clone(), level, boot: boot.clone() };
@@ -256,13 +256,10 @@ async fn fence_node(
 }
 
 /// Shows what the node runs according to `status`, and asks the operator to confirm that it is to be powered off.
-async fn confirm_fencing(client: &Client, status: &StatusView, node: &str) -> Result<(), CliError> {
+async fn confirm_fencing(client: &Client, status: &StatusView, node: &str, kind: FenceKind) -> Result<(), CliError> {
     let boot = boot_id_of(status, node);
-    term::print_stderr(&format!(
-        "{} will be powered off; {}",
-        term::bold(node),
-        describe_instances_on_node(status, node)
-    ));
+    let action = if kind == FenceKind::Test { "powered off and on again" } else { "powered off" };
+    term::print_stderr(&format!("{} will be {action}; {}", term::bold(node), describe_instances_on_node(status, node)));
     confirm_node_name(node)?;
     // The node may have rebooted while the operator was typing. Compare the boot ids here, because an older daemon
     // ignores the boot id in the request.

@@ -161,8 +161,18 @@ fn describe_partner(spec: &Spec, resource: &ResourceId, source: &ScoreSource<'_>
             Some(format!("must run with {previous} (Group {group}), which is {negation}placed here"))
         }
         ScoreSource::Dependant(Some(name)) => {
-            let dependant = &spec.colocations.get(*name)?.resource.resource;
-            Some(format!("{} by {dependant}, which follows {resource} (Colocation {name})", describe_effect(score)))
+            let colocation = spec.colocations.get(*name)?;
+            let dependant = &colocation.resource.resource;
+            let relation = match colocation.strength {
+                Strength::Required => "must run with",
+                Strength::Preferred => "should run with",
+                Strength::Avoid => "should not run with",
+                Strength::Forbidden => "must not run with",
+            };
+            Some(format!(
+                "{} because of {dependant}, which {relation} {resource} (Colocation {name})",
+                describe_effect(score)
+            ))
         }
         _ => None,
     }
@@ -307,7 +317,7 @@ fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, score: Score) 
             format!("the config files cannot be used here: {reason}")
         }
         ScoreSource::FilesInvalid(reason) => {
-            format!("last resort, because its config files cannot be written on {node}: {reason}")
+            format!("used only if no other node is left, because its config files are unusable on {node}: {reason}")
         }
         ScoreSource::RejoinAwaitsPrimary => "the replica is not in sync, and `rejoin` needs a primary".into(),
         ScoreSource::Diverged => {

@@ -27,3 +27,4 @@ pub mod requirements;
 pub mod reservations;
 pub mod runnable;
 pub mod score;
+pub mod unfinished_moves;

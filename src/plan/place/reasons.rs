@@ -5,7 +5,7 @@
 //!
 //! Deliberately absent: the list of all contributions to a score (see `explain`).
 
-use crate::explain::{describe_failures, describe_override, describe_unavailability};
+use crate::explain::{describe_override, describe_unavailability};
 use crate::index::{IndexVec, NodeIdx, PlacementUnitIdx, ResourceIdx};
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::nodes::UnavailableReason;
@@ -141,7 +141,7 @@ impl Exclusion {
             }
             ScoreSource::NotOptedIn => "`symmetric: false` is set, and no Location selects".to_owned(),
             ScoreSource::Location(name) => format!("Location {name} excludes"),
-            ScoreSource::FailureThreshold(fail_count) => format!("{} on", describe_failures(*fail_count)),
+            ScoreSource::FailureThreshold(_) => "it has reached its failure threshold on".to_owned(),
             ScoreSource::StartFailed { .. } => "start failed on".to_owned(),
             ScoreSource::MovedAfterFailure => "failed with `onFail` set to Move on".to_owned(),
             ScoreSource::RejoinAwaitsPrimary => "`rejoin` needs a primary to sync the replica on".to_owned(),

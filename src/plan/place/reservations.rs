@@ -256,8 +256,8 @@ impl PlanContext<'_> {
         self.utilization(resource).fold(0, |sum, (_, amount)| sum.saturating_add(amount))
     }
 
-    /// The nodes on which an uncloned resource runs, or starts again after a stop. Otherwise a waiting service would
-    /// take the node between the stop and the start.
+    /// The nodes on which an uncloned resource runs, or is being restarted. A restart counts, because otherwise a
+    /// waiting service would take the node between the stop and the start.
     fn occupied_nodes(&self, resource: ResourceIdx) -> BTreeSet<NodeIdx> {
         let mut nodes = BTreeSet::new();
         for live_claim in &self.resources[resource].claims {

@@ -182,7 +182,8 @@ fn eligible_nodes(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Vec<NodeIdx> 
     nodes
 }
 
-/// The node to which the stickiness of an uncloned resource applies: where it runs, else where it is assigned.
+/// The node to which the stickiness of an uncloned resource applies: where it runs or has just left, else where it is
+/// assigned.
 pub fn sticky_node(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Option<NodeIdx> {
     let resource_info = &ctx.resources[resource];
     // An unmanaged resource keeps its stickiness, so that colocated resources stay where they are. Pacemaker gives it
@@ -196,13 +197,16 @@ pub fn sticky_node(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Option<NodeI
     if let [live_claim] = resource_info.claims.as_slice() {
         return Some(live_claim.node);
     }
-    // If the resource runs on several nodes, it sticks to the assigned one. If it runs nowhere, it does so only between
-    // the stop and the start of a restart or a move, so that the next plan does not undo them. An assignment alone is
-    // not enough: after a power failure, the first node to boot would keep all resources.
+    // The stop of a move must not change the scores. Otherwise the next plan could start the resource where it was
+    // stopped, and the one after it would move the resource again.
+    if let Some(source) = ctx.source_of_unfinished_move(resource) {
+        return Some(source);
+    }
+    // If the resource runs on several nodes, it sticks to the assigned one. If it runs nowhere, it sticks to the
+    // assigned node only if it was stopped there, as in a restart. An assignment alone is not enough: after a power
+    // failure, the first node to boot would keep all resources.
     let node = ctx.assigned_node(resource)?;
-    let is_between_stop_and_start =
-        ctx.log_index_of_stop(resource, node).is_some() || ctx.has_stopped_since_assignment(resource);
-    (!resource_info.claims.is_empty() || is_between_stop_and_start).then_some(node)
+    (!resource_info.claims.is_empty() || ctx.log_index_of_stop(resource, node).is_some()).then_some(node)
 }
 
 fn visit_location_scores<'a>(

@@ -366,6 +366,24 @@ fn a_service_does_not_flee_from_one_that_must_follow_it() {
 }
 
 #[test]
+fn a_move_that_is_taken_back_leaves_alone_what_has_not_stopped_yet() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["db", "a", "b"]).add_running(&["db@n1", "a@n1", "b@n1"]).probe_all();
+    for name in ["a", "b"] {
+        cluster.add_order("db", name);
+        cluster.colocate(name, "db", Strength::Required, 0);
+        cluster.resource_mut(name).stickiness = 1;
+    }
+    cluster.add_override(OverrideScope::Resource("db".into()), OverrideKind::Move { to: "n2".into() });
+    let mut dry_run = DryRun::new(&cluster.spec, &cluster.state);
+    dry_run.round();
+    assert_eq!(dry_run.done.iter().map(format_step).collect::<Vec<_>>(), ["Stop a@n1", "Stop b@n1"]);
+    cluster.state = dry_run.state;
+    cluster.state.overrides.clear();
+    assert_eq!(cluster.placement_text(), "a@n1 b@n1 db@n1");
+}
+
+#[test]
 fn the_stop_of_a_move_does_not_change_its_destination() {
     let mut cluster = TestCluster::new(&["n1", "n3"]);
     cluster.add_resources(&["a", "b", "c", "d"]).add_group("g", &["b", "c"]);

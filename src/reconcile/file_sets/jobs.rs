@@ -5,11 +5,11 @@ use crate::context::Context;
 use hafen_files::{FileJobResult, ServiceActivity};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{
-    Digest, Epoch, FileSet, FileSetId, FileStatus, LogIndex, OnChange, ResourceId, Role, ServicePlacements,
+    Digest, Epoch, FileSet, FileSetId, FileStatus, LogIndex, NodeId, OnChange, ResourceId, Role, ServicePlacements,
 };
 use hafen_plan::StepKind;
 use hafen_state::{Claim, FileReport, FileReportRecord, NodeFileReport, Phase, ProbeKey};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -198,16 +198,17 @@ fn is_service_about_to_stop(cx: &Context, id: &FileSetId, file_set: &FileSet) ->
     })
 }
 
-/// Whether the service has passed its trial with the target's version of a file set on another node, and has rejected
-/// it nowhere. This is not among the [`FileJobInputs`], because a failover changes it and must not wait for a job. The
-/// next periodic check is early enough.
-pub(super) fn have_files_worked_elsewhere(cx: &Context, id: &FileSetId) -> bool {
+/// The other nodes on which the service has passed its trial with the target's version of a file set. Empty if it has
+/// rejected that version anywhere. This is not among the [`FileJobInputs`], because a failover changes it and must not
+/// wait for a job. The next periodic check is early enough.
+pub(super) fn nodes_with_working_files(cx: &Context, id: &FileSetId) -> BTreeSet<NodeId> {
+    let mut nodes = BTreeSet::new();
     let (Some(spec), Some(target), Some(resource)) = (cx.state.spec(), &cx.state.target, id.resource()) else {
-        return false;
+        return nodes;
     };
-    let Some(file_set) = spec.files.sets.get(id) else { return false };
+    let Some(file_set) = spec.files.sets.get(id) else { return nodes };
     if are_files_rejected_anywhere(cx, id, file_set.inputs_digest) || planted(Planted::StandbyKeepsPreviousFiles) {
-        return false;
+        return nodes;
     }
     for (key, claim) in cx.state.claims_of(resource) {
         // With `onChange: Ignore`, a node reports its files as ready before the service has read them.
@@ -218,10 +219,10 @@ pub(super) fn have_files_worked_elsewhere(cx: &Context, id: &FileSetId) -> bool 
             && has_read_files
             && cx.state.file_status(spec, id, &key.node) == Some(&FileStatus::Ready)
         {
-            return true;
+            nodes.insert(key.node.clone());
         }
     }
-    false
+    nodes
 }
 
 fn are_files_rejected_anywhere(cx: &Context, id: &FileSetId, files_digest: Digest) -> bool {

@@ -25,7 +25,7 @@ use hafen_model::text::excerpt;
 use hafen_model::{Epoch, FileSet, FileSetId, FileStatus, LogIndex, OnChange, ResourceId, ServicePlacements, Spec};
 use hafen_plan::StepKind;
 use hafen_state::{Command, FileReportInvalidation, FileReportRecord, NodeFileReport};
-use jobs::{FileJobInputs, FinishedFileJob, StartedFileJob, have_files_worked_elsewhere};
+use jobs::{FileJobInputs, FinishedFileJob, StartedFileJob, nodes_with_working_files};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -255,7 +255,7 @@ impl FileSetScheduler {
             activity: job.inputs.activity,
             kind: job.kind,
             refused_elsewhere: job.inputs.are_files_rejected_anywhere,
-            has_worked_elsewhere: have_files_worked_elsewhere(cx, &job.file_set_id),
+            nodes_with_working_files: nodes_with_working_files(cx, &job.file_set_id),
             claimed: claim_epochs.keys().cloned().collect(),
         }));
         let start_info = StartedFileJob {

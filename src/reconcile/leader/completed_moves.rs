@@ -1,9 +1,9 @@
-//! Clears the `Move` and `Ban` overrides of operators as soon as the resource has moved.
+//! Clears the `Move` and `Ban` overrides of operators as soon as the resource, and whatever moves with it, has moved.
 //!
 //! This module compares the overrides with the claims in the newest state, and returns the commands that clear the
 //! fulfilled overrides.
 
-use hafen_model::{Dependencies, NodeId, ResourceId, Role, Spec};
+use hafen_model::{NodeId, ResourceId, Role, Spec};
 use hafen_plan as plan;
 use hafen_state::{Claim, ClaimKey, Command, OverrideKind, OverrideScope, State};
 
@@ -15,7 +15,7 @@ pub(super) fn commands_to_clear_overrides(state: &State) -> Vec<Command> {
         if override_entry.expires_ms.is_none()
             && let OverrideScope::Resource(resource) = &override_entry.scope
             && is_move_completed(spec, state, resource, &override_entry.kind)
-            && have_dependants_left(spec, state, resource)
+            && !plan::is_override_needed_to_finish_moves(spec, state, *id)
         {
             commands.push(Command::ClearOverride { id: *id, by: hafen_state::COMPLETED_MOVE_ACTOR.into() });
         }
@@ -37,19 +37,6 @@ fn is_move_completed(spec: &Spec, state: &State, resource: &ResourceId, kind: &O
         | OverrideKind::TestFence { .. }
         | OverrideKind::Suspend => false,
     }
-}
-
-/// Whether the services that need a resource have stopped on the nodes that they are leaving. Until then they stick to
-/// those nodes, and would pull the resource back.
-fn have_dependants_left(spec: &Spec, state: &State, resource: &ResourceId) -> bool {
-    for dependant in Dependencies::of(spec).dependants_of(spec.primitives_of(resource)) {
-        for (key, _) in state.claims_of(dependant) {
-            if state.assignment.get(&key.instance).is_some_and(|assignment| assignment.to.node != key.node) {
-                return false;
-            }
-        }
-    }
-    true
 }
 
 /// Whether a resource runs on this node, in the role that it should have.

@@ -48,10 +48,12 @@ impl State {
     fn unassign(&mut self, ctx: &mut ApplyContext<'_>, instance: &InstanceId) {
         if let Some(old_assignment) = self.assignment.remove(instance) {
             let key = ClaimKey { instance: instance.clone(), node: old_assignment.to.node };
-            let text = if self.claims.contains_key(&key) && !self.is_suspect(&key.node) {
-                format!("decided to stop {instance} on {}", key.node)
+            let text = if !self.claims.contains_key(&key) {
+                format!("decided not to start {instance} on {} for now", key.node)
+            } else if self.is_suspect(&key.node) {
+                format!("{instance} has no other node to run on, now that {} is lost", key.node)
             } else {
-                format!("{instance} is no longer assigned to {}", key.node)
+                format!("decided to stop {instance} on {}", key.node)
             };
             ctx.emit_claim_event(EventKind::Assigned, &key, text);
         }

@@ -123,6 +123,7 @@ impl OutOfDateFileSet<'_> {
         let name = self.file_set.name();
         let node = self.node;
         let cleanup_command = format!("`hafen cleanup {name} --node {node}`");
+        let fix_on_node = format!("fix the cause on {node}, then run {cleanup_command}");
         match self.status? {
             FileStatus::Ready
             | FileStatus::Deferred
@@ -130,13 +131,11 @@ impl OutOfDateFileSet<'_> {
             | FileStatus::Outdated
             | FileStatus::OnTrial => None,
             FileStatus::Waiting(dependency) => Some(format!("`hafen why {dependency}`")),
-            FileStatus::Unfit(_) => Some(format!("push a fix, or fix the cause on {node} and run {cleanup_command}")),
-            FileStatus::Refused(_) => {
-                let fix = format!("push a fix; if the cause was not in git, fix it and retry with {cleanup_command}");
-                match self.file_set.resource() {
-                    Some(_) => Some(format!("read `hafen logs {name} --node {node}`, and {fix}")),
-                    None => Some(fix),
-                }
+            FileStatus::Refused(_) if self.file_set.resource().is_some() => Some(format!(
+                "read `hafen logs {name} --node {node}`. If the pushed config is wrong, push a fix. Otherwise {fix_on_node}"
+            )),
+            FileStatus::Unfit(_) | FileStatus::Refused(_) => {
+                Some(format!("if the cause is in git, push a fix. Otherwise {fix_on_node}"))
             }
             FileStatus::Edited(_) => Some(format!("restore it with {cleanup_command}")),
         }

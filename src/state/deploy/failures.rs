@@ -3,7 +3,7 @@
 use super::renames::Renames;
 use crate::{STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{Dependencies, ResourceId, Spec};
+use hafen_model::{Dependencies, Digest, OnChange, ResourceId, Spec};
 use std::collections::BTreeSet;
 
 impl State {
@@ -63,12 +63,27 @@ impl State {
     }
 }
 
-/// Whether the next spec runs a resource differently than the current one does. A new name alone is no change.
+/// Whether the next spec has a resource that the current one lacks, or runs differently. A new name alone is no change.
 fn is_new_or_changed(current_spec: &Spec, next_spec: &Spec, name: &ResourceId) -> bool {
+    let is_same = |old_name: &ResourceId| {
+        current_spec.resources[old_name].has_same_run_settings(&next_spec.resources[name])
+            && loaded_file_digests(current_spec, old_name) == loaded_file_digests(next_spec, name)
+    };
     if current_spec.resources.contains_key(name) {
-        return !current_spec.runs_resource_identically(next_spec, name);
+        return !is_same(name);
     }
-    let mut removed_names =
-        current_spec.resources.keys().filter(|old_name| !next_spec.resources.contains_key(*old_name));
-    !removed_names.any(|old_name| current_spec.runs_renamed_resource_identically(old_name, next_spec, name))
+    !current_spec.resources.keys().filter(|old_name| !next_spec.resources.contains_key(*old_name)).any(is_same)
+}
+
+/// The digests of the rendered files that a running service loads when they change. The inputs of templates do not
+/// count, because most of their changes, such as a label of a node, leave the text as it is.
+fn loaded_file_digests<'a>(spec: &'a Spec, name: &'a ResourceId) -> BTreeSet<&'a Digest> {
+    let mut digests = BTreeSet::new();
+    for id in spec.files.read_by(name) {
+        let file_set = &spec.files.sets[id];
+        if file_set.on_change != OnChange::Ignore {
+            digests.extend(file_set.eligible_nodes.values().flatten());
+        }
+    }
+    digests
 }

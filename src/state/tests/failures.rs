@@ -207,12 +207,20 @@ fn rename_in_manifests(fixture: &mut StateFixture, old_name: &str, new_name: &st
 }
 
 #[test]
-fn changed_files_of_a_prerequisite_clear_the_failures_of_a_service_that_is_down() {
-    let mut fixture = fixture_with_failed_dependant();
-    fixture.state.claims.clear();
-    Arc::make_mut(&mut fixture.manifests.spec.files).sets.insert(FileSetId::Resource("ip".into()), FileSet::default());
-    fixture.push("3");
-    assert_eq!(fixture.state.failed_resources().next(), None);
+fn files_of_a_prerequisite_clear_failures_only_if_their_text_changes() {
+    for (new_text, is_cleared) in [("old", false), ("new", true)] {
+        let mut fixture = fixture_with_failed_dependant();
+        for (revision, text) in [("3", "old"), ("4", new_text)] {
+            let eligible_nodes = [("n1".into(), vec![Digest::of(text.as_bytes())])].into();
+            let file_set =
+                FileSet { eligible_nodes, inputs_digest: Digest::of(revision.as_bytes()), ..FileSet::default() };
+            Arc::make_mut(&mut fixture.manifests.spec.files).sets.insert(FileSetId::Resource("ip".into()), file_set);
+            fixture.push(revision);
+            // Without its claim, the service counts as down at the second push.
+            fixture.state.claims.clear();
+        }
+        assert_eq!(fixture.state.failed_resources().next().is_none(), is_cleared);
+    }
 }
 
 #[test]

@@ -190,9 +190,8 @@ pub(crate) fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), 
 fn ensure_ready_for_fence_test(state: &State, name: &NodeId, node: &NodeState) -> Result<(), ApiError> {
     if node.membership != Membership::Online {
         let message = format!("{name} is {}, but a fencing test needs an Online node", node.membership.as_str());
-        return Err(
-            ApiError::new(ErrorCode::Unsafe, message).hint(format!("`hafen fence {name}` fences it without a test"))
-        );
+        return Err(ApiError::new(ErrorCode::Unsafe, message)
+            .hint(format!("repeat the test when `hafen status` shows {name} online")));
     }
     if let Some((key, _)) = state.claims_on(name).next() {
         return Err(ApiError::new(ErrorCode::Unsafe, format!("{name} is still running {}", key.instance))

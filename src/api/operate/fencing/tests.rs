@@ -51,7 +51,7 @@ fn a_test_needs_a_drained_node_that_is_up() {
     cluster.suspect("n2");
     expect![[r#"
         Unsafe: n2 is Suspect, but a fencing test needs an Online node
-        hint: `hafen fence n2` fences it without a test"#]]
+        hint: repeat the test when `hafen status` shows n2 online"#]]
     .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Test, None)));
 }
 

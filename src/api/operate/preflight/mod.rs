@@ -364,7 +364,7 @@ impl OperationPredictor<'_> {
             let reason = if single_node_resources.contains(name) {
                 format!("{node} is its only eligible node")
             } else {
-                describe_obstacles(&self.obstacles_on_other_nodes(name, node))
+                format!("no other node can run it ({})", describe_obstacles(&self.obstacles_on_other_nodes(name, node)))
             };
             stopped_service_warnings.push(format!("{name} stops: {reason}"));
         }

@@ -163,7 +163,7 @@ fn a_drain_that_would_stop_a_movable_resource_is_refused_with_the_reasons() {
         hint: add `--force` to continue anyway and stop the affected services"#]]
     .assert_eq(&refusal_text(prepare_operation(&cluster, drain_n1())));
     let prepared_operation = prepare_forced_operation(&cluster, drain_n1()).expect("forced");
-    expect!["db stops: db failed 3 times on n2; db failed 3 times on n3"]
+    expect!["db stops: no other node can run it (db failed 3 times on n2; db failed 3 times on n3)"]
         .assert_eq(&prepared_operation.stopped_service_warnings.join("\n"));
     cluster.state.history.clear();
     assert_eq!(prepare_operation(&cluster, drain_n1()).expect("n2 and n3 take over").stopped_service_warnings, [""; 0]);

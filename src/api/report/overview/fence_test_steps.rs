@@ -59,7 +59,7 @@ fn levels_to_test(status: &StatusView) -> Vec<(NodeId, u32)> {
     };
     match &worst_problem.kind {
         ProblemKind::FencingFailed { node, level, .. } => vec![(node.as_str().into(), *level)],
-        ProblemKind::FencingUntested { levels } => levels.clone(),
+        ProblemKind::FencingUntested { levels, offline_node: None } => levels.clone(),
         _ => Vec::new(),
     }
 }

@@ -3,13 +3,15 @@
 use crate::report::planned::predict;
 use crate::report::remedies::{remedy_operation, remedy_origin};
 use crate::report::text::{button_label_and_cli_command, describe_impact_except, resource_of};
-use crate::types::{Impact, OperateRequest, Operation, PlanView, ProblemKind, StatusView, StepView, TrialView};
+use crate::types::{
+    Impact, OperateRequest, Operation, PlanView, ProblemKind, StatusView, StepView, TrialView, Verdict,
+};
 use hafen_model::{InstanceId, Kind, Origin, ResourceId};
 use hafen_plan::{self as plan, Remedy};
 use hafen_state::{Command, Override, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 
-const IF_CAUSED_BY_COMMIT_PREFACE: &str = "Use this if the cause is in that change. ";
+const IF_CAUSED_BY_COMMIT_PREFACE: &str = "Use this if a recent commit has caused the problem. ";
 const AFTER_FIX_PREFACE: &str = "Use this after you have fixed the cause. ";
 
 /// Returns the commands that a request would become, or None if it would be refused. The caller provides this, because
@@ -51,9 +53,15 @@ impl RemedyAdviser<'_> {
             if problem.failed_on().is_none() {
                 return self.remedies_for_blocked_instance(instance);
             }
-            let mut steps = self.remedies_for_failed_resource(resource_of(instance));
+            let resource = resource_of(instance);
+            let mut steps = match problem {
+                // The cause is known and is on the node, so no change in git helps.
+                ProblemKind::InstanceFailed { fix_command: Some(_), .. } => Vec::from_iter(self.retry_step(resource)),
+                _ => self.remedies_for_failed_resource(resource),
+            };
             if let ProblemKind::InstanceFailed { drained_standby: Some(node), .. } = problem {
-                steps.extend(self.suggest_operation(Operation::Undrain { node: node.to_string() }, ""));
+                let preface = format!("Use this if {node} is ready to run {resource}. ");
+                steps.extend(self.suggest_operation(Operation::Undrain { node: node.to_string() }, &preface));
             }
             return steps;
         }
@@ -77,8 +85,7 @@ impl RemedyAdviser<'_> {
 
     /// Suggests what an operator can do about a failed resource: roll back, edit its manifest, or retry.
     fn remedies_for_failed_resource(&self, resource: &str) -> Vec<StepView> {
-        let cleanup_operation = Operation::Cleanup { resource: Some(resource.to_owned()), node: None };
-        let retry_step = self.suggest_operation(cleanup_operation, AFTER_FIX_PREFACE);
+        let retry_step = self.retry_step(resource);
         let edit_step = self.edit_step(resource);
         // Suggest a rollback only if this resource has changed since the last good commit. It is not enough that the
         // rollback's plan starts the resource: if a retry of the start is pending, every plan does that.
@@ -119,6 +126,13 @@ impl RemedyAdviser<'_> {
         let Some(current_spec) = self.state.spec() else { return false };
         let Some(last_good_spec) = self.state.last_good_spec() else { return false };
         !current_spec.runs_resource_identically(last_good_spec, &resource.into())
+    }
+
+    fn retry_step(&self, resource: &str) -> Option<StepView> {
+        self.suggest_operation(
+            Operation::Cleanup { resource: Some(resource.to_owned()), node: None },
+            AFTER_FIX_PREFACE,
+        )
     }
 
     /// Suggests editing the manifest of a resource. None if no manifest defines the resource.
@@ -167,6 +181,13 @@ impl RemedyAdviser<'_> {
         let mut instances = BTreeSet::new();
         for row in self.status.resources.iter().filter(|row| row.phase.is_none() && row.is_settled()) {
             if !acting_instances.contains(row.instance.as_str()) {
+                instances.insert(row.instance.as_str());
+            }
+        }
+        // An instance that has a claim and no assignment is being stopped already.
+        for row in self.status.resources.iter().filter(|row| row.verdict.verdict == Verdict::Act && row.phase.is_some())
+        {
+            if row.instance.parse().is_ok_and(|id: InstanceId| !self.state.assignment.contains_key(&id)) {
                 instances.insert(row.instance.as_str());
             }
         }

@@ -48,7 +48,11 @@ fn disabled_or_untested_fencing(spec: &Spec, state: &State) -> Option<ProblemKin
     }
     untested_levels
         .sort_by_cached_key(|(node, _)| (!is_ready_for_fence_test(state, node), state.claims_on(node).count()));
-    if untested_levels.is_empty() { None } else { Some(ProblemKind::FencingUntested { levels: untested_levels }) }
+    if untested_levels.is_empty() {
+        return None;
+    }
+    let offline_node = spec.nodes.keys().find(|node| !state.is_online(node)).cloned();
+    Some(ProblemKind::FencingUntested { levels: untested_levels, offline_node })
 }
 
 /// Whether a node can be tested without a drain.

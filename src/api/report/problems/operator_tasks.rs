@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn untested_fencing_only_degrades() {
-        let conditions = vec![ProblemKind::FencingUntested { levels: vec![("n1".into(), 1)] }];
+        let conditions = vec![ProblemKind::FencingUntested { levels: vec![("n1".into(), 1)], offline_node: None }];
         let context = || StatusContext { conditions: conditions.clone(), ..DEFAULT_CONTEXT };
         let tasks = planned_status(&cluster(), context()).needs_operator;
         assert!(matches!(tasks.as_slice(), [OperatorTask { blocks_services: false, .. }]), "{tasks:?}");

@@ -245,7 +245,9 @@ fn describe(kind: &ProblemKind) -> Description {
         }
         ProblemKind::FencingDisabled => Description::new("fencing is disabled")
             .detail("if a node is lost, its services cannot fail over automatically"),
-        ProblemKind::FencingUntested { levels } => describe_untested_fencing(levels),
+        ProblemKind::FencingUntested { levels, offline_node } => {
+            describe_untested_fencing(levels, offline_node.as_ref())
+        }
 
         ProblemKind::TargetUnconfirmed { reason } => Description::new("the deployed revision failed verification")
             .detail(without_full_stop(reason))
@@ -308,16 +310,18 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
 }
 
 /// Advises only the first test, because nodes are tested one after the other.
-fn describe_untested_fencing(levels: &[(NodeId, u32)]) -> Description {
+fn describe_untested_fencing(levels: &[(NodeId, u32)], offline_node: Option<&NodeId>) -> Description {
     let mut nodes_by_level: BTreeMap<u32, Vec<&str>> = BTreeMap::new();
     for (node, level) in BTreeSet::from_iter(levels) {
         nodes_by_level.entry(*level).or_default().push(node.as_str());
     }
     let names: Vec<String> =
-        nodes_by_level.iter().map(|(level, nodes)| format!("level {level} of {}", join_names(nodes))).collect();
-    let verb = if names.len() == 1 { "has" } else { "have" };
+        nodes_by_level.iter().map(|(level, nodes)| format!("{} (fencing level {level})", join_names(nodes))).collect();
     let description =
-        Description::new("fencing is not verified").detail(format!("{} {verb} never been tested", names.join(", ")));
+        Description::new("fencing is not verified").detail(format!("no test has powered off {}", names.join(", ")));
+    if let Some(node) = offline_node {
+        return description.next_step(format!("bring {node} online before you test fencing"));
+    }
     let Some((node, level)) = levels.first() else { return description };
     description.next_step(fence_test_hint(node.as_str(), *level))
 }
@@ -384,7 +388,8 @@ mod tests {
             instance_failed_problem(InstanceFailure::Other { message: "it has not moved".into() }),
             ProblemKind::InstanceBlocked { instance: "db:1".into(), reason: "no node".into(), suggestion: None },
             ProblemKind::NoCurrentReplica { resource: "db".into(), newest_data_on: None, candidate: "n1".into() },
-            ProblemKind::FencingUntested { levels: vec![("n1".into(), 1), ("n2".into(), 2)] },
+            ProblemKind::FencingUntested { levels: vec![("n1".into(), 1), ("n2".into(), 2)], offline_node: None },
+            ProblemKind::FencingUntested { levels: vec![("n1".into(), 1)], offline_node: Some("n2".into()) },
             ProblemKind::RolledBack { revision: Revision::new("a".repeat(40)), reason: "db is down".into() },
             ProblemKind::DiskFaulty { disk: "root".into(), faults: vec!["on n1: full".into(), "on n2: gone".into()] },
             ProblemKind::Alarm { message: "db ran twice: on n1 and n2".into(), needs_ack: true },
@@ -397,7 +402,8 @@ mod tests {
             db:1 failed on n2: it has not moved. Next: read `hafen output db:1 --node n2`, fix the cause, then run `hafen cleanup db`
             db:1 is blocked: no node. Next: `hafen why db`
             db has no primary: no online replica is known to be in sync; hafen does not know which node has the newest data. Next: `hafen promote db --on n1 --accept-loss --dry-run` shows which writes a promotion would lose
-            fencing is not verified: level 1 of n1, level 2 of n2 have never been tested. Next: on another node, run `hafen drain n1 && hafen fence test n1 && hafen undrain n1` (this reboots n1)
+            fencing is not verified: no test has powered off n1 (fencing level 1), n2 (fencing level 2). Next: on another node, run `hafen drain n1 && hafen fence test n1 && hafen undrain n1` (this reboots n1)
+            fencing is not verified: no test has powered off n1 (fencing level 1). Next: bring n2 online before you test fencing
             commit aaaaaaaaaa is still in git, but was rolled back: db is down. Next: push a fix, or run `hafen revert`, which adds a commit that undoes it
             disk root has a problem: on n1: full; on n2: gone. Next: `hafen vm disk list`
             alarm: db ran twice: on n1 and n2. Next: acknowledge the alarm with `hafen ack --all`

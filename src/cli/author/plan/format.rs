@@ -72,7 +72,7 @@ fn action_row(index: usize, action: &PlannedAction, detail: Detail) -> Vec<Strin
         impact_label(action.impact),
         action.object.clone(),
         describe_action_nodes(action),
-        action.takes.map(format_estimate).unwrap_or_default(),
+        action.takes.map(|estimate| format!("takes {}", format_estimate(estimate))).unwrap_or_default(),
         action.reason.clone(),
         predecessors,
     ];
@@ -138,7 +138,7 @@ fn outage_row(outage: &OutageView) -> Vec<String> {
         outage_resource_label(outage),
         styled_duration,
         term::dim(estimate_basis),
-        term::dim(outage.at.as_deref().unwrap_or_default()),
+        outage.at.as_ref().map(|position| term::dim(&format!("defined at {position}"))).unwrap_or_default(),
     ]
 }
 

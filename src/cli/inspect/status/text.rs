@@ -124,7 +124,7 @@ fn node_row(node: &NodeView, status: &StatusView) -> Row {
     let links: Vec<String> = node.links.iter().map(describe_link).collect();
     vec![
         node.name.clone(),
-        node.role.map_or_else(|| "not in the manifests".to_owned(), term::json_variant_name),
+        node.role.map_or_else(|| "no Node document yet".to_owned(), term::json_variant_name),
         membership,
         since_ms.map(|since_ms| format!("for {}", term::format_age(status.now_ms, since_ms))).unwrap_or_default(),
         links.join(", "),
@@ -186,7 +186,11 @@ fn resource_row(row: &ResourceView, status: &StatusView) -> Row {
 
 /// The phase of an instance, or its role if it is running.
 fn describe_phase_or_role(row: &ResourceView, status: &StatusView) -> String {
-    let Some(phase) = &row.phase else { return "Stopped".to_owned() };
+    let Some(phase) = &row.phase else {
+        // An instance that is leaving a node has a second row for the node that it goes to.
+        let is_leaving = status.resources.iter().any(|other| other.instance == row.instance && other.phase.is_some());
+        return if is_leaving { "waiting to start here" } else { "Stopped" }.to_owned();
+    };
     // The node's heartbeats are missing, so it is unknown whether the resource still runs there.
     if let Some(last_known_ms) = row.last_known_ms {
         return format!("last seen active {} ago", term::format_age(status.now_ms, last_known_ms));
@@ -257,7 +261,7 @@ fn fencing_level_rows(status: &StatusView) -> Vec<Row> {
     }
     let mut rows = Vec::new();
     for ((level, state), nodes) in nodes_by_level_and_state {
-        rows.push(vec![format!("level {level} of {}", nodes.join(", ")), state]);
+        rows.push(vec![format!("fencing of {} (level {level})", nodes.join(", ")), state]);
     }
     rows
 }

@@ -194,7 +194,7 @@ fn format_instance(instance: &WhyInstance, shows_placement: bool, references: &m
         details += &format!("Next: {next_step}\n");
     }
     if let Some(reference) = verdict.at.as_ref().and_then(|position| references.format_once(position)) {
-        details += &format!("{}\n", term::dim(&format!("defined at {reference}")));
+        details += &format!("{}\n", term::dim(&format!("{} is defined at {reference}", instance.instance)));
     }
     if shows_placement && !instance.contributions.is_empty() {
         details += &format!("placement scores:\n{}", format_scores(&instance.contributions, references));
@@ -234,13 +234,13 @@ fn format_scores(contributions: &[Contribution], references: &mut ManifestRefere
     let mut rows = Vec::new();
     for Contribution { node, score, reason, at } in contributions {
         if let Some(part) = reason.strip_prefix("  ") {
-            rows.push(detail_row(&format!("because of {part}")));
+            rows.push(detail_row(&format!("this score comes from {part}")));
             continue;
         }
         let score = Score::new(i64::from(*score)).to_string();
         rows.push(vec![node.clone(), format!("{score:>9}"), reason.clone()]);
         if let Some(reference) = at.as_ref().and_then(|position| references.format_once(position)) {
-            rows.push(detail_row(&format!("defined at {reference}")));
+            rows.push(detail_row(&format!("this rule is at {reference}")));
         }
     }
     term::format_table(&rows)

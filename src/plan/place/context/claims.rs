@@ -40,11 +40,37 @@ impl<'a> PlanContext<'a> {
         self.state.probes.get(&key).filter(|probe| probe.is_from_claim_release()).map(|probe| probe.recorded_at)
     }
 
-    /// Whether an uncloned resource has stopped on some node since it got its assignment, as it does during a move.
-    pub fn has_stopped_since_assignment(&self, resource: ResourceIdx) -> bool {
-        let Some(assignment) = self.assignment.get(&self.instance_id(resource, None)) else { return false };
-        let mut stops = self.nodes.indexes().filter_map(|node| self.log_index_of_stop(resource, node));
-        stops.any(|stopped_at| stopped_at >= assignment.index)
+    /// The node on which an uncloned resource was stopped so that it can start on its assigned node. None if the
+    /// resource has a claim, or if it is leaving that node because its start has failed there.
+    pub fn source_of_unfinished_move(&self, resource: ResourceIdx) -> Option<NodeIdx> {
+        let resource_info = &self.resources[resource];
+        if !resource_info.claims.is_empty() {
+            return None;
+        }
+        let assignment = self.assignment.get(&self.instance_id(resource, None))?;
+        let mut last_stop = None;
+        for node in self.nodes.indexes() {
+            if let Some(stopped_at) = self.log_index_of_stop(resource, node)
+                && stopped_at >= assignment.index
+            {
+                last_stop = last_stop.max(Some((stopped_at, node)));
+            }
+        }
+        let (_, source) = last_stop?;
+        let has_start_failed =
+            resource_info.history.iter().any(|(node, record)| *node == source && record.start_failed);
+        if has_start_failed { None } else { Some(source) }
+    }
+
+    /// Whether a resource still sticks to a node that it is leaving, because it has not started on its new one yet.
+    pub fn sticks_to_source_of_move(&self, resource: ResourceIdx) -> bool {
+        if let Some(source) = self.source_of_unfinished_move(resource) {
+            return self.assigned_node(resource) != Some(source);
+        }
+        self.resources[resource].claims.iter().any(|live_claim| {
+            let assignment = self.assignment.get(&live_claim.key.instance);
+            assignment.is_some_and(|assignment| assignment.to.node != live_claim.key.node)
+        })
     }
 
     /// Whether a claim was started with the parameters of the current definition.

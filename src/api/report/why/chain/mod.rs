@@ -305,12 +305,12 @@ fn manifest_explaining_event(spec: &Spec, event: &Event) -> Option<RuleView> {
                 spec,
                 Kind::Cluster,
                 name,
-                format!("the failure detection (`detection`) of Cluster {name}"),
+                format!("the heartbeat timeout (`detection` in Cluster {name})"),
             )
         }
         EventKind::FenceStarted | EventKind::FenceSucceeded | EventKind::FenceFailed => {
             let name = event.node.as_ref()?.as_str();
-            manifest_reference_view(spec, Kind::Node, name, format!("the fencing of Node {name}"))
+            manifest_reference_view(spec, Kind::Node, name, format!("the list of devices that fence {name}"))
         }
         EventKind::Found
         | EventKind::Target
