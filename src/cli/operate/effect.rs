@@ -242,7 +242,7 @@ fn describe_where_instances_run(status: &StatusView, instances: &[String]) -> St
     if nodes.is_empty() {
         return "it is not running".to_owned();
     }
-    format!("it now runs on {}", Vec::from_iter(nodes).join(", "))
+    format!("it is running on {}", Vec::from_iter(nodes).join(", "))
 }
 
 #[cfg(test)]

@@ -316,9 +316,9 @@ fn describe_untested_fencing(levels: &[(NodeId, u32)], offline_node: Option<&Nod
         nodes_by_level.entry(*level).or_default().push(node.as_str());
     }
     let names: Vec<String> =
-        nodes_by_level.iter().map(|(level, nodes)| format!("{} (fencing level {level})", join_names(nodes))).collect();
-    let description =
-        Description::new("fencing is not verified").detail(format!("no test has powered off {}", names.join(", ")));
+        nodes_by_level.iter().map(|(level, nodes)| format!("{} (level {level})", join_names(nodes))).collect();
+    let description = Description::new("fencing is not verified")
+        .detail(format!("it has never been tested for {}", names.join(", ")));
     if let Some(node) = offline_node {
         return description.next_step(format!("bring {node} online before you test fencing"));
     }
@@ -402,8 +402,8 @@ mod tests {
             db:1 failed on n2: it has not moved. Next: read `hafen output db:1 --node n2`, fix the cause, then run `hafen cleanup db`
             db:1 is blocked: no node. Next: `hafen why db`
             db has no primary: no online replica is known to be in sync; hafen does not know which node has the newest data. Next: `hafen promote db --on n1 --accept-loss --dry-run` shows which writes a promotion would lose
-            fencing is not verified: no test has powered off n1 (fencing level 1), n2 (fencing level 2). Next: on another node, run `hafen drain n1 && hafen fence test n1 && hafen undrain n1` (this reboots n1)
-            fencing is not verified: no test has powered off n1 (fencing level 1). Next: bring n2 online before you test fencing
+            fencing is not verified: it has never been tested for n1 (level 1), n2 (level 2). Next: on another node, run `hafen drain n1 && hafen fence test n1 && hafen undrain n1` (this reboots n1)
+            fencing is not verified: it has never been tested for n1 (level 1). Next: bring n2 online before you test fencing
             commit aaaaaaaaaa is still in git, but was rolled back: db is down. Next: push a fix, or run `hafen revert`, which adds a commit that undoes it
             disk root has a problem: on n1: full; on n2: gone. Next: `hafen vm disk list`
             alarm: db ran twice: on n1 and n2. Next: acknowledge the alarm with `hafen ack --all`
