@@ -153,7 +153,7 @@ impl fmt::Display for Reason {
                     write!(f, "no eligible node: it must run with {partner}, which is not running")
                 }
                 Some(MissingColocationPartner { partner, state: ColocationPartnerState::NotOnNode }) => {
-                    write!(f, "no eligible node: it must run with {partner}, which cannot start on the same node")
+                    write!(f, "no eligible node: it must run with {partner}, which cannot start")
                 }
                 None => write!(f, "no eligible node: {why}"),
             },

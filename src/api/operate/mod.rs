@@ -138,8 +138,8 @@ fn cleanup(
         (None, Some(node)) => format!("cleared the failures on {node}"),
         (None, None) => "cleared all failures".to_owned(),
     };
-    if is_file_set {
-        summary += "; hafen now applies its config files from git again";
+    if state.out_of_date_file_sets().iter().any(|files| Some(files.file_set.name()) == name && !files.is_under_way()) {
+        summary += "; the config files will be written again";
     }
     let members: Vec<Option<ResourceId>> = match &resource {
         Some(name) => member_resources(state, name).into_iter().map(Some).collect(),

@@ -210,8 +210,8 @@ fn describe_ended_override(kind: &OverrideKind, scope: &OverrideScope) -> String
         OverrideKind::Move { .. } | OverrideKind::Ban { .. } => {
             format!("cleared the {} for {scope}", override_label(kind))
         }
-        OverrideKind::Drain
-        | OverrideKind::Maintenance
+        OverrideKind::Drain => format!("{scope} is no longer drained, and may run services again"),
+        OverrideKind::Maintenance
         | OverrideKind::Stop
         | OverrideKind::Disarm
         | OverrideKind::Shutdown

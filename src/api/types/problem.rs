@@ -155,6 +155,8 @@ impl PortFinding {
 pub enum NodeLoss {
     /// The node was fenced, and has not rejoined the cluster.
     Fenced,
+    /// The last attempt to fence the node failed, but other evidence, such as an operator's word, says that it was off.
+    ConfirmedOff,
     /// The node sends heartbeats, but is suspect anyway, for example because a stop failed on it.
     Suspect { reason: String },
     /// `hafen recover` excluded the node. The log counts it as online until `join_grace` has passed.

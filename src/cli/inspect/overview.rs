@@ -75,7 +75,7 @@ fn format_text(view: OverviewView) -> String {
 
 fn format_suggested_command(step: &StepView) -> String {
     let explanation = match &step.at {
-        Some(position) => format!("Use this after you have fixed the manifest at {position}, if the cause is there"),
+        Some(position) => format!("If the manifest at {position} is wrong, fix it, commit and push"),
         // Only the label names the commits that these steps undo.
         None if step.operation == Some(Operation::Rollback) || step.action == Some(StepAction::Revert) => {
             format!("{}. {}", step.label, step.result)

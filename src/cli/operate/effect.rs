@@ -219,12 +219,15 @@ impl<'a> PendingMoveOverride<'a> {
         let failures = events.events.iter().filter(|event| event.kind == EventKind::Failed);
         let failure_event =
             failures.min_by_key(|event| !event.instance.as_ref().is_some_and(|name| instances.contains(name)));
+        let failed_at_ms = failure_event.map(|event| event.at_ms);
         let reason = match failure_event {
             Some(event) => event.text.trim_end_matches([':', ' ']),
             None => "the move was cancelled",
         };
-        let message =
-            format!("{resource} was not moved; {}\n  Cause: {reason}", describe_where_instances_run(status, instances));
+        let message = format!(
+            "{resource} was not moved; {}\n  Cause: {reason}",
+            describe_where_instances_run(status, instances, failed_at_ms)
+        );
         let hint = match failure_event.and_then(|event| event.instance.as_deref()) {
             Some(failed) => {
                 format!("fix the cause, run `hafen cleanup {}`, and repeat the move", compat::resource_of(failed))
@@ -235,14 +238,19 @@ impl<'a> PendingMoveOverride<'a> {
     }
 }
 
-/// Says on which nodes the instances of a resource run.
-fn describe_where_instances_run(status: &StatusView, instances: &[String]) -> String {
-    let running_rows = status.resources.iter().filter(|row| instances.contains(&row.instance) && row.is_running());
-    let nodes: BTreeSet<&str> = running_rows.filter_map(|row| row.node.as_deref()).collect();
+/// Says on which nodes the instances of a resource run, and whether they had to start again after the failure of a move.
+fn describe_where_instances_run(status: &StatusView, instances: &[String], failed_at_ms: Option<u64>) -> String {
+    let mut nodes = BTreeSet::new();
+    let mut has_restarted = false;
+    for row in status.resources.iter().filter(|row| instances.contains(&row.instance) && row.is_running()) {
+        nodes.extend(row.node.as_deref());
+        has_restarted |= failed_at_ms.is_some_and(|failed_at_ms| row.since_ms > Some(failed_at_ms));
+    }
     if nodes.is_empty() {
         return "it is not running".to_owned();
     }
-    format!("it is running on {}", Vec::from_iter(nodes).join(", "))
+    let suffix = if has_restarted { " again, after a restart" } else { "" };
+    format!("it is running on {}{suffix}", Vec::from_iter(nodes).join(", "))
 }
 
 #[cfg(test)]

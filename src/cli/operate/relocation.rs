@@ -75,7 +75,7 @@ pub async fn wait_for_dependants(
         if moving_resources.is_empty() {
             return Ok(status);
         }
-        let pending_reason = format!("waiting for {}", moving_resources.join(", "));
+        let pending_reason = format!("waiting until these run again: {}", moving_resources.join(", "));
         progress_line.show(&pending_reason);
         if started_at.elapsed() >= timeout {
             return Err(timeout_error(timeout, &pending_reason));

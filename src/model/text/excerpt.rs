@@ -198,8 +198,9 @@ fn without_exit_reason_prefix(line: &str) -> &str {
     line.strip_prefix(EXIT_REASON_PREFIX).unwrap_or(line).trim_start()
 }
 
+/// The lines that say something. A line that only underlines the one before it, as in Python's tracebacks, does not.
 fn non_empty_lines(output: &str) -> Vec<&str> {
-    output.lines().map(str::trim).filter(|line| !line.is_empty()).collect()
+    output.lines().map(str::trim).filter(|line| !line.chars().all(|character| matches!(character, '^' | '~'))).collect()
 }
 
 /// Replaces the middle of a text with an ellipsis, between words if possible. Two thirds of what remains are its end.

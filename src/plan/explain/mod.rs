@@ -170,7 +170,7 @@ fn describe_partner(spec: &Spec, resource: &ResourceId, source: &ScoreSource<'_>
                 Strength::Forbidden => "must not run with",
             };
             Some(format!(
-                "{} because of {dependant}, which {relation} {resource} (Colocation {name})",
+                "{}: score inherited from {dependant}, which {relation} {resource} (Colocation {name})",
                 describe_effect(score)
             ))
         }
@@ -222,10 +222,9 @@ fn scores_from_colocated_resources(
             // Skip the bans of unavailable nodes. The scores of the explained resource already list them.
             if scored_node == node && !matches!(source, ScoreSource::Unavailable(_)) {
                 let contribution = to_score_contribution(ctx.spec, resource, ctx.nodes[node].id, score, &source);
-                contributions.push(ScoreContribution {
-                    description: format!("{resource}: {}", contribution.description),
-                    ..contribution
-                });
+                let verb = if matches!(source, ScoreSource::Stickiness) { "is" } else { "has this score here:" };
+                let description = format!("{resource} {verb} {}", contribution.description);
+                contributions.push(ScoreContribution { description, ..contribution });
             }
         });
     }
@@ -317,7 +316,7 @@ fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, score: Score) 
             format!("the config files cannot be used here: {reason}")
         }
         ScoreSource::FilesInvalid(reason) => {
-            format!("used only if no other node is left, because its config files are unusable on {node}: {reason}")
+            format!("avoided, because the config files cannot be prepared on {node}: {reason}")
         }
         ScoreSource::RejoinAwaitsPrimary => "the replica is not in sync, and `rejoin` needs a primary".into(),
         ScoreSource::Diverged => {

@@ -184,7 +184,7 @@ fn fencing_reason(ctx: &PlanContext<'_>, node_dependants: &NodeDependants<'_>, n
         return Some("the node was confirmed off, but still sends heartbeats".into());
     }
     if let Some(key) = node_dependants.claim_that_can_fail_over[node] {
-        return Some(format!("{}; {} was active there", suspicion_reason, key.instance));
+        return Some(format!("{}; it may still run services, such as {}", suspicion_reason, key.instance));
     }
     let resource = node_dependants.resource_awaiting_probe[node]?;
     Some(format!(

@@ -49,7 +49,7 @@ impl State {
         if let Some(old_assignment) = self.assignment.remove(instance) {
             let key = ClaimKey { instance: instance.clone(), node: old_assignment.to.node };
             let text = if !self.claims.contains_key(&key) {
-                format!("decided not to start {instance} on {} for now", key.node)
+                format!("{instance} cannot start now, so its planned start on {} is cancelled", key.node)
             } else if self.is_suspect(&key.node) {
                 format!("{instance} has no other node to run on, now that {} is lost", key.node)
             } else {

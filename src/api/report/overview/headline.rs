@@ -50,7 +50,8 @@ pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, pla
             return lost_node_headline(status, node, problem, plan);
         }
         if let Some(instance) = problem.kind.instance() {
-            return Headline::without_estimate(instance_problem_headline(instance, problem));
+            let statement = instance_problem_headline(instance, problem) + &describe_other_outages(status, instance);
+            return Headline::without_estimate(statement);
         }
     }
     if let Some(recovery) = recovery_headline(plan) {
@@ -85,6 +86,16 @@ fn instance_problem_headline(instance: &str, problem: &Problem) -> String {
         _ => "is down",
     };
     format!("{instance} {verb_phrase}{}", describe_waiting_resources(problem))
+}
+
+/// A clause such as "; mail also has a problem", for the resources with a problem of their own besides `instance`.
+fn describe_other_outages(status: &StatusView, instance: &str) -> String {
+    let instances = status.detected_problems.iter().filter_map(|problem| problem.kind.instance());
+    let resources = instances.map(resource_of).filter(|resource| *resource != resource_of(instance));
+    match join_names_with_verb(resources, "also has a problem", "also have problems") {
+        Some(clause) => format!("; {clause}"),
+        None => String::new(),
+    }
 }
 
 fn warning_headline(problem: &Problem) -> Headline {

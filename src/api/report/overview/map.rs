@@ -138,8 +138,10 @@ fn resource_status_note(state: &State, instance: &ResourceView, marks: &Marks, l
         (Verdict::Keep, _) if marks.values().any(|mark| mark.serves()) => return None,
         (_, HeldUp::NoQuorum) => format!("is stopped on {local_node}, and its state elsewhere is unknown"),
         // Only the stop of an operator has a step that ends it.
-        (Verdict::Keep, _) if instance.verdict.next.is_some() => "is stopped because of a manual stop".to_owned(),
-        (Verdict::Keep, _) => "is stopped".to_owned(),
+        (Verdict::Keep, _) => match &instance.verdict.next {
+            Some(start_command) => format!("is stopped until an operator runs \"{}\"", start_command.trim_matches('`')),
+            None => "is stopped".to_owned(),
+        },
         (Verdict::Act, _) => activity_note(instance, marks).to_owned(),
         (_, HeldUp::Node { name, .. }) if marks.get(name) == Some(&Mark::Gone) => {
             format!("stays blocked until {name} is confirmed off")

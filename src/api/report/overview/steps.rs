@@ -6,9 +6,9 @@ use crate::report::text::{button_label_and_cli_command, describe_impact_except, 
 use crate::types::{
     Impact, OperateRequest, Operation, PlanView, ProblemKind, StatusView, StepView, TrialView, Verdict,
 };
-use hafen_model::{InstanceId, Kind, Origin, ResourceId};
+use hafen_model::{InstanceId, Kind, Origin};
 use hafen_plan::{self as plan, Remedy};
-use hafen_state::{Command, Override, OverrideKind, OverrideScope, State};
+use hafen_state::{ClaimKey, Command, Override, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 
 const IF_CAUSED_BY_COMMIT_PREFACE: &str = "Use this if a recent commit has caused the problem. ";
@@ -158,13 +158,11 @@ impl RemedyAdviser<'_> {
 
     fn suggestion_view(&self, operation: Operation, preface: &str, plan: &PlanView) -> StepView {
         let (label, command) = button_label_and_cli_command(&operation);
-        // The operator fixes the files before a cleanup, and a rollback replaces them.
-        let keeps_files = !matches!(operation, Operation::Cleanup { .. } | Operation::Rollback);
-        let failing_start = if keeps_files { self.start_with_unusable_files(plan) } else { None };
+        // The operator fixes the cause before a cleanup, and a rollback replaces the files.
+        let keeps_cause = !matches!(operation, Operation::Cleanup { .. } | Operation::Rollback);
+        let failing_start = if keeps_cause { self.describe_start_known_to_fail(plan) } else { None };
         let result = match failing_start {
-            Some((instance, node)) => {
-                format!("{preface}{instance} will then fail to start on {node}, unless you fix its config files there")
-            }
+            Some(description) => format!("{preface}{description}"),
             // The plan is empty until the probes that follow a maintenance have run.
             None if plan.actions.is_empty() && matches!(operation, Operation::EndMaintenance { .. }) => {
                 "hafen then restarts what has failed, together with the services that depend on it".to_owned()
@@ -201,14 +199,29 @@ impl RemedyAdviser<'_> {
         instances
     }
 
-    /// An instance that a plan starts on a node where its config files have an error, and that node.
-    fn start_with_unusable_files<'p>(&self, plan: &'p PlanView) -> Option<(&'p str, &'p str)> {
+    /// Names an instance that a plan starts on a node where its config files have an error, or where its last start has
+    /// failed. None if the plan has no such start.
+    fn describe_start_known_to_fail(&self, plan: &PlanView) -> Option<String> {
         let spec = self.state.spec()?;
         for action in plan.actions.iter().filter(|action| matches!(action.impact, Impact::Start | Impact::Move)) {
-            let Some(node) = action.node.as_deref() else { continue };
-            let resource = ResourceId::new(resource_of(&action.object));
-            if spec.files.read_by(&resource).any(|files| self.state.file_error(spec, files, &node.into()).is_some()) {
-                return Some((&action.object, node));
+            let (Some(node), Ok(instance)) = (action.node.as_deref(), action.object.parse::<InstanceId>()) else {
+                continue;
+            };
+            let key = ClaimKey { instance, node: node.into() };
+            let ClaimKey { instance, node } = &key;
+            if spec.files.read_by(&instance.resource).any(|files| self.state.file_error(spec, files, node).is_some()) {
+                return Some(format!(
+                    "{instance} will then fail to start on {node}, unless you fix its config files there"
+                ));
+            }
+            // The retry of a start that has its own problem happens with or without the step.
+            let is_retried =
+                self.status.resources.iter().any(|row| row.instance == action.object && row.verdict.retrying);
+            if !is_retried && self.state.history.get(&key).is_some_and(|history| history.start_failed) {
+                return Some(format!(
+                    "{instance} can then only try {node}, where its last start failed; `hafen why {}` shows the cause",
+                    instance.resource
+                ));
             }
         }
         None

@@ -16,7 +16,7 @@ use crate::types::{
 use hafen_model::compat::{FailureText, ProblemWithFix, with_node_name};
 use hafen_model::{ExecStatus, FileStatus, InstanceId, Kind, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, UnpromotedResource};
-use hafen_state::{ClaimKey, OperationHistory, State};
+use hafen_state::{ClaimKey, FenceOutcome, OperationHistory, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a promotable resource may run without a primary before that counts as a problem. Its agent needs time to
@@ -225,7 +225,11 @@ impl<'a> RootCauseFinder<'a> {
     fn classify_node_loss(&self, node: &NodeView, rows: &[&ResourceView]) -> NodeLoss {
         let input = self.detector.input;
         if node.membership == MembershipView::Fenced {
-            return NodeLoss::Fenced;
+            let last_attempt = input.state.attempts.values().rev().find(|attempt| attempt.node.as_str() == node.name);
+            return match last_attempt.and_then(|attempt| attempt.outcome.as_ref()) {
+                Some(FenceOutcome::Failed(_) | FenceOutcome::Unknown(_)) => NodeLoss::ConfirmedOff,
+                Some(FenceOutcome::Off) | None => NodeLoss::Fenced,
+            };
         }
         // A node can be suspect although it sends heartbeats: a stop failed on it, or it does not apply the Raft log.
         if node.is_heard(input.node.as_str())

@@ -201,6 +201,17 @@ fn the_overview_offers_to_confirm_only_a_node_that_nothing_proves_off() {
 }
 
 #[test]
+fn a_confirmation_does_not_promise_a_start_that_has_failed_before() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["db"]).probe_all().add_running(&["db@n2"]).suspect("n2");
+    cluster.add_fence_attempt("n2", 0, "n1").outcome = Some(FenceOutcome::Failed("no route".into()));
+    cluster.add_history("db@n1", 1).start_failed = true;
+    let status = planned_status(&cluster, DEFAULT_CONTEXT);
+    let steps = overview(&state_with_target(&cluster), &status, &|_| Some(Vec::new())).steps;
+    expect!["Use this only if you are sure that the node is powered off. db can then only try n1, where its last start failed; `hafen why db` shows the cause"].assert_eq(&steps[0].result);
+}
+
+#[test]
 fn the_status_and_the_overview_name_a_failed_start_while_another_node_tries() {
     let mut cluster = TestCluster::new(&["n1", "n2"]);
     cluster.add_resources(&["db", "web"]).probe_all().add_order("db", "web");

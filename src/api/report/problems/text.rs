@@ -284,6 +284,9 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
         NodeLoss::Fenced => {
             Description::new(format!("{node} was fenced and has not rejoined")).next_step(start_node_hint(node))
         }
+        NodeLoss::ConfirmedOff => {
+            Description::new(format!("{node} was confirmed off and has not rejoined")).next_step(start_node_hint(node))
+        }
         NodeLoss::Suspect { reason } => Description::new(format!("{node} is suspected to have failed"))
             .detail(describe_suspicion(without_full_stop(reason)))
             .next_step("see `hafen events`"),
@@ -320,7 +323,7 @@ fn describe_untested_fencing(levels: &[(NodeId, u32)], offline_node: Option<&Nod
     let description = Description::new("fencing is not verified")
         .detail(format!("it has never been tested for {}", names.join(", ")));
     if let Some(node) = offline_node {
-        return description.next_step(format!("bring {node} online before you test fencing"));
+        return description.next_step(format!("bring {node} online first, because a fencing test takes a node down"));
     }
     let Some((node, level)) = levels.first() else { return description };
     description.next_step(fence_test_hint(node.as_str(), *level))
@@ -403,7 +406,7 @@ mod tests {
             db:1 is blocked: no node. Next: `hafen why db`
             db has no primary: no online replica is known to be in sync; hafen does not know which node has the newest data. Next: `hafen promote db --on n1 --accept-loss --dry-run` shows which writes a promotion would lose
             fencing is not verified: it has never been tested for n1 (level 1), n2 (level 2). Next: on another node, run `hafen drain n1 && hafen fence test n1 && hafen undrain n1` (this reboots n1)
-            fencing is not verified: it has never been tested for n1 (level 1). Next: bring n2 online before you test fencing
+            fencing is not verified: it has never been tested for n1 (level 1). Next: bring n2 online first, because a fencing test takes a node down
             commit aaaaaaaaaa is still in git, but was rolled back: db is down. Next: push a fix, or run `hafen revert`, which adds a commit that undoes it
             disk root has a problem: on n1: full; on n2: gone. Next: `hafen vm disk list`
             alarm: db ran twice: on n1 and n2. Next: acknowledge the alarm with `hafen ack --all`

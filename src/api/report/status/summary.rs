@@ -50,7 +50,9 @@ pub fn summary_details(status: &StatusView) -> String {
             let unsettled_count = status.resources.iter().filter(|row| !row.is_settled()).count();
             format!("actions in progress for {}", pluralize(unsettled_count, "resource"))
         }
-        Health::Unconfigured => "push them with git to `repo.git` in the data directory of any node".to_owned(),
+        Health::Unconfigured => {
+            "push them to a node, by default with `git push NODE:/var/lib/hafen/repo.git main`".to_owned()
+        }
         Health::Degraded => status.problems.first().cloned().unwrap_or_default(),
         Health::NoQuorum => match status.detected_problems.iter().find(|problem| problem.kind.explains_lost_quorum()) {
             Some(problem) => problems::text::line(problem),

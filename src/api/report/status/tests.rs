@@ -216,7 +216,7 @@ fn a_clone_without_a_promoted_instance_is_a_problem_after_a_minute() {
 fn before_the_first_push_the_summary_asks_for_a_push() {
     let status = status_of(&State { target: None, claims: BTreeMap::new(), ..healthy_state() }, DEFAULT_CONTEXT);
     assert_eq!(status.health, Health::Unconfigured);
-    expect!["no manifests yet: push them with git to `repo.git` in the data directory of any node"]
+    expect!["no manifests yet: push them to a node, by default with `git push NODE:/var/lib/hafen/repo.git main`"]
         .assert_eq(&status.summary);
 }
 

@@ -138,7 +138,7 @@ fn outage_row(outage: &OutageView) -> Vec<String> {
         outage_resource_label(outage),
         styled_duration,
         term::dim(estimate_basis),
-        outage.at.as_ref().map(|position| term::dim(&format!("defined at {position}"))).unwrap_or_default(),
+        outage.at.as_ref().map(|position| term::dim(&format!("manifest: {position}"))).unwrap_or_default(),
     ]
 }
 

@@ -124,7 +124,7 @@ fn node_row(node: &NodeView, status: &StatusView) -> Row {
     let links: Vec<String> = node.links.iter().map(describe_link).collect();
     vec![
         node.name.clone(),
-        node.role.map_or_else(|| "no Node document yet".to_owned(), term::json_variant_name),
+        node.role.map_or_else(|| "role not yet defined in git".to_owned(), term::json_variant_name),
         membership,
         since_ms.map(|since_ms| format!("for {}", term::format_age(status.now_ms, since_ms))).unwrap_or_default(),
         links.join(", "),
@@ -319,13 +319,13 @@ fn guest_rows(status: &StatusView) -> Vec<Row> {
 fn override_row(override_: &OverrideView, now_ms: u64) -> Row {
     let expiry = match override_.expires_ms {
         Some(expires_ms) => format!("expires in {}", term::format_age(expires_ms, now_ms)),
-        None => "until cleared".to_owned(),
+        None => "does not expire".to_owned(),
     };
     vec![
         term::style_warning(&override_.what),
         override_.scope.clone(),
+        format!("set {}", attribution(&override_.by, &override_.reason)),
         expiry,
-        attribution(&override_.by, &override_.reason),
     ]
 }
 

@@ -234,7 +234,7 @@ fn format_scores(contributions: &[Contribution], references: &mut ManifestRefere
     let mut rows = Vec::new();
     for Contribution { node, score, reason, at } in contributions {
         if let Some(part) = reason.strip_prefix("  ") {
-            rows.push(detail_row(&format!("this score comes from {part}")));
+            rows.push(detail_row(&format!("because {part}")));
             continue;
         }
         let score = Score::new(i64::from(*score)).to_string();

@@ -112,6 +112,17 @@ impl EarlierEvents<'_> {
         })
     }
 
+    /// The assignment for which a claim was granted. If the instance has already started under that assignment, this
+    /// is a restart, which a later commit or failure has caused.
+    fn cause_of_claim(&self) -> Option<CausingEvent> {
+        let assignment = self.last_assignment()?;
+        let later_events = &self.events[assignment.position..];
+        if later_events.iter().any(|event| event.kind == EventKind::Started && event.instance == self.event.instance) {
+            return self.last_event_causing_replan();
+        }
+        Some(assignment)
+    }
+
     fn is_about_same_resource(&self, candidate: &Event) -> bool {
         self.event.instance.as_ref().is_some_and(|instance| is_about_resource(candidate, &instance.resource))
     }
@@ -168,7 +179,8 @@ fn find_cause(earlier_events: &EarlierEvents<'_>) -> Option<CausingEvent> {
             Some(reason) => event_behind_assignment_reason(earlier_events, reason),
             None => earlier_events.last_event_causing_replan(),
         },
-        EventKind::Claimed | EventKind::Promoted | EventKind::Demoted => earlier_events.last_assignment(),
+        EventKind::Claimed => earlier_events.cause_of_claim(),
+        EventKind::Promoted | EventKind::Demoted => earlier_events.last_assignment(),
         EventKind::Started => {
             let claim_event = earlier_events.recorded_cause(|candidate| {
                 candidate.kind == EventKind::Claimed

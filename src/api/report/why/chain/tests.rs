@@ -113,3 +113,15 @@ fn a_guessed_cause_is_recent_and_may_be_the_failure_of_a_prerequisite() {
     assert_eq!(cause_chain(&log.0, 2, Some(&cluster.spec))[1].event.text, "db failed");
     assert_eq!(cause_chain(&log.0, 3, Some(&cluster.spec)).len(), 1);
 }
+
+#[test]
+fn a_restart_is_not_explained_by_the_first_assignment() {
+    let mut log = EventLogFixture(Vec::new());
+    log.add(EventKind::Target, "", "", "first commit");
+    log.add(EventKind::Assigned, "n1", "db", "assigned");
+    log.add(EventKind::Started, "n1", "db", "started");
+    log.add(EventKind::Target, "", "", "second commit");
+    log.add(EventKind::Claimed, "n1", "db", "claimed");
+    log.add(EventKind::Started, "n1", "db", "started again");
+    assert_eq!(log.chain_texts(5), ["started again", "claimed", "likely second commit"]);
+}
