@@ -23,14 +23,14 @@ impl WaitFor {
             Self::Nothing => Progress::Reached,
             Self::NodeEmpty { node } => {
                 let remaining_rows = rows.filter(|row| row.is_active_on(node)).collect();
-                progress_from_remaining(remaining_rows, &[], &format!("still on {node}"))
+                progress_from_remaining(remaining_rows, &[], &format!("still leaving {node}"))
             }
             Self::GoneFrom { instances, node } => {
                 let mut remaining_rows = Vec::new();
                 for instance in instances {
                     remaining_rows.extend(rows_of_instance(status, instance).find(|row| row.is_active_on(node)));
                 }
-                progress_from_remaining(remaining_rows, &[], &format!("still on {node}"))
+                progress_from_remaining(remaining_rows, &[], &format!("still leaving {node}"))
             }
             Self::Stopped { resources } => {
                 let remaining_rows =

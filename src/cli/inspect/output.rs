@@ -5,6 +5,7 @@ use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::client::escape;
 use hafen_api::types::OutputView;
+use hafen_model::compat::split_quoted_output;
 
 /// Show the last output of a resource's agent on this node
 ///
@@ -41,8 +42,12 @@ pub async fn run(args: &OutputArgs, context: &CliContext) -> Result<Exit, CliErr
 fn print_text(requested_name: &str, view: &OutputView) -> Result<(), CliError> {
     let time = term::format_time(view.at_ms);
     term::print_stderr(&format!("{} of {} on {} at {time}: {}", view.action, view.instance, view.node, view.status));
-    let newline = if view.output.is_empty() || view.output.ends_with('\n') { "" } else { "\n" };
-    term::print(&format!("{}{newline}", view.output))?;
+    let output = match split_quoted_output(&view.output) {
+        (explanation, Some(quoted_output)) => format!("Cause: {explanation}\nOutput:\n{quoted_output}"),
+        (output, None) => output.to_owned(),
+    };
+    let newline = if output.is_empty() || output.ends_with('\n') { "" } else { "\n" };
+    term::print(&format!("{output}{newline}"))?;
     if let Some(hint) = other_instances_output_hint(requested_name, &view.others) {
         term::print_stderr(&term::dim(&hint));
     }

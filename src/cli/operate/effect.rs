@@ -249,8 +249,12 @@ fn describe_where_instances_run(status: &StatusView, instances: &[String], faile
     if nodes.is_empty() {
         return "it is not running".to_owned();
     }
-    let suffix = if has_restarted { " again, after a restart" } else { "" };
-    format!("it is running on {}{suffix}", Vec::from_iter(nodes).join(", "))
+    let nodes = Vec::from_iter(nodes).join(", ");
+    if has_restarted {
+        format!("it was stopped, and then started on {nodes} again")
+    } else {
+        format!("it is running on {nodes}")
+    }
 }
 
 #[cfg(test)]

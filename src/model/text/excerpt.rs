@@ -57,7 +57,7 @@ const LINE_SEPARATOR: &str = "; ";
 /// One line of at most `max_chars` characters that says why a program failed. If the first line of the output ends with
 /// a colon, it is a heading, and is always kept.
 pub fn summarize(output: &str, max_chars: usize) -> String {
-    let lines: Vec<&str> = non_empty_lines(output).into_iter().map(without_time_stamp).collect();
+    let lines: Vec<&str> = meaningful_lines(output).into_iter().map(without_time_stamp).collect();
     if let [heading, rest @ ..] = lines.as_slice()
         && heading.ends_with(':')
         && !rest.is_empty()
@@ -72,7 +72,7 @@ pub fn summarize(output: &str, max_chars: usize) -> String {
 /// The last `count` lines of an output, after the earlier lines that are likely to name the cause. No line is
 /// shortened.
 pub fn cause_and_last_lines(output: &str, count: usize) -> Vec<&str> {
-    let lines = non_empty_lines(output);
+    let lines = meaningful_lines(output);
     let mut positions: BTreeSet<usize> = likely_causes(&lines).into_iter().collect();
     positions.extend(lines.len().saturating_sub(count)..lines.len());
     if lines.first().is_some_and(|line| line.ends_with(':')) {
@@ -198,9 +198,21 @@ fn without_exit_reason_prefix(line: &str) -> &str {
     line.strip_prefix(EXIT_REASON_PREFIX).unwrap_or(line).trim_start()
 }
 
-/// The lines that say something. A line that only underlines the one before it, as in Python's tracebacks, does not.
-fn non_empty_lines(output: &str) -> Vec<&str> {
-    output.lines().map(str::trim).filter(|line| !line.chars().all(|character| matches!(character, '^' | '~'))).collect()
+/// The lines that may name a cause. Those of a Python traceback do not, except for the error at its end.
+fn meaningful_lines(output: &str) -> Vec<&str> {
+    let mut lines = Vec::new();
+    let mut is_in_frame = false;
+    for line in output.lines() {
+        let text = line.trim();
+        // A frame is a line with the position, followed by indented lines with the code.
+        is_in_frame =
+            (text.starts_with("File \"") && text.contains("\", line ")) || (is_in_frame && line.starts_with(' '));
+        let is_underline_or_empty = text.chars().all(|character| matches!(character, '^' | '~'));
+        if !is_in_frame && !is_underline_or_empty && text != "Traceback (most recent call last):" {
+            lines.push(text);
+        }
+    }
+    lines
 }
 
 /// Replaces the middle of a text with an ellipsis, between words if possible. Two thirds of what remains are its end.
@@ -266,7 +278,7 @@ mod tests {
             error: Failed to start domain 'wiki'; error: internal error: process exited while … ibvirt-1-storage","auto-read-only":true}: Could not open '/srv/wiki.qcow2': Permission denied
             [ALERT] (7) : parsing [/etc/h.cfg:9] : unknown keyword 'bnid'; [ALERT] (7) : Error(s) found in configuration file : /etc/h.cfg; [ALERT] (7) : Fatal errors found in configuration.
             haproxy.service exited with status 1 right after its start. Output: [ALERT] (7) : Binding [/etc/h.cfg:7] for proxy f: cannot bind socket (Address in use) for [192.0.2.7:80]
-            Traceback (most recent call last): import flask; ModuleNotFoundError: No module named 'flask'
+            ModuleNotFoundError: No module named 'flask'
             app.service exited with status 1: Starting; java.net.BindException: Address already in use
             ERROR: Unable to connect/login to fencing device
             port 80 is taken; giving up

@@ -222,8 +222,11 @@ fn scores_from_colocated_resources(
             // Skip the bans of unavailable nodes. The scores of the explained resource already list them.
             if scored_node == node && !matches!(source, ScoreSource::Unavailable(_)) {
                 let contribution = to_score_contribution(ctx.spec, resource, ctx.nodes[node].id, score, &source);
-                let verb = if matches!(source, ScoreSource::Stickiness) { "is" } else { "has this score here:" };
-                let description = format!("{resource} {verb} {}", contribution.description);
+                let node_name = ctx.nodes[node].id;
+                let description = match source {
+                    ScoreSource::Stickiness => format!("{resource} is already placed on {node_name} (stickiness)"),
+                    _ => format!("{resource} has this score on {node_name}: {}", contribution.description),
+                };
                 contributions.push(ScoreContribution { description, ..contribution });
             }
         });

@@ -67,8 +67,8 @@ fn why_names_the_constraints_behind_dependants_preferences() {
             .map(|cause| format!("{} {}", cause.score, cause.description))
             .collect()
     };
-    expect!["-INFINITY b has this score here: excluded by Location b-n1-0"].assert_eq(&causes_on("n1").join("; "));
-    expect!["3 c has this score here: preferred by Location c-n2-1"].assert_eq(&causes_on("n2").join("; "));
+    expect!["-INFINITY b has this score on n1: excluded by Location b-n1-0"].assert_eq(&causes_on("n1").join("; "));
+    expect!["3 c has this score on n2: preferred by Location c-n2-1"].assert_eq(&causes_on("n2").join("; "));
 }
 
 #[test]

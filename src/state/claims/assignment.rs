@@ -49,7 +49,10 @@ impl State {
         if let Some(old_assignment) = self.assignment.remove(instance) {
             let key = ClaimKey { instance: instance.clone(), node: old_assignment.to.node };
             let text = if !self.claims.contains_key(&key) {
-                format!("{instance} cannot start now, so its planned start on {} is cancelled", key.node)
+                format!(
+                    "the start of {instance} on {} is postponed, because it or a service that it needs cannot run",
+                    key.node
+                )
             } else if self.is_suspect(&key.node) {
                 format!("{instance} has no other node to run on, now that {} is lost", key.node)
             } else {

@@ -32,7 +32,7 @@ pub fn steps(
             return Vec::new();
         };
         steps.push(drain_step);
-        result += ", after the drain";
+        result += &format!(". Use this after the drain, and undrain {node} afterwards");
     }
     steps.push(StepView {
         label: fence_test_label(node.as_str()),

@@ -60,7 +60,7 @@ pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, pla
     match worst_problem {
         Some(problem) => warning_headline(problem),
         None if status.health == Health::Healthy => Headline::without_estimate("The cluster is healthy"),
-        None => Headline::without_estimate("A change is in progress"),
+        None => Headline::without_estimate("hafen is carrying out planned actions; nothing is wrong"),
     }
 }
 

@@ -57,6 +57,10 @@ impl RemedyAdviser<'_> {
             let mut steps = match problem {
                 // The cause is known and is on the node, so no change in git helps.
                 ProblemKind::InstanceFailed { fix_command: Some(_), .. } => Vec::from_iter(self.retry_step(resource)),
+                // The previous files have been tried, so a rollback is no help.
+                ProblemKind::InstanceFailed { has_previous_config: true, .. } => {
+                    [self.retry_step(resource), self.edit_step(resource)].into_iter().flatten().collect()
+                }
                 _ => self.remedies_for_failed_resource(resource),
             };
             if let ProblemKind::InstanceFailed { drained_standby: Some(node), .. } = problem {

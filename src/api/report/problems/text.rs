@@ -256,11 +256,12 @@ fn describe(kind: &ProblemKind) -> Description {
             Description::new("the deployed revision failed verification, and there is no good revision to roll back to")
                 .detail(reason)
         }
-        ProblemKind::RolledBack { revision, reason } => {
-            Description::new(format!("commit {} is still in git, but was rolled back", revision.short()))
-                .detail(without_full_stop(reason))
-                .next_step("push a fix, or run `hafen revert`, which adds a commit that undoes it")
-        }
+        ProblemKind::RolledBack { revision, reason } => Description::new(format!(
+            "the cluster runs an older revision than git has, because commit {} was rolled back",
+            revision.short()
+        ))
+        .detail(without_full_stop(reason))
+        .next_step("push a fix, or run `hafen revert`, which adds a commit that undoes it"),
         ProblemKind::ForgeUnreachable { provider, since_ms, reason } => Description::new(format!(
             "reporting commit statuses to {provider} has been failing since {}",
             format_timestamp(*since_ms)
@@ -407,7 +408,7 @@ mod tests {
             db has no primary: no online replica is known to be in sync; hafen does not know which node has the newest data. Next: `hafen promote db --on n1 --accept-loss --dry-run` shows which writes a promotion would lose
             fencing is not verified: it has never been tested for n1 (level 1), n2 (level 2). Next: on another node, run `hafen drain n1 && hafen fence test n1 && hafen undrain n1` (this reboots n1)
             fencing is not verified: it has never been tested for n1 (level 1). Next: bring n2 online first, because a fencing test takes a node down
-            commit aaaaaaaaaa is still in git, but was rolled back: db is down. Next: push a fix, or run `hafen revert`, which adds a commit that undoes it
+            the cluster runs an older revision than git has, because commit aaaaaaaaaa was rolled back: db is down. Next: push a fix, or run `hafen revert`, which adds a commit that undoes it
             disk root has a problem: on n1: full; on n2: gone. Next: `hafen vm disk list`
             alarm: db ran twice: on n1 and n2. Next: acknowledge the alarm with `hafen ack --all`
         "#]]

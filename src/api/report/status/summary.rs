@@ -6,6 +6,9 @@ use crate::report::problems::causes::{are_all_links_down, is_lost};
 use crate::report::text::join_names;
 use crate::types::{AttemptOutcome, FencingView, Health, MembershipView, NodeView, Problem, ResourceView, StatusView};
 
+/// How many overrides the summary names. Further ones are only counted.
+const MAX_OVERRIDES_NAMED: usize = 3;
+
 pub(super) fn overall_health(
     input: &StatusInput<'_>,
     problems: &[Problem],
@@ -59,15 +62,18 @@ pub fn summary_details(status: &StatusView) -> String {
             None => no_quorum_reason(&status.nodes),
         },
     };
-    let mut counts = Vec::new();
+    let mut remarks = Vec::new();
     if status.health == Health::Degraded && status.problems.len() > 1 {
-        counts.push(pluralize(status.problems.len() - 1, "other problem"));
+        remarks.push(pluralize(status.problems.len() - 1, "other problem"));
     }
-    if !status.overrides.is_empty() {
-        counts.push(pluralize(status.overrides.len(), "active override"));
+    for override_ in status.overrides.iter().take(MAX_OVERRIDES_NAMED) {
+        remarks.push(format!("manual {} of {}", override_.what, override_.scope));
     }
-    if !counts.is_empty() {
-        details += &format!(" (also: {})", counts.join(", "));
+    if status.overrides.len() > MAX_OVERRIDES_NAMED {
+        remarks.push(pluralize(status.overrides.len() - MAX_OVERRIDES_NAMED, "more manual override"));
+    }
+    if !remarks.is_empty() {
+        details += &format!(" (also: {})", remarks.join(", "));
     }
     details
 }

@@ -397,7 +397,7 @@ fn overrides_are_shown_as_drift_at_the_node_and_in_the_verdict() {
     let status = status_of(&state, DEFAULT_CONTEXT);
     expect!["drained"].assert_eq(&status.nodes[1].notes.join(", "));
     assert_eq!((status.health, status.overrides[0].expires_ms), (Health::Healthy, Some(9)));
-    expect!["healthy: 2 nodes online, 1 resource running (also: 1 active override)"].assert_eq(&status.summary);
+    expect!["healthy: 2 nodes online, 1 resource running (also: manual drain of node n2)"].assert_eq(&status.summary);
 }
 
 #[test]

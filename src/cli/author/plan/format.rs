@@ -138,7 +138,11 @@ fn outage_row(outage: &OutageView) -> Vec<String> {
         outage_resource_label(outage),
         styled_duration,
         term::dim(estimate_basis),
-        outage.at.as_ref().map(|position| term::dim(&format!("manifest: {position}"))).unwrap_or_default(),
+        outage
+            .at
+            .as_ref()
+            .map(|position| term::dim(&format!("{} is defined at {position}", outage.object)))
+            .unwrap_or_default(),
     ]
 }
 

@@ -225,7 +225,7 @@ fn a_drain_is_stuck_on_a_failed_stop_but_not_on_a_missing_destination() {
     status.resources = vec![resource("db", Some("n1"), Some("Stopping"), Verdict::Blocked, "no eligible node")];
     status.resources[0].blocked_by = None;
     let Progress::Missing(reason) = drain_condition.progress(&status) else { panic!("the drain must be pending") };
-    expect!["db is still on n1"].assert_eq(&reason);
+    expect!["db is still leaving n1"].assert_eq(&reason);
     status.resources[0].blocked_by = Some("stop failed: timed out".into());
     let Progress::Stuck(reason) = drain_condition.progress(&status) else { panic!("the drain must be stuck") };
     expect!["db is blocked: stop failed: timed out"].assert_eq(&reason);

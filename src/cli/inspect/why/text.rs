@@ -240,7 +240,7 @@ fn format_scores(contributions: &[Contribution], references: &mut ManifestRefere
         let score = Score::new(i64::from(*score)).to_string();
         rows.push(vec![node.clone(), format!("{score:>9}"), reason.clone()]);
         if let Some(reference) = at.as_ref().and_then(|position| references.format_once(position)) {
-            rows.push(detail_row(&format!("this rule is at {reference}")));
+            rows.push(detail_row(&format!("this score is set by {reference}")));
         }
     }
     term::format_table(&rows)
