@@ -176,6 +176,12 @@ fn promote_if_does_not_judge_a_promotion_that_was_granted_before() {
     assert_eq!(run(&Schedule::from_seed(33_153_249)).err(), None);
 }
 
+/// With this seed, a probe finds a service failed during a maintenance, on a node where it has never run.
+#[test]
+fn a_failure_that_the_end_of_a_maintenance_clears_is_checked_by_a_monitor() {
+    assert_eq!(run(&Schedule::from_seed(33_383_553)).err(), None);
+}
+
 /// With this seed, the stop of a service must wait for the failed stop of another one.
 #[test]
 fn the_advice_names_the_resource_that_has_failed() {

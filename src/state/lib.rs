@@ -240,7 +240,7 @@ pub struct State {
     /// For each resource whose stop failed, the node that was fenced because of that failure. Stored since format 4.
     #[serde(skip)]
     pub fenced_for_stop: BTreeMap<ResourceId, NodeId>,
-    /// The replicas that must be monitored once after a maintenance, by resource and node. The value is the index of
+    /// The claims that must be monitored once after a maintenance, by resource and node. The value is the index of
     /// the log entry that ended the maintenance. Stored since format 4.
     #[serde(skip)]
     pub awaited_monitors: BTreeMap<ResourceId, BTreeMap<NodeId, LogIndex>>,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a resource that leaves maintenance is probed on all nodes before it starts anywhere. People may have
 //! started, stopped or moved it by hand. They may also have changed roles, so a promotable resource stays unmanaged
-//! until each of its replicas was monitored again.
+//! until each of its replicas was monitored again. So does a resource that has failed during the maintenance.
 
 use super::{
     Claim, ClaimKey, OperationReport, Override, OverrideKind, OverrideScope, Phase, STORAGE_FORMAT_3_FEATURE_LEVEL,
@@ -95,7 +95,7 @@ impl State {
         }
     }
 
-    /// Stops waiting for the post-maintenance monitors of replicas that are offline, failed or not in the phase
+    /// Stops waiting for the post-maintenance monitors of instances that are offline, failed or not in the phase
     /// `Running`. Called after every accepted command.
     pub(super) fn expire_post_maintenance_monitors(&mut self) {
         let mut awaited_monitors = std::mem::take(&mut self.awaited_monitors);
@@ -117,7 +117,7 @@ impl State {
     }
 
     /// Clears the failures that monitors found during a maintenance, when people stopped and started services by hand.
-    /// The next monitor shows their current state.
+    /// Nothing shows that such a service runs, so it stays unmanaged until a monitor has reported its current state.
     fn clear_maintenance_failures(&mut self, spec: &Spec, maintenance: &Override) {
         if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return;
@@ -133,6 +133,10 @@ impl State {
             {
                 claim.failure = None;
                 self.history.remove(key);
+                if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
+                    let awaited_nodes = self.awaited_monitors.entry(key.instance.resource.clone()).or_default();
+                    awaited_nodes.insert(key.node.clone(), self.index);
+                }
             }
         }
     }

@@ -201,8 +201,7 @@ impl InstanceOperations {
         }
     }
 
-    /// Runs a monitor on each replica whose maintenance has just ended. The cluster waits for the results of these
-    /// monitors.
+    /// Runs the monitors for whose results the cluster waits after a maintenance.
     pub fn run_post_maintenance_monitors(&mut self, cx: &Context, out: &mut Output) {
         if cx.state.awaited_monitors.is_empty() || cx.is_isolated() {
             return;
