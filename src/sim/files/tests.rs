@@ -128,18 +128,26 @@ fn replica_that_dies_after_a_change_keeps_it_from_the_primary() {
     );
 }
 
+fn host_running_site(sim: &Sim) -> Option<usize> {
+    let name = "site".into();
+    let running_claim = sim.newest_state().claims_of(&name).find(|(_, claim)| claim.is_running());
+    running_claim.map(|(key, _)| sim.host_index(&key.node))
+}
+
 #[test]
 fn a_crash_after_a_failover_does_not_restore_files_that_were_replaced_long_ago() {
     let mut sim = converged_sim(3);
-    let old_primary = host_with_role(&sim, Role::Promoted).unwrap();
-    let standby = host_with_role(&sim, Role::Unpromoted).unwrap();
+    let old_host = host_running_site(&sim).unwrap();
     sim.inject_fault(Fault::TemplateChange("second".into()));
     sim.run_until(sim.now_ms + 40_000).unwrap();
-    sim.power_off(old_primary);
-    run_until_condition(&mut sim, |sim| host_with_role(sim, Role::Promoted) == Some(standby));
-    sim.hosts[standby].services.remove("/run/dir");
+    sim.power_off(old_host);
+    run_until_condition(&mut sim, |sim| host_running_site(sim).is_some_and(|host| host != old_host));
+    let new_host = host_running_site(&sim).unwrap();
+    sim.run_until(sim.now_ms + 200).unwrap();
+    assert!(sim.hosts[new_host].services.remove("/run/site").is_some());
     sim.run_until(sim.now_ms + 30_000).unwrap();
-    assert!(has_loaded(&sim, standby, "second"), "{:?}", sim.hosts[standby].disk.config_last_read_by_service);
+    let config = &sim.hosts[new_host].disk.config_last_read_by_service["site"];
+    assert!(config.starts_with("second"), "{config}");
 }
 
 hafen_model::found_by!(
