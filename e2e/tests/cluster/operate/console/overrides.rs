@@ -29,6 +29,10 @@ pub fn moves_by_keys_and_by_drag(console: &Console<'_>) {
     console.submit_action("move");
     console.wait_until_runs_on("mail", &source_node);
 
+    // The page shifts when a move ends, and a drag at that moment would begin beside the icon.
+    wait_for_overrides(console, &[]);
+    cluster.hafen("n1", "wait --for synced").ok();
+    browser.open("/");
     browser.wait_for_text(".verdict .well", "");
     browser.drag("[data-moves=mail] .c a", "[data-moves=mail] .c:empty");
     browser.wait_for_text("dialog .cmd", &format!("hafen move mail --to {destination_node}"));
