@@ -70,14 +70,17 @@ impl State {
 
     /// Keeps the promotable resources of these claims unmanaged until each claim was monitored again.
     fn require_monitors_after_maintenance(&mut self, is_affected: impl Fn(&ClaimKey) -> bool) {
+        let replicas = self.claims.iter().filter(|(key, claim)| claim.role != Role::Started && is_affected(key));
+        self.await_monitors(replicas.map(|(key, _)| key.clone()).collect());
+    }
+
+    /// Keeps the resources of these claims unmanaged until a monitor that begins after this log entry has reported.
+    fn await_monitors(&mut self, keys: Vec<ClaimKey>) {
         if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
             return;
         }
-        for (key, claim) in &self.claims {
-            if claim.role != Role::Started && is_affected(key) {
-                let awaited_nodes = self.awaited_monitors.entry(key.instance.resource.clone()).or_default();
-                awaited_nodes.insert(key.node.clone(), self.index);
-            }
+        for key in keys {
+            self.awaited_monitors.entry(key.instance.resource).or_default().insert(key.node, self.index);
         }
     }
 
@@ -122,6 +125,7 @@ impl State {
         if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return;
         }
+        let mut cleared_claims = Vec::new();
         for (key, claim) in &mut self.claims {
             let Some(failure) = &claim.failure else { continue };
             let is_from_monitor = matches!(failure.action, ActionKind::Monitor | ActionKind::Probe);
@@ -133,12 +137,10 @@ impl State {
             {
                 claim.failure = None;
                 self.history.remove(key);
-                if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
-                    let awaited_nodes = self.awaited_monitors.entry(key.instance.resource.clone()).or_default();
-                    awaited_nodes.insert(key.node.clone(), self.index);
-                }
+                cleared_claims.push(key.clone());
             }
         }
+        self.await_monitors(cleared_claims);
     }
 }
 
