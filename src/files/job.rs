@@ -69,6 +69,8 @@ pub struct FileJobResult {
     pub placement_dependencies: BTreeSet<ResourceId>,
     /// Whether the service can be started, if necessary with the previous version of its files.
     pub has_installable_files: bool,
+    /// Whether the node still has a previous version that it would restore if the service failed.
+    pub keeps_previous_files: bool,
     /// The resource that must stop before the job can change the files, because its stop action may need the files that
     /// are installed now.
     pub resource_to_stop_first: Option<ResourceId>,
@@ -82,6 +84,7 @@ impl FileJobResult {
             note: String::new(),
             placement_dependencies: BTreeSet::new(),
             has_installable_files: false,
+            keeps_previous_files: false,
             resource_to_stop_first: None,
         }
     }
@@ -107,6 +110,7 @@ impl Job {
             note: installer.ledger.note.clone(),
             placement_dependencies: template_reads.resources_with_placement_read,
             has_installable_files: installer.ledger.installable_version().is_some(),
+            keeps_previous_files: installer.ledger.keeps_unused_previous_version(),
             resource_to_stop_first: None,
         }
     }
@@ -142,6 +146,7 @@ impl Job {
             note,
             placement_dependencies: BTreeSet::new(),
             has_installable_files: ledger.installable_version().is_some(),
+            keeps_previous_files: ledger.keeps_unused_previous_version(),
             resource_to_stop_first: Some(service),
         }
     }

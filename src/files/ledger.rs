@@ -154,7 +154,7 @@ impl FileLedger {
 
     /// Whether there is a previous version to fall back to if the service fails with the newest.
     pub fn is_on_trial(&self) -> bool {
-        self.is_newest_checked && self.failure_with_newest.is_none() && self.previous.is_some()
+        self.is_newest_checked && self.keeps_unused_previous_version()
     }
 
     /// Why the previous version is in use instead of the newest. None if the service has not failed with the newest.
@@ -173,9 +173,14 @@ impl FileLedger {
         !self.nodes_with_same_change.is_disjoint(nodes)
     }
 
+    /// Whether there is a version to fall back to, and this node has not fallen back to it.
+    pub(super) fn keeps_unused_previous_version(&self) -> bool {
+        self.previous.is_some() && self.failure_with_newest.is_none()
+    }
+
     /// Drops the version to fall back to, unless this node has already fallen back to it.
     pub(super) fn drop_unused_previous_version(&mut self) {
-        if self.failure_with_newest.is_none() {
+        if self.keeps_unused_previous_version() {
             self.previous = None;
         }
     }

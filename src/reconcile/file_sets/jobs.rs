@@ -45,6 +45,8 @@ pub(super) struct StartedFileJob {
     pub placements: Arc<ServicePlacements>,
     /// The claims on this node when the job began.
     pub claim_epochs: BTreeMap<ResourceId, Epoch>,
+    /// The other nodes on which the files were known to work when the job began.
+    pub nodes_with_working_files: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Clone)]
@@ -158,6 +160,14 @@ impl FinishedFileJob {
             .any(|service| previous_placements.get(service) != placements.get(service))
     }
 
+    /// Whether the files have passed their trial on another node since this job began, so that a new job may drop the
+    /// previous version.
+    pub fn may_drop_previous_files(&self, cx: &Context, id: &FileSetId) -> bool {
+        self.result.keeps_previous_files
+            && self.result.status != FileStatus::OnTrial
+            && !nodes_with_working_files(cx, id).is_subset(&self.start_info.nodes_with_working_files)
+    }
+
     /// Whether it is known that the installed files still need an update.
     pub fn is_outdated(&self) -> bool {
         let awaits_first_files =
@@ -200,7 +210,7 @@ fn is_service_about_to_stop(cx: &Context, id: &FileSetId, file_set: &FileSet) ->
 
 /// The other nodes on which the service has passed its trial with the target's version of a file set. Empty if it has
 /// rejected that version anywhere. This is not among the [`FileJobInputs`], because a failover changes it and must not
-/// wait for a job. The next periodic check is early enough.
+/// wait for a job. A new node only brings the next periodic check forward.
 pub(super) fn nodes_with_working_files(cx: &Context, id: &FileSetId) -> BTreeSet<NodeId> {
     let mut nodes = BTreeSet::new();
     let (Some(spec), Some(target), Some(resource)) = (cx.state.spec(), &cx.state.target, id.resource()) else {

@@ -141,8 +141,8 @@ impl FileSetScheduler {
         self.last_jobs.values().flatten().map(|job| job.next_check_at).filter(|due| *due > now).min()
     }
 
-    /// Tracks the file sets of the newest state, and reschedules those whose templates refer to a service that has
-    /// moved.
+    /// Tracks the file sets of the newest state. Reschedules those whose templates refer to a service that has moved,
+    /// and those whose previous version is no longer needed.
     pub fn update(&mut self, cx: &Context) {
         let Some(spec) = cx.state.spec() else { return };
         if spec.files.is_empty() && cx.state.file_reports.is_empty() {
@@ -160,6 +160,9 @@ impl FileSetScheduler {
             if has_moved && let Some(file_set) = spec.files.sets.get(id) {
                 let first_move_at = *job.dependency_moved_at.get_or_insert(cx.now);
                 job.next_check_at = rerender_time(cx, id, file_set, first_move_at);
+            }
+            if job.dependency_moved_at.is_none() && job.may_drop_previous_files(cx, id) {
+                job.next_check_at = job.next_check_at.min(cx.now);
             }
         }
     }
@@ -247,6 +250,7 @@ impl FileSetScheduler {
         let Some(spec) = cx.state.spec() else { return };
         let claim_epochs: BTreeMap<ResourceId, Epoch> =
             cx.local_claims().map(|(key, claim)| (key.instance.resource.clone(), claim.epoch)).collect();
+        let nodes_with_working_files = nodes_with_working_files(cx, &job.file_set_id);
         out.emit(Effect::RunFileJob(Job {
             set: job.file_set_id.clone(),
             sets: Arc::clone(&spec.files),
@@ -255,7 +259,7 @@ impl FileSetScheduler {
             activity: job.inputs.activity,
             kind: job.kind,
             refused_elsewhere: job.inputs.are_files_rejected_anywhere,
-            nodes_with_working_files: nodes_with_working_files(cx, &job.file_set_id),
+            nodes_with_working_files: nodes_with_working_files.clone(),
             claimed: claim_epochs.keys().cloned().collect(),
         }));
         let start_info = StartedFileJob {
@@ -264,6 +268,7 @@ impl FileSetScheduler {
             started_at: cx.now,
             placements: Arc::clone(&self.placements),
             claim_epochs,
+            nodes_with_working_files,
         };
         self.running_job = Some((job.file_set_id, start_info));
     }

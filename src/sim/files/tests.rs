@@ -135,11 +135,15 @@ fn host_running_site(sim: &Sim) -> Option<usize> {
 }
 
 #[test]
-fn a_crash_after_a_failover_does_not_restore_files_that_were_replaced_long_ago() {
+fn a_crash_after_a_failover_does_not_restore_files_that_have_passed_their_trial() {
     let mut sim = converged_sim(3);
     let old_host = host_running_site(&sim).unwrap();
     sim.inject_fault(Fault::TemplateChange("second".into()));
-    sim.run_until(sim.now_ms + 40_000).unwrap();
+    // The trial takes 3 s, and the next periodic check of a standby would come after 10 s.
+    sim.run_until(sim.now_ms + 6_000).unwrap();
+    for host in &sim.hosts {
+        assert!(host.disk.memory.records.values().all(|records| !records.ledger.is_on_trial()));
+    }
     sim.power_off(old_host);
     run_until_condition(&mut sim, |sim| host_running_site(sim).is_some_and(|host| host != old_host));
     let new_host = host_running_site(&sim).unwrap();
@@ -153,7 +157,7 @@ fn a_crash_after_a_failover_does_not_restore_files_that_were_replaced_long_ago()
 hafen_model::found_by!(
     planted_standby_keeps_previous_files,
     StandbyKeepsPreviousFiles,
-    a_crash_after_a_failover_does_not_restore_files_that_were_replaced_long_ago
+    a_crash_after_a_failover_does_not_restore_files_that_have_passed_their_trial
 );
 
 #[test]
