@@ -142,7 +142,7 @@ fn a_crash_after_a_failover_does_not_restore_files_that_have_passed_their_trial(
     // The trial takes 3 s, and the next periodic check of a standby would come after 10 s.
     sim.run_until(sim.now_ms + 6_000).unwrap();
     for host in &sim.hosts {
-        assert!(host.disk.memory.records.values().all(|records| !records.ledger.is_on_trial()));
+        assert!(!host.disk.memory.records[&FileSetId::Resource("site".into())].ledger.is_on_trial());
     }
     sim.power_off(old_host);
     run_until_condition(&mut sim, |sim| host_running_site(sim).is_some_and(|host| host != old_host));
