@@ -6,7 +6,7 @@
 //! arrives on a channel.
 //!
 //! Reading order: `process` (one child process: group, time-out, bounded output), `process_info` (what `/proc` says
-//! about a process), `command` (helper programs), `journal` (records running operations on disk), `leftovers` (ends
+//! about a process), `command` (helper programs), `health` (health checks), `journal` (records running operations on disk), `leftovers` (ends
 //! what interrupted operations leave behind), `presence` (which agents have run on this node), `cgroup` and
 //! `exit_watcher` (detect the end of a service at once), `ocf` (environment of an agent), `redact` (removes secrets
 //! from output), `systemd`, `fence` and `redfish`, `catalogue` (which agents are installed), `shim` (Pacemaker's tools
@@ -28,6 +28,7 @@ mod exit_watcher;
 pub mod fence;
 mod files;
 pub mod guest;
+mod health;
 mod journal;
 mod leftovers;
 #[doc(hidden)]

@@ -258,6 +258,7 @@ pub mod tests {
             notify_data: None,
             legacy_reload: false,
             files: None,
+            health: None,
         }
     }
 

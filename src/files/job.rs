@@ -369,6 +369,7 @@ impl<M: FileHost> Installer<'_, M> {
             checks: set.parts.iter().filter_map(|part| part.check.clone()).collect(),
             on_change: set.on_change.clone(),
             unit: set.unit.clone(),
+            health: set.health.clone(),
             adopted_paths: set.files().filter(|(_, file)| file.adopt).map(|(path, _)| path.clone()).collect(),
             paths_below_mount: set.files().filter(|(_, file)| file.below_mount).map(|(path, _)| path.clone()).collect(),
             secrets: secret_lines.filter(|line| line.len() >= MIN_REDACTED_LINE_LEN).map(str::to_owned).collect(),

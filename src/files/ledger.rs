@@ -1,9 +1,10 @@
 //! What a node stores about a file set: a ledger of its rendered versions and managed paths, and the progress of its
-//! installation. Both are stored as JSON, so a new field needs only a default value.
+//! installation. Both are stored as JSON, so a new field needs only a default value. A new field of a version is not
+//! written while it has that value, because the progress refers to a version by its digest.
 
 use crate::analysis::digest_of;
 use hafen_model::text::redact::REDACTED;
-use hafen_model::{CommandLine, Digest, Epoch, FileSet, NodeId, OnChange, ResourceId, Role};
+use hafen_model::{CommandLine, Digest, Epoch, FileSet, HealthCheck, NodeId, OnChange, ResourceId, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +14,17 @@ use std::sync::Arc;
 pub struct FileSetRecords {
     pub ledger: Arc<FileLedger>,
     pub progress: InstallProgress,
+}
+
+impl FileSetRecords {
+    /// The health check that fits the installed files: that of the previous version while it is installed, and
+    /// otherwise the one of the target commit.
+    pub fn health_check<'a>(&'a self, check_of_target: &'a HealthCheck) -> Option<&'a HealthCheck> {
+        match &self.ledger.previous {
+            Some(previous) if self.progress.version_digest == Some(digest_of(previous)) => previous.health.as_ref(),
+            Some(_) | None => Some(check_of_target),
+        }
+    }
 }
 
 /// A file or a symbolic link.
@@ -97,6 +109,8 @@ pub(super) struct FileSetVersion {
     pub paths_below_mount: BTreeSet<String>,
     /// The secrets in the files, longest first. No output may show them.
     pub secrets: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<HealthCheck>,
 }
 
 /// What hafen remembers about one path at which a file set has a file.
@@ -230,6 +244,10 @@ impl FileLedger {
         // would not help.
         if self.has_only_placement_changed {
             self.previous = None;
+        }
+        // If only a command has changed, no failure of the service can be blamed on the files.
+        if let Some(newest) = &self.newest {
+            self.previous.take_if(|previous| previous.files_by_role().eq(newest.files_by_role()));
         }
     }
 

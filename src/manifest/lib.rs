@@ -177,6 +177,7 @@ fn load_and_check(
     check::agents::check(&tree, &topology, catalogue, &mut report);
     check::fencing::machines::check(&tree, catalogue, &mut report);
     check::files::check(&tree, &topology, &files, &mut report);
+    check::health::check(&tree, &topology, &mut report);
     guests::check::check(&tree, &topology, &mut report);
     let mut spec = if report.has_errors() { None } else { resolve::resolve(&tree, &topology, &files, catalogue) };
     if let Some(spec) = &mut spec {

@@ -58,6 +58,7 @@ pub use spec::file_sets::{
     ActionFileHandling, CommandLine, Delimiters, FileSet, FileSetId, FileSetPart, FileSets, FileSource, FileStatus,
     OnChange, ServicePlacement, ServicePlacements, TemplateNode, TemplateService,
 };
+pub use spec::health::{HealthCheck, HealthCheckMethod};
 pub use spec::node::{
     Cluster, CommitConfirmation, ConfirmedBy, DEFAULT_PORT, DriftPolicy, FailureDetection, FenceWhen, FencingAction,
     FencingDevice, FencingPolicy, GitSource, NodeDefinition, NodeRole, Placement, Scoring,

@@ -68,6 +68,8 @@ pub enum TargetRefusal {
         upgrade_advice(.0)
     )]
     FileSetsNeedUpgradedNodes(Vec<NodeId>),
+    #[error("{0} needs this version of hafen on every node{advice}", advice = upgrade_advice(.1))]
+    FeatureNeedsUpgradedNodes(&'static str, Vec<NodeId>),
     #[error(transparent)]
     RefusedByState(Refusal),
     #[error(
@@ -117,6 +119,7 @@ impl TargetRefusal {
             | Self::RemovesUnmanaged(_) => true,
             Self::Suspended(_)
             | Self::FileSetsNeedUpgradedNodes(_)
+            | Self::FeatureNeedsUpgradedNodes(..)
             | Self::RenameNeedsUpgradedNodes(..)
             | Self::ForgetsDivergedReplica { .. }
             | Self::RefusedByState(_)
@@ -143,6 +146,12 @@ pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), T
             state,
             STORAGE_FORMAT_3_FEATURE_LEVEL,
         )));
+    }
+    if state.feature_level < STRICT_CHECKS_FEATURE_LEVEL
+        && let Some(feature) = spec.files.feature_of_level_4()
+    {
+        let outdated_nodes = nodes_below_feature_level(state, STRICT_CHECKS_FEATURE_LEVEL);
+        return Err(TargetRefusal::FeatureNeedsUpgradedNodes(feature, outdated_nodes));
     }
     state.check_acceptable_as_target(spec).map_err(TargetRefusal::RefusedByState)?;
     if let Some(current_spec) = state.spec() {

@@ -86,6 +86,7 @@ impl<'a> AgentCall<'a> {
             // `reload` is the action that makes a service read its files again.
             legacy_reload: files.is_some() || self.uses_legacy_reload(&cx.state),
             files,
+            health: cx.state.spec().and_then(|spec| spec.files.health_check(&self.key.instance.resource)).cloned(),
         })
     }
 

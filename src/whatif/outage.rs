@@ -275,12 +275,15 @@ struct SlowestMonitor {
 enum MonitorDepth {
     Regular,
     Deep,
+    /// All the monitors that a health check must fail in a row.
+    RepeatedHealthChecks,
 }
 
 impl fmt::Display for MonitorDepth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Regular => "monitor",
+            Self::RepeatedHealthChecks => "summed health check",
             Self::Deep => "deep monitor",
         })
     }
@@ -408,10 +411,13 @@ impl<'a> DependencyChains<'a> {
         let document = self.spec.resources.get(name)?;
         let regular_monitors =
             [OpName::Monitor, OpName::MonitorPromoted].into_iter().filter_map(|op| document.operations.get(&op));
-        let regular_monitors = regular_monitors.map(|op| SlowestMonitor {
-            interval: op.interval,
-            timeout: op.timeout,
-            depth: MonitorDepth::Regular,
+        let regular_monitors = regular_monitors.map(|op| match self.spec.files.health_check(name) {
+            Some(check) => SlowestMonitor {
+                interval: op.interval.saturating_mul(check.failures),
+                timeout: op.timeout.saturating_add(check.timeout).saturating_mul(check.failures),
+                depth: MonitorDepth::RepeatedHealthChecks,
+            },
+            None => SlowestMonitor { interval: op.interval, timeout: op.timeout, depth: MonitorDepth::Regular },
         });
         let deep_monitor = self.spec.depths.get(name).and_then(|depths| depths.deep_monitor);
         let deep_monitor = deep_monitor.map(|op| SlowestMonitor {

@@ -143,7 +143,7 @@ impl RunnerInner {
         {
             return failure;
         }
-        let outcome = self.run(request.clone()).await;
+        let outcome = self.run_with_health_check(request).await;
         if outcome.succeeded(request.kind) {
             return self.record_files_as_loaded(request, installed_files, files.role, outcome).await;
         }
@@ -165,7 +165,7 @@ impl RunnerInner {
             Ok(installed_files) => installed_files,
             Err(error) => return ActionResult::failed(error),
         };
-        let outcome = self.run(request.clone()).await;
+        let outcome = self.run_with_health_check(request).await;
         if outcome.succeeded(request.kind) {
             return self.record_files_as_loaded(request, installed_files, files.role, outcome).await;
         }

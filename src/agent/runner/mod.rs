@@ -9,6 +9,7 @@
 
 mod file_sets;
 mod guests;
+mod health;
 mod locks;
 
 use super::AgentError;
@@ -41,6 +42,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
+use zeroize::Zeroizing;
 
 /// Environment variable with the directory that holds `resource.d`, if it is not `/usr/lib/ocf`.
 pub const OCF_ROOT_VARIABLE: &str = "HAFEN_OCF_ROOT";
@@ -112,6 +114,7 @@ struct RunnerInner {
     agent_run_tracker: AgentRunTracker,
     file_host: LocalFileHost,
     guests: guests::GuestRunnerState,
+    health_records: health::HealthRecords,
     /// Allows one operation at a time on each file set.
     file_set_locks: KeyedLocks<FileSetId>,
 }
@@ -186,6 +189,7 @@ impl AgentRunner {
             },
             file_set_locks: Default::default(),
             guests: Default::default(),
+            health_records: Default::default(),
             leftovers,
             agent_run_tracker,
             cgroups: Cgroups::new(config.cgroup_dir.clone(), &config.data_dir),
@@ -227,7 +231,7 @@ impl AgentRunner {
         let work = async move {
             match &request.files {
                 Some(files) => inner.install_files_and_run_action(&request, files).await,
-                None => inner.run(request).await,
+                None => inner.run_with_health_check(&request).await,
             }
         };
         match tokio::spawn(work).await {
@@ -316,15 +320,20 @@ impl RunnerInner {
         {
             output = format!("{cause}{QUOTED_OUTPUT_SEPARATOR}\n{output}");
         }
-        redacted_values.extend(secret_values(&request.definition.resource.params));
-        // A service may print the secrets of its files at any time, not only in an action that installs them.
-        let output = self.file_host.store.redact(redact(output, &redacted_values));
+        let output = self.redact_output(&request, output, redacted_values);
         let outcome = AgentOutcome { status, output, duration: started_at.elapsed() };
         if action_changes_service_state(request.kind) {
             self.update_exit_watcher(&request, agent, &outcome, was_watched);
         }
         log_outcome(&request, &outcome);
         outcome
+    }
+
+    /// Removes `secrets`, the secret parameters of the resource and the secrets of all files from an output.
+    fn redact_output(&self, request: &AgentRequest, output: String, mut secrets: Vec<Zeroizing<String>>) -> String {
+        secrets.extend(secret_values(&request.definition.resource.params));
+        // A service may print the secrets of its files at any time, not only in an action that installs them.
+        self.file_host.store.redact(redact(output, &secrets))
     }
 
     /// Records the processes that an interrupted action has left running. If the action found the instance stopped,

@@ -1,5 +1,6 @@
 //! Tests the runner with real agents (Debian's Dummy, Stateful and IPaddr2) and with small scripts that misbehave.
 
+mod health;
 mod snapshot;
 
 use super::exit_watcher::describe_exit;

@@ -129,6 +129,7 @@ fn push_option_overriding(refusal: &TargetRefusal) -> Option<PushCheckWaiver> {
         TargetRefusal::RemovesUnmanaged(_) => Some(PushCheckWaiver::AbandonUnmanagedServices),
         TargetRefusal::Suspended(_)
         | TargetRefusal::FileSetsNeedUpgradedNodes(_)
+        | TargetRefusal::FeatureNeedsUpgradedNodes(..)
         | TargetRefusal::RenameNeedsUpgradedNodes(..)
         | TargetRefusal::ForgetsDivergedReplica { .. }
         | TargetRefusal::RefusedByState(_)

@@ -127,6 +127,7 @@ impl Daemon {
         let mut conditions: Vec<ProblemKind> = messages.into_iter().map(to_condition).collect();
         conditions.extend(verdicts::degrading_problems(state, now_ms));
         conditions.extend(self.parts.agent_outputs.warnings().into_iter().map(to_condition));
+        conditions.extend(self.runner().health_warnings().into_iter().map(to_condition));
         conditions
     }
 }

@@ -239,6 +239,7 @@ mod tests {
             notify_data: None,
             legacy_reload: false,
             files: None,
+            health: None,
         };
         let outcome = AgentOutcome {
             status: ExecStatus::Exited(code),

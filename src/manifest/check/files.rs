@@ -12,6 +12,8 @@ use crate::{SourceFile, address};
 use hafen_files::{MAX_TEMPLATE_BYTES, MAX_TOTAL_TEMPLATE_BYTES};
 use hafen_model::git::files::is_manifest;
 
+/// The paths below `spec` of the fields that hold a command.
+const COMMAND_FIELDS: [&[&str]; 5] = [&["check"], &["onChange"], &["promoteIf"], &["rejoin"], &["health", "command"]];
 /// Directories in which manifests may not write files: those of the kernel, the boot loader and hafen itself.
 const WRITE_PROTECTED_DIRS: [&str; 8] =
     ["/proc", "/sys", "/dev", "/boot", "/etc/hafen", "/run/hafen", "/var/run/hafen", "/var/lib/hafen"];
@@ -150,18 +152,19 @@ impl FileFieldChecker<'_, '_> {
         for entry in doc.root.entries_at(&["spec", "files"]) {
             self.check_file(entry);
         }
-        for field in ["check", "onChange", "promoteIf", "rejoin"] {
-            let Some(YamlNode { value: YamlValue::List(arguments), .. }) = doc.root.get_path(&["spec", field]) else {
-                continue;
-            };
-            if arguments
-                .first()
-                .and_then(YamlNode::as_str)
-                .is_none_or(|program| program.is_empty() || program.contains(' '))
-            {
-                let help = "write the program and each argument as list items: `[nginx, -t]`";
-                self.add(Code::WrongType, doc.span(&[field]), format!("`{field}` does not begin with a program"), help);
-            }
+        for path in COMMAND_FIELDS {
+            self.check_command(path);
+        }
+    }
+
+    fn check_command(&mut self, path: &[&str]) {
+        let command = self.doc.root.get_path(&[&["spec"], path].concat());
+        let Some(YamlNode { value: YamlValue::List(arguments), .. }) = command else { return };
+        let program = arguments.first().and_then(YamlNode::as_str).unwrap_or_default();
+        if program.is_empty() || program.contains(' ') {
+            let message = format!("`{}` does not begin with a program", path.join("."));
+            let help = "write the program and each argument as list items: `[nginx, -t]`";
+            self.add(Code::WrongType, self.doc.span(path), message, help);
         }
     }
 

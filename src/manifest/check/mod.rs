@@ -13,6 +13,7 @@ pub mod eligibility;
 pub mod fencing;
 pub mod file_sets;
 pub mod files;
+pub mod health;
 pub mod node_needs;
 pub mod nodes;
 pub mod params;

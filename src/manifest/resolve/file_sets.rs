@@ -1,15 +1,15 @@
 //! Collects the files of Resource and Files documents into file sets.
 
-use super::string_map;
+use super::{duration_or_default, string_map};
 use crate::check::eligibility::selects_node;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::schema::files::command_line;
-use crate::schema::raw::RawFile;
+use crate::schema::raw::{RawFile, RawHealth};
 use crate::{SourceFile, address, templates};
 use hafen_files as files;
 use hafen_model::{
-    AgentRef, FileSet, FileSetId, FileSetPart, FileSets, FileSource, NodeId, NodeRole, OnChange, ResourceId,
-    SecretRefs, Spec,
+    AgentRef, FileSet, FileSetId, FileSetPart, FileSets, FileSource, HealthCheck, NodeId, NodeRole, OnChange,
+    ResourceId, SecretRefs, Spec,
 };
 use std::collections::BTreeMap;
 
@@ -54,6 +54,7 @@ pub fn collect_file_sets<'a>(
             on_change: raw.on_change.as_ref().map(Into::into).unwrap_or_default(),
             promote_if: raw.promote_if.as_deref().map(command_line),
             rejoin: raw.rejoin.as_deref().map(command_line),
+            health: raw.health.as_ref().and_then(resolve_health_check),
             ..collected_sets.empty_file_set_for(spec, &name)
         };
         let Some(resource) = spec.resources.get_mut(&name) else { continue };
@@ -108,6 +109,14 @@ pub fn collect_file_sets<'a>(
     let templates = sources.iter().filter(|file| templates::is_template(file, sources.len()));
     collected_sets.file_sets.templates.extend(templates.filter_map(|file| Some((file.path.clone(), file.text()?))));
     collected_sets
+}
+
+fn resolve_health_check(raw: &RawHealth) -> Option<HealthCheck> {
+    Some(HealthCheck {
+        method: raw.methods().pop()?,
+        timeout: duration_or_default(raw.timeout, HealthCheck::DEFAULT_TIMEOUT),
+        failures: raw.failures.unwrap_or(HealthCheck::DEFAULT_FAILURES),
+    })
 }
 
 impl<'a> CollectedFileSets<'a> {

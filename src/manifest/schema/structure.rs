@@ -444,7 +444,13 @@ fn help_when_list_expected(node: &YamlNode) -> Option<String> {
         YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.starts_with('-') => {
             Some("write a space after every `-`".to_owned())
         }
-        YamlValue::Scalar(scalar) => Some(format!("write `[{}]`", scalar.text)),
+        YamlValue::Scalar(scalar) if scalar.text.contains(['\'', '"', '|', ';', '$', '>', '&']) => {
+            Some(format!("write a list; for a shell command that is `[sh, -c, {}]`", Json::from(scalar.text.trim())))
+        }
+        YamlValue::Scalar(scalar) => {
+            let items: Vec<&str> = scalar.text.split([' ', ',']).filter(|item| !item.is_empty()).collect();
+            Some(format!("write `[{}]`", items.join(", ")))
+        }
         YamlValue::List(_) | YamlValue::Map(_) => None,
     }
 }

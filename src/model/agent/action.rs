@@ -1,6 +1,6 @@
 //! A request to run an agent, and its outcome.
 
-use crate::{ActionFileHandling, Epoch, InstanceId, NodeId, NotifyData, Resource};
+use crate::{ActionFileHandling, Epoch, HealthCheck, InstanceId, NodeId, NotifyData, Resource};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
@@ -118,6 +118,8 @@ pub struct AgentRequest {
     /// What this action must do with the resource's configuration files. None: the resource has no files, or this
     /// action does not touch them.
     pub files: Option<ActionFileHandling>,
+    /// The resource's health check in the target commit.
+    pub health: Option<HealthCheck>,
 }
 
 /// How the run of an agent ended.

@@ -1,9 +1,10 @@
 //! The files that hafen renders and puts on nodes, as a commit describes them.
 //!
 //! The files of one Resource or Files document form a file set. These types are stored as JSON (`state::sections`), so
-//! a new field needs only a default value for old data to stay readable.
+//! a new field needs only a default value for old data to stay readable. A new field is not written while it has that
+//! value, so that the stored bytes and the digests of older commits stay the same.
 
-use crate::{Digest, NodeId, ResourceId, Role, SecretRefs};
+use crate::{Digest, HealthCheck, NodeId, ResourceId, Role, SecretRefs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -106,6 +107,15 @@ impl FileSets {
         if self.is_empty() { None } else { self.sets.get(&resource.into()) }
     }
 
+    pub fn health_check(&self, resource: &ResourceId) -> Option<&HealthCheck> {
+        self.of_resource(resource)?.health.as_ref()
+    }
+
+    /// The first feature in use that nodes below feature level 4 would ignore, as a phrase for messages.
+    pub fn feature_of_level_4(&self) -> Option<&'static str> {
+        self.sets.values().any(|file_set| file_set.health.is_some()).then_some("`health`")
+    }
+
     /// Whether a resource has a `promoteIf` command, which checks whether a replica is in sync.
     pub fn has_promote_if(&self, resource: &ResourceId) -> bool {
         self.of_resource(resource).is_some_and(|file_set| file_set.promote_if.is_some())
@@ -141,6 +151,8 @@ pub struct FileSet {
     pub on_change: OnChange,
     pub promote_if: Option<CommandLine>,
     pub rejoin: Option<CommandLine>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<HealthCheck>,
     /// The nodes that get this file set. For each node there is one digest per role, computed from a sample rendering.
     /// A plan compares these digests to show what a commit changes.
     #[serde(rename = "homes")]
@@ -174,6 +186,7 @@ impl FileSet {
             },
             promote_if: self.promote_if.as_deref().map(without_arguments),
             rejoin: self.rejoin.as_deref().map(without_arguments),
+            health: self.health.as_ref().map(|check| HealthCheck { method: check.method.redacted(), ..*check }),
             ..self.clone()
         }
     }

@@ -8,6 +8,7 @@ pub(crate) mod dependencies;
 pub(crate) mod depth;
 pub(crate) mod file_sets;
 pub mod guest;
+pub(crate) mod health;
 pub mod node;
 pub(crate) mod power_control;
 pub mod resource;

@@ -269,7 +269,11 @@ impl JsonSections {
             STORAGE_FORMAT_3_FEATURE_LEVEL,
             &MonitorsSection { depths: spec.depths.clone() },
         );
-        sections.insert_unless_default("files", STORAGE_FORMAT_3_FEATURE_LEVEL, &spec.files);
+        let files_level = match spec.files.feature_of_level_4() {
+            Some(_) => STRICT_CHECKS_FEATURE_LEVEL,
+            None => STORAGE_FORMAT_3_FEATURE_LEVEL,
+        };
+        sections.insert_unless_default("files", files_level, &spec.files);
         sections.insert_unless_default("guests", STORAGE_FORMAT_3_FEATURE_LEVEL, &spec.guests);
         sections
     }

@@ -4,11 +4,16 @@ use super::{
     InheritableSettings, RawAddress, RawDuration, RawFile, RawName, RawOnChange, RawQuantity, RawSecret, RawString,
     documents, inheritable,
 };
+use crate::address::parse_cidr;
+use crate::schema::files::command_line;
 use hafen_model::spec::defaults;
-use hafen_model::{Influence, MultipleActive, OnFail, OpName, QuorumLoss, Requires, Runtime, ScoresOf, TargetRole};
+use hafen_model::{
+    HealthCheckMethod, Influence, MultipleActive, OnFail, OpName, QuorumLoss, Requires, Runtime, ScoresOf, TargetRole,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 inheritable! {
     /// Default settings for all resources.
@@ -36,6 +41,8 @@ inheritable! {
         /// How the running service picks up changed files: Restart (default), Reload, Ignore, or a command. A
         /// promotable systemd unit also changes its role in this way.
         on_change: Option<RawOnChange>,
+        /// A test of whether the running service works. A start or reload waits for it, and each monitor repeats it.
+        health: Option<RawHealth>,
         /// A command that succeeds if this replica is in sync with the primary. Only such a replica is promoted.
         promote_if: Option<Vec<RawString>>,
         /// A command that runs before a replica starts, if another replica was promoted since this one last ran.
@@ -103,6 +110,21 @@ inheritable! {
 }
 
 documents! {
+    /// A health check. It has one of `command`, `http` and `tcp`, and runs on the node of the service.
+    struct RawHealth {
+        /// A command that succeeds if the service works.
+        command: Option<Vec<RawString>>,
+        /// A URL that must answer a GET request with a status from 200 to 399. Certificates are not verified.
+        http: Option<String>,
+        /// A `HOST:PORT` that must accept a connection.
+        tcp: Option<String>,
+        /// How long one check may take; default 5s.
+        timeout: Option<RawDuration>,
+        /// The number of failed checks in a row at which the monitor fails; default 3.
+        #[schemars(range(min = 1, max = 1_000))]
+        failures: Option<u32>,
+    }
+
     /// The containers of a bundle.
     struct RawContainer {
         runtime: Runtime,
@@ -212,11 +234,28 @@ impl RawResource {
     pub fn is_systemd_unit(&self) -> bool {
         self.agent.starts_with("systemd:")
     }
+
+    /// The valid IP addresses in `address`.
+    pub fn ip_addresses(&self) -> Vec<IpAddr> {
+        self.address.iter().filter_map(|text| Some(parse_cidr(text)?.0)).collect()
+    }
+
     /// Whether the document describes a file set, even an empty one.
     pub fn has_file_set(&self) -> bool {
         self.files.is_some()
             || self.on_change.is_some()
+            || self.health.is_some()
             || [&self.check, &self.promote_if, &self.rejoin].iter().any(|command| command.is_some())
+    }
+}
+
+impl RawHealth {
+    /// The methods that are set. A valid health check has exactly one.
+    pub fn methods(&self) -> Vec<HealthCheckMethod> {
+        let command = self.command.as_deref().map(command_line).map(HealthCheckMethod::Command);
+        let http = self.http.clone().map(HealthCheckMethod::Http);
+        let tcp = self.tcp.clone().map(HealthCheckMethod::Tcp);
+        [command, http, tcp].into_iter().flatten().collect()
     }
 }
 

@@ -1,0 +1,166 @@
+//! Adds a resource's health check to its actions.
+//!
+//! A start, promotion or reload succeeds only when the check has passed. A monitor fails when the check has failed
+//! several times in a row. Probes and stops ignore the check, so its failure never shows that a service is stopped. A
+//! check that cannot be run changes no outcome, and is reported as a warning.
+
+use super::{AgentRunner, RunnerInner};
+use crate::health::{self, HealthCheckResult, WhyNotRun};
+use hafen_model::{
+    ActionKind, AgentOutcome, AgentRequest, ExecStatus, HealthCheck, InstanceId, MonitorResult, duration,
+};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The pause between two checks while an action waits for the service to become healthy.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Many services reload in the background. Without this delay, the check would still test their previous configuration.
+const DELAY_AFTER_RELOAD: Duration = Duration::from_secs(1);
+
+/// The instances whose last health check did not pass.
+#[derive(Default)]
+pub(super) struct HealthRecords(Mutex<BTreeMap<InstanceId, HealthRecord>>);
+
+#[derive(Default)]
+struct HealthRecord {
+    /// The number of failures since the check last passed.
+    failures: u32,
+    /// Set if the last check could not be run.
+    why_not_run: Option<WhyNotRun>,
+}
+
+impl HealthRecords {
+    /// Records the result of a check, and returns the number of failures since the check last passed.
+    fn record(&self, instance: &InstanceId, result: &HealthCheckResult) -> u32 {
+        let mut records = self.lock();
+        let mut record = records.remove(instance).unwrap_or_default();
+        match result {
+            HealthCheckResult::Passed => return 0,
+            HealthCheckResult::Failed(_) => record = HealthRecord { failures: record.failures + 1, why_not_run: None },
+            HealthCheckResult::NotRun(why) => record.why_not_run = Some(why.clone()),
+        }
+        let failures = record.failures;
+        records.insert(instance.clone(), record);
+        failures
+    }
+
+    fn clear(&self, instance: &InstanceId) {
+        self.lock().remove(instance);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, HealthRecord>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl AgentRunner {
+    /// One warning for each instance on this node whose health check cannot be run. No warning quotes a program.
+    pub fn health_warnings(&self) -> Vec<String> {
+        let node = &self.inner.config.node;
+        let mut warnings = Vec::new();
+        for (instance, record) in self.inner.health_records.lock().iter() {
+            if let Some(why) = &record.why_not_run {
+                warnings.push(format!("the health check of {instance} cannot be run on {node}: {why}"));
+            }
+        }
+        warnings
+    }
+}
+
+impl RunnerInner {
+    /// Runs an action without installing files, and then the health check that the action needs.
+    pub(super) async fn run_with_health_check(&self, request: &AgentRequest) -> AgentOutcome {
+        let started_at = Instant::now();
+        let outcome = self.run(request.clone()).await;
+        let check = self.health_check_for(request);
+        if check.is_none() || matches!(request.kind, ActionKind::Start | ActionKind::Stop) {
+            self.health_records.clear(&request.instance);
+        }
+        let Some(check) = check.filter(|_| outcome.succeeded(request.kind)) else { return outcome };
+        let deadline = started_at + request.timeout;
+        let failure = match request.kind {
+            ActionKind::Monitor => self.check_health_for_monitor(request, &check).await,
+            ActionKind::Start | ActionKind::Promote => self.wait_until_healthy(request, &check, deadline).await,
+            ActionKind::Reload => {
+                tokio::time::sleep_until(deadline.min(Instant::now() + DELAY_AFTER_RELOAD)).await;
+                self.wait_until_healthy(request, &check, deadline).await
+            }
+            ActionKind::Probe
+            | ActionKind::Stop
+            | ActionKind::Demote
+            | ActionKind::Notify
+            | ActionKind::MigrateTo
+            | ActionKind::MigrateFrom => None,
+        };
+        let Some(failure) = failure else { return AgentOutcome { duration: started_at.elapsed(), ..outcome } };
+        // OCF 1.1, exit status 9: failed in the promoted role.
+        let exit_code = if outcome.monitor_result() == MonitorResult::RunningPromoted { 9 } else { 1 };
+        let output = self.redact_output(request, failure, Vec::new());
+        AgentOutcome { status: ExecStatus::Exited(exit_code), output, duration: started_at.elapsed() }
+    }
+
+    /// The health check that fits the installed files. A commit may change a port in both, so a service that still has
+    /// its previous files is judged by their check.
+    fn health_check_for(&self, request: &AgentRequest) -> Option<HealthCheck> {
+        let check_of_target = request.health.as_ref()?;
+        let records = self.file_host.store.records(&(&request.instance.resource).into()).unwrap_or_default();
+        records.health_check(check_of_target).cloned()
+    }
+
+    /// Runs the check once. Returns why the monitor fails, if it does.
+    async fn check_health_for_monitor(&self, request: &AgentRequest, check: &HealthCheck) -> Option<String> {
+        let result = health::run(&check.method, check.timeout).await;
+        let failures = self.health_records.record(&request.instance, &result);
+        let HealthCheckResult::Failed(reason) = result else { return None };
+        let times = if failures == 1 { String::new() } else { format!(" {failures} times in a row") };
+        let failure = format!("the health check {} failed{times}: {reason}", check.method);
+        if failures < check.failures {
+            let why = self.redact_output(request, failure, Vec::new());
+            tracing::warn!(resource = %request.instance, why, "unhealthy, but below the limit of failures");
+            return None;
+        }
+        Some(failure)
+    }
+
+    /// Repeats the check while it fails. Returns why the action fails, if the deadline passes or the service ends.
+    async fn wait_until_healthy(
+        &self,
+        request: &AgentRequest,
+        check: &HealthCheck,
+        deadline: Instant,
+    ) -> Option<String> {
+        let mut last_reason = None;
+        loop {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let timeout = check.timeout.min(remaining.max(RETRY_INTERVAL));
+            let reason = match health::run(&check.method, timeout).await {
+                // A check that the deadline has cut short says less than the one before it.
+                HealthCheckResult::Failed(reason) if timeout < check.timeout => last_reason.unwrap_or(reason),
+                HealthCheckResult::Failed(reason) => reason,
+                result => {
+                    self.health_records.record(&request.instance, &result);
+                    return None;
+                }
+            };
+            if Instant::now() + RETRY_INTERVAL >= deadline {
+                let timeout = duration::format(request.timeout);
+                return Some(format!("the health check {} did not pass within {timeout}: {reason}", check.method));
+            }
+            if let Some(output) = self.output_if_service_ended(request, deadline).await {
+                return Some(format!("the service ended before its health check passed\n{output}"));
+            }
+            last_reason = Some(reason);
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Monitors the service, and returns the monitor's output if the service no longer runs.
+    async fn output_if_service_ended(&self, request: &AgentRequest, deadline: Instant) -> Option<String> {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let monitor = AgentRequest { kind: ActionKind::Monitor, timeout, files: None, ..request.clone() };
+        let outcome = self.run(monitor).await;
+        matches!(outcome.monitor_result(), MonitorResult::Stopped | MonitorResult::Failed).then_some(outcome.output)
+    }
+}

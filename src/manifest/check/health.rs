@@ -1,0 +1,60 @@
+//! Checks the `health` of resources.
+
+use super::nodes::check_duration_not_zero;
+use crate::document::{DocumentTree, ManifestDoc};
+use crate::findings::{Code, FindingReport};
+use crate::resolve::topology::ResourceTopology;
+use crate::schema::raw::{RawHealth, RawResource};
+use hafen_model::HealthCheckMethod;
+use std::net::IpAddr;
+
+pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
+    for (doc, resource) in tree.resources() {
+        let Some(health) = &resource.health else { continue };
+        check_duration_not_zero(doc, &["health", "timeout"], health.timeout, report);
+        let Some(method) = check_method(doc, health, report) else { continue };
+        if topology.enclosing_clone(&doc.name).is_some() {
+            check_clone_does_not_use_its_address(doc, resource, &method, report);
+        }
+    }
+}
+
+/// Returns the method of the health check, if there is exactly one and it is well-formed.
+fn check_method(doc: &ManifestDoc, health: &RawHealth, report: &mut FindingReport) -> Option<HealthCheckMethod> {
+    let mut methods = health.methods();
+    if methods.len() != 1 {
+        let code = if methods.is_empty() { Code::MissingField } else { Code::ContradictingFields };
+        let message = "`health` needs exactly one of `command`, `http` and `tcp`";
+        let help = "write, for example, `health: { tcp: \"127.0.0.1:389\" }`".to_owned();
+        report.add(code, doc.file, doc.key_span(&["health"]), message, Some(help));
+        return None;
+    }
+    let method = methods.remove(0);
+    let (field, message, example) = match &method {
+        HealthCheckMethod::Http(_) if method.host().is_none() => {
+            ("http", "this is not an HTTP URL without a user name", "http://127.0.0.1:8080/health")
+        }
+        HealthCheckMethod::Tcp(_) if method.host().is_none() => {
+            ("tcp", "this is not a host with a port", "127.0.0.1:389")
+        }
+        HealthCheckMethod::Command(_) | HealthCheckMethod::Http(_) | HealthCheckMethod::Tcp(_) => return Some(method),
+    };
+    let help = format!("write it as in `{field}: \"{example}\"`");
+    report.add(Code::WrongType, doc.file, doc.span(&["health", field]), message, Some(help));
+    None
+}
+
+/// The `address` of a clone comes up after the clone has started, and on one node only.
+fn check_clone_does_not_use_its_address(
+    doc: &ManifestDoc,
+    resource: &RawResource,
+    method: &HealthCheckMethod,
+    report: &mut FindingReport,
+) {
+    let Some(host) = method.host().and_then(|host| host.parse::<IpAddr>().ok()) else { return };
+    if resource.ip_addresses().contains(&host) {
+        let message = format!("no instance could start: the address {host} of a clone comes up only after the start");
+        let help = "check `127.0.0.1`, so that each instance tests itself".to_owned();
+        report.add(Code::ContradictingFields, doc.file, doc.span(&["health"]), message, Some(help));
+    }
+}
