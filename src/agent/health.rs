@@ -152,6 +152,7 @@ mod tests {
             hanging command: Failed("the command timed out")
             missing in a script: NotRun(NoProgram)
             missing: NotRun(NoProgram)
-        "#]].assert_eq(&results);
+        "#]]
+        .assert_eq(&results);
     }
 }

@@ -6,7 +6,8 @@
 
 use crate::{RenderContext, RenderedFiles, Renderer, TemplateError, included_paths, secret_placeholders};
 use hafen_model::{
-    Digest, FileSet, FileSetId, FileSetPart, FileSets, ResourceId, ServicePlacement, ServicePlacements, TemplateService,
+    Digest, FileSet, FileSetId, FileSetPart, FileSets, ResourceId, ServicePlacement, ServicePlacements,
+    TemplateDialect, TemplateService,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -55,7 +56,7 @@ pub fn placements_for_test_rendering(sets: &FileSets, mut placements: ServicePla
 
 /// Renders and analyzes each file set. Stores two results in the file set: its `inputs_digest`, and the digests of its
 /// rendered files for each eligible node.
-pub fn analyze_file_sets(file_sets: &mut FileSets) -> BTreeMap<FileSetId, Result<FileSetAnalysis, TemplateError>> {
+pub fn analyze_file_sets(file_sets: &mut FileSets) -> BTreeMap<FileSetId, Result<FileSetAnalysis, Vec<TemplateError>>> {
     let shared_file_sets = Arc::new(file_sets.clone());
     let analyzer = FileSetAnalyzer {
         renderer: Renderer::new(&shared_file_sets),
@@ -64,6 +65,19 @@ pub fn analyze_file_sets(file_sets: &mut FileSets) -> BTreeMap<FileSetId, Result
         nodes_digest: digest_of(&file_sets.nodes),
     };
     file_sets.sets.iter_mut().map(|(id, set)| (id.clone(), analyzer.analyze(id, set))).collect()
+}
+
+/// The same file sets in the dialect that nodes of feature level 3 render. None if that dialect cannot render them.
+pub fn in_released_dialect(file_sets: &FileSets) -> Option<FileSets> {
+    let mut converted = FileSets { dialect: TemplateDialect::MiniJinja, ..file_sets.clone() };
+    for part in converted.sets.values_mut().flat_map(|set| &mut set.parts) {
+        part.params = part.params.to_sorted_strings()?;
+    }
+    for service in converted.services.values_mut() {
+        service.params = service.params.to_sorted_strings()?;
+        service.further_addresses.clear();
+    }
+    analyze_file_sets(&mut converted).values().all(Result::is_ok).then_some(converted)
 }
 
 pub(super) fn digest_of(value: &impl serde::Serialize) -> Digest {
@@ -78,7 +92,7 @@ struct FileSetAnalyzer<'a> {
 }
 
 impl FileSetAnalyzer<'_> {
-    fn analyze(&self, id: &FileSetId, set: &mut FileSet) -> Result<FileSetAnalysis, TemplateError> {
+    fn analyze(&self, id: &FileSetId, set: &mut FileSet) -> Result<FileSetAnalysis, Vec<TemplateError>> {
         let secrets = secret_placeholders(set);
         let roles = set.roles();
         let mut analysis = FileSetAnalysis::default();
@@ -95,14 +109,16 @@ impl FileSetAnalyzer<'_> {
             rendered_digests.clear();
             let context = RenderContext { node, role: roles[0], placements: &self.placements, secrets: &secrets };
             for &role in roles {
-                let files = match self.renderer.render(id, RenderContext { role, ..context }) {
-                    Ok(files) => files,
-                    Err(error) if node_index == 0 => return Err(error),
-                    // Rendering succeeded for the first node, so this error is specific to the current node. Name the
-                    // node in the message.
-                    Err(error) => {
-                        return Err(TemplateError { message: format!("{} on {node}", error.message), ..error });
+                let context = RenderContext { role, ..context };
+                let Ok(files) = self.renderer.render(id, context) else {
+                    let mut errors = self.renderer.find_errors(id, context);
+                    // If rendering succeeded for the first node, the errors are specific to the current one.
+                    if node_index > 0 {
+                        for error in &mut errors {
+                            error.message = format!("{} on {node}", error.message);
+                        }
                     }
+                    return Err(errors);
                 };
                 rendered_digests.push(digest_of(&files));
                 analysis.record_exposed_secrets_and_quadlets(files);
@@ -111,7 +127,7 @@ impl FileSetAnalyzer<'_> {
             if let Some(own_resource) = id.resource()
                 && reads.resources_with_placement_read.contains(own_resource)
             {
-                self.check_renders_before_promotion(id, own_resource, context)?;
+                self.check_renders_before_promotion(id, own_resource, context).map_err(|error| vec![error])?;
             }
             if !reads.depends_on_node {
                 node_independent_digests = Some(rendered_digests.clone());

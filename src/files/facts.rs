@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// Collects the nodes and services of a spec for use in templates. The result has no file sets yet. `addresses` holds
 /// the `address` of each resource that has one.
-pub fn template_nodes_and_services(spec: &Spec, addresses: &BTreeMap<ResourceId, String>) -> FileSets {
+pub fn template_nodes_and_services(spec: &Spec, addresses: &BTreeMap<ResourceId, Vec<String>>) -> FileSets {
     let mut file_sets = FileSets::default();
     for (name, node) in &spec.nodes {
         let addresses = node.addresses.iter().map(ToString::to_string).collect();
@@ -25,10 +25,12 @@ pub fn template_nodes_and_services(spec: &Spec, addresses: &BTreeMap<ResourceId,
         let Some(last_member) = spec.primitives_of(name).pop() else { continue };
         let group_locations =
             locations.get(groups.first_resource_in_group(name)).map(Vec::as_slice).unwrap_or_default();
+        let mut service_addresses = addresses.get(last_member).into_iter().flatten().cloned();
         let service = TemplateService {
             resource: last_member.clone(),
-            address: addresses.get(last_member).cloned(),
-            params: spec.resources.get(last_member).map(|resource| resource.params.clone()).unwrap_or_default(),
+            address: service_addresses.next(),
+            further_addresses: service_addresses.collect(),
+            params: spec.resources.get(last_member).map(|resource| (&resource.params).into()).unwrap_or_default(),
             eligible_nodes: eligible_nodes(spec, last_member, group_locations),
             is_plain_clone: clones.get(last_member).is_some_and(|clone| clone.promotable.is_none()),
         };

@@ -582,6 +582,7 @@ pub(super) fn is_service_address_bind_error(sets: &FileSets, id: &FileSetId, err
     const ADDRESS_NOT_AVAILABLE: &str = "Cannot assign requested address";
 
     let FileError::CheckFailed { output, .. } = error else { return false };
-    let address = id.resource().and_then(|resource| sets.services.get(resource)?.address.as_ref());
-    address.is_some_and(|address| output.contains(address)) && output.contains(ADDRESS_NOT_AVAILABLE)
+    let Some(service) = id.resource().and_then(|resource| sets.services.get(resource)) else { return false };
+    let mut addresses = service.address.iter().chain(&service.further_addresses);
+    addresses.any(|address| output.contains(address)) && output.contains(ADDRESS_NOT_AVAILABLE)
 }

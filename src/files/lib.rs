@@ -1,6 +1,7 @@
 //! Rendered files: their content, and how they are installed on a node and removed again.
 //!
-//! `facts` collects the nodes and services that templates see. `render` and `engine` turn templates into texts.
+//! `facts` collects the nodes and services that templates see. `render` and `template` turn templates into texts,
+//! and `ansible` has the filters of Ansible.
 //! `analysis` renders all file sets of a commit once. `ledger` defines what a node stores about a file set. `job`
 //! prepares and checks a file set. `installer` installs a file set before an action of its service, and `install`
 //! writes the files. `push_check` checks a pushed commit. `host` has the trait for IO, and `memory` implements that
@@ -14,7 +15,7 @@
 //! Deliberately absent: IO, which a [`FileHost`] does, and restarts and reloads of services, which the plan orders.
 
 mod analysis;
-mod engine;
+mod ansible;
 mod error;
 mod facts;
 mod host;
@@ -25,11 +26,11 @@ mod ledger;
 pub mod memory;
 mod push_check;
 mod render;
+mod template;
 #[cfg(test)]
 mod tests;
 
-pub use analysis::{FileSetAnalysis, analyze_file_sets, placements_for_test_rendering};
-pub use engine::{included_paths, resolve_relative_path};
+pub use analysis::{FileSetAnalysis, analyze_file_sets, in_released_dialect, placements_for_test_rendering};
 pub use error::{FileError, FileResult};
 pub use facts::template_nodes_and_services;
 pub use host::{Durability, FileHost, OwnerIds, PathChanges};
@@ -37,9 +38,8 @@ pub use installer::{FAILED_WITH_NEW_FILES_MESSAGE, Installer, LoadedFilesDigest}
 pub use job::{FileJobResult, Job, JobKind, ServiceActivity};
 pub use ledger::{FileEntry, FileLedger, FileSetRecords, InstallProgress};
 pub use push_check::{FileSetProblem, check_file_sets};
-pub use render::{
-    RenderContext, RenderedFile, RenderedFiles, Renderer, TemplateError, TemplateVariableReads, secret_placeholders,
-};
+pub use render::{RenderContext, RenderedFile, RenderedFiles, Renderer, secret_placeholders};
+pub use template::{TemplateError, TemplateVariableReads, included_paths, resolve_relative_path};
 
 /// The size limit of one template. Configuration files have a few KiB, and every node holds all templates in memory.
 pub const MAX_TEMPLATE_BYTES: usize = 256 << 10;

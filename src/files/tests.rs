@@ -12,7 +12,7 @@ use std::sync::Arc;
 fn file_sets(id: &FileSetId, files: &[(&str, &str)]) -> FileSets {
     let file_source = |path: &str| FileSource { template: path.into(), adopt: true, ..FileSource::default() };
     let part = FileSetPart {
-        params: [("suffix", "it's <a>"), ("lines", "a\nb")].map(|(name, text)| (name.into(), text.into())).into(),
+        params: serde_json::from_str(r#"{"lines": "a\nb", "suffix": "it's <a>"}"#).unwrap(),
         secrets: [("admin".into(), SecretRef::File { file: "/hush".into() })].into(),
         files: files.iter().map(|(path, _)| ((*path).into(), file_source(path))).collect(),
         check: Some(vec!["/etc/".into()]),
@@ -41,6 +41,7 @@ fn file_sets(id: &FileSetId, files: &[(&str, &str)]) -> FileSets {
         templates: files.iter().map(|(path, text)| ((*path).into(), (*text).into())).collect(),
         nodes: [("n1".into(), TemplateNode { addresses: vec!["10.0.0.1".into()], labels: BTreeMap::new() })].into(),
         services: [("db".into(), db_service)].into(),
+        dialect: TemplateDialect::Ansible,
     }
 }
 
@@ -68,7 +69,7 @@ fn render_and_record_reads(text: &str) -> (Result<RenderedFile, TemplateError>, 
 fn templates_escape_only_with_filters_and_keep_their_last_newline() {
     for (template, text) in [
         ("{{ params.suffix }}\n", "it's <a>\n"),
-        ("{{ params.suffix | quote }} {{ params.suffix | sql }}", r"'it'\''s <a>' it''s <a>"),
+        ("{{ params.suffix | quote }} {{ params.suffix | sql }}", r#"'it'"'"'s <a>' it''s <a>"#),
         (
             "{{ params.suffix | xml }} {{ 'a' | b64encode }} {{ params.lines | tojson }}",
             r#"it&apos;s &lt;a&gt; YQ== "a\nb""#,
@@ -101,7 +102,6 @@ fn a_template_error_is_reported_with_its_line() {
         "{% if primary %}{% endif %}",
         "{{ service('dbb').name }}",
         "{{ params.lines }}",
-        "{{ none }}",
         "{{ debug() }}",
         "{% if %}",
         "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}",
@@ -133,8 +133,6 @@ fn a_template_error_is_reported_with_its_line() {
           /etc/a cannot be rendered: /etc/a:2: there is no service `dbb`; did you mean `db`?
         {{ params.lines }}
           /etc/a cannot be rendered: /etc/a:2: this value contains a line break or another control character; if that is intended, add `| safe`
-        {{ none }}
-          /etc/a cannot be rendered: /etc/a:2: this value is `none` and cannot be written to a file
         {{ debug() }}
           /etc/a cannot be rendered: /etc/a:2: debug is unknown
         {% if %}
@@ -155,7 +153,7 @@ fn a_template_error_is_reported_with_its_line() {
 fn variables_below(prefix: &str) -> Vec<String> {
     // When a template looks up a name that does not exist, the renderer records the names that do.
     let (_, reads) = render_and_record_reads(&format!("{{{{ {prefix}no_such_name is defined }}}}"));
-    reads.undefined_name.unwrap().defined_names.iter().map(|name| format!("{prefix}{name}")).collect()
+    reads.undefined_name.unwrap().defined_names().iter().map(|name| format!("{prefix}{name}")).collect()
 }
 
 #[test]
@@ -166,6 +164,7 @@ fn the_manual_lists_every_template_variable() {
         templates_section.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
 
     let mut actual_variables = ["", "node.", "service()."].map(variables_below).concat();
+    actual_variables.retain(|name| !["lines", "suffix"].contains(&name.as_str()));
     documented_variables.sort_unstable();
     actual_variables.sort();
     assert_eq!(documented_variables, actual_variables);

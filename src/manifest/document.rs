@@ -324,7 +324,11 @@ fn into_string_pair((key, value): (String, raw::RawString)) -> (String, String) 
 /// then points at the field where serde stopped.
 fn deserialize_section<T: DeserializeOwned>(doc: &ManifestDoc, key: &str, report: &mut FindingReport) -> Option<T> {
     let node = doc.root.get(key)?;
-    match serde_path_to_error::deserialize(structure::to_json(node)) {
+    let mut json = structure::to_json(node);
+    if let Some(params) = node.get("params") {
+        json["params"] = super::params::as_strings(params);
+    }
+    match serde_path_to_error::deserialize(json) {
         Ok(value) => Some(value),
         Err(error) => {
             let path: Vec<String> = error.path().iter().map(ToString::to_string).collect();

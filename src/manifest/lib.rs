@@ -27,6 +27,7 @@ mod guests;
 mod listing;
 pub mod names;
 mod overlay;
+mod params;
 mod rendered;
 mod resolve;
 mod scenarios;

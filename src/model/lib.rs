@@ -56,13 +56,14 @@ pub use spec::dependencies::Dependencies;
 pub use spec::depth::{CHECK_LEVEL_VARIABLE, DeepMonitor, MonitorDepths, OCF_CHECK_LEVELS};
 pub use spec::file_sets::{
     ActionFileHandling, CommandLine, Delimiters, FileSet, FileSetId, FileSetPart, FileSets, FileSource, FileStatus,
-    OnChange, ServicePlacement, ServicePlacements, TemplateNode, TemplateService,
+    OnChange, ServicePlacement, ServicePlacements, TemplateDialect, TemplateNode, TemplateService,
 };
 pub use spec::health::{HealthCheck, HealthCheckMethod};
 pub use spec::node::{
     Cluster, CommitConfirmation, ConfirmedBy, DEFAULT_PORT, DriftPolicy, FailureDetection, FenceWhen, FencingAction,
     FencingDevice, FencingPolicy, GitSource, NodeDefinition, NodeRole, Placement, Scoring,
 };
+pub use spec::params::{ParamValue, Params};
 pub use spec::power_control::{non_power_fencing_method, parse_host_address};
 pub use spec::resource::{
     AgentRef, CloneSpec, FailurePolicy, Group, Influence, MAX_CLONE_INSTANCES, MultipleActive, OnFail, OpName,

@@ -154,7 +154,8 @@ pub fn print_transition_json(spec: &Spec, state: &State) -> Result<Exit, CliErro
 /// Computes a plan locally, as the same [`PlanView`] that the daemon would return.
 pub fn plan_without_daemon(cluster: &ClusterFromFile) -> PlanView {
     let Some(diff) = &cluster.diff else { return transition_view::plan_view(&cluster.spec, &cluster.state) };
-    let mut view = planned::plan_view(&cluster.spec, &cluster.state);
+    let spec = planned::spec_for_cluster(cluster.spec.clone(), &cluster.state);
+    let mut view = planned::plan_view(&spec, &cluster.state);
     view.changes = diff.changes.clone();
     for field in &diff.not_compared {
         view.warnings.push(format!("{field} is hidden in the state file, and is assumed to be unchanged"));

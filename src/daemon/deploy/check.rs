@@ -8,7 +8,7 @@ use super::git::{GitError, run_git};
 use super::refusal::PushRefusal;
 use super::revision::read_manifests;
 use crate::shared::Daemon;
-use hafen_api::report::planned::{plan_id, plan_view};
+use hafen_api::report::planned::{plan_id, plan_view, spec_for_cluster};
 use hafen_api::transport::backend::ClusterBackend;
 use hafen_api::types::{CheckView, PlanView, PushRequest};
 use hafen_api::{ApiError, ErrorCode};
@@ -76,6 +76,7 @@ pub(crate) async fn check_manifest_tree(
         return CheckedManifests { diagnostics: loaded_manifests.diagnostics, ..CheckedManifests::default() };
     };
     let state = backend.state();
+    let spec = spec_for_cluster(spec, &state);
     let mut plan = plan_view(&spec, &state);
     match diff_with_target(daemon, &tree.files).await {
         Ok(diff) => plan.changes = diff.changes,

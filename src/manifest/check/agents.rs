@@ -5,7 +5,9 @@
 //! (`AgentCatalogue::bundled`). Parameters are checked in `params`.
 
 use super::fencing;
-use super::params::{check_device_params, check_resource_params, warn_about_check_level_param};
+use super::params::{
+    check_device_params, check_params_are_scalars, check_resource_params, warn_about_check_level_param,
+};
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::InheritedSettingsChain;
@@ -30,6 +32,7 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &Agent
             let message = format!("`{}` works only with Pacemaker: it {reason}", resource.agent);
             report.add(Code::NeedsPacemaker, doc.file, doc.span(&["agent"]), message, Some(alternative.into()));
         }
+        check_params_are_scalars(doc, resource, report);
         existence_checker.check_installed(doc, &resource.agent, report);
         if let Some(metadata) = catalogue.metadata.get(&resource.agent) {
             check_resource_params(doc, resource, metadata, catalogue, report);

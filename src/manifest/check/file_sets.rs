@@ -31,7 +31,11 @@ pub fn check(
                 checker.check_promotion_setup(&id, &file_sets.sets[&id]);
                 checker.check_templates_need_signatures(&id, &analysis);
             }
-            Err(error) => checker.report_render_error(&id, error),
+            Err(errors) => {
+                for error in errors {
+                    checker.report_render_error(&id, error);
+                }
+            }
         }
     }
     file_sets

@@ -9,6 +9,8 @@
 use crate::document::ManifestDoc;
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::schema::raw::{RawFencingDevice, RawResource, RawSecret, RawString, has_key};
+use crate::yaml::scalar::ResolvedScalar;
+use crate::yaml::tree::{YamlEntry, YamlValue};
 use hafen_model::{AgentCatalogue, AgentMetadata, CHECK_LEVEL_VARIABLE, ParameterKind, ParameterMeta};
 use std::collections::BTreeMap;
 
@@ -59,7 +61,7 @@ impl AgentParamChecker<'_> {
     }
 
     fn is_set(&self, name: &str) -> bool {
-        has_key(self.params, name) || has_key(self.secrets, name)
+        self.doc.root.get_path(&["spec", "params", name]).is_some() || has_key(self.secrets, name)
     }
 
     fn describe_agent(&self) -> String {
@@ -128,6 +130,33 @@ pub fn warn_about_check_level_param(doc: &ManifestDoc, resource: &RawResource, r
         let message = format!("`{CHECK_LEVEL_VARIABLE}` is not a parameter, so it has no effect here");
         let span = doc.key_span(&["params", CHECK_LEVEL_VARIABLE]);
         report.add(Code::NoEffect, doc.file, span, message, Some(MONITOR_DEPTH_HELP.to_owned()));
+    }
+}
+
+/// Reports the parameters that cannot be passed to an agent as a string.
+pub fn check_params_are_scalars(doc: &ManifestDoc, resource: &RawResource, report: &mut FindingReport) {
+    if resource.is_systemd_unit() {
+        return;
+    }
+    for YamlEntry { key, value, .. } in doc.root.entries_at(&["spec", "params"]) {
+        let name = &key.text;
+        let written_type = match &value.value {
+            YamlValue::Scalar(scalar) if scalar.resolve() == ResolvedScalar::Null => {
+                let help = "give it a value, or remove the line".to_owned();
+                report.add(Code::NoValue, doc.file, value.span, format!("`{name}` has no value"), Some(help));
+                continue;
+            }
+            YamlValue::Scalar(_) => continue,
+            YamlValue::List(_) => "a list",
+            YamlValue::Map(_) => "a map",
+        };
+        let mut help = "write it as one string, in the form that the agent expects".to_owned();
+        if resource.files.is_some() {
+            help +=
+                &format!("; if only a template uses it, move both to a Files document with `resource: {}`", doc.name);
+        }
+        let message = format!("`{name}` must be a string, not {written_type}");
+        report.add(Code::NotAString, doc.file, value.short_span(), message, Some(help));
     }
 }
 

@@ -103,7 +103,7 @@ codes! {
     OutOfRange = 305 Error "a number out of range"
         "The message shows the allowed range."
     NotAString = 306 Error "a parameter that is not a string"
-        "Agents take their parameters as strings. A bare number or boolean could reach them in a different form (`0700` as 448, `1.10` as 1.1), so quote it."
+        "Agents take their parameters as strings, so a list or a map cannot reach them. The parameters of a fencing device, labels and the keys of maps need quotes if they look like a number or a boolean."
     BadAgent = 307 Error "invalid agent name"
         "Write `ocf:PROVIDER:TYPE`, such as `ocf:heartbeat:IPaddr2`, or `systemd:UNIT`. For a fencing device, write the name of a fence agent (`fence_…`), `redfish` or `watchdog`."
     ZeroDuration = 308 Error "a timeout of zero"

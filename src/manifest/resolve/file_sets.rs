@@ -1,15 +1,15 @@
 //! Collects the files of Resource and Files documents into file sets.
 
-use super::{duration_or_default, string_map};
+use super::duration_or_default;
 use crate::check::eligibility::selects_node;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::schema::files::command_line;
 use crate::schema::raw::{RawFile, RawHealth};
-use crate::{SourceFile, address, templates};
+use crate::{SourceFile, params, templates};
 use hafen_files as files;
 use hafen_model::{
-    AgentRef, FileSet, FileSetId, FileSetPart, FileSets, FileSource, HealthCheck, NodeId, NodeRole, OnChange,
-    ResourceId, SecretRefs, Spec,
+    AgentRef, FileSet, FileSetId, FileSetPart, FileSets, FileSource, HealthCheck, Kind, NodeId, NodeRole, OnChange,
+    ResourceId, SecretRefs, Spec, TemplateDialect,
 };
 use std::collections::BTreeMap;
 
@@ -41,13 +41,7 @@ pub fn collect_file_sets<'a>(
     if tree.files().next().is_none() && !tree.resources().any(|(_, raw)| raw.has_file_set()) {
         return CollectedFileSets::default();
     }
-    let addresses = tree.resources().filter_map(|(doc, raw)| {
-        Some((doc.name.as_str().into(), address::parse_cidr(raw.address.as_ref()?)?.0.to_string()))
-    });
-    let mut collected_sets = CollectedFileSets {
-        file_sets: files::template_nodes_and_services(spec, &addresses.collect()),
-        docs: BTreeMap::new(),
-    };
+    let mut collected_sets = CollectedFileSets { file_sets: template_facts(tree, spec), docs: BTreeMap::new() };
     for (doc, raw) in tree.resources().filter(|(_, raw)| raw.has_file_set()) {
         let name = ResourceId::new(doc.name.as_str());
         let file_set = FileSet {
@@ -58,7 +52,7 @@ pub fn collect_file_sets<'a>(
             ..collected_sets.empty_file_set_for(spec, &name)
         };
         let Some(resource) = spec.resources.get_mut(&name) else { continue };
-        let params = resource.params.clone();
+        let params = params::typed(doc);
         let secrets = resource.secrets.clone();
         if file_set.unit.is_some() {
             resource.params.clear();
@@ -96,7 +90,7 @@ pub fn collect_file_sets<'a>(
                 )
             }
         };
-        let params = string_map(&raw.params);
+        let params = params::typed(doc);
         let secrets = secrets.remove(&doc.name).unwrap_or_default();
         let files = collected_sets.file_sources(sources, doc, raw.files.iter());
         collected_sets.add_file_set_part(
@@ -109,6 +103,22 @@ pub fn collect_file_sets<'a>(
     let templates = sources.iter().filter(|file| templates::is_template(file, sources.len()));
     collected_sets.file_sets.templates.extend(templates.filter_map(|file| Some((file.path.clone(), file.text()?))));
     collected_sets
+}
+
+/// The nodes and services as templates see them, without any file sets.
+fn template_facts(tree: &DocumentTree, spec: &Spec) -> FileSets {
+    let mut addresses = BTreeMap::new();
+    for (doc, raw) in tree.resources() {
+        addresses.insert(doc.name.as_str().into(), raw.ip_addresses().iter().map(ToString::to_string).collect());
+    }
+    let mut facts = files::template_nodes_and_services(spec, &addresses);
+    facts.dialect = TemplateDialect::Ansible;
+    for service in facts.services.values_mut() {
+        if let Some(doc) = tree.find(Kind::Resource, service.resource.as_str()) {
+            service.params = params::typed(doc);
+        }
+    }
+    facts
 }
 
 fn resolve_health_check(raw: &RawHealth) -> Option<HealthCheck> {

@@ -1,6 +1,6 @@
 //! The manifest fields for configuration files that hafen renders, before defaults are applied.
 
-use super::raw::{RawName, RawSecret, RawSelector, RawString, documents};
+use super::raw::{AnyParam, RawName, RawSecret, RawSelector, RawString, documents};
 use hafen_model::{CommandLine, Delimiters, OnChange};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -14,7 +14,8 @@ documents! {
         /// An alternative to `nodes`: the files are added to this resource's config files, and share its `check` and
         /// `onChange`.
         resource: Option<RawName>,
-        /// String values that the templates can use.
+        /// Values of any type that the templates can use.
+        #[schemars(with = "Option<BTreeMap<String, AnyParam>>")]
         params: Option<BTreeMap<String, RawString>>,
         /// Secrets for the templates.
         secrets: Option<BTreeMap<String, RawSecret>>,

@@ -122,14 +122,14 @@ impl SchemaChecker<'_, '_> {
     fn check_value(&mut self, schema: &Json, node: &YamlNode, field: &str) {
         let schemas = self.schemas;
         let schema = schemas.resolve_ref(schema);
+        if string_format_of(schema) == "hafen-typed-param" && !is_anchor_without_value(node) {
+            return self.check_typed_param(schema, node, field);
+        }
         if let YamlValue::Scalar(scalar) = &node.value
             && scalar.resolve() == ResolvedScalar::Null
         {
-            // A field with no value at all has an empty span. If the text is empty but the span is not, the user wrote
-            // something like `&abc`, which YAML reads as an anchor without a value.
-            let is_anchor = scalar.text.is_empty() && node.span.column < node.span.end_column;
             let help = match schema.get("type").and_then(Json::as_str) {
-                _ if is_anchor => "a string that begins with `&` needs quotes",
+                _ if is_anchor_without_value(node) => "a string that begins with `&` needs quotes",
                 Some("object") => "write `{}` for an empty map, or remove the line",
                 Some("array") => "write `[]` for an empty list, or remove the line",
                 _ => "give it a value, or remove the line",
@@ -183,6 +183,42 @@ impl SchemaChecker<'_, '_> {
                 // `overlay` checks when it applies them.
                 (None, _) if schema.is_object() => {}
                 (expected, _) => self.report_wrong_type(expected.unwrap_or("nothing"), node, field),
+            }
+        }
+    }
+
+    /// Checks a parameter of any type. `check::params` later reports those that an agent cannot get.
+    fn check_typed_param(&mut self, schema: &Json, node: &YamlNode, field: &str) {
+        match &node.value {
+            YamlValue::List(items) => {
+                for item in items {
+                    self.check_node(schema, item, field);
+                }
+            }
+            YamlValue::Map(entries) => {
+                for entry in entries {
+                    self.check_map_key(entry);
+                    if entry.key.resolve() != ResolvedScalar::Str {
+                        let help = format!("write `\"{}\"`", entry.key.text);
+                        let message = format!("a key in `{field}` must be a string");
+                        self.add_finding(Code::NotAString, entry.key_span, message, Some(help));
+                    }
+                    self.check_node(schema, &entry.value, &entry.key.text);
+                }
+            }
+            YamlValue::Scalar(scalar) => {
+                if let Some(meaning) = scalar.yaml11_meaning() {
+                    return self.report_yaml11_ambiguity(scalar, node.span, meaning);
+                }
+                if scalar.resolve() != ResolvedScalar::Str && crate::params::typed_scalar(scalar.resolve()).is_none() {
+                    let help = format!("write `\"{}\"`", scalar.text);
+                    self.add_finding(
+                        Code::OutOfRange,
+                        node.span,
+                        format!("`{field}` is too large a number"),
+                        Some(help),
+                    );
+                }
             }
         }
     }
@@ -372,6 +408,13 @@ impl SchemaChecker<'_, '_> {
             self.add_finding(Code::WrongType, span, message, Some(help.into()));
         }
     }
+}
+
+/// Whether the user wrote something like `&abc`, which YAML reads as an anchor without a value. A field with no value
+/// at all has an empty span.
+fn is_anchor_without_value(node: &YamlNode) -> bool {
+    let is_empty = matches!(&node.value, YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.is_empty());
+    is_empty && node.span.column < node.span.end_column
 }
 
 /// Splits `key:value`, a field that lacks the space after its colon. Returns `None` for anything else, including URLs.

@@ -92,6 +92,10 @@ parsed_string_type!(
     window::parse_time_zone
 );
 
+/// The schema of a parameter that may have any type. The module `params` reads its value.
+pub struct AnyParam;
+inline_schema!(AnyParam, json_schema!({ "format": "hafen-typed-param" }));
+
 /// The parser for types that hold their text unchanged.
 fn parse_as_unchanged_string(text: &str) -> Result<String, Infallible> {
     Ok(text.to_owned())

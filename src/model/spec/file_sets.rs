@@ -4,7 +4,7 @@
 //! a new field needs only a default value for old data to stay readable. A new field is not written while it has that
 //! value, so that the stored bytes and the digests of older commits stay the same.
 
-use crate::{Digest, HealthCheck, NodeId, ResourceId, Role, SecretRefs};
+use crate::{Digest, HealthCheck, NodeId, Params, ResourceId, Role, SecretRefs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -83,6 +83,22 @@ pub struct FileSets {
     pub templates: BTreeMap<String, String>,
     pub nodes: BTreeMap<NodeId, TemplateNode>,
     pub services: BTreeMap<ResourceId, TemplateService>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub dialect: TemplateDialect,
+}
+
+/// The rules by which the templates of a commit are rendered. A commit keeps the dialect with which it was pushed, so
+/// that an upgrade of hafen changes no file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TemplateDialect {
+    /// The engine's own rules, with sorted maps and only strings as parameters. Feature level 3 knows no other.
+    #[default]
+    MiniJinja,
+    Ansible,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl FileSets {
@@ -113,7 +129,10 @@ impl FileSets {
 
     /// The first feature in use that nodes below feature level 4 would ignore, as a phrase for messages.
     pub fn feature_of_level_4(&self) -> Option<&'static str> {
-        self.sets.values().any(|file_set| file_set.health.is_some()).then_some("`health`")
+        if self.sets.values().any(|file_set| file_set.health.is_some()) {
+            return Some("`health`");
+        }
+        (self.dialect == TemplateDialect::Ansible).then_some("a template with typed `params` or Ansible's filters")
     }
 
     /// Whether a resource has a `promoteIf` command, which checks whether a replica is in sync.
@@ -200,7 +219,7 @@ fn without_arguments(command: &[String]) -> CommandLine {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileSetPart {
-    pub params: BTreeMap<String, String>,
+    pub params: Params,
     pub secrets: SecretRefs,
     /// How to produce each file, by the file's absolute path on the node.
     pub files: BTreeMap<String, FileSource>,
@@ -267,8 +286,11 @@ pub struct TemplateNode {
 pub struct TemplateService {
     /// The resource whose node templates see as the node of this service. For a group, this is its last member.
     pub resource: ResourceId,
+    /// The first IP address of the service.
     pub address: Option<String>,
-    pub params: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub further_addresses: Vec<String>,
+    pub params: Params,
     #[serde(rename = "homes")]
     pub eligible_nodes: Vec<NodeId>,
     /// Whether the service is a clone that is not promotable. Such a service has no single node.

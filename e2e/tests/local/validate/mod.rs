@@ -136,7 +136,7 @@ const INVALID_DOCUMENTS: [(&str, &str); 14] = [
         "kind: Resource\nmetadata: { name: a }\nspec: { agent: 'systemd:a', failure: { timeout: ten } }\n",
     ),
     ("bad-name", "kind: Resource\nmetadata: { name: 'a b' }\nspec: { agent: 'systemd:a' }\n"),
-    ("number-as-parameter", "kind: Resource\nmetadata: { name: a }\nspec: { agent: 'systemd:a', params: { b: 24 } }\n"),
+    ("number-as-label", "kind: Resource\nmetadata: { name: a, labels: { b: 24 } }\nspec: { agent: 'systemd:a' }\n"),
 ];
 
 /// The documents of all examples and the broken ones, each in its own file. The value says whether a document should

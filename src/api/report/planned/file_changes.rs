@@ -198,16 +198,16 @@ impl FileSetComparison<'_> {
     fn take_secret_redactor(&self) -> SecretRedactor {
         let mut params = Vec::new();
         for part in self.versions().flat_map(|file_set| &file_set.parts) {
-            params.extend(&part.params);
+            params.extend(part.params.scalar_fields());
         }
         for preview in [self.old_preview, self.new_preview] {
             for name in preview.renderer.take_variable_reads().services {
                 if let Some(service) = preview.file_sets.services.get(&name) {
-                    params.extend(&service.params);
+                    params.extend(service.params.scalar_fields());
                 }
             }
         }
-        SecretRedactor::from_fields(params.into_iter().map(|(name, value)| (name.as_str(), value.as_str())))
+        SecretRedactor::from_fields(params.iter().map(|(name, value)| (*name, value.as_str())))
     }
 
     /// Whether the new version replaces a file at this path that hafen did not write.

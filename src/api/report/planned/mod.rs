@@ -17,6 +17,17 @@ use hafen_plan::{
 use hafen_state::{Command, Entry, Refusal, State};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The spec as this cluster would store it. Until all nodes are upgraded, templates keep the dialect that all of them
+/// know. A spec whose templates need the new dialect is unchanged, and `check_target` refuses it.
+pub fn spec_for_cluster(mut spec: Spec, state: &State) -> Spec {
+    if state.feature_level < hafen_state::STRICT_CHECKS_FEATURE_LEVEL
+        && let Some(files) = hafen_files::in_released_dialect(&spec.files)
+    {
+        spec.files = files.into();
+    }
+    spec
+}
+
 /// The actions and the outages that the manifests in `spec` would cause if they became the target.
 pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     let id = plan_id(spec, state);

@@ -23,8 +23,8 @@ pub use super::rule::{RawCalendar, RawRule};
 pub use super::scenario::{FailingOperation, RawExpectation, RawScenario, RawScenarioStep};
 pub use super::source::RawSource;
 pub use super::values::{
-    RawAddress, RawDuration, RawName, RawQuantity, RawRange, RawSize, RawString, RawTimestamp, RawWeight, TimeOfDay,
-    TimeZoneName,
+    AnyParam, RawAddress, RawDuration, RawName, RawQuantity, RawRange, RawSize, RawString, RawTimestamp, RawWeight,
+    TimeOfDay, TimeZoneName,
 };
 pub use cluster::*;
 pub use constraints::*;

@@ -1,8 +1,8 @@
 //! The fields of Resource, Group, Clone and Bundle documents, before defaults are applied.
 
 use super::{
-    InheritableSettings, RawAddress, RawDuration, RawFile, RawName, RawOnChange, RawQuantity, RawSecret, RawString,
-    documents, inheritable,
+    AnyParam, InheritableSettings, RawAddress, RawDuration, RawFile, RawName, RawOnChange, RawQuantity, RawSecret,
+    RawString, documents, inheritable,
 };
 use crate::address::parse_cidr;
 use crate::schema::files::command_line;
@@ -25,7 +25,9 @@ inheritable! {
         /// plans, but are never run.
         #[schemars(extend("format" = "hafen-agent"))]
         agent: String,
-        /// Parameters of the agent. All values are strings.
+        /// Parameters of the agent, which gets each as it is written, and of the templates, which get their types. Those
+        /// of a systemd unit are only for its templates, and may be lists and maps.
+        #[schemars(with = "Option<BTreeMap<String, AnyParam>>")]
         params: Option<BTreeMap<String, RawString>>,
         /// Secret parameters of the agent. They are stored encrypted or outside the manifests.
         secrets: Option<BTreeMap<String, RawSecret>>,
