@@ -23,6 +23,11 @@ pub enum FileError {
 }
 
 impl FileError {
+    /// The status of a file set for which an operation has failed with this error.
+    pub(crate) fn to_status(&self) -> hafen_model::FileStatus {
+        hafen_model::FileStatus::Unfit(self.to_string())
+    }
+
     /// Wraps an error of the host.
     pub fn host(error: impl std::error::Error + Send + Sync + 'static) -> Self {
         Self::Host(Box::new(error))

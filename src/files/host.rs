@@ -1,6 +1,6 @@
 //! The IO that installing files needs from a machine.
 
-use super::{FileEntry, FileLedger, FileResult, FileSetRecords, InstallProgress};
+use super::{DirectoryAttributes, FileEntry, FileLedger, FileResult, FileSetRecords, InstallProgress};
 use hafen_model::{FileSetId, SecretRefs};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,6 +39,8 @@ pub trait FileHost {
         path.to_owned()
     }
     fn has_dir(&self, path: &str) -> FileResult<bool>;
+    /// Creates a directory and its parents if they are missing, and sets the attributes that differ.
+    fn ensure_dir(&mut self, path: &str, attributes: DirectoryAttributes) -> FileResult;
     /// Writes `entry` to a temporary file next to `path`, and creates missing parent directories.
     fn write_temp_file(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult;
     /// Renames the temporary file that [`Self::write_temp_file`] wrote to `path`.

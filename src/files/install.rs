@@ -217,6 +217,9 @@ impl<M: FileHost> Installer<'_, M> {
 
     /// Installs the files of a role, and restores the originals at the paths that the version does not use.
     pub(super) fn install(&mut self, version: &FileSetVersion, role: Role) -> FileResult {
+        for (path, attributes) in &version.directories {
+            self.host.ensure_dir(path, *attributes)?;
+        }
         self.start_managing_paths(version)?;
         let files = version.files_for(role);
         let changes = self.changes_needed_to_install(files)?;
@@ -259,6 +262,16 @@ impl<M: FileHost> Installer<'_, M> {
             progress.version_digest = Some(digest_of(version));
             progress.needs_daemon_reload = false;
         })
+    }
+
+    /// Writes single files of the installed version again, after a backup of their edited content.
+    pub(super) fn restore_edited_files(&mut self, changes: &PathChanges) -> FileResult {
+        self.back_up_manual_edits(changes)?;
+        self.write_all_temp_files(changes, Durability::Synced)?;
+        for path in changes.keys() {
+            self.host.rename_temp_file(path, Durability::Synced)?;
+        }
+        Ok(())
     }
 
     /// Backs up the files that are about to be replaced and that somebody has edited by hand.

@@ -3,92 +3,22 @@
 //! and the planner schedules a reload or restart.
 
 use super::install::has_file_on_node;
-use super::ledger::{FileEntries, FileSetVersion};
+use super::ledger::{DirectoryAttributes, FileEntries, FileSetVersion};
 use super::{
-    FileEntry, FileError, FileHost, FileLedger, FileResult, Installer, PathChanges, RenderContext, Renderer,
-    TemplateVariableReads,
+    FileEntry, FileError, FileHost, FileJobResult, FileLedger, FileResult, Installer, Job, JobKind, PathChanges,
+    RenderContext, Renderer, ServiceActivity, TemplateVariableReads,
 };
 use crate::analysis::digest_of;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{FileSet, FileSetId, FileSets, FileStatus, NodeId, OnChange, ResourceId, Role, ServicePlacements};
+use hafen_model::{
+    FileSet, FileSetId, FileSets, FileSource, FileStatus, NodeId, OnChange, OnDrift, ResourceId, Role,
+    ServicePlacements,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The shortest line of a secret that is redacted in output. Shorter lines would match unrelated output by chance.
 const MIN_REDACTED_LINE_LEN: usize = 4;
-
-/// A request to bring one file set up to date on a node. If the node is not eligible for the file set, the job removes
-/// the files.
-#[derive(Debug, Clone)]
-pub struct Job {
-    pub set: FileSetId,
-    pub sets: Arc<FileSets>,
-    pub node: NodeId,
-    pub placements: Arc<ServicePlacements>,
-    pub activity: ServiceActivity,
-    pub kind: JobKind,
-    /// The service has failed with the newest files on another node.
-    pub refused_elsewhere: bool,
-    /// The other nodes on which the service runs successfully with their files of this commit, in the promoted role if
-    /// it has one.
-    pub nodes_with_working_files: BTreeSet<NodeId>,
-    /// The resources that have a claim on the node.
-    pub claimed: BTreeSet<ResourceId>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum JobKind {
-    Reconcile,
-    /// The service has run long enough with its new files, so the previous version can be dropped.
-    DropPreviousFiles,
-    /// An operator ran `hafen cleanup`. Overwrite manual edits, and retry the files with which the service has failed.
-    Cleanup,
-    /// hafen stops managing the service but leaves it running, so its files stay in place.
-    Abandon,
-}
-
-/// Whether the service of a file set runs on the node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ServiceActivity {
-    /// The service is stopped, or the file set belongs to no service.
-    Idle,
-    /// The service has not been probed yet.
-    Unknown,
-    Runs(Role),
-    /// The service is starting, stopping or changing its role.
-    Busy,
-}
-
-/// The result of a [`Job`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FileJobResult {
-    pub status: FileStatus,
-    /// A message for operators, or empty.
-    pub note: String,
-    /// The resources whose placement the templates read.
-    pub placement_dependencies: BTreeSet<ResourceId>,
-    /// Whether the service can be started, if necessary with the previous version of its files.
-    pub has_installable_files: bool,
-    /// Whether the node still has a previous version that it would restore if the service failed.
-    pub keeps_previous_files: bool,
-    /// The resource that must stop before the job can change the files, because its stop action may need the files that
-    /// are installed now.
-    pub resource_to_stop_first: Option<ResourceId>,
-}
-
-impl FileJobResult {
-    /// The result of a job that could not run.
-    pub fn failed(error: &FileError) -> Self {
-        Self {
-            status: file_status_for_error(error),
-            note: String::new(),
-            placement_dependencies: BTreeSet::new(),
-            has_installable_files: false,
-            keeps_previous_files: false,
-            resource_to_stop_first: None,
-        }
-    }
-}
 
 impl Job {
     pub fn run(&self, host: &mut impl FileHost) -> FileJobResult {
@@ -104,7 +34,7 @@ impl Job {
             return self.result_blocked_by_service(service, &installer.ledger);
         }
         let mut template_reads = TemplateVariableReads::default();
-        let status = installer.run_job(self, &mut template_reads).unwrap_or_else(|error| file_status_for_error(&error));
+        let status = installer.run_job(self, &mut template_reads).unwrap_or_else(|error| error.to_status());
         FileJobResult {
             status,
             note: installer.ledger.note.clone(),
@@ -171,7 +101,7 @@ impl<M: FileHost> Installer<'_, M> {
         match job.file_set_if_node_eligible() {
             Some(set) => self.reconcile(job, set, template_reads),
             None if job.kind == JobKind::Abandon => self.abandon(),
-            None => self.remove(),
+            None => self.remove(job),
         }
     }
 
@@ -233,9 +163,8 @@ impl<M: FileHost> Installer<'_, M> {
         if job.kind == JobKind::Cleanup {
             self.update_ledger(|ledger| ledger.failure_with_newest = None)?;
         }
-        let newest_version_problem = self
-            .prepare_newest_version(job, set, template_reads)
-            .unwrap_or_else(|error| Some(file_status_for_error(&error)));
+        let newest_version_problem =
+            self.prepare_newest_version(job, set, template_reads).unwrap_or_else(|error| Some(error.to_status()));
         // A standby never tries its files. Without this, a crash after a failover would restore files of any age.
         if self.ledger.has_change_worked_on(&job.nodes_with_working_files)
             && job.activity == ServiceActivity::Idle
@@ -266,6 +195,9 @@ impl<M: FileHost> Installer<'_, M> {
             ServiceActivity::Idle | ServiceActivity::Unknown => {}
         }
         if self.id.resource().is_none() {
+            if let Some(service) = set.service.as_ref().filter(|service| !job.running.contains(*service)) {
+                return self.reconcile_files_of_inactive_service(job, service, version, edit_policy);
+            }
             return self.reconcile_files_without_resource(version, edit_policy);
         }
         if !version.paths_below_mount.is_empty() || self.unit_invocation_id()?.is_some() {
@@ -370,11 +302,18 @@ impl<M: FileHost> Installer<'_, M> {
             on_change: set.on_change.clone(),
             unit: set.unit.clone(),
             health: set.health.clone(),
-            adopted_paths: set.files().filter(|(_, file)| file.adopt).map(|(path, _)| path.clone()).collect(),
-            paths_below_mount: set.files().filter(|(_, file)| file.below_mount).map(|(path, _)| path.clone()).collect(),
+            adopted_paths: paths_where(set, |file| file.adopt),
+            paths_below_mount: paths_where(set, |file| file.below_mount),
+            restored_paths: paths_where(set, |file| file.on_drift == OnDrift::Restore),
             secrets: secret_lines.filter(|line| line.len() >= MIN_REDACTED_LINE_LEN).map(str::to_owned).collect(),
             ..FileSetVersion::default()
         };
+        for (path, directory) in set.directories() {
+            let ids = self.host.resolve_owner(directory.owner.as_deref(), directory.group.as_deref())?;
+            let owner = directory.owner.is_some().then_some(ids.user);
+            let group = directory.group.is_some().then_some(ids.group);
+            version.directories.insert(path.clone(), DirectoryAttributes { owner, group, mode: directory.mode });
+        }
         version.secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         for &role in set.roles() {
             let render_result = renderer.render(&self.id, RenderContext { node, role, placements, secrets: &secrets });
@@ -429,7 +368,7 @@ impl<M: FileHost> Installer<'_, M> {
     }
 
     /// Installs the files of a role. With [`ManualEditPolicy::Keep`], files that were installed already and then edited
-    /// by hand are left alone, and the edit is reported.
+    /// by hand are left alone, and the edit is reported, unless they have `onDrift: Restore`.
     fn install_unless_edited(
         &mut self,
         version: &FileSetVersion,
@@ -438,10 +377,16 @@ impl<M: FileHost> Installer<'_, M> {
     ) -> FileResult<FileStatus> {
         let files = version.files_for(role);
         if self.progress.installed_digest == Some(digest_of(files)) && edit_policy == ManualEditPolicy::Keep {
+            let mut edited_files = PathChanges::new();
             for (path, entry) in files {
                 if self.host.read_entry(path)?.is_some_and(|file_on_disk| file_on_disk != *entry) {
-                    return Ok(FileStatus::Edited(path.clone()));
+                    edited_files.insert(path.clone(), Some(entry.clone()));
                 }
+            }
+            if let Some(kept_path) = edited_files.keys().find(|path| !version.restored_paths.contains(*path)).cloned() {
+                edited_files.retain(|path, _| version.restored_paths.contains(path));
+                self.restore_edited_files(&edited_files)?;
+                return Ok(FileStatus::Edited(kept_path));
             }
         }
         self.install(version, role)?;
@@ -508,6 +453,25 @@ impl<M: FileHost> Installer<'_, M> {
         Err(error)
     }
 
+    /// Installs the files of a Files document whose service does not run here, without running their `onChange`. The
+    /// previous version stays, because only a node that runs the service can try the new one.
+    fn reconcile_files_of_inactive_service(
+        &mut self,
+        job: &Job,
+        service: &ResourceId,
+        version: &FileSetVersion,
+        edit_policy: ManualEditPolicy,
+    ) -> FileResult<FileStatus> {
+        let ledger = Arc::clone(&self.ledger);
+        let version = ledger.previous.as_ref().filter(|_| job.refused_elsewhere).unwrap_or(version);
+        let status = self.install_unless_edited(version, Role::Started, edit_policy)?;
+        // A service that is starting may already have read the files, so a later job runs the command for it.
+        if !job.claimed.contains(service) {
+            self.update_progress(|progress| progress.loaded_digest = progress.installed_digest)?;
+        }
+        Ok(status)
+    }
+
     /// Runs the `onChange` command if the installed files have not been loaded yet.
     fn run_on_change(&mut self, on_change: &OnChange) -> FileResult {
         if let OnChange::Command(command) = on_change
@@ -536,7 +500,7 @@ impl<M: FileHost> Installer<'_, M> {
     }
 
     /// Removes the files of the file set, and restores the originals.
-    fn remove(&mut self) -> FileResult<FileStatus> {
+    fn remove(&mut self, job: &Job) -> FileResult<FileStatus> {
         if self.unit_invocation_id()?.is_some() {
             return Ok(FileStatus::Deferred);
         }
@@ -545,6 +509,7 @@ impl<M: FileHost> Installer<'_, M> {
         // The `onChange` command may fail because it needs the files that were just removed. Such a failure does not
         // undo the removal, and is only noted for operators.
         if self.id.resource().is_none()
+            && ledger.service.as_ref().is_none_or(|service| job.running.contains(service))
             && let Some(version) = ledger.installable_version()
             && let Err(error) = self.run_on_change(&version.on_change)
         {
@@ -571,8 +536,9 @@ fn service_of_file_set<'a>(id: &'a FileSetId, set: &'a FileSet) -> Option<&'a Re
     id.resource().or(set.service.as_ref())
 }
 
-fn file_status_for_error(error: &FileError) -> FileStatus {
-    FileStatus::Unfit(error.to_string())
+/// The paths of the files and directories of a file set that have a certain setting.
+fn paths_where(set: &FileSet, has_setting: impl Fn(&FileSource) -> bool) -> BTreeSet<String> {
+    set.files().chain(set.directories()).filter(|(_, file)| has_setting(file)).map(|(path, _)| path.clone()).collect()
 }
 
 /// Whether a check command failed only because it could not bind the service's IP address, which is on another node.

@@ -111,6 +111,20 @@ pub(super) struct FileSetVersion {
     pub secrets: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthCheck>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub directories: BTreeMap<String, DirectoryAttributes>,
+    /// The paths with `onDrift: Restore`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub restored_paths: BTreeSet<String>,
+}
+
+/// What a directory must be like. None leaves that attribute of an existing directory as it is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DirectoryAttributes {
+    pub owner: Option<u32>,
+    pub group: Option<u32>,
+    pub mode: Option<u32>,
 }
 
 /// What hafen remembers about one path at which a file set has a file.

@@ -3,8 +3,8 @@
 
 use super::install::parent_dirs;
 use super::{
-    Durability, FileEntry, FileError, FileHost, FileLedger, FileResult, FileSetRecords, InstallProgress, OwnerIds,
-    PathChanges,
+    DirectoryAttributes, Durability, FileEntry, FileError, FileHost, FileLedger, FileResult, FileSetRecords,
+    InstallProgress, OwnerIds, PathChanges,
 };
 use hafen_model::{FileSetId, SecretRefs};
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,6 +127,12 @@ impl FileHost for InMemoryFileHost {
 
     fn has_dir(&self, path: &str) -> FileResult<bool> {
         Ok(self.dirs.contains(path))
+    }
+
+    fn ensure_dir(&mut self, path: &str, _: DirectoryAttributes) -> FileResult {
+        self.count_down_to_crash()?;
+        self.dirs.extend(parent_dirs(path).chain([path]).map(str::to_owned));
+        Ok(())
     }
 
     fn write_temp_file(&mut self, path: &str, entry: &FileEntry, _: Durability) -> FileResult {

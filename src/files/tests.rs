@@ -16,6 +16,7 @@ fn file_sets(id: &FileSetId, files: &[(&str, &str)]) -> FileSets {
         secrets: [("admin".into(), SecretRef::File { file: "/hush".into() })].into(),
         files: files.iter().map(|(path, _)| ((*path).into(), file_source(path))).collect(),
         check: Some(vec!["/etc/".into()]),
+        directories: BTreeMap::new(),
     };
     let eligible_nodes = [("n1".into(), Vec::new())].into();
     let on_change = OnChange::Command(vec!["/etc/".into()]);
@@ -196,6 +197,7 @@ fn reconcile_job(id: &FileSetId, sets: FileSets) -> Job {
         refused_elsewhere: false,
         nodes_with_working_files: Default::default(),
         claimed: Default::default(),
+        running: ["db".into()].into(),
     }
 }
 
@@ -224,6 +226,36 @@ fn files_of_an_admin_are_never_overwritten_silently() {
         (FileStatus::Ready, "ours".into(), vec![file_entry("edit")])
     );
     expect!["/etc/a was edited by hand; the edited file is backed up as copy 1"].assert_eq(&result.note);
+}
+
+#[test]
+fn only_a_file_with_on_drift_restore_is_restored_by_itself() {
+    let mut host = InMemoryFileHost::default();
+    let mut sets = file_sets(&db_set_id(), &[("/etc/a", "ours"), ("/etc/b", "ours")]);
+    sets.sets.get_mut(&db_set_id()).unwrap().parts[0].files.get_mut("/etc/b").unwrap().on_drift = OnDrift::Restore;
+    let job = reconcile_job(&db_set_id(), sets);
+    job.run(&mut host);
+    host.files.insert("/etc/b".into(), file_entry("edit"));
+    assert_eq!(job.run(&mut host).status, FileStatus::Ready);
+    host.files.extend([("/etc/a".into(), file_entry("edit")), ("/etc/b".into(), file_entry("edit"))]);
+    assert_eq!(job.run(&mut host).status, FileStatus::Edited("/etc/a".into()));
+    assert_eq!((host.read_files_with_prefix("/etc/"), host.backups.len()), ("editours".into(), 2));
+}
+
+#[test]
+fn a_standby_runs_no_on_change_command_and_drops_files_that_failed_elsewhere() {
+    let mut host = InMemoryFileHost::default();
+    let id = FileSetId::Files("certificate".into());
+    let on_standby = |text| Job { running: [].into(), ..reconcile_job(&id, file_sets(&id, &[("/etc/a", text)])) };
+    for text in ["one", "two"] {
+        assert_eq!(on_standby(text).run(&mut host).status, FileStatus::Ready);
+        assert_eq!(host.read_files_with_prefix("/etc/a"), text);
+    }
+    Job { refused_elsewhere: true, ..on_standby("two") }.run(&mut host);
+    assert_eq!(host.read_files_with_prefix("/etc/a"), "one");
+    assert!(host.last_on_change_input.is_empty());
+    reconcile_job(&id, file_sets(&id, &[("/etc/a", "three")])).run(&mut host);
+    assert_eq!(host.last_on_change_input[&id], "three");
 }
 
 #[test]

@@ -5,7 +5,7 @@
 
 use super::generated::{document_roots_of_kind, new_document};
 use super::schema::structure::to_json;
-use super::yaml::tree::{YamlDocument, YamlNode};
+use super::yaml::tree::{YamlDocument, YamlNode, YamlValue};
 use hafen_model::Kind;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,8 +34,9 @@ pub(super) fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDoc
     let mut generated_documents = Vec::new();
     for (file, resource) in document_roots_of_kind(documents, Kind::Resource) {
         let clone = clone_by_resource.get(&resource.name()).copied();
-        if let Some(new_documents) = generate_address_documents(resource, clone) {
-            generated_documents.extend(new_documents.map(|document| (file, document)));
+        for (index, address) in written_addresses(resource).iter().enumerate() {
+            let new_documents = generate_address_documents(resource, clone, address, index);
+            generated_documents.extend(new_documents.into_iter().flatten().map(|document| (file, document)));
         }
     }
     if !generated_documents.is_empty() {
@@ -52,16 +53,38 @@ fn document_dedup_key(root: &YamlNode) -> [Option<&str>; 3] {
     [root.str_at(&["kind"]), root.name(), root.str_at(&["spec", "params", "ip"])]
 }
 
-/// The Resource, the Order and the Colocation for the `address` of a resource, if it has a valid one.
-fn generate_address_documents(resource: &YamlNode, clone: Option<&YamlNode>) -> Option<[YamlDocument; 3]> {
-    let address_node = resource.get_path(&["spec", "address"])?;
-    let (ip, prefix) = parse_cidr(address_node.as_str()?)?;
-    let address_name = format!("{}-address", resource.name()?);
+/// The items of a resource's `address`, which is one address or a list.
+pub(super) fn written_addresses(resource: &YamlNode) -> &[YamlNode] {
+    match resource.get_path(&["spec", "address"]) {
+        Some(YamlNode { value: YamlValue::List(items), .. }) => items,
+        Some(address) => std::slice::from_ref(address),
+        None => &[],
+    }
+}
+
+/// The value of an item of `address` that holds the IP address.
+pub(super) fn ip_node(address: &YamlNode) -> &YamlNode {
+    address.get("ip").unwrap_or(address)
+}
+
+/// The Resource, the Order and the Colocation for the address with this index, if it is valid.
+fn generate_address_documents(
+    resource: &YamlNode,
+    clone: Option<&YamlNode>,
+    address_node: &YamlNode,
+    index: usize,
+) -> Option<[YamlDocument; 3]> {
+    let (ip, prefix) = parse_cidr(ip_node(address_node).as_str()?)?;
+    let number_suffix = if index == 0 { String::new() } else { format!("-{}", index + 1) };
+    let address_name = format!("{}-address{number_suffix}", resource.name()?);
     let service_name = clone.unwrap_or(resource).name()?;
 
     let mut address_spec = json!({ "agent": "ocf:heartbeat:IPaddr2", "params": { "ip": ip } });
     if let Some(prefix) = prefix {
         address_spec["params"]["cidr_netmask"] = prefix.to_string().into();
+    }
+    if let Some(interface) = address_node.str_at(&["interface"]) {
+        address_spec["params"]["nic"] = interface.into();
     }
     for field in FIELDS_COPIED_FROM_SERVICE {
         let path = ["spec", field];

@@ -26,6 +26,7 @@ mod generated;
 mod guests;
 mod listing;
 pub mod names;
+mod nodes;
 mod overlay;
 mod params;
 mod rendered;
@@ -241,13 +242,14 @@ fn agent_provides_metadata(name: &str) -> bool {
     }
 }
 
-/// The documents of one cluster, with overlays applied and addresses and guests expanded.
+/// The documents of one cluster, with overlays applied and `nodes`, addresses and guests expanded.
 fn apply_overlays_and_expand(
     files: &[&SourceFile],
     documents: Vec<(usize, YamlDocument)>,
     report: &mut FindingReport,
 ) -> Vec<(usize, YamlDocument)> {
     let mut documents = overlay::apply_overlays(files, documents, report);
+    documents.extend(nodes::expand(&documents));
     documents.extend(address::expand(&documents));
     documents.extend(guests::expand::expand(&documents));
     documents

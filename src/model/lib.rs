@@ -56,7 +56,7 @@ pub use spec::dependencies::Dependencies;
 pub use spec::depth::{CHECK_LEVEL_VARIABLE, DeepMonitor, MonitorDepths, OCF_CHECK_LEVELS};
 pub use spec::file_sets::{
     ActionFileHandling, CommandLine, Delimiters, FileSet, FileSetId, FileSetPart, FileSets, FileSource, FileStatus,
-    OnChange, ServicePlacement, ServicePlacements, TemplateDialect, TemplateNode, TemplateService,
+    OnChange, OnDrift, ServicePlacement, ServicePlacements, TemplateDialect, TemplateNode, TemplateService,
 };
 pub use spec::health::{HealthCheck, HealthCheckMethod};
 pub use spec::node::{

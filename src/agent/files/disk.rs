@@ -4,7 +4,7 @@
 //! directory. A symbolic link in the path is followed only if no other user can write to the directory that contains
 //! it. Another user therefore cannot redirect a write by replacing a part of the path with a link.
 
-use hafen_files::{Durability, FileEntry};
+use hafen_files::{DirectoryAttributes, Durability, FileEntry};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat, renameat};
 use nix::libc;
@@ -175,6 +175,27 @@ impl FileInDir {
     pub fn remove(&self) -> io::Result<()> {
         unlinkat(&self.dir, self.name.as_os_str(), UnlinkatFlags::NoRemoveDir)?;
         self.dir.sync_all()
+    }
+
+    /// Creates a directory of this name if there is none, and sets its attributes. A symbolic link is not followed.
+    pub fn ensure_is_dir(&self, attributes: DirectoryAttributes) -> io::Result<()> {
+        let (dir, mode) = match open_child_dir(&self.dir, &self.name) {
+            Err(Errno::ENOENT) => {
+                mkdirat(&self.dir, self.name.as_os_str(), Mode::S_IRWXU)?;
+                (open_child_dir(&self.dir, &self.name)?, attributes.mode.or(Some(0o755)))
+            }
+            existing_dir => (existing_dir?, attributes.mode),
+        };
+        let metadata = dir.metadata()?;
+        let owner = attributes.owner.filter(|owner| *owner != metadata.uid());
+        let group = attributes.group.filter(|group| *group != metadata.gid());
+        if owner.is_some() || group.is_some() {
+            fchown(&dir, owner, group)?;
+        }
+        if let Some(mode) = mode.filter(|mode| *mode != metadata.mode() & 0o7777) {
+            dir.set_permissions(Permissions::from_mode(mode))?;
+        }
+        Ok(())
     }
 
     pub fn remove_dir_if_empty(&self) -> io::Result<()> {

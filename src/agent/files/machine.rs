@@ -9,8 +9,8 @@ use crate::process::Program;
 use crate::secrets;
 use crate::systemd::Systemd;
 use hafen_files::{
-    Durability, FileEntry, FileError, FileHost, FileLedger, FileResult, FileSetRecords, InstallProgress, OwnerIds,
-    PathChanges,
+    DirectoryAttributes, Durability, FileEntry, FileError, FileHost, FileLedger, FileResult, FileSetRecords,
+    InstallProgress, OwnerIds, PathChanges,
 };
 use hafen_model::{ExecStatus, FileSetId, SecretRefs};
 use nix::unistd::{Gid, Group, Uid, User};
@@ -116,6 +116,11 @@ impl FileHost for LocalFileHost {
     fn has_dir(&self, path: &str) -> FileResult<bool> {
         let dir = with_path_context(path, none_if_missing(disk::open_dir(Path::new(path), MissingDirPolicy::Fail)))?;
         Ok(dir.is_some())
+    }
+
+    fn ensure_dir(&mut self, path: &str, attributes: DirectoryAttributes) -> FileResult {
+        let dir = with_path_context(path, FileInDir::open(Path::new(path), MissingDirPolicy::Create))?;
+        with_path_context(path, dir.ensure_is_dir(attributes))
     }
 
     fn write_temp_file(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult {

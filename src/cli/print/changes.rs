@@ -4,6 +4,7 @@
 //! old manifests.
 
 use super::term;
+use hafen_api::report::planned::file_changes::changed_lines;
 use hafen_api::types::{Change, ChangeKind, FieldChange, FileChange};
 
 /// How much detail to print.
@@ -30,6 +31,8 @@ pub fn format_summary(changes: &[Change]) -> String {
 /// A table with one line per changed document and one per changed field.
 pub fn format_text(changes: &[Change], detail: Detail) -> String {
     let mut rows = Vec::new();
+    // The changed lines of a text, by the number of the row that they follow. They would make the table too wide.
+    let mut line_diffs = Vec::new();
     for change in changes {
         let location = format_source_position(change.change, change.at.as_deref(), change.was_at.as_deref(), detail);
         rows.push(vec![format!("{} {}", diff_marker(change.change), change.object), term::dim(&location)]);
@@ -42,9 +45,27 @@ pub fn format_text(changes: &[Change], detail: Detail) -> String {
                 format!("    {} {}", diff_marker(field.change), describe_field_change(field)),
                 term::dim(&location),
             ]);
+            line_diffs.push((rows.len(), shown_diff_lines(&changed_lines_of_text(field), detail)));
         }
     }
-    term::format_table(&rows)
+    let table = term::format_table(&rows);
+    let mut line_diffs = line_diffs.into_iter().peekable();
+    let mut text = String::new();
+    for (row_number, row) in (1..).zip(table.split_inclusive('\n')) {
+        text += row;
+        for line in line_diffs.next_if(|(number, _)| *number == row_number).into_iter().flat_map(|(_, lines)| lines) {
+            text += &format!("        {line}\n");
+        }
+    }
+    text
+}
+
+/// The changed lines of a field whose value has several lines. Empty for any other field.
+fn changed_lines_of_text(field: &FieldChange) -> Vec<String> {
+    match (&field.from, &field.to) {
+        (Some(from), Some(to)) if from.contains('\n') && to.contains('\n') => changed_lines(from, to),
+        _ => Vec::new(),
+    }
 }
 
 /// How many changed lines of a rendered file are shown without `--verbose`.
@@ -61,7 +82,7 @@ pub fn format_files(changes: &[FileChange], detail: Detail) -> String {
             file.nodes.join(", "),
             term::dim(&file.of)
         );
-        for line in shown_diff_lines(file, detail) {
+        for line in shown_diff_lines(&file.lines, detail) {
             text += &format!("      {line}\n");
         }
     }
@@ -80,20 +101,20 @@ pub fn format_files_markdown(changes: &[FileChange]) -> String {
             markdown_code(&file.nodes.join(", "))
         );
         if !file.lines.is_empty() {
-            text += &format!("```diff\n{}\n```\n", shown_diff_lines(file, Detail::Concise).join("\n"));
+            text += &format!("```diff\n{}\n```\n", shown_diff_lines(&file.lines, Detail::Concise).join("\n"));
         }
     }
     text
 }
 
 /// The changed lines of a file that are shown, with control characters replaced.
-fn shown_diff_lines(file: &FileChange, detail: Detail) -> Vec<String> {
+fn shown_diff_lines(all_lines: &[String], detail: Detail) -> Vec<String> {
     let max_lines = if detail == Detail::All { usize::MAX } else { MAX_SHOWN_DIFF_LINES };
     let mut lines = Vec::new();
-    for line in file.lines.iter().take(max_lines) {
+    for line in all_lines.iter().take(max_lines) {
         lines.push(line.replace(|c: char| c.is_control() && c != '\t', "\u{FFFD}"));
     }
-    let omitted_count = file.lines.len() - lines.len();
+    let omitted_count = all_lines.len() - lines.len();
     if omitted_count > 0 {
         lines.push(format!("and {omitted_count} more; `hafen plan --verbose` shows all lines"));
     }

@@ -66,13 +66,26 @@ fn one_run_reports_every_mistake_at_its_position() {
         {{ name | ipaddr('usable') }}{{ '192.0.2.1' | ipaddr('usable') }} {{ params.lines }}\n";
     let errors = analyze_file_sets(&mut with_typed_params(template)).pop_first().unwrap().1.unwrap_err();
     let lines = errors.iter().map(|error| format!("{}:{} {}\n", error.line, error.column, error.message));
-    expect![[r#""#]].assert_eq(&lines.collect::<String>());
+    expect![[r#"
+        2:4 `stafff` is not defined
+        2:34 filter nope is unknown
+        3:12 this compares text with a number; add `| int` to the text, or `| string` to the number
+        3:35 this compares text with a number; add `| int` to the text, or `| string` to the number
+        4:16 `hostss` is not defined
+        5:9 sequence has no method named append
+        5:26 there is no node `n9`
+        5:50 the pattern `(?=a)` is malformed, too large, or uses look-around or a back reference
+        6:47 the query `usable` of `ipaddr` is not supported
+        6:70 this value contains a line break or another control character; if that is intended, add `| safe`
+    "#]]
+    .assert_eq(&lines.collect::<String>());
 }
 
 #[test]
 fn parameters_that_refer_to_each_other_are_an_error() {
     let sets = file_sets("{{ a }}", r#"{"a": "{{ b }}", "b": "x{{ a }}"}"#, TemplateDialect::Ansible);
-    expect![[r#""#]].assert_eq(&render(sets).unwrap_err().message);
+    expect!["in the parameter `a`: in the parameter `b`: `a` refers to itself"]
+        .assert_eq(&render(sets).unwrap_err().message);
 }
 
 /// A commit that was pushed before an upgrade must give the same files after it, or its services would be restarted.
@@ -84,7 +97,11 @@ fn a_commit_of_a_released_version_renders_as_it_did() {
     let pushed_now = file_sets(template, r#"{"b": "false", "a": "1"}"#, TemplateDialect::Ansible);
     let stored_json = serde_json::to_string(&in_released_dialect(&pushed_now).unwrap()).unwrap();
     assert!(!stored_json.contains("dialect"), "{stored_json}");
-    expect![[r#""#]].assert_eq(&render(serde_json::from_str(&stored_json).unwrap()).unwrap());
+    expect![[r##"
+        #jinja2: lstrip_blocks: True
+        True {"a": {"b": 2, "y": 1}, "z": 1} az ab '1' True False part
+        !"##]]
+    .assert_eq(&render(serde_json::from_str(&stored_json).unwrap()).unwrap());
     assert_eq!(in_released_dialect(&with_typed_params("")), None);
     assert_eq!(in_released_dialect(&file_sets("{{ 'a' | comment }}", "{}", TemplateDialect::Ansible)), None);
 }

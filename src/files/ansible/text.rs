@@ -117,12 +117,11 @@ fn indent(
     text: StringInput<'_>,
     width: Option<u16>,
     first: Option<bool>,
-    blank: Option<bool>,
     kwargs: Kwargs,
 ) -> Result<Value, Error> {
     let indentation = " ".repeat(argument(width, &kwargs, "width")?.unwrap_or(4).into());
     let indents_first_line = argument(first, &kwargs, "first")?.unwrap_or(false);
-    let indents_blank_lines = argument(blank, &kwargs, "blank")?.unwrap_or(false);
+    let indents_blank_lines = kwargs.get::<Option<bool>>("blank")?.unwrap_or(false);
     kwargs.assert_all_used()?;
     let mut lines = Vec::new();
     for (index, line) in text.as_str().split('\n').enumerate() {

@@ -140,7 +140,9 @@ impl<'a> FileSetChecker<'a, '_> {
         let mounts: BTreeMap<&Path, &ResourceId> =
             mounts.filter_map(|(name, resource)| Some((Path::new(resource.params.get("directory")?), name))).collect();
         for (id, file_set) in &mut file_sets.sets {
-            for (path, source) in file_set.parts.iter_mut().flat_map(|part| &mut part.files) {
+            for (path, source) in
+                file_set.parts.iter_mut().flat_map(|part| part.files.iter_mut().chain(&mut part.directories))
+            {
                 let Some(mount) = Path::new(path).ancestors().find_map(|ancestor| mounts.get(ancestor)) else {
                     continue;
                 };

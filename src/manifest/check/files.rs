@@ -1,19 +1,23 @@
 //! Checks the fields about files, roles and addresses of each document. The module `file_sets` checks whole file sets.
 
-use crate::document::{DocumentTree, ManifestDoc};
+use crate::document::{DocumentTree, ManifestDoc, RawSpec};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::file_sets::parse_mode;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::files::Reaction;
 use crate::schema::raw::{RawFiles, RawOnChange, RawResource, RawSelector};
+use crate::schema::structure::to_json;
 use crate::templates::{file_index_of, is_template, template_source};
 use crate::yaml::tree::{SourceSpan, YamlEntry, YamlNode, YamlValue};
 use crate::{SourceFile, address};
 use hafen_files::{MAX_TEMPLATE_BYTES, MAX_TOTAL_TEMPLATE_BYTES};
+use hafen_model::Kind;
 use hafen_model::git::files::is_manifest;
 
 /// The paths below `spec` of the fields that hold a command.
 const COMMAND_FIELDS: [&[&str]; 5] = [&["check"], &["onChange"], &["promoteIf"], &["rejoin"], &["health", "command"]];
+/// The fields that an entry of `files` may have if it is a directory.
+const DIRECTORY_FIELDS: [&str; 4] = ["directory", "owner", "group", "mode"];
 /// Directories in which manifests may not write files: those of the kernel, the boot loader and hafen itself.
 const WRITE_PROTECTED_DIRS: [&str; 8] =
     ["/proc", "/sys", "/dev", "/boot", "/etc/hafen", "/run/hafen", "/var/run/hafen", "/var/lib/hafen"];
@@ -31,11 +35,13 @@ const HAFEN_INSTALLED_FILES: [&str; 6] = [
 const MAX_FILE_NAME_BYTES: usize = 240;
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, sources: &[&SourceFile], report: &mut FindingReport) {
-    for (doc, raw) in tree.resources().filter(|(_, raw)| raw.has_file_set() || raw.address.is_some()) {
+    for (doc, raw) in
+        tree.resources().filter(|(_, raw)| raw.has_file_set() || raw.address.is_some() || raw.is_systemd_unit())
+    {
         FileFieldChecker { doc, sources, report }.check_resource(raw, topology);
     }
     for (doc, raw) in tree.files() {
-        FileFieldChecker { doc, sources, report }.check_files_document(raw);
+        FileFieldChecker { doc, sources, report }.check_files_document(raw, tree);
     }
     let mut total_bytes = 0;
     for (file_index, file) in sources.iter().enumerate().filter(|(_, file)| is_template(file, sources.len())) {
@@ -74,24 +80,23 @@ impl FileFieldChecker<'_, '_> {
         self.check_files_and_commands();
         let doc = self.doc;
         let name = &doc.name;
-        if let Some(text) = &raw.address {
+        for ip_node in address::written_addresses(&doc.root).iter().map(address::ip_node) {
+            let text = ip_node.as_str().unwrap_or_default();
             if address::parse_cidr(text).is_none() {
-                self.add(
-                    Code::WrongType,
-                    doc.span(&["address"]),
-                    format!("`{text}` is not a valid IP address"),
-                    "write an address such as `192.0.2.10/24`",
-                );
+                let message = format!("`{text}` is not a valid IP address");
+                self.add(Code::WrongType, ip_node.span, message, "write an address such as `192.0.2.10/24`");
             }
-            if let Some(group) = topology.group_of(name) {
-                let help = "add a Resource with `ocf:heartbeat:IPaddr2` to the group";
-                self.add(
-                    Code::ContradictingFields,
-                    doc.key_span(&["address"]),
-                    format!("a member of the group `{group}` cannot have an `address`"),
-                    help,
-                );
-            }
+        }
+        if raw.address.is_some()
+            && let Some(group) = topology.group_of(name)
+        {
+            let help = "add a Resource with `ocf:heartbeat:IPaddr2` to the group";
+            self.add(
+                Code::ContradictingFields,
+                doc.key_span(&["address"]),
+                format!("a member of the group `{group}` cannot have an `address`"),
+                help,
+            );
         }
         for (field, command) in [("promoteIf", &raw.promote_if), ("rejoin", &raw.rejoin)] {
             if command.is_some() && !topology.is_promotable(name) {
@@ -109,6 +114,12 @@ impl FileFieldChecker<'_, '_> {
             );
         }
         let is_promotable_unit = raw.is_systemd_unit() && topology.is_promotable(name);
+        if is_promotable_unit && raw.promote_if.is_none() {
+            let message = format!("without `promoteIf`, any replica of `{name}` can be promoted, even an empty one");
+            let help = "add a `promoteIf` command that succeeds when the replica is in sync, or suppress this finding \
+                if the service has no data";
+            self.add(Code::IneffectivePromotionSetup, doc.span(&["agent"]), message, help);
+        }
         if is_promotable_unit && raw.on_change == Some(RawOnChange::Word(Reaction::Ignore)) {
             let message =
                 "a promotable systemd unit changes its role through `onChange`, so `onChange` cannot be Ignore";
@@ -116,7 +127,7 @@ impl FileFieldChecker<'_, '_> {
         }
     }
 
-    fn check_files_document(&mut self, raw: &RawFiles) {
+    fn check_files_document(&mut self, raw: &RawFiles, tree: &DocumentTree) {
         self.check_files_and_commands();
         let doc = self.doc;
         if raw.nodes.is_some() && raw.resource.is_some() {
@@ -136,15 +147,18 @@ impl FileFieldChecker<'_, '_> {
                 "write node names or `matchLabels`",
             );
         }
-        if let Some(RawOnChange::Word(reaction @ (Reaction::Restart | Reaction::Reload))) = raw.on_change {
-            let help = "write a command, or set `onChange` in the Resource that these files belong to";
-            self.add(
-                Code::ContradictingFields,
-                doc.span(&["onChange"]),
-                format!("only a Resource can have `onChange: {reaction:?}`"),
-                help,
-            );
-        }
+        let is_of_systemd_unit = raw.resource.as_ref().and_then(|name| tree.find(Kind::Resource, &name.0)).is_some_and(
+            |resource| matches!(&resource.spec, Some(RawSpec::Resource(resource)) if resource.is_systemd_unit()),
+        );
+        let message = match raw.on_change {
+            Some(RawOnChange::Word(Reaction::Restart)) => "only a Resource can have `onChange: Restart`",
+            Some(RawOnChange::Word(Reaction::Reload)) if !is_of_systemd_unit => {
+                "`onChange: Reload` needs a `resource` that is a systemd unit"
+            }
+            Some(_) | None => return,
+        };
+        let help = "write a command, or set `onChange` in the Resource that these files belong to";
+        self.add(Code::ContradictingFields, doc.span(&["onChange"]), message, help);
     }
 
     fn check_files_and_commands(&mut self) {
@@ -182,9 +196,21 @@ impl FileFieldChecker<'_, '_> {
                 "write three or four octal digits in quotes: \"0640\"",
             );
         }
+        if value.get("directory").is_some_and(|flag| to_json(flag) == true) {
+            for entry in value.entries().iter().filter(|entry| !DIRECTORY_FIELDS.contains(&entry.key.text.as_str())) {
+                let message = format!("a directory cannot have `{}`", entry.key.text);
+                self.add(Code::ContradictingFields, entry.key_span, message, "remove it");
+            }
+            return;
+        }
         let template_node = match (value.get("template"), value.get("text")) {
             (None, None) => {
-                return self.add(Code::MissingField, *key_span, "this file has no content", "add `template` or `text`");
+                return self.add(
+                    Code::MissingField,
+                    *key_span,
+                    "this file has no content",
+                    "add `template`, `text` or `directory: true`",
+                );
             }
             (Some(_), Some(_)) => {
                 return self.add(

@@ -61,16 +61,22 @@ pub fn collect_file_sets<'a>(
             resource.secrets.clear();
         }
         let files = collected_sets.file_sources(sources, doc, raw.files.iter().flatten());
+        let directories = directories(raw.files.iter().flatten());
         collected_sets.add_file_set_part(
             FileSetId::Resource(name),
             file_set,
             doc,
-            FileSetPart { params, secrets, files, check: raw.check.as_deref().map(command_line) },
+            FileSetPart { params, secrets, files, directories, check: raw.check.as_deref().map(command_line) },
         );
     }
     for (doc, raw) in tree.files() {
         let service = raw.resource.as_ref().map(|name| ResourceId::new(name.0.as_str()));
-        let on_change = raw.on_change.as_ref().map_or(OnChange::Ignore, Into::into);
+        let mut on_change = raw.on_change.as_ref().map_or(OnChange::Ignore, Into::into);
+        if on_change == OnChange::Reload
+            && let Some(unit) = service.as_ref().and_then(|name| collected_sets.empty_file_set_for(spec, name).unit)
+        {
+            on_change = OnChange::Command(vec!["systemctl".into(), "reload".into(), "--".into(), unit]);
+        }
         let selected_nodes = tree.nodes().filter(|(node, raw_node)| {
             raw_node.role != Some(NodeRole::Remote)
                 && raw.nodes.as_ref().is_none_or(|nodes| selects_node(nodes, node) == Some(true))
@@ -93,11 +99,12 @@ pub fn collect_file_sets<'a>(
         let params = params::typed(doc);
         let secrets = secrets.remove(&doc.name).unwrap_or_default();
         let files = collected_sets.file_sources(sources, doc, raw.files.iter());
+        let directories = directories(raw.files.iter());
         collected_sets.add_file_set_part(
             id,
             file_set,
             doc,
-            FileSetPart { params, secrets, files, check: raw.check.as_deref().map(command_line) },
+            FileSetPart { params, secrets, files, directories, check: raw.check.as_deref().map(command_line) },
         );
     }
     let templates = sources.iter().filter(|file| templates::is_template(file, sources.len()));
@@ -163,18 +170,30 @@ impl<'a> CollectedFileSets<'a> {
             let Some(entry) = doc.root.get_path(&["spec", "files", path]) else { continue };
             let Some((template, text)) = templates::template_source(sources, doc.file, entry) else { continue };
             self.file_sets.templates.extend(text.map(|text| (template.clone(), text.to_owned())));
-            let source = FileSource {
-                template,
-                delimiters: raw.delimiters.unwrap_or_default(),
-                owner: raw.owner.clone().map(|owner| owner.0),
-                group: raw.group.clone().map(|group| group.0),
-                mode: raw.mode.as_ref().and_then(|text| parse_mode(&text.0)),
-                adopt: raw.adopt.unwrap_or(false),
-                // `check::file_sets` sets this flag later if the file is on a file system that a resource mounts.
-                below_mount: false,
-            };
-            file_sources.insert(path.clone(), source);
+            file_sources.insert(path.clone(), file_source(template, raw));
         }
         file_sources
+    }
+}
+
+fn directories<'r>(files: impl Iterator<Item = (&'r String, &'r RawFile)>) -> BTreeMap<String, FileSource> {
+    let directories = files.filter(|(_, raw)| raw.directory == Some(true));
+    // A directory that already exists is always taken over.
+    directories
+        .map(|(path, raw)| (path.clone(), FileSource { adopt: true, ..file_source(String::new(), raw) }))
+        .collect()
+}
+
+fn file_source(template: String, raw: &RawFile) -> FileSource {
+    FileSource {
+        template,
+        delimiters: raw.delimiters.unwrap_or_default(),
+        owner: raw.owner.clone().map(|owner| owner.0),
+        group: raw.group.clone().map(|group| group.0),
+        mode: raw.mode.as_ref().and_then(|text| parse_mode(&text.0)),
+        adopt: raw.adopt.unwrap_or(false),
+        // `check::file_sets` sets this flag later if the file is on a file system that a resource mounts.
+        below_mount: false,
+        on_drift: raw.on_drift.unwrap_or_default(),
     }
 }

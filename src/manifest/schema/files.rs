@@ -1,7 +1,7 @@
 //! The manifest fields for configuration files that hafen renders, before defaults are applied.
 
 use super::raw::{AnyParam, RawName, RawSecret, RawSelector, RawString, documents};
-use hafen_model::{CommandLine, Delimiters, OnChange};
+use hafen_model::{CommandLine, Delimiters, OnChange, OnDrift};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ documents! {
         /// sees the new files at their final paths.
         check: Option<Vec<RawString>>,
         /// A command that runs after the files have changed, or Ignore. With `resource`, it is used for these files
-        /// instead of the resource's `onChange`.
+        /// instead of the resource's `onChange`, runs only where the resource runs, and may be Reload for a unit.
         on_change: Option<RawOnChange>,
     }
 
@@ -45,6 +45,11 @@ documents! {
         delimiters: Option<Delimiters>,
         /// Whether hafen may replace an existing file, which it restores when this entry is removed; default false.
         adopt: Option<bool>,
+        /// What happens when the file is changed on a node; default Report.
+        on_drift: Option<OnDrift>,
+        /// Creates a directory instead of a file, and keeps its `owner`, `group` and `mode` if they are set. A new one
+        /// has "0755". hafen never removes it.
+        directory: Option<bool>,
     }
 }
 

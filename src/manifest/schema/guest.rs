@@ -1,8 +1,8 @@
 //! The manifest fields for virtual machines, before defaults are applied.
 
 use super::raw::{
-    InheritableSettings, RawDuration, RawFailure, RawName, RawOperations, RawQuantity, RawSecret, RawSize, RawString,
-    documents, inheritable,
+    InheritableSettings, RawDuration, RawFailure, RawName, RawOperations, RawQuantity, RawSecret, RawSelector, RawSize,
+    RawString, documents, inheritable,
 };
 use hafen_model::spec::guest::Connect;
 use hafen_model::{Influence, MultipleActive, QuorumLoss, Requires, TargetRole};
@@ -17,6 +17,8 @@ inheritable! {
         /// The guest's memory, such as `2GiB`. This size plus 128 MiB of overhead counts against the node's
         /// `capacity.memory`, which is in MiB.
         memory: RawSize,
+        /// The only nodes that may run it: names or `matchLabels`. hafen generates a required Location `NAME-nodes`.
+        nodes: Option<RawSelector>,
         /// The number of virtual CPUs; default 1.
         #[schemars(range(min = 1, max = 255))]
         cpus: Option<u32>,

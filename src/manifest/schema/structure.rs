@@ -192,7 +192,7 @@ impl SchemaChecker<'_, '_> {
         match &node.value {
             YamlValue::List(items) => {
                 for item in items {
-                    self.check_node(schema, item, field);
+                    self.check_nested_param(schema, item, field);
                 }
             }
             YamlValue::Map(entries) => {
@@ -203,7 +203,7 @@ impl SchemaChecker<'_, '_> {
                         let message = format!("a key in `{field}` must be a string");
                         self.add_finding(Code::NotAString, entry.key_span, message, Some(help));
                     }
-                    self.check_node(schema, &entry.value, &entry.key.text);
+                    self.check_nested_param(schema, &entry.value, &entry.key.text);
                 }
             }
             YamlValue::Scalar(scalar) => {
@@ -221,6 +221,20 @@ impl SchemaChecker<'_, '_> {
                 }
             }
         }
+    }
+
+    /// Checks a value within a list or map of `params`. Ansible reads a date without quotes as a type of its own, which
+    /// `to_yaml` then writes differently from a string.
+    fn check_nested_param(&mut self, schema: &Json, node: &YamlNode, field: &str) {
+        if let YamlValue::Scalar(scalar) = &node.value
+            && scalar.is_plain
+            && scalar.text.replace(|c: char| c.is_ascii_digit(), "0") == "0000-00-00"
+        {
+            let message = format!("`{}` is a date in YAML 1.1 and a string in 1.2", scalar.text);
+            let help = format!("write `\"{}\"`", scalar.text);
+            return self.add_finding(Code::Yaml11Ambiguity, node.span, message, Some(help));
+        }
+        self.check_node(schema, node, field);
     }
 
     fn report_wrong_type(&mut self, expected: &str, node: &YamlNode, field: &str) {

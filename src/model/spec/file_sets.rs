@@ -129,8 +129,16 @@ impl FileSets {
 
     /// The first feature in use that nodes below feature level 4 would ignore, as a phrase for messages.
     pub fn feature_of_level_4(&self) -> Option<&'static str> {
-        if self.sets.values().any(|file_set| file_set.health.is_some()) {
-            return Some("`health`");
+        for file_set in self.sets.values() {
+            if file_set.health.is_some() {
+                return Some("`health`");
+            }
+            if file_set.directories().next().is_some() {
+                return Some("`directory`");
+            }
+            if file_set.files().any(|(_, file)| file.on_drift != OnDrift::Report) {
+                return Some("`onDrift`");
+            }
         }
         (self.dialect == TemplateDialect::Ansible).then_some("a template with typed `params` or Ansible's filters")
     }
@@ -195,6 +203,10 @@ impl FileSet {
         self.parts.iter().flat_map(|part| &part.files)
     }
 
+    pub fn directories(&self) -> impl Iterator<Item = (&String, &FileSource)> {
+        self.parts.iter().flat_map(|part| &part.directories)
+    }
+
     /// Returns a copy of the file set without its files and without the arguments of its commands.
     fn for_planner(&self) -> Self {
         Self {
@@ -224,6 +236,9 @@ pub struct FileSetPart {
     /// How to produce each file, by the file's absolute path on the node.
     pub files: BTreeMap<String, FileSource>,
     pub check: Option<CommandLine>,
+    /// The directories to create, by path. Only their owner, group, mode and `below_mount` count.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub directories: BTreeMap<String, FileSource>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -241,6 +256,18 @@ pub struct FileSource {
     pub adopt: bool,
     /// The file is on a file system that another resource mounts.
     pub below_mount: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub on_drift: OnDrift,
+}
+
+/// What happens when somebody changes a managed file on a node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum OnDrift {
+    /// `hafen status` reports it, until `hafen cleanup` restores the file.
+    #[default]
+    Report,
+    /// hafen saves the changed file, and restores its own.
+    Restore,
 }
 
 /// How a template marks its expressions.

@@ -251,6 +251,7 @@ impl FileSetScheduler {
         let claim_epochs: BTreeMap<ResourceId, Epoch> =
             cx.local_claims().map(|(key, claim)| (key.instance.resource.clone(), claim.epoch)).collect();
         let nodes_with_working_files = nodes_with_working_files(cx, &job.file_set_id);
+        let running_claims = cx.local_claims().filter(|(_, claim)| claim.is_running() && claim.failure.is_none());
         out.emit(Effect::RunFileJob(Job {
             set: job.file_set_id.clone(),
             sets: Arc::clone(&spec.files),
@@ -261,6 +262,7 @@ impl FileSetScheduler {
             refused_elsewhere: job.inputs.are_files_rejected_anywhere,
             nodes_with_working_files: nodes_with_working_files.clone(),
             claimed: claim_epochs.keys().cloned().collect(),
+            running: running_claims.map(|(key, _)| key.instance.resource.clone()).collect(),
         }));
         let start_info = StartedFileJob {
             inputs: job.inputs,

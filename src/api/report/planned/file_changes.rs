@@ -225,14 +225,16 @@ fn diff_lines(old: Option<&RenderedFile>, new: &RenderedFile) -> Vec<String> {
     {
         lines.push(format!("~ {} -> {}", old.owner_and_mode(), new.owner_and_mode()));
     }
-    let old_text = old.map_or("", |old| &old.text);
-    let diff = similar::TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old_text, new.text.as_str());
-    for line in diff.iter_all_changes().filter(|line| line.tag() != similar::ChangeTag::Equal) {
-        lines.push(format!("{} {}", line.tag(), line.value().trim_end_matches('\n')));
-    }
+    lines.extend(changed_lines(old.map_or("", |old| &old.text), &new.text));
     lines
 }
 
+/// The removed (`-`) and added (`+`) lines between two texts.
+pub fn changed_lines(old: &str, new: &str) -> Vec<String> {
+    let diff = similar::TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old, new);
+    let changes = diff.iter_all_changes().filter(|line| line.tag() != similar::ChangeTag::Equal);
+    changes.map(|line| format!("{} {}", line.tag(), line.value().trim_end_matches('\n'))).collect()
+}
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,7 +2,7 @@
 
 use super::{
     AnyParam, InheritableSettings, RawAddress, RawDuration, RawFile, RawName, RawOnChange, RawQuantity, RawSecret,
-    RawString, documents, inheritable,
+    RawSelector, RawString, documents, inheritable,
 };
 use crate::address::parse_cidr;
 use crate::schema::files::command_line;
@@ -25,15 +25,17 @@ inheritable! {
         /// plans, but are never run.
         #[schemars(extend("format" = "hafen-agent"))]
         agent: String,
+        /// The only nodes that may run it: names or `matchLabels`. hafen generates a required Location `NAME-nodes`.
+        nodes: Option<RawSelector>,
         /// Parameters of the agent, which gets each as it is written, and of the templates, which get their types. Those
         /// of a systemd unit are only for its templates, and may be lists and maps.
         #[schemars(with = "Option<BTreeMap<String, AnyParam>>")]
         params: Option<BTreeMap<String, RawString>>,
         /// Secret parameters of the agent. They are stored encrypted or outside the manifests.
         secrets: Option<BTreeMap<String, RawSecret>>,
-        /// A floating IP address such as `192.0.2.10/24`, which comes up before the service starts, or follows a
-        /// clone's primary. hafen generates a resource `NAME-address` for it, which `hafen render` shows.
-        address: Option<String>,
+        /// A floating IP address such as `192.0.2.10/24`, or a list of those or of `{ ip: …, interface: … }`. Each comes up
+        /// before the service starts, or follows a clone's primary.
+        address: Option<RawServiceAddresses>,
         /// Files that are rendered on each node that may run the service, by absolute path. Their templates see
         /// `params` and `secrets`.
         files: Option<BTreeMap<String, RawFile>>,
@@ -82,12 +84,16 @@ inheritable! {
     struct RawGroup {
         /// Names of resources.
         members: Vec<RawName>,
+        /// The only nodes that may run it: names or `matchLabels`. hafen generates a required Location `NAME-nodes`.
+        nodes: Option<RawSelector>,
     }
 
     /// Several instances of one resource or group. The instances of a promotable clone are called replicas.
     struct RawClone {
         /// The name of a resource or a group.
         resource: RawName,
+        /// The only nodes that may run it: names or `matchLabels`. hafen generates a required Location `NAME-nodes`.
+        nodes: Option<RawSelector>,
         /// The maximum number of instances; default one per node.
         #[schemars(range(max = 10_000))]
         max: Option<u32>,
@@ -112,6 +118,14 @@ inheritable! {
 }
 
 documents! {
+    /// A floating address on a certain network interface.
+    struct RawInterfaceAddress {
+        /// The address, such as `192.0.2.10/24`.
+        ip: String,
+        /// The interface; default: the one that is already in the network of the address.
+        interface: Option<String>,
+    }
+
     /// A health check. It has one of `command`, `http` and `tcp`, and runs on the node of the service.
     struct RawHealth {
         /// A command that succeeds if the service works.
@@ -226,6 +240,28 @@ documents! {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
+#[serde(untagged)]
+pub enum RawServiceAddresses {
+    One(String),
+    List(Vec<RawServiceAddress>),
+}
+
+#[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
+#[serde(untagged)]
+pub enum RawServiceAddress {
+    Ip(String),
+    OnInterface(RawInterfaceAddress),
+}
+
+impl RawServiceAddress {
+    fn ip(&self) -> &String {
+        match self {
+            Self::Ip(ip) | Self::OnInterface(RawInterfaceAddress { ip, .. }) => ip,
+        }
+    }
+}
+
 impl RawContainer {
     pub fn replicas(&self) -> u32 {
         self.replicas.unwrap_or(defaults::bundle_replicas(self.promoted))
@@ -239,7 +275,12 @@ impl RawResource {
 
     /// The valid IP addresses in `address`.
     pub fn ip_addresses(&self) -> Vec<IpAddr> {
-        self.address.iter().filter_map(|text| Some(parse_cidr(text)?.0)).collect()
+        let addresses = match &self.address {
+            None => Vec::new(),
+            Some(RawServiceAddresses::One(ip)) => vec![ip],
+            Some(RawServiceAddresses::List(items)) => items.iter().map(RawServiceAddress::ip).collect(),
+        };
+        addresses.into_iter().filter_map(|text| Some(parse_cidr(text)?.0)).collect()
     }
 
     /// Whether the document describes a file set, even an empty one.
