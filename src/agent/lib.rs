@@ -54,7 +54,7 @@ pub use files::FILE_SET_STORE_DIR as FILE_SET_DIRECTORY;
 pub use journal::{InterruptedOperation, InterruptedOperationOutcome, JournalledOperation};
 pub use runner::{AgentRunner, FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, RunnerConfig};
 pub use shim::{ShimRequest, ShimResponse, install_shims};
-pub use systemd::{UnitLogEntry, UnitLogError};
+pub use systemd::{UnitLogEntry, UnitLogError, UnusableUnit};
 pub use watchdog::{Watchdog, WatchdogError};
 
 use std::path::PathBuf;

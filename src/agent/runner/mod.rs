@@ -28,7 +28,7 @@ use super::process::{self, OutputCapture, Program};
 use super::process_info::ProcessInfo;
 use super::redact::{redact, secret_values};
 use super::secrets::{self, DecryptedSecrets, SecretError};
-use super::systemd::{ReloadMethod, Systemd, UnitLogEntry, UnitLogError};
+use super::systemd::{ReloadMethod, Systemd, UnitLogEntry, UnitLogError, UnusableUnit};
 use crate::address::describe_missing_network;
 use crate::exit_watcher::{ExitWatchers, ProcessDeath};
 use hafen_model::compat::{QUOTED_OUTPUT_SEPARATOR, THIS_NODE_PHRASE};
@@ -37,6 +37,7 @@ use hafen_model::{
 };
 use locks::KeyedLocks;
 use nix::sys::signal::Signal;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -276,6 +277,12 @@ impl AgentRunner {
             entry.message = self.inner.file_host.store.redact(std::mem::take(&mut entry.message));
         }
         Ok(entries)
+    }
+
+    /// Those of these systemd units that the cluster could not run on this node.
+    pub async fn unusable_units(&self, units: &BTreeSet<String>) -> Vec<UnusableUnit> {
+        let checks = units.iter().map(|unit| self.inner.systemd.why_unusable(unit));
+        futures_util::future::join_all(checks).await.into_iter().flatten().collect()
     }
 
     /// The installed agents and their metadata, which this runner caches.

@@ -12,6 +12,8 @@
 //!
 //! The output of a failed action says how the unit ended, and has the last lines of its journal (`explain`).
 //!
+//! A timer, path or socket unit includes the units that it starts (`triggers`).
+//!
 //! Units cannot be migrated. A unit is promoted by loading other configuration files, which `runner` handles.
 
 mod dbus;
@@ -20,9 +22,11 @@ mod error;
 mod explain;
 mod failure;
 mod journal;
+mod triggers;
 mod unit_state;
 
 pub use journal::{UnitLogEntry, UnitLogError};
+pub use unit_state::UnusableUnit;
 
 use crate::exit_watcher::ProcessDeath;
 use dbus::{
@@ -92,6 +96,7 @@ impl Systemd {
             match kind {
                 ActionKind::Probe | ActionKind::Monitor => self.probe(&unit, kind).await,
                 ActionKind::Start => self.start(&unit).await,
+                ActionKind::Stop if triggers::is_trigger(&unit) => self.stop_trigger_and_jobs(&unit, timeout).await,
                 ActionKind::Stop => self.stop(&unit).await,
                 // OCF 1.1, exit status 3: the action is not implemented.
                 ActionKind::Promote
@@ -139,6 +144,12 @@ impl Systemd {
         };
         let result = self.run_with_timeout(&unit, timeout, work).await;
         self.explain(&unit, FailedAction::Job { began }, result).await
+    }
+
+    /// Why the cluster could not run a unit on this node. None if it could, and if systemd does not answer.
+    pub async fn why_unusable(&self, unit: &str) -> Option<UnusableUnit> {
+        let unit = full_unit_name(unit);
+        SystemdUnitState::load(&self.bus().await.ok()?, &unit).await.ok()?.why_unusable(&unit)
     }
 
     /// The last `count` entries of a unit's journal.
@@ -240,6 +251,12 @@ impl Systemd {
         let mut property_changes = subscribe_to_unit_changes(&bus, &path).await?;
         loop {
             let state = SystemdUnitState::read(&bus, &path).await?;
+            if triggers::is_trigger(unit)
+                && state.is_stopped()
+                && let Some((job, _)) = triggers::active_jobs(&bus, unit).await?.first()
+            {
+                return Ok((ExecStatus::Exited(1), format!("unit {unit} is {state}, but {job} still runs")));
+            }
             if let Some(result) = state.monitor_result(unit, kind) {
                 return Ok(result);
             }

@@ -9,12 +9,46 @@ use hafen_model::{ActionKind, ExecStatus};
 use std::collections::HashMap;
 use zbus::{Connection, OwnedObjectPath, OwnedVariant};
 
+/// Why the cluster cannot run a unit on a node.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+pub enum UnusableUnit {
+    Missing {
+        unit: String,
+    },
+    Masked {
+        unit: String,
+    },
+    EnabledAtBoot {
+        unit: String,
+        /// The command that disables the unit.
+        command: String,
+    },
+}
+
+impl std::fmt::Display for UnusableUnit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Missing { unit } => write!(f, "unit {unit} is not installed on {THIS_NODE_PHRASE}"),
+            Self::Masked { unit } => write!(f, "unit {unit} is masked on {THIS_NODE_PHRASE}"),
+            Self::EnabledAtBoot { unit, command } => {
+                let problem =
+                    format!("unit {unit} is enabled at boot, so systemd would start it outside the cluster's control");
+                write!(f, "{}", ProblemWithFix { problem: &problem, command: Some(command) })
+            }
+        }
+    }
+}
+
 /// systemd's description of a unit.
 #[derive(Default)]
 pub(super) struct SystemdUnitState {
     pub load_state: String,
     pub active_state: String,
-    sub_state: String,
+    pub sub_state: String,
+    /// The units that this timer, path or socket starts.
+    pub triggers: Vec<String>,
+    /// Whether systemd has queued a start or stop of the unit.
+    pub has_job: bool,
     unit_file_state: String,
     wanted_by: Vec<String>,
     pub invocation_id: String,
@@ -39,7 +73,10 @@ impl SystemdUnitState {
             .await?;
         let mut properties: HashMap<String, OwnedVariant> = reply.body().deserialize()?;
         let invocation_id_bytes: Vec<u8> = take_property(&mut properties, "InvocationID");
+        let job = properties.remove("Job").and_then(|job| <(u32, OwnedObjectPath)>::try_from(job).ok());
         Ok(Self {
+            triggers: take_property(&mut properties, "Triggers"),
+            has_job: job.is_some_and(|(id, _)| id != 0),
             load_state: take_property(&mut properties, "LoadState"),
             active_state: take_property(&mut properties, "ActiveState"),
             sub_state: take_property(&mut properties, "SubState"),
@@ -53,6 +90,10 @@ impl SystemdUnitState {
     /// Whether a job that should have left the unit running (start, reload or restart) has done so.
     pub(super) fn is_running_after_job(&self, job_result: &str) -> bool {
         job_result == "done" && self.is_running()
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        matches!(self.active_state.as_str(), "inactive" | "failed")
     }
 
     fn is_running(&self) -> bool {
@@ -90,12 +131,15 @@ impl SystemdUnitState {
     /// The "not installed" result for a unit that is missing, masked or enabled at boot. None if the cluster can run
     /// the unit on this node.
     pub(super) fn result_if_unit_unusable(&self, unit: &str) -> Option<UnitActionResult> {
-        let reason = match self.load_state.as_str() {
-            "not-found" => format!("unit {unit} is not installed on {THIS_NODE_PHRASE}"),
-            "masked" => format!("unit {unit} is masked on {THIS_NODE_PHRASE}"),
-            _ => self.enabled_at_boot_warning(unit)?,
-        };
-        Some((ExecStatus::NotInstalled, reason))
+        Some((ExecStatus::NotInstalled, self.why_unusable(unit)?.to_string()))
+    }
+
+    pub(super) fn why_unusable(&self, unit: &str) -> Option<UnusableUnit> {
+        match self.load_state.as_str() {
+            "not-found" => Some(UnusableUnit::Missing { unit: unit.to_owned() }),
+            "masked" => Some(UnusableUnit::Masked { unit: unit.to_owned() }),
+            _ => self.enabled_at_boot(unit),
+        }
     }
 
     /// Whether systemd has found an error in the file of the unit, which it has then written to the journal.
@@ -103,29 +147,27 @@ impl SystemdUnitState {
         matches!(self.load_state.as_str(), "bad-setting" | "error")
     }
 
-    /// A warning that systemd would start the unit at boot, without asking the cluster. None if the unit is not
-    /// enabled.
-    fn enabled_at_boot_warning(&self, unit: &str) -> Option<String> {
+    /// The problem that systemd would start the unit at boot, without asking the cluster. None if it is not enabled.
+    fn enabled_at_boot(&self, unit: &str) -> Option<UnusableUnit> {
         // For a SysV init script, `UnitFileState` is always `generated`. So `WantedBy` must show whether it is enabled.
         let is_enabled_init_script =
             self.unit_file_state == "generated" && self.wanted_by.iter().any(|target| target == "multi-user.target");
         if !is_enabled_init_script && !matches!(self.unit_file_state.as_str(), "enabled" | "enabled-runtime") {
             return None;
         }
-        let problem =
-            format!("unit {unit} is enabled at boot, so systemd would start it outside the cluster's control");
         let option = if self.unit_file_state == "enabled-runtime" { " --runtime" } else { "" };
         let command = format!("systemctl disable{option} {unit}");
-        Some(ProblemWithFix { problem: &problem, command: Some(&command) }.to_string())
+        Some(UnusableUnit::EnabledAtBoot { unit: unit.to_owned(), command })
     }
 
     /// The answer of a monitor or probe. None while the unit is starting or stopping.
     pub(super) fn monitor_result(&self, unit: &str, kind: ActionKind) -> Option<UnitActionResult> {
         match self.active_state.as_str() {
             // A running unit counts as healthy even if it is enabled at boot. The output then only warns about that.
-            "active" | "reloading" => {
-                Some((ExecStatus::Exited(0), self.enabled_at_boot_warning(unit).unwrap_or_default()))
-            }
+            "active" | "reloading" => Some((
+                ExecStatus::Exited(0),
+                self.enabled_at_boot(unit).map(|problem| problem.to_string()).unwrap_or_default(),
+            )),
             "activating" | "deactivating" | "maintenance" | "refreshing" => None,
             // A failed unit has no processes, so a probe reports it as stopped. A monitor reports the failure.
             "failed" if kind == ActionKind::Monitor => Some((ExecStatus::Exited(1), format!("unit {unit} is {self}"))),

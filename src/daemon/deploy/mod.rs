@@ -3,6 +3,7 @@
 
 pub(crate) mod check;
 pub(crate) mod check_files;
+pub(crate) mod check_units;
 pub(crate) mod commit_status;
 pub(crate) mod compare;
 pub(crate) mod device_names;

@@ -6,6 +6,7 @@
 
 use super::check::{CheckedRevision, check_pushed_revision, target_revision};
 use super::check_files::check_files_on_all_nodes;
+use super::check_units::unit_warnings;
 use super::git::{GitError, run_git};
 use super::refusal::PushRefusal;
 use super::sync::store_commit_on_quorum;
@@ -134,6 +135,7 @@ async fn propose_checked_revision(
         Ok(file_warnings) => *warnings = file_warnings,
         Err(error) => return Ok(PushOutcome::Refused(error.into())),
     }
+    warnings.extend(unit_warnings(daemon, &spec, &state).await);
     protect_from_gc(daemon, revision.clone()).await?;
     if let Err(error) = store_commit_on_quorum(daemon, &revision, current_target.as_ref()).await {
         return Ok(PushOutcome::Refused(error.into()));

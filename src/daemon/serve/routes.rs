@@ -4,7 +4,7 @@
 use super::{consoles, guests, logs, outputs};
 use crate::compat;
 use crate::deploy::git::{GitError, run_git};
-use crate::deploy::{check_files, source_poller};
+use crate::deploy::{check_files, check_units, source_poller};
 use crate::shared::Daemon;
 use axum::Router;
 use axum::body::Bytes;
@@ -38,6 +38,7 @@ pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
             check_files::CHECK_FILE_SETS_ROUTE,
             post(check_file_sets.layer(DefaultBodyLimit::max(hafen_model::git::files::MAX_TOTAL_BYTES as usize))),
         )
+        .route(check_units::CHECK_UNITS_ROUTE, post(find_unusable_units))
         .route(guests::GUEST_QUERY_ROUTE, post(answer_guest_query))
         .route(consoles::OPEN_CONSOLE_ROUTE, post(open_console))
         .route(consoles::CONSOLE_INPUT_ROUTE, post(receive_console_input))
@@ -196,6 +197,13 @@ async fn receive_source_problem(State(daemon): State<Arc<Daemon>>, body: Bytes) 
 async fn check_file_sets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
     match serde_json::from_slice(&body) {
         Ok(request) => axum::Json(check_files::check_files_locally(&daemon, request).await).into_response(),
+        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
+    }
+}
+
+async fn find_unusable_units(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
+    match serde_json::from_slice(&body) {
+        Ok(units) => axum::Json(daemon.runner().unusable_units(&units).await).into_response(),
         Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     }
 }

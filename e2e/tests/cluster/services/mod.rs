@@ -6,6 +6,7 @@ mod files;
 mod logs;
 mod migration;
 mod notify;
+mod own_service;
 mod reload;
 mod relocatable;
 mod replication;

@@ -1,0 +1,78 @@
+//! Asks the nodes whether they can run the systemd units of a push. The answers are warnings, and refuse nothing.
+
+use crate::shared::Daemon;
+use futures_util::future::join_all;
+use hafen_agent::UnusableUnit;
+use hafen_api::report::text::join_names;
+use hafen_model::{AgentRef, NodeId, Spec};
+use hafen_net::RequestRetryPolicy;
+use hafen_state::State;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+pub(crate) const CHECK_UNITS_ROUTE: &str = "/node/units/check";
+/// The push waits for the answers, so a node that takes longer is left out.
+const UNIT_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// One warning for each unit that eligible nodes cannot run. Nothing is said about nodes that are offline, run an older
+/// version or do not answer: their probes report the same later.
+pub(crate) async fn unit_warnings(daemon: &Daemon, spec: &Spec, state: &State) -> Vec<String> {
+    let mut units_by_node = units_by_eligible_node(spec);
+    units_by_node.retain(|node, _| state.is_online(node));
+    let answers = join_all(units_by_node.iter().map(|(node, units)| ask_node(daemon, node, units))).await;
+    let mut nodes_by_problem: BTreeMap<UnusableUnit, Vec<&str>> = BTreeMap::new();
+    for (node, problems) in units_by_node.keys().zip(answers) {
+        for problem in problems.unwrap_or_default() {
+            if !matches!(&problem, UnusableUnit::Missing { unit } if is_installed_by_files(spec, unit)) {
+                nodes_by_problem.entry(problem).or_default().push(node.as_str());
+            }
+        }
+    }
+    nodes_by_problem.iter().map(|(problem, nodes)| warning(problem, &join_names(nodes))).collect()
+}
+
+fn units_by_eligible_node(spec: &Spec) -> BTreeMap<NodeId, BTreeSet<String>> {
+    let mut units_by_node: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
+    for (name, service) in hafen_files::template_nodes_and_services(spec, &BTreeMap::new()).services {
+        if let Some(resource) = spec.resources.get(&name).filter(|resource| resource.managed)
+            && let AgentRef::Systemd { unit } = &resource.agent
+        {
+            for node in service.eligible_nodes {
+                units_by_node.entry(node).or_default().insert(unit.clone());
+            }
+        }
+    }
+    units_by_node
+}
+
+/// Whether the commit itself brings the unit: as a unit file, as the template of its instance, or as a Quadlet.
+fn is_installed_by_files(spec: &Spec, unit: &str) -> bool {
+    let stem = |name: &str| name.rsplit_once('.').map_or(name, |(stem, _)| stem).split('@').next().map(str::to_owned);
+    let mut paths = spec.files.sets.values().flat_map(|file_set| file_set.files()).map(|(path, _)| path);
+    paths.any(|path| path.contains("/systemd/") && path.rsplit('/').next().and_then(stem) == stem(unit))
+}
+
+async fn ask_node(daemon: &Daemon, node: &NodeId, units: &BTreeSet<String>) -> Option<Vec<UnusableUnit>> {
+    if *node == daemon.node_config().name {
+        return tokio::time::timeout(UNIT_CHECK_TIMEOUT, daemon.runner().unusable_units(units)).await.ok();
+    }
+    let body = serde_json::to_vec(units).ok()?;
+    let response =
+        daemon.peers().post(node, CHECK_UNITS_ROUTE, body.into(), UNIT_CHECK_TIMEOUT, RequestRetryPolicy::Never);
+    serde_json::from_slice(&response.await.ok()?).ok()
+}
+
+fn warning(problem: &UnusableUnit, nodes: &str) -> String {
+    match problem {
+        UnusableUnit::Missing { unit } => format!(
+            "unit {unit} is not installed on {nodes}. Install its package there, and run `systemctl disable --now {unit}`"
+        ),
+        UnusableUnit::Masked { unit } => {
+            format!("unit {unit} is masked on {nodes}. Run `systemctl unmask {unit}` there")
+        }
+        UnusableUnit::EnabledAtBoot { unit, command } => format!(
+            "unit {unit} is enabled at boot on {nodes}, so systemd would start it outside the cluster's control. \
+             Run `{command}` there"
+        ),
+    }
+}
