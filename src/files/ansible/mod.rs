@@ -1,6 +1,7 @@
 //! The filters, tests and operators with which templates give the same bytes as in Ansible.
 //!
-//! Invariant: an input or an argument for which Ansible's result is not reproduced is an error, and never a guess.
+//! An input or an argument for which Ansible's result is not reproduced is an error. docs/services.md lists the known
+//! exceptions.
 
 mod collections;
 mod compare;
@@ -22,7 +23,9 @@ use minijinja::{Environment, Error, ErrorKind, State, Value};
 const BYTES_PER_STEP: usize = 64;
 
 pub fn add_to(environment: &mut Environment<'static>, reads: &SharedReads) {
-    environment.set_unknown_method_callback(minijinja_contrib::pycompat::unknown_method_callback);
+    environment.set_unknown_method_callback(call_python_method);
+    // The layout of this filter is not Python's.
+    environment.remove_filter("pprint");
     let shared_reads = reads.clone();
     environment.add_filter("_get", move |value: Value, keys: Rest<Value>| get_field(value, &keys, &shared_reads));
     environment.add_test("sequence", is_collection);
@@ -44,6 +47,14 @@ where
 {
     environment.add_filter(format!("ansible.builtin.{name}"), filter.clone());
     environment.add_filter(name, filter);
+}
+
+fn call_python_method(state: &mut State, value: &Value, method: &str, arguments: &[Value]) -> Result<Value, Error> {
+    // The library finds other word boundaries than Python does.
+    if method == "title" {
+        return Err(ErrorKind::UnknownMethod.into());
+    }
+    minijinja_contrib::pycompat::unknown_method_callback(state, value, method, arguments)
 }
 
 /// Follows a path of fields. A field of an undefined value is undefined too, so that `a.b.c | default(1)` works.

@@ -54,7 +54,8 @@ fn answer(value: &Value, query: &str, family: Family) -> Result<Value, Error> {
     let host_bits = net.max_prefix_len() - net.prefix_len();
     let is_network = host_bits > 1 && net.addr() == net.network();
     Ok(match query {
-        "" => value.clone(),
+        "" if text.contains('/') => net.to_string().into(),
+        "" => net.addr().to_string().into(),
         "address" => (!is_network || !is_v4).then(|| net.addr().to_string()).into(),
         "host" => (!is_network).then(|| net.to_string()).into(),
         "net" => (host_bits > 0 && net.addr() == net.network()).then(|| net.to_string()).into(),

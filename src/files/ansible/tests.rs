@@ -45,7 +45,9 @@ fn headers_white_space_and_nodes_by_name() {
         ("#jinja2: lstrip_blocks: True\n  {% if on %}\n  a\n  {% endif %}\n", "  a\n"),
         ("#jinja2:variable_start_string:'[%', variable_end_string:'%]'\n{{ [% port %] }}", "{{ 80 }}"),
         ("{% if on %}a{% endif %}\n", "a\n"),
+        ("{% if not on %}a{% endif %}\n", ""),
         ("{% include 'part.j2' %}!", "part!"),
+        ("{{ port == 80 in [true] }} {{ '2001:DB8:0::1' | ipaddr }}", "False 2001:db8::1"),
         ("\u{a0}{{\u{a0}port }} {{ '\u{a0}' }}", "\u{a0}80 \u{a0}"),
         (
             "{{ node('n2').address }} {{ node.address }} {{ params.url }}",

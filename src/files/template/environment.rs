@@ -135,8 +135,11 @@ pub fn invalid(message: impl Into<Cow<'static, str>>) -> Error {
     Error::new(ErrorKind::InvalidOperation, message)
 }
 
-/// Ansible adds newlines until a result ends with as many as its template.
+/// Ansible adds newlines until a result ends with as many as its template, unless the result is empty.
 fn with_final_newlines_of(written: &str, mut text: String) -> String {
+    if text.is_empty() && !written.trim_end_matches('\n').is_empty() {
+        return text;
+    }
     let count_final_newlines = |text: &str| text.len() - text.trim_end_matches('\n').len();
     let missing_count = count_final_newlines(written).saturating_sub(count_final_newlines(&text));
     text.push_str(&"\n".repeat(missing_count));
@@ -164,7 +167,13 @@ fn add_common_filters(environment: &mut Environment<'static>) {
     // is a number.
     environment.add_filter("int", |state: &State, value: &Value, default, base, kwargs| match value.as_str() {
         Some(text) if text.starts_with(SECRET_PLACEHOLDER_PREFIX) => Ok(value.clone()),
-        _ => filters::int(state, value, default, base, kwargs),
+        Some(_) => filters::int(state, value, default, base, kwargs).map_err(|error| match error.kind() {
+            ErrorKind::InvalidOperation => {
+                invalid("this text is not a number; write `int(0)` to get 0 for such a text")
+            }
+            _ => error,
+        }),
+        None => filters::int(state, value, default, base, kwargs),
     });
     environment.add_filter("tojson", |value: &Value, indent: Option<Value>, kwargs: Kwargs| {
         filters::tojson(reject_undefined_values(value)?, indent, kwargs)

@@ -219,6 +219,12 @@ impl<'a> Rewriter<'a> {
     /// Rewrites a comparison that ends before the token `end`.
     fn rewrite_comparison(&mut self, comparison: Comparison, end: usize) {
         let Some(&(first_operator, _)) = comparison.operators.first() else { return };
+        // `a == b in c` is one chain, which only the engine evaluates correctly.
+        if matches!(self.previous(comparison.start), Some(Token::Ident("in")))
+            || matches!(self.token(end), Some(Token::Ident("in" | "not")))
+        {
+            return;
+        }
         self.tokens[comparison.start].before.insert_str(0, "((");
         for (index, operator) in comparison.operators {
             let opening = if index == first_operator { ")|_compare(" } else { "," };
