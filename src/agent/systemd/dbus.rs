@@ -22,6 +22,20 @@ pub(super) async fn load_unit(bus: &Connection, unit: &str) -> Result<OwnedObjec
     Ok(reply.body().deserialize()?)
 }
 
+/// The names of the loaded units that match a shell pattern.
+pub(super) async fn loaded_units_matching(bus: &Connection, pattern: &str) -> Result<Vec<String>, SystemdError> {
+    /// The name of a unit, and nine more facts about it.
+    type UnitRow = (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
+
+    let any_state: Vec<&str> = Vec::new();
+    let body = (any_state, vec![pattern]);
+    let reply = bus
+        .call_method(Some(SYSTEMD_BUS_NAME), MANAGER_PATH, Some(MANAGER_INTERFACE), "ListUnitsByPatterns", &body)
+        .await?;
+    let rows: Vec<UnitRow> = reply.body().deserialize()?;
+    Ok(rows.into_iter().map(|row| row.0).collect())
+}
+
 pub(super) async fn subscribe_to_unit_changes(
     bus: &Connection,
     path: &OwnedObjectPath,

@@ -4,12 +4,13 @@
 //! A stop first stops the trigger, and gives a running job most of the time-out to finish. Then it stops the job, and
 //! at last kills it, because a stop that times out gets the node fenced.
 
-use super::dbus::{MANAGER_INTERFACE, MANAGER_PATH, SYSTEMD_BUS_NAME, load_unit};
+use super::dbus::{MANAGER_INTERFACE, MANAGER_PATH, SYSTEMD_BUS_NAME, loaded_units_matching};
 use super::error::SystemdError;
 use super::unit_state::SystemdUnitState;
 use super::{Systemd, UnitActionResult};
 use hafen_model::ExecStatus;
 use nix::libc::SIGKILL;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 use zbus::Connection;
@@ -31,7 +32,12 @@ pub(super) async fn active_jobs(
     trigger: &str,
 ) -> Result<Vec<(String, SystemdUnitState)>, SystemdError> {
     let mut jobs = Vec::new();
-    for unit in SystemdUnitState::read(bus, &load_unit(bus, trigger).await?).await?.triggers {
+    let mut units = BTreeSet::from_iter(SystemdUnitState::load(bus, trigger).await?.triggers);
+    // After a `daemon-reload`, a socket no longer lists the instances that serve its connections.
+    if let Some(name) = trigger.strip_suffix(".socket").filter(|name| !name.contains('@')) {
+        units.extend(loaded_units_matching(bus, &format!("{name}@*.service")).await?);
+    }
+    for unit in units {
         let state = SystemdUnitState::load(bus, &unit).await?;
         if !state.is_stopped() || state.has_job {
             jobs.push((unit, state));

@@ -23,6 +23,8 @@ Type=oneshot
 ExecStart=/bin/sh -c 'trap "" TERM; touch /run/began; until test -e /run/finish; do sleep 0.1; done; touch /run/finished'
 FILE
 printf '[Timer]\nOnActiveSec=0\nAccuracySec=1ms\n' >report.timer
+printf '[Socket]\nListenStream=127.0.0.1:7007\nAccept=yes\n' >talk.socket
+printf '[Service]\nExecStart=/bin/sleep infinity\n' >talk@.service
 systemctl daemon-reload"#;
 
 const SHOP: &str = r#"agent: 'systemd:shop', nodes: [n1, n2], address: [10.77.0.80/24, 10.78.0.80/24],
@@ -43,6 +45,11 @@ fn manifests() -> Manifests {
             "Resource",
             "report",
             "agent: 'systemd:report.timer', nodes: [n1], operations: { stop: { timeout: 15s } }",
+        ),
+        document(
+            "Resource",
+            "talk",
+            "agent: 'systemd:talk.socket', nodes: [n1], operations: { stop: { timeout: 8s } }",
         ),
     ];
     files.insert("services.yaml".into(), documents.concat());
@@ -68,6 +75,16 @@ fn a_service_in_short_form_is_checked_restored_and_moved() {
     an_unhealthy_config_is_rolled_back(&cluster, &mut files);
     an_unhealthy_service_is_restarted(&cluster);
     a_job_never_runs_on_two_nodes(&cluster, &mut files);
+    a_socket_stops_with_its_connections(&cluster);
+}
+
+fn a_socket_stops_with_its_connections(cluster: &Cluster) {
+    let is_served = "systemctl list-units --state=running 'talk@*' | grep -q talk@";
+    cluster.lab.node("n1").sh("bash -c 'exec 3<>/dev/tcp/127.0.0.1/7007'").ok();
+    wait_for_command(cluster, "n1", is_served);
+    cluster.lab.node("n1").sh("systemctl daemon-reload").ok();
+    cluster.hafen("n1", "stop talk").ok();
+    assert!(!cluster.lab.node("n1").sh(is_served).success());
 }
 
 fn a_certificate_reloads_only_the_running_service(cluster: &Cluster, files: &mut Manifests) {
@@ -98,7 +115,7 @@ fn an_unhealthy_service_is_restarted(cluster: &Cluster) {
 }
 
 fn a_job_never_runs_on_two_nodes(cluster: &Cluster, files: &mut Manifests) {
-    edit(files, "services.yaml", "nodes: [n1],", "nodes: [n2],");
+    edit(files, "services.yaml", "timer', nodes: [n1],", "timer', nodes: [n2],");
     cluster.push("n1", files, "").ok();
     wait_for_command(cluster, "n1", "! systemctl -q is-active report.timer");
     cluster.lab.node("n2").sh("test ! -e /run/began").ok();
