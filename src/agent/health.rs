@@ -1,12 +1,16 @@
 //! Runs one health check. `runner::health` decides when, and what follows from the result.
 
 use crate::command::{self, CommandFailure};
-use hafen_model::{ExecStatus, HealthCheckMethod, duration};
+use hafen_model::{ExecStatus, HealthCheck, HealthCheckMethod, duration};
 use nix::errno::Errno;
 use std::io;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
+/// The pause between two checks while an action waits for the service to become healthy.
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Many services reload in the background. Without this delay, the check would still test their previous configuration.
+pub const DELAY_AFTER_RELOAD: Duration = Duration::from_secs(1);
 /// The exit statuses with which a shell says that a program is not executable or does not exist (POSIX).
 const SHELL_CANNOT_RUN_STATUSES: [i32; 2] = [126, 127];
 /// The errors that show a lack of resources on this node, and not a fault of the service.
@@ -44,6 +48,20 @@ pub async fn run(method: &HealthCheckMethod, timeout: Duration) -> HealthCheckRe
         HealthCheckMethod::Tcp(address) => tokio::time::timeout(timeout, connect(address)).await,
     };
     result.unwrap_or_else(|_| HealthCheckResult::Failed(format!("no answer within {}", duration::format(timeout))))
+}
+
+/// Tests a service that a command has just told to load new files. Returns the reason if the check keeps failing for as
+/// long as one check may take.
+pub async fn failure_after_reload(check: &HealthCheck) -> Option<String> {
+    tokio::time::sleep(DELAY_AFTER_RELOAD).await;
+    let started_at = tokio::time::Instant::now();
+    loop {
+        let HealthCheckResult::Failed(reason) = run(&check.method, check.timeout).await else { return None };
+        if started_at.elapsed() >= check.timeout {
+            return Some(reason);
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
 }
 
 async fn run_command(command: &[String], timeout: Duration) -> HealthCheckResult {

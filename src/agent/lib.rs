@@ -6,12 +6,12 @@
 //! arrives on a channel.
 //!
 //! Reading order: `process` (one child process: group, time-out, bounded output), `process_info` (what `/proc` says
-//! about a process), `command` (helper programs), `health` (health checks), `journal` (records running operations on disk), `leftovers` (ends
-//! what interrupted operations leave behind), `presence` (which agents have run on this node), `cgroup` and
-//! `exit_watcher` (detect the end of a service at once), `ocf` (environment of an agent), `redact` (removes secrets
-//! from output), `systemd`, `fence` and `redfish`, `catalogue` (which agents are installed), `shim` (Pacemaker's tools
-//! as agents call them), `files` (rendered files on this disk), `guest` (libvirt, volumes and DRBD), `runner` (connects
-//! all of these).
+//! about a process), `command` (helper programs), `health` (health checks), `journal` (records running operations on
+//! disk), `leftovers` (ends what interrupted operations leave behind), `presence` (which agents have run on this node),
+//! `cgroup` and `exit_watcher` (detect the end of a service at once), `ocf` (environment of an agent), `redact`
+//! (removes secrets from output), `systemd`, `fence` and `redfish`, `catalogue` (which agents are installed), `shim`
+//! (Pacemaker's tools as agents call them), `files` (rendered files on this disk), `guest` (libvirt, volumes and DRBD),
+//! `runner` (connects all of these).
 //!
 //! Invariants: every action except a monitor or probe is recorded on disk before its program runs. A time-out ends the
 //! whole process group and gives [`ExecStatus::TimedOut`](hafen_model::ExecStatus), never a guess. No output contains a

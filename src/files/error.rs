@@ -18,6 +18,8 @@ pub enum FileError {
     CheckFailed { program: String, output: String },
     #[error("`{program}` failed: {output}")]
     OnChangeFailed { program: String, output: String },
+    #[error("the health check {check} failed: {reason}")]
+    Unhealthy { check: hafen_model::HealthCheckMethod, reason: String },
     #[error("the config files could not be prepared; `hafen why {}` shows the cause", .0.name())]
     NoUsableFileVersion(hafen_model::FileSetId),
 }

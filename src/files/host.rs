@@ -1,7 +1,7 @@
 //! The IO that installing files needs from a machine.
 
 use super::{DirectoryAttributes, FileEntry, FileLedger, FileResult, FileSetRecords, InstallProgress};
-use hafen_model::{FileSetId, SecretRefs};
+use hafen_model::{FileSetId, HealthCheck, SecretRefs};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -61,6 +61,8 @@ pub trait FileHost {
     fn run_check(&mut self, command: &[String], pending_changes: &PathChanges) -> FileResult;
     /// Runs the `onChange` command of a file set that belongs to no resource.
     fn run_on_change(&mut self, set: &FileSetId, command: &[String]) -> FileResult;
+    /// Runs the health check of a service after an `onChange` command, and returns the reason if it does not pass.
+    fn health_failure(&mut self, check: &HealthCheck) -> Option<String>;
     /// Runs the equivalent of `systemctl daemon-reload`.
     fn reload_units(&mut self) -> FileResult;
     /// systemd's `InvocationID` of a unit, which changes with every start. None if the unit does not run.

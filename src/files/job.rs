@@ -195,10 +195,7 @@ impl<M: FileHost> Installer<'_, M> {
             ServiceActivity::Idle | ServiceActivity::Unknown => {}
         }
         if self.id.resource().is_none() {
-            if let Some(service) = set.service.as_ref().filter(|service| !job.running.contains(*service)) {
-                return self.reconcile_files_of_inactive_service(job, service, version, edit_policy);
-            }
-            return self.reconcile_files_without_resource(version, edit_policy);
+            return self.reconcile_files_document(job, set, version, edit_policy);
         }
         if !version.paths_below_mount.is_empty() || self.unit_invocation_id()?.is_some() {
             return Ok(FileStatus::Deferred);
@@ -369,7 +366,7 @@ impl<M: FileHost> Installer<'_, M> {
 
     /// Installs the files of a role. With [`ManualEditPolicy::Keep`], files that were installed already and then edited
     /// by hand are left alone, and the edit is reported, unless they have `onDrift: Restore`.
-    fn install_unless_edited(
+    pub(super) fn install_unless_edited(
         &mut self,
         version: &FileSetVersion,
         role: Role,
@@ -430,61 +427,6 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(status)
     }
 
-    /// Installs files that belong to no resource, and runs their `onChange`. If that fails, restores the previous
-    /// files.
-    fn reconcile_files_without_resource(
-        &mut self,
-        version: &FileSetVersion,
-        edit_policy: ManualEditPolicy,
-    ) -> FileResult<FileStatus> {
-        let status = self.install_unless_edited(version, Role::Started, edit_policy)?;
-        let Err(error) = self.run_on_change(&version.on_change) else {
-            self.update_ledger(FileLedger::end_trial)?;
-            return Ok(status);
-        };
-        if self.revert_to_previous_files(&error.to_string())?
-            && let Some(previous) = self.ledger.previous.clone()
-        {
-            return self.reconcile_files_without_resource(&previous, ManualEditPolicy::Keep);
-        }
-        // There are no previous files, or the command fails with them too. Keep the installed files, and retry only the
-        // command from now on.
-        self.update_ledger(FileLedger::end_trial)?;
-        Err(error)
-    }
-
-    /// Installs the files of a Files document whose service does not run here, without running their `onChange`. The
-    /// previous version stays, because only a node that runs the service can try the new one.
-    fn reconcile_files_of_inactive_service(
-        &mut self,
-        job: &Job,
-        service: &ResourceId,
-        version: &FileSetVersion,
-        edit_policy: ManualEditPolicy,
-    ) -> FileResult<FileStatus> {
-        let ledger = Arc::clone(&self.ledger);
-        let version = ledger.previous.as_ref().filter(|_| job.refused_elsewhere).unwrap_or(version);
-        let status = self.install_unless_edited(version, Role::Started, edit_policy)?;
-        // A service that is starting may already have read the files, so a later job runs the command for it.
-        if !job.claimed.contains(service) {
-            self.update_progress(|progress| progress.loaded_digest = progress.installed_digest)?;
-        }
-        Ok(status)
-    }
-
-    /// Runs the `onChange` command if the installed files have not been loaded yet.
-    fn run_on_change(&mut self, on_change: &OnChange) -> FileResult {
-        if let OnChange::Command(command) = on_change
-            && self.progress.loaded_digest != self.progress.installed_digest
-        {
-            self.host.run_on_change(&self.id, command).map_err(|error| FileError::OnChangeFailed {
-                program: self.ledger.redact(command[0].clone()),
-                output: self.ledger.redact(error.to_string()),
-            })?;
-        }
-        self.update_progress(|progress| progress.loaded_digest = progress.installed_digest)
-    }
-
     /// Stops managing the file set, and leaves its files in place.
     fn abandon(&mut self) -> FileResult<FileStatus> {
         let mut notes = vec!["the config files are left in place because their service is still running".to_owned()];
@@ -526,7 +468,7 @@ impl<M: FileHost> Installer<'_, M> {
 
 /// What a job does with an installed file that somebody has edited.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ManualEditPolicy {
+pub(super) enum ManualEditPolicy {
     Keep,
     Overwrite,
 }

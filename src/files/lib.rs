@@ -1,11 +1,10 @@
 //! Rendered files: their content, and how they are installed on a node and removed again.
 //!
-//! `facts` collects the nodes and services that templates see. `render` and `template` turn templates into texts,
-//! and `ansible` has the filters of Ansible.
-//! `analysis` renders all file sets of a commit once. `ledger` defines what a node stores about a file set. `job`
-//! prepares and checks a file set. `installer` installs a file set before an action of its service, and `install`
-//! writes the files. `push_check` checks a pushed commit. `host` has the trait for IO, and `memory` implements that
-//! trait for tests and the simulator.
+//! `facts` collects the nodes and services that templates see. `render` and `template` turn templates into texts, and
+//! `ansible` has the filters of Ansible. `analysis` renders all file sets of a commit once. `ledger` defines what a
+//! node stores about a file set. `job` prepares and checks a file set, and `documents` loads that of a Files document.
+//! `installer` installs a file set before an action of its service, and `install` writes the files. `push_check` checks
+//! a pushed commit. `host` has the trait for IO, and `memory` implements that trait for tests and the simulator.
 //!
 //! Invariants, also if the daemon or the machine dies between any two steps:
 //! - no file is put in place before its whole file set has passed the check;
@@ -16,6 +15,7 @@
 
 mod analysis;
 mod ansible;
+mod documents;
 mod error;
 mod facts;
 mod host;

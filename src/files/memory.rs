@@ -6,7 +6,7 @@ use super::{
     DirectoryAttributes, Durability, FileEntry, FileError, FileHost, FileLedger, FileResult, FileSetRecords,
     InstallProgress, OwnerIds, PathChanges,
 };
-use hafen_model::{FileSetId, SecretRefs};
+use hafen_model::{FileSetId, HealthCheck, HealthCheckMethod, SecretRefs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -213,6 +213,12 @@ impl FileHost for InMemoryFileHost {
         } else {
             Ok(())
         }
+    }
+
+    fn health_failure(&mut self, check: &HealthCheck) -> Option<String> {
+        let HealthCheckMethod::Command(command) = &check.method else { return None };
+        let is_unhealthy = self.read_files_with_prefix(&command[0]).contains(MARKER_THAT_FAILS_SERVICE);
+        is_unhealthy.then(|| MARKER_THAT_FAILS_SERVICE.to_owned())
     }
 
     fn reload_units(&mut self) -> FileResult {

@@ -259,6 +259,24 @@ fn a_standby_runs_no_on_change_command_and_drops_files_that_failed_elsewhere() {
 }
 
 #[test]
+fn files_that_load_but_make_their_service_unhealthy_are_rolled_back() {
+    let mut host = InMemoryFileHost::default();
+    let id = FileSetId::Files("certificate".into());
+    let mut run_job = |text| {
+        let mut sets = file_sets(&id, &[("/etc/a", text)]);
+        sets.sets.get_mut(&id).unwrap().on_change = OnChange::Command(vec!["/elsewhere".into()]);
+        let method = HealthCheckMethod::Command(vec!["/etc/a".into()]);
+        let health = Some(HealthCheck { method, timeout: HealthCheck::DEFAULT_TIMEOUT, failures: 1 });
+        sets.sets.insert(db_set_id(), FileSet { health, ..FileSet::default() });
+        reconcile_job(&id, sets).run(&mut host).status
+    };
+    assert_eq!(run_job("good"), FileStatus::Ready);
+    let refusal = FileStatus::Refused("the health check `/etc/a` failed: poisoned".into());
+    assert_eq!(run_job(MARKER_THAT_FAILS_SERVICE), refusal);
+    assert_eq!(host.read_files_with_prefix("/etc/a"), "good");
+}
+
+#[test]
 fn a_path_that_changes_its_owner_keeps_its_original() {
     let mut host = host_with_admin_files();
     let other_id = FileSetId::Files("other".into());

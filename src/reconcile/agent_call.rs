@@ -71,6 +71,7 @@ impl<'a> AgentCall<'a> {
     pub fn run(&self, cx: &Context, out: &mut Output) -> OpId {
         let settings = self.settings(&cx.state);
         let files = files_for_action(cx, self.key, self.kind, self.definition);
+        let health_check = cx.state.spec().and_then(|spec| spec.files.health_check(&self.key.instance.resource));
         out.run_agent(AgentRequest {
             kind: self.kind,
             instance: self.key.instance.clone(),
@@ -86,7 +87,7 @@ impl<'a> AgentCall<'a> {
             // `reload` is the action that makes a service read its files again.
             legacy_reload: files.is_some() || self.uses_legacy_reload(&cx.state),
             files,
-            health: cx.state.spec().and_then(|spec| spec.files.health_check(&self.key.instance.resource)).cloned(),
+            health: health_check.cloned().map(Box::new),
         })
     }
 

@@ -12,7 +12,7 @@ use hafen_files::{
     DirectoryAttributes, Durability, FileEntry, FileError, FileHost, FileLedger, FileResult, FileSetRecords,
     InstallProgress, OwnerIds, PathChanges,
 };
-use hafen_model::{ExecStatus, FileSetId, SecretRefs};
+use hafen_model::{ExecStatus, FileSetId, HealthCheck, SecretRefs};
 use nix::unistd::{Gid, Group, Uid, User};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -199,6 +199,12 @@ impl FileHost for LocalFileHost {
             run_blocking(Program { journal_file: Some(journal_file), ..command::program(command, ON_CHANGE_TIMEOUT) });
         journal_entry.finish();
         result
+    }
+
+    fn health_failure(&mut self, check: &HealthCheck) -> Option<String> {
+        let check = check.clone();
+        let reason = block_on(async move { crate::health::failure_after_reload(&check).await })?;
+        Some(self.store.redact(reason))
     }
 
     fn reload_units(&mut self) -> FileResult {

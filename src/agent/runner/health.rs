@@ -5,19 +5,13 @@
 //! check that cannot be run changes no outcome, and is reported as a warning.
 
 use super::{AgentRunner, RunnerInner};
-use crate::health::{self, HealthCheckResult, WhyNotRun};
+use crate::health::{self, DELAY_AFTER_RELOAD, HealthCheckResult, RETRY_INTERVAL, WhyNotRun};
 use hafen_model::{
     ActionKind, AgentOutcome, AgentRequest, ExecStatus, HealthCheck, InstanceId, MonitorResult, duration,
 };
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 use tokio::time::Instant;
-
-/// The pause between two checks while an action waits for the service to become healthy.
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// Many services reload in the background. Without this delay, the check would still test their previous configuration.
-const DELAY_AFTER_RELOAD: Duration = Duration::from_secs(1);
 
 /// The instances whose last health check did not pass.
 #[derive(Default)]
@@ -104,7 +98,7 @@ impl RunnerInner {
     /// The health check that fits the installed files. A commit may change a port in both, so a service that still has
     /// its previous files is judged by their check.
     fn health_check_for(&self, request: &AgentRequest) -> Option<HealthCheck> {
-        let check_of_target = request.health.as_ref()?;
+        let check_of_target = request.health.as_deref()?;
         let records = self.file_host.store.records(&(&request.instance.resource).into()).unwrap_or_default();
         records.health_check(check_of_target).cloned()
     }

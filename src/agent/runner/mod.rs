@@ -7,6 +7,7 @@
 //!
 //! Invariants: an action that has begun runs to its end or its time-out, even if the caller stops waiting for it.
 
+mod action_secrets;
 mod file_sets;
 mod guests;
 mod health;
@@ -27,10 +28,11 @@ use super::presence::AgentRunTracker;
 use super::process::{self, OutputCapture, Program};
 use super::process_info::ProcessInfo;
 use super::redact::{redact, secret_values};
-use super::secrets::{self, DecryptedSecrets, SecretError};
+use super::secrets::{self, DecryptedSecrets};
 use super::systemd::{ReloadMethod, Systemd, UnitLogEntry, UnitLogError, UnusableUnit};
 use crate::address::describe_missing_network;
 use crate::exit_watcher::{ExitWatchers, ProcessDeath};
+use action_secrets::ActionSecrets;
 use hafen_model::compat::{QUOTED_OUTPUT_SEPARATOR, THIS_NODE_PHRASE};
 use hafen_model::{
     ActionKind, AgentOutcome, AgentRef, AgentRequest, ExecStatus, FileSetId, InstanceId, NodeId, OnChange,
@@ -142,23 +144,6 @@ impl ActionResult {
     fn not_run(reason: impl std::fmt::Display) -> Self {
         Self::new(ExecStatus::NotRun, reason.to_string())
     }
-}
-
-/// The secrets with which an action runs.
-#[derive(Default)]
-struct ActionSecrets {
-    decrypted_secrets: DecryptedSecrets,
-    /// A line that names the missing secrets, and is put before the agent's output. Empty if none is missing.
-    warning: String,
-}
-
-/// Why an action lacks secrets.
-#[derive(Debug, thiserror::Error)]
-enum ActionSecretsError {
-    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
-    Unavailable(Vec<SecretError>),
-    #[error(transparent)]
-    Task(#[from] tokio::task::JoinError),
 }
 
 impl AgentRunner {
@@ -377,47 +362,6 @@ impl RunnerInner {
             Ok(()) => (status, output),
             Err(error) => (ExecStatus::Lingering, format!("{output}\n{error}")),
         }
-    }
-
-    /// Decrypts the secrets of the agent.
-    ///
-    /// A probe and a stop run even if secrets are missing, because most agents need no password for them. Otherwise a
-    /// stop would fail without being tried, which leads to fencing. Also, a node without the service's key could not
-    /// report that the service does not run there.
-    async fn decrypt_secrets(&self, request: &AgentRequest) -> Result<ActionSecrets, ActionSecretsError> {
-        if request.definition.resource.secrets.is_empty() {
-            return Ok(ActionSecrets::default());
-        }
-        let definition = request.definition.clone();
-        let key_file = self.config.key_file.clone();
-        let (decrypted_secrets, errors) = tokio::task::spawn_blocking(move || {
-            secrets::decrypt_as_many_as_possible(&definition.resource.secrets, &key_file)
-        })
-        .await?;
-        if errors.is_empty() {
-            return Ok(ActionSecrets { decrypted_secrets, warning: String::new() });
-        }
-        let error = ActionSecretsError::Unavailable(errors);
-        let error_message = error.to_string();
-        if !matches!(request.kind, ActionKind::Probe | ActionKind::Stop) {
-            tracing::warn!(
-                resource = %request.instance,
-                op = %request.kind,
-                faults = error_message,
-                "skipped: secrets are unavailable"
-            );
-            return Err(error);
-        }
-        tracing::debug!(
-            resource = %request.instance,
-            op = %request.kind,
-            faults = error_message,
-            "running the agent without its secrets"
-        );
-        Ok(ActionSecrets {
-            decrypted_secrets,
-            warning: format!("(the agent ran without its secrets: {error_message})\n"),
-        })
     }
 
     async fn run_ocf(

@@ -23,7 +23,7 @@ impl CheckedService {
     async fn run_within(&self, kind: ActionKind, timeout: Duration) -> AgentOutcome {
         let script = self.fixture.dir.path().join("health").display().to_string();
         let method = HealthCheckMethod::Command(vec!["sh".into(), script]);
-        let health = Some(HealthCheck { method, timeout: Duration::from_secs(30), failures: 2 });
+        let health = Some(Box::new(HealthCheck { method, timeout: Duration::from_secs(30), failures: 2 }));
         let action = request(kind, InstanceId::plain("d"), resource("ocf:heartbeat:Dummy", &[]), None);
         self.fixture.runner.run(AgentRequest { health, timeout, ..action }).await
     }

@@ -47,7 +47,7 @@ documents! {
         adopt: Option<bool>,
         /// What happens when the file is changed on a node; default Report.
         on_drift: Option<OnDrift>,
-        /// Creates a directory instead of a file, and keeps its `owner`, `group` and `mode` if they are set. A new one
+        /// Creates a directory instead of a file, and keeps its `owner`, `group` and `mode` if they are set; a new one
         /// has "0755". hafen never removes it.
         directory: Option<bool>,
     }

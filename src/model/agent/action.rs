@@ -119,7 +119,7 @@ pub struct AgentRequest {
     /// action does not touch them.
     pub files: Option<ActionFileHandling>,
     /// The resource's health check in the target commit.
-    pub health: Option<HealthCheck>,
+    pub health: Option<Box<HealthCheck>>,
 }
 
 /// How the run of an agent ended.

@@ -51,7 +51,8 @@ fn node_that_rolled_back<'a>(
 ) -> Option<&'a NodeId> {
     let has_rolled_back =
         |node: &NodeId| matches!(state.last_file_status(spec, file_set, node), Some(FileStatus::Refused(_)));
-    if has_rolled_back(destination) {
+    // Every node goes back to the previous files of a Files document as soon as they have failed on one.
+    if has_rolled_back(destination) || file_set.resource().is_none() {
         return None;
     }
     spec.nodes.keys().find(|node| has_rolled_back(node))

@@ -27,14 +27,14 @@ inheritable! {
         agent: String,
         /// The only nodes that may run it: names or `matchLabels`. hafen generates a required Location `NAME-nodes`.
         nodes: Option<RawSelector>,
-        /// Parameters of the agent, which gets each as it is written, and of the templates, which get their types. Those
-        /// of a systemd unit are only for its templates, and may be lists and maps.
+        /// Parameters of the agent, which gets each as it is written, and of the templates, which get their types.
+        /// Those of a systemd unit are only for its templates, and may be lists and maps.
         #[schemars(with = "Option<BTreeMap<String, AnyParam>>")]
         params: Option<BTreeMap<String, RawString>>,
         /// Secret parameters of the agent. They are stored encrypted or outside the manifests.
         secrets: Option<BTreeMap<String, RawSecret>>,
-        /// A floating IP address such as `192.0.2.10/24`, or a list of those or of `{ ip: …, interface: … }`. Each comes up
-        /// before the service starts, or follows a clone's primary.
+        /// A floating IP address such as `192.0.2.10/24`, or a list of those or of `{ ip: …, interface: … }`. Each
+        /// comes up before the service starts, or follows a clone's primary.
         address: Option<RawServiceAddresses>,
         /// Files that are rendered on each node that may run the service, by absolute path. Their templates see
         /// `params` and `secrets`.
