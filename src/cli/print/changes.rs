@@ -224,3 +224,26 @@ pub fn markdown_code(text: &str) -> String {
     }
     format!("`{text}`")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_text_is_followed_by_its_changed_lines() {
+        let field = |path: &str, from: &str, to: &str| FieldChange {
+            change: ChangeKind::Changed,
+            path: path.into(),
+            from: Some(from.into()),
+            to: Some(to.into()),
+            at: None,
+            was_at: None,
+        };
+        let fields = vec![field("text", "a\nb\nc\n", "A\nb\nc\nd\n"), field("priority", "1", "2")];
+        let change = Change { change: ChangeKind::Changed, object: "Files/a".into(), at: None, was_at: None, fields };
+        let text = format_text(&[change], Detail::Concise);
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        assert_eq!(lines[2..5], ["- a", "+ A", "+ d"], "{text}");
+        assert!(lines[5].contains("priority: 1 -> 2"), "{text}");
+    }
+}
