@@ -18,7 +18,8 @@ impl<M: FileHost> Installer<'_, M> {
         let Some(service) = &set.service else { return self.install_and_load(version, edit_policy, None) };
         let ledger = Arc::clone(&self.ledger);
         // Files that have failed on one node are not tried on another, until an operator asks for it.
-        let fallback = ledger.previous.as_ref().filter(|_| job.refused_elsewhere && job.kind != JobKind::Cleanup);
+        let avoids_newest_files = job.refused_elsewhere && job.kind != JobKind::Cleanup;
+        let fallback = if avoids_newest_files { ledger.previous.as_ref() } else { None };
         if job.running.contains(service) && fallback.is_none() {
             let service_records = self.host.records(&service.into())?;
             let health_check = job.sets.health_check(service).and_then(|check| service_records.health_check(check));
@@ -45,7 +46,7 @@ impl<M: FileHost> Installer<'_, M> {
         let status = self.install_unless_edited(version, Role::Started, edit_policy)?;
         let loads_new_files =
             self.ledger.is_on_trial() && self.progress.loaded_digest != self.progress.installed_digest;
-        let health_check = health_check.filter(|_| loads_new_files && version.on_change != OnChange::Ignore);
+        let health_check = if loads_new_files && version.on_change != OnChange::Ignore { health_check } else { None };
         let Err(error) = self.run_on_change(&version.on_change).and_then(|()| self.check_health(health_check)) else {
             self.update_ledger(FileLedger::end_trial)?;
             return Ok(status);

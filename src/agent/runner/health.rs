@@ -72,7 +72,10 @@ impl RunnerInner {
         if check.is_none() || matches!(request.kind, ActionKind::Start | ActionKind::Stop) {
             self.health_records.clear(&request.instance);
         }
-        let Some(check) = check.filter(|_| outcome.succeeded(request.kind)) else { return outcome };
+        let Some(check) = check else { return outcome };
+        if !outcome.succeeded(request.kind) {
+            return outcome;
+        }
         let deadline = started_at + request.timeout;
         let failure = match request.kind {
             ActionKind::Monitor => self.check_health_for_monitor(request, &check).await,

@@ -60,10 +60,10 @@ pub struct UndefinedName {
 
 impl UndefinedName {
     pub fn defined_names(&self) -> Vec<String> {
-        let Some(keys) = self.map.try_iter().ok().filter(|_| self.map.kind() == ValueKind::Map) else {
+        if self.map.kind() != ValueKind::Map {
             return Vec::new();
-        };
-        keys.map(|key| key.to_string()).collect()
+        }
+        self.map.try_iter().into_iter().flatten().map(|key| key.to_string()).collect()
     }
 
     pub fn help(&self) -> String {

@@ -38,9 +38,12 @@ impl HealthCheckMethod {
             Self::Command(_) => None,
             Self::Tcp(address) => host_before_port(address),
             Self::Http(url) => {
+                if url.contains(char::is_whitespace) {
+                    return None;
+                }
                 let rest = url.strip_prefix("http://").or(url.strip_prefix("https://"))?;
                 let authority = rest.split(['/', '?', '#']).next()?;
-                host_before_port(authority).or(valid_host(authority)).filter(|_| !url.contains(char::is_whitespace))
+                host_before_port(authority).or(valid_host(authority))
             }
         }
     }
