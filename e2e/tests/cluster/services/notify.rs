@@ -1,6 +1,7 @@
 //! Tests clones with `notify: true`. Agents are notified before and after each operation, in Pacemaker's order and with
 //! Pacemaker's lists. An agent that hangs delays the cluster only until its time-out.
 
+use hafen_harness::checks::wait_for_command;
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{Manifests, example};
 
@@ -65,6 +66,13 @@ fn take_agent_actions(cluster: &Cluster) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
+/// A cluster counts as settled while the notifications after its last operation are still on their way.
+fn wait_for_notifications_after_promotion(cluster: &Cluster) {
+    let script = "cd /srv/shared; test $(grep -c post-promote told) -ge $(grep -c pre-promote told) \
+                  && test $(grep -c post-start told) -ge 2";
+    wait_for_command(cluster, "n1", script);
+}
+
 /// The index of the line that begins with `prefix`. Fails unless there is exactly one.
 fn line_index(lines: &[String], prefix: &str) -> usize {
     let indexes: Vec<usize> = (0..lines.len()).filter(|index| lines[*index].starts_with(prefix)).collect();
@@ -83,6 +91,7 @@ fn copies_are_told_before_and_after_each_operation_and_a_hanging_one_is_not_wait
     cluster.push("n1", &manifests(), "").ok();
     cluster.lab.wait_until(WAIT_TIMEOUT, "a copy is promoted", || primary_node(&cluster).is_some());
     cluster.settle();
+    wait_for_notifications_after_promotion(&cluster);
     let lines = take_agent_actions(&cluster);
     let first_primary = primary_node(&cluster).expect("it was");
     eprintln!("{}", lines.join("\n"));
@@ -104,13 +113,11 @@ fn copies_are_told_before_and_after_each_operation_and_a_hanging_one_is_not_wait
             lines.join("\n")
         );
     }
-    let post_start_count = lines.iter().filter(|line| line.contains("post-start")).count();
-    assert!(post_start_count >= 2, "every copy was told of the starts:\n{}", lines.join("\n"));
 
     // The promoted role moves: demote, stop, promote elsewhere. Meanwhile one copy hangs in every notification.
     let hanging_node = cluster.other_running_node(&first_primary);
     cluster.lab.node(&hanging_node).sh("touch /run/told.hangs").ok();
-    cluster.lab.node(&hanging_node).sh(&format!("hafen drain {first_primary} --reason test")).ok();
+    cluster.lab.node(&hanging_node).sh_for(&format!("hafen drain {first_primary} --reason test"), WAIT_TIMEOUT).ok();
     cluster.lab.wait_until(WAIT_TIMEOUT, "another copy is promoted", || {
         primary_node(&cluster).is_some_and(|node| node != first_primary)
     });

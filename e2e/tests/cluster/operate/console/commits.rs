@@ -204,8 +204,12 @@ pub fn goes_to_the_forge_and_is_never_signed(console: &Console<'_>) {
     let Console { cluster, browser, .. } = console;
     let node = cluster.lab.node("n1");
     follow_a_forge(console);
-    let wait_until_forge_is_followed =
-        || wait_for_command(cluster, "n1", "hafen status --revision $(git -C /srv/shared/forge.git rev-parse main)");
+    // The daemon moves its own branch a moment after the cluster has accepted a commit, so this waits for both.
+    let wait_until_forge_is_followed = || {
+        let script = "tip=$(git -C /srv/shared/forge.git rev-parse main) && hafen status --revision $tip \
+                      && test $tip = $(git -C /var/lib/hafen/repo.git rev-parse main)";
+        wait_for_command(cluster, "n1", script);
+    };
     let pull_and_read = |path: &str| node.sh(&format!("cd /root/manifests && git pull -q && cat {path}")).ok();
     type_edit(console, QUEUE_EDITOR_PATH, "comment", "remark");
     apply(console, "/edit");
