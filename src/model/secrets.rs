@@ -139,6 +139,16 @@ impl SecretRef {
         }
     }
 
+    /// The public keys that can decrypt a SOPS secret. The other forms do not name any.
+    pub fn sops_recipients(&self) -> Vec<&str> {
+        match self {
+            Self::Sops(SopsSecret { document: Some(document), .. }) => {
+                document.recipients.iter().map(|entry| entry.recipient.as_str()).collect()
+            }
+            Self::Sops(_) | Self::File { .. } | Self::Age(_) => Vec::new(),
+        }
+    }
+
     fn ciphertext_digest(&self) -> Option<&Digest> {
         match self {
             Self::File { .. } => None,

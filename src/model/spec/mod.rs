@@ -209,6 +209,16 @@ impl Spec {
             && self.depths.get(name) == other.depths.get(other_name)
             && self.guests.all.get(name) == other.guests.all.get(other_name)
             && self.files.versions_read_by(name) == other.files.versions_read_by(other_name)
+            && self.secret_recipients(name) == other.secret_recipients(other_name)
+    }
+
+    /// The keys for which the SOPS secrets of a resource and of its files are encrypted. Changing them restarts nothing,
+    /// but may let a node start the resource that could not before.
+    fn secret_recipients<'a>(&'a self, name: &'a ResourceId) -> Vec<&'a str> {
+        let parts = self.files.read_by(name).flat_map(|id| &self.files.sets[id].parts);
+        let own_secrets = self.resources.get(name).map(|resource| &resource.secrets);
+        let secrets = parts.map(|part| &part.secrets).chain(own_secrets).flat_map(BTreeMap::values);
+        secrets.flat_map(crate::SecretRef::sops_recipients).collect()
     }
 
     /// Whether a resource has the same monitor depths, file set and guest settings in both specs. These are not a part

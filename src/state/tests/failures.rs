@@ -1,7 +1,7 @@
 //! Failed operations: what `onFail` makes of them, and how a cleanup or the end of a maintenance clears them.
 
 use super::*;
-use hafen_model::{FileSet, FileSetId, ResourceId};
+use hafen_model::{FileSet, FileSetId, Origin, ResourceId, SecretRef, SopsDocument, SopsRecipient, SopsSecret};
 use std::sync::Arc;
 
 #[test]
@@ -203,6 +203,39 @@ fn rename_in_manifests(fixture: &mut StateFixture, old_name: &str, new_name: &st
         if end.resource.as_str() == old_name {
             end.resource = new_name.into();
         }
+    }
+}
+
+fn secret_encrypted_for(recipient: &str) -> SecretRef {
+    let document = SopsDocument {
+        values: Vec::new(),
+        mac: String::new(),
+        last_modified: String::new(),
+        mac_only_encrypted: false,
+        recipients: vec![SopsRecipient { recipient: recipient.into(), armor: String::new() }],
+    };
+    SecretRef::Sops(SopsSecret {
+        origin: Origin { file: "db.yaml".into(), line: 1, column: 1 },
+        ciphertext_digest: Digest::of(b"unchanged"),
+        file: "secrets/db.enc.yaml".into(),
+        key: "value".into(),
+        document: Some(Arc::new(document)),
+    })
+}
+
+#[test]
+fn a_secret_that_is_encrypted_for_other_nodes_clears_failures() {
+    for (recipient, is_cleared) in [("age1old", false), ("age1new", true)] {
+        let mut fixture = StateFixture::new();
+        fixture.state.feature_level = FEATURE_LEVEL;
+        fixture.manifests.resource_mut("db").secrets.insert("password".into(), secret_encrypted_for("age1old"));
+        fixture.push("2");
+        fixture.run("db@n1");
+        fixture.monitor("db@n1", MonitorResult::Failed).unwrap();
+        fixture.state.claims.clear();
+        fixture.manifests.resource_mut("db").secrets.insert("password".into(), secret_encrypted_for(recipient));
+        fixture.push("3");
+        assert_eq!(fixture.state.failed_resources().next().is_none(), is_cleared);
     }
 }
 
