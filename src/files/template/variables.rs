@@ -47,7 +47,7 @@ impl SharedReads {
 
     /// Records that `map` has no field `name`.
     pub fn record_undefined(&self, name: String, map: Value) {
-        self.lock().undefined_name = Some(UndefinedName { name, map });
+        self.lock().undefined_name = Some(UndefinedName { name, map, is_secret: false });
     }
 }
 
@@ -56,6 +56,7 @@ pub struct UndefinedName {
     pub name: String,
     /// The value in which `name` was looked up.
     map: Value,
+    is_secret: bool,
 }
 
 impl UndefinedName {
@@ -73,6 +74,9 @@ impl UndefinedName {
         let defined_names = self.defined_names();
         match suggest::closest_match(&self.name, defined_names.iter().map(String::as_str)) {
             Some(suggestion) => format!("did you mean `{suggestion}`?"),
+            None if self.is_secret && defined_names.is_empty() => {
+                format!("run `hafen secret set {}`, and add what it prints to `secrets` of this document", self.name)
+            }
             None if defined_names.is_empty() || defined_names.len() > MAX_LISTED_NAMES => {
                 "define it in `params`, or add `| default(…)`".to_owned()
             }
@@ -127,7 +131,7 @@ impl TemplateVariables {
             ("nodes", Some(self.nodes.values().cloned().collect())),
             ("params", Some(params)),
             ("promoted", inputs.is_promoted.map(Value::from)),
-            ("secrets", Some(self.params(&inputs.secrets.into()))),
+            ("secrets", Some(self.values(MapKind::Secrets, &inputs.secrets.into()))),
             ("service", Some(inputs.service.clone())),
         ];
         let mut variables = BTreeMap::new();
@@ -180,7 +184,11 @@ impl TemplateVariables {
     }
 
     fn params(&self, params: &Params) -> Value {
-        self.map(MapKind::Params, params.0.iter().map(|(name, value)| (name.as_str(), Some(param_as_written(value)))))
+        self.values(MapKind::Params, params)
+    }
+
+    fn values(&self, kind: MapKind, params: &Params) -> Value {
+        self.map(kind, params.0.iter().map(|(name, value)| (name.as_str(), Some(param_as_written(value)))))
     }
 
     fn service(
@@ -332,8 +340,9 @@ enum MapKind {
         resource: ResourceId,
         is_local: bool,
     },
-    /// Parameters, secrets or labels.
+    /// Parameters or labels.
     Params,
+    Secrets,
     Other,
 }
 
@@ -341,7 +350,9 @@ impl Object for RecordingMap {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         let name = key.as_str()?;
         let Some(value) = self.fields.get_item(key).ok().filter(|value| !value.is_undefined()) else {
-            self.reads.record_undefined(name.to_owned(), self.fields.clone());
+            let is_secret = matches!(self.kind, MapKind::Secrets);
+            let undefined_name = UndefinedName { name: name.to_owned(), map: self.fields.clone(), is_secret };
+            self.reads.lock().undefined_name = Some(undefined_name);
             return None;
         };
         let mut reads = self.reads.lock();
@@ -353,7 +364,7 @@ impl Object for RecordingMap {
                     reads.resource_without_node = Some(resource.clone());
                 }
             }
-            (MapKind::Params, _) => reads.has_read_control_char |= has_control_char(&value),
+            (MapKind::Params | MapKind::Secrets, _) => reads.has_read_control_char |= has_control_char(&value),
             _ => {}
         }
         Some(value)
