@@ -56,7 +56,7 @@ skip_without /usr/bin/chromedriver 'test(/^operate::console::/) | test(a_browser
 skip_without target/axe.min.js 'test(/^operate::console::/) | test(a_browser_has_its_screen)'
 skip_without target/agent-lab/usr 'test(every_tool_that_an_agent_calls)'
 skip_without target/bmc-lab/bin/sushy-emulator 'test(/^bmc::.*redfish/)'
-skip_without target/ci-lab/bin/sops 'test(no_log_output_or_file_has_a_secret) | test(pre_commit_itself)'
+skip_without target/ci-lab/bin/sops 'test(/no_log_output_or_file_has_a_secret|^push::stored_secrets::|pre_commit_itself/)'
 skip_without target/schema-lab/bin/check-jsonschema 'test(/^ci::the_(workflow|template|hosts)/) | test(check_jsonschema)'
 skip_without target/schema-lab/node_modules/yaml-language-server 'test(yaml_language_server)'
 

@@ -106,6 +106,7 @@ enum CliCommand {
     Overview(inspect::overview::OverviewArgs),
     Login(cluster::login::LoginArgs),
     Sessions(cluster::login::SessionsArgs),
+    Secret(author::secret::SecretArgs),
 }
 
 /// The option `-o`, for commands that print a document.
@@ -256,6 +257,7 @@ fn dispatch(cli: Cli) -> Result<Exit, CliError> {
         CliCommand::Stop(args) => block_on(operate::stop::stop(args, &context)),
         CliCommand::Start(args) => block_on(operate::stop::start(args, &context)),
         CliCommand::Restart(args) => block_on(operate::restart::run(args, &context)),
+        CliCommand::Secret(args) => block_on(author::secret::run(args, &context)),
         CliCommand::Ack(args) => block_on(operate::ack::run(args, &context)),
     }
 }

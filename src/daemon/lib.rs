@@ -32,6 +32,9 @@ use std::io::ErrorKind;
 
 use std::path::PathBuf;
 
+/// The git repository in the data directory, to which users push.
+pub const REPOSITORY_DIR: &str = "repo.git";
+
 /// Why the daemon cannot start, or had to end.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {

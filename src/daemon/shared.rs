@@ -53,6 +53,7 @@ pub(super) struct Daemon {
     pub(super) viewer_event_store: EventStore,
     /// The current problems that `hafen status` shows, as one message per topic.
     pub(super) status_problems: Mutex<BTreeMap<&'static str, String>>,
+    pub(super) secret_file_warnings: Mutex<Vec<String>>,
     pub(super) port_probes: Mutex<PortProbes>,
     push_lock: tokio::sync::Mutex<()>,
     /// Wakes the task that fetches `source.url`.
@@ -75,6 +76,7 @@ impl Daemon {
             event_store: EventStore::default(),
             viewer_event_store: EventStore::default(),
             status_problems: Mutex::default(),
+            secret_file_warnings: Mutex::default(),
             port_probes: Mutex::default(),
             push_lock: tokio::sync::Mutex::default(),
             fetch_request_sender: OnceLock::new(),

@@ -35,6 +35,7 @@ mod scenarios;
 mod schema;
 mod sops;
 mod sops_manifest;
+pub mod stored_secret;
 mod templates;
 #[doc(hidden)]
 pub mod testing;
@@ -44,6 +45,7 @@ mod yaml;
 mod tests;
 
 pub use canonical::{FormatFileError, format_file};
+pub use check::fencing::PLACEHOLDER_DOMAIN;
 pub use check::signatures::SignersFile;
 pub use findings::{codes, examples};
 pub use listing::listing;
@@ -52,6 +54,7 @@ pub use rendered::{
     FieldOrigin, FieldSource, RenderedDocument, RenderedField, RenderedLine, RenderedManifests, render_manifests,
 };
 pub use schema::json_schema::{API_VERSION, json_schemas};
+pub use sops::SopsError;
 pub use templates::add_template_files;
 
 use findings::FindingReport;
@@ -135,6 +138,12 @@ pub fn load_for_purpose(purpose: Purpose, files: &[SourceFile], catalogue: &Agen
 /// Like [`load`], but also reports each file in [`SourceTree::skipped`].
 pub fn load_source_tree(tree: &SourceTree, catalogue: &AgentCatalogue) -> LoadedManifests {
     load_and_check(Purpose::Run, &tree.files, &tree.skipped, catalogue)
+}
+
+/// Whether one of the files has a Cluster document, valid or not.
+pub fn has_cluster_document(files: &[SourceFile]) -> bool {
+    let mut documents = files.iter().flat_map(yaml::parser::parse_ignoring_errors);
+    documents.any(|document| document.root.kind() == Some(hafen_model::Kind::Cluster))
 }
 
 /// One finding for each file that was skipped while a directory was read. It is meant for commands that do not validate

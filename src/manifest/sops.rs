@@ -22,6 +22,7 @@ pub(super) const MAX_SOPS_BYTES: usize = 64 * 1024;
 const MAX_SOPS_VALUES: usize = 1_000;
 /// A file with one of these substrings in its name is expected to be encrypted.
 const SOPS_FILE_NAME_MARKERS: [&str; 2] = [".enc.", ".sops."];
+const OTHER_KEY_KINDS: [&str; 6] = ["pgp", "kms", "gcp_kms", "hckms", "azure_kv", "hc_vault"];
 pub(super) const ENCRYPTED_PREFIX: &str = "ENC[AES256_GCM,";
 
 /// A valid SOPS file.
@@ -30,11 +31,13 @@ pub(super) struct SopsFile {
     pub document: SopsDocument,
     /// The source span of each value, in the order of the values.
     pub spans: Vec<SourceSpan>,
+    /// Whether the file is also encrypted for keys that are not age keys, such as those of OpenPGP or a cloud.
+    pub has_other_key_kinds: bool,
 }
 
 /// Why a SOPS file cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum SopsError {
+pub enum SopsError {
     /// The file has no SOPS data, so everything in it is clear text.
     #[error("nothing in it is encrypted")]
     NotEncrypted,
@@ -107,7 +110,8 @@ pub(super) fn parse_file(file: &SourceFile) -> Result<SopsFile, SopsError> {
         mac_only_encrypted: scalar_field(sops, "mac_only_encrypted") == Some("true"),
         recipients,
     };
-    Ok(SopsFile { document, spans: collector.spans })
+    let has_other_key_kinds = OTHER_KEY_KINDS.iter().any(|kind| sops.get(kind).is_some_and(|keys| !is_empty(keys)));
+    Ok(SopsFile { document, spans: collector.spans, has_other_key_kinds })
 }
 
 fn parse_root(file: &SourceFile) -> Result<YamlNode, SopsError> {

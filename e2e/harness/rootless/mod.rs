@@ -123,6 +123,7 @@ impl Rootless {
             .env("HOME", &home)
             .env("PATH", self.path())
             .env("HAFEN_DATA_DIR", home.join("data"))
+            .env("HAFEN_AGE_KEY", home.join("age.key"))
             .env("HAFEN_OCF_ROOT", self.dir.join("ocf"))
             .env("HAFEN_FENCE_DIRS", self.dir.join("sbin"));
         run_command(shell, &self.dir, SH_TIMEOUT)

@@ -57,7 +57,8 @@ pub enum DecryptError {
     #[error("it is encrypted with a passphrase, not with a node's key")]
     EncryptedWithPassphrase,
     #[error(
-        "it is encrypted only for other keys ({} in total: {}); the key of {} is {} (`{}`)",
+        "it is encrypted only for other keys ({} in total: {}); the key of {} is {} (`{}`). \
+         Encrypt it again, with `hafen secret rekey` if it is in the directory `secrets`",
         recipients.len(),
         abbreviate_recipients(recipients),
         THIS_NODE_PHRASE,

@@ -8,9 +8,11 @@
 //! dropped. The sizes of secrets and key files are limited, which also bounds the time that decryption takes.
 //! Passphrases are not supported, because they are slow by design.
 //!
-//! The module `sops` decrypts SOPS files, and `redact` removes secrets from the output of agents.
+//! The module `sops` decrypts SOPS files, and `encrypt` writes them. `inspect` describes the file of a secret.
 
+pub mod encrypt;
 mod error;
+pub mod inspect;
 pub(crate) mod sops;
 
 pub use error::{DecryptError, InvalidSecret, KeyError, KeyFileProblem, SecretError, SecretFileError, SopsValueError};
@@ -268,7 +270,12 @@ impl SecretReader<'_> {
 }
 
 fn read_secret_file(path: &Path) -> Result<Zeroizing<String>, SecretFileError> {
-    let bytes = read_up_to_secret_size_limit(File::open(path)?)?.ok_or(InvalidSecret::TooLong)?;
+    read_nonempty_text(File::open(path)?)
+}
+
+/// Reads a secret by the rules with which a node reads it from a file.
+pub fn read_nonempty_text(reader: impl Read) -> Result<Zeroizing<String>, SecretFileError> {
+    let bytes = read_up_to_secret_size_limit(reader)?.ok_or(InvalidSecret::TooLong)?;
     let text = decode_text(&bytes)?;
     if text.trim().is_empty() {
         return Err(SecretFileError::Empty);

@@ -15,15 +15,15 @@ use aes_gcm::aes::Aes256;
 use aes_gcm::{AesGcm, Nonce, Tag};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hafen_model::{SopsDocument, SopsText};
+use hafen_model::{SopsDocument, SopsRecipient, SopsText};
 use sha2::{Digest as _, Sha256, Sha512};
 use std::fmt::Write;
 use zeroize::Zeroizing;
 
-type Cipher = AesGcm<Aes256, U32>;
+pub(super) type Cipher = AesGcm<Aes256, U32>;
 
-const KEY_BYTES: usize = 32;
-const NONCE_BYTES: usize = 32;
+pub(super) const KEY_BYTES: usize = 32;
+pub(super) const NONCE_BYTES: usize = 32;
 const TAG_BYTES: usize = 16;
 /// With the SOPS option `mac_only_encrypted`, the input of the MAC begins with the SHA-256 of these bytes. SOPS calls
 /// that hash `MACOnlyEncryptedInitialization`.
@@ -35,7 +35,7 @@ pub(crate) fn decrypt_value(
     key: &str,
     keys: &AgeKeys,
 ) -> Result<Option<Zeroizing<Vec<u8>>>, DecryptError> {
-    let Some(data_key) = decrypt_data_key(document, keys)? else { return Ok(None) };
+    let Some(data_key) = decrypt_data_key(&document.recipients, keys)? else { return Ok(None) };
     let cipher = Cipher::new_from_slice(&data_key).map_err(|_| DecryptError::WrongSopsDataKeyLength)?;
     let mut mac = Sha512::new();
     if document.mac_only_encrypted {
@@ -58,19 +58,26 @@ pub(crate) fn decrypt_value(
     }
     let stored_mac = decrypt(&cipher, &document.mac, &document.last_modified)
         .map_err(|cause| DecryptError::UndecryptableSopsValue { key: "sops.mac".to_owned(), cause })?;
-    let mut computed_mac = String::new();
-    for byte in mac.finalize() {
-        // Writing to a String does not fail.
-        let _ = write!(computed_mac, "{byte:02X}");
-    }
-    if *stored_mac != computed_mac.as_bytes() {
+    if *stored_mac != format_mac(&mac.finalize()).as_bytes() {
         return Err(DecryptError::MacMismatch);
     }
     requested_value.map(Some).ok_or_else(|| DecryptError::NoSuchSopsValue { key: key.to_owned() })
 }
 
-fn decrypt_data_key(document: &SopsDocument, keys: &AgeKeys) -> Result<Option<Zeroizing<Vec<u8>>>, DecryptError> {
-    for recipient in &document.recipients {
+pub(super) fn format_mac(digest: &[u8]) -> String {
+    let mut text = String::new();
+    for byte in digest {
+        // Writing to a String does not fail.
+        let _ = write!(text, "{byte:02X}");
+    }
+    text
+}
+
+pub(super) fn decrypt_data_key(
+    recipients: &[SopsRecipient],
+    keys: &AgeKeys,
+) -> Result<Option<Zeroizing<Vec<u8>>>, DecryptError> {
+    for recipient in recipients {
         let data_key = keys.decrypt(&recipient.armor).map_err(|cause| DecryptError::UndecryptableSopsDataKey {
             recipient: recipient.recipient.clone(),
             cause: Box::new(cause),

@@ -89,11 +89,13 @@ pub enum Route {
     EndSession,
     OpenConsole,
     SendKeys,
+    Members,
+    Rekey,
 }
 
 impl Route {
     /// Route, method, path and the access that is needed.
-    pub const TABLE: [(Self, Method, &'static str, Access); 33] = [
+    pub const TABLE: [(Self, Method, &'static str, Access); 35] = [
         (Self::Status, Method::GET, "/v1/status", Access::Viewer),
         (Self::Events, Method::GET, "/v1/events", Access::Viewer),
         (Self::FollowEvents, Method::GET, "/v1/events/follow", Access::Viewer),
@@ -132,6 +134,8 @@ impl Route {
         (Self::EndSession, Method::POST, "/v1/sessions/{id}/end", Access::Operator),
         (Self::OpenConsole, Method::POST, "/v1/guests/{guest}/console", Access::Operator),
         (Self::SendKeys, Method::POST, "/v1/consoles/{id}", Access::Operator),
+        (Self::Members, Method::GET, "/v1/members", Access::Local),
+        (Self::Rekey, Method::POST, "/v1/rekey", Access::Local),
     ];
 }
 

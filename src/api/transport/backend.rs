@@ -16,9 +16,9 @@ use crate::report::status::UnreplicatedLocalState;
 use crate::transport::guest_console::OpenConsole;
 use crate::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
-    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, ProblemKind,
-    PushRequest, PushView, RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView, TextView, TokenRequest,
-    TokenView, VerdictView, WhyView,
+    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, LogsView, MembersView, OutputView, PlanView,
+    ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView, ShutdownKind,
+    SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
 use axum::body::Bytes;
 use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
@@ -73,6 +73,8 @@ pub trait StatusBackend: WebhookBackend {
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView>;
     /// What degrades the cluster's health, such as untested fencing levels or a git server that cannot be read.
     fn conditions(&self) -> Vec<ProblemKind>;
+    /// Risks that do not degrade the cluster's health.
+    fn warnings(&self) -> Vec<String>;
     /// The results of this node's last checks of fencing devices.
     fn device_checks(&self) -> Arc<BTreeMap<DeviceId, DeviceCheckResult>>;
     /// The changes of local services that this node could not commit because it has no quorum.
@@ -189,6 +191,10 @@ pub trait LocalBackend: ClusterBackend {
     /// Emulates a Pacemaker tool, such as `crm_attribute`, that a resource agent has called. An unknown tool or
     /// argument results in a non-zero exit code, not in an error.
     fn shim(&self, call: ShimCall) -> impl Future<Output = BackendResult<ShimView>> + Send;
+    /// The nodes that have joined, with their addresses and public keys.
+    fn members(&self) -> BackendResult<MembersView>;
+    /// Encrypts the data keys of secrets for the members.
+    fn rekey(&self, request: RekeyRequest) -> impl Future<Output = BackendResult<RekeyView>> + Send;
     /// Begins to drain and stop this daemon. Returns at once.
     fn shutdown(&self, kind: ShutdownKind) -> impl Future<Output = BackendResult<()>> + Send;
 }

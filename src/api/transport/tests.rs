@@ -106,6 +106,9 @@ impl StatusBackend for FakeBackend {
     fn unreplicated_state(&self) -> crate::report::status::UnreplicatedLocalState {
         crate::report::status::UnreplicatedLocalState::default()
     }
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
     fn signature(&self, _revision: &Revision) -> Option<SignatureView> {
         None
     }
@@ -233,6 +236,12 @@ impl GuestBackend for FakeBackend {
 
 impl LocalBackend for FakeBackend {
     async fn shim(&self, _call: ShimCall) -> Result<ShimView, ApiError> {
+        unsupported()
+    }
+    fn members(&self) -> Result<MembersView, ApiError> {
+        unsupported()
+    }
+    async fn rekey(&self, _request: RekeyRequest) -> Result<RekeyView, ApiError> {
         unsupported()
     }
     async fn shutdown(&self, _kind: ShutdownKind) -> Result<(), ApiError> {

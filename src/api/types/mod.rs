@@ -11,11 +11,10 @@
 //! The schemas are `schemas/output-*.json`, and a test compares them with these types. The doc comments of the
 //! serialized types are the descriptions in these schemas.
 
-mod comment;
+mod author;
 pub mod compat;
 mod diff;
 mod edit;
-mod fmt;
 mod guests;
 mod history;
 mod logs;
@@ -23,7 +22,6 @@ mod overview;
 mod plan;
 mod problem;
 mod progress;
-mod render;
 mod request;
 mod sessions;
 mod status;
@@ -32,11 +30,13 @@ mod tests;
 mod whatif;
 mod why;
 
-pub use comment::{CommentOutcome, CommentView};
+pub use author::comment::{CommentOutcome, CommentView};
+pub use author::fmt::{FormattedFile, FormattedResult, FormattedView};
+pub use author::members::{DataKey, EncryptedKey, MemberView, MembersView, RekeyRequest, RekeyView};
+pub use author::render::{RenderedDocumentView, RenderedFileView, RenderedView};
 pub use compat::{ClusterComponent, GuestState, InstancePhase};
 pub use diff::{Change, ChangeKind, DiffView, FieldChange};
 pub use edit::{EditRequest, EditView, RevertRequest, TextView};
-pub use fmt::{FormattedFile, FormattedResult, FormattedView};
 pub use guests::{DiskView, GuestView, GuestsView};
 pub use history::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
 pub use logs::{LogLine, LogsView, ResourceLog};
@@ -50,7 +50,6 @@ pub use plan::{
 };
 pub use problem::{InstanceFailure, NoLeaderCause, NodeLag, NodeLoss, PortFinding, Problem, ProblemKind};
 pub use progress::Progress;
-pub use render::{RenderedDocumentView, RenderedFileView, RenderedView};
 pub use request::{
     CheckRequest, DeviceAnswerState, DeviceAnswerView, FenceCheckRequest, FenceCheckView, FenceKind, FenceRequest,
     FenceView, FileText, KeyView, OperateRequest, Operation, OperationView, OutputView, PushAnswer, PushRequest,
@@ -125,6 +124,8 @@ kinds!(
     GuestsKind = Guests,
     TextKind = Text,
     EditKind = Edit,
+    MembersKind = Members,
+    RekeyKind = Rekey,
 );
 
 /// The name and the schema of every document, for `schemas/output-NAME.json` and `hafen schema`.
@@ -161,6 +162,8 @@ pub fn schemas() -> Vec<(&'static str, schemars::Schema)> {
         ("guests", schemars::schema_for!(GuestsView)),
         ("text", schemars::schema_for!(TextView)),
         ("edit", schemars::schema_for!(EditView)),
+        ("members", schemars::schema_for!(MembersView)),
+        ("rekey", schemars::schema_for!(RekeyView)),
         ("error", schemars::schema_for!(super::error::ErrorView)),
     ]
 }

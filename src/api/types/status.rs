@@ -57,6 +57,10 @@ pub struct StatusView {
     /// The problems that certainly last until an operator acts. `hafen wait` gives up on them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs_operator: Vec<OperatorTask>,
+    /// Risks that do not degrade the cluster, because they may be intended: secret files that differ between nodes, or
+    /// that all users can read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The virtual machines.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guests: Vec<super::GuestView>,

@@ -8,5 +8,6 @@ pub(crate) mod import;
 pub(crate) mod plan;
 pub(crate) mod render;
 pub(crate) mod schema;
+pub(crate) mod secret;
 pub(crate) mod simulate;
 pub(crate) mod validate;

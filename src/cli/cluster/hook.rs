@@ -2,8 +2,8 @@
 //!
 //! A hook reads the push from git's stdin and environment, asks the daemon for a decision, and reports that decision to
 //! git. Messages for the pusher go to stderr, and git shows them as `remote: …`. `pre-receive` only checks the push and
-//! shows findings and the plan. It also answers `hafen plan --remote`. `proc-receive` proposes the commit as the new
-//! target, and reports accepted, refused, or outcome unknown.
+//! shows findings and the plan. It also answers `hafen plan --remote` and other queries. `proc-receive` proposes
+//! the commit as the new target, and reports accepted, refused, or outcome unknown.
 //!
 //! Invariant: an unknown outcome is never reported as success. It is reported as a refusal whose reason begins with
 //! `UNKNOWN`.
@@ -11,16 +11,17 @@
 use crate::CliContext;
 use crate::author::plan;
 use crate::error::{CliError, CliErrorKind, Exit, explain_command_hint};
+use crate::input::members::QueryAnswer;
 use crate::print::{changes, diagnostics, term};
 use hafen_api::client::{Client, ClientError};
-use hafen_api::types::{CheckView, PushAnswer, PushRequest, PushView};
+use hafen_api::types::{CheckView, PushAnswer, PushRequest, PushView, RekeyRequest};
 use hafen_manifest::SourceFile;
 use hafen_model::git::files::MAX_FILE_BYTES;
 use hafen_model::{Diagnostic, Revision, Severity};
 use hafen_source::Repo;
 use hafen_source::receive::{
-    PLAN_ANSWER_PREFIX, PlanQuery, PushOptions, REPLY_IF_PLAN_QUERY_IS_SUPPORTED, RefUpdateResult, parse_ref_updates,
-    plan_query, read_request, validate_ref_updates, write_report,
+    PLAN_ANSWER_PREFIX, PlanQuery, PushOptions, QUERY_ANSWER_PREFIX, Query, REPLY_IF_PLAN_QUERY_IS_SUPPORTED,
+    RefUpdateResult, parse_ref_updates, plan_query, read_request, validate_ref_updates, write_report,
 };
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -56,6 +57,9 @@ fn push_refused_error(reason: impl std::fmt::Display) -> CliError {
 
 async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
     let updates = parse_ref_updates(std::io::stdin().lock()).map_err(push_refused_error)?;
+    if let Some(query) = Query::from_push(&updates).map_err(push_refused_error)? {
+        return answer_query(client, query).await;
+    }
     match plan_query(&updates) {
         Some(PlanQuery::IsSupported) => return answer_plan_request(REPLY_IF_PLAN_QUERY_IS_SUPPORTED),
         Some(PlanQuery::Plan(revision)) => {
@@ -105,6 +109,23 @@ fn invalid_manifests_reason(diagnostics: &[Diagnostic]) -> String {
 /// Answers `hafen plan --remote`. The non-zero exit code makes git refuse the push, so that nothing changes.
 fn answer_plan_request(text: &str) -> Result<Exit, CliError> {
     writeln!(std::io::stderr(), "{PLAN_ANSWER_PREFIX}{text}")?;
+    Ok(Exit::NegativeResult)
+}
+
+/// Answers `hafen new` and `hafen secret`. As for a plan, git then refuses the push.
+async fn answer_query(client: &Client, query: Query) -> Result<Exit, CliError> {
+    let response = match query {
+        Query::Members => client.get("/v1/members", &[]).await,
+        Query::Rekey { data_keys } => {
+            let mut request = RekeyRequest::default();
+            for json in data_keys {
+                request.data_keys.push(serde_json::from_str(&json).map_err(push_refused_error)?);
+            }
+            client.post("/v1/rekey", &request).await
+        }
+    };
+    let answer: QueryAnswer<serde_json::Value> = response.map_err(|error| CliError::from(error).message);
+    writeln!(std::io::stderr(), "{QUERY_ANSWER_PREFIX}{}", serde_json::json!(answer))?;
     Ok(Exit::NegativeResult)
 }
 

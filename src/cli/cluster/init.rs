@@ -1,5 +1,6 @@
 //! `hafen init`: makes this machine the first node of a new cluster.
 
+use super::keygen::create_node_key;
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
@@ -30,7 +31,8 @@ pub fn warn_if_hostname_differs(name: &str) {
 
 /// Make this machine the first node of a new cluster
 ///
-/// Creates the cluster's certificate authority and this node's data directory. Start the daemon afterwards.
+/// Creates the cluster's certificate authority, this node's data directory, and its key for secrets. Start the daemon
+/// afterwards.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen init --name n1 --addresses 192.0.2.1
@@ -59,6 +61,7 @@ pub fn run(args: &InitArgs, context: &CliContext) -> Result<Exit, CliError> {
         port: args.listen,
     })?;
     term::print_stderr(&format!("{} is the first node of cluster {}", args.name, args.cluster));
+    create_node_key();
     warn_if_hostname_differs(&args.name);
     term::print_stderr(
         "next: `systemctl enable --now hafen`, then `hafen token` on this node for each node that you add",

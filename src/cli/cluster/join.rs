@@ -1,6 +1,7 @@
 //! `hafen join`: makes this machine a node of an existing cluster.
 
 use super::init::{parse_name, warn_if_hostname_differs};
+use super::keygen::create_node_key;
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
@@ -52,6 +53,7 @@ pub fn run(args: &JoinArgs, context: &CliContext) -> Result<Exit, CliError> {
             archive_dir.display()
         ));
     }
+    create_node_key();
     warn_if_hostname_differs(&args.name);
     term::print_stderr(&format!("{} is ready to join; next: `systemctl enable --now hafen`", args.name));
     Ok(Exit::Ok)

@@ -9,11 +9,10 @@ use std::path::PathBuf;
 
 /// Create this node's key for encrypted secrets, and print its public key (age recipient)
 ///
-/// Secrets in manifests can be encrypted with age or SOPS: `secrets: { password: { age: … } }` or `{ sops: { file: …,
-/// key: … } }`. A node can decrypt them only if they were encrypted for its key. This command creates the key in a file
-/// that only root can read, unless the node has one already. It prints the recipient (`age1…`), the public part of the
-/// key, to encrypt secrets for this node. `hafen status -o json` shows the recipients of all nodes. A running daemon
-/// uses a new key at once, but publishes its recipient only at the next start.
+/// `hafen init` and `hafen join` create this key, and `hafen secret set` encrypts for it. This command creates the key
+/// in a file that only root can read, unless the node has one already. It prints the recipient (`age1…`), the public
+/// part of the key, which `age` and `sops` need. `hafen status -o json` shows the recipients of all nodes. A running
+/// daemon uses a new key at once, but publishes its recipient only at the next start.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen keygen
@@ -32,6 +31,13 @@ pub struct KeygenArgs {
     file: PathBuf,
     #[command(flatten)]
     format: OutputFormatArgs,
+}
+
+/// Creates the key of a new node, unless it has one. A failure is only a warning, because the node works without a key.
+pub fn create_node_key() {
+    if let Err(error) = secrets::generate_key(&secrets::key_file(), false) {
+        term::print_warning(&format!("this node has no key for secrets: {error}; `hafen keygen` tries again"));
+    }
 }
 
 pub fn run(args: &KeygenArgs) -> Result<Exit, CliError> {

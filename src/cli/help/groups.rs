@@ -7,7 +7,10 @@ use std::fmt::Write;
 
 /// The heading of each group, and its commands with the most frequently used first.
 const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
-    ("Before a push", &["validate", "fmt", "diff", "plan", "simulate", "explain", "render", "comment"]),
+    (
+        "Before a push",
+        &["secret", "validate", "fmt", "diff", "plan", "simulate", "explain", "render", "comment"],
+    ),
     (
         "Daily operation",
         &[

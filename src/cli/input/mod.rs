@@ -1,7 +1,9 @@
-//! Reads what several commands take as input: directories of manifests, State documents and CIBs.
+//! Reads what several commands take as input: directories of manifests, State documents, CIBs, and a cluster's members.
 
 pub(crate) mod cib;
+pub(crate) mod git_remote;
 pub(crate) mod manifest_dir;
+pub(crate) mod members;
 pub(crate) mod offline;
 mod transition_view;
 

@@ -6,6 +6,7 @@ pub(crate) mod event_loop;
 pub(crate) mod fencing;
 pub(crate) mod lease_rounds;
 pub(crate) mod port_probes;
+pub(crate) mod secret_files;
 pub(crate) mod transport;
 
 use crate::deploy::{history, source_poller, sync};
@@ -87,7 +88,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
             "found an operation interrupted by a daemon restart"
         );
     }
-    let repo = Repo::open_or_init(&data_dir.join("repo.git"), &executable_path, &socket)?;
+    let repo = Repo::open_or_init(&data_dir.join(crate::REPOSITORY_DIR), &executable_path, &socket)?;
     permissions::restrict_permissions(&data_dir)?;
 
     let shutdown = CancellationToken::new();
@@ -216,6 +217,7 @@ fn spawn_background_tasks(
     tokio::spawn(retired::forward_disk_rollback_reports(daemon.clone(), events.clone()));
     tokio::spawn(lease_rounds::confirm_leadership_periodically(log.clone(), heartbeats.clone(), events.clone()));
     tokio::spawn(port_probes::probe_ports_periodically(daemon.clone()));
+    tokio::spawn(secret_files::compare_periodically(daemon.clone()));
     tokio::spawn(disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
 
     let (local_revision_sender, local_revision) = watch::channel(None);

@@ -1,7 +1,7 @@
 //! Implements the backend traits of the API with the Raft log, the status that the reconciler publishes, and the git
 //! repository. Tokens and joins are in [`auth`](super::auth).
 
-use super::{outputs, shims};
+use super::{outputs, rekey, shims};
 use crate::deploy::git::GitError;
 use crate::deploy::{check, compare, edit, history, push, revert};
 use hafen_api::transport::backend::{
@@ -22,8 +22,9 @@ use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::transport::socket;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
-    FenceView, HistoryView, LineCommit, LinkView, LogsView, NodeLag, OutputView, PlanView, ProblemKind, PushRequest,
-    PushView, RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView, TextView, VerdictView, WhyView,
+    FenceView, HistoryView, LineCommit, LinkView, LogsView, MembersView, NodeLag, OutputView, PlanView, ProblemKind,
+    PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView,
+    TextView, VerdictView, WhyView,
 };
 use hafen_api::{ApiError, Caller, ErrorCode, UnreplicatedLocalState, Webhooks};
 use hafen_manifest::{SourceFile, SourceTree};
@@ -183,6 +184,10 @@ impl StatusBackend for Daemon {
             lags: reconciler_status.lagging_nodes.iter().map(node_lag).collect(),
             is_excluded: is_excluded_by_recovery(self),
         }
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        lock(&self.secret_file_warnings).clone()
     }
 
     fn signature(&self, revision: &Revision) -> Option<SignatureView> {
@@ -346,6 +351,14 @@ impl GuestBackend for Daemon {
 impl LocalBackend for Daemon {
     async fn shim(&self, call: ShimCall) -> BackendResult<ShimView> {
         Ok(shims::handle_shim_call(self, call).await)
+    }
+
+    fn members(&self) -> BackendResult<MembersView> {
+        Ok(rekey::members_view(self))
+    }
+
+    async fn rekey(&self, request: RekeyRequest) -> BackendResult<RekeyView> {
+        Ok(rekey::rekey(self, request).await)
     }
 
     async fn shutdown(&self, kind: ShutdownKind) -> BackendResult<()> {

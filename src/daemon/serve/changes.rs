@@ -32,6 +32,7 @@ struct StatusInputs {
     action_graph_pointer: usize,
     leader: Option<NodeId>,
     conditions: Vec<ProblemKind>,
+    warnings: Vec<String>,
     uncommitted_phases: BTreeMap<ClaimKey, UncommittedInstancePhase>,
     lags: Vec<NodeLag>,
 }
@@ -46,6 +47,7 @@ impl StatusInputs {
             action_graph_pointer: Arc::as_ptr(&daemon.graph()).addr(),
             leader: daemon.leadership().leader,
             conditions: daemon.conditions(),
+            warnings: daemon.warnings(),
             uncommitted_phases: local_state.uncommitted,
             lags: local_state.lags,
         }

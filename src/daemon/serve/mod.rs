@@ -9,6 +9,7 @@ pub(crate) mod guests;
 pub(crate) mod history_file;
 mod logs;
 pub(crate) mod outputs;
+mod rekey;
 pub(crate) mod routes;
 pub(crate) mod shims;
 pub(crate) mod viewer;

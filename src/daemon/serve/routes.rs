@@ -1,10 +1,11 @@
 //! The HTTP routes that other nodes call, for example for Raft and git objects. Only members of the cluster may use
 //! them.
 
-use super::{consoles, guests, logs, outputs};
+use super::{consoles, guests, logs, outputs, rekey};
 use crate::compat;
 use crate::deploy::git::{GitError, run_git};
 use crate::deploy::{check_files, check_units, source_poller};
+use crate::run::secret_files;
 use crate::shared::Daemon;
 use axum::Router;
 use axum::body::Bytes;
@@ -39,6 +40,8 @@ pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
             post(check_file_sets.layer(DefaultBodyLimit::max(hafen_model::git::files::MAX_TOTAL_BYTES as usize))),
         )
         .route(check_units::CHECK_UNITS_ROUTE, post(find_unusable_units))
+        .route(rekey::REKEY_ROUTE, post(rekey_secrets))
+        .route(secret_files::INSPECT_ROUTE, post(inspect_secret_files))
         .route(guests::GUEST_QUERY_ROUTE, post(answer_guest_query))
         .route(consoles::OPEN_CONSOLE_ROUTE, post(open_console))
         .route(consoles::CONSOLE_INPUT_ROUTE, post(receive_console_input))
@@ -192,6 +195,20 @@ async fn receive_source_problem(State(daemon): State<Arc<Daemon>>, body: Bytes) 
     };
     daemon.set_status_problem(source_poller::GIT_SOURCE_PROBLEM_KEY, status_message);
     StatusCode::NO_CONTENT.into_response()
+}
+
+async fn rekey_secrets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
+    match serde_json::from_slice(&body) {
+        Ok(request) => axum::Json(rekey::rekey_locally(&daemon, request).await).into_response(),
+        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
+    }
+}
+
+async fn inspect_secret_files(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
+    match serde_json::from_slice(&body) {
+        Ok(salt) => axum::Json(secret_files::inspect_locally(&daemon, salt).await).into_response(),
+        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
+    }
 }
 
 async fn check_file_sets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {

@@ -26,9 +26,9 @@ use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::transport::secrets::GitServerSecretError;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
-    FenceView, HistoryView, LineCommit, LinkView, LogsView, OutputView, PlanView, ProblemKind, PushRequest, PushView,
-    RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView,
-    WhyView,
+    FenceView, HistoryView, LineCommit, LinkView, LogsView, MembersView, OutputView, PlanView, ProblemKind,
+    PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView,
+    TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
 use hafen_api::{Access, ApiError, ApiListener, Caller, UnreplicatedLocalState, Webhooks};
 use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
@@ -171,6 +171,10 @@ impl StatusBackend for ViewerBackend {
         self.daemon.unreplicated_state()
     }
 
+    fn warnings(&self) -> Vec<String> {
+        self.daemon.warnings()
+    }
+
     fn signature(&self, revision: &Revision) -> Option<SignatureView> {
         self.daemon.signature(revision)
     }
@@ -296,6 +300,14 @@ impl GuestBackend for ViewerBackend {
 
 impl LocalBackend for ViewerBackend {
     async fn shim(&self, _: ShimCall) -> BackendResult<ShimView> {
+        forbidden()
+    }
+
+    fn members(&self) -> BackendResult<MembersView> {
+        forbidden()
+    }
+
+    async fn rekey(&self, _: RekeyRequest) -> BackendResult<RekeyView> {
         forbidden()
     }
 

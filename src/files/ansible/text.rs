@@ -47,14 +47,7 @@ pub fn always_quoted(text: &str) -> String {
 
 fn quote(value: &Value, may_be_secret: bool) -> Result<Value, Error> {
     let text = if value.is_none() { String::new() } else { python_text(require_defined(value)?) };
-    let is_plain_word = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "_@%+=:,./-".contains(c));
-    Ok(Value::from_safe_string(if may_be_secret {
-        always_quoted(&text)
-    } else if is_plain_word {
-        text
-    } else {
-        format!("'{}'", text.replace('\'', r#"'"'"'"#))
-    }))
+    Ok(Value::from_safe_string(if may_be_secret { always_quoted(&text) } else { hafen_model::text::shell_word(&text) }))
 }
 
 fn to_bool(value: &Value) -> Result<bool, Error> {

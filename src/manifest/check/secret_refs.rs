@@ -12,7 +12,7 @@ use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::schema::raw::{RawSecret, RawSops, RawString, has_key};
 use crate::sops::{self, SopsError, SopsFile};
 use crate::yaml::tree::SourceSpan;
-use crate::{SourceFile, armor};
+use crate::{SourceFile, armor, stored_secret};
 use hafen_model::{AgeSecret, DeviceId, Digest, ResourceId, SecretRef, SecretRefs, SopsSecret, SopsText, Spec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -245,7 +245,9 @@ impl SecretResolver<'_> {
         }
         let sops_files = self.files.iter().filter(|file| sops::is_sops_file(file));
         let sops_paths: Vec<String> = sops_files.map(|file| relative_path(manifest_path, &file.path)).collect();
-        let help = if let Some(suggestion) = did_you_mean(written_path, sops_paths.iter().map(String::as_str)) {
+        let help = if let Some(name) = stored_secret::name_from_path(written_path) {
+            missing_stored_secret_help(name, &sops_paths)
+        } else if let Some(suggestion) = did_you_mean(written_path, sops_paths.iter().map(String::as_str)) {
             suggestion
         } else if sops_paths.is_empty() {
             "no SOPS file was found; it must be YAML, or JSON named `NAME.enc.json` or `NAME.sops.json`".to_owned()
@@ -254,6 +256,14 @@ impl SecretResolver<'_> {
         };
         let message = format!("the file `{written_path}` does not exist");
         Err(SopsReferenceError { code: Code::BadSopsReference, field: "file", message, help })
+    }
+}
+
+/// Paths of stored secrets are all similar, so only the same name in another directory counts as a typing error.
+fn missing_stored_secret_help(name: &str, sops_paths: &[String]) -> String {
+    match sops_paths.iter().find(|path| stored_secret::name_from_path(path) == Some(name)) {
+        Some(path) => format!("the path is relative to this file; did you mean `{path}`?"),
+        None => format!("create it with `hafen secret set {name}`; the path is relative to this file"),
     }
 }
 

@@ -235,6 +235,8 @@ codes! {
 
     TokenOverPlainHttp = 545 Warning "a token that is sent unencrypted"
         "Anyone who can read the traffic between a node and the git server gets the token and its permissions. Use `https://`. If the server's certificate is from your own CA, set `ca` to the CA's file. Accept this finding only if the git server is on the same machine."
+    FencingStub = 546 Warning "a fencing device that is not filled in"
+        "`hafen new cluster` writes a device for each node, with an address that ends in `.invalid`. Until it names a real device, the services of a lost node stay down, because nothing confirms that the node is off."
     BadAgeSecret = 561 Error "an encrypted secret that no node can decrypt"
         "The value must be an age file in ASCII armor, complete and encrypted for the keys of the nodes that run the agent (`hafen keygen` on a node prints its recipient, `age1…`). Nodes have no passphrases, and no SSH keys."
     BadSopsReference = 562 Error "a SOPS file or value that cannot be used"

@@ -34,6 +34,12 @@ fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Option<String
     char::decode_utf16(pairs.iter().map(|pair| to_code_unit(*pair))).collect::<Result<String, _>>().ok()
 }
 
+/// A text as one word for a shell, quoted as Python's `shlex.quote` does it.
+pub fn shell_word(text: &str) -> String {
+    let is_plain_word = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "_@%+=:,./-".contains(c));
+    if is_plain_word { text.to_owned() } else { format!("'{}'", text.replace('\'', r#"'"'"'"#)) }
+}
+
 /// Puts a string in double quotes, so that it is valid in JSON and in YAML. Characters that YAML forbids are escaped.
 pub fn quoted(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);

@@ -1,5 +1,5 @@
 //! The hook side of a push: the data that git gives to the hooks, the refs that may be pushed, the push options, and
-//! plan queries, which are sent as pushes.
+//! queries, which are sent as pushes.
 //!
 //! Order of events inside `git receive-pack`, which tests verify (git 2.39 and 2.47):
 //! 1. The objects arrive in a quarantine directory.
@@ -17,10 +17,12 @@
 
 mod options;
 mod protocol;
+mod query;
 mod updates;
 
 pub use options::PushOptions;
 pub use protocol::{ProcReceiveRequest, RefUpdateResult, read_request, write_report};
+pub use query::{MAX_QUERY_ARGUMENTS, QUERY_ANSWER_PREFIX, QUERY_REF, Query};
 pub use updates::{PlanQuery, RefUpdate, parse_ref_updates, plan_query, validate_ref_updates};
 
 use std::io;

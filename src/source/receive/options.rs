@@ -5,7 +5,7 @@ use hafen_model::PlanId;
 use hafen_model::text::suggest;
 
 /// The most push options in one push. More are certainly a mistake.
-const MAX_OPTIONS: usize = 32;
+pub(super) const MAX_OPTIONS: usize = 32;
 const MAX_CHARS_QUOTED_IN_ERROR: usize = 60;
 /// The maximum length of a path on Linux (`PATH_MAX`).
 const MAX_PATH_BYTES: usize = 4096;
@@ -70,16 +70,19 @@ impl PushOptions {
     }
 
     fn from_env_variables(get_variable: impl Fn(&str) -> Option<String>) -> Result<Self, ReceiveError> {
-        let Some(count) = get_variable("GIT_PUSH_OPTION_COUNT") else { return Ok(Self::default()) };
-        let count: usize =
-            count.parse().map_err(|_| ReceiveError::malformed("GIT_PUSH_OPTION_COUNT is not a number"))?;
-        if count > MAX_OPTIONS {
-            return Err(ReceiveError::TooMany { subject: "options", limit: MAX_OPTIONS });
-        }
-        let options: Option<Vec<String>> = (0..count).map(|n| get_variable(&format!("GIT_PUSH_OPTION_{n}"))).collect();
-        let options = options.ok_or_else(|| ReceiveError::malformed("a GIT_PUSH_OPTION_ variable is missing"))?;
-        Self::parse(options.iter().map(String::as_str))
+        Self::parse(read_from_env(get_variable)?.iter().map(String::as_str))
     }
+}
+
+/// The push options as the pusher wrote them.
+pub(super) fn read_from_env(get_variable: impl Fn(&str) -> Option<String>) -> Result<Vec<String>, ReceiveError> {
+    let Some(count) = get_variable("GIT_PUSH_OPTION_COUNT") else { return Ok(Vec::new()) };
+    let count: usize = count.parse().map_err(|_| ReceiveError::malformed("GIT_PUSH_OPTION_COUNT is not a number"))?;
+    if count > MAX_OPTIONS {
+        return Err(ReceiveError::TooMany { subject: "options", limit: MAX_OPTIONS });
+    }
+    let options: Option<Vec<String>> = (0..count).map(|n| get_variable(&format!("GIT_PUSH_OPTION_{n}"))).collect();
+    options.ok_or_else(|| ReceiveError::malformed("a GIT_PUSH_OPTION_ variable is missing"))
 }
 
 fn parse_plan_id(text: &str) -> Result<PlanId, ReceiveError> {

@@ -9,4 +9,5 @@ mod rollout;
 mod secrets;
 mod signatures;
 mod source;
+mod stored_secrets;
 mod transactions;

@@ -138,6 +138,7 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         pending_files: outdated_file_sets.iter().map(ToString::to_string).collect(),
         blocked_files: blocked_file_sets.map(ToString::to_string).collect(),
         needs_operator,
+        warnings: Vec::new(),
         guests,
         disks,
         devices,

@@ -18,9 +18,9 @@ use crate::operate::restart::restart_obstacle;
 use crate::report::status;
 use crate::types::{
     ApiVersion, CheckRequest, CheckView, DiffView, EventView, EventWhyView, EventsKind, EventsView, FenceCheckRequest,
-    FenceCheckView, FenceRequest, FenceView, FileWhyView, HistoryView, LogsView, OperateRequest, Operation,
-    OperationKind, OperationView, OutputView, PushRequest, PushView, ShimCall, ShimView, ShutdownRequest, StatusView,
-    TokenRequest, TokenView, WhyView,
+    FenceCheckView, FenceRequest, FenceView, FileWhyView, HistoryView, LogsView, MembersView, OperateRequest,
+    Operation, OperationKind, OperationView, OutputView, PushRequest, PushView, RekeyRequest, RekeyView, ShimCall,
+    ShimView, ShutdownRequest, StatusView, TokenRequest, TokenView, WhyView,
 };
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Extension, Path, Query, Request, State};
@@ -102,6 +102,8 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
         Route::EndSession => post(console::end_session::<B>),
         Route::OpenConsole => post(console::open_console::<B>),
         Route::SendKeys => post(console::send_keys::<B>),
+        Route::Members => get(members::<B>),
+        Route::Rekey => post(rekey::<B>),
     }
 }
 
@@ -175,7 +177,7 @@ pub fn current_status_view<B: StatusBackend>(backend: &B) -> StatusView {
         wall_ms: backend.wall_ms(),
         signature: signature.as_ref(),
     });
-    StatusView { webhook: backend.webhooks().view(), ..status }
+    StatusView { webhook: backend.webhooks().view(), warnings: backend.warnings(), ..status }
 }
 
 async fn status<B: StatusBackend>(State(backend): State<Arc<B>>) -> Json<StatusView> {
@@ -437,6 +439,17 @@ async fn shim<B: LocalBackend>(
     Json(call): Json<ShimCall>,
 ) -> Result<Json<ShimView>, ApiError> {
     backend.shim(call).await.map(Json)
+}
+
+async fn members<B: LocalBackend>(State(backend): State<Arc<B>>) -> Result<Json<MembersView>, ApiError> {
+    backend.members().map(Json)
+}
+
+async fn rekey<B: LocalBackend>(
+    State(backend): State<Arc<B>>,
+    Json(request): Json<RekeyRequest>,
+) -> Result<Json<RekeyView>, ApiError> {
+    backend.rekey(request).await.map(Json)
 }
 
 async fn shutdown<B: LocalBackend>(

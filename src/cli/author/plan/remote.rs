@@ -5,25 +5,24 @@
 //! instead. To prevent that, a first push serves as a handshake: it only deletes [`PLAN_REF`], which never exists. The
 //! commit is sent only if a hafen cluster answers the handshake.
 
-use crate::compat;
 use crate::error::CliError;
+use crate::input::git_remote::{self, GitPushOutput};
 use crate::print::term;
 use hafen_api::types::CheckView;
 use hafen_source::receive::{PLAN_ANSWER_PREFIX, PLAN_REF, REPLY_IF_PLAN_QUERY_IS_SUPPORTED};
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 /// Requests the plan for `HEAD` of the git repository in `dir`. `remote` is the git remote that points to the cluster.
 pub fn request_plan(dir: &Path, remote: &str) -> Result<CheckView, CliError> {
-    let handshake = git_push(dir, remote, &format!(":{PLAN_REF}"))?;
-    if handshake.cluster_answer() != Some(REPLY_IF_PLAN_QUERY_IS_SUPPORTED) {
-        return Err(handshake.handshake_error(remote));
+    let handshake = git_remote::push(dir, remote, &format!(":{PLAN_REF}"), &[])?;
+    if handshake.cluster_answer(PLAN_ANSWER_PREFIX) != Some(REPLY_IF_PLAN_QUERY_IS_SUPPORTED) {
+        return Err(handshake_error(&handshake, remote));
     }
     if has_uncommitted_changes(dir) {
         term::print_warning("uncommitted changes are not included in this plan");
     }
-    let push_output = git_push(dir, remote, &format!("HEAD:{PLAN_REF}"))?;
-    let Some(answer) = push_output.cluster_answer() else {
+    let push_output = git_remote::push(dir, remote, &format!("HEAD:{PLAN_REF}"), &[])?;
+    let Some(answer) = push_output.cluster_answer(PLAN_ANSWER_PREFIX) else {
         return Err(CliError::result_unknown(format!("`{remote}` returned no plan: {}", push_output.error_message())));
     };
     serde_json::from_str(answer).map_err(|error| {
@@ -32,65 +31,17 @@ pub fn request_plan(dir: &Path, remote: &str) -> Result<CheckView, CliError> {
     })
 }
 
-/// What git printed about a push.
-struct GitPushOutput {
-    was_accepted: bool,
-    stderr: String,
-}
-
-impl GitPushOutput {
-    /// The answer of the cluster's git hook, without its marker prefix. `None` if the output has no such line.
-    fn cluster_answer(&self) -> Option<&str> {
-        self.remote_lines().find_map(|line| line.strip_prefix(PLAN_ANSWER_PREFIX))
+fn handshake_error(handshake: &GitPushOutput, remote: &str) -> CliError {
+    if handshake.is_from_older_release() {
+        let message = format!("the cluster at `{remote}` runs an older release that does not support `--remote`");
+        return CliError::result_unknown(message)
+            .hint(format!("`git push -o dry-run {remote} HEAD:main` shows its plan and changes nothing"));
     }
-
-    /// The lines that the git server printed, without the trailing spaces that git adds.
-    fn remote_lines(&self) -> impl Iterator<Item = &str> {
-        self.stderr.lines().filter_map(|line| line.strip_prefix("remote: ")).map(str::trim_end)
-    }
-
-    /// The error message of the git server, or of the local git if the server printed nothing.
-    fn error_message(&self) -> String {
-        let mut lines: Vec<&str> = self.remote_lines().filter(|line| !line.is_empty()).collect();
-        if lines.is_empty() {
-            lines = self.stderr.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-        }
-        lines.join("; ")
-    }
-
-    fn handshake_error(&self, remote: &str) -> CliError {
-        if compat::is_plan_ref_unsupported(&self.stderr) {
-            let message = format!("the cluster at `{remote}` runs an older release that does not support `--remote`");
-            return CliError::result_unknown(message)
-                .hint(format!("`git push -o dry-run {remote} HEAD:main` shows its plan and changes nothing"));
-        }
-        // The server accepted or rejected the ref, so it is reachable, but it is an ordinary git server.
-        if self.was_accepted || self.stderr.contains("[remote rejected]") || self.stderr.contains("the receiving end") {
-            return CliError::result_unknown(format!("`{remote}` is not a hafen cluster; nothing was pushed"))
-                .hint("`git remote -v` lists the remotes; a cluster's URL is NODE:/var/lib/hafen/repo.git");
-        }
-        CliError::result_unknown(format!("cannot contact `{remote}`: {}", self.error_message()))
-    }
-}
-
-fn git_push(dir: &Path, remote: &str, refspec: &str) -> Result<GitPushOutput, CliError> {
-    let output = Command::new("git")
-        .args(["push", "--no-follow-tags", "--recurse-submodules=no", "--", remote, refspec])
-        .current_dir(dir)
-        // Make git print English, because `handshake_error` searches git's output for English phrases.
-        .env("LC_ALL", "C")
-        .stdin(Stdio::inherit())
-        .output()
-        .map_err(|error| CliError::result_unknown(format!("cannot run git: {error}")))?;
-    Ok(GitPushOutput {
-        was_accepted: output.status.success(),
-        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-    })
+    handshake.no_cluster_error(remote)
 }
 
 fn has_uncommitted_changes(dir: &Path) -> bool {
-    let status = Command::new("git").args(["status", "--porcelain", "--untracked-files=no"]).current_dir(dir).output();
-    status.is_ok_and(|output| !output.stdout.is_empty())
+    git_remote::run_git(dir, &["status", "--porcelain", "--untracked-files=no"]).is_ok_and(|status| !status.is_empty())
 }
 
 #[cfg(test)]
@@ -98,6 +49,7 @@ mod tests {
     use super::*;
     use expect_test::expect;
     use std::os::unix::fs::PermissionsExt;
+    use std::process::Command;
 
     fn git(dir: &Path, command_line: &str) -> String {
         let identity_args = ["-c", "user.name=anna", "-c", "user.email=anna@example.org"];

@@ -73,6 +73,7 @@ pub fn healthy_status() -> StatusView {
         detected_problems: Vec::new(),
         problem_details: Vec::new(),
         pending_files: Vec::new(),
+        warnings: Vec::new(),
         blocked_files: Vec::new(),
         needs_operator: Vec::new(),
         guests: Vec::new(),

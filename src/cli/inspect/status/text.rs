@@ -15,7 +15,7 @@ type Row = Vec<String>;
 /// The complete status as styled text.
 pub fn format_text(status: &StatusView) -> String {
     let last_fencing = status.fencing.first().map(|attempt| fencing_attempt_rows(attempt, status));
-    let sections: [(&str, Vec<Row>); 9] = [
+    let sections: [(&str, Vec<Row>); 10] = [
         ("nodes", status.nodes.iter().map(|node| node_row(node, status)).collect()),
         ("resources", status.resources.iter().map(|row| resource_row(row, status)).collect()),
         ("last fencing", last_fencing.unwrap_or_default()),
@@ -24,6 +24,7 @@ pub fn format_text(status: &StatusView) -> String {
         ("virtual machines", guest_rows(status)),
         ("overrides", status.overrides.iter().map(|override_| override_row(override_, status.now_ms)).collect()),
         ("alarms", alarm_rows(status)),
+        ("warnings", status.warnings.iter().map(|warning| vec![warning.clone()]).collect()),
         ("webhooks", Vec::from_iter(refused_webhooks_row(status))),
     ];
     let mut text = format_summary(status) + &target_commit_line(status);

@@ -18,6 +18,9 @@ use hafen_model::watchdog::{MIN_WATCHDOG_VOTERS, WATCHDOG_AGENT};
 use hafen_model::{AgentMetadata, Kind, NodeRole, QuorumLoss, duration, non_power_fencing_method};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The end of the host names in the fencing stubs of `hafen new cluster`. No real host has it (RFC 2606).
+pub const PLACEHOLDER_DOMAIN: &str = ".invalid";
+
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     check_fencing_levels(tree, report);
     for (doc, raw) in tree.devices() {
@@ -63,6 +66,11 @@ fn check_device(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut FindingR
     check_duration_not_zero(doc, &["timeout"], raw.timeout, report);
     check_duration_not_zero(doc, &["check"], raw.check, report);
     redfish::check(doc, raw, report);
+    if raw.params.as_ref().and_then(|params| params.get("ip")).is_some_and(|ip| ip.0.ends_with(PLACEHOLDER_DOMAIN)) {
+        let message = format!("the fencing device `{}` is not filled in, so its node cannot be fenced", doc.name);
+        let help = "write the address and the login of the node's BMC, or use another `agent`".to_owned();
+        report.add(Code::FencingStub, doc.file, doc.span(&["params", "ip"]), message, Some(help));
+    }
     if let Some(actual_effect) = non_power_fencing_method_of(raw) {
         let message =
             format!("`{}` {actual_effect} and does not cut power, so it cannot confirm that a node is off", raw.agent);

@@ -1,6 +1,6 @@
 //! The output of `hafen render -o json`: the documents of one cluster, and the origin of every field.
 
-use super::{ApiVersion, RenderedKind};
+use crate::types::{ApiVersion, RenderedKind};
 use hafen_manifest::RenderedField;
 use schemars::JsonSchema;
 use serde::Serialize;

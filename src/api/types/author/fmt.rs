@@ -1,6 +1,6 @@
 //! The output of `hafen fmt -o json`: the result for each file.
 
-use super::{ApiVersion, FormattedKind};
+use crate::types::{ApiVersion, FormattedKind};
 use hafen_model::Diagnostic;
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -1,6 +1,6 @@
 //! The result of `hafen comment`, which writes a comment on a merge request.
 
-use super::{ApiVersion, CommentKind};
+use crate::types::{ApiVersion, CommentKind};
 use hafen_model::Provider;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
