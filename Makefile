@@ -4,7 +4,7 @@ CARGO ?= cargo
 # e2e/deps.sh installs Rust and cargo's tools into these directories if they are missing.
 export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/nextest-lab/bin:$(CURDIR)/target/deny-lab/bin
 
-.PHONY: help deps build dist verify fix agents test demo db-test guest-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
+.PHONY: help deps build dist verify fix agents test demo db-test recipe-test guest-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
@@ -42,7 +42,10 @@ demo: ## three nodes, one push, one power cut; without root too
 	@./e2e/tools/demo/run.sh
 
 db-test: deps-databases ## ten power cuts each for replicated PostgreSQL, MariaDB, Galera and Redis, and MariaDB on shared storage (DB=redis, ROUNDS=10; as root, minutes)
-	$(CARGO) test --locked --workspace --test cluster $(if $(DB),databases::replicated_$(DB),services::) -- --ignored --nocapture --test-threads=1
+	$(CARGO) test --locked --workspace --test cluster $(if $(DB),databases::replicated_$(DB),services::) -- --ignored --skip services::recipes:: --nocapture --test-threads=1
+
+recipe-test: deps-recipes ## each recipe of `hafen new service` with Debian's service, through a power cut (ONLY=redis; as root, minutes)
+	$(CARGO) test --locked --workspace --test cluster services::recipes::$(ONLY) -- --ignored --nocapture --test-threads=1
 
 guest-test: deps-test ## guests of libvirt: each step of a live move is cut, answers get lost, a drain is timed (as root, minutes)
 	$(CARGO) test --locked --workspace --test cluster guests::faults -- --ignored --nocapture --test-threads=1

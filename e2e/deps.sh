@@ -1,7 +1,7 @@
 #!/bin/bash
 # Installs what a job needs on Debian or Ubuntu.
 #
-#   deps.sh JOB...    a JOB is build, demo, test, verify, databases or machines
+#   deps.sh JOB...    a JOB is build, demo, test, verify, databases, recipes or machines
 #
 # It first says what is missing and roughly how long that takes. Without root it prints the command for the missing
 # packages and goes on, because building and most tests may still work. It starts no service. When nothing is missing
@@ -62,6 +62,13 @@ xorriso:/usr/bin/xorrisofs
 "
 DATABASE_PACKAGES="
 bc:/usr/bin/bc
+redis-server:/usr/bin/redis-server
+"
+RECIPE_PACKAGES="
+bind9:/usr/sbin/named
+bind9-dnsutils:/usr/bin/dig
+kmod:/sbin/modprobe
+psmisc:/usr/bin/fuser
 redis-server:/usr/bin/redis-server
 "
 MACHINE_PACKAGES="
@@ -126,12 +133,16 @@ need() {
         need test
         need_packages "$DATABASE_PACKAGES"
         ;;
+    recipes)
+        need test
+        need_packages "$RECIPE_PACKAGES"
+        ;;
     machines)
         need test
         need_packages "$MACHINE_PACKAGES"
         ;;
     *)
-        echo "usage: deps.sh build|demo|test|verify|databases|machines..." >&2
+        echo "usage: deps.sh build|demo|test|verify|databases|recipes|machines..." >&2
         exit 64
         ;;
     esac

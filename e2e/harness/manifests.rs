@@ -21,12 +21,10 @@ pub fn example(name: &str) -> Manifests {
     files
 }
 
-/// The quickstart, but with the lab's configuration of the web server, which answers with the name of its node.
+/// The nodes of the quickstart, with a web server that needs no systemd, and answers with the name of its node.
 pub fn quickstart() -> Manifests {
     let mut files = example("quickstart");
-    for text in files.values_mut() {
-        *text = text.replace("/etc/nginx/nginx.conf", services::WEB_CONF);
-    }
+    files.insert("web.yaml".into(), include_str!("web.yaml").replace("/etc/nginx/nginx.conf", services::WEB_CONF));
     files
 }
 
@@ -37,9 +35,12 @@ pub fn with_high_fence_limit(mut quickstart: Manifests) -> Manifests {
     quickstart
 }
 
-/// The example with a database on shared storage. The lab's two power switches are its fencing devices.
+/// The nodes of the example `mariadb`, with a database on shared storage that needs no systemd. The lab's two power
+/// switches are the fencing devices.
 pub fn mariadb() -> Manifests {
     let mut files = example("mariadb");
+    files.retain(|name, _| name == "cluster.yaml" || name == "nodes.yaml");
+    files.insert("db.yaml".into(), include_str!("mariadb.yaml").into());
     for text in files.values_mut() {
         let lines = text.lines().filter(|line| !line.starts_with("  secrets:") && !line.starts_with("  targets:"));
         let lines = lines.map(|line| match line.trim() {

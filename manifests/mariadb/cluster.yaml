@@ -1,7 +1,7 @@
 # A database on shared storage, with two ways to power off each node.
 #
-# Shows: fencing levels in order (the second is used only when the first fails), secrets in files, the timeouts that the
-# database's agent recommends, and defaults for all resources in the Cluster.
+# Shows: fencing levels in order (the second is used only when the first fails), secrets in files, and defaults for
+# all resources in the Cluster.
 apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: mariadb }

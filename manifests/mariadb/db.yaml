@@ -1,42 +1,60 @@
-# The database and its address. /srv/shared is mounted on every node (NFS, for instance), so nothing mounts it here;
-# fencing ensures that only one node at a time has the database open.
+# MariaDB on a disk that all nodes can reach. Fencing ensures that only one node at a time has it mounted.
+#
+# Once on each node: apt install mariadb-server kmod psmisc && systemctl disable --now mariadb
+#
+# Check `device` and `fstype` of mydb-disk. The disk needs a file system, and only hafen may mount it at /srv/mydb. The
+# first start creates an empty database there. Create your users and databases on the active node with `mariadb`.
+#
+# Lost writes: none in InnoDB tables, because each commit is on the disk before it is acknowledged.
 apiVersion: hafen/v1alpha1
-kind: Group
-metadata: { name: db }
+kind: Resource
+metadata: { name: mydb }
 spec:
-  members: [db-ip, mariadb]
+  agent: systemd:mariadb
+  nodes: [n1, n2]
+  address: 10.77.0.101/24
+  files:
+    /etc/mysql/mariadb.conf.d/90-hafen.cnf:
+      text: |
+        [mysqld]
+        datadir = {{ service("mydb-disk").params.directory }}/mysql
+        bind-address = *
+        skip-name-resolve
+        innodb-flush-log-at-trx-commit = 1
+    /etc/systemd/system/mariadb.service.d/hafen.conf:
+      text: |
+        [Service]
+        ExecStartPre=+/usr/local/sbin/mariadb-mydb-create
+        Restart=no
+    /usr/local/sbin/mariadb-mydb-create: { template: create.sh.j2, mode: "0755" }
+  health: { command: [mariadb-admin, --connect-timeout=4, ping] }
+  operations:
+    # The recovery after a crash can take minutes.
+    start: { timeout: 10m }
+    stop: { timeout: 10m }
 ---
 apiVersion: hafen/v1alpha1
 kind: Resource
-metadata: { name: db-ip }
+metadata: { name: mydb-disk }
 spec:
-  agent: ocf:heartbeat:IPaddr2
-  params:
-    ip: 10.77.0.101
-    cidr_netmask: "24"
-    nic: eth0
+  agent: ocf:heartbeat:Filesystem
+  nodes: [n1, n2]
+  params: { directory: /srv/mydb, device: /dev/disk/by-label/mysql, fstype: ext4 }
   operations:
-    monitor: { interval: 10s, timeout: 20s }
+    start: { timeout: 60s }
+    stop: { timeout: 60s }
+    monitor: { interval: 20s, timeout: 40s }
 ---
-# `mysql` is the agent for one server; `mariadb` is the one for replication. Every acknowledged row is on the disk
-# (`innodb-flush-log-at-trx-commit=1`): the next node finds it there.
 apiVersion: hafen/v1alpha1
-kind: Resource
-metadata: { name: mariadb }
+kind: Order
+metadata: { name: mydb-after-disk }
 spec:
-  agent: ocf:heartbeat:mysql
-  params:
-    binary: /usr/sbin/mariadbd
-    client_binary: /usr/bin/mariadb
-    config: /etc/mysql/my.cnf
-    datadir: /srv/shared/mysql
-    user: mysql
-    group: mysql
-    log: /var/log/mysqld.log
-    pid: /run/mysqld/mysqld.pid
-    socket: /run/mysqld/mysqld.sock
-    additional_parameters: --bind-address=10.77.0.101 --innodb-flush-log-at-trx-commit=1 --skip-name-resolve
-  operations:
-    start: { timeout: 120s }
-    stop: { timeout: 120s }
-    monitor: { interval: 10s, timeout: 30s }
+  first: { resource: mydb-disk }
+  then: { resource: mydb }
+---
+apiVersion: hafen/v1alpha1
+kind: Colocation
+metadata: { name: mydb-with-disk }
+spec:
+  resource: mydb
+  with: { resource: mydb-disk }

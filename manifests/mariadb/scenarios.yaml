@@ -6,7 +6,7 @@ spec:
   steps:
     - nodeDown: [n1]
   expect:
-    placed: { db: [n2] }
+    placed: { mydb: [n2] }
     fenced: [n1]
     homeless: []
     quorum: true
@@ -20,7 +20,7 @@ spec:
     - deviceDown: [pdu-a]
       nodeDown: [n1]
   expect:
-    placed: { db: [n2] }
+    placed: { mydb: [n2] }
     homeless: []
 ---
 # hafen never assumes that a node is off: its services wait for `hafen fence confirm`, or until the node reboots.
@@ -32,7 +32,7 @@ spec:
     - deviceDown: [pdu-a, pdu-b]
       nodeDown: [n1]
   expect:
-    homeless: [db]
+    homeless: [mydb, mydb-address, mydb-disk]
     fenced: []
 ---
 # After a failed stop the node is fenced, and the database starts elsewhere.
@@ -42,10 +42,10 @@ metadata: { name: a-database-that-hangs }
 spec:
   steps:
     - fail:
-        - { resource: mariadb, operation: Monitor, node: n1 }
-        - { resource: mariadb, operation: Stop, node: n1 }
+        - { resource: mydb, operation: Monitor, node: n1 }
+        - { resource: mydb, operation: Stop, node: n1 }
   expect:
-    placed: { db: [n2] }
+    placed: { mydb: [n2] }
     fenced: [n1]
 ---
 # With two of three nodes down there is no quorum; when one of them returns, the database runs again.
@@ -57,5 +57,5 @@ spec:
     - nodeDown: [n1, n2]
     - nodeUp: [n2]
   expect:
-    placed: { db: [n2] }
+    placed: { mydb: [n2] }
     quorum: true

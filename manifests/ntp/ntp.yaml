@@ -1,28 +1,30 @@
-# Two time servers behind one address. The address is on n1, which has the better clock, whenever chrony runs there.
+# Time servers behind one address. The address is on the first node whenever chrony runs there.
 #
-# Once on n1 and n2: apt install chrony && systemctl disable chrony
+# Once on each node: apt install chrony && systemctl disable chrony
+#
+# Lost writes: none, because a time server stores nothing for its clients.
 apiVersion: hafen/v1alpha1
 kind: Resource
-metadata: { name: ntp }
+metadata: { name: mytime }
 spec:
   agent: systemd:chrony
-  params: { clients: 10.77.0.0/24, pool: 2.debian.pool.ntp.org }
   address: 10.77.0.102/24
+  params:
+    clients: [10.77.0.0/24]
+    pool: 2.debian.pool.ntp.org
   files:
     /etc/chrony/chrony.conf: { template: chrony.conf.j2, adopt: true }
   check: [chronyd, -p, -f, /etc/chrony/chrony.conf]
+  health: { command: [chronyc, -n, tracking] }
 ---
 apiVersion: hafen/v1alpha1
 kind: Clone
-metadata: { name: ntp-pair }
-spec: { resource: ntp, max: 2 }
+metadata: { name: mytime-servers }
+spec:
+  resource: mytime
+  nodes: [n1, n2]
 ---
 apiVersion: hafen/v1alpha1
 kind: Location
-metadata: { name: ntp-nodes }
-spec: { resource: ntp-pair, nodes: [n1, n2], strength: Required }
----
-apiVersion: hafen/v1alpha1
-kind: Location
-metadata: { name: ntp-better-clock }
-spec: { resource: ntp-address, nodes: [n1], strength: Preferred }
+metadata: { name: mytime-best-clock }
+spec: { resource: mytime-address, nodes: [n1], strength: Preferred }

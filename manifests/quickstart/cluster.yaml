@@ -1,7 +1,7 @@
 # Three nodes and a web server behind a virtual address: the smallest useful cluster.
 #
 # Shows: a Cluster with all defaults, three voters with two networks each, one fencing device for all of them, and a
-# Group, whose members start in order, stop in reverse and stay on one node.
+# service with its address and its config file.
 apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: quickstart }

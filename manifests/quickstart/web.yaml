@@ -1,30 +1,16 @@
-# The service: first the address, then the server that listens on it.
+# The service. Its address and its configuration follow it from node to node.
+#
+# Once on each node: apt install nginx && systemctl disable --now nginx
 apiVersion: hafen/v1alpha1
-kind: Group
+kind: Resource
 metadata: { name: web }
 spec:
-  members: [web-ip, web-server]
----
-apiVersion: hafen/v1alpha1
-kind: Resource
-metadata: { name: web-ip }
-spec:
-  agent: ocf:heartbeat:IPaddr2
-  params:
-    ip: 10.77.0.100
-    cidr_netmask: "24"
-    nic: eth0
-  operations:
-    monitor: { interval: 10s, timeout: 20s }
----
-apiVersion: hafen/v1alpha1
-kind: Resource
-metadata: { name: web-server }
-spec:
-  agent: ocf:heartbeat:nginx
-  params:
-    configfile: /etc/nginx/nginx.conf
-  operations:
-    start: { timeout: 40s }
-    stop: { timeout: 60s }
-    monitor: { interval: 10s, timeout: 30s }
+  agent: systemd:nginx
+  address: 10.77.0.100/24
+  files:
+    /etc/nginx/conf.d/web.conf:
+      text: |
+        server { listen 8080; return 200 "served by {{ node.name }}\n"; }
+  check: [nginx, -t]
+  onChange: Reload
+  health: { http: "http://127.0.0.1:8080/" }

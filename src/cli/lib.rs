@@ -107,6 +107,7 @@ enum CliCommand {
     Login(cluster::login::LoginArgs),
     Sessions(cluster::login::SessionsArgs),
     Secret(author::secret::SecretArgs),
+    New(author::new::NewArgs),
 }
 
 /// The option `-o`, for commands that print a document.
@@ -258,6 +259,7 @@ fn dispatch(cli: Cli) -> Result<Exit, CliError> {
         CliCommand::Start(args) => block_on(operate::stop::start(args, &context)),
         CliCommand::Restart(args) => block_on(operate::restart::run(args, &context)),
         CliCommand::Secret(args) => block_on(author::secret::run(args, &context)),
+        CliCommand::New(args) => block_on(author::new::run(args, &context)),
         CliCommand::Ack(args) => block_on(operate::ack::run(args, &context)),
     }
 }

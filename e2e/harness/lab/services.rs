@@ -7,6 +7,10 @@ use super::{Lab, Node, Output};
 
 /// The configuration file that `prepare_web` writes on every node.
 pub const WEB_CONF: &str = "/etc/hafen-web.conf";
+/// A script that keeps chronyd from setting the clock, which the nodes share with their host.
+pub const CHRONY_WITHOUT_CLOCK: &str = "echo DAEMON_OPTS=-x >/etc/default/chrony; mkdir -p /etc/systemd/system/chrony.service.d; \
+    printf '[Unit]\\nConditionCapability=\\n[Service]\\nCapabilityBoundingSet=~CAP_SYS_TIME\\n' >/etc/systemd/system/chrony.service.d/lab.conf; \
+    rm -f /etc/systemd/system/chronyd.service; systemctl daemon-reload";
 
 /// Parameters of `ocf:heartbeat:nginx` for `prepare_web`: port 80 answers with the node's name.
 pub const NGINX: &[(&str, &str)] = &[("configfile", WEB_CONF), ("httpd", "/usr/sbin/nginx")];

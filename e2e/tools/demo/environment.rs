@@ -59,8 +59,8 @@ impl DemoEnvironment for Lab {
 
     fn about_manifests(&self) -> String {
         format!(
-            "manifests/quickstart says what shall run: nginx behind the virtual address 10.77.0.100. One line is different here:\n\
-             `configfile: {}`, which lets nginx answer with the name of its node.\n",
+            "The manifests say what shall run: nginx behind the virtual address 10.77.0.100.\n\
+             Its config file, {}, lets nginx answer with the name of its node.\n",
             services::WEB_CONF
         )
     }

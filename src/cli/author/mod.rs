@@ -5,6 +5,7 @@ pub(crate) mod diff;
 pub(crate) mod explain;
 pub(crate) mod fmt;
 pub(crate) mod import;
+pub(crate) mod new;
 pub(crate) mod plan;
 pub(crate) mod render;
 pub(crate) mod schema;

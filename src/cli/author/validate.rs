@@ -254,7 +254,7 @@ mod tests {
             requested_agents = names.clone();
             AgentCatalogue::default()
         });
-        let expected = ["fence_lab", "ocf:heartbeat:IPaddr2", "ocf:heartbeat:nginx"];
+        let expected = ["fence_lab", "ocf:heartbeat:IPaddr2"];
         assert_eq!(requested_agents, expected.into_iter().map(String::from).collect());
     }
 

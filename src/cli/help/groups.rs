@@ -9,7 +9,7 @@ use std::fmt::Write;
 const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
     (
         "Before a push",
-        &["secret", "validate", "fmt", "diff", "plan", "simulate", "explain", "render", "comment"],
+        &["new", "secret", "validate", "fmt", "diff", "plan", "simulate", "explain", "render", "comment"],
     ),
     (
         "Daily operation",

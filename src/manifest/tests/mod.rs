@@ -179,7 +179,7 @@ fn example_files(name: &str) -> Vec<SourceFile> {
 
 #[test]
 fn examples_load_without_findings() {
-    for (name, resource_count) in [("office", 5), ("quickstart", 2), ("mariadb", 2), ("drbd", 4)] {
+    for (name, resource_count) in [("office", 5), ("quickstart", 2), ("mariadb", 3), ("drbd", 4)] {
         let files = example_files(name);
         let loaded = load(&files, &AgentCatalogue::default());
         assert_eq!(loaded.diagnostics, [], "{name}");
@@ -249,8 +249,8 @@ fn the_order_of_files_does_not_matter() {
 #[test]
 fn origins_give_the_location_of_every_document() {
     let spec = load(&example_files("quickstart"), &AgentCatalogue::default()).spec.unwrap();
-    assert_eq!(spec.origins.len(), 8);
-    assert_eq!(spec.origin(Kind::Resource, "web-ip").unwrap().to_string(), "web.yaml:10:19");
+    assert_eq!(spec.origins.len(), 9);
+    assert_eq!(spec.origin(Kind::Resource, "web").unwrap().to_string(), "web.yaml:6:19");
     assert!(spec.origins.contains_key(&DocumentRef { kind: Kind::Cluster, name: "quickstart".into() }));
 }
 

@@ -7,6 +7,7 @@ mod logs;
 mod migration;
 mod notify;
 mod own_service;
+mod recipes;
 mod reload;
 mod relocatable;
 mod replication;

@@ -4,6 +4,7 @@
 use hafen_harness::checks::{assert_contains, etc_checksum, wait_for_command, wait_for_membership};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT, deploy, with_systemd};
 use hafen_harness::lab::Node;
+use hafen_harness::lab::services::CHRONY_WITHOUT_CLOCK;
 use hafen_harness::manifests::{Manifests, edit, example};
 
 fn address_check_command(address: &str) -> String {
@@ -55,7 +56,7 @@ fn ldap_on_five_nodes() -> Manifests {
 
 #[test]
 fn an_ldap_primary_fails_over_with_its_files_and_no_stale_copy_is_promoted() {
-    let prepare = "rm -f /var/lib/ldap/*; mkdir -p /etc/hafen/secrets; echo hush-hush >/etc/hafen/secrets/ldap-admin";
+    let prepare = "rm -f /var/lib/ldap/*; mkdir -p /etc/hafen/secrets; echo hush-hush >/etc/hafen/secrets/people-admin";
     let cluster = with_systemd(5, prepare);
     let [n1, n2, n3] = ["n1", "n2", "n3"].map(|name| cluster.lab.node(name));
     let mut manifests = ldap_on_five_nodes();
@@ -63,7 +64,7 @@ fn an_ldap_primary_fails_over_with_its_files_and_no_stale_copy_is_promoted() {
     assert_contains(&push_output, "rootpw \"(secret admin");
     n3.sh(&format!("{} && {}", ldap_add_command(""), ldap_add_command("confirmed"))).ok();
     wait_for_command(&cluster, "n2", &ldap_search_command("confirmed"));
-    wait_until_caught_up(&cluster, "ldap", "n2");
+    wait_until_caught_up(&cluster, "people", "n2");
     assert!(!n2.sh(&format!("{} -H ldapi:///", ldap_add_command("refused"))).success(), "the secondary takes writes");
     let files_after_loss = n3.sh("hafen render /root/manifests --node n2 --lost n1").ok();
     assert_contains(&files_after_loss, "10.77.0.12 ldap-primary");
@@ -94,12 +95,12 @@ fn an_ldap_primary_fails_over_with_its_files_and_no_stale_copy_is_promoted() {
     n2.off();
     wait_for_membership(&cluster, "n3", "n2", "Fenced");
     n3.sh("rm /srv/shared/hold").ok();
-    wait_for_command(&cluster, "n3", "{ hafen why ldap; :; } | grep -q 'not in sync yet (its `promoteIf`'");
+    wait_for_command(&cluster, "n3", "{ hafen why people; :; } | grep -q 'not in sync yet (its `promoteIf`'");
     assert!(!n1.sh(&address_check_command("10.77.0.101")).success() && !n3.sh(&ldap_add_command("never")).success());
 
     n2.on();
     wait_for_command(&cluster, "n3", &ldap_add_command("last"));
-    wait_until_caught_up(&cluster, "ldap", "n1");
+    wait_until_caught_up(&cluster, "people", "n1");
     wait_for_command(&cluster, "n1", &["confirmed", "later", "last"].map(ldap_search_command).join(" && "));
     assert!(!n1.sh(&ldap_search_command("unsent")).success() && !n2.sh(&ldap_search_command("unsent")).success());
     n1.sh("grep -q unsent /var/lib/ldap/before-*/data.mdb").ok();
@@ -113,11 +114,7 @@ fn an_ldap_primary_fails_over_with_its_files_and_no_stale_copy_is_promoted() {
 
 #[test]
 fn a_balancer_a_time_server_and_a_database_move_with_all_that_is_theirs() {
-    // chronyd must not set the clock, which the nodes share with their host.
-    let prepare = "echo DAEMON_OPTS=-x >/etc/default/chrony; mkdir -p /etc/systemd/system/chrony.service.d; \
-        printf '[Unit]\\nConditionCapability=\\n[Service]\\nCapabilityBoundingSet=~CAP_SYS_TIME\\n' >/etc/systemd/system/chrony.service.d/lab.conf; \
-        rm -f /etc/systemd/system/chronyd.service; systemctl daemon-reload";
-    let cluster = with_systemd(3, prepare);
+    let cluster = with_systemd(3, CHRONY_WITHOUT_CLOCK);
     let [n1, n2, n3] = ["n1", "n2", "n3"].map(|name| cluster.lab.node(name));
     let version = n1.sh("ls /usr/lib/postgresql | sort -V | tail -1").ok();
     let create_command = format!(
@@ -165,11 +162,11 @@ fn a_balancer_a_time_server_and_a_database_move_with_all_that_is_theirs() {
     let index = cluster.status("n3").expect("a status")["index"].as_u64().expect("a number");
     n1.off();
     for node in ["n2", "n1"] {
-        cluster.lab.wait_until(WAIT_TIMEOUT, &format!("ntp-address starts on {node}"), || {
+        cluster.lab.wait_until(WAIT_TIMEOUT, &format!("mytime-address starts on {node}"), || {
             let events = cluster.events_after("n3", index);
-            events
-                .iter()
-                .any(|event| event["kind"] == "Started" && event["instance"] == "ntp-address" && event["node"] == node)
+            events.iter().any(|event| {
+                event["kind"] == "Started" && event["instance"] == "mytime-address" && event["node"] == node
+            })
         });
     }
     wait_for_command(&cluster, "n3", &format!("{web_check} && {time_check}"));

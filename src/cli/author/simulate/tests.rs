@@ -12,6 +12,17 @@ pub fn example_spec(name: &str) -> Spec {
     manifests::read_spec(&root).unwrap()
 }
 
+/// The nodes of the quickstart, with a group of an address and a web server.
+fn web_group_spec() -> Spec {
+    let paths = ["manifests/quickstart/cluster.yaml", "manifests/quickstart/nodes.yaml", "e2e/harness/web.yaml"];
+    let mut files = Vec::new();
+    for path in paths.map(hafen_model::testing::repository_path) {
+        let bytes = std::fs::read(&path).unwrap();
+        files.push(SourceFile { path: path.file_name().unwrap().to_str().unwrap().into(), bytes });
+    }
+    manifest::load(&files, &AgentCatalogue::default()).spec.unwrap()
+}
+
 /// The spec of a single manifest file with this text.
 pub fn load_spec(text: &str) -> Spec {
     let file = SourceFile { path: "cluster.yaml".into(), bytes: text.into() };
@@ -42,28 +53,24 @@ fn expect_simulation(name: &str, spec: &Spec, argv: &[&str]) {
 
 #[test]
 fn a_lost_node_is_fenced_and_its_services_start_elsewhere() {
-    expect_simulation("node-down", &example_spec("quickstart"), &["--node-down", "n1"]);
+    expect_simulation("node-down", &web_group_spec(), &["--node-down", "n1"]);
 }
 #[test]
 fn without_its_device_a_lost_node_keeps_what_it_ran() {
-    expect_simulation("device-down", &example_spec("quickstart"), &["--node-down", "n1", "--device-down", "pdu"]);
+    expect_simulation("device-down", &web_group_spec(), &["--node-down", "n1", "--device-down", "pdu"]);
 }
 #[test]
 fn two_of_three_are_no_majority() {
-    expect_simulation("no-quorum", &example_spec("quickstart"), &["--node-down", "n1,n2"]);
+    expect_simulation("no-quorum", &web_group_spec(), &["--node-down", "n1,n2"]);
 }
 #[test]
 fn one_link_of_two_changes_nothing() {
-    expect_simulation("link-down", &example_spec("quickstart"), &["--link-down", "0"]);
+    expect_simulation("link-down", &web_group_spec(), &["--link-down", "0"]);
 }
 #[test]
 fn a_monitor_that_fails_restarts_and_a_stop_that_fails_fences() {
-    expect_simulation("monitor", &example_spec("quickstart"), &["--fail", "web-server:monitor@n1"]);
-    expect_simulation(
-        "stop",
-        &example_spec("quickstart"),
-        &["--fail", "web-server:monitor@n1", "--fail", "web-server:stop@n1"],
-    );
+    expect_simulation("monitor", &web_group_spec(), &["--fail", "web-server:monitor@n1"]);
+    expect_simulation("stop", &web_group_spec(), &["--fail", "web-server:monitor@n1", "--fail", "web-server:stop@n1"]);
 }
 #[test]
 fn a_lost_primary_has_a_successor() {
@@ -157,11 +164,8 @@ fn losses_are_reported_with_the_lines_that_block_placement() {
         "simulate-survive.txt",
         &survive::format_text(&survey_losses(&load_spec(OVERPROMISING_MANIFESTS), 1)),
     );
-    expect_golden(
-        "simulate-survive-quickstart.txt",
-        &survive::format_text(&survey_losses(&example_spec("quickstart"), 2)),
-    );
-    let single_loss_survey = survey_losses(&example_spec("quickstart"), 1);
+    expect_golden("simulate-survive-quickstart.txt", &survive::format_text(&survey_losses(&web_group_spec(), 2)));
+    let single_loss_survey = survey_losses(&web_group_spec(), 1);
     assert!(
         single_loss_survey.survives && survive::format_text(&single_loss_survey).starts_with("\u{1b}"),
         "{single_loss_survey:#?}"
@@ -293,7 +297,7 @@ fn an_attribute_is_set_on_the_command_line_and_in_a_scenario() {
 
 #[test]
 fn faults_with_unknown_names_are_refused() {
-    let spec = example_spec("quickstart");
+    let spec = web_group_spec();
     let error_for = |argv: &[&str]| parse_faults(argv).to_faults(&spec).unwrap_err();
     let error = error_for(&["--node-down", "m1"]);
     assert_eq!(error.exit() as u8, 105);

@@ -10,5 +10,5 @@ spec:
         {% for each in nodes %}
         {{ each.address }} {{ each.name }}
         {% endfor %}
-        {{ service("ldap").node.address }} ldap-primary
+        {{ service("people").node.address }} ldap-primary
   onChange: [sh, -c, "echo $(date +%s%3N) $(getent hosts ldap-primary) >>/srv/shared/reactions"]

@@ -1,0 +1,127 @@
+//! `hafen new cluster`: writes the Cluster and Node documents of the nodes that have joined.
+
+use super::{
+    change_directory_step, commit_and_push_step, existing_files, print_next_steps, text_file, write_new_files,
+    yaml_list, yaml_text,
+};
+use crate::CliContext;
+use crate::error::{CliError, CliErrorKind, Exit};
+use crate::input::members::{CLUSTER_REMOTE, ClusterConnection, RepositoryArgs};
+use crate::input::{git_remote, manifest_dir};
+use hafen_api::types::{MemberView, MembersView};
+use hafen_manifest::{API_VERSION, PLACEHOLDER_DOMAIN, SourceFile, stored_secret};
+use std::path::Path;
+
+/// The name of the secret that the fencing stubs suggest.
+const BMC_SECRET: &str = "bmc";
+
+/// Write the Cluster and Node documents for the nodes that have joined
+///
+/// Each node gets a fencing device to fill in. If the directory is not in a git repository, one is created. The
+/// cluster becomes its remote `cluster`, unless it has a remote for the cluster already.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  hafen new cluster --remote root@n1:/var/lib/hafen/repo.git --dir prod
+  hafen new cluster      # on a node, or in a clone of a node's repository")]
+pub(super) struct ClusterArgs {
+    #[command(flatten)]
+    repository: RepositoryArgs,
+}
+
+pub(super) async fn run(args: &ClusterArgs, context: &CliContext) -> Result<Exit, CliError> {
+    let dir = &args.repository.dir;
+    if hafen_manifest::has_cluster_document(&existing_files(dir)?) {
+        return Err(CliError::new(CliErrorKind::Failed, format!("`{}` has a Cluster document already", dir.display()))
+            .hint("to add a node, copy a Node document, and run `hafen secret rekey`"));
+    }
+    let connection = ClusterConnection::choose(&args.repository, context)?;
+    // Asking through git needs a repository.
+    create_repository_if_missing(dir)?;
+    let members = connection.members().await?;
+    write_new_files(dir, &cluster_files(&members))?;
+    let remote = match &connection {
+        ClusterConnection::Git { remote, .. } => add_remote(dir, remote)?,
+        ClusterConnection::Daemon(_) => {
+            let repository = std::path::absolute(context.data_dir.join(hafen_daemon::REPOSITORY_DIR))?;
+            add_remote(dir, &repository.to_string_lossy())?
+        }
+    };
+    print_next_steps(&next_steps(&members, dir, &remote));
+    Ok(Exit::Ok)
+}
+
+fn create_repository_if_missing(dir: &Path) -> Result<(), CliError> {
+    std::fs::create_dir_all(dir).map_err(|error| CliError::write_failed(dir, error))?;
+    if manifest_dir::repository_root(dir).is_none() {
+        git_remote::run_git(dir, &["init", "--quiet", "--initial-branch=main"])?;
+    }
+    Ok(())
+}
+
+/// Adds a URL as the cluster's remote, so that later commands need no `--remote`. Returns what `git push` needs.
+fn add_remote(dir: &Path, name_or_url: &str) -> Result<String, CliError> {
+    if git_remote::remote_names(dir).iter().any(|name| name == name_or_url || name == CLUSTER_REMOTE) {
+        return Ok(name_or_url.to_owned());
+    }
+    git_remote::run_git(dir, &["remote", "add", "--", CLUSTER_REMOTE, name_or_url])?;
+    Ok(CLUSTER_REMOTE.to_owned())
+}
+
+fn next_steps(members: &MembersView, dir: &Path, remote: &str) -> Vec<String> {
+    let mut steps = Vec::from_iter(change_directory_step(dir));
+    if needs_fencing(members) {
+        steps.push("fill in the fencing devices in nodes.yaml; without them no service fails over".to_owned());
+    }
+    steps.push("add a service; `hafen new service --help` lists the recipes".to_owned());
+    steps.push(commit_and_push_step("the cluster", Some(remote)));
+    steps
+}
+
+/// A single machine has nobody who could fence it, or take over from it.
+fn needs_fencing(members: &MembersView) -> bool {
+    members.members.len() > 1
+}
+
+pub(super) fn cluster_files(members: &MembersView) -> Vec<SourceFile> {
+    let mut documents = Vec::new();
+    let mut header = String::new();
+    if needs_fencing(members) {
+        header = format!(
+            "# Before another node takes over the services of a lost one, a fencing device must switch that one off.\n\
+             # Fill in the BMC of each node. Store its password with `hafen secret set {BMC_SECRET}`, and enable `secrets`.\n\
+             # For a power strip or a hypervisor, use another `agent`; one device can serve several nodes.\n"
+        );
+    }
+    for member in &members.members {
+        let mut spec = format!("\n  addresses: {}\n", yaml_list(&member.addresses));
+        if needs_fencing(members) {
+            spec += &format!("  fencing: [[{}]]\n", device_name(member));
+        }
+        documents.push(document("Node", &member.name, &spec));
+        if needs_fencing(members) {
+            documents.push(fencing_stub(member));
+        }
+    }
+    vec![
+        text_file("cluster.yaml", document("Cluster", &members.cluster, " {}\n")),
+        text_file("nodes.yaml", header + &documents.join("---\n")),
+    ]
+}
+
+fn device_name(member: &MemberView) -> String {
+    format!("bmc-{}", member.name)
+}
+
+fn fencing_stub(member: &MemberView) -> String {
+    let name = device_name(member);
+    let password = stored_secret::reference(&stored_secret::path(BMC_SECRET));
+    let spec = format!(
+        "\n  agent: fence_ipmilan\n  params: {{ ip: {name}{PLACEHOLDER_DOMAIN}, username: admin, lanplus: \"1\" }}\n  \
+         # secrets: {{ password: {password} }}\n"
+    );
+    document("FencingDevice", &name, &spec)
+}
+
+fn document(kind: &str, name: &str, spec: &str) -> String {
+    format!("apiVersion: {API_VERSION}\nkind: {kind}\nmetadata: {{ name: {} }}\nspec:{spec}", yaml_text(name))
+}
