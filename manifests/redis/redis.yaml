@@ -22,7 +22,7 @@ spec:
         [Service]
         ExecStartPre=+/usr/local/sbin/redis-sessions prepare
         # Redis ignores the signal while it writes its first append-only file.
-        ExecStop=/bin/sh -c 'while kill $MAINPID 2>/dev/null; do sleep 0.2; done'
+        ExecStop=+/bin/sh -c 'while kill $MAINPID 2>/dev/null; do sleep 0.2; done'
   health: { command: [/usr/local/sbin/redis-sessions, health] }
   promoteIf: [/usr/local/sbin/redis-sessions, in-sync]
   rejoin: [/usr/local/sbin/redis-sessions, rejoin]
