@@ -7,10 +7,10 @@
 use super::{AgentRunner, RunnerInner};
 use crate::health::{self, DELAY_AFTER_RELOAD, HealthCheckResult, RETRY_INTERVAL, WhyNotRun};
 use hafen_model::{
-    ActionKind, AgentOutcome, AgentRequest, ExecStatus, HealthCheck, InstanceId, MonitorResult, duration,
+    ActionKind, AgentOutcome, AgentRequest, ExecStatus, FileSets, HealthCheck, InstanceId, MonitorResult, duration,
 };
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
 /// The instances whose last health check did not pass.
@@ -50,6 +50,12 @@ impl HealthRecords {
 }
 
 impl AgentRunner {
+    /// Tells the runner of a new commit. An action that waits for its health check then uses the check of that commit,
+    /// so that fixing a wrong check ends the outage at once, and not at the timeout of the action.
+    pub fn set_deployed_health_checks(&self, file_sets: Arc<FileSets>) {
+        *self.inner.deployed_file_sets.lock().unwrap_or_else(PoisonError::into_inner) = Some(file_sets);
+    }
+
     /// One warning for each instance on this node whose health check cannot be run. No warning quotes a program.
     pub fn health_warnings(&self) -> Vec<String> {
         let node = &self.inner.config.node;
@@ -79,10 +85,10 @@ impl RunnerInner {
         let deadline = started_at + request.timeout;
         let failure = match request.kind {
             ActionKind::Monitor => self.check_health_for_monitor(request, &check).await,
-            ActionKind::Start | ActionKind::Promote => self.wait_until_healthy(request, &check, deadline).await,
+            ActionKind::Start | ActionKind::Promote => self.wait_until_healthy(request, deadline).await,
             ActionKind::Reload => {
                 tokio::time::sleep_until(deadline.min(Instant::now() + DELAY_AFTER_RELOAD)).await;
-                self.wait_until_healthy(request, &check, deadline).await
+                self.wait_until_healthy(request, deadline).await
             }
             ActionKind::Probe
             | ActionKind::Stop
@@ -101,7 +107,12 @@ impl RunnerInner {
     /// The health check that fits the installed files. A commit may change a port in both, so a service that still has
     /// its previous files is judged by their check.
     fn health_check_for(&self, request: &AgentRequest) -> Option<HealthCheck> {
-        let check_of_target = request.health.as_deref()?;
+        let check_of_request = request.health.as_deref()?;
+        let deployed_file_sets = self.deployed_file_sets.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let check_of_target = match &deployed_file_sets {
+            Some(file_sets) => file_sets.health_check(&request.instance.resource)?,
+            None => check_of_request,
+        };
         let records = self.file_host.store.records(&(&request.instance.resource).into()).unwrap_or_default();
         records.health_check(check_of_target).cloned()
     }
@@ -122,14 +133,10 @@ impl RunnerInner {
     }
 
     /// Repeats the check while it fails. Returns why the action fails, if the deadline passes or the service ends.
-    async fn wait_until_healthy(
-        &self,
-        request: &AgentRequest,
-        check: &HealthCheck,
-        deadline: Instant,
-    ) -> Option<String> {
+    async fn wait_until_healthy(&self, request: &AgentRequest, deadline: Instant) -> Option<String> {
         let mut last_reason = None;
         loop {
+            let check = self.health_check_for(request)?;
             let remaining = deadline.saturating_duration_since(Instant::now());
             let timeout = check.timeout.min(remaining.max(RETRY_INTERVAL));
             let reason = match health::run(&check.method, timeout).await {

@@ -118,6 +118,8 @@ struct RunnerInner {
     file_host: LocalFileHost,
     guests: guests::GuestRunnerState,
     health_records: health::HealthRecords,
+    /// The file sets of the newest commit, which have its health checks. `None` until the daemon has passed them.
+    deployed_file_sets: std::sync::Mutex<Option<Arc<hafen_model::FileSets>>>,
     /// Allows one operation at a time on each file set.
     file_set_locks: KeyedLocks<FileSetId>,
 }
@@ -176,6 +178,7 @@ impl AgentRunner {
             file_set_locks: Default::default(),
             guests: Default::default(),
             health_records: Default::default(),
+            deployed_file_sets: Default::default(),
             leftovers,
             agent_run_tracker,
             cgroups: Cgroups::new(config.cgroup_dir.clone(), &config.data_dir),

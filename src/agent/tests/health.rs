@@ -1,7 +1,7 @@
 //! Tests how health checks change the outcomes of actions.
 
 use super::*;
-use hafen_model::{HealthCheck, HealthCheckMethod};
+use hafen_model::{FileSet, FileSetId, FileSets, HealthCheck, HealthCheckMethod};
 
 /// Debian's Dummy, whose health check runs the script `health` in the directory of the test.
 struct CheckedService {
@@ -47,6 +47,22 @@ async fn a_service_that_never_becomes_healthy_has_failed_to_start_and_is_not_sto
     assert_eq!(outcome.status, ExecStatus::Exited(1));
     expect!["the health check `sh` did not pass within 3s: no reply"].assert_eq(&outcome.output);
     assert_eq!(service.run(ActionKind::Probe).await.monitor_result(), MonitorResult::Running);
+}
+
+#[tokio::test]
+async fn a_waiting_start_uses_the_check_of_a_newer_commit() {
+    let service = CheckedService::new("touch tried; exit 1");
+    let deploy_fix = async {
+        while !service.fixture.dir.path().join("tried").exists() {
+            tokio::task::yield_now().await;
+        }
+        let method = HealthCheckMethod::Command(vec!["true".into()]);
+        let health = Some(HealthCheck { method, timeout: Duration::from_secs(30), failures: 2 });
+        let sets = [(FileSetId::Resource("d".into()), FileSet { health, ..FileSet::default() })].into();
+        service.fixture.runner.set_deployed_health_checks(FileSets { sets, ..FileSets::default() }.into());
+    };
+    let (outcome, ()) = tokio::join!(service.run(ActionKind::Start), deploy_fix);
+    assert_eq!(outcome.status, ExecStatus::Exited(0), "{outcome:?}");
 }
 
 #[tokio::test]

@@ -177,6 +177,9 @@ pub(crate) async fn run(
                 tracing::info!(revision = revision.as_ref().map(|revision| revision.short()), "new revision deployed");
                 logged_target_revision = revision;
             }
+            if let Some(spec) = state.spec() {
+                executor.runner.set_deployed_health_checks(spec.files.clone());
+            }
             let configured_detection = state.spec().map(|spec| spec.cluster.detection);
             if let Some(new_detection) = configured_detection
                 && new_detection != failure_detection

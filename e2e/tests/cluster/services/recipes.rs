@@ -189,6 +189,7 @@ fn redis() {
     );
     trial.wait_for("n3", &redis_cli("get earlier | grep -qx stored"));
     trial.wait_for("n2", "grep -rq last /var/lib/redis/before-*");
+    trial.cluster.lab.node("n2").sh("! journalctl -u redis-server | grep 'Control process exited'").ok();
 
     // A primary that has lost its files must not empty its replica.
     trial.cluster.lab.node("n1").sh("rm -r /var/lib/redis/*; systemctl kill -s KILL redis-server").ok();
@@ -274,6 +275,15 @@ fn nginx() {
         trial.push();
         trial.wait_for("n3", &get);
     }
+
+    // After a wrong check has failed the monitor, the next start waits for it. A fix must end that wait.
+    let wrong_check = r#"  health: { tcp: "127.0.0.1:9", failures: 1 }\n  operations: { start: { timeout: 10m } }"#;
+    trial.on_workstation(&format!("sed -i 's|  health: .*|{wrong_check}|' app/app.yaml"));
+    trial.on_workstation("git commit -qam typo && git push cluster HEAD:main");
+    trial.wait_for("n3", "hafen status | grep -q 'app .*Starting'");
+    trial.on_workstation("git revert --no-edit HEAD && git push cluster HEAD:main");
+    trial.wait_for("n3", "hafen wait --for synced --timeout 5s");
+
     let other_node = trial.cut_power_of("app");
     trial.wait_for("n3", &format!("{get} | grep -q 'served by {other_node}'"));
 }
