@@ -47,7 +47,11 @@ fn slow_service_on_n2(cluster: &Cluster) -> String {
             .ok();
     }
     [
-        document("Resource", "slow", "agent: \"ocf:test:Slow\", utilization: { cpu: 2 }"),
+        document(
+            "Resource",
+            "slow",
+            "agent: \"ocf:test:Slow\", utilization: { cpu: 2 }, operations: { start: { timeout: 5m } }",
+        ),
         document("Location", "slow-on-n2", "resource: slow, nodes: [n2], strength: Preferred, weight: 500"),
         document("Resource", "late", "agent: \"ocf:heartbeat:Dummy\""),
         document("Order", "slow-first", "first: { resource: slow }, then: { resource: late }"),
@@ -160,9 +164,9 @@ fn follows_a_failover(cluster: &Cluster, browser: &Browser<'_>) {
     browser.wait_for_text("#failover ol:has(.failed ~ .done)", "n2 was confirmed off");
     browser.wait_for_text("#failover ol:has(.doing)", "slow");
     browser.wait_for_text("#failover ol:has(.todo)", "late");
-    let present = || browser.run("return document.querySelector('#failover .now').getAttribute('x1')");
-    let earlier_present = present();
-    cluster.lab.wait_until(WAIT_TIMEOUT, "the present moves", || present() != earlier_present);
+    // An overdue step keeps the line of the present at the right end, so the line is put back before it must move.
+    browser.run("for (const line of document.querySelectorAll('#failover .now')) line.setAttribute('x1', '0%')");
+    wait_for_element(browser, "#failover .now:not([x1='0%'])");
     browser.check_accessibility("failover");
     cluster.lab.node("n1").sh(&format!("rm {HOLD_FILE}")).ok();
     browser.wait_for_text(".strip g title", "n2");
