@@ -156,6 +156,7 @@ fn postgresql_refuses_a_taken_port_and_stops_while_it_waits_for_data() {
     let trial = Trial::new(":");
     trial.generate_with_address("postgresql");
     trial.push();
+    trial.wait_until_replica_is_in_sync("n2");
     trial.on_workstation("hafen new service postgresql --name other --address 10.77.0.91/24 --nodes n1,n2");
     let refusal = trial.on_workstation("git add . && git commit -qm other && ! git push cluster HEAD:main");
     assert_contains(&refusal, "port 5432 is taken");
