@@ -18,7 +18,8 @@
 //! entries, it would reuse their indexes for new entries. A follower that still has the lost entries would then mistake
 //! them for the new ones.
 
-use super::raft::{LogConfig, Raft};
+use super::instance::Raft;
+use super::raft::LogConfig;
 use hafen_model::LogIndex;
 use openraft::ServerState;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -34,6 +35,8 @@ pub(super) struct ElectionControl {
 }
 
 struct ElectionConditions {
+    /// The newest Raft instance, whose switch follows these conditions.
+    raft: Option<Raft>,
     has_joined: bool,
     is_allowed_by_daemon: bool,
     is_backing_off: bool,
@@ -42,11 +45,20 @@ struct ElectionConditions {
 impl ElectionControl {
     pub(super) fn new() -> Self {
         let conditions = Arc::new(Mutex::new(ElectionConditions {
+            raft: None,
             has_joined: false,
             is_allowed_by_daemon: true,
             is_backing_off: false,
         }));
         Self { startup_check_passed: watch::Sender::new(false), conditions }
+    }
+
+    /// Applies the conditions to a new Raft instance. The task that would end the pause of the previous one is gone.
+    pub(super) fn control(&self, raft: Raft) {
+        self.update(|conditions| {
+            conditions.raft = Some(raft);
+            conditions.is_backing_off = false;
+        });
     }
 
     pub(super) fn has_passed_startup_check(&self) -> bool {
@@ -58,20 +70,21 @@ impl ElectionControl {
         self.startup_check_passed.subscribe()
     }
 
-    pub(super) fn pass_startup_check(&self, raft: &Raft) {
+    pub(super) fn pass_startup_check(&self) {
         self.startup_check_passed.send_replace(true);
-        self.update(raft, |_| {});
+        self.update(|_| {});
     }
 
-    pub(super) fn set_allowed(&self, raft: &Raft, allowed: bool) {
-        self.update(raft, |conditions| conditions.is_allowed_by_daemon = allowed);
+    pub(super) fn set_allowed(&self, allowed: bool) {
+        self.update(|conditions| conditions.is_allowed_by_daemon = allowed);
     }
 
     /// Changes a condition and sets openraft's switch under one lock. Otherwise two changes at once could leave the
     /// switch in the older state.
-    fn update(&self, raft: &Raft, change: impl FnOnce(&mut ElectionConditions)) {
+    fn update(&self, change: impl FnOnce(&mut ElectionConditions)) {
         let mut conditions = self.conditions.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut conditions);
+        let Some(raft) = &conditions.raft else { return };
         raft.runtime_config().elect(
             self.has_passed_startup_check()
                 && conditions.has_joined
@@ -85,7 +98,7 @@ impl ElectionControl {
     pub(super) async fn allow_elections_after_join(self, raft: Raft, joined_at: LogIndex) {
         let mut metrics = raft.metrics();
         if metrics.wait_for(|metrics| metrics.last_applied.map_or(0, |id| id.index) >= joined_at.0).await.is_ok() {
-            self.update(&raft, |conditions| conditions.has_joined = true);
+            self.update(|conditions| conditions.has_joined = true);
         }
     }
 
@@ -102,9 +115,9 @@ impl ElectionControl {
                 .await;
             let Ok(term) = candidacy.map(|metrics| metrics.current_term) else { return };
             last_candidate_term = term;
-            self.update(&raft, |conditions| conditions.is_backing_off = true);
+            self.update(|conditions| conditions.is_backing_off = true);
             tokio::time::sleep(election_backoff(config, random())).await;
-            self.update(&raft, |conditions| conditions.is_backing_off = false);
+            self.update(|conditions| conditions.is_backing_off = false);
         }
     }
 }

@@ -39,6 +39,13 @@ pub enum LogError {
          node, and run `hafen join` here with that token"
     )]
     LeftBehind { path: PathBuf, generation: u64 },
+    /// A fencing device or an operator has wrongly reported a node of a pair as off.
+    #[error(
+        "this node and {peer} have both continued alone, so each may have changes that the other lacks, and both \
+         stop their services; choose the node whose data you keep, stop hafen on both, and run \
+         `hafen recover --alone` on the chosen one"
+    )]
+    BothAlone { peer: NodeId },
     #[error("`{path}` belongs to {found}, not to {wanted}; use another data directory")]
     IdentityMismatch { path: PathBuf, found: String, wanted: String },
     #[error("`{path}` is in use by another daemon")]
@@ -54,6 +61,8 @@ pub enum LogError {
     /// `shutdown` closed the log as intended.
     #[error("the log is closed")]
     Closed,
+    #[error("the log is paused while this node fences its peer")]
+    Paused,
     #[error("raft stopped: {0}")]
     Stopped(String),
 }
@@ -135,6 +144,8 @@ pub enum RaftRequestError {
     StartupCheckPending,
     #[error("this machine has replaced the one that the request is for, and is not in sync yet")]
     NotCaughtUpAfterJoin,
+    #[error("this node has continued alone too")]
+    BothAlone,
     #[error("invalid request: {0}")]
     Implausible(#[from] ImplausibleRequest),
 }

@@ -26,31 +26,34 @@
 //!
 //! Modules:
 //! - `raft` is the handle of the log. `propose` and `membership` add proposals and changes of the members to it.
-//! - `store` is openraft's log storage, which runs `log_file` on its own thread. `log_record` encodes the records of
+//!   `instance` runs openraft for it.
+//! - `store` is openraft's log storage, which runs `log_file` on its own thread. `log_file` also encodes the records of
 //!   that file.
 //! - `state_machine` has the applied state, and `snapshot` its file.
 //! - `network` sends RPCs over a [`Transport`]. `requests` answers them, after `validate` has checked them.
-//! - `floors` and `admission` detect disks that lost data, and newer generations. `admission_round` decides how long a
+//! - `floors` and `admission` detect disks that lost data, and newer generations. `admission::round` decides how long a
 //!   starting node waits for the others, and `reverted` reports such a disk to the other nodes.
 //! - `elections` decides when this node may stand for election.
-//! - `recover` continues a cluster with one node.
+//! - `recover` continues a cluster with one node. `pause` does that for a pair without an operator, and `sole_voter`
+//!   keeps two nodes apart that have both done so.
 //! - `types` and `error` have the types for openraft and the errors.
 
 mod admission;
-mod admission_round;
 mod elections;
 mod error;
 mod floors;
+mod instance;
 mod log_file;
-mod log_record;
 mod membership;
 mod network;
+mod pause;
 mod propose;
 mod raft;
 mod recover;
 mod requests;
 mod reverted;
 mod snapshot;
+mod sole_voter;
 mod state_machine;
 mod store;
 mod types;
@@ -59,10 +62,11 @@ mod validate;
 #[cfg(test)]
 mod tests;
 
-pub use admission_round::AwaitedMembers;
+pub use admission::AwaitedMembers;
 pub use error::{LogError, MembershipError, RaftRequestError};
 pub use log_file::is_open;
 pub use network::{RpcKind, Transport, TransportError};
+pub use pause::PausedLog;
 pub use raft::{Candidacy, LogConfig, LogIdentity, LogView, RaftLog};
 pub use recover::{SingleNodeRecovery, read_recovery_generation};
 pub use reverted::DiskRollbackReport;

@@ -6,8 +6,9 @@
 
 use super::admission::RaftParticipationGate;
 use super::error::MembershipError;
+use super::instance::{LogMetrics, Raft, view_from_metrics};
 use super::network::Transport;
-use super::raft::{LogMetrics, Raft, RaftLog, view_from_metrics};
+use super::raft::RaftLog;
 use super::types::{RaftNode, raft_id};
 use hafen_model::NodeId;
 use openraft::ChangeMembers;
@@ -36,7 +37,7 @@ impl<T: Transport> RaftLog<T> {
             return Err(MembershipError::NotOwnName { name: node.name, own: own_name });
         }
         let members = BTreeMap::from([(raft_id(&own_name), node)]);
-        match self.inner.raft.initialize(members).await {
+        match self.running_raft()?.initialize(members).await {
             Ok(()) => {}
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
                 return Err(MembershipError::AlreadyInitialised);
@@ -57,7 +58,7 @@ impl<T: Transport> RaftLog<T> {
     pub async fn add_learner(&self, node: RaftNode) -> Result<(), MembershipError> {
         self.require_leader()?;
         let id = raft_id(&node.name);
-        match self.member(id) {
+        match self.member(id)? {
             Some(colliding_member) if colliding_member.name != node.name => {
                 return Err(MembershipError::collision(&node, &colliding_member));
             }
@@ -76,7 +77,7 @@ impl<T: Transport> RaftLog<T> {
     pub async fn set_addresses(&self, node: RaftNode) -> Result<(), MembershipError> {
         self.require_leader()?;
         let id = raft_id(&node.name);
-        match self.member(id) {
+        match self.member(id)? {
             None => Err(MembershipError::UnknownMember { name: node.name }),
             Some(colliding_member) if colliding_member.name != node.name => {
                 Err(MembershipError::collision(&node, &colliding_member))
@@ -102,11 +103,11 @@ impl<T: Transport> RaftLog<T> {
         self.require_leader()?;
         let desired_voters: BTreeMap<u64, &NodeId> = voters.iter().map(|name| (raft_id(name), name)).collect();
         for (id, name) in &desired_voters {
-            if self.member(*id).is_none_or(|member| member.name != **name) {
+            if self.member(*id)?.is_none_or(|member| member.name != **name) {
                 return Err(MembershipError::UnknownMember { name: (*name).clone() });
             }
         }
-        let current_voter_ids: BTreeSet<u64> = self.metrics().membership_config.membership().voter_ids().collect();
+        let current_voter_ids: BTreeSet<u64> = self.metrics()?.membership_config.membership().voter_ids().collect();
         for (id, name) in desired_voters.iter().filter(|(id, _)| !current_voter_ids.contains(id)) {
             self.wait_until_caught_up(*id, name).await?;
             self.change_membership(
@@ -135,10 +136,10 @@ impl<T: Transport> RaftLog<T> {
     pub async fn remove(&self, name: &NodeId) -> Result<(), MembershipError> {
         self.require_leader()?;
         let id = raft_id(name);
-        if self.member(id).is_none_or(|member| member.name != *name) {
+        if self.member(id)?.is_none_or(|member| member.name != *name) {
             return Ok(());
         }
-        let voters: BTreeSet<u64> = self.metrics().membership_config.membership().voter_ids().collect();
+        let voters: BTreeSet<u64> = self.metrics()?.membership_config.membership().voter_ids().collect();
         if !voters.contains(&id) {
             return self
                 .change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), RemovedVoterPolicy::LeaveCluster)
@@ -155,7 +156,7 @@ impl<T: Transport> RaftLog<T> {
     /// wrongly conclude that a change has already been made.
     fn require_leader(&self) -> Result<(), MembershipError> {
         let leadership =
-            view_from_metrics(&self.metrics(), self.inner.participation_gate.elections.has_passed_startup_check())
+            view_from_metrics(&self.metrics()?, self.inner.participation_gate.elections.has_passed_startup_check())
                 .leadership;
         if leadership.is_self { Ok(()) } else { Err(MembershipError::NotLeader { leader: leadership.leader }) }
     }
@@ -163,7 +164,7 @@ impl<T: Transport> RaftLog<T> {
     /// Waits until a learner has all but the newest entries, because a voter that is far behind would reduce
     /// availability. The learner must also have the entry that added it, or it would refuse to vote.
     async fn wait_until_caught_up(&self, id: u64, name: &NodeId) -> Result<(), MembershipError> {
-        let mut metrics = self.inner.raft.metrics();
+        let mut metrics = self.running_raft()?.metrics();
         let has_caught_up = metrics.wait_for(|metrics| {
             let added_at = metrics.membership_config.log_id().map_or(0, |id| id.index);
             let required_index =
@@ -179,12 +180,17 @@ impl<T: Transport> RaftLog<T> {
         }
     }
 
-    fn metrics(&self) -> LogMetrics {
-        self.inner.raft.metrics().borrow().clone()
+    /// The running Raft. A node whose log is paused does not lead.
+    fn running_raft(&self) -> Result<Raft, MembershipError> {
+        self.inner.raft().map_err(|_| MembershipError::NotLeader { leader: None })
     }
 
-    fn member(&self, id: u64) -> Option<RaftNode> {
-        self.metrics().membership_config.membership().get_node(&id).cloned()
+    fn metrics(&self) -> Result<LogMetrics, MembershipError> {
+        Ok(self.running_raft()?.metrics().borrow().clone())
+    }
+
+    fn member(&self, id: u64) -> Result<Option<RaftNode>, MembershipError> {
+        Ok(self.metrics()?.membership_config.membership().get_node(&id).cloned())
     }
 
     async fn change_membership(
@@ -194,9 +200,11 @@ impl<T: Transport> RaftLog<T> {
     ) -> Result<(), MembershipError> {
         let keep_as_learners = matches!(removed_voters, RemovedVoterPolicy::BecomeLearners);
         let _guard = self.inner.membership_lock.lock().await;
-        let result =
-            timeout(MEMBERSHIP_CHANGE_TIMEOUT, self.inner.raft.change_membership(members_change, keep_as_learners))
-                .await;
+        let result = timeout(
+            MEMBERSHIP_CHANGE_TIMEOUT,
+            self.running_raft()?.change_membership(members_change, keep_as_learners),
+        )
+        .await;
         let error = match result {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(RaftError::APIError(error))) => error,

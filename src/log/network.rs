@@ -4,7 +4,7 @@
 //! `recover`), the log position that each voter has acknowledged as far as the sender knows (see `floors`), and the
 //! request itself. The last two are encoded with postcard. This node sends Raft's own requests only after the startup
 //! check of its disk has passed (`admission`). A frame of another cluster, generation or format is refused without
-//! decoding it. An answer is plain postcard. This module never retries: Raft does, after a short back-off.
+//! decoding it. The sole voter of a pair uses another format byte (`sole_voter`). An answer is plain postcard. This module never retries: Raft does, after a short back-off.
 
 use super::admission::RaftParticipationGate;
 use super::error::RaftRequestError;
@@ -32,6 +32,8 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Raft waits before it contacts an unreachable peer again. Doubles up to [`RaftConnector::max_backoff`].
 const FIRST_BACKOFF: Duration = Duration::from_millis(25);
 const FRAME_FORMAT: u8 = 2;
+/// The first byte of a frame from the sole voter of a pair. The rest of the frame is as in [`FRAME_FORMAT`].
+const SOLE_VOTER_FRAME_FORMAT: u8 = 3;
 const CLUSTER_TAG_BYTES: usize = 8;
 /// A node recognises requests whose generation is at most this far ahead of its own. Each `hafen recover` raises the
 /// generation by one.
@@ -93,6 +95,23 @@ pub enum TransportError {
     /// Another machine has joined under the name of the sender.
     #[error("another machine has replaced this node")]
     Replaced,
+    /// The request came from the sole voter of a pair, and the peer is one too.
+    #[error("the peer has continued alone too")]
+    PeerIsSoleVoter,
+}
+
+/// A request that is about to be sent to another member.
+pub(super) struct OutgoingRequest<'a, Q> {
+    pub(super) codec: RaftRequestCodec,
+    pub(super) peer: &'a NodeId,
+    pub(super) kind: RpcKind,
+    pub(super) floors: &'a AckedLogPositions,
+    pub(super) payload: &'a Q,
+    pub(super) timeout: Duration,
+}
+
+pub(super) fn mark_as_from_sole_voter(frame: &[u8]) -> Bytes {
+    [&[SOLE_VOTER_FRAME_FORMAT], &frame[1..]].concat().into()
 }
 
 /// Carries requests to other nodes, which pass them to [`RaftLog::handle`](super::RaftLog::handle).
@@ -133,6 +152,11 @@ impl RaftRequestCodec {
         None
     }
 
+    /// Whether a frame comes from the sole voter of this pair, in this generation.
+    pub(super) fn is_from_sole_voter(self, frame: &[u8]) -> bool {
+        frame.first() == Some(&SOLE_VOTER_FRAME_FORMAT) && frame[1..].starts_with(&self.0)
+    }
+
     pub(super) fn frame<T: Serialize>(self, floors: &AckedLogPositions, request: &T) -> Result<Bytes, postcard::Error> {
         let mut header = Vec::with_capacity(256);
         header.push(FRAME_FORMAT);
@@ -151,7 +175,7 @@ impl RaftRequestCodec {
         let (format, tag_and_request) = body.split_first().ok_or(RaftRequestError::ForeignCluster)?;
         let (tag, request) =
             tag_and_request.split_at_checked(CLUSTER_TAG_BYTES).ok_or(RaftRequestError::ForeignCluster)?;
-        if *format != FRAME_FORMAT || tag != self.0 {
+        if ![FRAME_FORMAT, SOLE_VOTER_FRAME_FORMAT].contains(format) || tag != self.0 {
             return Err(RaftRequestError::ForeignCluster);
         }
         postcard::from_bytes(request).map_err(|error| RaftRequestError::Malformed(error.to_string()))
@@ -231,20 +255,10 @@ impl<T: Transport> RaftPeerConnection<T> {
         if !self.participation_gate.may_participate() {
             return Err(Unreachable::new(&RaftRequestError::StartupCheckPending));
         }
-        let body = self
-            .request_codec
-            .frame(&self.participation_gate.floors.all(), request)
-            .map_err(|error| Unreachable::new(&error))?;
-        if body.len() > kind.max_bytes() {
-            let error = RaftRequestError::TooLarge { limit: kind.max_bytes() };
-            let (kind, bytes) = (kind.as_str(), body.len());
-            tracing::error!(peer = %self.peer, kind, bytes, %error, "failed to send a raft request");
-            return Err(Unreachable::new(&error));
-        }
-        let result = self.transport.send(&self.peer, kind, body, timeout).await;
-        if let Err(error) = &result {
-            self.participation_gate.halt_if_excluded(error).await;
-        }
+        let floors = &self.participation_gate.floors.all();
+        let request =
+            OutgoingRequest { codec: self.request_codec, peer: &self.peer, kind, floors, payload: request, timeout };
+        let result = self.participation_gate.send(&self.transport, request).await;
         let response = result.map_err(|error| Unreachable::new(&error))?;
         postcard::from_bytes(&response).map_err(|error| Unreachable::new(&error))
     }

@@ -119,8 +119,9 @@ impl<T: Transport> RaftLog<T> {
     }
 
     async fn write_as_leader(&self, only_term: Option<u64>, entry: Vec<u8>, deadline: Instant) -> LeaderReply {
+        let Ok(raft) = self.inner.raft() else { return LeaderReply::NotLeader };
         let (proposal, was_appended) = LogProposal::new(only_term, entry);
-        let result = timeout_at(deadline, self.inner.raft.client_write(proposal)).await;
+        let result = timeout_at(deadline, raft.client_write(proposal)).await;
         match result {
             Ok(Ok(response)) => {
                 LeaderReply::Applied(Applied { index: LogIndex(response.log_id.index), answers: response.data })
@@ -154,7 +155,7 @@ impl<T: Transport> RaftLog<T> {
             Ok(answer) => postcard::from_bytes(&answer).unwrap_or_else(|error| {
                 LeaderReply::Unknown(format!("the answer of {leader} cannot be read: {error}"))
             }),
-            Err(TransportError::NotSent(_)) => LeaderReply::NotLeader,
+            Err(TransportError::NotSent(_) | TransportError::PeerIsSoleVoter) => LeaderReply::NotLeader,
             Err(TransportError::Unknown(reason)) => LeaderReply::Unknown(format!("{leader}: {reason}")),
             Err(error @ (TransportError::LeftBehind { .. } | TransportError::Replaced)) => {
                 self.inner.participation_gate.halt_if_excluded(&error).await;
@@ -188,9 +189,13 @@ impl<T: Transport> RaftLog<T> {
     }
 }
 
-fn encode_commands(commands: Vec<Command>) -> Result<Vec<u8>, ProposeError> {
+/// The bytes of an entry with these commands and the current time.
+pub(super) fn encode_entry_now(commands: Vec<Command>) -> Vec<u8> {
     let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let at_ms = saturating_ms(unix_time);
-    let bytes = codec::encode_entry(&Entry { at_ms, commands });
+    codec::encode_entry(&Entry { at_ms: saturating_ms(unix_time), commands })
+}
+
+fn encode_commands(commands: Vec<Command>) -> Result<Vec<u8>, ProposeError> {
+    let bytes = encode_entry_now(commands);
     if bytes.len() > MAX_ENTRY_BYTES { Err(ProposeError::TooLarge { limit: MAX_ENTRY_BYTES }) } else { Ok(bytes) }
 }

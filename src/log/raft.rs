@@ -7,35 +7,32 @@
 //! the file.
 
 use super::admission::RaftParticipationGate;
-use super::elections::{self, ElectionControl};
 use super::error::LogError;
-use super::membership::{MembershipLock, finish_interrupted_voter_changes};
-use super::network::{RaftConnector, RaftRequestCodec, Transport};
+use super::instance::RaftInstance;
+use super::membership::MembershipLock;
+use super::network::{RaftRequestCodec, Transport};
 use super::reverted::DiskRollbackReport;
+use super::snapshot::SnapshotFile;
 use super::store::{HaltSignal, RaftLogStore};
-use super::types::{RaftNode, TypeConfig, raft_id};
-use crate::admission_round::AwaitedMembers;
+use super::types::RaftNode;
+use crate::admission::AwaitedMembers;
 use crate::state_machine::{LogStateMachine, StatePublisher};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{LogIndex, NodeId};
 use hafen_state::State;
 use hafen_state::port::{Committed, Leadership};
-use openraft::error::Fatal;
-use openraft::{RaftMetrics, SnapshotPolicy};
+use openraft::SnapshotPolicy;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 
 /// openraft requires a timeout for sending a snapshot and passes it to the network. `network` ignores it and sets its
 /// own.
 const UNUSED_SNAPSHOT_TIMEOUT_MS: u64 = 30_000;
-
-pub(super) type Raft = openraft::Raft<TypeConfig>;
-pub(super) type LogMetrics = RaftMetrics<u64, RaftNode>;
 
 /// Timing and limits of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,7 +96,7 @@ impl LogConfig {
         openraft::Config {
             cluster_name: cluster.to_owned(),
             heartbeat_interval: saturating_ms(self.append_timeout),
-            // [`send_heartbeats`] sends heartbeats at the interval of our configuration instead.
+            // `instance` sends heartbeats at the interval of our configuration instead.
             enable_heartbeat: false,
             // `admission` enables elections after it has asked the other members.
             enable_elect: false,
@@ -163,12 +160,15 @@ pub struct RaftLog<T> {
 }
 
 pub(super) struct RaftLogInner<T> {
-    pub(super) raft: Raft,
+    /// None while the log is paused.
+    pub(super) instance: Mutex<Option<RaftInstance>>,
+    pub(super) openraft_config: Arc<openraft::Config>,
     pub(super) transport: T,
     pub(super) request_codec: RaftRequestCodec,
     pub(super) identity: LogIdentity,
     pub(super) config: LogConfig,
     pub(super) publisher: StatePublisher,
+    pub(super) snapshot_file: Arc<SnapshotFile>,
     pub(super) view: watch::Sender<LogView>,
     pub(super) halt: HaltSignal,
     pub(super) store: RaftLogStore,
@@ -176,7 +176,7 @@ pub(super) struct RaftLogInner<T> {
     pub(super) membership_lock: MembershipLock,
     /// The nodes that reported that their disk lost data or was restored from a backup.
     pub(super) disk_rollback_reports: watch::Sender<BTreeMap<NodeId, DiskRollbackReport>>,
-    _runtime: RaftRuntime,
+    pub(super) runtime: RaftRuntime,
 }
 
 impl<T> Clone for RaftLog<T> {
@@ -194,96 +194,38 @@ impl<T: Transport> RaftLog<T> {
         let runtime = RaftRuntime::start().map_err(|error| LogError::from_io(dir, &error))?;
         let halt = HaltSignal::new();
         let publisher = StatePublisher::new();
-        let request_codec = RaftRequestCodec::new(&identity);
-        let (store, state_machine) = open_storage(&runtime, dir, &identity, &publisher, &halt).await?;
-        let elections = ElectionControl::new();
-        let own_id = raft_id(&identity.node);
+        let (store, snapshot_file) = open_storage(&runtime, dir, &identity, &publisher, &halt).await?;
         let joined_at = if planted(Planted::RaftCandidateBeforeJoin) { LogIndex(0) } else { config.joined_at };
-        let participation_gate = RaftParticipationGate::new(
-            &identity,
-            joined_at,
-            store.clone(),
-            state_machine.last_applied(),
-            elections.clone(),
-        );
-        let network = RaftConnector {
-            transport: transport.clone(),
-            request_codec,
-            participation_gate: participation_gate.clone(),
-            max_backoff: config.election_min / 2,
-        };
-        let raft_store = store.clone();
-        let start_result = runtime
-            .spawn(async move { Raft::new(own_id, openraft_config, network, raft_store, state_machine).await })
-            .await;
-        let raft = match start_result {
-            Ok(Ok(raft)) => raft,
-            Ok(Err(fatal)) => {
-                store.close().await;
-                return Err(halt.get().unwrap_or_else(|| LogError::Stopped(fatal.to_string())));
-            }
-            Err(error) => {
-                store.close().await;
-                return Err(halt.get().unwrap_or_else(|| LogError::Stopped(error.to_string())));
-            }
-        };
-        if let Some(reason) = store.permanent_halt_reason() {
-            halt.set(reason);
-        }
-        let view = watch::Sender::new(view_from_metrics(&raft.metrics().borrow(), false));
-        let mut watcher = MetricsWatcher {
-            metrics: raft.metrics(),
-            elections,
-            view: view.clone(),
-            raft: raft.clone(),
-            store: store.clone(),
-            participation_gate: participation_gate.clone(),
-            halt: halt.clone(),
-            max_log_bytes: config.snapshot_after_bytes,
-            snapshot_index_before_compaction: None,
-        };
-        let membership_lock = MembershipLock::default();
-        runtime.spawn(async move { watcher.run().await });
-        runtime.spawn(send_heartbeats(raft.clone(), config.heartbeat_interval));
-        runtime.spawn(participation_gate.elections.clone().back_off_after_elections(
-            raft.clone(),
-            config,
-            elections::random_fraction,
-        ));
-        runtime.spawn(participation_gate.elections.clone().allow_elections_after_join(raft.clone(), joined_at));
-        runtime.spawn(finish_interrupted_voter_changes(
-            raft.clone(),
-            participation_gate.clone(),
-            membership_lock.clone(),
-            config.heartbeat_interval,
-        ));
-        runtime.spawn(participation_gate.clone().run_startup_disk_check(
-            raft.clone(),
-            transport.clone(),
-            request_codec,
-            config.silent_member_timeout,
-        ));
+        let participation_gate = RaftParticipationGate::new(&identity, joined_at, store.clone(), &publisher);
         let inner = RaftLogInner {
-            raft,
+            instance: Mutex::new(None),
+            openraft_config,
             transport,
-            request_codec,
+            request_codec: RaftRequestCodec::new(&identity),
             identity,
-            config,
+            config: LogConfig { joined_at, ..config },
             publisher,
-            view,
+            snapshot_file,
+            view: watch::Sender::default(),
             halt,
             store,
             participation_gate,
-            membership_lock,
+            membership_lock: MembershipLock::default(),
             disk_rollback_reports: watch::Sender::default(),
-            _runtime: runtime,
+            runtime,
         };
+        if let Err(error) = inner.start_instance().await {
+            inner.store.close().await;
+            return Err(error);
+        }
         Ok(Self { inner: Arc::new(inner) })
     }
 
     /// Stops Raft and closes the file. Later calls on the handle fail.
     pub async fn shutdown(&self) {
-        if let Err(error) = self.inner.raft.shutdown().await {
+        if let Ok(raft) = self.inner.raft()
+            && let Err(error) = raft.shutdown().await
+        {
             tracing::warn!(%error, "raft did not shut down cleanly");
         }
         self.inner.store.close().await;
@@ -321,7 +263,7 @@ impl<T: Transport> RaftLog<T> {
     /// win, but every candidacy raises its term. When it returns, that higher term forces the cluster to hold an
     /// election (openraft 0.9 has no pre-vote). This setting only affects availability.
     pub fn allow_elections(&self, candidacy: Candidacy) {
-        self.inner.participation_gate.elections.set_allowed(&self.inner.raft, matches!(candidacy, Candidacy::Allowed));
+        self.inner.participation_gate.elections.set_allowed(matches!(candidacy, Candidacy::Allowed));
     }
 
     /// Asks a majority of the voters whether this node leads at this moment. False: it does not lead, or too few voters
@@ -330,7 +272,8 @@ impl<T: Transport> RaftLog<T> {
     /// A voter that confirms has seen no newer leader up to its answer. So a later leader can only have committed
     /// entries after this call began.
     pub async fn confirm_leadership(&self) -> bool {
-        self.inner.participation_gate.may_participate() && self.inner.raft.get_read_log_id().await.is_ok()
+        let Ok(raft) = self.inner.raft() else { return false };
+        self.inner.participation_gate.may_participate() && raft.get_read_log_id().await.is_ok()
     }
 
     pub fn identity(&self) -> &LogIdentity {
@@ -345,7 +288,7 @@ async fn open_storage(
     identity: &LogIdentity,
     publisher: &StatePublisher,
     halt: &HaltSignal,
-) -> Result<(RaftLogStore, LogStateMachine), LogError> {
+) -> Result<(RaftLogStore, Arc<SnapshotFile>), LogError> {
     let dir = dir.to_path_buf();
     let identity = identity.clone();
     let publisher = publisher.clone();
@@ -356,157 +299,13 @@ async fn open_storage(
         let state_machine = LogStateMachine::open(&dir, publisher, halt)?;
         let store = store.with_snapshot_end(state_machine.watch_snapshot_end());
         state_machine.check_snapshot_covers_purged(dir.as_path(), store.last_purged())?;
-        Ok((store, state_machine))
+        Ok((store, state_machine.snapshot_file()))
     });
     open_task.await.unwrap_or_else(|error| Err(LogError::Stopped(error.to_string())))
 }
 
-/// Sends the heartbeats of a leader at `interval`. openraft itself would send one each time it checks its clock.
-async fn send_heartbeats(raft: Raft, interval: Duration) {
-    let mut metrics = raft.metrics();
-    loop {
-        if metrics.wait_for(|metrics| metrics.current_leader == Some(metrics.id)).await.is_err() {
-            return;
-        }
-        // Sleep first: the leader has just sent a heartbeat, or has just announced its election.
-        tokio::time::sleep(interval).await;
-        if raft.trigger().heartbeat().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Converts Raft's metrics into [`LogView`], and limits the size of the log.
-struct MetricsWatcher {
-    metrics: watch::Receiver<LogMetrics>,
-    elections: ElectionControl,
-    view: watch::Sender<LogView>,
-    raft: Raft,
-    store: RaftLogStore,
-    participation_gate: RaftParticipationGate,
-    halt: HaltSignal,
-    max_log_bytes: u64,
-    /// Set while a snapshot that was requested because of the log's size is pending. The value is the index of the
-    /// previous snapshot, so a higher index shows that the new one is done.
-    snapshot_index_before_compaction: Option<u64>,
-}
-
-impl MetricsWatcher {
-    /// Follows Raft's metrics until Raft ends for any reason, and then marks the log as halted. Raft gives no reason if
-    /// it panics. Without the halt, the node would look healthy although it has no log, and the other nodes would wait
-    /// for it.
-    async fn run(&mut self) {
-        self.follow_metrics().await;
-        // If Raft was shut down normally, the halt reason is set already, and this call does not replace it.
-        self.halt.set(&LogError::Stopped("raft ended without giving a reason".to_owned()));
-        // The daemon may run on for a while. In that time it must not believe that it leads or that it has a leader.
-        self.view.send_modify(|view| {
-            view.leadership.leader = None;
-            view.leadership.is_self = false;
-        });
-        if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "raft did not shut down cleanly");
-        }
-    }
-
-    async fn follow_metrics(&mut self) {
-        let mut startup_check_receiver = self.elections.watch_startup_check_passed();
-        let mut halt_receiver = self.halt.subscribe();
-        loop {
-            let changed = tokio::select! {
-                changed = self.metrics.changed() => changed,
-                changed = startup_check_receiver.changed() => changed,
-                _ = halt_receiver.wait_for(Option::is_some) => return,
-            };
-            if changed.is_err() {
-                return;
-            }
-            let metrics = self.metrics.borrow_and_update().clone();
-            let view = view_from_metrics(&metrics, *startup_check_receiver.borrow_and_update());
-            let voters: std::collections::BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
-            // Raft reports no voters until it has read its log. Ignore that empty set.
-            if !voters.is_empty() {
-                self.participation_gate.floors.set_voters(voters);
-            }
-            if let Some(age) = view.quorum_ack_age
-                && view.leadership.voters.len() > 1
-            {
-                self.participation_gate.record_quorum_contact(age);
-            }
-            self.view.send_if_modified(|previous_view| {
-                // `quorum_ack_age` changes with every heartbeat. Store the new value, but wake the subscribers only if
-                // the leadership or the members have changed.
-                let has_changed = previous_view.leadership != view.leadership || previous_view.members != view.members;
-                *previous_view = view;
-                has_changed
-            });
-            if let Err(fatal) = &metrics.running_state {
-                self.halt.set(&match fatal {
-                    Fatal::Stopped => LogError::Closed,
-                    Fatal::Panicked | Fatal::StorageError(_) => LogError::Stopped(fatal.to_string()),
-                });
-                return;
-            }
-            // An error means that Raft has ended. The next pass of the loop notices that, so the error is ignored here.
-            let _ = self.limit_log_size(&metrics).await;
-        }
-    }
-
-    /// Limits the log's size in bytes; openraft only counts entries. If a few large entries fill the log, this requests
-    /// a snapshot, and then a purge of all entries in it.
-    async fn limit_log_size(&mut self, metrics: &LogMetrics) -> Result<(), Fatal<u64>> {
-        if self.store.log_bytes() <= self.max_log_bytes {
-            self.snapshot_index_before_compaction = None;
-            return Ok(());
-        }
-        let snapshot_index = metrics.snapshot.map_or(0, |id| id.index);
-        let applied_index = metrics.last_applied.map_or(0, |id| id.index);
-        let purged_index = metrics.purged.map_or(0, |id| id.index);
-        if snapshot_index > purged_index
-            && self.snapshot_index_before_compaction.is_some_and(|previous_snapshot| snapshot_index > previous_snapshot)
-        {
-            self.snapshot_index_before_compaction = None;
-            return self.raft.trigger().purge_log(snapshot_index).await;
-        }
-        if self.snapshot_index_before_compaction.is_none() && applied_index > snapshot_index {
-            self.snapshot_index_before_compaction = Some(snapshot_index);
-            return self.raft.trigger().snapshot().await;
-        }
-        Ok(())
-    }
-}
-
-/// Derives the leader and the members from Raft's metrics. This node does not count as leader until the startup check
-/// of its disk has passed, even if openraft made it leader again after its restart.
-pub(super) fn view_from_metrics(metrics: &LogMetrics, has_passed_startup_check: bool) -> LogView {
-    let membership = metrics.membership_config.membership();
-    let current_leader = metrics.current_leader.filter(|leader| has_passed_startup_check || *leader != metrics.id);
-    let leader = current_leader.and_then(|id| membership.get_node(&id)).map(|node| node.name.clone());
-    let is_self = current_leader == Some(metrics.id);
-    LogView {
-        leadership: Leadership {
-            leader,
-            term: metrics.current_term,
-            is_self,
-            voters: sorted_names(membership, membership.voter_ids()),
-            learners: sorted_names(membership, membership.learner_ids()),
-            last_log_index: metrics.last_log_index.unwrap_or(0),
-            applied_index: metrics.last_applied.map_or(0, |id| id.index),
-        },
-        quorum_ack_age: if is_self { metrics.millis_since_quorum_ack.map(Duration::from_millis) } else { None },
-        members: membership.nodes().map(|(_, node)| (node.name.clone(), node.clone())).collect(),
-    }
-}
-
-/// The names of the members with these Raft ids.
-fn sorted_names(membership: &openraft::Membership<u64, RaftNode>, ids: impl Iterator<Item = u64>) -> Vec<NodeId> {
-    let mut names: Vec<NodeId> = ids.filter_map(|id| membership.get_node(&id)).map(|node| node.name.clone()).collect();
-    names.sort();
-    names
-}
-
 /// A tokio runtime on its own thread. It can be dropped in any context: the thread then ends by itself.
-struct RaftRuntime {
+pub(super) struct RaftRuntime {
     handle: tokio::runtime::Handle,
     /// The thread ends when this is dropped.
     _shutdown_sender: tokio::sync::oneshot::Sender<()>,

@@ -12,7 +12,7 @@ use super::error::LogError;
 use super::raft::LogIdentity;
 use super::store::HaltSignal;
 use super::types::{LogId, RaftEntry, RaftNode, Vote, raft_id};
-use crate::log_file::{EncodedEntry, LogFile};
+use crate::log_file::LogFile;
 use crate::state_machine::{LogStateMachine, StatePublisher};
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ pub struct SingleNodeRecovery {
     log_file: LogFile,
     next_identity: LogIdentity,
     vote: Vote,
-    membership_entry: EncodedEntry,
+    membership_entry: RaftEntry,
     /// The last entry of the snapshot, if the snapshot reaches beyond the log. The log is then purged up to that entry,
     /// so that it has no gap.
     purge_up_to: Option<LogId>,
@@ -40,7 +40,10 @@ impl SingleNodeRecovery {
     /// start afterwards. The daemon must not be running. This call blocks.
     pub fn prepare(dir: &Path, identity: &LogIdentity, node: RaftNode) -> Result<Self, LogError> {
         let (log_file, loaded_log) = LogFile::open(dir, identity)?;
-        if let Some(reason) = loaded_log.permanent_halt_reason {
+        // If both nodes of a pair have continued alone, this is how an operator chooses one of the two logs.
+        if let Some(reason) = loaded_log.permanent_halt_reason
+            && !matches!(reason, LogError::BothAlone { .. })
+        {
             return Err(reason);
         }
         if node.name != identity.node {
@@ -62,9 +65,7 @@ impl SingleNodeRecovery {
         let term = last_ids.iter().map(|entry_id| entry_id.leader_id.term).fold(voted_term, u64::max).saturating_add(1);
         let entry_id = LogId::new(CommittedLeaderId::new(term, own_id), index);
         let members = Membership::new(vec![BTreeSet::from([own_id])], BTreeMap::from([(own_id, node)]));
-        let entry = RaftEntry { log_id: entry_id, payload: EntryPayload::Membership(members) };
-        let membership_entry = EncodedEntry::encode(&entry)
-            .map_err(|error| LogError::Io { path: dir.to_path_buf(), text: format!("cannot encode: {error}") })?;
+        let membership_entry = RaftEntry { log_id: entry_id, payload: EntryPayload::Membership(members) };
         let next_identity = LogIdentity { generation: identity.generation.saturating_add(1), ..identity.clone() };
         let purge_up_to =
             snapshot_end.filter(|snapshot_end| loaded_log.last.is_none_or(|last| last.index < snapshot_end.index));
@@ -75,8 +76,13 @@ impl SingleNodeRecovery {
     /// Makes the node the only member of the cluster and raises the generation (the number of recoveries). Returns the
     /// new identity of the log. This call blocks.
     pub fn commit(mut self) -> Result<LogIdentity, LogError> {
-        self.log_file.write_recovery(&self.next_identity, &self.vote, &self.membership_entry, self.purge_up_to)?;
-        let index = self.membership_entry.index;
+        let index = self.membership_entry.log_id.index;
+        self.log_file.append_with_vote(
+            &self.vote,
+            &[self.membership_entry],
+            self.purge_up_to,
+            Some(&self.next_identity),
+        )?;
         tracing::warn!(identity = %self.next_identity, index, "recovered the cluster with this node as its only member");
         Ok(self.next_identity)
     }

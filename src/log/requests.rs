@@ -1,6 +1,7 @@
 //! Answers the requests of other nodes.
 
 use super::error::{LogError, RaftRequestError};
+use super::instance::Raft;
 use super::network::{RpcKind, SnapshotRequest, Transport, last_sent_entry};
 use super::raft::RaftLog;
 use super::reverted::DiskRollbackReport;
@@ -27,18 +28,24 @@ impl<T: Transport> RaftLog<T> {
         if let Some(LogError::LeftBehind { generation, .. }) = inner.halt.get() {
             return Err(RaftRequestError::LeftBehind { generation });
         }
+        let raft = inner.raft().map_err(|error| self.stopped_error(&error))?;
+        let has_halted_as_split = matches!(inner.halt.get(), Some(LogError::BothAlone { .. }));
+        let is_sole_voter = has_halted_as_split || inner.participation_gate.sole_voter.membership_entry().is_some();
+        if is_sole_voter && inner.request_codec.is_from_sole_voter(&body) {
+            return Err(RaftRequestError::BothAlone);
+        }
         match kind {
             RpcKind::Append => {
                 let (floors, request) = inner.request_codec.unframe(kind, &body)?;
-                self.handle_append(&floors, request).await
+                self.handle_append(&raft, &floors, request).await
             }
             RpcKind::Vote => {
                 let (floors, request) = inner.request_codec.unframe(kind, &body)?;
-                self.handle_vote(&floors, request).await
+                self.handle_vote(&raft, &floors, request).await
             }
             RpcKind::Snapshot => {
                 let (floors, request) = inner.request_codec.unframe(kind, &body)?;
-                self.handle_snapshot(&floors, request).await
+                self.handle_snapshot(&raft, &floors, request).await
             }
             // Ignore the voters' acknowledged log positions that come with a forwarded proposal. The sender may have
             // been disconnected for a while. It could then report the position of a voter that was since removed and
@@ -63,11 +70,12 @@ impl<T: Transport> RaftLog<T> {
 
     async fn handle_append(
         &self,
+        raft: &Raft,
         floors: &AckedLogPositions,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<Bytes, RaftRequestError> {
         let participation_gate = &self.inner.participation_gate;
-        self.validator().check_append(&request)?;
+        self.validator(raft).check_append(&request)?;
         participation_gate.merge_and_check_acked_positions(floors).await?;
         if let Some(leader) = request.vote.leader_id().voted_for() {
             let last_sent = last_sent_entry(&request);
@@ -76,16 +84,17 @@ impl<T: Transport> RaftLog<T> {
                 .raise(leader, &AckedLogPosition::of_leader(&request.vote, last_sent, request.leader_commit));
         }
         participation_gate.record_leader_commit(request.leader_commit);
-        encode_response(&self.inner.raft.append_entries(request).await.map_err(|error| self.stopped_error(&error))?)
+        encode_response(&raft.append_entries(request).await.map_err(|error| self.stopped_error(&error))?)
     }
 
     async fn handle_vote(
         &self,
+        raft: &Raft,
         floors: &AckedLogPositions,
-        request: VoteRequest<u64>,
+        mut request: VoteRequest<u64>,
     ) -> Result<Bytes, RaftRequestError> {
         let participation_gate = &self.inner.participation_gate;
-        self.validator().check_candidate(&request.vote)?;
+        self.validator(raft).check_candidate(&request.vote)?;
         participation_gate.merge_and_check_acked_positions(floors).await?;
         // Do not vote before this machine has the entry that admitted it. The candidate may mean the previous machine
         // of this name, which had entries that this one still lacks.
@@ -93,7 +102,15 @@ impl<T: Transport> RaftLog<T> {
             return Err(RaftRequestError::NotCaughtUpAfterJoin);
         }
         let vote = request.vote;
-        let response = self.inner.raft.vote(request).await.map_err(|error| self.stopped_error(&error))?;
+        // A leader that has handed its vote to the peer may have lost its lead before the peer got that entry. Then
+        // this node cannot stand, and the peer's log is shorter. The peer has every committed entry all the same,
+        // because none was committed without it.
+        if let Some(candidate) = vote.leader_id().voted_for()
+            && participation_gate.sole_voter.is_peer_sole_voter(candidate)
+        {
+            request.last_log_id = request.last_log_id.max(self.inner.store.position().last);
+        }
+        let response = raft.vote(request).await.map_err(|error| self.stopped_error(&error))?;
         // Record that the candidate must have this term on its disk, but only if this node grants the vote. A candidate
         // without votes leads nobody, so it does no harm if its disk loses that term. Also, a rejected candidate may be
         // a cloned virtual machine, whose term must not make the original look as if it had lost data.
@@ -107,10 +124,11 @@ impl<T: Transport> RaftLog<T> {
 
     async fn handle_snapshot(
         &self,
+        raft: &Raft,
         floors: &AckedLogPositions,
         request: SnapshotRequest,
     ) -> Result<Bytes, RaftRequestError> {
-        self.validator().check_snapshot(&request.vote, request.meta.last_log_id)?;
+        self.validator(raft).check_snapshot(&request.vote, request.meta.last_log_id)?;
         // Refuse only a damaged snapshot. A snapshot in a newer format goes on to Raft: installing it halts this node
         // with the advice to upgrade.
         if let Err(SnapshotError::Damaged(reason)) = codec::decode(&request.state.0) {
@@ -118,12 +136,12 @@ impl<T: Transport> RaftLog<T> {
         }
         self.inner.participation_gate.merge_and_check_acked_positions(floors).await?;
         let snapshot = Snapshot { meta: request.meta, snapshot: Box::new(request.state) };
-        let install_result = self.inner.raft.install_full_snapshot(request.vote, snapshot).await;
+        let install_result = raft.install_full_snapshot(request.vote, snapshot).await;
         encode_response(&install_result.map_err(|error| self.stopped_error(&error))?)
     }
 
-    fn validator(&self) -> RequestValidator {
-        let metrics = self.inner.raft.metrics();
+    fn validator(&self, raft: &Raft) -> RequestValidator {
+        let metrics = raft.metrics();
         let metrics = metrics.borrow();
         RequestValidator {
             own_id: metrics.id,

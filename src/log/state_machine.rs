@@ -25,61 +25,86 @@ use tokio::sync::{broadcast, watch};
 /// time.
 const MAX_QUEUED_EVENT_BATCHES: usize = 1024;
 
-/// The channels that receive applied states and events.
+/// The result of all applied entries.
+#[derive(Clone, Default)]
+pub(super) struct AppliedLog {
+    pub(super) state: Arc<State>,
+    pub(super) last: Option<LogId>,
+    pub(super) membership: StoredMembership,
+}
+
+/// The channels that receive applied states and events. They outlive a state machine.
 #[derive(Clone)]
 pub(super) struct StatePublisher {
     pub(super) state: watch::Sender<Arc<State>>,
     pub(super) committed: broadcast::Sender<Committed>,
+    applied: watch::Sender<AppliedLog>,
 }
 
 impl StatePublisher {
     pub(super) fn new() -> Self {
-        Self { state: watch::Sender::new(Arc::default()), committed: broadcast::Sender::new(MAX_QUEUED_EVENT_BATCHES) }
+        Self {
+            state: watch::Sender::default(),
+            committed: broadcast::Sender::new(MAX_QUEUED_EVENT_BATCHES),
+            applied: watch::Sender::default(),
+        }
     }
 
-    fn publish(&self, state: &Arc<State>, events: Vec<Event>) {
-        self.state.send_replace(state.clone());
+    pub(super) fn applied(&self) -> AppliedLog {
+        self.applied.borrow().clone()
+    }
+
+    fn publish(&self, applied: &AppliedLog, events: Vec<Event>) {
+        self.applied.send_replace(applied.clone());
+        self.state.send_replace(applied.state.clone());
         // An error means that there is no receiver. That is normal: during a start there is none yet.
-        let _ = self.committed.send(Committed { state: state.clone(), events: Arc::new(events) });
+        let _ = self.committed.send(Committed { state: applied.state.clone(), events: Arc::new(events) });
     }
 }
 
 /// The state machine that Raft owns.
 pub(super) struct LogStateMachine {
-    state: Arc<State>,
-    last_applied: Option<LogId>,
-    membership: StoredMembership,
+    applied: AppliedLog,
     snapshot_file: Arc<SnapshotFile>,
     publisher: StatePublisher,
     halt: HaltSignal,
+    /// Dropping this closes the channel of [`Self::watch_end`].
+    end_sender: watch::Sender<()>,
 }
 
 impl LogStateMachine {
-    /// Starts from the snapshot on disk, if there is one. Blocks while it reads the file.
+    /// Continues from the state that was published last.
+    pub(super) fn new(snapshot_file: Arc<SnapshotFile>, publisher: StatePublisher, halt: HaltSignal) -> Self {
+        Self { applied: publisher.applied(), snapshot_file, publisher, halt, end_sender: watch::Sender::default() }
+    }
+
+    /// Starts from the snapshot on disk, if there is one, and publishes it. Blocks while it reads the file.
     pub(super) fn open(dir: &Path, publisher: StatePublisher, halt: HaltSignal) -> Result<Self, LogError> {
         let (snapshot_file, snapshot) = SnapshotFile::open(dir)?;
-        let mut state_machine = Self {
-            state: Arc::default(),
-            last_applied: None,
-            membership: StoredMembership::default(),
-            snapshot_file: Arc::new(snapshot_file),
-            publisher,
-            halt,
-        };
+        let mut state_machine = Self::new(Arc::new(snapshot_file), publisher, halt);
         if let Some((meta, bytes)) = snapshot {
             state_machine.restore(&meta, decode_state(&bytes)?);
         }
         Ok(state_machine)
     }
 
+    pub(super) fn snapshot_file(&self) -> Arc<SnapshotFile> {
+        self.snapshot_file.clone()
+    }
+
+    /// A channel that closes when this state machine is dropped.
+    pub(super) fn watch_end(&self) -> watch::Receiver<()> {
+        self.end_sender.subscribe()
+    }
+
     pub(super) fn last_applied(&self) -> Option<LogId> {
-        self.last_applied
+        self.applied.last
     }
 
     /// Fails if the snapshot lacks entries that were purged from the log: they exist nowhere else.
     pub(super) fn check_snapshot_covers_purged(&self, dir: &Path, purged: Option<LogId>) -> Result<(), LogError> {
         match purged {
-            Some(purged) if self.last_applied < Some(purged) => Err(LogError::corrupt(
+            Some(purged) if self.applied.last < Some(purged) => Err(LogError::corrupt(
                 &dir.join(SNAPSHOT_FILE),
                 format!("the snapshot is missing or too old; it must contain the entries up to {}", purged.index),
             )),
@@ -87,17 +112,17 @@ impl LogStateMachine {
         }
     }
 
-    /// Watches the last log entry that a durable snapshot contains. The channel closes when this state machine is
-    /// dropped.
+    /// Watches the last log entry that a durable snapshot contains. The channel closes when no snapshot can be
+    /// written any more.
     pub(super) fn watch_snapshot_end(&self) -> watch::Receiver<Option<LogId>> {
         self.snapshot_file.watch_last_included()
     }
 
     fn restore(&mut self, meta: &SnapshotMeta, state: State) {
-        self.state = Arc::new(state);
-        self.last_applied = meta.last_log_id;
-        self.membership = meta.last_membership.clone();
-        self.publisher.publish(&self.state, Vec::new());
+        self.applied.state = Arc::new(state);
+        self.applied.last = meta.last_log_id;
+        self.applied.membership = meta.last_membership.clone();
+        self.publisher.publish(&self.applied, Vec::new());
     }
 
     fn apply_entry(&mut self, entry: RaftEntry, events: &mut Vec<Event>) -> Result<CommandResults, LogError> {
@@ -105,13 +130,13 @@ impl LogStateMachine {
         let command_results = match entry.payload {
             EntryPayload::Blank => Vec::new(),
             EntryPayload::Membership(membership) => {
-                self.membership = StoredMembership::new(Some(id), membership);
+                self.applied.membership = StoredMembership::new(Some(id), membership);
                 Vec::new()
             }
             EntryPayload::Normal(proposal) => self.apply_proposal(id, &proposal, events)?,
         };
-        Arc::make_mut(&mut self.state).index = LogIndex(id.index);
-        self.last_applied = Some(id);
+        Arc::make_mut(&mut self.applied.state).index = LogIndex(id.index);
+        self.applied.last = Some(id);
         Ok(command_results)
     }
 
@@ -123,10 +148,10 @@ impl LogStateMachine {
     ) -> Result<CommandResults, LogError> {
         let entry = codec::decode_entry(&proposal.entry.0)
             .map_err(|error| LogError::UndecodableEntry { index: id.index, why: error.to_string() })?;
-        if proposal.only_term.is_some_and(|term| term != id.leader_id.term) {
+        if !proposal.is_valid_in_term(id.leader_id.term) {
             return Ok(entry.commands.iter().map(|_| Err(Refusal::NotLeader)).collect());
         }
-        let (command_results, new_events) = Arc::make_mut(&mut self.state).apply(LogIndex(id.index), &entry);
+        let (command_results, new_events) = Arc::make_mut(&mut self.applied.state).apply(LogIndex(id.index), &entry);
         events.extend(new_events);
         Ok(command_results)
     }
@@ -150,7 +175,7 @@ impl RaftStateMachine<TypeConfig> for LogStateMachine {
     type SnapshotBuilder = LogSnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
-        Ok((self.last_applied, self.membership.clone()))
+        Ok((self.applied.last, self.applied.membership.clone()))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<CommandResults>, StorageError>
@@ -170,17 +195,17 @@ impl RaftStateMachine<TypeConfig> for LogStateMachine {
                 }
             }
         }
-        self.publisher.publish(&self.state, events);
+        self.publisher.publish(&self.applied, events);
         Ok(command_results)
     }
 
     async fn get_snapshot_builder(&mut self) -> LogSnapshotBuilder {
         LogSnapshotBuilder {
-            state: self.state.clone(),
+            state: self.applied.state.clone(),
             meta: SnapshotMeta {
-                last_log_id: self.last_applied,
-                last_membership: self.membership.clone(),
-                snapshot_id: match self.last_applied {
+                last_log_id: self.applied.last,
+                last_membership: self.applied.membership.clone(),
+                snapshot_id: match self.applied.last {
                     Some(id) => format!("{}-{}", id.leader_id.term, id.index),
                     None => "empty".to_owned(),
                 },

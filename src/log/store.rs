@@ -281,6 +281,44 @@ impl RaftLogStore {
         halt.set(&error);
     }
 
+    /// Returns when all queued writes and one further write are on the disk.
+    pub(super) async fn sync(&self) -> Result<(), LogError> {
+        self.queue.call(LogFile::sync).await
+    }
+
+    /// The entries after this one, or all entries.
+    pub(super) async fn entries_after(&self, entry: Option<LogId>) -> Result<Vec<RaftEntry>, LogError> {
+        let first_index = entry.map_or(0, |id| id.index + 1);
+        self.queue.call(move |log_file| log_file.read(first_index..=u64::MAX)).await
+    }
+
+    /// Stores a vote and appends entries in one transaction, after it has removed the entries up to `purged`. Raft must
+    /// not be running.
+    pub(super) async fn append_with_vote(
+        &self,
+        vote: Vote,
+        entries: Vec<RaftEntry>,
+        purged: Option<LogId>,
+    ) -> Result<(), LogError> {
+        let encoded_entries = self
+            .queue
+            .call({
+                let entries = entries.clone();
+                move |log_file| log_file.append_with_vote(&vote, &entries, purged, None)
+            })
+            .await?;
+        let mut cache = self.lock_log_cache();
+        cache.vote = Some(vote);
+        if let Some(last_purged) = purged {
+            cache.retain(|index| index > last_purged.index);
+            cache.purged = purged;
+        }
+        for (entry, encoded_entry) in entries.into_iter().zip(encoded_entries) {
+            cache.push(entry, encoded_entry.size());
+        }
+        Ok(())
+    }
+
     /// Closes the file after all jobs in the queue are done. Later calls fail.
     pub(super) async fn close(&self) {
         // An error means that the file is closed, or about to be.
@@ -432,7 +470,7 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
                 }
                 let encoded_entry = EncodedEntry::encode(&entry)
                     .map_err(|error| StorageIOError::write_log_entry(*entry.get_log_id(), &error))?;
-                cache.push(entry, u32::try_from(encoded_entry.bytes.len()).unwrap_or(u32::MAX));
+                cache.push(entry, encoded_entry.size());
                 encoded_entries.push(encoded_entry);
             }
         }

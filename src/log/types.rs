@@ -80,6 +80,11 @@ impl LogProposal {
         (Self { only_term, entry: SerdeBytes(entry.into()), was_appended: Some(was_appended.clone()) }, was_appended)
     }
 
+    /// Whether the commands count in an entry of this term.
+    pub fn is_valid_in_term(&self, term: u64) -> bool {
+        self.only_term.is_none_or(|only_term| only_term == term)
+    }
+
     pub fn mark_appended(&self) {
         if let Some(flag) = &self.was_appended {
             flag.store(true, Ordering::SeqCst);

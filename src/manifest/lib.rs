@@ -197,6 +197,7 @@ fn load_and_check(
         spec.files = check::file_sets::check(file_sets, spec, &files, &mut report).into();
         spec.guests = guests::resolve(&tree, &spec.files);
         check::node_needs::check(&tree, spec, &mut report);
+        check::pair::check(&tree, spec, &mut report);
     }
     let survive_check_waivers =
         spec.as_ref().map(|spec| collect_survive_check_waivers(&tree, spec, &mut report)).unwrap_or_default();

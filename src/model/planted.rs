@@ -164,6 +164,28 @@ planted_faults! {
     MigratesBeforeClaimIsApplied,
     /// A standby keeps its previous config files although the new ones have worked on another node.
     StandbyKeepsPreviousFiles,
+    /// A node of a pair breaks a tie although one set of a joint membership lacks it.
+    PairJointMembershipIgnored,
+    /// A boot that has not joined breaks a tie.
+    PairNewBootBreaksTie,
+    /// A node breaks a tie although an entry that it has not applied removes `pair`.
+    PairChangeInTailIgnored,
+    /// Both nodes of a pair fence at once, without waiting for their turns.
+    PairWithoutTurns,
+    /// A node goes on acknowledging entries while it fences its peer.
+    PairLogRunsDuringProof,
+    /// A node continues alone although the fencing of its peer has failed.
+    PairFailedFencingIsProof,
+    /// A node that continues alone writes its entries in the term of the previous leader.
+    PairAloneInSameTerm,
+    /// The entry with which a node continues alone does not end the boot of its peer.
+    PairAloneIsNoEvidence,
+    /// A node of a pair keeps its vote when it leaves, is in maintenance or is to be fenced.
+    PairAbsentNodeKeepsVote,
+    /// Two nodes that have both continued alone accept each other's requests.
+    PairSoleVotersMerge,
+    /// A primary goes on accepting writes although its pair has had no leader for long.
+    PairPrimaryRunsWithoutLeader,
 }
 
 /// Whether this fault is switched on in this thread.

@@ -22,6 +22,7 @@ pub mod identity;
 pub mod join;
 pub mod listener;
 pub mod peers;
+pub mod ping;
 pub mod probe;
 pub mod tls;
 pub mod token;

@@ -11,6 +11,7 @@
 use crate::explain::predict::PredictedKind;
 use crate::{assign, predict};
 use hafen_model::{ChangeWindow, NoChangeWindowOpen, NodeId, NodeRole, ResourceId, Revision, Spec, TargetRole};
+use hafen_state::pair::PAIR_FEATURE_LEVEL;
 use hafen_state::{
     ClaimKey, OverrideKind, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL, State,
 };
@@ -152,6 +153,10 @@ pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), T
     {
         let outdated_nodes = nodes_below_feature_level(state, STRICT_CHECKS_FEATURE_LEVEL);
         return Err(TargetRefusal::FeatureNeedsUpgradedNodes(feature, outdated_nodes));
+    }
+    if state.feature_level < PAIR_FEATURE_LEVEL && spec.cluster.pair.is_some() {
+        let outdated_nodes = nodes_below_feature_level(state, PAIR_FEATURE_LEVEL);
+        return Err(TargetRefusal::FeatureNeedsUpgradedNodes("`pair`", outdated_nodes));
     }
     state.check_acceptable_as_target(spec).map_err(TargetRefusal::RefusedByState)?;
     if let Some(current_spec) = state.spec() {
@@ -347,7 +352,9 @@ fn check_voters_have_quorum(next_spec: &Spec, state: &State, proposer: Option<&N
     let is_unreachable = |name: &&NodeId| proposer != Some(*name) && !state.is_online(name);
     let unreachable: Vec<NodeId> = member_voters.iter().copied().filter(is_unreachable).cloned().collect();
     let reachable = member_voters.len() - unreachable.len();
-    if reachable <= member_voters.len() / 2 {
+    // In a pair, a node that is not online has no vote, and it gets one only when it is online again.
+    let needed = if state.pair().is_some() { 1 } else { member_voters.len() / 2 + 1 };
+    if reachable < needed {
         return Err(TargetRefusal::NoQuorum { reachable, voters: member_voters.len(), unreachable });
     }
     Ok(())

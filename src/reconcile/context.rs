@@ -1,6 +1,7 @@
 //! What a node knows during one step. Every component of the node reads it, and only [`crate::Node`] writes it.
 
 use crate::joins::JoinTracker;
+use crate::pair::quorum_loss::QuorumLossScope;
 use crate::{ContactSnapshot, MAX_HEARTBEAT_POLL_INTERVAL, ReconcilerConfig};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Epoch, FailureDetection, Incarnation, InstanceId, NodeId, ResourceId};
@@ -45,6 +46,7 @@ pub(crate) struct Context {
     /// Since when this node has had no quorum: it hears no majority of the voters, or its watchdog lease is about to
     /// expire. None: it has a quorum.
     pub quorum_lost_at: Option<Duration>,
+    pub quorum_loss_scope: QuorumLossScope,
     /// When this node was asked to leave the cluster.
     pub leaving_since: Option<Duration>,
     /// The cluster's generation number after `hafen recover` was run on this node. Each recovery raises that number. 0:
@@ -68,6 +70,7 @@ impl Context {
             heartbeat_seq_after_stall: None,
             voters_changed_at: now,
             quorum_lost_at: None,
+            quorum_loss_scope: QuorumLossScope::All,
             leaving_since: None,
             recovery_generation: 0,
         }

@@ -10,6 +10,7 @@ use crate::fencing::lease::Lease;
 use crate::local_stops::is_stop_or_demote;
 use crate::ops::{InstanceOperations, OpWithoutQuorum};
 use crate::output::Output;
+use crate::pair::quorum_loss::QuorumLossScope;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, OnFail, OpName, QuorumLoss, Role};
 use hafen_plan as plan;
@@ -58,6 +59,8 @@ pub(crate) enum QuorumChange {
     LeaseExpiring {
         age: Duration,
     },
+    /// A pair has had no leader for too long, although its nodes hear each other.
+    NoLeader,
     Regained,
 }
 
@@ -70,6 +73,7 @@ impl fmt::Display for QuorumChange {
             Self::LeaseExpiring { age } => {
                 write!(f, "the watchdog lease is about to expire: not renewed for {} ms", age.as_millis())
             }
+            Self::NoLeader => f.write_str("quorum lost: no leader is elected"),
             Self::Regained => f.write_str("quorum regained"),
         }
     }
@@ -81,8 +85,9 @@ pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease) -> Option<Quorum
     let voter_count = cx.leadership.voters.len();
     let hears_majority = voter_count == 0 || cx.is_majority(heard_voter_count);
     let expiring_lease_age = lease.age_if_expiring(cx);
+    let is_pair_without_leader = cx.quorum_loss_scope == QuorumLossScope::Primaries;
     if cx.is_isolated() {
-        if hears_majority && expiring_lease_age.is_none() {
+        if hears_majority && expiring_lease_age.is_none() && !is_pair_without_leader {
             return Some(QuorumChange::Regained);
         }
         return None;
@@ -91,6 +96,9 @@ pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease) -> Option<Quorum
     // lease from the last heartbeat that it acknowledged, and does not allow for stalls.
     if let Some(age) = expiring_lease_age {
         return Some(QuorumChange::LeaseExpiring { age });
+    }
+    if is_pair_without_leader {
+        return Some(QuorumChange::NoLeader);
     }
     // Allow a grace time after the daemon has started or stalled, or the list of voters has changed. Heartbeats may not
     // have arrived yet.
@@ -397,7 +405,7 @@ fn must_stop_without_quorum(cx: &Context, lease: &Lease, claim: &Claim) -> bool 
         return true;
     }
     let Some(definition) = cx.state.definitions.get(&claim.definition) else { return false };
-    if planted(Planted::RunsWithoutQuorum) {
+    if !cx.quorum_loss_scope.includes(&cx.state, claim) || planted(Planted::RunsWithoutQuorum) {
         return false;
     }
     match definition.resource.quorum_loss {

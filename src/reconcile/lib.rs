@@ -23,6 +23,7 @@
 //! - `file_sets`: rendered configuration files. `sync_checks`: whether a replica may be promoted. `guests`: guests and
 //!   their disks.
 //! - `leader`: what only the leader proposes. `fencing`: fencing attempts, device checks and the watchdog.
+//! - `pair`: how one of two nodes continues without the other.
 //! - `isolation`: a node without a quorum. `retired`: a node that is no longer a part of the cluster. `local_stops`:
 //!   the order of stops on a node that cannot use the log.
 
@@ -41,6 +42,7 @@ mod log_progress;
 mod node;
 mod ops;
 mod output;
+mod pair;
 mod probes;
 mod problems;
 mod proposals;
@@ -51,9 +53,9 @@ pub use contacts::{ContactSnapshot, PeerContact};
 pub use hafen_state::node_local::{
     DeviceCheckResult, PowerQueryResult, PowerQueryResults, PowerReading, UncommittedInstancePhase,
 };
-pub use leader::desired_voters;
 pub use log_progress::{LogLag, ProgressSnapshot};
 pub use node::Node;
+pub use pair::{CONFIRMATION_LIFETIME, PairEffect, PairEvent};
 pub use retired::RetirementReason;
 
 use hafen_files::{FileJobResult, Job};
@@ -149,6 +151,8 @@ pub enum NodeEvent {
     /// `hafen recover` has restarted the cluster from this node's log, and the entry that records this is not committed
     /// yet. `generation` is the cluster's new generation number, which each recovery raises.
     Recovering { generation: u64 },
+    /// An event for the tie-breaker of a pair.
+    Pair(PairEvent),
     /// Time has passed.
     Tick,
     /// This daemon must restart, while its services keep running. The node announces that in the log, then emits
@@ -235,6 +239,7 @@ pub enum Effect {
         status: CommitStatus,
         destination: ForgeStatusDestination,
     },
+    Pair(PairEffect),
     /// Write one line to the daemon's log.
     Log {
         key: Option<ClaimKey>,

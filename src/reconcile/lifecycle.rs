@@ -8,7 +8,7 @@ use crate::problems::LocalProblem;
 use crate::proposals::ProposalTag;
 use hafen_model::BootId;
 use hafen_plan::StepKind;
-use hafen_state::{Command, OverrideKind, OverrideScope, Refusal};
+use hafen_state::{Command, Membership, OverrideKind, OverrideScope, Refusal};
 use std::time::Duration;
 
 /// How long the log may refuse this daemon's `Join` command before that is shown as a problem. A short refusal is
@@ -22,6 +22,8 @@ const STUCK_LEAVE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a leader that is shutting down may stay after it has released all its claims. It waits until its services
 /// run elsewhere, because an election would delay their start.
 const MAX_LEADER_EXIT_DELAY: Duration = Duration::from_secs(5);
+/// How long a node of a pair that has left waits until its peer is the only voter.
+const VOTE_HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a daemon that restarts waits until the cluster knows about the restart.
 const RESTART_ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a daemon that restarts waits until its operations have ended.
@@ -34,6 +36,8 @@ pub(crate) struct Lifecycle {
     last_busy_at: Duration,
     /// When this node released its last claim while it was leaving the cluster.
     drained_since: Option<Duration>,
+    /// When this node learned that its `Leave` is applied.
+    left_at: Option<Duration>,
     pending_restart: Option<PendingRestart>,
     has_exited: bool,
 }
@@ -67,7 +71,7 @@ impl Lifecycle {
     pub fn join(&mut self, cx: &Context, out: &mut Output) {
         if cx.is_leaving() {
             if cx.local_claims().next().is_none() {
-                self.exit_clean(out);
+                self.exit_after_leave(cx, out);
             } else {
                 self.exit_unclean(out);
             }
@@ -177,8 +181,13 @@ impl Lifecycle {
         }
     }
 
-    /// Ends the daemon when nothing that belongs to the cluster runs here any more.
-    pub fn exit_clean(&mut self, out: &mut Output) {
+    /// Ends the daemon when nothing that belongs to the cluster runs here any more. A node of a pair first gives up its
+    /// vote, because its peer would otherwise have to fence it.
+    pub fn exit_after_leave(&mut self, cx: &Context, out: &mut Output) {
+        let left_at = *self.left_at.get_or_insert(cx.now);
+        if is_handing_over_vote(cx) && cx.elapsed(left_at) < VOTE_HANDOVER_TIMEOUT {
+            return;
+        }
         self.has_exited = true;
         out.emit(Effect::Exit { clean: true });
     }
@@ -188,6 +197,16 @@ impl Lifecycle {
         self.has_exited = true;
         out.emit(Effect::Exit { clean: false });
     }
+}
+
+/// Whether this node has left its pair, and the peer does not lead without it yet.
+fn is_handing_over_vote(cx: &Context) -> bool {
+    let has_left = cx.own_node_state().is_some_and(|node| node.membership == Membership::Left);
+    if !has_left || !cx.state.can_peer_take_vote(cx.node()) || !cx.state.must_give_up_vote(cx.node()) {
+        return false;
+    }
+    // Only a peer that leads is known to have the entry that takes this node's vote.
+    cx.leadership.voters.contains(cx.node()) || cx.leadership.leader.as_ref() != cx.state.pair_peer(cx.node())
 }
 
 /// Whether this node leads while other nodes still have services to start, stop or move.

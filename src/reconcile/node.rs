@@ -19,6 +19,8 @@ use crate::lifecycle::Lifecycle;
 use crate::log_progress::LogProgressTracker;
 use crate::ops::{InstanceOperations, OpResultToForward, StepBlockers};
 use crate::output::Output;
+use crate::pair::quorum_loss::QuorumLossScope;
+use crate::pair::{TieBreaker, TieBreakerInputs};
 use crate::probes::ProbeTracker;
 use crate::probes::reprobes::Reprobes;
 use crate::problems::LocalProblem;
@@ -33,6 +35,7 @@ use hafen_heartbeat::contacts::LocalLogProgress;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AgentOutcome, DeviceId, NodeId};
 use hafen_plan::{self as plan, Graph};
+use hafen_state::pair::TieObstacle;
 use hafen_state::port::{Applied, ProposeError};
 use hafen_state::{ClaimKey, Refusal, State};
 use std::collections::BTreeMap;
@@ -63,6 +66,7 @@ pub struct Node {
     fence_executor: FenceExecutor,
     device_checks: DeviceChecks,
     silent_nodes: SilentNodes,
+    tie_breaker: TieBreaker,
 
     // These components stop this node's services when it loses the quorum, is fenced, or is retired.
     lease: Lease,
@@ -97,6 +101,7 @@ impl Node {
             fence_executor: FenceExecutor::default(),
             device_checks: DeviceChecks::default(),
             silent_nodes: SilentNodes::default(),
+            tie_breaker: TieBreaker::default(),
             lease: Lease::default(),
             isolation: QuorumLossHandler::default(),
             fenced_boot: FencedBoot::default(),
@@ -167,6 +172,7 @@ impl Node {
         self.update_quorum();
         let local_services = LocalServices { ops: &self.ops, isolation: &self.isolation, probes: &self.probes };
         self.lease.reconcile_watchdog(&self.cx, &local_services, &mut self.out);
+        self.run_tie_breaker();
 
         if self.cx.is_boot_fenced() {
             self.fenced_boot.stop_services(&self.cx, &self.ops, &mut self.out);
@@ -208,10 +214,12 @@ impl Node {
 
     fn update_quorum(&mut self) {
         self.isolation.track_maintenance(&self.cx);
+        let leaderless_since = self.log_progress.leaderless_since();
+        self.cx.quorum_loss_scope = QuorumLossScope::current(&self.cx, leaderless_since);
         if let Some(change) = isolation::detect_quorum_change(&self.cx, &self.lease) {
             self.out.log(change.to_string());
             match change {
-                QuorumChange::Lost { .. } | QuorumChange::LeaseExpiring { .. } => {
+                QuorumChange::Lost { .. } | QuorumChange::LeaseExpiring { .. } | QuorumChange::NoLeader => {
                     self.cx.quorum_lost_at = Some(self.cx.now)
                 }
                 QuorumChange::Regained => {
@@ -223,8 +231,21 @@ impl Node {
         self.isolation.propose_uncommitted_stops(&self.cx, &mut self.out);
     }
 
+    /// This also runs before the daemon has joined, because a restarted daemon cannot join without its peer.
+    fn run_tie_breaker(&mut self) {
+        let inputs = TieBreakerInputs {
+            leaderless_since: self.log_progress.leaderless_since(),
+            device_checks: &self.device_checks,
+            is_exiting: self.cx.is_leaving() || self.lifecycle.is_restarting(),
+        };
+        self.tie_breaker.run(&self.cx, &inputs, &mut self.out);
+    }
+
     fn run_fencing(&mut self) {
         self.fence_executor.run(&self.cx, &mut self.out);
+        if self.tie_breaker.is_using_devices() {
+            return;
+        }
         self.silent_nodes.check_power_of_silent_nodes(&self.cx, &mut self.device_checks, &mut self.out);
         self.device_checks.run(&self.cx, &mut self.out);
     }
@@ -300,6 +321,7 @@ impl Node {
                 self.guests.on_reconciled(&guest, requeue_after, now)
             }
             NodeEvent::Recovering { generation } => self.cx.recovery_generation = generation,
+            NodeEvent::Pair(event) => self.tie_breaker.on_event(event, now),
             NodeEvent::Tick => {}
             NodeEvent::Restart => self.lifecycle.request_restart(now),
             NodeEvent::Stop => {
@@ -330,6 +352,7 @@ impl Node {
         self.leader.assign_heartbeat_nonces(&self.cx.state, next_seq);
         self.cx.joins.assign_heartbeat_nonces(next_seq);
         self.cx.contacts = contacts;
+        self.tie_breaker.on_contacts(&self.cx);
     }
 
     /// Passes the result of an agent to the component that started the agent.
@@ -397,7 +420,7 @@ impl Node {
             (ProposalTag::FenceAttempt(attempt), Failed) => self.fence_executor.on_report_failed(*attempt),
             (ProposalTag::Join, Answered(answer)) => self.lifecycle.on_join_answered(answer, self.cx.now),
             (ProposalTag::Restart, Answered(_)) => self.lifecycle.on_restart_answered(),
-            (ProposalTag::Leave, Answered(Ok(()))) => self.lifecycle.exit_clean(&mut self.out),
+            (ProposalTag::Leave, Answered(Ok(()))) => self.lifecycle.exit_after_leave(&self.cx, &mut self.out),
             (ProposalTag::Leader, Failed) => self.leader.invalidate_plan(),
             // In all other cases, a later step sees from the state whether the command is still needed.
             (
@@ -453,6 +476,11 @@ impl Node {
     /// Whether the watchdog of this node is armed, so that it resets the machine if the lease ends.
     pub fn is_watchdog_armed(&self) -> bool {
         self.lease.is_armed()
+    }
+
+    /// Why this node of a pair does not continue without its lost peer.
+    pub fn tie_obstacle(&self) -> Option<&TieObstacle> {
+        self.tie_breaker.obstacle()
     }
 
     /// Whether this node has had no leader, or has led without a majority, for longer than an election takes.
@@ -512,6 +540,7 @@ impl Node {
         let mut problems = Vec::new();
         problems.extend(self.fenced_boot.problem(cx));
         problems.extend(self.lease.problem(cx));
+        problems.extend(self.tie_breaker.problem(cx));
         problems.extend(self.ops.problems(cx));
         for step in cx.graph.ready(cx.node()) {
             if let Some(refusal) = self.out.proposals.persistent_refusal(&step.key) {

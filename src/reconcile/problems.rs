@@ -3,6 +3,7 @@
 use hafen_model::{ActionKind, BootId, NodeId, ResourceId};
 use hafen_state::{ClaimKey, Refusal};
 use std::fmt;
+use std::net::IpAddr;
 
 /// A problem that only this node knows about. `hafen status` shows it.
 #[derive(Debug, Clone)]
@@ -22,6 +23,8 @@ pub(crate) enum LocalProblem {
     JoinRefused { node: NodeId, other_boot: BootId },
     /// Heartbeats arrive from two boots of one peer at the same time, so two machines use the peer's identity.
     DuplicateIdentity { node: NodeId, boot: BootId, other_boot: BootId },
+    /// None of the addresses in `pair.ping` answers this node.
+    PingFails { node: NodeId, addresses: Vec<IpAddr> },
 }
 
 impl fmt::Display for LocalProblem {
@@ -57,6 +60,14 @@ impl fmt::Display for LocalProblem {
                 "this machine cannot join: another machine with the identity of {node} is running \
                  (boot {other_boot}); power off one of them, or join this one as a new node"
             ),
+            Self::PingFails { node, addresses } => {
+                let addresses: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
+                write!(
+                    f,
+                    "{node} gets no answer from {}, so it would go last in a tie; check the network, or fix `pair.ping`",
+                    addresses.join(", ")
+                )
+            }
             Self::DuplicateIdentity { node, boot, other_boot } => {
                 write!(
                     f,

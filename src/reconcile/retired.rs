@@ -32,7 +32,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 pub enum RetirementReason {
     /// The node's disk was restored from a backup or snapshot, so its state is outdated.
     DiskRestored,
-    /// `hafen recover` continued the cluster without this node. The node's state is complete up to that recovery.
+    /// `hafen recover` continued the cluster without this node, or both nodes of a pair have continued alone. The
+    /// node's state is complete up to then.
     LeftBehind,
 }
 

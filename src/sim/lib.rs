@@ -11,6 +11,7 @@
 //! - `world` has the queue of events, and the machines, network, log, agents and devices.
 //! - `faults` injects faults, and ends them later.
 //! - `commits`, `files` and `guests` add clusters with changing manifests, rendered files and virtual machines.
+//! - `pair` adds clusters of two nodes, of which one may continue alone.
 //! - `check` has one file per invariant. `mutants` lists deliberate errors, and the checkers that must find them.
 //! - `shrink` finds fewer faults that cause the same violation.
 //! - `script` runs scenarios that are written as sentences. `command` is the command line.
@@ -26,6 +27,7 @@ mod files;
 mod guests;
 #[cfg(feature = "mutants")]
 pub mod mutants;
+mod pair;
 mod rng;
 mod schedule;
 pub mod script;

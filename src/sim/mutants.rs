@@ -82,6 +82,12 @@ pub const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::FilesRemovedBeforeStop, &[I::Files]),
     (Planted::FailedStopFencesAgain, &[I::NoNeedlessFencing]),
     (Planted::FailedStopLosesQuorum, &[I::NoNeedlessFencing]),
+    (Planted::PairJointMembershipIgnored, &[I::OneNodeAlone, I::CommittedEntriesKept]),
+    (Planted::PairNewBootBreaksTie, &[I::OneNodeAlone, I::CommittedEntriesKept]),
+    (Planted::PairWithoutTurns, &[I::PairOutcome]),
+    (Planted::PairFailedFencingIsProof, &[I::Evidence, I::InstanceLimits]),
+    (Planted::PairAbsentNodeKeepsVote, &[I::PairOutcome]),
+    (Planted::PairPrimaryRunsWithoutLeader, &[I::Quorum]),
 ];
 
 /// The first violation that the checkers reported for an injected bug.

@@ -119,7 +119,7 @@ fn a_delayed_start_does_not_wait_for_a_removed_prerequisite() {
 /// With this seed, the destination of a live migration is lost before the source has cleaned up.
 #[test]
 fn the_stop_after_a_migration_need_not_wait_for_dependants() {
-    assert_eq!(run(&Schedule::from_seed(29_514_725)).err(), None);
+    assert_eq!(run(&Schedule::without_pair(29_514_725)).err(), None);
 }
 
 /// With this seed, a node loses the quorum after a maintenance, before another replica has reported its monitor.

@@ -276,6 +276,7 @@ impl State {
             Command::RollbackRefused { leader, revision, reason, refusal } => {
                 self.apply_rollback_refused(ctx, leader, revision, reason, refusal)
             }
+            Command::Alone(alone) => self.apply_alone(ctx, alone),
         }
     }
 

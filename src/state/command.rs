@@ -439,6 +439,9 @@ pub enum Command {
         reason: String,
         refusal: String,
     },
+    /// One node of a pair continues without its peer. This command is never proposed: the node writes it into its own
+    /// log while Raft is paused.
+    Alone(super::pair::Alone),
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -517,7 +520,8 @@ impl Command {
             Self::AcceptLoss { .. }
             | Self::AllowRejoin { .. }
             | Self::TargetTookEffect { .. }
-            | Self::RollbackRefused { .. } => 4,
+            | Self::RollbackRefused { .. }
+            | Self::Alone(_) => 4,
             Self::Advance { to, .. } => match to {
                 Phase::Reloading => 2,
                 Phase::Starting

@@ -20,6 +20,7 @@
 //! - `claims` decides who may run an instance, `nodes` tracks membership and fencing, `deploy` tracks the target, and
 //!   `data` tracks replicas, disks and files.
 //! - `overrides`, `maintenance`, `clock`, `alarms`, `durations` and `sessions` have one topic each.
+//! - `pair` has the rules by which one of two nodes continues alone.
 //! - `event` has the events that operators see.
 //! - `storage` turns states into bytes, and into documents for plans that are made outside the cluster.
 //! - `query` answers questions that several modules ask.
@@ -38,6 +39,7 @@ mod maintenance;
 pub mod node_local;
 mod nodes;
 mod overrides;
+pub mod pair;
 pub mod port;
 pub mod query;
 mod refusal;
@@ -108,7 +110,7 @@ use std::sync::Arc;
 /// - 3 adds storage format 3, reports of operations that were not run, fencing of nodes whose disk lost data, tracking
 ///   of devices that wrongly reported "off", fence requests that name a boot, alarms that can be acknowledged, and file
 ///   sets.
-/// - 4 adds format 4 and the rules of [`STRICT_CHECKS_FEATURE_LEVEL`].
+/// - 4 adds format 4, pairs, and the rules of [`STRICT_CHECKS_FEATURE_LEVEL`].
 pub const FEATURE_LEVEL: u32 = 4;
 
 /// From this feature level on, the state machine applies stricter rules. They concern replicated data (modules

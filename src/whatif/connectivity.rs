@@ -65,7 +65,7 @@ impl fmt::Display for UnfenceableReason {
 /// Which nodes are reachable, and whether they have a quorum, after some nodes, devices or links have failed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Connectivity {
-    /// Whether more than half of the voters can reach each other.
+    /// Whether more than half of the voters can reach each other, or one node of a pair can fence the other.
     pub has_quorum: bool,
     /// The number of voters in the largest partition, and the number of all voters.
     pub votes: (usize, usize),
@@ -89,7 +89,7 @@ pub fn connectivity_after(spec: &Spec, failed: &FailedComponents) -> Connectivit
     let voter_count = cluster_nodes(spec).filter(|(_, node)| node.role.votes()).count();
     let majority = largest_partition(spec, failed);
     let mut connectivity = Connectivity {
-        has_quorum: majority.votes * 2 > voter_count,
+        has_quorum: majority.votes * 2 > voter_count || can_break_tie(spec, &majority, failed),
         votes: (majority.votes, voter_count),
         powered_off: BTreeSet::new(),
         cut_off: BTreeSet::new(),
@@ -108,6 +108,12 @@ pub fn connectivity_after(spec: &Spec, failed: &FailedComponents) -> Connectivit
         }
     }
     connectivity
+}
+
+/// Whether the partition is one node of a pair, and can fence the other.
+fn can_break_tie(spec: &Spec, partition: &Partition<'_>, failed: &FailedComponents) -> bool {
+    let peer = partition.nodes.first().and_then(|node| spec.pair_peer(node));
+    peer.is_some_and(|peer| fence_evidence_source(spec, peer, &failed.devices) == FenceEvidenceSource::Device)
 }
 
 /// The nodes that run a daemon, which are all but the remote ones.

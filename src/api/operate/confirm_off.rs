@@ -11,9 +11,12 @@
 
 use super::{PreparedOperation, resolve_node};
 use crate::error::{ApiError, ErrorCode};
+use crate::report::problems::pair::describe_lost_peer;
 use crate::types::WaitFor;
 use hafen_model::{BootId, NodeId, duration};
 use hafen_net::HeartbeatContacts;
+use hafen_state::pair::TieObstacle;
+use hafen_state::port::Leadership;
 use hafen_state::{Command, State};
 use std::time::Duration;
 
@@ -33,6 +36,9 @@ pub(super) fn prepare(
             format!("{node} never joined the cluster, so it runs no services"),
         ));
     };
+    if reason.trim().is_empty() && state.pair().is_some() {
+        return Err(ApiError::new(ErrorCode::Usage, "the reason must not be empty"));
+    }
     let boot = member.incarnation.boot.clone();
     ensure_boot_is_current(&name, &boot, requested_boot)
         .map_err(|error| error.hint("check again that the node is off, then repeat the confirmation"))?;
@@ -99,6 +105,18 @@ pub fn ensure_node_is_silent(
         }
     }
     Ok(())
+}
+
+/// Whether the statement that `off_node` is off cannot be committed, because that node has the second vote of a pair. It
+/// goes to the tie-breaker of `this_node` then.
+pub(crate) fn needs_tie_breaker(state: &State, leadership: &Leadership, this_node: &NodeId, off_node: &NodeId) -> bool {
+    state.pair_peer(this_node) == Some(off_node) && leadership.voters.contains(off_node)
+}
+
+/// Refuses the statement that `peer` is off, because `this_node` may not break the tie even then.
+pub fn tie_obstacle_error(this_node: &NodeId, peer: &NodeId, obstacle: &TieObstacle) -> ApiError {
+    let description = describe_lost_peer(this_node.as_str(), peer, Some(obstacle));
+    ApiError::new(ErrorCode::Unsafe, description.cause).hint(description.step)
 }
 
 fn retry_later_error(message: String) -> ApiError {

@@ -7,7 +7,7 @@
 //! This module does no I/O, and imports neither `report` nor `transport`.
 
 mod alarms;
-pub(crate) mod confirm_off;
+pub mod confirm_off;
 mod disks;
 pub mod drain_return;
 pub mod fence_check;

@@ -8,7 +8,7 @@ pub mod history;
 pub mod logs;
 pub mod overview;
 pub mod planned;
-mod problems;
+pub(crate) mod problems;
 pub mod redaction;
 mod remedies;
 pub mod status;

@@ -116,6 +116,8 @@ pub trait InspectBackend: ClusterBackend {
 
 /// For an operator's commands, such as `hafen drain` and `hafen fence`.
 pub trait OperateBackend: ClusterBackend {
+    /// Lets this node of a pair continue alone, on an operator's word that its peer is off.
+    fn continue_alone(&self, by: String, reason: String) -> impl Future<Output = BackendResult<()>> + Send;
     /// Predicts the effects of these commands.
     fn predict(&self, commands: Vec<Command>) -> impl Future<Output = BackendResult<PlanView>> + Send;
     /// Carries out a request of `hafen fence`. If it starts an attempt, this returns without waiting for the result.

@@ -147,6 +147,9 @@ impl InspectBackend for FakeBackend {
 }
 
 impl OperateBackend for FakeBackend {
+    async fn continue_alone(&self, _by: String, _reason: String) -> Result<(), ApiError> {
+        Ok(())
+    }
     async fn predict(&self, _commands: Vec<Command>) -> Result<PlanView, ApiError> {
         Ok(PlanView::default())
     }

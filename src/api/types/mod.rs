@@ -58,8 +58,9 @@ pub use request::{
 pub use sessions::{LoginRequest, LoginView, SessionView, SessionsView};
 pub use status::{
     AlarmView, AttemptOutcome, DeviceFault, DeviceView, EventView, EventsView, FencingView, GroupView, Health, HeldUp,
-    HeldView, LevelView, LinkView, MembershipView, NodeView, OperatorTask, OverrideView, PortView, ResourceView,
-    RolloutView, StatusView, TargetView, TrialView, TrustView, Verdict, VerdictView, WebhookRefusalView, WebhookView,
+    HeldView, LevelView, LinkView, MembershipView, NodeView, OperatorTask, OverrideView, PairView, PortView,
+    ResourceView, RolloutView, StatusView, TargetView, TrialView, TrustView, Verdict, VerdictView, WebhookRefusalView,
+    WebhookView,
 };
 pub use whatif::{
     BarView, HomeView, HomelessView, LackView, LossView, OutagesView, QuorumView, ScenarioView, SimulationView,

@@ -5,6 +5,7 @@
 
 use super::PortView;
 use hafen_model::{ActionKind, NodeId, Origin, Provider, ResourceId, Revision};
+use hafen_state::pair::TieObstacle;
 use hafen_state::{ClaimKey, ReplicaBehindReason};
 use std::time::Duration;
 
@@ -36,6 +37,8 @@ pub enum ProblemKind {
     NodeLagging(NodeLag),
     /// A node has a new boot, and the log still counts the previous one as online.
     NodeRebooted { node: String },
+    /// `node` is the only voter of a pair, although its peer is not lost.
+    PairAlone { node: NodeId, peer: NodeId, next_step: Option<String> },
     /// Some links to an online node are down.
     LinksDown { node: String, links: Vec<u32> },
 
@@ -115,6 +118,10 @@ pub enum ProblemKind {
 pub enum NoLeaderCause {
     /// Another machine has replaced this node, or `hafen recover` has continued the cluster without it.
     Excluded,
+    /// Both nodes of a pair have continued alone, and have halted.
+    BothAlone,
+    /// This node has lost the other voter of its pair. Without an obstacle, it is about to break the tie.
+    PeerLost { peer: NodeId, obstacle: Option<TieObstacle> },
     /// The other voters have a leader, which this node does not follow. `port` is this node's own.
     NotFollowing { port: u16 },
     /// A majority of the voters is heard, but this node knows no leader. One of the `silent_voters` may lead the

@@ -38,6 +38,9 @@ pub struct StatusView {
     pub leader: Option<String>,
     pub term: u64,
     pub voters: Vec<String>,
+    /// The state of the pair, if the Cluster has `pair`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pair: Option<PairView>,
     /// The index of the last applied log entry.
     pub index: u64,
     /// When this status was computed.
@@ -94,6 +97,20 @@ impl StatusView {
     pub fn details_of(&self, problem: &str) -> Option<&super::ProblemView> {
         self.problem_details.get(self.problems.iter().position(|listed| listed == problem)?)
     }
+}
+
+/// A cluster of two nodes, of which one can continue alone.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PairView {
+    /// The node that has the first turn if the two lose contact now.
+    pub first: String,
+    /// The node that is the only voter. Null while both vote.
+    pub alone: Option<String>,
+    /// Since when its peer is lost, has left or is in maintenance.
+    pub alone_since_ms: Option<u64>,
+    /// The state of the pair in one line.
+    pub summary: String,
 }
 
 /// A problem that lasts until an operator acts.

@@ -69,6 +69,7 @@ pub fn cluster_page(
         }
         (PlacementTable { view: &overview.map, query: ctx.query, action_context, extra_column }.html())
         (nodes_outside_placement_table(ctx))
+        @if let Some(pair) = &status.pair { p.key #pair { "Pair: " (pair.summary) } }
         @if ctx.may_act && !lacks_quorum {
             p.key { (ctx.operation_link("", Operation::Maintenance { node: None, resource: None })) }
         }

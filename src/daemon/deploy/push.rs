@@ -92,9 +92,18 @@ pub(crate) async fn push_revision(
     let outcome = propose_checked_revision(daemon, checked_revision, expected_tip, &caller.name, &mut warnings).await?;
     drop(push_guard);
     if matches!(outcome, PushOutcome::Accepted) {
+        warnings.extend(sole_voter_warning(daemon));
         advance_main_branch(daemon, revision.clone()).await;
     }
     Ok(PushReport { outcome, revision, check, warnings })
+}
+
+/// Says that only one disk is certain to have an accepted commit, if a node of a pair is alone.
+fn sole_voter_warning(daemon: &Daemon) -> Option<String> {
+    let voters = daemon.log().leadership().voters;
+    let [node] = voters.as_slice() else { return None };
+    let peer = daemon.log().state().pair_peer(node)?.clone();
+    Some(format!("{node} is alone, so this commit may be on its disk only until {peer} votes again"))
 }
 
 /// Stores a checked revision on a quorum of voters, and proposes it as the new target. `expected_tip` is the commit at

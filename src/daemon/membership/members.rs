@@ -10,9 +10,8 @@ use crate::shared::{Daemon, DaemonParts};
 use hafen_log::{RaftLog, RaftNode};
 use hafen_model::NodeId;
 use hafen_net::PeerAddr;
-use hafen_reconcile::desired_voters;
 use hafen_state::{Membership, State, StoredToken};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use std::time::Duration;
@@ -144,7 +143,7 @@ async fn apply_next_membership_change(
             return Ok(true);
         }
     }
-    if let Some(next_voters) = next_voters(state, voters.iter().cloned().collect()) {
+    if let Some(next_voters) = state.next_voters(voters) {
         tracing::info!(voters = ?next_voters, "changing the voters");
         log.set_voters(next_voters).await?;
         return Ok(true);
@@ -159,28 +158,6 @@ async fn apply_next_membership_change(
         return Ok(true);
     }
     Ok(false)
-}
-
-/// The next set of voters, with one voter added or removed. `None` if no change is needed or possible now.
-fn next_voters(state: &State, mut voters: BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
-    let wanted_voters = desired_voters(state);
-    if wanted_voters.is_empty() {
-        return None;
-    }
-    let online_candidate = wanted_voters
-        .difference(&voters)
-        .find(|name| state.nodes.get(*name).is_some_and(|node| node.membership == Membership::Online));
-    if let Some(name) = online_candidate.cloned() {
-        voters.insert(name);
-        return Some(voters);
-    }
-    // Remove a voter only after all desired voters have been added.
-    if !wanted_voters.is_subset(&voters) {
-        return None;
-    }
-    let surplus_voter = voters.difference(&wanted_voters).next()?.clone();
-    voters.remove(&surplus_voter);
-    Some(voters)
 }
 
 #[cfg(test)]

@@ -3,7 +3,8 @@
 //!
 //! `reconcile::Node` stops the services. There are two cases. If the node's disk was restored to an older state, the
 //! node reports this to the others, which fence it, and its daemon exits with the reason. If `hafen recover` has
-//! excluded the node, its daemon keeps running, so that `hafen status` can explain how to join again.
+//! excluded the node, or if both nodes of a pair have continued alone, its daemon keeps running, so that `hafen status`
+//! can explain what to do.
 
 use super::recover::RECOVERY_PROBLEM_KEY;
 use crate::shared::Daemon;
@@ -46,14 +47,14 @@ pub(crate) async fn wait_for_log_halt(
     let reason = reason.unwrap_or(LogError::Closed);
     let retirement_reason = match &reason {
         LogError::Reverted { .. } => RetirementReason::DiskRestored,
-        LogError::LeftBehind { .. } => RetirementReason::LeftBehind,
+        LogError::LeftBehind { .. } | LogError::BothAlone { .. } => RetirementReason::LeftBehind,
         _ => return reason,
     };
     daemon.set_status_problem(STARTUP_PROBLEM_KEY, None);
-    daemon.set_status_problem(
-        EXCLUSION_PROBLEM_KEY,
-        Some(format!("{} is no longer a member of the cluster", daemon.node_config().name)),
-    );
+    if !are_both_alone(&daemon) {
+        let text = format!("{} is no longer a member of the cluster", daemon.node_config().name);
+        daemon.set_status_problem(EXCLUSION_PROBLEM_KEY, Some(text));
+    }
     daemon.set_status_problem(RECOVERY_PROBLEM_KEY, Some(reason.to_string()));
     // Sending fails only if the event loop has already ended.
     let _ = events.send(NodeEvent::Retired(retirement_reason));
@@ -79,6 +80,11 @@ pub(crate) async fn fail_if_disk_rolled_back(daemon: &Arc<Daemon>, boot: &BootId
 /// Whether a `hafen recover` on another node has excluded this node from the cluster.
 pub(crate) fn is_excluded_by_recovery(daemon: &Daemon) -> bool {
     matches!(&*daemon.log().watch_halt().borrow(), Some(LogError::LeftBehind { .. }))
+}
+
+/// Whether this node and its peer have both continued alone.
+pub(crate) fn are_both_alone(daemon: &Daemon) -> bool {
+    matches!(&*daemon.log().watch_halt().borrow(), Some(LogError::BothAlone { .. }))
 }
 
 /// Stops all heartbeats, and only serves `hafen status` until the daemon is terminated. The heartbeats must stop

@@ -2,11 +2,13 @@
 //! which send their results back as events.
 
 use super::fencing;
+use super::pair::LogRequest;
 use super::transport::PeerTransport;
 use crate::deploy::{commit_status, device_names};
 use crate::serve::outputs::AgentOutputs;
 use hafen_agent::{AgentRunner, Watchdog};
 use hafen_log::RaftLog;
+use hafen_model::{DeviceId, FencingDevice, NodeId};
 use hafen_net::HeartbeatService;
 use hafen_reconcile::PowerReading;
 use hafen_reconcile::{Effect, NodeEvent, WatchdogFailure};
@@ -14,12 +16,14 @@ use hafen_state::FenceOutcome;
 use hafen_state::port::Log;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Performs the side effects that the reconciler requests, such as running agents and proposing log entries.
 #[derive(Clone)]
 pub(crate) struct EffectExecutor {
     pub log: RaftLog<PeerTransport>,
+    pub log_requests: mpsc::UnboundedSender<LogRequest>,
     pub runner: AgentRunner,
     pub events: mpsc::UnboundedSender<NodeEvent>,
     pub agent_outputs: AgentOutputs,
@@ -84,17 +88,11 @@ impl EffectExecutor {
             }
             Effect::Fence { attempt, target, devices, timeout } => {
                 tracing::warn!(attempt = attempt.0, node = %target, "fencing");
-                let runner = self.runner.clone();
-                let events = self.events.clone();
-                let state = self.log.state();
-                tokio::spawn(async move {
-                    let shared_devices = device_names::shared_devices(state.spec().map(Arc::as_ref)).await;
-                    let outcome = match devices.iter().find_map(|(name, _)| shared_devices.get_key_value(name)) {
-                        Some((name, reason)) => FenceOutcome::Failed(format!("device {name} was not used: {reason}")),
-                        None => fencing::switch_off(&runner, &target, &devices, timeout).await,
-                    };
+                let executor = self.clone();
+                self.spawn_for_event(async move {
+                    let outcome = executor.switch_off(&target, &devices, timeout).await;
                     tracing::warn!(attempt = attempt.0, node = %target, ?outcome, "fencing finished");
-                    let _ = events.send(NodeEvent::FenceFinished { attempt, outcome });
+                    NodeEvent::FenceFinished { attempt, outcome }
                 });
             }
             Effect::SwitchOn { attempt, target, devices, timeout } => {
@@ -108,17 +106,9 @@ impl EffectExecutor {
                 });
             }
             Effect::CheckDevice { name, device, target } => {
-                let runner = self.runner.clone();
-                let events = self.events.clone();
-                let state = self.log.state();
-                tokio::spawn(async move {
-                    let (reading, mut shared_devices) = tokio::join!(
-                        fencing::check_device(&runner, &name, device, target),
-                        device_names::shared_devices(state.spec().map(Arc::as_ref))
-                    );
-                    // If the device is also configured for another node, it may report the wrong machine. So its check
-                    // fails, whatever it reads.
-                    let reading = shared_devices.remove(&name).map_or(reading, PowerReading::Failed);
+                let executor = self.clone();
+                self.spawn_for_event(async move {
+                    let reading = executor.read_power(&name, device, target).await;
                     match &reading {
                         PowerReading::On => {}
                         PowerReading::Off => {
@@ -128,7 +118,7 @@ impl EffectExecutor {
                             tracing::warn!(device = %name, error, "fencing device check failed")
                         }
                     }
-                    let _ = events.send(NodeEvent::DeviceChecked { device: name, reading });
+                    NodeEvent::DeviceChecked { device: name, reading }
                 });
             }
             Effect::AcknowledgeHeartbeats { acks } => self.heartbeats.acknowledge(acks),
@@ -152,6 +142,7 @@ impl EffectExecutor {
                     }
                 });
             }
+            Effect::Pair(effect) => self.execute_pair_effect(effect),
             Effect::Log { key, text } => match key {
                 Some(key) => tracing::info!(resource = %key.instance, "{text}"),
                 None => tracing::info!("{text}"),
@@ -172,5 +163,37 @@ impl EffectExecutor {
             // The event loop handles this effect itself.
             Effect::Exit { .. } => {}
         }
+    }
+
+    /// Runs a task, and passes its result to the reconciler.
+    pub(super) fn spawn_for_event(&self, task: impl Future<Output = NodeEvent> + Send + 'static) {
+        let events = self.events.clone();
+        tokio::spawn(async move { events.send(task.await).ok() });
+    }
+
+    /// Switches a node off, unless one of the devices may switch another node's machine.
+    pub(super) async fn switch_off(
+        &self,
+        target: &NodeId,
+        devices: &[(DeviceId, FencingDevice)],
+        timeout: Duration,
+    ) -> FenceOutcome {
+        let state = self.log.state();
+        let shared_devices = device_names::shared_devices(state.spec().map(Arc::as_ref)).await;
+        match devices.iter().find_map(|(name, _)| shared_devices.get_key_value(name)) {
+            Some((name, reason)) => FenceOutcome::Failed(format!("device {name} was not used: {reason}")),
+            None => fencing::switch_off(&self.runner, target, devices, timeout).await,
+        }
+    }
+
+    pub(super) async fn read_power(&self, name: &DeviceId, device: FencingDevice, target: NodeId) -> PowerReading {
+        let state = self.log.state();
+        let (reading, mut shared_devices) = tokio::join!(
+            fencing::check_device(&self.runner, name, device, target),
+            device_names::shared_devices(state.spec().map(Arc::as_ref))
+        );
+        // If the device is also configured for another node, it may report the wrong machine. So its check fails,
+        // whatever it reads.
+        shared_devices.remove(name).map_or(reading, PowerReading::Failed)
     }
 }

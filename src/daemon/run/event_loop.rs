@@ -16,6 +16,7 @@ use hafen_reconcile::{
     PowerQueryResults, ProgressSnapshot, ReconcilerConfig, UncommittedInstancePhase,
 };
 use hafen_state::ClaimKey;
+use hafen_state::pair::TieObstacle;
 use hafen_state::port::Log;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,6 +45,8 @@ pub(crate) struct ReconcilerStatus {
     pub state_stale_since: Option<Duration>,
     /// Phase changes of local instances, such as a completed stop, that could not be committed to the log yet.
     pub uncommitted_phases: BTreeMap<ClaimKey, UncommittedInstancePhase>,
+    /// Why this node of a pair does not continue without its lost peer.
+    pub tie_obstacle: Option<TieObstacle>,
     /// The graph of planned actions.
     pub action_graph: Arc<Graph>,
     /// Messages about problems that only this node knows of. See [`Node::problem_messages`].
@@ -70,6 +73,7 @@ impl ReconcilerStatus {
             || self.problem_messages != other.problem_messages
             || self.state_stale_since != other.state_stale_since
             || self.uncommitted_phases != other.uncommitted_phases
+            || self.tie_obstacle != other.tie_obstacle
             || self.lagging_nodes != other.lagging_nodes
             || self.clock_warnings != other.clock_warnings
     }
@@ -248,6 +252,7 @@ fn read_reconciler_status(
         is_leaderless: node.is_leaderless(),
         state_stale_since: node.state_stale_since(),
         uncommitted_phases: node.uncommitted(),
+        tie_obstacle: node.tie_obstacle().cloned(),
         problem_messages: node.problem_messages(),
         lagging_nodes: keep_lag_start_times(&previous.lagging_nodes, node.nodes_lagging_behind_log()),
         clock_warnings: node.clock_skew_messages(),

@@ -5,6 +5,7 @@ pub(crate) mod effects;
 pub(crate) mod event_loop;
 pub(crate) mod fencing;
 pub(crate) mod lease_rounds;
+pub(crate) mod pair;
 pub(crate) mod port_probes;
 pub(crate) mod secret_files;
 pub(crate) mod transport;
@@ -94,8 +95,12 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let shutdown = CancellationToken::new();
     let (event_sender, events) = mpsc::unbounded_channel();
     let agent_outputs = AgentOutputs::default();
+    let (log_requests, log_request_receiver) = mpsc::unbounded_channel();
+    // An error halts the log, which ends the daemon with that error.
+    tokio::spawn(pair::serve_log_requests(log.clone(), log_request_receiver, event_sender.clone()));
     let executor = EffectExecutor {
         log: log.clone(),
+        log_requests,
         runner: runner.clone(),
         events: event_sender.clone(),
         agent_outputs: agent_outputs.clone(),
@@ -268,8 +273,8 @@ async fn shut_down(
         watchdog.disarm();
         guests::take_down_disk_replicas(daemon).await;
     }
-    let is_excluded_by_recovery = retired::is_excluded_by_recovery(daemon);
-    if are_services_stopped && is_excluded_by_recovery {
+    let needs_operator = retired::is_excluded_by_recovery(daemon) || retired::are_both_alone(daemon);
+    if are_services_stopped && needs_operator {
         retired::serve_status_only(daemon, &daemon.parts.heartbeats).await;
     }
     daemon.shutdown_token().cancel();
@@ -287,7 +292,7 @@ async fn shut_down(
     tracing::info!(clean = are_services_stopped, "ended");
     // A node that `hafen recover` has excluded did not leave on request. Report `Terminated`, so that its daemon is
     // started again and keeps showing the exclusion in `hafen status`.
-    Ok(if are_services_stopped && !is_excluded_by_recovery { DaemonExit::Left } else { DaemonExit::Terminated })
+    Ok(if are_services_stopped && !needs_operator { DaemonExit::Left } else { DaemonExit::Terminated })
 }
 
 /// The directory for runtime data. It is `/run/hafen` by default, and a subdirectory of the data directory if that is

@@ -55,6 +55,9 @@ impl PeerTransport {
             return TransportError::NotSent(error.to_string());
         }
         let NetError::Status { code, body } = &error else { return TransportError::Unknown(error.to_string()) };
+        if *code == StatusCode::CONFLICT {
+            return TransportError::PeerIsSoleVoter;
+        }
         let message = String::from_utf8_lossy(body);
         match NodeExclusionReason::parse(&message) {
             Some(NodeExclusionReason::Replaced) => TransportError::Replaced,

@@ -11,7 +11,8 @@ use hafen_api::transport::backend::{
 use hafen_api::transport::secrets::{self, GitServerSecretError};
 
 use crate::DaemonError;
-use crate::membership::retired::is_excluded_by_recovery;
+use crate::membership::retired::{are_both_alone, is_excluded_by_recovery};
+use crate::run::pair;
 use crate::shared::{Daemon, lock};
 use hafen_api::operate::{self, fence_check, fencing};
 use hafen_api::report::planned::predict;
@@ -183,6 +184,8 @@ impl StatusBackend for Daemon {
             uncommitted: reconciler_status.uncommitted_phases.clone(),
             lags: reconciler_status.lagging_nodes.iter().map(node_lag).collect(),
             is_excluded: is_excluded_by_recovery(self),
+            are_both_alone: are_both_alone(self),
+            tie_obstacle: reconciler_status.tie_obstacle.clone(),
         }
     }
 
@@ -234,6 +237,10 @@ impl OperateBackend for Daemon {
     async fn predict(&self, commands: Vec<Command>) -> BackendResult<PlanView> {
         let commands = operate::convert_expiries_to_log_clock(commands, self.log_clock_ms(), self.wall_ms());
         Ok(predict(&self.log().state(), commands, self.wall_ms())?)
+    }
+
+    async fn continue_alone(&self, by: String, reason: String) -> BackendResult<()> {
+        pair::continue_alone_on_confirmation(self, by, reason).await
     }
 
     async fn fence(&self, request: FenceRequest, caller: Caller) -> BackendResult<FenceView> {

@@ -114,6 +114,7 @@ async fn handle_raft_rpc(
         // The sender belongs to this cluster, but its log has another generation. The generation counts `hafen recover`
         // runs, so one of the two nodes has missed a recovery and is excluded.
         Err(RaftRequestError::ForeignCluster) if generation > 0 => excluded_by_recovery_response(generation),
+        Err(error @ RaftRequestError::BothAlone) => (StatusCode::CONFLICT, error.to_string()).into_response(),
         Err(RaftRequestError::LeftBehind { generation }) => {
             (StatusCode::SERVICE_UNAVAILABLE, compat::short_excluded_by_recovery_body(generation)).into_response()
         }

@@ -168,7 +168,11 @@ impl StatusBackend for ViewerBackend {
     }
 
     fn unreplicated_state(&self) -> UnreplicatedLocalState {
-        self.daemon.unreplicated_state()
+        let mut local_state = self.daemon.unreplicated_state();
+        if let Some(hafen_state::pair::TieObstacle::FencingFailed(error)) = &mut local_state.tie_obstacle {
+            redact_output(error);
+        }
+        local_state
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -275,6 +279,10 @@ impl WebhookBackend for ViewerBackend {
 }
 
 impl OperateBackend for ViewerBackend {
+    async fn continue_alone(&self, _: String, _: String) -> BackendResult<()> {
+        forbidden()
+    }
+
     async fn predict(&self, _: Vec<Command>) -> BackendResult<PlanView> {
         forbidden()
     }

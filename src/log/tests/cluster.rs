@@ -114,7 +114,7 @@ async fn a_node_that_was_away_catches_up_by_snapshot_and_the_log_stays_small() {
     for round in 0..150 {
         leader.propose(marker_command(&format!("r{round}"))).await.expect("commits");
     }
-    let metrics = leader.inner.raft.metrics();
+    let metrics = leader.running().metrics();
     let purged_index = || metrics.borrow().purged.map_or(0, |id| id.index);
     wait_until("a purge", || purged_index() > 80).await;
     let last_index = metrics.borrow().last_log_index.expect("has a log");
@@ -122,7 +122,7 @@ async fn a_node_that_was_away_catches_up_by_snapshot_and_the_log_stays_small() {
     cluster.start(absent_follower).await;
     cluster.wait_for_same_state(&THREE_NODES).await;
     let caught_up_log = cluster.node(absent_follower);
-    assert!(caught_up_log.inner.raft.metrics().borrow().snapshot.is_some(), "by snapshot");
+    assert!(caught_up_log.running().metrics().borrow().snapshot.is_some(), "by snapshot");
     let last_applied = caught_up_log.propose(marker_command("back")).await.expect("commits");
     // The state that the node received in a snapshot must survive a restart.
     cluster.stop(absent_follower).await;
@@ -145,7 +145,7 @@ async fn a_snapshot_that_cannot_be_written_stops_the_node_without_data_loss() {
     for round in 0..150 {
         leader.propose(marker_command(&format!("r{round}"))).await.expect("commits");
     }
-    let metrics = leader.inner.raft.metrics();
+    let metrics = leader.running().metrics();
     wait_until("a purge", || metrics.borrow().purged.is_some_and(|id| id.index > 80)).await;
     // A directory with the name of the temporary file makes writing the snapshot fail.
     let blocking_dir = hafen_fs::temporary_path(&cluster.path(absent_follower).join(SNAPSHOT_FILE));
@@ -171,7 +171,7 @@ async fn a_log_of_large_entries_is_bounded_by_its_bytes() {
     for _ in 0..30 {
         n1.propose(large_commands()).await.expect("commits");
     }
-    let metrics = n1.inner.raft.metrics();
+    let metrics = n1.running().metrics();
     wait_until("a purge", || metrics.borrow().purged.is_some_and(|id| id.index > 20)).await;
     let oversized_commands = vec![Command::RemoveNode { node: NodeId::new("x".repeat(300_000)) }];
     assert!(matches!(n1.propose(oversized_commands).await, Err(ProposeError::TooLarge { .. })));
@@ -340,7 +340,7 @@ async fn a_panic_in_raft_halts_the_log_and_a_shutdown_closes_it() {
     let cluster = LogTestCluster::with_voters(&["n1"], TEST_CONFIG).await;
     let n1 = cluster.node("n1");
     let halt_receiver = n1.watch_halt();
-    n1.inner.raft.with_raft_state::<_, ()>(|_| panic!("on purpose")).await.expect_err("has no answer");
+    n1.running().with_raft_state::<_, ()>(|_| panic!("on purpose")).await.expect_err("has no answer");
     wait_until("its halt", || halt_receiver.borrow().is_some()).await;
     assert!(matches!(&*halt_receiver.borrow(), Some(LogError::Stopped(_))), "{:?}", halt_receiver.borrow());
     n1.propose(marker_command("x")).await.expect_err("has stopped");

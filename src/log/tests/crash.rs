@@ -212,10 +212,14 @@ fn content_of_backend(dir: &Path, backend: &MemoryBackend) -> Result<LogContent,
     })
 }
 
-fn encoded_entry(term: u64, index: u64, text: &str) -> EncodedEntry {
+fn entry(term: u64, index: u64, text: &str) -> RaftEntry {
     let mut entry = RaftEntry::from_app_data(LogProposal::new(None, text.as_bytes().to_vec()).0);
     entry.set_log_id(&log_id(term, 0, index));
-    EncodedEntry::encode(&entry).expect("encodes")
+    entry
+}
+
+fn encoded_entry(term: u64, index: u64, text: &str) -> EncodedEntry {
+    EncodedEntry::encode(&entry(term, index, text)).expect("encodes")
 }
 
 type WriteStep = fn(&mut LogFile) -> Result<(), LogError>;
@@ -241,14 +245,16 @@ const WRITE_STEPS: [WriteStep; 12] = [
     |log_file| log_file.purge(log_id(1, 0, 1)),
     |log_file| log_file.append(&[encoded_entry(2, 5, "five")]),
     |log_file| log_file.save_vote(&Vote::new(3, 7)),
-    |log_file| log_file.write_recovery(&recovered_identity(), &Vote::new(4, 7), &encoded_entry(4, 6, "alone"), None),
     |log_file| {
-        log_file.write_recovery(
-            &recovered_identity(),
-            &Vote::new(5, 7),
-            &encoded_entry(5, 9, "alone again"),
-            Some(log_id(2, 0, 8)),
-        )
+        log_file
+            .append_with_vote(&Vote::new(4, 7), &[entry(4, 6, "voters"), entry(4, 7, "alone")], None, None)
+            .map(drop)
+    },
+    |log_file| {
+        let entries = [entry(5, 9, "recovered")];
+        log_file
+            .append_with_vote(&Vote::new(5, 7), &entries, Some(log_id(4, 0, 8)), Some(&recovered_identity()))
+            .map(drop)
     },
     |log_file| log_file.append(&[encoded_entry(5, 10, "ten")]),
 ];

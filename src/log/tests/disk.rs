@@ -321,7 +321,7 @@ async fn an_entry_that_cannot_be_decoded_stops_the_node_and_is_kept() {
     let n1 = cluster.node("n1");
     let first_marker_result = n1.propose(marker_command("before")).await.expect("commits");
     let proposal = LogProposal::new(None, vec![250, 1, 2, 3]).0;
-    n1.inner.raft.client_write(proposal).await.expect_err("cannot be applied");
+    n1.running().client_write(proposal).await.expect_err("cannot be applied");
     let halt_receiver = n1.watch_halt();
     wait_until("the halt", || halt_receiver.borrow().is_some()).await;
     let reason = halt_receiver.borrow().clone();

@@ -6,6 +6,7 @@ mod crash;
 mod disk;
 mod generations;
 mod measure;
+mod pairs;
 mod recover;
 mod replacements;
 mod reverted;
@@ -152,9 +153,16 @@ impl Transport for InMemoryTransport {
                 Err(TransportError::LeftBehind { generation: node.identity().generation })
             }
             Ok(Err(RaftRequestError::LeftBehind { generation })) => Err(TransportError::LeftBehind { generation }),
+            Ok(Err(RaftRequestError::BothAlone)) => Err(TransportError::PeerIsSoleVoter),
             Ok(Err(error)) => Err(TransportError::Unknown(error.to_string())),
             Err(_) => Err(TransportError::Unknown("timed out".to_owned())),
         }
+    }
+}
+
+impl RaftLog<InMemoryTransport> {
+    fn running(&self) -> crate::instance::Raft {
+        self.inner.raft().expect("is not paused")
     }
 }
 

@@ -22,7 +22,7 @@ async fn recovery_fails_without_the_snapshot_of_the_purged_entries() {
     for round in 0..120 {
         n1.propose(marker_command(&format!("r{round}"))).await.expect("commits");
     }
-    let metrics = n1.inner.raft.metrics();
+    let metrics = n1.running().metrics();
     wait_until("a purge", || metrics.borrow().purged.is_some()).await;
     cluster.stop("n1").await;
     drop(n1);

@@ -90,14 +90,15 @@ impl LogTestCluster {
     /// Begins a change of the voters on the leader, and abandons it in Raft's joint configuration.
     async fn interrupt_change(&self, change: ChangeMembers<u64, super::RaftNode>) {
         let leader = self.node(self.leader().await.as_str());
-        let change = std::pin::pin!(leader.inner.raft.change_membership(change, true));
+        let raft = leader.running();
+        let change = std::pin::pin!(raft.change_membership(change, true));
         // The first poll hands the change to Raft.
         let first_step = change.poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
         assert!(first_step.is_pending());
     }
 
     fn is_joint(&self, name: &str) -> bool {
-        self.node(name).inner.raft.metrics().borrow().membership_config.membership().get_joint_config().len() > 1
+        self.node(name).running().metrics().borrow().membership_config.membership().get_joint_config().len() > 1
     }
 }
 

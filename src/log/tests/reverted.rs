@@ -205,7 +205,7 @@ async fn a_restarted_leader_neither_leads_nor_replicates_before_admission() {
     cluster.network.sent_requests.lock().expect("lock").clear();
     cluster.start(&leader).await;
     let log = cluster.node(&leader);
-    let metrics = log.inner.raft.metrics();
+    let metrics = log.running().metrics();
     wait_until("its old place", || metrics.borrow().current_leader == Some(metrics.borrow().id)).await;
     let term = metrics.borrow().current_term;
     let last_index = metrics.borrow().last_log_index;

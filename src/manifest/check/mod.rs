@@ -16,6 +16,7 @@ pub mod files;
 pub mod health;
 pub mod node_needs;
 pub mod nodes;
+pub mod pair;
 pub mod params;
 pub mod placement;
 pub mod plaintext_secrets;

@@ -117,9 +117,10 @@ fn check_voters(tree: &DocumentTree, report: &mut FindingReport) {
     let voter_names = voters.iter().map(|(doc, _)| format!("`{}`", doc.name)).collect::<Vec<_>>().join(", ");
     let span = last_voter.name_span();
     match voters.len() {
+        2 if tree.cluster().is_some_and(|cluster| cluster.pair.is_some()) => {}
         2 if !has_witness => {
             let message = format!("two voters ({voter_names}) and no witness: if either fails, the other loses quorum");
-            let help = "add a third voter, or a small machine with `role: Witness`".to_owned();
+            let help = "write `pair: {}` in the Cluster, or add a small machine with `role: Witness`".to_owned();
             report.add(Code::TwoVoters, last_voter.file, span, message, Some(help));
         }
         count if count % 2 == 0 => {

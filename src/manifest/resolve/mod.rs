@@ -26,8 +26,8 @@ use hafen_model::{
     AgentCatalogue, AgentRef, AgentTraits, Bundle, BundleMount, BundleNetwork, ChangeWindow, CloneSpec, Cluster,
     Colocation, CommitConfirmation, DeepMonitor, DeviceId, DocumentRef, FailureDetection, FailurePolicy, FencingDevice,
     FencingPolicy, ForgeStatusDestination, GitSource, Group, Kind, LeaseTiming, Location, MonitorDepths,
-    NodeDefinition, NodeId, NodeSelector, OnLoss, OpName, OperationSettings, Order, Origin, Promotable, QuorumLoss,
-    Resource, ResourceId, SecretFile, SignatureRule, Signers, Spec, Ticket,
+    NodeDefinition, NodeId, NodeSelector, OnLoss, OpName, OperationSettings, Order, Origin, Pair, Promotable,
+    QuorumLoss, Resource, ResourceId, SecretFile, SignatureRule, Signers, Spec, Ticket,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -272,6 +272,10 @@ fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
         }),
         placement: raw.placement.unwrap_or(defaults.placement),
         scoring: raw.scoring.unwrap_or(defaults.scoring),
+        pair: raw.pair.as_ref().map(|raw| Pair {
+            delay: duration_or_default(raw.delay, Pair::DEFAULT_DELAY),
+            ping: raw.ping.iter().flatten().map(|address| address.0).collect(),
+        }),
         watchdog: lease_timing(raw),
         survive: raw.survive.unwrap_or(defaults.survive),
         drift_policy: raw.drift_policy.unwrap_or(defaults.drift_policy),

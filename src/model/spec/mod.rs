@@ -10,6 +10,7 @@ pub(crate) mod file_sets;
 pub mod guest;
 pub(crate) mod health;
 pub mod node;
+pub(crate) mod pair;
 pub(crate) mod params;
 pub(crate) mod power_control;
 pub mod resource;

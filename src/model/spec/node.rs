@@ -1,7 +1,9 @@
 //! Nodes, the cluster around them and the devices that fence them.
 
 use super::window::ChangeWindow;
-use crate::{DeviceId, ForgeStatusDestination, LeaseTiming, NodeId, QuorumLoss, ResourceId, SecretFile, SecretRefs};
+use crate::{
+    DeviceId, ForgeStatusDestination, LeaseTiming, NodeId, Pair, QuorumLoss, ResourceId, SecretFile, SecretRefs,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -40,6 +42,9 @@ pub struct Cluster {
     /// versions do not know the field.
     #[serde(skip)]
     pub scoring: Scoring,
+    /// Set if one of two nodes may continue alone. This is stored in an extension section too.
+    #[serde(skip)]
+    pub pair: Option<Pair>,
 }
 
 impl Cluster {
@@ -62,6 +67,7 @@ impl Cluster {
             change_windows: Vec::new(),
             drift_policy: DriftPolicy::default(),
             scoring: Scoring::default(),
+            pair: None,
         }
     }
 }

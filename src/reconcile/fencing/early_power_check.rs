@@ -110,13 +110,9 @@ impl SilencePeriod {
         out: &mut Output,
     ) {
         let Some(document) = &node.document else { return };
-        let unreliable_fence_devices = cx.state.unreliable_fence_devices();
         let time_left = cx.suspect_after() - self.duration;
         for device in document.devices.keys() {
-            let is_trusted =
-                !unreliable_fence_devices.contains_key(device) && !cx.state.previously_distrusted.contains(device);
-            if is_trusted
-                && !self.checked_devices.contains(device)
+            if !self.checked_devices.contains(device)
                 && device_checks.start_silent_node_check(cx, device, name, time_left, out)
             {
                 self.checked_devices.insert(device.clone());

@@ -24,22 +24,13 @@ use hafen_state::{Command, Membership, STALE_COMMAND_CHECK_FEATURE_LEVEL, State}
 use health::ClusterHealth;
 use membership::BootsWithRestoredDisk;
 use peer_leases::PeerLeases;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use suspicions::{FailureDetector, PeerObservations};
 use trial::TrialTracker;
 
 /// How long after its start a leader waits for nodes that are about to join, before it places services.
 const INITIAL_PLACEMENT_DELAY: Duration = Duration::from_secs(5);
-
-/// The nodes that should vote, by their `Node` documents. The Raft membership is changed towards this list, one node at
-/// a time.
-///
-/// The result is empty until a voter that the target commit names has joined. The Raft membership is then left as it
-/// is.
-pub fn desired_voters(state: &State) -> BTreeSet<NodeId> {
-    state.voters().into_iter().cloned().collect()
-}
 
 /// What a node remembers for its duties as the leader.
 #[derive(Debug, Clone, Default)]
@@ -61,6 +52,7 @@ struct PlanInputs {
     term: u64,
     state_index: LogIndex,
     is_waiting_for_joins: bool,
+    voter_count: usize,
 }
 
 impl LeaderDuties {
@@ -137,6 +129,7 @@ impl LeaderDuties {
             term: cx.leadership.term,
             state_index: cx.state.index,
             is_waiting_for_joins: is_waiting_for_joins(cx, spec),
+            voter_count: cx.leadership.voters.len(),
         };
         if self.last_plan_inputs == Some(plan_inputs) {
             return Vec::new();
@@ -152,6 +145,10 @@ impl LeaderDuties {
         let leader = cx.incarnation().clone();
         let mut commands = Vec::new();
         for decision in plan.fence {
+            // In a pair, the result could not be committed if the node were switched off with its vote.
+            if cx.leadership.voters.contains(&decision.node) && cx.state.must_give_up_vote(&decision.node) {
+                continue;
+            }
             commands.push(Command::FenceStart {
                 leader: leader.clone(),
                 node: decision.node,

@@ -315,6 +315,11 @@ impl LogProgressTracker {
         self.leaderless_since.is_some_and(|since| cx.elapsed(since) >= SHOW_LAG_AFTER)
     }
 
+    /// Since when this node has had no leader, or has led without a majority.
+    pub fn leaderless_since(&self) -> Option<Duration> {
+        self.leaderless_since
+    }
+
     /// Since when the state of this node may be stale, because it has no quorum or no leader.
     pub fn stale_since(&self, cx: &Context) -> Option<Duration> {
         if !cx.is_isolated() && !self.is_leaderless(cx) {

@@ -40,6 +40,9 @@ impl Sim {
         if let Some(problem) = self.describe_unapplied_push() {
             return Some(problem);
         }
+        if self.pair.is_some() && self.is_voter_missing() {
+            return Some("a node has not got its vote back".into());
+        }
         let graph = self.graph(self.states.len() - 1);
         if !graph.is_empty() {
             let remaining_steps: Vec<_> = graph.steps().map(|step| format!("{:?} {}", step.kind, step.key)).collect();
@@ -70,6 +73,10 @@ impl Sim {
             .or_else(|| self.file_convergence_problem())
             .or_else(|| self.guest_convergence_problem())
             .or_else(|| self.describe_misplaced_service(spec, &state, &plan.verdicts))
+    }
+
+    fn is_voter_missing(&self) -> bool {
+        *self.voter_masks(self.log.committed_len) != [self.host_mask(|host| self.hosts[host].is_voter)]
     }
 
     /// Describes a host with the wrong membership: a running host that is not online, or a permanently lost host that

@@ -37,7 +37,8 @@ impl Sim {
         let voters = state_before.voters();
         let other_online_voter_count =
             voters.iter().filter(|voter| **voter != node && state_before.is_online(voter)).count();
-        if voters.contains(&node) && other_online_voter_count <= voters.len() / 2 {
+        let needed_voter_count = if self.pair.is_some() { 1 } else { voters.len() / 2 + 1 };
+        if voters.contains(&node) && other_online_voter_count < needed_voter_count {
             let message = format!(
                 "{node} is fenced for a failure, and {other_online_voter_count} of {} voters are left",
                 voters.len()

@@ -89,6 +89,10 @@ pub enum Invariant {
     Convergence,
     /// Every service that is down has a cause, and the advised command helps.
     Diagnosis,
+    /// At most one node of a pair continues alone.
+    OneNodeAlone,
+    /// After a single fault in a pair, the node that serves goes on, and a planned absence fences nobody.
+    PairOutcome,
     /// An idle cluster does nothing.
     QuietWhenIdle,
 }
@@ -120,6 +124,8 @@ impl fmt::Display for Invariant {
             Self::Rollbacks => "Trial",
             Self::Convergence => "Fixpoint",
             Self::Diagnosis => "Diagnosis",
+            Self::OneNodeAlone => "Alone",
+            Self::PairOutcome => "Pair",
             Self::QuietWhenIdle => "Rest",
         })
     }

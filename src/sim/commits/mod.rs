@@ -224,9 +224,9 @@ fn add_resource<'b>(builder: &'b mut SimSpecBuilder, name: &str, service_id: &st
     resource
 }
 
-fn cluster_spec(cluster_variant: u64) -> Spec {
+fn cluster_spec(cluster_variant: u64, host_count: usize) -> Spec {
     let node_names = ["n1", "n2", "n3", "n4", "n5"];
-    let mut base_spec = SimSpecBuilder::new(&node_names[..if cluster_variant.is_multiple_of(3) { 5 } else { 3 }]).spec;
+    let mut base_spec = SimSpecBuilder::new(&node_names[..host_count]).spec;
     base_spec.cluster.fencing.timeout = Duration::from_secs(5);
     base_spec.cluster.fencing.max_fences = 10;
     base_spec.cluster.max_removals = 2;
@@ -245,10 +245,11 @@ fn cluster_spec(cluster_variant: u64) -> Spec {
     SimManifests::new(&base_spec).spec()
 }
 
-pub fn schedule_with_manifest_changes(seed: u64) -> Schedule {
+/// The variant of the cluster decides which of `host_counts` it has.
+pub fn schedule_with_manifest_changes(seed: u64, host_counts: &[usize]) -> Schedule {
     let mut rng = Rng::new(seed);
     let cluster_variant = rng.range(0, CLUSTER_VARIANT_COUNT);
-    let spec = cluster_spec(cluster_variant);
+    let spec = cluster_spec(cluster_variant, host_counts[cluster_variant as usize % host_counts.len()]);
     let mut fault_at_ms = DATABASE_IN_SYNC_BY_MS;
     let mut faults = Vec::new();
     for _ in 0..rng.range(1, 6) {

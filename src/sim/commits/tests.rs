@@ -13,7 +13,7 @@ const WITHOUT_ROLLBACK: u64 = 2;
 const WITH_ROLLBACK: u64 = 5;
 
 fn converged_sim(cluster_variant: u64) -> Sim {
-    let mut sim = Sim::new(&Schedule::without_faults(cluster_variant, cluster_spec(cluster_variant)));
+    let mut sim = Sim::new(&Schedule::without_faults(cluster_variant, cluster_spec(cluster_variant, 3)));
     run_until_condition(&mut sim, |sim| sim.convergence_problem().is_none() && is_in_sync(sim, "n2"));
     run_for(&mut sim, 1_000);
     assert_eq!(primary_host(&sim), Some(0));

@@ -131,7 +131,8 @@ impl Sim {
             Fault::SnapshotRestored { host, duration_ms } => self.snapshot_machine(host, duration_ms),
             Fault::Recover { host, duration_ms } => self.recover_on_one_node(host, duration_ms),
             Fault::BecomesLearner { host, duration_ms } => {
-                if self.hosts[host].is_voter && self.set_voter_status(host, false) {
+                // In a pair, the leader chooses the voters.
+                if self.pair.is_none() && self.hosts[host].is_voter && self.set_voter_status(host, false) {
                     self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RestoreVote(host)));
                 }
             }
@@ -197,6 +198,16 @@ impl Sim {
                 let destination_node = self.hosts[host].name.clone();
                 _ = self.set_override(OverrideScope::Resource(name), OverrideKind::Move { to: destination_node });
             }
+            Fault::RouterLost { host, duration_ms } => {
+                if let Some(pair) = &mut self.pair {
+                    pair.router_lost_until_ms[host] = self.now_ms + duration_ms;
+                }
+            }
+            Fault::OffConfirmed { host } => self.confirm_off_to_peer(host),
+            Fault::PairRemoved { duration_ms } => {
+                self.push_pair(false);
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RestorePair));
+            }
             Fault::Cleanup => self.clear_failures(),
             Fault::FenceRequested { host } => self.request_fencing(host),
             Fault::LeaveRequested { host } => self.send_to_daemon(host, NodeEvent::Stop),
@@ -230,7 +241,7 @@ impl Sim {
         self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::FixAgent(service_id)));
     }
 
-    fn send_to_daemon(&mut self, host: usize, event: NodeEvent) {
+    pub(super) fn send_to_daemon(&mut self, host: usize, event: NodeEvent) {
         if self.is_daemon_responsive(host) {
             self.step_daemon(host, [event]);
         }

@@ -98,6 +98,11 @@ impl fmt::Display for Fault {
             Self::DeviceMisbehaves { host, behavior, duration_ms } => {
                 write!(f, "the devices of {} {behavior}{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
+            Self::RouterLost { host, duration_ms } => {
+                write!(f, "{} loses its router{}", HostName(*host), FaultDurationSuffix(*duration_ms))
+            }
+            Self::OffConfirmed { host } => write!(f, "an operator confirms that {} is off", HostName(*host)),
+            Self::PairRemoved { duration_ms } => write!(f, "git has no `pair`{}", FaultDurationSuffix(*duration_ms)),
             Self::StartedByHand { host, resource } => {
                 write!(f, "somebody starts {resource} on {} by hand", HostName(*host))
             }

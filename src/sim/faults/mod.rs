@@ -226,6 +226,19 @@ pub enum Fault {
     LeaveRequested {
         host: usize,
     },
+    /// The pings of a node of a pair get no answer.
+    RouterLost {
+        host: usize,
+        duration_ms: u64,
+    },
+    /// An operator runs `hafen fence confirm` on the peer of a host, if that host has no power.
+    OffConfirmed {
+        host: usize,
+    },
+    /// A commit removes `pair`, and another one adds it again after `duration_ms`.
+    PairRemoved {
+        duration_ms: u64,
+    },
     /// The daemon restarts with the newest version of hafen.
     Upgrade {
         host: usize,
@@ -276,6 +289,8 @@ impl Fault {
             | Self::SnapshotRestored { duration_ms, .. }
             | Self::BecomesLearner { duration_ms, .. }
             | Self::TcpBlocked { duration_ms, .. }
+            | Self::RouterLost { duration_ms, .. }
+            | Self::PairRemoved { duration_ms }
             | Self::AgentsUnavailable { duration_ms, .. }
             | Self::DeviceMisbehaves { duration_ms, .. }
             | Self::Override { duration_ms, .. } => *duration_ms,
@@ -292,6 +307,7 @@ impl Fault {
             | Self::HigherCloneMaxPushed
             | Self::Move { .. }
             | Self::Cleanup
+            | Self::OffConfirmed { .. }
             | Self::FenceRequested { .. }
             | Self::LeaveRequested { .. }
             | Self::Upgrade { .. } => 0,

@@ -3,7 +3,9 @@
 use crate::schedule::shorten_timeouts;
 use crate::world::{Sim, SimEvent};
 use hafen_model::Revision;
+use hafen_reconcile::{NodeEvent, PairEvent};
 use hafen_state::deploy::target::spec_to_chunks;
+use hafen_state::pair::PAIR_FEATURE_LEVEL;
 use hafen_state::{Command, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL};
 
 impl Sim {
@@ -22,6 +24,17 @@ impl Sim {
             reason: "a test".into(),
             expires_ms: None,
         }]);
+    }
+
+    /// An operator unplugs a host that is down, and confirms that on its peer. The host gets power again when the faults
+    /// end.
+    pub(super) fn confirm_off_to_peer(&mut self, host: usize) {
+        if self.hosts[host].is_up || self.hosts[1 - host].is_ignored_by_checkers() {
+            return;
+        }
+        self.hosts[host].is_powered = false;
+        let event = PairEvent::PeerConfirmedOff { by: "ann".into(), reason: "a test".into() };
+        self.send_to_daemon(1 - host, NodeEvent::Pair(event));
     }
 
     pub(super) fn set_override(&mut self, scope: OverrideScope, kind: OverrideKind) -> bool {
@@ -74,9 +87,9 @@ impl Sim {
             return;
         }
         commands.push(Command::SetTarget { revision, parent: parent_revision, spec: digest, by: "ann".into() });
-        if self.spec.files.is_empty()
-            || self.newest_state().feature_level >= hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL
-        {
+        let feature_level = self.newest_state().feature_level;
+        let can_store_files = self.spec.files.is_empty() || feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
+        if can_store_files && (self.spec.cluster.pair.is_none() || feature_level >= PAIR_FEATURE_LEVEL) {
             _ = self.submit_as_operator(commands);
         }
         // The push is lost if the leader fails, or another push may replace it. So check again later, and push again if

@@ -35,6 +35,8 @@ pub enum FaultRecoveryStep {
     ConfirmOthersOff(usize, u64),
     /// Makes a learner a voter again.
     RestoreVote(usize),
+    /// A commit adds `pair` again.
+    RestorePair,
 }
 
 impl Sim {
@@ -90,6 +92,7 @@ impl Sim {
                     self.enqueue(500, SimEvent::ApplyRecovery(FaultRecoveryStep::RestoreVote(host)));
                 }
             }
+            FaultRecoveryStep::RestorePair => self.push_pair(true),
             FaultRecoveryStep::Cleanup => {
                 if self.are_faults_over() {
                     self.restart_hosts_left_fenced();

@@ -40,10 +40,10 @@ pub enum GuestFault {
     DiskGrows,
 }
 
-/// Builds a cluster of three hosts with one guest. If `is_replicated`, its disk is a DRBD pair on the first two hosts;
+/// Builds a cluster of two or three hosts with one guest. If `is_replicated`, its disk is a DRBD pair on the first two hosts;
 /// otherwise it is a file in a shared directory.
-pub(super) fn guest_cluster(is_replicated: bool, freezes_on_quorum_loss: bool) -> Spec {
-    let mut builder = SimSpecBuilder::new(&["n1", "n2", "n3"]);
+pub(super) fn guest_cluster(host_count: usize, is_replicated: bool, freezes_on_quorum_loss: bool) -> Spec {
+    let mut builder = SimSpecBuilder::new(&["n1", "n2", "n3"][..host_count]);
     let resource = builder.add_resource(GUEST_NAME);
     resource.agent = GUEST_AGENT.parse().expect("it is an agent");
     resource.params = [("uuid".to_owned(), "1".to_owned())].into();
@@ -75,7 +75,7 @@ pub(super) fn guest_cluster(is_replicated: bool, freezes_on_quorum_loss: bool) -
     builder.spec
 }
 
-pub fn guest_schedule(seed: u64) -> Schedule {
+pub fn guest_schedule(seed: u64, host_count: usize) -> Schedule {
     let mut rng = Rng::new(!seed);
     let is_replicated = !rng.one_in(3);
     let freezes_on_quorum_loss = !rng.one_in(3);
@@ -83,7 +83,7 @@ pub fn guest_schedule(seed: u64) -> Schedule {
     let mut fault_at_ms = if rng.one_in(5) { FIRST_FAULT_MS } else { FIRST_FAULT_MS + 7_000 };
     let mut faults = Vec::new();
     for round in 0..rng.range(1, 5) {
-        let destination_host = if is_replicated { (round as usize + 1) % 2 } else { rng.index_below(3) };
+        let destination_host = if is_replicated { (round as usize + 1) % 2 } else { rng.index_below(host_count) };
         faults.push(PlannedFault {
             at_ms: fault_at_ms,
             fault: Fault::Move { resource: guest_id(), host: destination_host },
@@ -91,7 +91,7 @@ pub fn guest_schedule(seed: u64) -> Schedule {
         for _ in 0..rng.range(0, 3) {
             faults.push(PlannedFault {
                 at_ms: fault_at_ms + rng.range(0, 1_800),
-                fault: random_guest_fault(is_replicated, &mut rng),
+                fault: random_guest_fault(host_count, is_replicated, &mut rng),
             });
         }
         // Cut the DRBD link so that only one host stores writes, and then cut the power of the guest's host.
@@ -113,14 +113,14 @@ pub fn guest_schedule(seed: u64) -> Schedule {
         seed,
         cluster_id,
         has_faults_during_startup: false,
-        spec: self::guest_cluster(is_replicated, freezes_on_quorum_loss),
+        spec: guest_cluster(host_count, is_replicated, freezes_on_quorum_loss),
         feature_levels: BTreeMap::new(),
         faults,
     }
 }
 
-fn random_guest_fault(is_replicated: bool, rng: &mut Rng) -> Fault {
-    let host = rng.index_below(if is_replicated { 2 } else { 3 });
+fn random_guest_fault(host_count: usize, is_replicated: bool, rng: &mut Rng) -> Fault {
+    let host = rng.index_below(if is_replicated { 2 } else { host_count });
     let duration_ms = rng.range(300, 9_000);
     match rng.range(0, 20) {
         0..=2 => Fault::PowerCut { host, duration_ms },

@@ -9,7 +9,7 @@ use hafen_state::{Command, DiskCommand, OperatorDiskDecision, OverrideKind, Over
 
 /// A cluster whose guest runs on n1. If `is_replicated`, both replicas of its disk are in sync.
 fn sim_with_running_guest(is_replicated: bool) -> Sim {
-    let mut sim = Sim::new(&Schedule::without_faults(1, guest_cluster(is_replicated, true)));
+    let mut sim = Sim::new(&Schedule::without_faults(1, guest_cluster(3, is_replicated, true)));
     run_until_condition(&mut sim, |sim| guest_host(sim).is_some() && sim.convergence_problem().is_none());
     sim.inject_fault(Fault::Move { resource: guest_id(), host: 0 });
     run_until_condition(&mut sim, |sim| guest_host(sim) == Some(0) && sim.convergence_problem().is_none());
@@ -130,7 +130,7 @@ fn replaced_or_restored_host_gets_a_full_resync() {
 #[test]
 fn a_disk_that_is_adopted_after_a_failed_fill_is_kept() {
     const ADOPTED_DISK_SIZE: SizeMib = SizeMib(99);
-    let mut sim = Sim::new(&Schedule::without_faults(1, guest_cluster(false, true)));
+    let mut sim = Sim::new(&Schedule::without_faults(1, guest_cluster(3, false, true)));
     run_until_condition(&mut sim, |sim| sim.guests.shared_volume.is_some());
     sim.inject_fault(Fault::Override {
         scope: OverrideScope::Cluster,

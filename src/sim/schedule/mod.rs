@@ -30,6 +30,10 @@ const CONFIG_FILE_SCHEDULE_ONE_IN: u64 = 8;
 const GUEST_SCHEDULE_ONE_IN: u64 = 12;
 /// In one of this many seeds, the cluster has a replicated database, and commits keep changing its manifests.
 const MANIFEST_CHANGE_SCHEDULE_ONE_IN: u64 = 6;
+/// In one of this many seeds, the cluster is a pair.
+const PAIR_SCHEDULE_ONE_IN: u64 = 12;
+/// From this seed on, every cluster is a pair.
+const FIRST_SEED_OF_PAIRS_ONLY: u64 = 1_000_000_000_000;
 /// The limits for the number of faults in a schedule. Several faults can overlap.
 const MIN_FAULTS: u64 = 1;
 const MAX_FAULTS: u64 = 9;
@@ -85,15 +89,31 @@ impl Schedule {
     }
 
     pub fn from_seed(seed: u64) -> Self {
+        if seed >= FIRST_SEED_OF_PAIRS_ONLY || seed % PAIR_SCHEDULE_ONE_IN == 5 {
+            return super::pair::pair_schedule(seed);
+        }
+        Self::without_pair(seed)
+    }
+
+    pub fn without_pair(seed: u64) -> Self {
         if seed % GUEST_SCHEDULE_ONE_IN == 7 {
-            return super::guests::guest_schedule(seed);
+            return super::guests::guest_schedule(seed, 3);
         }
         if seed % MANIFEST_CHANGE_SCHEDULE_ONE_IN == 3 {
-            return super::commits::schedule_with_manifest_changes(seed);
+            return super::commits::schedule_with_manifest_changes(seed, &[5, 3, 3]);
         }
+        Self::with_host_count_among(seed, &[2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7, 9])
+    }
+
+    /// A schedule for two nodes that run the newest version.
+    pub fn of_two_nodes(seed: u64) -> Self {
+        Self { feature_levels: BTreeMap::new(), ..Self::with_host_count_among(seed, &[2]) }
+    }
+
+    fn with_host_count_among(seed: u64, host_counts: &[usize]) -> Self {
         let mut rng = Rng::new(seed);
         let cluster_id = rng.range(0, DISTINCT_CLUSTER_COUNT);
-        let schedule = Self::generate(seed, cluster_id, rng);
+        let schedule = Self::generate(seed, cluster_id, host_counts, rng);
         if seed.is_multiple_of(CONFIG_FILE_SCHEDULE_ONE_IN) && schedule.feature_levels.is_empty() {
             schedule.with_config_file_services()
         } else {
@@ -117,10 +137,10 @@ impl Schedule {
         }
     }
 
-    fn generate(seed: u64, cluster_id: u64, mut rng: Rng) -> Self {
+    fn generate(seed: u64, cluster_id: u64, host_counts: &[usize], mut rng: Rng) -> Self {
         let mut cluster_rng = Rng::new(cluster_id);
         let node_names = ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9"];
-        let host_count = *cluster_rng.pick(&[2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7, 9]);
+        let host_count = *cluster_rng.pick(host_counts);
         let spec = random_cluster(&node_names[..host_count], &mut cluster_rng);
         let has_faults_during_startup = rng.one_in(STARTUP_FAULTS_ONE_IN);
         let mut feature_levels = BTreeMap::new();

@@ -4,7 +4,7 @@ use super::agents::SimulatedBehavior;
 use super::{Sim, SimEvent};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AttemptId, DeviceId, FencingDevice, NodeId};
-use hafen_reconcile::{NodeEvent, PowerReading};
+use hafen_reconcile::{NodeEvent, PairEvent, PowerReading};
 use hafen_state::FenceOutcome;
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ impl Sim {
         &mut self,
         host: usize,
         daemon_id: u64,
-        attempt: AttemptId,
+        attempt: Option<AttemptId>,
         target: &NodeId,
         devices: &[(DeviceId, FencingDevice)],
         timeout: Duration,
@@ -41,7 +41,7 @@ impl Sim {
             device_behavior.unwrap_or(machine.device_behavior)
         };
         self.trace_step(|| {
-            format!("n{} fences n{} (attempt {attempt}), whose devices: {behavior}", host + 1, target + 1)
+            format!("n{} fences n{} (attempt {attempt:?}), whose devices: {behavior}", host + 1, target + 1)
         });
         self.stats.fence_attempt_count += 1;
         let timeout_ms = (timeout.as_millis() as u64).min(MAX_FENCE_ATTEMPT_MS);
@@ -86,14 +86,20 @@ impl Sim {
         &mut self,
         host: usize,
         daemon_id: u64,
-        attempt: AttemptId,
+        attempt: Option<AttemptId>,
         target: usize,
         report: FenceDeviceReport,
     ) {
-        if report == FenceDeviceReport::FalseOff && self.has_no_known_lying_device(attempt) {
+        if report == FenceDeviceReport::FalseOff
+            && attempt.is_none_or(|attempt| self.has_no_known_lying_device(attempt))
+        {
             self.hosts[target].falsely_fenced_boot = Some(self.hosts[target].boot_count);
         }
         let outcome = match report {
+            // If this node continued alone too, there would be two logs. The tests of `log` cover that.
+            _ if attempt.is_none() && self.hosts[host].is_ignored_by_checkers() => {
+                FenceOutcome::Failed("no answer".into())
+            }
             FenceDeviceReport::NotOff => FenceOutcome::Failed("it does not read off".into()),
             // Another node has switched the host on again before the device was read.
             FenceDeviceReport::Off if self.hosts[target].is_powered && !planted(Planted::FirstDeviceCompletesLevel) => {
@@ -101,13 +107,23 @@ impl Sim {
             }
             FenceDeviceReport::Off | FenceDeviceReport::FalseOff => FenceOutcome::Off,
         };
-        self.trace_step(|| format!("attempt {attempt} of n{} against n{}: {outcome:?}", host + 1, target + 1));
-        self.deliver_event(host, daemon_id, NodeEvent::FenceFinished { attempt, outcome });
+        self.trace_step(|| format!("attempt {attempt:?} of n{} against n{}: {outcome:?}", host + 1, target + 1));
+        let event = match attempt {
+            Some(attempt) => NodeEvent::FenceFinished { attempt, outcome },
+            None => NodeEvent::Pair(PairEvent::FenceFinished(outcome)),
+        };
+        self.deliver_event(host, daemon_id, event);
     }
 
     pub fn check_device(&mut self, host: usize, daemon_id: u64, device: DeviceId, target: &NodeId) {
+        let reading = self.read_power(&device, target);
+        let delay_ms = self.rng.range(100, 1_000);
+        self.enqueue(delay_ms, SimEvent::DeviceChecked { host, daemon_id, device, reading });
+    }
+
+    pub fn read_power(&self, device: &DeviceId, target: &NodeId) -> PowerReading {
         let machine = &self.hosts[self.host_index(target)];
-        let reading = match machine.device_behavior_of(&device) {
+        match machine.device_behavior_of(device) {
             SimulatedBehavior::Works | SimulatedBehavior::Slow | SimulatedBehavior::TakesEffectLate
                 if machine.is_up =>
             {
@@ -122,9 +138,7 @@ impl Sim {
             | SimulatedBehavior::Hangs
             | SimulatedBehavior::PartlyWorks
             | SimulatedBehavior::NotInstalled => PowerReading::Failed("no answer".to_owned()),
-        };
-        let delay_ms = self.rng.range(100, 1_000);
-        self.enqueue(delay_ms, SimEvent::DeviceChecked { host, daemon_id, device, reading });
+        }
     }
 }
 

@@ -67,7 +67,8 @@ pub enum SimEvent {
     FenceDone {
         host: usize,
         daemon_id: u64,
-        attempt: AttemptId,
+        /// None for the attempt with which a node of a pair breaks a tie.
+        attempt: Option<AttemptId>,
         target: usize,
         report: FenceDeviceReport,
     },

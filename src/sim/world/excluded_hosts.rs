@@ -32,9 +32,9 @@ impl fmt::Debug for MachineSnapshot {
 }
 
 impl Sim {
-    /// Whether a host takes part in the Raft log: its daemon runs, and it is not excluded from the cluster.
+    /// Whether a host takes part in the Raft log: its daemon runs, it is not excluded from the cluster, and its log is not paused.
     pub fn is_log_participant(&self, host: usize) -> bool {
-        self.is_daemon_responsive(host) && self.hosts[host].exclusion.is_none()
+        self.is_daemon_responsive(host) && self.hosts[host].exclusion.is_none() && !self.is_log_paused(host)
     }
 
     /// Takes a snapshot of a machine, and restores it after `delay_ms`.
@@ -118,7 +118,8 @@ impl Sim {
             let boot_count = self.hosts[other_host].boot_count;
             self.enqueue(downtime_ms + 100, SimEvent::NotifyExcludedHost { host: other_host, boot_count });
         }
-        self.update_voter_names();
+        self.log.voter_changes.clear();
+        self.voters_changed_at_ms = self.now_ms;
         self.drop_leader();
         self.enqueue(
             OPERATOR_CONFIRMATION_DELAY_MS,

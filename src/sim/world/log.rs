@@ -14,6 +14,7 @@ use hafen_model::planted::{Planted, planted};
 use hafen_reconcile::ProposalId;
 use hafen_state::port::{Applied, Leadership, ProposeError};
 use hafen_state::{Command, Entry, Event, EventKind, State};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// The daemon that waits for the outcome of an entry.
@@ -34,10 +35,20 @@ pub struct LogEntryRecord {
     pub proposer: Option<Proposer>,
 }
 
+/// An entry that changes the voters. Only pairs have such entries; in other clusters the voters change in one moment.
+#[derive(Debug, Clone)]
+pub struct VoterChange {
+    /// The length of the log up to and including the entry.
+    pub log_len: usize,
+    /// The sets of voters, each with one bit per host. A joint membership has two.
+    pub masks: Vec<u64>,
+}
+
 /// The log with all entries that a leader has written.
 #[derive(Debug, Clone, Default)]
 pub struct SimLog {
     pub entries: Vec<LogEntryRecord>,
+    pub voter_changes: Vec<VoterChange>,
     /// The number of committed entries.
     pub committed_len: usize,
     /// The number of entries that each host has acknowledged.
@@ -124,8 +135,31 @@ impl SimLog {
 impl Sim {
     /// Whether a host can exchange messages with a majority of the voters.
     pub fn has_majority(&self, host: usize) -> bool {
-        let connected_voters = self.voters().filter(|voter| self.can_exchange_raft_messages(host, *voter));
-        self.is_log_participant(host) && self.is_majority(connected_voters.count())
+        self.is_log_participant(host) && self.is_quorum_for(host, |voter| self.can_exchange_raft_messages(host, voter))
+    }
+
+    /// The sets of voters according to a log of this length.
+    pub fn voter_masks(&self, log_len: usize) -> Cow<'_, [u64]> {
+        match self.log.voter_changes.iter().rfind(|change| change.log_len <= log_len) {
+            Some(change) => Cow::Borrowed(&change.masks),
+            None => Cow::Owned(vec![self.host_mask(|host| self.hosts[host].is_voter)]),
+        }
+    }
+
+    /// The sets of voters according to the newest membership that a host has, committed or not.
+    fn voter_masks_of(&self, host: usize) -> Cow<'_, [u64]> {
+        let is_leader = self.log.leader == Some(host);
+        self.voter_masks(if is_leader { self.log.entries.len() } else { self.log.synced_len[host] })
+    }
+
+    fn all_voters_mask_of(&self, host: usize) -> u64 {
+        self.voter_masks_of(host).iter().fold(0, |all, mask| all | mask)
+    }
+
+    /// Whether the selected hosts are a majority of each set of voters that `host` knows.
+    fn is_quorum_for(&self, host: usize, is_selected: impl Fn(usize) -> bool) -> bool {
+        let selected_mask = self.host_mask(is_selected);
+        self.voter_masks_of(host).iter().all(|mask| (mask & selected_mask).count_ones() > mask.count_ones() / 2)
     }
 
     /// Whether `other` takes part in the log, and requests pass between it and `host` in both directions.
@@ -135,7 +169,7 @@ impl Sim {
 
     /// Whether there is a leader whose requests reach this host.
     pub(super) fn is_reached_by_leader(&self, host: usize) -> bool {
-        self.log.leader.is_some_and(|leader| self.can_reach(leader, host))
+        self.log.leader.is_some_and(|leader| self.can_reach(leader, host)) && !self.is_log_paused(host)
     }
 
     /// Sends a daemon's proposal to the leader. The proposal and its answer may be delayed or get lost.
@@ -220,7 +254,11 @@ impl Sim {
     /// Records that a host has acknowledged the first `entry_count` log entries. `is_synced` says whether it has also
     /// synced them to disk.
     pub fn acknowledge_entries(&mut self, host: usize, entry_count: usize, term: u64, is_synced: bool) {
-        if !self.hosts[host].is_up || term != self.log.term || entry_count > self.log.entries.len() {
+        if !self.hosts[host].is_up
+            || self.is_log_paused(host)
+            || term != self.log.term
+            || entry_count > self.log.entries.len()
+        {
             return;
         }
         let log = &mut self.log;
@@ -242,16 +280,8 @@ impl Sim {
     /// Commits the entries that a majority has stored.
     fn advance_commit_index(&mut self) {
         let Some(leader) = self.log.leader.filter(|leader| self.is_log_participant(*leader)) else { return };
-        let voters: Vec<usize> = self.voters().collect();
-        let mut acked_lengths: Vec<usize> = voters
-            .iter()
-            .map(|host| {
-                let is_counted = self.can_reach(*host, leader) && !self.log.has_rolled_back_disk[*host];
-                if is_counted { self.log.acked_len[*host] } else { 0 }
-            })
-            .collect();
-        acked_lengths.sort_unstable();
-        let entry_count = acked_lengths[(acked_lengths.len() - 1) / 2];
+        let lengths = self.voter_masks_of(leader).iter().map(|mask| self.len_acked_by_majority(leader, *mask)).min();
+        let entry_count = lengths.unwrap_or(0);
         while self.log.committed_len < entry_count {
             let entry_record = self.log.entries[self.log.committed_len].clone();
             self.log.committed_len += 1;
@@ -263,6 +293,17 @@ impl Sim {
                 self.enqueue(delay_ms, SimEvent::ProposalAnswered { host, daemon_id, id, result: Ok(applied_result) });
             }
         }
+    }
+
+    /// How many entries a majority of one set of voters has acknowledged to the leader.
+    fn len_acked_by_majority(&self, leader: usize, mask: u64) -> usize {
+        let mut acked_lengths = Vec::new();
+        for host in (0..self.hosts.len()).filter(|host| mask & (1 << host) != 0) {
+            let is_counted = self.can_reach(host, leader) && !self.log.has_rolled_back_disk[host];
+            acked_lengths.push(if is_counted { self.log.acked_len[host] } else { 0 });
+        }
+        acked_lengths.sort_unstable();
+        acked_lengths[(acked_lengths.len() - 1) / 2]
     }
 
     /// Applies the next committed entry, and sends the new state to all hosts.
@@ -297,6 +338,7 @@ impl Sim {
 
     /// Holds elections, and updates which leader each host believes in. Called once per heartbeat interval.
     pub fn run_elections(&mut self) {
+        self.change_voters_of_pair();
         if let Some(leader) = self.log.leader.filter(|leader| !self.has_majority(*leader)) {
             self.trace_step(|| format!("n{} leads no more", leader + 1));
             self.drop_leader();
@@ -312,6 +354,7 @@ impl Sim {
         for host in 0..self.hosts.len() {
             if let Some(leader) = self.log.leader
                 && self.hosts[host].exclusion.is_none()
+                && !self.is_log_paused(host)
                 && self.can_reach(leader, host)
                 && self.is_log_participant(leader)
             {
@@ -329,17 +372,16 @@ impl Sim {
 
     /// Whether a host would win an election. It must reach a majority of voters whose logs are no longer than its own.
     fn would_win_election(&self, host: usize) -> bool {
-        if !self.hosts[host].is_voter || !self.is_log_participant(host) || self.log.has_rolled_back_disk[host] {
+        let is_voter = self.all_voters_mask_of(host) & (1 << host) != 0;
+        if !is_voter || !self.is_log_participant(host) || self.log.has_rolled_back_disk[host] {
             return false;
         }
-        let mut vote_count = 0;
-        for voter in self.voters() {
-            let is_up_to_date = self.log.synced_len[voter] <= self.log.synced_len[host];
-            if is_up_to_date && !self.log.has_rolled_back_disk[voter] && self.can_exchange_raft_messages(host, voter) {
-                vote_count += 1;
-            }
-        }
-        self.is_majority(vote_count)
+        self.is_quorum_for(host, |voter| {
+            // A node of a pair that has handed its vote over votes for its peer, even if its own log is longer.
+            let has_handed_over = self.pair.is_some() && *self.voter_masks_of(voter) == [1 << host];
+            let is_up_to_date = self.log.synced_len[voter] <= self.log.synced_len[host] || has_handed_over;
+            is_up_to_date && !self.log.has_rolled_back_disk[voter] && self.can_exchange_raft_messages(host, voter)
+        })
     }
 
     fn become_leader(&mut self, leader: usize) {
@@ -349,7 +391,14 @@ impl Sim {
         let entry_count = self.log.synced_len[leader];
         self.trace_step(|| format!("n{} is elected (term {term})", leader + 1));
         self.check_new_leader_log(entry_count);
-        // Entries that the new leader does not have are overwritten.
+        self.truncate_log(entry_count);
+        self.replicate(leader);
+        self.advance_commit_index();
+    }
+
+    /// Overwrites the entries that a new leader does not have.
+    pub fn truncate_log(&mut self, entry_count: usize) {
+        self.log.voter_changes.retain(|change| change.log_len <= entry_count);
         for entry_record in self.log.entries.split_off(entry_count) {
             if let Some(Proposer { host, daemon_id, id }) = entry_record.proposer {
                 self.enqueue(
@@ -362,8 +411,6 @@ impl Sim {
             self.log.acked_len[host] = self.log.acked_len[host].min(entry_count);
             self.log.synced_len[host] = self.log.synced_len[host].min(entry_count);
         }
-        self.replicate(leader);
-        self.advance_commit_index();
     }
 
     pub fn drop_leader(&mut self) {
@@ -404,7 +451,7 @@ impl Sim {
             leader: known_leader.map(|known_leader| self.hosts[known_leader.leader].name.clone()),
             term: known_leader.map_or(0, |known_leader| known_leader.term),
             is_self: known_leader.is_some_and(|known_leader| known_leader.leader == host),
-            voters: self.voter_names.clone(),
+            voters: self.names_in(self.all_voters_mask_of(host)),
             ..Leadership::default()
         }
     }
@@ -429,16 +476,10 @@ impl Sim {
             self.hosts[host].is_voter = was_voter;
             return false;
         }
-        self.update_voter_names();
+        self.voters_changed_at_ms = self.now_ms;
         if self.log.leader == Some(host) && !is_voter {
             self.drop_leader();
         }
         true
-    }
-
-    /// Updates the list of voters that the daemons see.
-    pub(crate) fn update_voter_names(&mut self) {
-        self.voters_changed_at_ms = self.now_ms;
-        self.voter_names = self.hosts.iter().filter(|host| host.is_voter).map(|host| host.name.clone()).collect();
     }
 }

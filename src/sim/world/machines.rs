@@ -128,6 +128,7 @@ pub struct SimDaemon {
     wake_at_ms: Option<u64>,
     pub started_at_ms: u64,
     pub watched_instances: BTreeSet<InstanceId>,
+    pub is_log_paused: bool,
     wake_up_counter: RateCounter,
 }
 
@@ -375,6 +376,7 @@ impl Sim {
             wake_at_ms: None,
             started_at_ms: now_ms,
             watched_instances: BTreeSet::new(),
+            is_log_paused: false,
             wake_up_counter: RateCounter::default(),
         });
         self.trace_step(|| format!("the daemon of n{} starts", host + 1));
@@ -489,7 +491,7 @@ impl Sim {
                 }
             }
             Effect::Fence { attempt, target, timeout, devices } => {
-                self.run_fence_attempt(host, daemon_id, attempt, &target, &devices, timeout);
+                self.run_fence_attempt(host, daemon_id, Some(attempt), &target, &devices, timeout);
             }
             Effect::CheckDevice { name, target, .. } => self.check_device(host, daemon_id, name, &target),
             Effect::SendCommitStatus { number, status, .. } => self.send_commit_status(host, daemon_id, number, status),
@@ -505,6 +507,7 @@ impl Sim {
             Effect::ArmWatchdog { timeout, .. } => self.arm_watchdog(host, daemon_id, timeout),
             Effect::PetWatchdog { until } => self.pet_watchdog(host, until),
             Effect::DisarmWatchdog => self.hosts[host].watchdog = None,
+            Effect::Pair(effect) => self.perform_pair_effect(host, daemon_id, effect),
             Effect::Log { key, text } => self.trace_detail(|| format!("n{host_number} notes {key:?}: {text}")),
             Effect::Exit { clean } => {
                 self.trace_notable(|| format!("the daemon of n{host_number} ends (clean: {clean})"));

@@ -20,6 +20,7 @@ pub use trace::{TraceLevel, TraceLine};
 
 use super::check::{Invariant, InvariantChecker, Violation};
 use super::faults::Fault;
+use super::pair::SimPair;
 use super::rng::Rng;
 use super::schedule::{PlannedFault, Schedule};
 use agents::{ServiceId, SimulatedBehavior};
@@ -79,7 +80,6 @@ pub struct Sim {
     /// The future events, by their time in ms and a unique id.
     event_queue: BTreeMap<(u64, u64), SimEvent>,
     pub hosts: Vec<SimHost>,
-    pub(super) voter_names: Vec<NodeId>,
     /// When the set of voters last changed.
     pub(super) voters_changed_at_ms: u64,
     /// Directions (from, to) in which no message passes, with the number of faults that block each.
@@ -94,6 +94,8 @@ pub struct Sim {
     pub proposal_replies_to_lose: u32,
     pub log: SimLog,
     pub forge: SimForge,
+    /// None unless the first commit has `pair`.
+    pub pair: Option<SimPair>,
     pub guests: super::guests::SharedGuestState,
     pub databases: replication::SimDatabases,
     /// The manifests that simulated commits modify (see the module `commits`). `None` until the first
@@ -153,7 +155,6 @@ impl Sim {
             last_unique_id: 0,
             event_queue: BTreeMap::new(),
             log: SimLog::new(hosts.len()),
-            voter_names: hosts.iter().filter(|host| host.is_voter).map(|host| host.name.clone()).collect(),
             voters_changed_at_ms: 0,
             hosts,
             cut_links: BTreeMap::new(),
@@ -162,6 +163,7 @@ impl Sim {
             proposal_replies_to_lose: 0,
             has_watchdogs: schedule.spec.devices.values().any(FencingDevice::is_watchdog),
             forge: SimForge::default(),
+            pair: schedule.spec.cluster.pair.clone().map(SimPair::new),
             guests: Default::default(),
             databases: Default::default(),
             manifests: None,
@@ -240,6 +242,16 @@ impl Sim {
     /// The indexes of the hosts that vote.
     pub fn voters(&self) -> impl Iterator<Item = usize> + '_ {
         (0..self.hosts.len()).filter(|host| self.hosts[*host].is_voter)
+    }
+
+    /// The hosts that `is_selected` accepts, as one bit for each index.
+    pub fn host_mask(&self, is_selected: impl Fn(usize) -> bool) -> u64 {
+        (0..self.hosts.len()).filter(|host| is_selected(*host)).map(|host| 1 << host).sum()
+    }
+
+    pub fn names_in(&self, mask: u64) -> Vec<NodeId> {
+        let hosts = self.hosts.iter().enumerate().filter(|(index, _)| mask & (1 << index) != 0);
+        hosts.map(|(_, host)| host.name.clone()).collect()
     }
 
     /// Whether this many voters are more than half of all voters.

@@ -149,6 +149,7 @@ impl Sim {
             self.step_daemon(host, events);
         }
         self.check_isolated_hosts();
+        self.check_pair();
         self.check_blocked_node_becomes_suspect();
     }
 

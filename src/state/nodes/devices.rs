@@ -191,20 +191,37 @@ impl State {
         is_alive && attempt.outcome == Some(FenceOutcome::Off)
     }
 
-    /// Whether the fencing level of this attempt may provide evidence. With `fencing.requireTested`, the level must
-    /// have been tested, or an operator must have vouched for it.
-    pub(super) fn is_fencing_level_verified(&self, attempt: &FenceAttempt) -> bool {
+    /// Whether this fencing level may provide evidence. With `fencing.requireTested`, the level must have been tested,
+    /// or an operator must have vouched for it.
+    pub(super) fn is_fencing_level_verified(&self, name: &NodeId, level: u32) -> bool {
         if !self.spec().is_some_and(|spec| spec.cluster.fencing.require_tested) {
             return true;
         }
-        let Some(node) = self.nodes.get(&attempt.node) else { return false };
-        Self::fencing_level_digest(node, attempt.level).is_some_and(|digest| {
+        let Some(node) = self.nodes.get(name) else { return false };
+        Self::fencing_level_digest(node, level).is_some_and(|digest| {
             self.verified_fencing_levels.contains_key(&FencingLevelVerificationKey {
-                node: attempt.node.clone(),
-                level: attempt.level,
+                node: name.clone(),
+                level,
                 digest,
             })
         })
+    }
+
+    /// The fencing levels that another node can use to switch this node off, and whose "off" is evidence.
+    pub(crate) fn fencing_levels_with_evidence(&self, name: &NodeId) -> Vec<u32> {
+        let mut levels = Vec::new();
+        let Some(document) = self.node_document(name) else { return levels };
+        let unreliable_devices = self.unreliable_fence_devices();
+        let is_usable = |device: &DeviceId| {
+            !unreliable_devices.contains_key(device)
+                && document.devices.get(device).is_some_and(|device| !device.is_watchdog())
+        };
+        for (level, devices) in (0..).zip(&document.node.fencing) {
+            if !devices.is_empty() && devices.iter().all(is_usable) && self.is_fencing_level_verified(name, level) {
+                levels.push(level);
+            }
+        }
+        levels
     }
 
     pub(crate) fn apply_vouch_for_fencing_level(

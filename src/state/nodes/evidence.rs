@@ -138,21 +138,20 @@ impl State {
         if reason.trim().is_empty() || actor.trim().is_empty() {
             return Err(Refusal::NotAllowed { reason: "a name and a reason are required".into() });
         }
-        self.end_boot_confirmed_off(ctx, node_name, boot, actor, reason, "an operator confirmed that the node is off");
+        self.end_boot_confirmed_off(ctx, node_name, boot, actor, reason);
         Ok(())
     }
 
-    /// Ends a boot that an operator has stated to be off. Open attempts to fence the node end with `cancel_reason`.
-    fn end_boot_confirmed_off(
+    /// Ends a boot that an operator has stated to be off. Open attempts to fence the node end too.
+    pub(crate) fn end_boot_confirmed_off(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         node_name: &NodeId,
         boot: &BootId,
         actor: &str,
         reason: &str,
-        cancel_reason: &str,
     ) {
-        self.cancel_fence_attempts_against(node_name, cancel_reason);
+        self.cancel_fence_attempts_against(node_name, "an operator confirmed that the node is off");
         let evidence = BootEndEvidence::ConfirmedOff { by: actor.to_owned(), reason: reason.to_owned() };
         self.mark_boot_ended(ctx, node_name, boot, &evidence);
     }
@@ -195,14 +194,7 @@ impl State {
                 continue;
             }
             let boot = node.incarnation.boot.clone();
-            self.end_boot_confirmed_off(
-                ctx,
-                node_name,
-                &boot,
-                actor,
-                reason,
-                "an operator confirmed that the node is off",
-            );
+            self.end_boot_confirmed_off(ctx, node_name, &boot, actor, reason);
         }
         Ok(())
     }

@@ -62,6 +62,10 @@ impl State {
         {
             return true;
         }
+        if let Some(peer) = self.pair_peer(node) {
+            let is_peer_fenced_first = peer < node && self.failure_requiring_fence(peer).is_some();
+            return self.can_peer_take_vote(node) && !is_peer_fenced_first;
+        }
         let voters = self.voters();
         if !voters.contains(&node) {
             return true;

@@ -88,38 +88,39 @@ impl State {
             });
         }
         self.end_stale_fence_attempt(ctx, node_name)?;
-        self.last_attempt.0 += 1;
-        let attempt_id = self.last_attempt;
-        self.attempts.insert(
-            attempt_id,
-            FenceAttempt {
-                node: node_name.clone(),
-                boot: boot.clone(),
-                level: *level,
-                devices: devices.clone(),
-                executor: executor_incarnation.clone(),
-                executor_node: executor.clone(),
-                action: *action,
-                started_ms: ctx.at_ms,
-                deadline_ms: self.now_ms.saturating_add((*timeout_ms).min(MAX_FENCE_ATTEMPT_MS)),
-                reason: reason.clone(),
-                outcome: None,
-                ended_ms: 0,
-                switch_on: PowerOnAfterFenceState::NotWanted,
-            },
-        );
+        self.add_fence_attempt(FenceAttempt {
+            node: node_name.clone(),
+            boot: boot.clone(),
+            level: *level,
+            devices: devices.clone(),
+            executor: executor_incarnation.clone(),
+            executor_node: executor.clone(),
+            action: *action,
+            started_ms: ctx.at_ms,
+            deadline_ms: self.now_ms.saturating_add((*timeout_ms).min(MAX_FENCE_ATTEMPT_MS)),
+            reason: reason.clone(),
+            outcome: None,
+            ended_ms: 0,
+            switch_on: PowerOnAfterFenceState::NotWanted,
+        });
         if let Some(node) = self.nodes.get_mut(node_name)
             && node.membership != Membership::Suspect
         {
             node.mark_suspect(boot, ctx.at_ms, reason);
         }
-        self.prune_attempts();
         let device_names: Vec<_> = devices.iter().map(|device| device.as_str()).collect();
         // The planner's reason begins with the stored reason of the suspicion, if there is one.
         let reason = reason.split("; ").map(describe_suspicion).collect::<Vec<_>>().join("; ");
         let text = format!("{executor} began to fence {node_name} with {}: {reason}", device_names.join(", "));
         ctx.emit_event(EventKind::FenceStarted, Some(node_name), None, text);
         Ok(())
+    }
+
+    pub(crate) fn add_fence_attempt(&mut self, attempt: FenceAttempt) -> AttemptId {
+        self.last_attempt.0 += 1;
+        self.attempts.insert(self.last_attempt, attempt);
+        self.prune_attempts();
+        self.last_attempt
     }
 
     /// Ends the open attempt against a node, so that another one can start. Refuses that while the open attempt may
@@ -221,7 +222,7 @@ impl State {
 
     /// Why the "off" that this attempt read is no evidence. None: it is evidence.
     fn power_off_rejection_reason(&self, attempt: &FenceAttempt) -> Option<String> {
-        if !self.is_fencing_level_verified(attempt) {
+        if !self.is_fencing_level_verified(&attempt.node, attempt.level) {
             return Some(
                 "the device reports off, but this level is untested and `fencing.requireTested` is set".into(),
             );
@@ -255,7 +256,7 @@ impl State {
 
     /// Closes the open attempts against a node that other evidence has proven off, because their results no longer
     /// matter.
-    pub(super) fn cancel_fence_attempts_against(&mut self, node_name: &NodeId, reason: &str) {
+    pub(crate) fn cancel_fence_attempts_against(&mut self, node_name: &NodeId, reason: &str) {
         for attempt in self.attempts.values_mut() {
             if attempt.is_open_against(node_name) {
                 attempt.outcome = Some(FenceOutcome::Unknown(reason.to_owned()));

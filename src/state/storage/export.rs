@@ -14,7 +14,7 @@ use crate::{DiskRecord, FileReports, PrimaryRecord, State, StateDocument, StateD
 use hafen_model::spec::guest::{Guest, GuestSpecs};
 use hafen_model::text::redact::{REDACTED, SecretRedactor};
 use hafen_model::{
-    AgentRef, AgentTraits, DiskId, FileSets, LogIndex, ManifestListing, MonitorDepths, ResourceId, Revision, Spec,
+    AgentRef, AgentTraits, DiskId, FileSets, LogIndex, ManifestListing, MonitorDepths, Pair, ResourceId, Revision, Spec,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -56,6 +56,9 @@ pub struct ExportedTarget {
     /// The check level (`OCF_CHECK_LEVEL`) of each resource's monitors.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub depths: BTreeMap<ResourceId, MonitorDepths>,
+    /// The Cluster's `pair`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pair: Option<Pair>,
     /// The file sets, without the contents of their templates.
     #[serde(default, skip_serializing_if = "FileSets::is_empty")]
     pub files: FileSets,
@@ -83,13 +86,14 @@ impl ExportedTarget {
     /// Makes the exported commit the target of `state`, and restores the records that were exported with it. Returns
     /// its spec.
     pub(crate) fn insert_into(&self, state: &mut State) -> Spec {
-        let spec = Spec {
+        let mut spec = Spec {
             agents: self.agents.clone(),
             depths: self.depths.clone(),
             files: Arc::new(self.files.clone()),
             guests: GuestSpecs { all: self.guests.clone(), ..GuestSpecs::default() },
             ..self.spec.clone()
         };
+        spec.cluster.pair = self.pair.clone();
         state.file_reports = self.file_reports.clone();
         state.primaries = self.primaries.clone();
         state.started_guests = self.started_guests.clone();
@@ -126,6 +130,7 @@ impl StateDocument {
             spec: Spec::clone(spec),
             agents: spec.agents.clone(),
             depths: spec.depths.clone(),
+            pair: spec.cluster.pair.clone(),
             files: spec.files.for_planner(),
             file_reports: state.file_reports.clone(),
             primaries: state.primaries.clone(),

@@ -5,6 +5,7 @@
 //! the data that it cannot read. A section whose fields all have their defaults is not written.
 
 use super::snapshot::SnapshotError;
+use crate::pair::PAIR_FEATURE_LEVEL;
 use crate::{
     AlarmCause, BootWithDiskRollback, DiskRecord, FEATURE_LEVEL, FileReports, PrimaryRecord, Rollout,
     STRICT_CHECKS_FEATURE_LEVEL, State,
@@ -275,6 +276,7 @@ impl JsonSections {
         };
         sections.insert_unless_default("files", files_level, &spec.files);
         sections.insert_unless_default("guests", STORAGE_FORMAT_3_FEATURE_LEVEL, &spec.guests);
+        sections.insert_unless_default("pair", PAIR_FEATURE_LEVEL, &spec.cluster.pair);
         sections
     }
 
@@ -286,6 +288,7 @@ impl JsonSections {
         spec.depths = monitors.depths;
         spec.files = self.take("files")?;
         spec.guests = self.take("guests")?;
+        spec.cluster.pair = self.take("pair")?;
         self.check_no_unknown_sections()
     }
 }

@@ -173,6 +173,14 @@ fn refuse_impossible_fencing(state: &State, name: &NodeId) -> Result<(), ApiErro
 /// Refuses to switch a node off if the remaining voters would have no quorum. The result of the attempt could then not
 /// be recorded, and the node would not be switched on again.
 pub(crate) fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), ApiError> {
+    if let Some(peer) = state.pair_peer(node) {
+        if state.can_peer_take_vote(node) {
+            return Ok(());
+        }
+        let message = format!("the cluster would lose quorum: {peer} cannot take over the vote of {node}");
+        return Err(ApiError::new(ErrorCode::Unsafe, message)
+            .hint(format!("wait until `hafen status` shows {peer} online and not in maintenance")));
+    }
     let voters = state.voters();
     let remaining_voters = voters.iter().filter(|name| **name != node && state.is_online(name)).count();
     if remaining_voters > voters.len() / 2 || voters.is_empty() {

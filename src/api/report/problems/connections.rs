@@ -11,6 +11,7 @@
 //! | unreachable | closed port | dead host |
 
 use super::ProblemDetector;
+use super::pair::describe_lost_peer;
 use crate::types::{NoLeaderCause, NodeLag, NodeView, PortFinding, PortView, Problem, ProblemKind};
 
 impl ProblemDetector<'_> {
@@ -27,6 +28,12 @@ impl ProblemDetector<'_> {
         let local_state = self.input.unreplicated_state;
         if local_state.is_excluded {
             return Some(NoLeaderCause::Excluded);
+        }
+        if local_state.are_both_alone {
+            return Some(NoLeaderCause::BothAlone);
+        }
+        if let Some(cause) = self.lost_peer_cause() {
+            return Some(cause);
         }
         let voters = &self.input.leadership.voters;
         let is_voter = |node: &&NodeView| voters.iter().any(|voter| voter.as_str() == node.name);
@@ -80,7 +87,7 @@ impl ProblemDetector<'_> {
 }
 
 /// A cause, and what an operator can do about it.
-pub(super) struct CauseAndStep {
+pub(crate) struct CauseAndStep {
     pub cause: String,
     pub step: String,
 }
@@ -136,6 +143,11 @@ pub(super) fn describe_missing_leader(node: &str, cause: &NoLeaderCause) -> Caus
             cause: format!("{node} is no longer a member of the cluster"),
             step: format!("stop hafen on {node}, move its data directory away, and run `hafen join` with a new token"),
         },
+        NoLeaderCause::BothAlone => CauseAndStep {
+            cause: "both nodes have continued alone, and have stopped their services".to_owned(),
+            step: "choose the node whose data you keep, and see `hafen recover --help` there".to_owned(),
+        },
+        NoLeaderCause::PeerLost { peer, obstacle } => describe_lost_peer(node, peer, obstacle.as_ref()),
         NoLeaderCause::NotFollowing { port } => CauseAndStep {
             cause: format!("the other voters have a leader, but {node} is overloaded or its TCP port {port} is closed"),
             step: "run `hafen status` on another node to find the cause".to_owned(),

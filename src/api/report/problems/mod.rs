@@ -8,6 +8,7 @@ pub(crate) mod causes;
 mod conditions;
 mod connections;
 mod operator_tasks;
+pub(crate) mod pair;
 mod replicas;
 #[cfg(test)]
 mod tests;
@@ -74,6 +75,7 @@ impl ProblemDetector<'_> {
     pub fn detect(&self) -> Vec<Problem> {
         let mut problem_kinds = Vec::new();
         problem_kinds.extend(self.rebooted_nodes());
+        problem_kinds.extend(self.sole_voter());
         problem_kinds.extend(self.missing_agents());
         problem_kinds.extend(self.failed_fencing_problem());
         problem_kinds.extend(self.unusable_devices());

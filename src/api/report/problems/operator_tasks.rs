@@ -50,7 +50,9 @@ impl ProblemDetector<'_> {
                 let prevents = if problem.waiting.is_empty() { Prevents::Health } else { Prevents::Services };
                 self.does_lost_node_need_operator(node, loss).then_some(prevents)
             }
-            ProblemKind::NoLeader { cause, .. } => (*cause == NoLeaderCause::Excluded).then_some(Prevents::Services),
+            ProblemKind::NoLeader { cause, .. } => {
+                matches!(cause, NoLeaderCause::Excluded | NoLeaderCause::BothAlone).then_some(Prevents::Services)
+            }
             ProblemKind::InstanceFailed { instance, .. } => {
                 let is_blocked =
                     |row: &ResourceView| row.instance == *instance && row.verdict.verdict == Verdict::Blocked;

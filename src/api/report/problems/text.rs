@@ -124,6 +124,10 @@ fn describe(kind: &ProblemKind) -> Description {
         ProblemKind::NodeRebooted { node } => {
             Description::new(format!("{node} has rebooted and has not rejoined the cluster yet"))
         }
+        ProblemKind::PairAlone { node, peer, next_step } => Description {
+            next_step: next_step.clone(),
+            ..Description::new(format!("{node} is alone")).detail(format!("{peer} has no vote and cannot take over"))
+        },
         ProblemKind::LinksDown { node, links } => {
             let links: Vec<String> = links.iter().map(ToString::to_string).collect();
             let (noun, verb) = if links.len() == 1 { ("link", "is") } else { ("links", "are") };

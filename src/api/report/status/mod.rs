@@ -9,6 +9,7 @@
 pub(crate) mod blockers;
 mod fencing;
 mod nodes;
+mod pair;
 mod resources;
 mod rollout;
 mod summary;
@@ -24,6 +25,7 @@ use crate::types::{
 };
 use hafen_model::{BootId, DeviceId, InstanceId, NodeId, ResourceId, Spec};
 use hafen_state::node_local::{DeviceCheckResult, UncommittedInstancePhase};
+use hafen_state::pair::TieObstacle;
 use hafen_state::port::Leadership;
 use hafen_state::{ClaimKey, Membership, State, Target};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +44,10 @@ pub struct UnreplicatedLocalState {
     pub lags: Vec<NodeLag>,
     /// Whether this node has learnt that the cluster continues without it.
     pub is_excluded: bool,
+    /// Whether this node has learnt that its peer has continued alone too.
+    pub are_both_alone: bool,
+    /// Why this node of a pair does not continue without its lost peer.
+    pub tie_obstacle: Option<TieObstacle>,
 }
 
 /// The data from which the status of the cluster is built.
@@ -130,6 +136,7 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         leader: input.leadership.leader.as_ref().map(ToString::to_string),
         term: input.leadership.term,
         voters: input.leadership.voters.iter().map(ToString::to_string).collect(),
+        pair: pair::pair_view(input),
         index: state.index.0,
         now_ms: input.now_ms(),
         nodes,

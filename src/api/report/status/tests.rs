@@ -43,6 +43,8 @@ pub(crate) const DEFAULT_CONTEXT: StatusContext = StatusContext {
     boots: BTreeMap::new(),
     device_checks: BTreeMap::new(),
     unreplicated_state: UnreplicatedLocalState {
+        are_both_alone: false,
+        tie_obstacle: None,
         log_stalled_since_ms: None,
         uncommitted: BTreeMap::new(),
         lags: Vec::new(),

@@ -13,7 +13,7 @@ use super::socket;
 use super::webhook::{self, WebhookRefusal};
 use crate::error::{ApiError, ErrorCode};
 use crate::operate;
-use crate::operate::confirm_off::ensure_node_is_silent;
+use crate::operate::confirm_off::{ensure_node_is_silent, needs_tie_breaker};
 use crate::operate::restart::restart_obstacle;
 use crate::report::status;
 use crate::types::{
@@ -359,6 +359,13 @@ pub async fn execute_operation(
         return Ok(view);
     }
     if prepared_operation.commands.is_empty() {
+        return Ok(view);
+    }
+    if let [Command::ConfirmOff { node, by, reason, .. }] = prepared_operation.commands.as_slice()
+        && needs_tie_breaker(&state, &backend.leadership(), &backend.node(), node)
+    {
+        backend.continue_alone(by.clone(), reason.clone()).await?;
+        view.summary += &format!("; {} continues alone", backend.node());
         return Ok(view);
     }
     let applied_entry = backend.propose(prepared_operation.commands).await?;

@@ -103,9 +103,17 @@ pub(super) fn cluster_files(members: &MembersView) -> Vec<SourceFile> {
         }
     }
     vec![
-        text_file("cluster.yaml", document("Cluster", &members.cluster, " {}\n")),
+        text_file("cluster.yaml", document("Cluster", &members.cluster, cluster_spec(members))),
         text_file("nodes.yaml", header + &documents.join("---\n")),
     ]
+}
+
+fn cluster_spec(members: &MembersView) -> &'static str {
+    if members.members.len() == 2 {
+        "\n  # If the two nodes lose contact, one fences the other and continues alone.\n  pair: {}\n"
+    } else {
+        " {}\n"
+    }
 }
 
 fn device_name(member: &MemberView) -> String {

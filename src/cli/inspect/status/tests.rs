@@ -70,6 +70,7 @@ fn resource(instance: &str, node: Option<&str>, phase: Option<&str>, verdict: Ve
 
 pub fn healthy_status() -> StatusView {
     StatusView {
+        pair: None,
         detected_problems: Vec::new(),
         problem_details: Vec::new(),
         pending_files: Vec::new(),

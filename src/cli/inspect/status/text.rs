@@ -28,6 +28,9 @@ pub fn format_text(status: &StatusView) -> String {
         ("webhooks", Vec::from_iter(refused_webhooks_row(status))),
     ];
     let mut text = format_summary(status) + &target_commit_line(status);
+    if let Some(pair) = &status.pair {
+        text += &format!("pair: {}\n", pair.summary);
+    }
     for (title, rows) in sections {
         if !rows.is_empty() {
             text += &format!("\n{}\n{}", term::bold(title), term::format_table(&rows));

@@ -21,6 +21,9 @@ documents! {
         detection: Option<RawDetection>,
         /// How lost nodes are fenced.
         fencing: Option<RawFencing>,
+        /// Lets one of exactly two nodes fence the other and continue alone; `{}` is enough. Without this field, two
+        /// nodes need a witness.
+        pair: Option<RawPair>,
         /// What a node without quorum does with its resources; default Stop.
         quorum_loss: Option<QuorumLoss>,
         /// How long the cluster waits at startup for a known node to respond before fencing it; default 2m.
@@ -60,6 +63,15 @@ documents! {
         hosts: Option<RawHosts>,
         /// Default settings for all resources.
         defaults: Option<RawDefaults>,
+    }
+
+    /// How the two nodes of a pair take turns, so that they do not fence each other at the same time.
+    struct RawPair {
+        /// The length of one turn, which must outlast a power-off; default 10s.
+        delay: Option<RawDuration>,
+        /// Addresses of routers. A node that reaches one of them goes before a node that reaches none.
+        #[schemars(length(max = 8))]
+        ping: Option<Vec<RawAddress>>,
     }
 
     /// A recurring time window in which commits may restart, move or stop services.

@@ -202,8 +202,16 @@ impl DeviceChecks {
         }
     }
 
+    /// Whether an "off" from this device means that a silent node is really off. The device must have reported "on" for
+    /// the node's current boot, and never "off" for a running node.
+    pub fn is_trusted_for_silent_node(&self, state: &State, name: &DeviceId, target: &NodeId) -> bool {
+        self.devices.get(name).is_some_and(|schedule| schedule.has_reported_power_on(state, target))
+            && !state.previously_distrusted.contains(name)
+            && !state.unreliable_fence_devices().contains_key(name)
+    }
+
     /// Asks a device for the power state of a node whose heartbeats have stopped. Returns whether the check was
-    /// started. The device must be idle and must have reported "on" for the node's current boot. It must also have
+    /// started. The device must be idle and trusted. It must also have
     /// answered within `time_limit` before, or the check would delay the fencing attempt.
     pub fn start_silent_node_check(
         &mut self,
@@ -213,8 +221,9 @@ impl DeviceChecks {
         time_limit: Duration,
         out: &mut Output,
     ) -> bool {
+        let is_trusted = self.is_trusted_for_silent_node(&cx.state, name, target);
         let Some(schedule) = self.devices.get_mut(name) else { return false };
-        if !schedule.has_reported_power_on(&cx.state, target)
+        if !is_trusted
             || !schedule.is_idle()
             || schedule.fastest_check_duration > time_limit
             || is_used_for_fencing(&cx.state, name)

@@ -13,12 +13,14 @@
 //! One kind of damage is not detected: a crash leaves the file without a clean shutdown and also damages the last
 //! committed transaction. redb cannot tell that from an unfinished write, and returns to the previous transaction.
 
+mod record;
+
 use crate::error::LogError;
 use crate::floors::{AckedLogPositions, AckedPositionTracker};
-use crate::log_record::{decode_record, encode_record};
 use crate::raft::LogIdentity;
 use crate::types::{LogId, RaftEntry, Vote};
 use openraft::RaftLogId as _;
+use record::{decode_record, encode_record};
 use redb::{Database, Durability, ReadableDatabase as _, TableDefinition};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -51,6 +53,7 @@ const COMMITTED_KEY: &str = "committed";
 const PURGED_KEY: &str = "purged";
 const ACKED_POSITIONS_KEY: &str = "floors";
 const DATA_LOSS_REASON_KEY: &str = "reverted";
+const BOTH_ALONE_KEY: &str = "both-alone";
 const EXCLUDED_BY_RECOVERY_KEY: &str = "left-behind";
 
 /// The open log file. Only one process can open the log of a data directory.
@@ -90,6 +93,10 @@ impl EncodedEntry {
     pub(super) fn encode(entry: &RaftEntry) -> Result<Self, postcard::Error> {
         let index = entry.get_log_id().index;
         Ok(Self { index, bytes: encode_record(&index.to_be_bytes(), entry)? })
+    }
+
+    pub(super) fn size(&self) -> u32 {
+        u32::try_from(self.bytes.len()).unwrap_or(u32::MAX)
     }
 }
 
@@ -166,32 +173,49 @@ impl LogFile {
         self.write_meta(VOTE_KEY, vote)
     }
 
-    /// Writes the result of `hafen recover` in one transaction: appends an entry, and replaces the vote and the
-    /// identity. If `purged` is set, also removes all entries up to that one.
-    pub(super) fn write_recovery(
+    /// Appends entries and replaces the vote in one transaction, with which a node makes itself the only voter. If
+    /// `purged` is set, also removes all entries up to that one. `hafen recover` passes the identity of the next
+    /// generation. Returns the entries as they are stored.
+    pub(super) fn append_with_vote(
         &mut self,
-        identity: &LogIdentity,
         vote: &Vote,
-        record: &EncodedEntry,
+        entries: &[RaftEntry],
         purged: Option<LogId>,
-    ) -> Result<(), LogError> {
-        let identity = self.encode_meta(IDENTITY_KEY, identity)?;
-        let vote = self.encode_meta(VOTE_KEY, vote)?;
-        let purged = match purged {
-            Some(last_purged) => Some((last_purged, self.encode_meta(PURGED_KEY, &last_purged)?)),
-            None => None,
-        };
+        next_identity: Option<&LogIdentity>,
+    ) -> Result<Vec<EncodedEntry>, LogError> {
+        let encoded_entries: Result<Vec<EncodedEntry>, postcard::Error> =
+            entries.iter().map(EncodedEntry::encode).collect();
+        let encoded_entries = encoded_entries
+            .map_err(|error| LogError::Io { path: self.path.clone(), text: format!("cannot encode: {error}") })?;
+        let mut records = vec![(VOTE_KEY, self.encode_meta(VOTE_KEY, vote)?)];
+        if let Some(identity) = next_identity {
+            records.push((IDENTITY_KEY, self.encode_meta(IDENTITY_KEY, identity)?));
+        }
+        if let Some(last_purged) = &purged {
+            records.push((PURGED_KEY, self.encode_meta(PURGED_KEY, last_purged)?));
+        }
         self.write_transaction(|txn| {
-            if let Some((last_purged, bytes)) = purged {
-                txn.open_table(LOG_TABLE)?.retain_in(..=last_purged.index, |_, _| false)?;
-                txn.open_table(META_TABLE)?.insert(PURGED_KEY, bytes.as_slice())?;
+            let mut log = txn.open_table(LOG_TABLE)?;
+            if let Some(last_purged) = purged {
+                log.retain_in(..=last_purged.index, |_, _| false)?;
             }
-            txn.open_table(LOG_TABLE)?.insert(record.index, record.bytes.as_slice())?;
+            for entry in &encoded_entries {
+                log.insert(entry.index, entry.bytes.as_slice())?;
+            }
             let mut meta = txn.open_table(META_TABLE)?;
-            meta.insert(IDENTITY_KEY, identity.as_slice())?;
-            meta.insert(VOTE_KEY, vote.as_slice())?;
+            for (key, bytes) in &records {
+                meta.insert(*key, bytes.as_slice())?;
+            }
+            // A node that has continued alone beside its peer gets here only if an operator has chosen its log.
+            meta.remove(BOTH_ALONE_KEY)?;
             Ok(())
-        })
+        })?;
+        Ok(encoded_entries)
+    }
+
+    /// Writes a transaction without a change, which returns only if the disk works.
+    pub(super) fn sync(&mut self) -> Result<(), LogError> {
+        self.write_transaction(|_| Ok(()))
     }
 
     /// Remembers how far the log is committed. The value is written with the next transaction. Losing it is harmless,
@@ -214,6 +238,7 @@ impl LogFile {
         match reason {
             LogError::LeftBehind { generation, .. } => self.write_meta(EXCLUDED_BY_RECOVERY_KEY, generation),
             LogError::Reverted { what, .. } => self.write_meta(DATA_LOSS_REASON_KEY, what),
+            LogError::BothAlone { peer } => self.write_meta(BOTH_ALONE_KEY, peer),
             other => self.write_meta(DATA_LOSS_REASON_KEY, &other.to_string()),
         }
     }
@@ -222,6 +247,9 @@ impl LogFile {
     fn read_permanent_halt_reason(&self) -> Result<Option<LogError>, LogError> {
         if let Some(reason) = self.read_meta::<String>(DATA_LOSS_REASON_KEY)? {
             return Ok(Some(LogError::Reverted { path: self.path.clone(), what: reason }));
+        }
+        if let Some(peer) = self.read_meta(BOTH_ALONE_KEY)? {
+            return Ok(Some(LogError::BothAlone { peer }));
         }
         let generation = self.read_meta::<u64>(EXCLUDED_BY_RECOVERY_KEY)?;
         Ok(generation.map(|generation| LogError::LeftBehind { path: self.path.clone(), generation }))
@@ -255,11 +283,7 @@ impl LogFile {
     /// Writes the commit index and the log positions that the voters have acknowledged, if they have unsaved changes.
     /// Called when the log is closed.
     pub(super) fn flush(&mut self) -> Result<(), LogError> {
-        if self.is_commit_index_unsaved || self.floors.unsaved_positions().is_some() {
-            self.write_transaction(|_| Ok(()))
-        } else {
-            Ok(())
-        }
+        if self.is_commit_index_unsaved || self.floors.unsaved_positions().is_some() { self.sync() } else { Ok(()) }
     }
 
     fn create_tables(&mut self) -> Result<(), LogError> {
@@ -515,78 +539,4 @@ fn open_error(path: &Path, error: redb::DatabaseError) -> LogError {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Records of format 1: a blank, a membership and a normal entry. Never change them; add records for a new format.
-    const FORMAT_1_ENTRIES: [(u64, &str); 3] = [
-        (1, "017a6868309ae8cf09ac020100"),
-        (2, "01e96b0125cd4f5542ac0202020101070107026e310200c00002010120010db8000000000000000000000001933a"),
-        (3, "01df2784d8caf48b8fac02030101050601656e747279"),
-    ];
-
-    #[test]
-    fn records_of_every_format_so_far_are_read() {
-        use crate::types::{LogProposal, RaftNode};
-        use openraft::EntryPayload;
-        use openraft::testing::log_id;
-        let node = RaftNode {
-            name: "n1".into(),
-            addresses: vec!["192.0.2.1".parse().expect("v4"), "2001:db8::1".parse().expect("v6")],
-            port: 7443,
-        };
-        let members = openraft::Membership::new(vec![[7].into()], std::collections::BTreeMap::from([(7, node)]));
-        let payloads = [
-            EntryPayload::Blank,
-            EntryPayload::Membership(members),
-            EntryPayload::Normal(LogProposal::new(Some(5), b"\x01entry".to_vec()).0),
-        ];
-        for ((index, hex), payload) in FORMAT_1_ENTRIES.into_iter().zip(payloads) {
-            let expected = RaftEntry { log_id: log_id(300, 0, index), payload };
-            let written_hex: String = EncodedEntry::encode(&expected)
-                .expect("encodes")
-                .bytes
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect();
-            assert_eq!(written_hex, hex, "what is written now");
-            let bytes: Vec<u8> = (0..hex.len() / 2)
-                .map(|offset| u8::from_str_radix(&hex[offset * 2..offset * 2 + 2], 16).expect("hex"))
-                .collect();
-            let decoded_value: RaftEntry = decode_record(&index.to_be_bytes(), &bytes).expect("reads");
-            assert_eq!(decoded_value.log_id, expected.log_id);
-            assert_eq!(postcard::to_stdvec(&decoded_value.payload), postcard::to_stdvec(&expected.payload));
-        }
-    }
-
-    /// The records of the `meta` table in format 1, as hex strings by their key.
-    const FORMAT_1_META: [(&str, &str); 6] = [
-        (EXCLUDED_BY_RECOVERY_KEY, "011883e69d6cf6e6bc03"),
-        (VOTE_KEY, "01a55f91ec764bde1a03010701"),
-        (IDENTITY_KEY, "014c60f7098623d1ba02633101026e31"),
-        (PURGED_KEY, "01ebc36a323bb88892ac0202"),
-        (ACKED_POSITIONS_KEY, "01dd9a7d05d40a66ce01070501050900"),
-        (DATA_LOSS_REASON_KEY, "011951d2b56e4877b103776879"),
-    ];
-
-    #[test]
-    fn votes_identities_and_floors_of_every_format_so_far_are_read() {
-        use crate::floors::AckedLogPosition;
-        use openraft::testing::log_id;
-        fn check<T: Serialize + for<'de> Deserialize<'de> + PartialEq + std::fmt::Debug>(key: &str, value: T) {
-            let (_, hex) = FORMAT_1_META.into_iter().find(|(listed_key, _)| *listed_key == key).expect("is listed");
-            let bytes: Vec<u8> = (0..hex.len() / 2)
-                .map(|offset| u8::from_str_radix(&hex[offset * 2..offset * 2 + 2], 16).expect("hex"))
-                .collect();
-            assert_eq!(decode_record::<T>(key.as_bytes(), &bytes).as_ref(), Ok(&value), "{key}");
-            assert_eq!(encode_record(key.as_bytes(), &value), Ok(bytes), "{key}, as it is written now");
-        }
-        check(VOTE_KEY, Vote::new_committed(3, 7));
-        check(IDENTITY_KEY, LogIdentity { cluster: "c1".into(), generation: 1, node: "n1".into() });
-        check(PURGED_KEY, log_id(300, 0, 2));
-        let floor = AckedLogPosition::of_follower(&Vote::new(5, 1), Some(log_id(5, 0, 9)), None);
-        check(ACKED_POSITIONS_KEY, AckedLogPositions::from([(7, floor)]));
-        check(DATA_LOSS_REASON_KEY, "why".to_owned());
-        check(EXCLUDED_BY_RECOVERY_KEY, 3_u64);
-    }
-}
+mod tests;

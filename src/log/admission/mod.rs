@@ -5,7 +5,7 @@
 //! has continued the cluster without this node. Until the check ends, the node sends and answers no vote or append
 //! request, does not stand for election, and accepts no proposal. That holds even if openraft believes that this node
 //! leads. The check ends when all members have answered, or when a majority (this node included) has answered and the
-//! others have timed out (`admission_round`). It needs no leader and no log, so a whole cluster can start at once.
+//! others have timed out (`round`). It needs no leader and no log, so a whole cluster can start at once.
 //!
 //! A voter stops if its disk contains less than it has acknowledged. A node also stops whenever it learns of a newer
 //! generation, which means that `hafen recover` has run on another node. In both cases it records the reason on disk.
@@ -15,21 +15,29 @@
 //! the replacement still remembers them. They do not stop this node, but this node refuses that member's requests until
 //! its own log has caught up.
 
+mod round;
+
+pub use round::AwaitedMembers;
+
 use super::elections::ElectionControl;
 use super::error::{LogError, RaftRequestError};
-use super::network::{RaftRequestCodec, RpcKind, Transport, TransportError};
-use super::raft::{LogIdentity, Raft};
+use super::instance::Raft;
+use super::network::{OutgoingRequest, RaftRequestCodec, RpcKind, Transport, TransportError, mark_as_from_sole_voter};
+use super::raft::LogIdentity;
+use super::sole_voter::SoleVoterStatus;
+use super::state_machine::StatePublisher;
 use super::store::RaftLogStore;
 use super::types::{LogId, raft_id};
-use crate::admission_round::{AwaitedMembers, RECENT_QUORUM_WINDOW, StartupQueryRound, StartupQueryStep};
 use crate::floors::{AckedLogPosition, AckedLogPositions, AckedPositionTracker, LogPosition};
 use hafen_model::{LogIndex, NodeId};
+use round::{RECENT_QUORUM_WINDOW, StartupQueryRound, StartupQueryStep};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
+use tokio_util::bytes::Bytes;
 
 /// Timeout of one request that asks a member which log entries this node has acknowledged. The timeout allows for a
 /// member that is just starting and has not opened its port yet.
@@ -47,6 +55,7 @@ pub(super) struct RaftParticipationGate {
     /// The last entry in the snapshot that this node loaded at its start. The log may lack the entries up to this one.
     pub(super) startup_snapshot: Option<LogId>,
     pub(super) elections: ElectionControl,
+    pub(super) sole_voter: SoleVoterStatus,
     /// How often `hafen recover` has continued the cluster, as far as this node's log knows.
     generation: u64,
     /// The members that this node waits for at the start.
@@ -66,16 +75,16 @@ impl RaftParticipationGate {
         identity: &LogIdentity,
         joined_at: LogIndex,
         store: RaftLogStore,
-        startup_snapshot: Option<LogId>,
-        elections: ElectionControl,
+        publisher: &StatePublisher,
     ) -> Self {
         Self {
             own_id: raft_id(&identity.node),
             joined_at,
             floors: store.floors(),
             store,
-            startup_snapshot,
-            elections,
+            startup_snapshot: publisher.applied().last,
+            elections: ElectionControl::new(),
+            sole_voter: SoleVoterStatus::new(raft_id(&identity.node), joined_at, publisher.state.subscribe()),
             generation: identity.generation,
             awaited_members: watch::Sender::default(),
             quorum_contact: Arc::default(),
@@ -160,8 +169,35 @@ impl RaftParticipationGate {
         match error {
             TransportError::LeftBehind { generation } => self.halt_if_recovered_elsewhere(*generation).await,
             TransportError::Replaced => self.halt_as_replaced().await,
-            TransportError::NotSent(_) | TransportError::Unknown(_) => {}
+            TransportError::NotSent(_) | TransportError::Unknown(_) | TransportError::PeerIsSoleVoter => {}
         }
+    }
+
+    /// Sends a request to another member. Stops this node for good if the answer shows that it must not use its log.
+    pub(super) async fn send<T: Transport, Q: Serialize>(
+        &self,
+        transport: &T,
+        request: OutgoingRequest<'_, Q>,
+    ) -> Result<Bytes, TransportError> {
+        let OutgoingRequest { codec, peer, kind, floors, payload, timeout } = request;
+        let sole_voter_entry = self.sole_voter.membership_entry();
+        let body = codec.frame(floors, payload).map_err(|error| TransportError::NotSent(error.to_string()))?;
+        let body = if sole_voter_entry.is_some() { mark_as_from_sole_voter(&body) } else { body };
+        if body.len() > kind.max_bytes() {
+            let error = RaftRequestError::TooLarge { limit: kind.max_bytes() };
+            tracing::error!(%peer, kind = kind.as_str(), bytes = body.len(), %error, "failed to send a raft request");
+            return Err(TransportError::NotSent(error.to_string()));
+        }
+        let result = transport.send(peer, kind, body, timeout).await;
+        if let Err(error) = &result {
+            self.halt_if_excluded(error).await;
+            let is_still_sole_voter =
+                sole_voter_entry.is_some() && sole_voter_entry == self.sole_voter.membership_entry();
+            if *error == TransportError::PeerIsSoleVoter && is_still_sole_voter && self.store.halt_reason().is_none() {
+                self.store.halt_permanently(LogError::BothAlone { peer: peer.clone() }).await;
+            }
+        }
+        result
     }
 
     /// Records on the leader that a quorum acknowledged it `age` ago.
@@ -250,8 +286,13 @@ impl RaftParticipationGate {
                 tracing::info!("the members that answered confirm that the local log is complete")
             }
         }
+        self.end_startup_check();
+    }
+
+    /// Lets this node take part in Raft without waiting for further answers.
+    pub(super) fn end_startup_check(&self) {
         self.awaited_members.send_replace(AwaitedMembers::Nobody);
-        self.elections.pass_startup_check(&raft);
+        self.elections.pass_startup_check();
     }
 
     /// The members that this node must ask. None: Raft has stopped.
@@ -301,16 +342,20 @@ async fn query_acked_position<T: Transport>(
     participation_gate: RaftParticipationGate,
     reply_sender: mpsc::UnboundedSender<(NodeId, AckedPositionReply)>,
 ) {
-    let Ok(body) = request_codec.frame(&AckedLogPositions::new(), &participation_gate.own_id) else { return };
     while !reply_sender.is_closed() && participation_gate.store.halt_reason().is_none() {
-        match transport.send(&peer, RpcKind::AckedPositionQuery, body.clone(), ACKED_POSITION_QUERY_TIMEOUT).await {
-            Ok(reply) => {
-                if let Some(reply) = decode_acked_position_reply(&reply) {
-                    let _ = reply_sender.send((peer, reply));
-                    return;
-                }
-            }
-            Err(error) => participation_gate.halt_if_excluded(&error).await,
+        let request = OutgoingRequest {
+            codec: request_codec,
+            peer: &peer,
+            kind: RpcKind::AckedPositionQuery,
+            floors: &AckedLogPositions::new(),
+            payload: &participation_gate.own_id,
+            timeout: ACKED_POSITION_QUERY_TIMEOUT,
+        };
+        if let Ok(reply) = participation_gate.send(&transport, request).await
+            && let Some(reply) = decode_acked_position_reply(&reply)
+        {
+            let _ = reply_sender.send((peer, reply));
+            return;
         }
         tokio::time::sleep(ACKED_POSITION_RETRY_PAUSE).await;
     }

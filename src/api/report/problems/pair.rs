@@ -1,0 +1,68 @@
+//! Detects and describes the problems of a pair: a node that is alone, and a node that cannot break a tie.
+
+use super::ProblemDetector;
+use super::connections::CauseAndStep;
+use super::text::{confirm_off_hint, start_node_hint};
+use crate::types::{NoLeaderCause, ProblemKind};
+use hafen_model::NodeId;
+use hafen_state::pair::TieObstacle;
+
+impl ProblemDetector<'_> {
+    /// Why this node has no leader, if the reason is that it has lost the other voter of its pair.
+    pub(super) fn lost_peer_cause(&self) -> Option<NoLeaderCause> {
+        let peer = self.input.state.pair_peer(self.input.node)?;
+        let obstacle = self.input.unreplicated_state.tie_obstacle.clone();
+        let is_heard =
+            self.nodes.iter().any(|node| node.name == peer.as_str() && node.is_heard(self.input.node.as_str()));
+        if !self.input.leadership.voters.contains(peer) || (is_heard && obstacle.is_none()) {
+            return None;
+        }
+        Some(NoLeaderCause::PeerLost { peer: peer.clone(), obstacle })
+    }
+
+    /// The pair has one voter, and no other problem says why.
+    pub(super) fn sole_voter(&self) -> Option<ProblemKind> {
+        let [node] = self.input.leadership.voters.as_slice() else { return None };
+        let peer = self.input.state.pair_peer(node)?;
+        if self.is_lost(peer.as_str()) {
+            return None;
+        }
+        let next_step = if !self.input.state.is_online(peer) {
+            Some(start_node_hint(peer.as_str()))
+        } else if self.input.state.has_node_maintenance_override(peer) {
+            Some(format!("when the work is done, run `hafen maintenance off --node {peer}`"))
+        } else {
+            None
+        };
+        Some(ProblemKind::PairAlone { node: node.clone(), peer: peer.clone(), next_step })
+    }
+}
+
+/// Says why a node does not continue without its peer. Without an obstacle, it is about to.
+pub(crate) fn describe_lost_peer(node: &str, peer: &NodeId, obstacle: Option<&TieObstacle>) -> CauseAndStep {
+    let Some(obstacle) = obstacle else {
+        return CauseAndStep {
+            cause: format!("{node} has lost {peer}"),
+            step: format!("wait a few seconds; {node} fences {peer} and continues alone, unless {peer} returns"),
+        };
+    };
+    let reason = match obstacle {
+        TieObstacle::NoVote | TieObstacle::NewBoot | TieObstacle::PairChanging => {
+            return CauseAndStep {
+                cause: format!("{node} waits for {peer}, which may have continued alone"),
+                step: format!(
+                    "{}, and check the network; if {peer} is lost for good, see `hafen recover --help`",
+                    start_node_hint(peer.as_str())
+                ),
+            };
+        }
+        TieObstacle::Maintenance => "the cluster is in maintenance".to_owned(),
+        TieObstacle::NoUsableLevel => "its fencing levels are all unreliable or untested".to_owned(),
+        TieObstacle::NoDeviceAnswers => "its fencing devices do not respond".to_owned(),
+        TieObstacle::FencingFailed(error) => error.clone(),
+    };
+    CauseAndStep {
+        cause: format!("{node} has lost {peer} and cannot fence it: {reason}"),
+        step: confirm_off_hint(peer.as_str()),
+    }
+}

@@ -1,0 +1,94 @@
+//! Checks that a cluster with `pair` can break a tie, and warns of the settings that weaken a pair.
+
+use super::nodes::check_duration_not_zero;
+use crate::document::{DocumentTree, ManifestDoc};
+use crate::findings::{Code, FindingReport};
+use hafen_model::{FencingDevice, Kind, NodeDefinition, Pair, QuorumLoss, Spec};
+
+const DRBD_AGENT: &str = "ocf:linbit:drbd";
+
+pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
+    let Some((doc, raw)) = tree.clusters().next() else { return };
+    let (Some(raw_pair), Some(pair)) = (&raw.pair, &spec.cluster.pair) else { return };
+    check_duration_not_zero(doc, &["pair", "delay"], raw_pair.delay, report);
+    if !check_two_voters(doc, spec, report) {
+        return;
+    }
+    if !spec.cluster.fencing.enabled {
+        let help = "enable fencing, or remove `pair`".to_owned();
+        let message = "a pair breaks a tie by fencing, but fencing is disabled";
+        report.add(Code::PairCannotBreakTie, doc.file, doc.key_span(&["pair"]), message, Some(help));
+        return;
+    }
+    for (name, node) in &spec.nodes {
+        if let Some(node_doc) = tree.find(Kind::Node, name.as_str()) {
+            check_node_fencing(node_doc, node, spec, report);
+        }
+    }
+    check_ping_addresses(doc, pair, spec, report);
+    check_replicated_resources(tree, spec, report);
+}
+
+/// Returns whether the cluster has exactly two nodes, which both vote.
+fn check_two_voters(doc: &ManifestDoc, spec: &Spec, report: &mut FindingReport) -> bool {
+    let (message, help) = match spec.nodes.iter().find(|(_, node)| !node.role.votes()) {
+        _ if spec.nodes.len() > 2 => (
+            format!("a pair has two nodes, but there are {}", spec.nodes.len()),
+            "remove `pair`; three voters need none",
+        ),
+        _ if spec.nodes.len() < 2 => ("a pair has two nodes".to_owned(), "add the second Node, or remove `pair`"),
+        Some((name, _)) => (format!("both nodes of a pair must vote, but `{name}` does not"), "remove its `role`"),
+        None => return true,
+    };
+    report.add(Code::PairCannotBreakTie, doc.file, doc.key_span(&["pair"]), message, Some(help.to_owned()));
+    false
+}
+
+fn check_node_fencing(doc: &ManifestDoc, node: &NodeDefinition, spec: &Spec, report: &mut FindingReport) {
+    let devices: Vec<&FencingDevice> =
+        node.fencing.iter().flatten().filter_map(|name| spec.devices.get(name)).collect();
+    if devices.is_empty() {
+        let message = format!("`{}` has no fencing, so its peer could never continue without it", doc.name);
+        let help = "list its fencing devices, as in `fencing: [[pdu]]`".to_owned();
+        report.add(Code::PairCannotBreakTie, doc.file, doc.name_span(), message, Some(help));
+    } else if devices.iter().any(|device| device.is_watchdog()) {
+        let message = format!("the watchdog of `{}` cannot break a tie, because its peer cannot trigger it", doc.name);
+        let help = "use a BMC or a power switch, or add a witness and remove `pair`".to_owned();
+        report.add(Code::PairCannotBreakTie, doc.file, doc.span(&["fencing"]), message, Some(help));
+    } else if devices.iter().all(|device| device.controls_one_machine()) {
+        let message = format!("only its BMC can fence `{}`, and a BMC loses power together with its node", doc.name);
+        let help = "add a second level with a power switch, as in `fencing: [[bmc], [pdu]]`".to_owned();
+        report.add(Code::PairOnlyBmc, doc.file, doc.span(&["fencing"]), message, Some(help));
+    }
+}
+
+/// A node always reaches its own address, so it would go first even without a network.
+fn check_ping_addresses(doc: &ManifestDoc, pair: &Pair, spec: &Spec, report: &mut FindingReport) {
+    for (index, address) in pair.ping.iter().enumerate() {
+        let owner = spec.nodes.iter().find(|(_, node)| node.addresses.contains(address));
+        if owner.is_some() || address.is_loopback() || address.is_unspecified() {
+            let message = format!("a node reaches {address} even without a network");
+            let help = "write the address of a router that the clients use".to_owned();
+            let span = doc.span(&["pair", "ping", &index.to_string()]);
+            report.add(Code::ContradictingFields, doc.file, span, message, Some(help));
+        }
+    }
+}
+
+fn check_replicated_resources(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
+    let clones = spec.clones_by_resource();
+    for (name, resource) in &spec.resources {
+        let Some(doc) = tree.find(Kind::Resource, name.as_str()) else { continue };
+        if resource.agent.to_string() == DRBD_AGENT {
+            let message = format!("in a pair, an outdated copy of `{name}` can be promoted");
+            let help = "add a witness that gives DRBD a quorum, and remove `pair`".to_owned();
+            report.add(Code::PairMayLoseWrites, doc.file, doc.span(&["agent"]), message, Some(help));
+        } else if resource.quorum_loss == QuorumLoss::Freeze
+            && clones.get(name).is_some_and(|clone| clone.promotable.is_some())
+        {
+            let message = format!("with `quorumLoss: Freeze`, a failover of `{name}` can lose any number of writes");
+            let help = "write `quorumLoss: Stop`, or replicate synchronously".to_owned();
+            report.add(Code::PairMayLoseWrites, doc.file, doc.span(&["quorumLoss"]), message, Some(help));
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! A pair: a cluster of two voters, in which one node may continue alone after it has fenced the other.
+
+use crate::{NodeId, Spec};
+use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// The shortest time without a leader after which a primary stops. It outlasts a restart of the peer's daemon.
+const MIN_PRIMARY_STOP_DELAY: Duration = Duration::from_secs(20);
+
+/// `Cluster.spec.pair`. It is stored as JSON, so a new field needs only a default.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pair {
+    /// The length of one turn. The nodes take turns, so that they do not fence each other at the same time.
+    pub delay: Duration,
+    /// A node that reaches one of these addresses goes before a node that reaches none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ping: Vec<IpAddr>,
+}
+
+impl Pair {
+    /// A turn must outlast a power-off, which takes a BMC several seconds.
+    pub const DEFAULT_DELAY: Duration = Duration::from_secs(10);
+
+    /// How long a primary may accept writes while its node has no leader. After that its `quorumLoss` applies, because
+    /// nobody can record that its replica falls behind.
+    pub fn primary_stop_delay(&self) -> Duration {
+        MIN_PRIMARY_STOP_DELAY.max(self.delay.saturating_mul(2))
+    }
+}
+
+impl Default for Pair {
+    fn default() -> Self {
+        Self { delay: Self::DEFAULT_DELAY, ping: Vec::new() }
+    }
+}
+
+impl Spec {
+    /// The other node of the pair. None if the cluster is not a pair, or if `node` is not one of its two nodes.
+    pub fn pair_peer(&self, node: &NodeId) -> Option<&NodeId> {
+        if self.cluster.pair.is_none() || self.nodes.len() != 2 || !self.nodes.contains_key(node) {
+            return None;
+        }
+        self.nodes.keys().find(|name| *name != node)
+    }
+}

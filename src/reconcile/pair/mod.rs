@@ -1,0 +1,352 @@
+//! The tie-breaker of a pair: a node that has lost its peer fences it, and continues as the only voter.
+//!
+//! The node waits for its turn, pauses its log, checks the entries that it has not applied, switches the peer off, and
+//! writes that it is alone. `state::pair` has the rules for the check and for the turns.
+//!
+//! Invariants:
+//! - the log is paused from before the check until the node has written that it is alone, or has given up;
+//! - the node continues alone only after a fencing level has read "off", or on an operator's word;
+//! - a level whose "off" would be no evidence is never used, because the pair would lose a node for nothing.
+//!
+//! `silence` decides whether the peer is lost. `power` and `ping` collect what moves a node's turn. `quorum_loss`
+//! decides what a node must stop meanwhile.
+
+mod ping;
+mod power;
+pub(crate) mod quorum_loss;
+mod silence;
+
+use crate::context::Context;
+use crate::fencing::device_checks::DeviceChecks;
+use crate::output::Output;
+use crate::problems::LocalProblem;
+use crate::{Effect, PowerReading};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{DeviceId, FencingDevice, NodeId};
+use hafen_state::pair::{Alone, AloneProof, LogTail, TURNS_BEHIND, TieObstacle};
+use hafen_state::{FENCING_RETRY_PAUSE_MS, FenceOutcome};
+use ping::Pings;
+use power::{FencingLevel, PowerReadings};
+use silence::PeerSilence;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long an operator's statement that the peer is off can be used.
+pub const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(10);
+/// How long the tail from a pause stands for the log. After that, an obstacle in the tail is checked again.
+const TAIL_LIFETIME: Duration = Duration::from_secs(10);
+/// How long a node waits after it has started Raft again, because its view of the voters follows a moment later.
+const PAUSE_AFTER_RESUME: Duration = Duration::from_secs(1);
+
+/// What the daemon must do for the tie-breaker. It performs the three effects on the log in order.
+#[derive(Debug, Clone)]
+pub enum PairEffect {
+    /// Stop Raft, and answer with [`PairEvent::LogPaused`].
+    PauseLog,
+    ResumeLog,
+    /// Write this entry into the paused log, and start Raft with this node as the only voter.
+    ContinueAlone(Alone),
+    ReadPower {
+        name: DeviceId,
+        device: FencingDevice,
+        peer: NodeId,
+    },
+    /// Switch the peer off with all these devices, then read the power state from each device.
+    Fence {
+        peer: NodeId,
+        devices: Vec<(DeviceId, FencingDevice)>,
+        timeout: Duration,
+    },
+    Ping {
+        addresses: Vec<IpAddr>,
+    },
+}
+
+/// The result of a [`PairEffect`], or an operator's statement.
+#[derive(Debug, Clone)]
+pub enum PairEvent {
+    LogPaused(LogTail),
+    PowerRead {
+        device: DeviceId,
+        reading: PowerReading,
+    },
+    FenceFinished(FenceOutcome),
+    PingFinished {
+        has_reached_any: bool,
+    },
+    /// An operator has run `hafen fence confirm` for the peer.
+    PeerConfirmedOff {
+        by: String,
+        reason: String,
+    },
+}
+
+/// What the other components of this node know.
+pub(crate) struct TieBreakerInputs<'a> {
+    pub leaderless_since: Option<Duration>,
+    pub device_checks: &'a DeviceChecks,
+    /// Whether this daemon is about to end, for a restart or for good.
+    pub is_exiting: bool,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TieBreaker {
+    stage: Stage,
+    silence: PeerSilence,
+    pings: Pings,
+    /// The answers of the peer's fencing devices. None while the peer is heard.
+    power_readings: Option<PowerReadings>,
+    /// The tail that the last pause has read, and when.
+    last_tail: Option<(LogTail, Duration)>,
+    failed_levels: BTreeSet<u32>,
+    last_fencing_error: Option<String>,
+    next_try_at: Duration,
+    /// Whether fence agents run. They may outlast their attempt, and their result must not count for the next one.
+    are_agents_running: bool,
+    /// An operator's statement that the peer is off, and when it was made.
+    confirmation: Option<(AloneProof, Duration)>,
+    obstacle: Option<TieObstacle>,
+}
+
+#[derive(Debug, Clone, Default)]
+enum Stage {
+    /// Raft runs. In all other stages it is paused, or about to be.
+    #[default]
+    Listening,
+    Pausing,
+    Paused,
+    Fencing(Attempt),
+}
+
+#[derive(Debug, Clone)]
+struct Attempt {
+    peer: NodeId,
+    level: FencingLevel,
+    started_at: Duration,
+    outcome: Option<FenceOutcome>,
+}
+
+/// How this node may break the tie now.
+enum Decision {
+    Fence { peer: NodeId, level: FencingLevel },
+    UseConfirmation { peer: NodeId, proof: AloneProof },
+}
+
+impl TieBreaker {
+    /// Call this with every new snapshot of the heartbeats.
+    pub fn on_contacts(&mut self, cx: &Context) {
+        self.silence.update(cx);
+    }
+
+    pub fn on_event(&mut self, event: PairEvent, now: Duration) {
+        match event {
+            PairEvent::LogPaused(tail) => {
+                self.last_tail = Some((tail, now));
+                self.stage = Stage::Paused;
+            }
+            PairEvent::PowerRead { device, reading } => {
+                if let Some(power_readings) = &mut self.power_readings {
+                    power_readings.record(&device, reading, now);
+                }
+            }
+            PairEvent::FenceFinished(outcome) => {
+                self.are_agents_running = false;
+                if let Stage::Fencing(attempt) = &mut self.stage {
+                    attempt.outcome = Some(outcome);
+                }
+            }
+            PairEvent::PingFinished { has_reached_any } => self.pings.record(has_reached_any),
+            PairEvent::PeerConfirmedOff { by, reason } => {
+                self.confirmation = Some((AloneProof::Confirmed { by, reason }, now));
+            }
+        }
+    }
+
+    /// Why this node does not continue without its lost peer. None if the peer is not lost, or if the node only waits
+    /// for its turn or for its fencing attempt.
+    pub fn obstacle(&self) -> Option<&TieObstacle> {
+        self.obstacle.as_ref()
+    }
+
+    /// Whether this node uses the peer's fencing devices. Many of them accept only one session.
+    pub fn is_using_devices(&self) -> bool {
+        self.power_readings.is_some()
+    }
+
+    pub fn problem(&self, cx: &Context) -> Option<LocalProblem> {
+        self.pings.problem(cx)
+    }
+
+    pub fn run(&mut self, cx: &Context, inputs: &TieBreakerInputs<'_>, out: &mut Output) {
+        self.pings.run(cx, self.power_readings.as_ref().map(PowerReadings::started_at), out);
+        self.confirmation.take_if(|(_, made_at)| cx.elapsed(*made_at) > CONFIRMATION_LIFETIME);
+        match self.stage.clone() {
+            Stage::Listening => {
+                self.last_tail.take_if(|(tail, read_at)| {
+                    tail.applied().index < cx.state.index || cx.elapsed(*read_at) > TAIL_LIFETIME
+                });
+                if self.decide(cx, inputs, out).is_some() {
+                    self.stage = Stage::Pausing;
+                    out.emit(Effect::Pair(PairEffect::PauseLog));
+                }
+            }
+            Stage::Pausing => {}
+            Stage::Paused => match self.decide(cx, inputs, out) {
+                Some(Decision::Fence { peer, level }) => self.fence(cx, peer, level, out),
+                Some(Decision::UseConfirmation { peer, proof }) => self.continue_alone(cx, peer, proof, out),
+                None => self.resume(cx, PairEffect::ResumeLog, out),
+            },
+            Stage::Fencing(attempt) => self.finish_attempt(cx, attempt, out),
+        }
+    }
+
+    /// Decides whether this node may break a tie now. Before the pause, the decision may lack the tail of the log.
+    fn decide(&mut self, cx: &Context, inputs: &TieBreakerInputs<'_>, out: &mut Output) -> Option<Decision> {
+        self.obstacle = None;
+        let peer = cx.state.pair_peer(cx.node()).filter(|peer| cx.leadership.voters.contains(peer));
+        let is_suspicious = self.silence.is_suspicious(cx, inputs.leaderless_since);
+        let (Some(peer), true) = (peer.cloned(), is_suspicious) else {
+            self.forget_lost_peer();
+            return None;
+        };
+        let tail = self.tail(cx);
+        let lost_since = self.silence.lost_since(cx, tail.is_restarting(&peer), inputs.leaderless_since);
+        if let Err(obstacle) = tail.check_may_break_tie(cx.node(), &cx.incarnation().boot) {
+            self.obstacle = lost_since.map(|_| obstacle);
+            return None;
+        }
+        if inputs.is_exiting {
+            return None;
+        }
+        if let Some(proof) = self.usable_confirmation(cx) {
+            return Some(Decision::UseConfirmation { peer, proof });
+        }
+        let levels = FencingLevel::with_evidence(&tail, &peer);
+        if tail.is_in_maintenance() || levels.is_empty() {
+            let obstacle = if levels.is_empty() { TieObstacle::NoUsableLevel } else { TieObstacle::Maintenance };
+            self.obstacle = lost_since.map(|_| obstacle);
+            return None;
+        }
+        self.obstacle = self.last_fencing_error.clone().map(TieObstacle::FencingFailed);
+        if cx.now < self.next_try_at || self.are_agents_running {
+            return None;
+        }
+        let level = self.level_to_use_now(cx, inputs, &peer, levels, lost_since, out)?;
+        Some(Decision::Fence { peer, level })
+    }
+
+    /// Reads the peer's power, and returns the fencing level to use once this node's turn has come.
+    fn level_to_use_now(
+        &mut self,
+        cx: &Context,
+        inputs: &TieBreakerInputs<'_>,
+        peer: &NodeId,
+        mut levels: Vec<FencingLevel>,
+        lost_since: Option<Duration>,
+        out: &mut Output,
+    ) -> Option<FencingLevel> {
+        if levels.iter().all(|level| self.failed_levels.contains(&level.index)) {
+            self.failed_levels.clear();
+        }
+        levels.retain(|level| !self.failed_levels.contains(&level.index));
+        let power_readings = self.power_readings.get_or_insert_with(|| PowerReadings::new(cx.now));
+        power_readings.ask_devices(cx, peer, &levels, out);
+        let is_trusted = |name: &DeviceId| inputs.device_checks.is_trusted_for_silent_node(&cx.state, name, peer);
+        if let Some(level) = power_readings.level_reading_off(&levels, is_trusted) {
+            return Some(level.clone());
+        }
+        let lost_since = lost_since?;
+        let Some(first_answer_at) = power_readings.first_answer_at() else {
+            if power_readings.has_missed_first_answer(cx.now) {
+                self.obstacle.get_or_insert(TieObstacle::NoDeviceAnswers);
+            }
+            return None;
+        };
+        // Devices that answer only after a while may be behind a switch that is just coming back, and so may the peer.
+        let is_cut_off = power_readings.has_missed_first_answer(cx.now);
+        let has_reached_any = self.pings.result_since(cx, power_readings.started_at())?;
+        let mut turn = cx.state.tie_break_turn(cx.node());
+        if turn < TURNS_BEHIND && (is_cut_off || !has_reached_any) {
+            turn += TURNS_BEHIND;
+        }
+        let delay = if planted(Planted::PairWithoutTurns) { Duration::ZERO } else { cx.state.pair()?.delay };
+        if cx.elapsed(first_answer_at.max(lost_since)) < delay.saturating_mul(turn) {
+            return None;
+        }
+        power_readings.first_answering_level(&levels).or(levels.first()).cloned()
+    }
+
+    /// The tail from the last pause, or else the applied state without a tail.
+    fn tail(&self, cx: &Context) -> LogTail {
+        match &self.last_tail {
+            Some((tail, _)) => tail.clone(),
+            None => LogTail::new(Arc::clone(&cx.state), &[], vec![cx.leadership.voters.iter().cloned().collect()]),
+        }
+    }
+
+    fn usable_confirmation(&self, cx: &Context) -> Option<AloneProof> {
+        let (proof, _) = self.confirmation.as_ref()?;
+        if self.silence.is_silent(cx) { Some(proof.clone()) } else { None }
+    }
+
+    fn forget_lost_peer(&mut self) {
+        self.power_readings = None;
+        self.last_tail = None;
+        self.failed_levels.clear();
+        self.last_fencing_error = None;
+        self.confirmation = None;
+    }
+
+    fn fence(&mut self, cx: &Context, peer: NodeId, level: FencingLevel, out: &mut Output) {
+        let timeout = cx.state.spec().map_or(Duration::ZERO, |spec| spec.cluster.fencing.timeout);
+        out.log(format!("{peer} is lost; fencing it with level {} to break the tie", level.index + 1));
+        out.emit(Effect::Pair(PairEffect::Fence { peer: peer.clone(), devices: level.devices.clone(), timeout }));
+        self.are_agents_running = true;
+        self.stage = Stage::Fencing(Attempt { peer, level, started_at: cx.now, outcome: None });
+    }
+
+    fn finish_attempt(&mut self, cx: &Context, attempt: Attempt, out: &mut Output) {
+        let Attempt { peer, level, started_at, outcome } = attempt;
+        match outcome {
+            // An operator need not wait until a device that hangs has timed out.
+            None => {
+                if let Some(proof) = self.usable_confirmation(cx) {
+                    self.continue_alone(cx, peer, proof, out);
+                }
+            }
+            Some(FenceOutcome::Failed(error) | FenceOutcome::Unknown(error))
+                if !planted(Planted::PairFailedFencingIsProof) =>
+            {
+                out.log(format!("fencing of {peer} (level {}) failed: {error}", level.index + 1));
+                self.last_fencing_error = Some(error);
+                self.failed_levels.insert(level.index);
+                self.power_readings = None;
+                self.resume(cx, PairEffect::ResumeLog, out);
+                let levels = FencingLevel::with_evidence(&self.tail(cx), &peer);
+                if levels.iter().all(|level| self.failed_levels.contains(&level.index)) {
+                    self.next_try_at = cx.now + Duration::from_millis(FENCING_RETRY_PAUSE_MS);
+                }
+            }
+            Some(_) => {
+                let devices = level.devices.into_iter().map(|(name, _)| name).collect();
+                let duration_ms = cx.elapsed(started_at).as_millis() as u64;
+                self.continue_alone(cx, peer, AloneProof::Fenced { level: level.index, devices, duration_ms }, out);
+            }
+        }
+    }
+
+    fn continue_alone(&mut self, cx: &Context, peer: NodeId, proof: AloneProof, out: &mut Output) {
+        let alone = Alone { node: cx.node().clone(), incarnation: cx.incarnation().clone(), peer, proof };
+        self.forget_lost_peer();
+        self.obstacle = None;
+        self.resume(cx, PairEffect::ContinueAlone(alone), out);
+    }
+
+    fn resume(&mut self, cx: &Context, effect: PairEffect, out: &mut Output) {
+        self.stage = Stage::Listening;
+        self.next_try_at = self.next_try_at.max(cx.now + PAUSE_AFTER_RESUME);
+        out.emit(Effect::Pair(effect));
+    }
+}

@@ -1,0 +1,58 @@
+//! Decides which nodes vote. In a pair, a node gives up its vote before it goes away, so that the other node keeps a
+//! quorum without a tie-breaker.
+
+use crate::{Membership, OverrideKind, State};
+use hafen_model::NodeId;
+use hafen_model::planted::{Planted, planted};
+use std::collections::BTreeSet;
+
+impl State {
+    /// The next set of Raft voters, with one voter added or removed. None if no change is needed or possible now.
+    pub fn next_voters(&self, voters: &[NodeId]) -> Option<BTreeSet<NodeId>> {
+        let mut voters: BTreeSet<NodeId> = voters.iter().cloned().collect();
+        let mut wanted_voters: BTreeSet<NodeId> = self.voters().into_iter().cloned().collect();
+        if self.pair().is_some() {
+            wanted_voters
+                .retain(|name| !self.must_give_up_vote(name) && (voters.contains(name) || self.is_online(name)));
+        }
+        if wanted_voters.is_empty() {
+            return None;
+        }
+        if let Some(name) = wanted_voters.difference(&voters).find(|name| self.is_online(name)).cloned() {
+            voters.insert(name);
+            return Some(voters);
+        }
+        // Remove a voter only after all wanted voters have been added.
+        if !wanted_voters.is_subset(&voters) {
+            return None;
+        }
+        // A node of the pair goes before a former witness, because the remaining voters may have no quorum with it.
+        let surplus_voter =
+            voters.difference(&wanted_voters).min_by_key(|name| self.pair_peer(name).is_none())?.clone();
+        voters.remove(&surplus_voter);
+        Some(voters)
+    }
+
+    /// Whether this node of a pair is gone or is about to go.
+    pub fn must_give_up_vote(&self, node: &NodeId) -> bool {
+        if self.pair_peer(node).is_none() || planted(Planted::PairAbsentNodeKeepsVote) {
+            return false;
+        }
+        let is_absent = self.nodes.get(node).is_some_and(|node| match node.membership {
+            Membership::Left | Membership::Suspect => true,
+            // A node that has a vote and is listed as fenced has rebooted, and is about to join again.
+            Membership::Online | Membership::Joining | Membership::Fenced => false,
+        });
+        is_absent || self.has_node_maintenance_override(node) || self.fence_request_reason(node).is_some()
+    }
+
+    /// Whether the peer of this node can be the only voter, so that this node may be switched off.
+    pub fn can_peer_take_vote(&self, node: &NodeId) -> bool {
+        let Some(peer) = self.pair_peer(node) else { return false };
+        self.is_online(peer) && !self.has_node_maintenance_override(peer) && self.forced_fence_reason(peer).is_none()
+    }
+
+    pub fn has_node_maintenance_override(&self, node: &NodeId) -> bool {
+        self.node_overrides(node).any(|override_| override_.kind == OverrideKind::Maintenance)
+    }
+}
