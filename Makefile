@@ -51,6 +51,9 @@ guest-test: deps-test ## guests of libvirt: each step of a live move is cut, ans
 	$(CARGO) test --locked --workspace --test cluster guests::faults -- --ignored --nocapture --test-threads=1
 	$(CARGO) test --locked --workspace --bench benchmarks guests:: -- --nocapture --test-threads=1
 
+pair-test: deps-test ## the slow tests of a pair: twenty power cuts, a crash at each step of a tie, and more (as root, a quarter of an hour)
+	$(CARGO) test --locked --workspace --test cluster pair::$(ONLY) -- --ignored --nocapture --test-threads=1
+
 drbd-test: build ## a guest on DRBD in virtual machines: power cuts, moves and cut links (ROUNDS=10; as root, half an hour)
 	@./e2e/vm/drbd.sh
 
@@ -64,7 +67,7 @@ watchdog-test: build ## takeover from a virtual machine whose only fencing is it
 fuzz: ## feed the parsers what nobody would write: SECONDS=180 for each target (needs nightly; rustup installs it; not part of test)
 	@./fuzz/run.sh $(or $(SECONDS),180)
 
-chaos: deps-test build ## break a real cluster in every way at once for MINUTES=15 (SEED=, NODES=3 or 5; as root)
+chaos: deps-test build ## break a real cluster in every way at once for MINUTES=15 (SEED=, NODES=2, 3 or 5; as root)
 	./target/debug/chaos --minutes $(or $(MINUTES),15) $(if $(SEED),--seed $(SEED)) $(if $(NODES),--nodes $(NODES))
 
 bench: deps-test ## measure outages, cold start, pushes and the cost at rest (release build, as root)

@@ -10,3 +10,4 @@ mod files;
 mod guests;
 mod measure;
 mod pacemaker;
+mod pair;

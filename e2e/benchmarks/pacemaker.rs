@@ -16,7 +16,12 @@ fn bench_pacemaker() {
     if !["pacemakerd", "corosync", "cibadmin"].iter().all(|program| Path::new("/usr/sbin").join(program).exists()) {
         return println!("Pacemaker is not measured: `apt-get install pacemaker pacemaker-cli-utils` installs it");
     }
-    let lab = Lab::new(3);
+    print_row("Pacemaker: power cut of the active node", measure_power_cuts(3));
+    print_row("Pacemaker with two nodes: power cut of the active node", measure_power_cuts(2));
+}
+
+fn measure_power_cuts(node_count: usize) -> Vec<Duration> {
+    let lab = Lab::new(node_count);
     services::prepare_web(&lab);
     lab.set_daemon_command("/opt/lab/pacemaker.sh run");
     lab.nodes().iter().for_each(|node| node.start_daemon());
@@ -36,5 +41,5 @@ fn bench_pacemaker() {
         let is_served_elsewhere = || cluster.serving_node().is_some_and(|node| node != victim);
         gaps.push(measure_outage(&cluster, || lab.node(&victim).off(), is_served_elsewhere));
     }
-    print_row("Pacemaker: power cut of the active node", gaps);
+    gaps
 }

@@ -90,3 +90,11 @@ pub fn remove_node(manifests: &mut Manifests, name: &str) {
         *text = text.split("---\n").filter(is_other_document).collect::<Vec<_>>().join("---\n");
     }
 }
+
+/// Turns the three nodes of the quickstart into a pair. `settings` are the fields of `pair`, such as `delay: 3s`.
+pub fn as_pair(mut manifests: Manifests, settings: &str) -> Manifests {
+    remove_node(&mut manifests, "n3");
+    let spec = format!("spec: {{ pair: {{ {settings} }}, fencing: {{ maxFences: 100 }} }}");
+    edit(&mut manifests, "cluster.yaml", "spec: {}", &spec);
+    manifests
+}

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use hafen_harness::{chaos, lab};
 
-const USAGE: &str = "usage: chaos [--minutes N] [--seed N] [--nodes 3|5]    (as root)";
+const USAGE: &str = "usage: chaos [--minutes N] [--seed N] [--nodes 2|3|5]    (as root)";
 /// The length of one run: long enough for late effects of earlier faults, short enough to read the logs.
 const MAX_RUN_LENGTH: Duration = Duration::from_secs(15 * 60);
 

@@ -1,8 +1,9 @@
-# Two nodes that run virtual machines, and a witness. docs/machines.md lists what the nodes need.
+# Two nodes that run virtual machines, as a pair. docs/machines.md lists what the nodes need.
 apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: office }
 spec:
+  pair: {}
   survive: 1
   hosts: { link: 1 }
   images:
@@ -49,10 +50,3 @@ spec:
   agent: fence_apc_snmp
   params: { ip: 203.0.113.9 }
   targets: { n1: "1", n2: "2" }
----
-apiVersion: hafen/v1alpha1
-kind: Node
-metadata: { name: n3 }
-spec:
-  addresses: [192.0.2.3, 198.51.100.3]
-  role: Witness

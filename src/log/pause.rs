@@ -50,10 +50,23 @@ impl<T: Transport> RaftLog<T> {
             view.quorum_ack_age = None;
         });
         inner.store.sync().await?;
-        self.read_tail().await.inspect_err(|error| inner.halt.set(error))
+        let (tail, membership) = self.read_tail().await.inspect_err(|error| inner.halt.set(error))?;
+        Ok(PausedLog { log: self.clone(), tail, membership })
     }
 
-    async fn read_tail(&self) -> Result<PausedLog<T>, LogError> {
+    /// Reads the log without a pause. The result has every entry that this node had acknowledged before the call. None
+    /// if the log has halted, or if a snapshot has replaced entries meanwhile.
+    pub async fn current_tail(&self) -> Option<LogTail> {
+        let applied_before = self.inner.publisher.applied().last;
+        let (tail, _) = self.read_tail().await.ok()?;
+        if self.inner.halt.get().is_none() && self.inner.store.last_purged() <= applied_before {
+            Some(tail)
+        } else {
+            None
+        }
+    }
+
+    async fn read_tail(&self) -> Result<(LogTail, Membership<u64, RaftNode>), LogError> {
         let applied = self.inner.publisher.applied();
         let mut membership = applied.membership.membership().clone();
         let mut entries: Vec<(LogIndex, Entry)> = Vec::new();
@@ -76,7 +89,7 @@ impl<T: Transport> RaftLog<T> {
             }
         }
         let entries: Vec<(LogIndex, &Entry)> = entries.iter().map(|(index, entry)| (*index, entry)).collect();
-        Ok(PausedLog { log: self.clone(), tail: LogTail::new(applied.state, &entries, voter_sets), membership })
+        Ok((LogTail::new(applied.state, &entries, voter_sets), membership))
     }
 }
 

@@ -186,6 +186,20 @@ planted_faults! {
     PairSoleVotersMerge,
     /// A primary goes on accepting writes although its pair has had no leader for long.
     PairPrimaryRunsWithoutLeader,
+    /// A node wins the shared disk although its peer is bidding too.
+    PairBidIgnoresRival,
+    /// A node acts as if its peer had not won the shared disk.
+    PairOpenWinIgnored,
+    /// A win of the shared disk that a crash has kept out of the log stays open for ever.
+    PairWinIsNotLogged,
+    /// The shared disk renews the lease of a node whose peer has won it.
+    PairDiskRenewsLeaseOfLoser,
+    /// The shared disk renews the lease of a node that has lost its vote.
+    PairDiskRenewsLeaseWithoutVote,
+    /// A leader counts the lease of its peer from a time at which the shared disk still renewed it.
+    PairLeaseCountsBeforeSoleVoter,
+    /// A node trusts a shared disk on which it has never seen its peer.
+    PairTrustsCopyOfDisk,
 }
 
 /// Whether this fault is switched on in this thread.

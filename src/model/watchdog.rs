@@ -18,7 +18,7 @@ use std::time::Duration;
 /// The agent name of a FencingDevice that stands for the node's own watchdog.
 pub const WATCHDOG_AGENT: &str = "watchdog";
 /// The minimum number of voters for fencing by watchdog. With fewer, losing one voter also loses the majority, so no
-/// leader could decide that the lost voter is off.
+/// leader could decide that the lost voter is off. A pair with a shared disk is the exception.
 pub const MIN_WATCHDOG_VOTERS: usize = 3;
 
 /// The times for fencing by watchdog, from `Cluster.spec.watchdog`.

@@ -2,7 +2,7 @@
 //!
 //! [`identity`] and [`tls`] prove that a peer belongs to the cluster. [`peers`] sends requests to a node over any of
 //! its links. [`heartbeat`] tracks which nodes were heard, and when. [`token`] and [`join`] let a new node prove that
-//! it may join.
+//! it may join. [`ping`] and [`shared_disk`] serve the tie-breaker of a pair.
 //!
 //! Invariants: this node sends nothing to a peer of another cluster, and accepts nothing from one. A certificate proves
 //! *which node* a peer is. Whether that node still has any rights is decided by the routes, which look it up in the
@@ -24,6 +24,7 @@ pub mod listener;
 pub mod peers;
 pub mod ping;
 pub mod probe;
+pub mod shared_disk;
 pub mod tls;
 pub mod token;
 
@@ -36,7 +37,7 @@ pub use contacts::{
     PeerLinkStatus,
 };
 pub use error::NetError;
-pub use hafen_heartbeat::{contacts, datagram};
+pub use hafen_heartbeat::{contacts, datagram, slot};
 pub use heartbeat::{HeartbeatConfig, HeartbeatService};
 pub use identity::NodeIdentity;
 pub use join::{CaPinnedClient, JoinGrant, JoinRequest, JoiningNodeKey};

@@ -393,7 +393,7 @@ fn build_spec<'a>(
         definition.fencing = fencing_levels(configuration, node_properties, &fence_devices, scope, omissions);
         node_definitions.insert(NodeId::new(node_properties.name), definition);
     }
-    Spec {
+    let mut spec = Spec {
         nodes: node_definitions,
         resources: cib_resources.resources.clone(),
         groups: cib_resources.groups.clone(),
@@ -403,7 +403,11 @@ fn build_spec<'a>(
         files: Default::default(),
         devices: fence_devices.into_iter().map(|(name, imported_device)| (name, imported_device.device)).collect(),
         ..Spec::new(config::cluster::read_cluster(options, quorum_loss))
+    };
+    if scope.is_pair {
+        config::pair::convert_to_pair(&mut spec, configuration, omissions);
     }
+    spec
 }
 
 /// Maps each CIB tag to the objects that have the tag, and each resource template to the primitives that use it.

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ImportScope {
     pub purpose: Purpose,
+    /// Whether the cluster has two nodes with fencing, and is imported to run as a pair.
+    pub is_pair: bool,
     /// The constraints that a cluster would refuse: the reason, by the name of the document.
     pub refused_constraints: BTreeMap<String, String>,
     /// The primitives that hafen must neither start nor stop, each with what it lacks.
@@ -20,6 +22,7 @@ impl ImportScope {
     pub fn new(purpose: Purpose) -> Self {
         Self {
             purpose,
+            is_pair: false,
             refused_constraints: BTreeMap::new(),
             unmanaged: BTreeMap::new(),
             dropped_guest_params: BTreeMap::new(),

@@ -10,7 +10,6 @@ use crate::fencing::lease::Lease;
 use crate::local_stops::is_stop_or_demote;
 use crate::ops::{InstanceOperations, OpWithoutQuorum};
 use crate::output::Output;
-use crate::pair::quorum_loss::QuorumLossScope;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, OnFail, OpName, QuorumLoss, Role};
 use hafen_plan as plan;
@@ -80,12 +79,11 @@ impl fmt::Display for QuorumChange {
 }
 
 /// Whether the quorum was lost or regained since the last step.
-pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease) -> Option<QuorumChange> {
+pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease, is_pair_without_leader: bool) -> Option<QuorumChange> {
     let heard_voter_count = cx.heard_voter_count();
     let voter_count = cx.leadership.voters.len();
     let hears_majority = voter_count == 0 || cx.is_majority(heard_voter_count);
     let expiring_lease_age = lease.age_if_expiring(cx);
-    let is_pair_without_leader = cx.quorum_loss_scope == QuorumLossScope::Primaries;
     if cx.is_isolated() {
         if hears_majority && expiring_lease_age.is_none() && !is_pair_without_leader {
             return Some(QuorumChange::Regained);
@@ -399,13 +397,16 @@ fn has_maintenance_override(state: &State) -> bool {
 
 /// Whether an instance may not run without a quorum.
 fn must_stop_without_quorum(cx: &Context, lease: &Lease, claim: &Claim) -> bool {
+    if !cx.quorum_loss_scope.includes(&cx.state, claim) {
+        return false;
+    }
     // With an armed watchdog, everything must stop: once this node's lease has expired, other nodes may start all its
     // services.
     if lease.is_armed() {
         return true;
     }
     let Some(definition) = cx.state.definitions.get(&claim.definition) else { return false };
-    if !cx.quorum_loss_scope.includes(&cx.state, claim) || planted(Planted::RunsWithoutQuorum) {
+    if planted(Planted::RunsWithoutQuorum) {
         return false;
     }
     match definition.resource.quorum_loss {

@@ -55,7 +55,7 @@ pub use hafen_state::node_local::{
 };
 pub use log_progress::{LogLag, ProgressSnapshot};
 pub use node::Node;
-pub use pair::{CONFIRMATION_LIFETIME, PairEffect, PairEvent};
+pub use pair::{CONFIRMATION_LIFETIME, DiskAccessResult, PairEffect, PairEvent};
 pub use retired::RetirementReason;
 
 use hafen_files::{FileJobResult, Job};

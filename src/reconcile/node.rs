@@ -19,7 +19,7 @@ use crate::lifecycle::Lifecycle;
 use crate::log_progress::LogProgressTracker;
 use crate::ops::{InstanceOperations, OpResultToForward, StepBlockers};
 use crate::output::Output;
-use crate::pair::quorum_loss::QuorumLossScope;
+use crate::pair::quorum_loss::{QuorumLossScope, is_pair_without_leader};
 use crate::pair::{TieBreaker, TieBreakerInputs};
 use crate::probes::ProbeTracker;
 use crate::probes::reprobes::Reprobes;
@@ -144,6 +144,9 @@ impl Node {
         if cx.leadership.is_self && !self.lifecycle.is_restarting() {
             due_times.push(self.leader.next_commit_status_due(cx));
         }
+        if !self.retirement.is_retired() {
+            due_times.push(self.tie_breaker.next_due());
+        }
         // `decide` runs these components only on a node that has joined and is not restarting, fenced or retired. On
         // any other node their timers would stay overdue and wake the daemon again and again.
         if !self.lifecycle.is_restarting() && cx.has_joined() && !cx.is_boot_fenced() && !self.retirement.is_retired() {
@@ -214,9 +217,11 @@ impl Node {
 
     fn update_quorum(&mut self) {
         self.isolation.track_maintenance(&self.cx);
-        let leaderless_since = self.log_progress.leaderless_since();
-        self.cx.quorum_loss_scope = QuorumLossScope::current(&self.cx, leaderless_since);
-        if let Some(change) = isolation::detect_quorum_change(&self.cx, &self.lease) {
+        let is_pair_without_leader = is_pair_without_leader(&self.cx, self.log_progress.leaderless_since());
+        let may_peer_take_over =
+            self.lease.age_if_expiring(&self.cx).is_some() || self.tie_breaker.has_peer_won(&self.cx);
+        self.cx.quorum_loss_scope = QuorumLossScope::current(&self.cx, is_pair_without_leader, may_peer_take_over);
+        if let Some(change) = isolation::detect_quorum_change(&self.cx, &self.lease, is_pair_without_leader) {
             self.out.log(change.to_string());
             match change {
                 QuorumChange::Lost { .. } | QuorumChange::LeaseExpiring { .. } | QuorumChange::NoLeader => {
@@ -321,7 +326,12 @@ impl Node {
                 self.guests.on_reconciled(&guest, requeue_after, now)
             }
             NodeEvent::Recovering { generation } => self.cx.recovery_generation = generation,
-            NodeEvent::Pair(event) => self.tie_breaker.on_event(event, now),
+            NodeEvent::Pair(event) => {
+                self.tie_breaker.on_event(&self.cx, event);
+                if let Some(renewed_at) = self.tie_breaker.lease_renewed_at() {
+                    self.lease.renew(renewed_at, now);
+                }
+            }
             NodeEvent::Tick => {}
             NodeEvent::Restart => self.lifecycle.request_restart(now),
             NodeEvent::Stop => {
@@ -431,6 +441,7 @@ impl Node {
                 | ProposalTag::Shutdown
                 | ProposalTag::DeviceCheck(_)
                 | ProposalTag::Watchdog
+                | ProposalTag::DiskWin
                 | ProposalTag::FileReport(_)
                 | ProposalTag::InSync(_)
                 | ProposalTag::Announce(..)
@@ -540,7 +551,7 @@ impl Node {
         let mut problems = Vec::new();
         problems.extend(self.fenced_boot.problem(cx));
         problems.extend(self.lease.problem(cx));
-        problems.extend(self.tie_breaker.problem(cx));
+        problems.extend(self.tie_breaker.problems(cx));
         problems.extend(self.ops.problems(cx));
         for step in cx.graph.ready(cx.node()) {
             if let Some(refusal) = self.out.proposals.persistent_refusal(&step.key) {

@@ -1,5 +1,6 @@
 //! Problems that only this node knows, because they are not in the agreed state. `status` shows them.
 
+use hafen_heartbeat::slot::DiskError;
 use hafen_model::{ActionKind, BootId, NodeId, ResourceId};
 use hafen_state::{ClaimKey, Refusal};
 use std::fmt;
@@ -25,6 +26,41 @@ pub(crate) enum LocalProblem {
     DuplicateIdentity { node: NodeId, boot: BootId, other_boot: BootId },
     /// None of the addresses in `pair.ping` answers this node.
     PingFails { node: NodeId, addresses: Vec<IpAddr> },
+    /// This node cannot rely on the shared disk of its pair.
+    SharedDisk { node: NodeId, path: String, fault: SharedDiskFault },
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum SharedDiskFault {
+    Hung,
+    Unusable(DiskError),
+    /// A later machine with the name of this node writes its slot.
+    SlotTakenOver,
+    PeerNotSeen {
+        peer: NodeId,
+    },
+    NotVerified,
+}
+
+impl fmt::Display for SharedDiskFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Hung => f.write_str("it does not respond; check the storage"),
+            Self::Unusable(error @ DiskError::NotBlank) => {
+                write!(f, "{error}; fix `pair.disk`, or zero that MiB if you are sure that nothing uses the disk")
+            }
+            Self::Unusable(error @ (DiskError::Io(_) | DiskError::TooSmall)) => {
+                write!(f, "{error}; check the storage, or fix `pair.disk`")
+            }
+            Self::SlotTakenOver => f.write_str("another machine has replaced this one; power this one off"),
+            Self::PeerNotSeen { peer } => {
+                write!(f, "{peer} does not write it; check that the path names the same disk on {peer}, and its status")
+            }
+            Self::NotVerified => {
+                f.write_str("the nodes have not seen each other on it yet; both must be online for that")
+            }
+        }
+    }
 }
 
 impl fmt::Display for LocalProblem {
@@ -67,6 +103,9 @@ impl fmt::Display for LocalProblem {
                     "{node} gets no answer from {}, so it would go last in a tie; check the network, or fix `pair.ping`",
                     addresses.join(", ")
                 )
+            }
+            Self::SharedDisk { node, path, fault } => {
+                write!(f, "{node} cannot rely on the shared disk {path}: {fault}")
             }
             Self::DuplicateIdentity { node, boot, other_boot } => {
                 write!(

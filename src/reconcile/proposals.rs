@@ -36,6 +36,8 @@ pub(crate) enum ProposalTag {
     DeviceCheck(DeviceId),
     /// The report about this node's watchdog.
     Watchdog,
+    /// The number of this node's win of the shared disk.
+    DiskWin,
     /// An operation under a claim.
     Op(ClaimKey),
     Probe(ResourceId),
@@ -64,6 +66,7 @@ impl ProposalTag {
             | Self::FenceAttempt(_)
             | Self::DeviceCheck(_)
             | Self::Watchdog
+            | Self::DiskWin
             | Self::FileReport(_)
             | Self::InSync(_)
             | Self::Announce(..)

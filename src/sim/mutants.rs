@@ -88,6 +88,13 @@ pub const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::PairFailedFencingIsProof, &[I::Evidence, I::InstanceLimits]),
     (Planted::PairAbsentNodeKeepsVote, &[I::PairOutcome]),
     (Planted::PairPrimaryRunsWithoutLeader, &[I::Quorum]),
+    (Planted::PairBidIgnoresRival, &[I::OneNodeAlone, I::CommittedEntriesKept]),
+    (Planted::PairOpenWinIgnored, &[I::OneNodeAlone, I::CommittedEntriesKept, I::Evidence]),
+    (Planted::PairWinIsNotLogged, &[I::Convergence]),
+    (Planted::PairDiskRenewsLeaseOfLoser, &[I::Evidence]),
+    (Planted::PairDiskRenewsLeaseWithoutVote, &[I::Evidence]),
+    (Planted::PairLeaseCountsBeforeSoleVoter, &[I::Evidence]),
+    (Planted::PairTrustsCopyOfDisk, &[I::OneNodeAlone, I::CommittedEntriesKept, I::Evidence]),
 ];
 
 /// The first violation that the checkers reported for an injected bug.

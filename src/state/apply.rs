@@ -277,6 +277,7 @@ impl State {
                 self.apply_rollback_refused(ctx, leader, revision, reason, refusal)
             }
             Command::Alone(alone) => self.apply_alone(ctx, alone),
+            Command::DiskWin { number } => self.apply_disk_win(*number),
         }
     }
 

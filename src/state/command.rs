@@ -442,6 +442,10 @@ pub enum Command {
     /// One node of a pair continues without its peer. This command is never proposed: the node writes it into its own
     /// log while Raft is paused.
     Alone(super::pair::Alone),
+    /// Records a win of a pair's shared disk after which the winner has not continued alone.
+    DiskWin {
+        number: u64,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -521,7 +525,8 @@ impl Command {
             | Self::AllowRejoin { .. }
             | Self::TargetTookEffect { .. }
             | Self::RollbackRefused { .. }
-            | Self::Alone(_) => 4,
+            | Self::Alone(_)
+            | Self::DiskWin { .. } => 4,
             Self::Advance { to, .. } => match to {
                 Phase::Reloading => 2,
                 Phase::Starting

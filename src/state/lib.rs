@@ -242,6 +242,9 @@ pub struct State {
     /// For each resource whose stop failed, the node that was fenced because of that failure. Stored since format 4.
     #[serde(skip)]
     pub fenced_for_stop: BTreeMap<ResourceId, NodeId>,
+    /// The number of the latest win of a pair's shared disk. Stored since format 4.
+    #[serde(skip)]
+    pub last_disk_win: u64,
     /// The claims that must be monitored once after a maintenance, by resource and node. The value is the index of
     /// the log entry that ended the maintenance. Stored since format 4.
     #[serde(skip)]

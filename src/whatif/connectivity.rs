@@ -65,7 +65,7 @@ impl fmt::Display for UnfenceableReason {
 /// Which nodes are reachable, and whether they have a quorum, after some nodes, devices or links have failed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Connectivity {
-    /// Whether more than half of the voters can reach each other, or one node of a pair can fence the other.
+    /// Whether more than half of the voters can reach each other, or one node of a pair can break the tie.
     pub has_quorum: bool,
     /// The number of voters in the largest partition, and the number of all voters.
     pub votes: (usize, usize),
@@ -110,10 +110,13 @@ pub fn connectivity_after(spec: &Spec, failed: &FailedComponents) -> Connectivit
     connectivity
 }
 
-/// Whether the partition is one node of a pair, and can fence the other.
+/// Whether the partition is one node of a pair, and can fence the other or win their shared disk.
 fn can_break_tie(spec: &Spec, partition: &Partition<'_>, failed: &FailedComponents) -> bool {
     let peer = partition.nodes.first().and_then(|node| spec.pair_peer(node));
-    peer.is_some_and(|peer| fence_evidence_source(spec, peer, &failed.devices) == FenceEvidenceSource::Device)
+    let has_disk = spec.cluster.pair.as_ref().is_some_and(|pair| pair.disk.is_some());
+    peer.is_some_and(|peer| {
+        has_disk || fence_evidence_source(spec, peer, &failed.devices) == FenceEvidenceSource::Device
+    })
 }
 
 /// The nodes that run a daemon, which are all but the remote ones.

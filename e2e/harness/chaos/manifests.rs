@@ -56,9 +56,10 @@ pub fn tree(node_count: usize, number: u64, random_number: u64) -> Manifests {
     let mut tree = quickstart();
     tree.retain(|_, text| text.contains("kind: Group"));
     let defaults = "defaults: { failure: { threshold: 3, timeout: 5s } }";
+    let pair = if node_count == 2 { "  pair: { delay: 5s }\n" } else { "" };
     let cluster = format!(
         "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: {{ name: chaos, annotations: {{ push: \"{number}\" }} }}\n\
-         spec:\n  fencing: {{ timeout: 20s, maxFences: 1000000 }}\n  joinGrace: 20s\n  maxRemovals: 50\n  {defaults}\n"
+         spec:\n  fencing: {{ timeout: 20s, maxFences: 1000000 }}\n  joinGrace: 20s\n  maxRemovals: 50\n  {defaults}\n{pair}"
     );
     let device_documents = ["pdu-a", "pdu-b"].map(|pdu| {
         format!(

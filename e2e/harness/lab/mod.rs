@@ -172,6 +172,14 @@ impl Lab {
         }
     }
 
+    /// Like `set_daemon_command`, for a daemon whose disks a test can let hang. `stall.c` says how.
+    pub fn set_daemon_command_with_stalls(&self, command: &str) {
+        let mut compiler = Command::new("cc");
+        compiler.args(["-shared", "-fPIC", "-o"]).arg(self.shared().join("stall.so")).arg(script("stall.c"));
+        node::run(compiler, &self.lab_state.dir, node::SH_TIMEOUT).ok();
+        self.set_daemon_command(&format!("env LD_PRELOAD=/srv/shared/stall.so {command}"));
+    }
+
     /// Puts `binary` at `/opt/hafen/hafen` of every node; running processes keep the old one.
     pub fn install(&self, binary: &Path) {
         for node in self.nodes() {

@@ -15,11 +15,15 @@ primitive() {
     echo "</instance_attributes><operations><op id='$name-monitor' name='monitor' interval='10s'/></operations></primitive>"
 }
 
+nodes=$(awk '$2 ~ /^n[0-9]$/ && !seen[$2]++ { printf "%s ", $2 }' /etc/hosts)
+
 case $1 in
 run)
     {
-        printf '%s\n' 'totem {' 'version: 2' 'cluster_name: lab' '}' 'quorum {' 'provider: corosync_votequorum' '}' 'nodelist {'
-        for i in 1 2 3; do printf '%s\n' 'node {' "name: n$i" "nodeid: $i" "ring0_addr: 10.77.0.1$i" '}'; done
+        printf '%s\n' 'totem {' 'version: 2' 'cluster_name: lab' '}' 'quorum {' 'provider: corosync_votequorum'
+        [ "$nodes" != 'n1 n2 ' ] || echo 'two_node: 1'
+        printf '%s\n' '}' 'nodelist {'
+        for i in ${nodes//n/}; do printf '%s\n' 'node {' "name: n$i" "nodeid: $i" "ring0_addr: 10.77.0.1$i" '}'; done
         echo '}'
     } >/etc/corosync/corosync.conf
     corosync -f &
@@ -27,11 +31,11 @@ run)
     exec pacemakerd ;;
 rests)
     sleep 1
-    crm_mon -1 | grep -qF 'Online: [ n1 n2 n3 ]' && crmadmin -S "$(crmadmin -Dq)" 2>&1 | grep -q S_IDLE ;;
+    crm_mon -1 | grep -qF "Online: [ $nodes]" && crmadmin -S "$(crmadmin -Dq)" 2>&1 | grep -q S_IDLE ;;
 configure)
     crm_attribute --type rsc_defaults --name resource-stickiness --update 1
     cibadmin --replace --scope resources --xml-text "<resources>
-        $(primitive pdu "class='stonith' type='fence_lab'" 'pcmk_host_list=n1 n2 n3')
+        $(primitive pdu "class='stonith' type='fence_lab'" "pcmk_host_list=${nodes% }")
         <group id='web'>
         $(primitive web-ip "class='ocf' provider='heartbeat' type='IPaddr2'" ip=10.77.0.100 cidr_netmask=24 nic=eth0)
         $(primitive web-server "class='ocf' provider='heartbeat' type='nginx'" "configfile=$2")

@@ -4,5 +4,6 @@ mod failure;
 mod guests;
 mod lab;
 mod operate;
+mod pair;
 mod push;
 mod services;

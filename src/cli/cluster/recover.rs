@@ -12,6 +12,9 @@ use hafen_daemon::{self as daemon, RecoverOptions};
 /// that ran there. If such a node is not off, its services run twice and data is lost. This node becomes the only
 /// voter, and the cluster's generation (the count of such recoveries) increases. The other nodes cannot return with
 /// their old data; they join again with `hafen join` and an empty data directory.
+///
+/// In a pair, the other node may have continued alone. Its newer commits and the data that it has written since are
+/// then lost, so prefer to bring it back. After this command it must stay off until it can reach this node.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen recover --alone --off n2 --reason 'hardware failure; unplugged it myself'
@@ -67,6 +70,7 @@ fn ask_for_confirmation(args: &RecoverArgs) -> Result<(), CliError> {
     let expected_input = if args.off.is_empty() { "alone".to_owned() } else { args.off.join(" ") };
     term::ensure_terminal_for_confirmation()?;
     term::print_stderr("This node becomes the only voter. The other nodes can only return by joining again.");
+    term::print_stderr("They may have newer commits and data, which the cluster then loses.");
     if !args.off.is_empty() {
         let off_nodes_text = args.off.join(", ");
         term::print_stderr(&format!(

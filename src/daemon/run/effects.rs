@@ -10,12 +10,13 @@ use hafen_agent::{AgentRunner, Watchdog};
 use hafen_log::RaftLog;
 use hafen_model::{DeviceId, FencingDevice, NodeId};
 use hafen_net::HeartbeatService;
+use hafen_net::shared_disk::SharedDisk;
 use hafen_reconcile::PowerReading;
 use hafen_reconcile::{Effect, NodeEvent, WatchdogFailure};
 use hafen_state::FenceOutcome;
 use hafen_state::port::Log;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -24,6 +25,7 @@ use tokio::sync::mpsc;
 pub(crate) struct EffectExecutor {
     pub log: RaftLog<PeerTransport>,
     pub log_requests: mpsc::UnboundedSender<LogRequest>,
+    pub shared_disk: Arc<Mutex<SharedDisk>>,
     pub runner: AgentRunner,
     pub events: mpsc::UnboundedSender<NodeEvent>,
     pub agent_outputs: AgentOutputs,

@@ -23,13 +23,14 @@ use event_loop::{EventLoopInputs, LoopExit, ReconcilerStatus};
 use hafen_agent::{self as agent, AgentRunner, Watchdog, install_shims};
 use hafen_log::{self as log, RaftLog};
 use hafen_model::{FailureDetection, Incarnation, LogIndex};
+use hafen_net::shared_disk::SharedDisk;
 use hafen_net::{self as net, HeartbeatConfig, HeartbeatService, NodeIdentity, PeerClients, clock};
 use hafen_reconcile as reconcile;
 use hafen_source::Repo;
 use hafen_state::port::Log;
 use hafen_state::{FEATURE_LEVEL, NodeJoinInfo};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -101,6 +102,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let executor = EffectExecutor {
         log: log.clone(),
         log_requests,
+        shared_disk: Arc::new(Mutex::new(SharedDisk::new(&identity))),
         runner: runner.clone(),
         events: event_sender.clone(),
         agent_outputs: agent_outputs.clone(),

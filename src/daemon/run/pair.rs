@@ -6,11 +6,15 @@ use crate::shared::Daemon;
 use hafen_api::operate::confirm_off::tie_obstacle_error;
 use hafen_api::{ApiError, ErrorCode};
 use hafen_log::{LogError, PausedLog, RaftLog};
-use hafen_reconcile::{CONFIRMATION_LIFETIME, NodeEvent, PairEffect, PairEvent};
+use hafen_net::shared_disk::SharedDisk;
+use hafen_net::slot::DiskError;
+use hafen_reconcile::{CONFIRMATION_LIFETIME, DiskAccessResult, NodeEvent, PairEffect, PairEvent};
 use hafen_state::pair::{Alone, TieObstacle};
 use hafen_state::port::Log;
+use std::path::Path;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 /// How long a node may take to write that it is alone and to elect itself.
@@ -46,7 +50,30 @@ impl EffectExecutor {
                     has_reached_any: hafen_net::ping::reaches_any(addresses).await,
                 })
             }),
+            PairEffect::AccessDisk { path, write } => self.spawn_for_event(async move {
+                let access = executor.with_shared_disk(move |disk| disk.access(Path::new(&path), write.as_ref()));
+                let reading = access.await.unwrap_or_else(|_| Err(DiskError::Io("the access was aborted".to_owned())));
+                let tail = executor.log.current_tail().await;
+                NodeEvent::Pair(PairEvent::DiskAccessed(Box::new(DiskAccessResult { reading, tail })))
+            }),
+            PairEffect::CloseDisk => drop(self.with_shared_disk(SharedDisk::close)),
         }
+    }
+
+    /// Runs `work` on a thread of its own, because the runtime would wait for a blocking task on a disk that hangs.
+    fn with_shared_disk<R: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut SharedDisk) -> R + Send + 'static,
+    ) -> oneshot::Receiver<R> {
+        let (sender, receiver) = oneshot::channel();
+        let disk = Arc::clone(&self.shared_disk);
+        let thread = std::thread::Builder::new().name("shared-disk".to_owned()).spawn(move || {
+            let _ = sender.send(work(&mut disk.lock().unwrap_or_else(PoisonError::into_inner)));
+        });
+        if let Err(error) = thread {
+            tracing::error!(%error, "failed to start a thread for the shared disk");
+        }
+        receiver
     }
 }
 

@@ -45,7 +45,7 @@ fn join_command(name: &str) -> Command {
 
 fn alone(name: &str, peer: &str) -> Alone {
     let proof = AloneProof::Confirmed { by: "ann".into(), reason: "it is off".into() };
-    Alone { node: name.into(), incarnation: incarnation(name), peer: peer.into(), proof }
+    Alone { node: name.into(), incarnation: incarnation(name), peer: peer.into(), proof, disk_win: None }
 }
 
 impl LogTestCluster {

@@ -16,16 +16,17 @@ pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
     }
     if !spec.cluster.fencing.enabled {
         let help = "enable fencing, or remove `pair`".to_owned();
-        let message = "a pair breaks a tie by fencing, but fencing is disabled";
+        let message = "one node of a pair takes over only after it has fenced the other, but fencing is disabled";
         report.add(Code::PairCannotBreakTie, doc.file, doc.key_span(&["pair"]), message, Some(help));
         return;
     }
     for (name, node) in &spec.nodes {
         if let Some(node_doc) = tree.find(Kind::Node, name.as_str()) {
-            check_node_fencing(node_doc, node, spec, report);
+            check_node_fencing(node_doc, node, pair, spec, report);
         }
     }
     check_ping_addresses(doc, pair, spec, report);
+    check_disk(doc, pair, report);
     check_replicated_resources(tree, spec, report);
 }
 
@@ -44,7 +45,7 @@ fn check_two_voters(doc: &ManifestDoc, spec: &Spec, report: &mut FindingReport) 
     false
 }
 
-fn check_node_fencing(doc: &ManifestDoc, node: &NodeDefinition, spec: &Spec, report: &mut FindingReport) {
+fn check_node_fencing(doc: &ManifestDoc, node: &NodeDefinition, pair: &Pair, spec: &Spec, report: &mut FindingReport) {
     let devices: Vec<&FencingDevice> =
         node.fencing.iter().flatten().filter_map(|name| spec.devices.get(name)).collect();
     if devices.is_empty() {
@@ -52,8 +53,11 @@ fn check_node_fencing(doc: &ManifestDoc, node: &NodeDefinition, spec: &Spec, rep
         let help = "list its fencing devices, as in `fencing: [[pdu]]`".to_owned();
         report.add(Code::PairCannotBreakTie, doc.file, doc.name_span(), message, Some(help));
     } else if devices.iter().any(|device| device.is_watchdog()) {
+        if pair.disk.is_some() {
+            return;
+        }
         let message = format!("the watchdog of `{}` cannot break a tie, because its peer cannot trigger it", doc.name);
-        let help = "use a BMC or a power switch, or add a witness and remove `pair`".to_owned();
+        let help = "name a disk that both nodes share in `pair.disk`, or use a BMC or a power switch".to_owned();
         report.add(Code::PairCannotBreakTie, doc.file, doc.span(&["fencing"]), message, Some(help));
     } else if devices.iter().all(|device| device.controls_one_machine()) {
         let message = format!("only its BMC can fence `{}`, and a BMC loses power together with its node", doc.name);
@@ -72,6 +76,14 @@ fn check_ping_addresses(doc: &ManifestDoc, pair: &Pair, spec: &Spec, report: &mu
             let span = doc.span(&["pair", "ping", &index.to_string()]);
             report.add(Code::ContradictingFields, doc.file, span, message, Some(help));
         }
+    }
+}
+
+fn check_disk(doc: &ManifestDoc, pair: &Pair, report: &mut FindingReport) {
+    if let Some(path) = pair.disk.as_ref().filter(|path| !path.starts_with('/') || path.contains(char::is_control)) {
+        let message = format!("{path:?} is not the absolute path of a disk");
+        let help = "write the name under which `ls /dev/disk/by-id` lists the shared disk on both nodes".to_owned();
+        report.add(Code::PairCannotBreakTie, doc.file, doc.span(&["pair", "disk"]), message, Some(help));
     }
 }
 

@@ -273,7 +273,11 @@ fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
         placement: raw.placement.unwrap_or(defaults.placement),
         scoring: raw.scoring.unwrap_or(defaults.scoring),
         pair: raw.pair.as_ref().map(|raw| Pair {
-            delay: duration_or_default(raw.delay, Pair::DEFAULT_DELAY),
+            delay: duration_or_default(
+                raw.delay,
+                if raw.disk.is_some() { Pair::DEFAULT_DELAY_WITH_DISK } else { Pair::DEFAULT_DELAY },
+            ),
+            disk: raw.disk.clone(),
             ping: raw.ping.iter().flatten().map(|address| address.0).collect(),
         }),
         watchdog: lease_timing(raw),

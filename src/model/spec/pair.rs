@@ -1,4 +1,5 @@
-//! A pair: a cluster of two voters, in which one node may continue alone after it has fenced the other.
+//! A pair: a cluster of two voters, in which one node may continue alone after it has fenced the other or has won their
+//! shared disk.
 
 use crate::{NodeId, Spec};
 use serde::{Deserialize, Serialize};
@@ -16,11 +17,16 @@ pub struct Pair {
     /// A node that reaches one of these addresses goes before a node that reaches none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ping: Vec<IpAddr>,
+    /// The path of a disk that both nodes share. With it, the disk breaks a tie instead of fencing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<String>,
 }
 
 impl Pair {
     /// A turn must outlast a power-off, which takes a BMC several seconds.
     pub const DEFAULT_DELAY: Duration = Duration::from_secs(10);
+    /// With a shared disk, a turn must outlast only two writes.
+    pub const DEFAULT_DELAY_WITH_DISK: Duration = Duration::from_secs(1);
 
     /// How long a primary may accept writes while its node has no leader. After that its `quorumLoss` applies, because
     /// nobody can record that its replica falls behind.
@@ -31,7 +37,7 @@ impl Pair {
 
 impl Default for Pair {
     fn default() -> Self {
-        Self { delay: Self::DEFAULT_DELAY, ping: Vec::new() }
+        Self { delay: Self::DEFAULT_DELAY, ping: Vec::new(), disk: None }
     }
 }
 

@@ -47,8 +47,8 @@ pub(crate) fn read_quorum_loss(
             QuorumLoss::Stop
         }
         "ignore" => {
-            let message = "`no-quorum-policy=ignore` is not supported: add a third node with `role: Witness` to a \
-                two-node cluster";
+            let message = "`no-quorum-policy=ignore` is not supported: two nodes need `pair` in the Cluster, or a \
+                witness";
             omissions.drop_harmless_element(pair.element, message);
             QuorumLoss::Stop
         }

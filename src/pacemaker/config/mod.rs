@@ -11,6 +11,7 @@ pub(crate) mod locks;
 pub(crate) mod nvpairs;
 pub(crate) mod operations;
 pub(crate) mod options;
+pub(crate) mod pair;
 pub(crate) mod pattern;
 pub(crate) mod resources;
 pub(crate) mod rules;

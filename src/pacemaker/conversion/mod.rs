@@ -46,6 +46,7 @@ pub fn convert(
 ) -> Result<Conversion, ImportError> {
     let whole = import(text, now_secs)?;
     let mut scope = ImportScope::new(purpose);
+    scope.is_pair = scope.is_for_running() && crate::config::pair::can_become_pair(&whole.spec);
     let mut reading_count = 0;
     loop {
         let import = import_with_scope(text, now_secs, &scope)?;

@@ -4,7 +4,7 @@ use super::json::{document, duration_or_null_if_default, null_if_default, null_i
 use super::resource_defaults::{ClusterResourceDefaults, cluster_defaults_to_json};
 use hafen_model::spec::defaults;
 use hafen_model::{
-    Cluster, FailureDetection, FencingDevice, FencingPolicy, ForgeStatusDestination, GitSource, NodeDefinition,
+    Cluster, FailureDetection, FencingDevice, FencingPolicy, ForgeStatusDestination, GitSource, NodeDefinition, Pair,
     SecretRef, duration,
 };
 use serde_json::{Map, Value, json};
@@ -19,7 +19,7 @@ pub(super) fn cluster_to_json(cluster: &Cluster, cluster_defaults: &ClusterResou
         }
     };
     let source = cluster.source.as_ref().map(|source| git_source_to_json(source, &cluster.name));
-    object_without_empty_fields([
+    let mut spec = object_without_empty_fields([
         ("detection", detection),
         ("fencing", fencing_policy_to_json(&cluster.fencing)),
         ("quorumLoss", null_if_default(cluster.quorum_loss, default.quorum_loss)),
@@ -30,6 +30,20 @@ pub(super) fn cluster_to_json(cluster: &Cluster, cluster_defaults: &ClusterResou
         ("scoring", null_if_default(cluster.scoring, default.scoring)),
         ("source", json!(source)),
         ("defaults", cluster_defaults_to_json(cluster_defaults)),
+    ]);
+    // An empty `pair` has a meaning, so it is added after the empty fields are removed.
+    if let Some(pair) = &cluster.pair {
+        spec["pair"] = pair_to_json(pair);
+    }
+    spec
+}
+
+fn pair_to_json(pair: &Pair) -> Value {
+    let default_delay = if pair.disk.is_some() { Pair::DEFAULT_DELAY_WITH_DISK } else { Pair::DEFAULT_DELAY };
+    object_without_empty_fields([
+        ("delay", duration_or_null_if_default(pair.delay, default_delay)),
+        ("ping", null_if_default(pair.ping.as_slice(), &[])),
+        ("disk", json!(pair.disk)),
     ])
 }
 

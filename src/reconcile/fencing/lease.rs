@@ -1,5 +1,6 @@
 //! The watchdog lease of this node. A node that only its own watchdog can fence may run services only while the leader
-//! renews its lease. The leader's side is in `leader::peer_leases`.
+//! renews its lease. The leader's side is in `leader::peer_leases`. In a pair, the shared disk renews the lease too
+//! (`pair::disk`).
 //!
 //! A lease begins when the node *sent* a heartbeat that the leader later acknowledged, so the time that the
 //! acknowledgement takes does not matter. While the lease is fresh, the node pets its watchdog. Every
@@ -451,6 +452,7 @@ fn reset_cause(cx: &Context, services: &LocalServices<'_>) -> Option<ResetCause>
 fn fences_on_quorum_loss(cx: &Context, claim: &Claim) -> bool {
     let definition = cx.state.definitions.get(&claim.definition);
     definition.is_some_and(|definition| definition.resource.quorum_loss == QuorumLoss::Fence)
+        && cx.quorum_loss_scope.includes(&cx.state, claim)
 }
 
 /// The committed report about this node's watchdog. While there is one, the leader may treat the expiry of this node's

@@ -10,10 +10,14 @@
 //! This is safe across elections. An older leader acknowledged a heartbeat only after a majority had confirmed that
 //! leader. At least one voter of that majority later voted for the new leader. So the heartbeat was sent before the new
 //! leader's `LeaderStart`.
+//!
+//! The shared disk of a pair renews a lease without the leader, for as long as the node has its vote. So that lease
+//! counts only from when the leader is the only voter.
 
 use crate::Effect;
 use crate::context::Context;
 use crate::output::Output;
+use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, NodeId};
 use hafen_state::{Command, Membership, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +33,10 @@ pub(super) struct PeerLeases {
     heard_after_expiry_since: BTreeMap<NodeId, Duration>,
     /// The silent nodes that must be proven off before the last plan can continue.
     nodes_awaiting_off_proof: BTreeSet<NodeId>,
+    /// Whether the shared disk of a pair could renew the peer's lease in the previous step.
+    could_disk_renew: bool,
+    /// No access to the shared disk that began after this time has renewed a lease.
+    disk_renewals_ended_at: Duration,
 }
 
 /// When this node applied its `LeaderStart`. No lease of another node is counted from an earlier time.
@@ -100,6 +108,11 @@ impl PeerLeases {
             self.last_acknowledged_heartbeats.clear();
             self.nodes_awaiting_off_proof.clear();
         }
+        let can_disk_renew = can_disk_renew_lease_of_peer(cx);
+        if can_disk_renew || self.could_disk_renew {
+            self.disk_renewals_ended_at = cx.now;
+        }
+        self.could_disk_renew = can_disk_renew;
         let previously_heard_since = std::mem::take(&mut self.heard_after_expiry_since);
         for (name, node) in &cx.state.nodes {
             if has_lease_expired(node) && cx.contacts.hears_boot(name, &node.incarnation.boot, cx.suspect_after()) {
@@ -145,7 +158,7 @@ impl PeerLeases {
     /// The period after which a suspect node's watchdog must have reset it. Returns `None` if the node is not suspect,
     /// or if no watchdog can prove it off.
     fn lease_countdown(&self, cx: &Context, name: &NodeId) -> Option<LeaseCountdown> {
-        let mut started_at = self.term_start?.applied_at;
+        let mut started_at = self.term_start?.applied_at.max(self.disk_renewals_ended_at);
         let node = cx.state.nodes.get(name)?;
         if node.membership != Membership::Suspect || node.fenced_boots.contains(&node.incarnation.boot) {
             return None;
@@ -166,6 +179,13 @@ fn may_acknowledge(cx: &Context, name: &NodeId, incarnation: &Incarnation) -> bo
     let boot = &incarnation.boot;
     let is_member = matches!(node.membership, Membership::Online | Membership::Joining);
     is_member && node.incarnation.boot == *boot && !node.fenced_boots.contains(boot)
+}
+
+/// A peer that is online counts as a voter, because it may get its vote and lose it again between two steps.
+fn can_disk_renew_lease_of_peer(cx: &Context) -> bool {
+    let (Some(peer), Some(_)) = (cx.state.pair_peer(cx.node()), cx.state.pair_disk()) else { return false };
+    (cx.leadership.voters.contains(peer) || cx.state.is_online(peer))
+        && !planted(Planted::PairLeaseCountsBeforeSoleVoter)
 }
 
 /// Whether the current boot of a node was proven off by the end of its lease.

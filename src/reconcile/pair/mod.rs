@@ -1,26 +1,33 @@
-//! The tie-breaker of a pair: a node that has lost its peer fences it, and continues as the only voter.
+//! The tie-breaker of a pair: a node that has lost its peer fences it or wins their shared disk, and continues as
+//! the only voter.
 //!
-//! The node waits for its turn, pauses its log, checks the entries that it has not applied, switches the peer off, and
-//! writes that it is alone. `state::pair` has the rules for the check and for the turns.
+//! The node waits for its turn, pauses its log, checks the entries that it has not applied, switches the peer off or
+//! bids, and writes that it is alone. `state::pair` has the rules for the check and for the turns.
 //!
 //! Invariants:
 //! - the log is paused from before the check until the node has written that it is alone, or has given up;
-//! - the node continues alone only after a fencing level has read "off", or on an operator's word;
+//! - the node continues alone only after a fencing level has read "off", or on an operator's word. With a shared
+//!   disk it must win that instead, even after an operator's word, because the peer could boot and win it;
 //! - a level whose "off" would be no evidence is never used, because the pair would lose a node for nothing.
 //!
-//! `silence` decides whether the peer is lost. `power` and `ping` collect what moves a node's turn. `quorum_loss`
-//! decides what a node must stop meanwhile.
+//! `silence` decides whether the peer is lost. `power` and `ping` collect what moves a node's turn. `disk` has the
+//! shared disk. `quorum_loss` decides what a node must stop meanwhile.
 
+mod disk;
 mod ping;
 mod power;
 pub(crate) mod quorum_loss;
 mod silence;
+
+pub use disk::DiskAccessResult;
 
 use crate::context::Context;
 use crate::fencing::device_checks::DeviceChecks;
 use crate::output::Output;
 use crate::problems::LocalProblem;
 use crate::{Effect, PowerReading};
+use disk::{BidOutcome, SharedDisk};
+use hafen_heartbeat::slot::SlotWrite;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{DeviceId, FencingDevice, NodeId};
 use hafen_state::pair::{Alone, AloneProof, LogTail, TURNS_BEHIND, TieObstacle};
@@ -62,6 +69,12 @@ pub enum PairEffect {
     Ping {
         addresses: Vec<IpAddr>,
     },
+    /// Perform the write if it still applies, then read the shared disk, and then read the log without a pause.
+    AccessDisk {
+        path: String,
+        write: Option<SlotWrite>,
+    },
+    CloseDisk,
 }
 
 /// The result of a [`PairEffect`], or an operator's statement.
@@ -76,6 +89,7 @@ pub enum PairEvent {
     PingFinished {
         has_reached_any: bool,
     },
+    DiskAccessed(Box<DiskAccessResult>),
     /// An operator has run `hafen fence confirm` for the peer.
     PeerConfirmedOff {
         by: String,
@@ -96,6 +110,9 @@ pub(crate) struct TieBreaker {
     stage: Stage,
     silence: PeerSilence,
     pings: Pings,
+    disk: SharedDisk,
+    /// Since when this node prepares to break a tie. A failed attempt resets it.
+    preparing_since: Option<Duration>,
     /// The answers of the peer's fencing devices. None while the peer is heard.
     power_readings: Option<PowerReadings>,
     /// The tail that the last pause has read, and when.
@@ -118,6 +135,10 @@ enum Stage {
     Pausing,
     Paused,
     Fencing(Attempt),
+    Bidding {
+        peer: NodeId,
+        proof: AloneProof,
+    },
 }
 
 #[derive(Debug, Clone)]
@@ -132,6 +153,7 @@ struct Attempt {
 enum Decision {
     Fence { peer: NodeId, level: FencingLevel },
     UseConfirmation { peer: NodeId, proof: AloneProof },
+    Bid { peer: NodeId, proof: AloneProof },
 }
 
 impl TieBreaker {
@@ -140,7 +162,8 @@ impl TieBreaker {
         self.silence.update(cx);
     }
 
-    pub fn on_event(&mut self, event: PairEvent, now: Duration) {
+    pub fn on_event(&mut self, cx: &Context, event: PairEvent) {
+        let now = cx.now;
         match event {
             PairEvent::LogPaused(tail) => {
                 self.last_tail = Some((tail, now));
@@ -158,6 +181,7 @@ impl TieBreaker {
                 }
             }
             PairEvent::PingFinished { has_reached_any } => self.pings.record(has_reached_any),
+            PairEvent::DiskAccessed(result) => self.disk.on_accessed(cx, *result),
             PairEvent::PeerConfirmedOff { by, reason } => {
                 self.confirmation = Some((AloneProof::Confirmed { by, reason }, now));
             }
@@ -175,12 +199,25 @@ impl TieBreaker {
         self.power_readings.is_some()
     }
 
-    pub fn problem(&self, cx: &Context) -> Option<LocalProblem> {
-        self.pings.problem(cx)
+    /// Since when the shared disk has renewed the watchdog lease of this node.
+    pub fn lease_renewed_at(&self) -> Option<Duration> {
+        self.disk.lease_renewed_at()
+    }
+
+    pub fn has_peer_won(&self, cx: &Context) -> bool {
+        self.disk.has_peer_won(cx)
+    }
+
+    pub fn next_due(&self) -> Option<Duration> {
+        self.disk.next_due()
+    }
+
+    pub fn problems(&self, cx: &Context) -> impl Iterator<Item = LocalProblem> {
+        self.pings.problem(cx).into_iter().chain(self.disk.problem(cx))
     }
 
     pub fn run(&mut self, cx: &Context, inputs: &TieBreakerInputs<'_>, out: &mut Output) {
-        self.pings.run(cx, self.power_readings.as_ref().map(PowerReadings::started_at), out);
+        self.pings.run(cx, self.preparing_since, out);
         self.confirmation.take_if(|(_, made_at)| cx.elapsed(*made_at) > CONFIRMATION_LIFETIME);
         match self.stage.clone() {
             Stage::Listening => {
@@ -195,11 +232,17 @@ impl TieBreaker {
             Stage::Pausing => {}
             Stage::Paused => match self.decide(cx, inputs, out) {
                 Some(Decision::Fence { peer, level }) => self.fence(cx, peer, level, out),
-                Some(Decision::UseConfirmation { peer, proof }) => self.continue_alone(cx, peer, proof, out),
+                Some(Decision::UseConfirmation { peer, proof }) => self.continue_alone(cx, peer, proof, None, out),
+                Some(Decision::Bid { peer, proof }) => {
+                    self.disk.start_bid();
+                    self.stage = Stage::Bidding { peer, proof };
+                }
                 None => self.resume(cx, PairEffect::ResumeLog, out),
             },
             Stage::Fencing(attempt) => self.finish_attempt(cx, attempt, out),
+            Stage::Bidding { peer, proof } => self.finish_bid(cx, peer, proof, out),
         }
+        self.disk.run(cx, out);
     }
 
     /// Decides whether this node may break a tie now. Before the pause, the decision may lack the tail of the log.
@@ -211,6 +254,7 @@ impl TieBreaker {
             self.forget_lost_peer();
             return None;
         };
+        self.preparing_since.get_or_insert(cx.now);
         let tail = self.tail(cx);
         let lost_since = self.silence.lost_since(cx, tail.is_restarting(&peer), inputs.leaderless_since);
         if let Err(obstacle) = tail.check_may_break_tie(cx.node(), &cx.incarnation().boot) {
@@ -219,6 +263,10 @@ impl TieBreaker {
         }
         if inputs.is_exiting {
             return None;
+        }
+        if tail.applied().pair_disk().is_some() {
+            let proof = self.proof_to_bid_for_now(cx, &tail, lost_since)?;
+            return Some(Decision::Bid { peer, proof });
         }
         if let Some(proof) = self.usable_confirmation(cx) {
             return Some(Decision::UseConfirmation { peer, proof });
@@ -251,6 +299,7 @@ impl TieBreaker {
             self.failed_levels.clear();
         }
         levels.retain(|level| !self.failed_levels.contains(&level.index));
+        let has_reached_any = self.pings.result_since(cx, self.preparing_since?);
         let power_readings = self.power_readings.get_or_insert_with(|| PowerReadings::new(cx.now));
         power_readings.ask_devices(cx, peer, &levels, out);
         let is_trusted = |name: &DeviceId| inputs.device_checks.is_trusted_for_silent_node(&cx.state, name, peer);
@@ -266,16 +315,41 @@ impl TieBreaker {
         };
         // Devices that answer only after a while may be behind a switch that is just coming back, and so may the peer.
         let is_cut_off = power_readings.has_missed_first_answer(cx.now);
-        let has_reached_any = self.pings.result_since(cx, power_readings.started_at())?;
-        let mut turn = cx.state.tie_break_turn(cx.node());
-        if turn < TURNS_BEHIND && (is_cut_off || !has_reached_any) {
-            turn += TURNS_BEHIND;
-        }
-        let delay = if planted(Planted::PairWithoutTurns) { Duration::ZERO } else { cx.state.pair()?.delay };
-        if cx.elapsed(first_answer_at.max(lost_since)) < delay.saturating_mul(turn) {
+        if cx.elapsed(first_answer_at.max(lost_since)) < turn_delay(cx, has_reached_any? && !is_cut_off) {
             return None;
         }
         power_readings.first_answering_level(&levels).or(levels.first()).cloned()
+    }
+
+    /// Returns the proof that a win of the shared disk would give, once this node's turn has come.
+    fn proof_to_bid_for_now(
+        &mut self,
+        cx: &Context,
+        tail: &LogTail,
+        lost_since: Option<Duration>,
+    ) -> Option<AloneProof> {
+        if let Err(obstacle) = self.disk.check_may_bid(cx, tail.applied()) {
+            self.obstacle = lost_since.map(|_| obstacle);
+            return None;
+        }
+        if cx.now < self.next_try_at {
+            return None;
+        }
+        if let Some(proof) = self.usable_confirmation(cx) {
+            return Some(proof);
+        }
+        let lost_since = lost_since?;
+        if tail.is_in_maintenance() {
+            self.obstacle = Some(TieObstacle::Maintenance);
+            return None;
+        }
+        let has_boot_joined = cx.own_node_state().is_some_and(|node| node.incarnation.boot == cx.incarnation().boot);
+        if !has_boot_joined && !self.silence.has_heard_peer() && cx.elapsed(cx.started_at) < cx.join_grace() {
+            self.obstacle = Some(TieObstacle::JoinGrace);
+            return None;
+        }
+        let has_reached_any = self.pings.result_since(cx, self.preparing_since?)?;
+        if cx.elapsed(lost_since) < turn_delay(cx, has_reached_any) { None } else { Some(AloneProof::WonDisk) }
     }
 
     /// The tail from the last pause, or else the applied state without a tail.
@@ -292,6 +366,7 @@ impl TieBreaker {
     }
 
     fn forget_lost_peer(&mut self) {
+        self.preparing_since = None;
         self.power_readings = None;
         self.last_tail = None;
         self.failed_levels.clear();
@@ -313,7 +388,7 @@ impl TieBreaker {
             // An operator need not wait until a device that hangs has timed out.
             None => {
                 if let Some(proof) = self.usable_confirmation(cx) {
-                    self.continue_alone(cx, peer, proof, out);
+                    self.continue_alone(cx, peer, proof, None, out);
                 }
             }
             Some(FenceOutcome::Failed(error) | FenceOutcome::Unknown(error))
@@ -323,6 +398,7 @@ impl TieBreaker {
                 self.last_fencing_error = Some(error);
                 self.failed_levels.insert(level.index);
                 self.power_readings = None;
+                self.preparing_since = None;
                 self.resume(cx, PairEffect::ResumeLog, out);
                 let levels = FencingLevel::with_evidence(&self.tail(cx), &peer);
                 if levels.iter().all(|level| self.failed_levels.contains(&level.index)) {
@@ -332,13 +408,41 @@ impl TieBreaker {
             Some(_) => {
                 let devices = level.devices.into_iter().map(|(name, _)| name).collect();
                 let duration_ms = cx.elapsed(started_at).as_millis() as u64;
-                self.continue_alone(cx, peer, AloneProof::Fenced { level: level.index, devices, duration_ms }, out);
+                self.continue_alone(
+                    cx,
+                    peer,
+                    AloneProof::Fenced { level: level.index, devices, duration_ms },
+                    None,
+                    out,
+                );
             }
         }
     }
 
-    fn continue_alone(&mut self, cx: &Context, peer: NodeId, proof: AloneProof, out: &mut Output) {
-        let alone = Alone { node: cx.node().clone(), incarnation: cx.incarnation().clone(), peer, proof };
+    fn finish_bid(&mut self, cx: &Context, peer: NodeId, proof: AloneProof, out: &mut Output) {
+        match self.disk.take_bid_outcome(cx) {
+            None => {}
+            Some(BidOutcome::Won { number }) => {
+                out.log(format!("{peer} is lost; this node has won the shared disk"));
+                self.continue_alone(cx, peer, proof, Some(number), out);
+            }
+            Some(BidOutcome::NotWon) => {
+                // The two nodes wait for different times, so that their next bids do not meet again.
+                self.next_try_at = cx.now + PAUSE_AFTER_RESUME + turn_delay(cx, true);
+                self.resume(cx, PairEffect::ResumeLog, out);
+            }
+        }
+    }
+
+    fn continue_alone(
+        &mut self,
+        cx: &Context,
+        peer: NodeId,
+        proof: AloneProof,
+        disk_win: Option<u64>,
+        out: &mut Output,
+    ) {
+        let alone = Alone { node: cx.node().clone(), incarnation: cx.incarnation().clone(), peer, proof, disk_win };
         self.forget_lost_peer();
         self.obstacle = None;
         self.resume(cx, PairEffect::ContinueAlone(alone), out);
@@ -348,5 +452,17 @@ impl TieBreaker {
         self.stage = Stage::Listening;
         self.next_try_at = self.next_try_at.max(cx.now + PAUSE_AFTER_RESUME);
         out.emit(Effect::Pair(effect));
+    }
+}
+
+/// How long this node waits for its turn. It falls behind its peer if it seems to have lost its network.
+fn turn_delay(cx: &Context, has_network: bool) -> Duration {
+    let mut turn = cx.state.tie_break_turn(cx.node());
+    if turn < TURNS_BEHIND && !has_network {
+        turn += TURNS_BEHIND;
+    }
+    match cx.state.pair() {
+        Some(pair) if !planted(Planted::PairWithoutTurns) => pair.delay.saturating_mul(turn),
+        Some(_) | None => Duration::ZERO,
     }
 }

@@ -67,10 +67,6 @@ impl PowerReadings {
         Self { started_at: now, devices: BTreeMap::new(), first_answer_at: None, early_failures: BTreeSet::new() }
     }
 
-    pub fn started_at(&self) -> Duration {
-        self.started_at
-    }
-
     pub fn first_answer_at(&self) -> Option<Duration> {
         self.first_answer_at
     }

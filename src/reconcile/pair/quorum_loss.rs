@@ -20,14 +20,11 @@ pub(crate) enum QuorumLossScope {
 }
 
 impl QuorumLossScope {
-    pub fn current(cx: &Context, leaderless_since: Option<Duration>) -> Self {
-        let Some(pair) = cx.state.pair() else { return Self::All };
-        // A former witness may still have its vote, and then the others can have a quorum without this node.
-        if cx.state.pair_peer(cx.node()).is_none() || cx.leadership.voters.len() > 2 {
-            return Self::All;
-        }
-        let has_lasted_too_long = leaderless_since.is_some_and(|since| cx.elapsed(since) >= pair.primary_stop_delay());
-        if has_lasted_too_long && !planted(Planted::PairPrimaryRunsWithoutLeader) {
+    /// `may_peer_take_over` is true if this node's lease runs low, or if its peer has won the shared disk.
+    pub fn current(cx: &Context, is_pair_without_leader: bool, may_peer_take_over: bool) -> Self {
+        if !is_pair(cx) || may_peer_take_over {
+            Self::All
+        } else if is_pair_without_leader {
             Self::Primaries
         } else {
             Self::Nothing
@@ -41,6 +38,17 @@ impl QuorumLossScope {
             Self::Nothing => false,
         }
     }
+}
+
+/// Whether this node of a pair has had no leader for so long that its primaries must stop.
+pub(crate) fn is_pair_without_leader(cx: &Context, leaderless_since: Option<Duration>) -> bool {
+    let (Some(pair), Some(since)) = (cx.state.pair(), leaderless_since) else { return false };
+    is_pair(cx) && cx.elapsed(since) >= pair.primary_stop_delay() && !planted(Planted::PairPrimaryRunsWithoutLeader)
+}
+
+/// A former witness may still have its vote, and then the others can have a quorum without this node.
+fn is_pair(cx: &Context) -> bool {
+    cx.state.pair_peer(cx.node()).is_some() && cx.leadership.voters.len() <= 2
 }
 
 fn is_or_needs_primary(state: &State, claim: &Claim) -> bool {

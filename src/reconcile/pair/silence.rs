@@ -44,6 +44,10 @@ impl PeerSilence {
         }
     }
 
+    pub fn has_heard_peer(&self) -> bool {
+        self.echoed_seq.is_some()
+    }
+
     pub fn is_silent(&self, cx: &Context) -> bool {
         self.duration > cx.suspect_after()
     }

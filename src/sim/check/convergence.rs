@@ -43,6 +43,9 @@ impl Sim {
         if self.pair.is_some() && self.is_voter_missing() {
             return Some("a node has not got its vote back".into());
         }
+        if self.pair.as_ref().is_some_and(|pair| pair.disk.last_win() > state.last_disk_win) {
+            return Some("a win of the shared disk is not in the log".into());
+        }
         let graph = self.graph(self.states.len() - 1);
         if !graph.is_empty() {
             let remaining_steps: Vec<_> = graph.steps().map(|step| format!("{:?} {}", step.kind, step.key)).collect();

@@ -203,8 +203,18 @@ impl Sim {
                     pair.router_lost_until_ms[host] = self.now_ms + duration_ms;
                 }
             }
+            Fault::SharedDiskMisbehaves { host, behavior, duration_ms } => {
+                if let Some(pair) = &mut self.pair {
+                    pair.disk.set_fault(host, behavior, self.now_ms + duration_ms);
+                }
+            }
+            Fault::SharedDiskWiped => {
+                if let Some(pair) = &mut self.pair {
+                    pair.disk.wipe();
+                }
+            }
             Fault::OffConfirmed { host } => self.confirm_off_to_peer(host),
-            Fault::PairRemoved { duration_ms } => {
+            Fault::PairChanged { duration_ms } => {
                 self.push_pair(false);
                 self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RestorePair));
             }

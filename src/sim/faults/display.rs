@@ -101,8 +101,14 @@ impl fmt::Display for Fault {
             Self::RouterLost { host, duration_ms } => {
                 write!(f, "{} loses its router{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
+            Self::SharedDiskMisbehaves { host, behavior, duration_ms } => {
+                write!(f, "the shared disk of {}: {behavior:?}{}", HostName(*host), FaultDurationSuffix(*duration_ms))
+            }
+            Self::SharedDiskWiped => f.write_str("the shared disk is zeroed"),
             Self::OffConfirmed { host } => write!(f, "an operator confirms that {} is off", HostName(*host)),
-            Self::PairRemoved { duration_ms } => write!(f, "git has no `pair`{}", FaultDurationSuffix(*duration_ms)),
+            Self::PairChanged { duration_ms } => {
+                write!(f, "git has another `pair`{}", FaultDurationSuffix(*duration_ms))
+            }
             Self::StartedByHand { host, resource } => {
                 write!(f, "somebody starts {resource} on {} by hand", HostName(*host))
             }

@@ -235,8 +235,14 @@ pub enum Fault {
     OffConfirmed {
         host: usize,
     },
-    /// A commit removes `pair`, and another one adds it again after `duration_ms`.
-    PairRemoved {
+    SharedDiskMisbehaves {
+        host: usize,
+        behavior: crate::pair::DiskBehavior,
+        duration_ms: u64,
+    },
+    SharedDiskWiped,
+    /// A commit removes `pair` or its disk, and another one restores it after `duration_ms`.
+    PairChanged {
         duration_ms: u64,
     },
     /// The daemon restarts with the newest version of hafen.
@@ -290,7 +296,8 @@ impl Fault {
             | Self::BecomesLearner { duration_ms, .. }
             | Self::TcpBlocked { duration_ms, .. }
             | Self::RouterLost { duration_ms, .. }
-            | Self::PairRemoved { duration_ms }
+            | Self::SharedDiskMisbehaves { duration_ms, .. }
+            | Self::PairChanged { duration_ms }
             | Self::AgentsUnavailable { duration_ms, .. }
             | Self::DeviceMisbehaves { duration_ms, .. }
             | Self::Override { duration_ms, .. } => *duration_ms,
@@ -308,6 +315,7 @@ impl Fault {
             | Self::Move { .. }
             | Self::Cleanup
             | Self::OffConfirmed { .. }
+            | Self::SharedDiskWiped
             | Self::FenceRequested { .. }
             | Self::LeaveRequested { .. }
             | Self::Upgrade { .. } => 0,

@@ -56,6 +56,14 @@ impl Sim {
             {
                 "the node that had the first turn is off"
             }
+            Fault::LinkCut { .. }
+            | Fault::Isolated { .. }
+            | Fault::InboundBlocked { .. }
+            | Fault::TcpBlocked { .. }
+                if first_host.is_some_and(|host| *self.voter_masks(self.log.entries.len()) == [1 << (1 - host)]) =>
+            {
+                "the node that had the first turn has lost its vote"
+            }
             Fault::LeaveRequested { .. } | Fault::DaemonRestart { .. } if self.stats.fence_attempt_count > 0 => {
                 "a planned absence has caused fencing"
             }

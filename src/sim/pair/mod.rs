@@ -1,14 +1,17 @@
 //! Pairs in the simulated world: the effects of the tie-breaker, and the log's changes of the voters.
 //!
-//! `schedule` generates pairs and their faults, and `checks` has the invariants of a pair.
+//! `schedule` generates pairs and their faults, `disk` has the shared disk, and `checks` has the invariants of a pair.
 
 mod checks;
+mod disk;
 mod schedule;
 
+pub(crate) use disk::{DiskBehavior, DiskStep};
 pub(crate) use schedule::pair_schedule;
 
 use crate::world::log::{LogEntryRecord, VoterChange};
 use crate::world::{Sim, SimEvent};
+use disk::SimSharedDisk;
 use hafen_model::{LogIndex, NodeId, Pair};
 use hafen_reconcile::{NodeEvent, PairEffect, PairEvent};
 use hafen_state::pair::{Alone, LogTail};
@@ -27,11 +30,18 @@ pub struct SimPair {
     pub last_leader_contact_ms: [u64; 2],
     /// The host that had the first turn when the first fault began.
     pub first_host: Option<usize>,
+    pub disk: SimSharedDisk,
 }
 
 impl SimPair {
     pub fn new(settings: Pair) -> Self {
-        Self { settings, router_lost_until_ms: [0; 2], last_leader_contact_ms: [0; 2], first_host: None }
+        Self {
+            settings,
+            router_lost_until_ms: [0; 2],
+            last_leader_contact_ms: [0; 2],
+            first_host: None,
+            disk: SimSharedDisk::default(),
+        }
     }
 }
 
@@ -49,6 +59,10 @@ impl Sim {
             PairEffect::Fence { peer, devices, timeout } => {
                 self.run_fence_attempt(host, daemon_id, None, &peer, &devices, timeout);
             }
+            PairEffect::AccessDisk { write, .. } => {
+                self.enqueue_disk_step(host, daemon_id, write.map_or(DiskStep::Read, DiskStep::Write));
+            }
+            PairEffect::CloseDisk => {}
             PairEffect::Ping { .. } => {
                 let has_reached_any =
                     self.pair.as_ref().is_some_and(|pair| pair.router_lost_until_ms[host] <= self.now_ms);
@@ -79,17 +93,21 @@ impl Sim {
         if self.log.leader == Some(host) {
             self.drop_leader();
         }
-        let Some(daemon) = &self.hosts[host].daemon else { return };
-        let stored_len = self.log.synced_len[host];
+        let Some(tail) = self.log_tail(host) else { return };
+        let sync_ms = self.rng.range(1, 20) + self.hosts[host].disk_stalled_until_ms.saturating_sub(self.now_ms);
+        self.answer_pair_effect(host, daemon_id, sync_ms, PairEvent::LogPaused(tail));
+    }
+
+    fn log_tail(&self, host: usize) -> Option<LogTail> {
+        let daemon = self.hosts[host].daemon.as_ref()?;
+        let stored_len = if self.log.leader == Some(host) { self.log.entries.len() } else { self.log.synced_len[host] };
         let mut entries: Vec<(LogIndex, &Entry)> = Vec::new();
         for position in daemon.state_index..stored_len {
             entries.push((LogIndex(position as u64 + 1), &self.log.entries[position].entry));
         }
         let masks = self.voter_masks(stored_len);
         let voter_sets = masks.iter().map(|mask| self.names_in(*mask).into_iter().collect());
-        let tail = LogTail::new(Arc::clone(&self.states[daemon.state_index]), &entries, voter_sets.collect());
-        let sync_ms = self.rng.range(1, 20) + self.hosts[host].disk_stalled_until_ms.saturating_sub(self.now_ms);
-        self.answer_pair_effect(host, daemon_id, sync_ms, PairEvent::LogPaused(tail));
+        Some(LogTail::new(Arc::clone(&self.states[daemon.state_index]), &entries, voter_sets.collect()))
     }
 
     fn continue_alone(&mut self, host: usize, alone: Alone) {
@@ -151,10 +169,15 @@ impl Sim {
         .filter(|next_mask| *next_mask != 0 && *next_mask != mask)
     }
 
-    /// Pushes a commit that has `pair`, or one that lacks it.
-    pub fn push_pair(&mut self, is_pair: bool) {
+    /// Pushes the first commit's `pair`, or a change of it: one with the other tie-breaker, or none at all.
+    pub fn push_pair(&mut self, is_original: bool) {
         let Some(pair) = &self.pair else { return };
-        self.spec.cluster.pair = if is_pair { Some(pair.settings.clone()) } else { None };
+        let settings = pair.settings.clone();
+        self.spec.cluster.pair = match settings.disk {
+            _ if is_original => Some(settings),
+            Some(_) if !self.has_watchdogs => Some(Pair { disk: None, ..settings }),
+            Some(_) | None => None,
+        };
         self.push();
     }
 }

@@ -1,11 +1,13 @@
 //! Generates pairs: with plain services, with a replicated database, or with a guest. Each gets the faults of its kind
 //! of cluster, and those that concern the tie-breaker.
 
+use super::DiskBehavior;
+use crate::build::SimSpecBuilder;
 use crate::faults::Fault;
 use crate::rng::Rng;
 use crate::schedule::{DISTINCT_CLUSTER_COUNT, FIRST_FAULT_MS, PlannedFault, Schedule};
 use crate::world::agents::SimulatedBehavior;
-use hafen_model::{Pair, Spec};
+use hafen_model::{FencingDevice, Pair, QuorumLoss, Spec};
 use hafen_state::{OverrideKind, OverrideScope};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -24,9 +26,8 @@ pub fn pair_schedule(seed: u64) -> Schedule {
         1 => crate::commits::schedule_with_manifest_changes(seed, &[2]),
         _ => Schedule::of_two_nodes(seed),
     };
-    schedule.cluster_id += FIRST_CLUSTER_ID;
-    let ping = if schedule.cluster_id.is_multiple_of(2) { vec![IpAddr::from([192, 0, 2, 254])] } else { Vec::new() };
-    schedule.spec.cluster.pair = Some(Pair { delay: DELAY, ping });
+    make_pair(&mut schedule);
+    let has_disk = schedule.spec.cluster.pair.as_ref().is_some_and(|pair| pair.disk.is_some());
     if !schedule.has_faults_during_startup && !rng.one_in(6) {
         for planned_fault in &mut schedule.faults {
             planned_fault.at_ms += SETTLED_BY_MS - FIRST_FAULT_MS;
@@ -37,17 +38,75 @@ pub fn pair_schedule(seed: u64) -> Schedule {
         schedule.faults = vec![PlannedFault::new(SETTLED_BY_MS + rng.range(0, 3_000), only_fault(&mut rng))];
         return schedule;
     }
+    if has_disk && rng.one_in(20) {
+        schedule.has_faults_during_startup = false;
+        schedule.faults = link_cut_with_copy_of_disk(&mut rng);
+        return schedule;
+    }
     if rng.one_in(4) {
         schedule.faults.truncate(1);
     }
     let mut at_ms = SETTLED_BY_MS;
     for _ in 0..rng.range(0, 3) {
         at_ms += rng.range(0, 9_000);
-        for (delay_ms, fault) in tie_faults(&schedule.spec, &mut rng) {
+        let faults =
+            if has_disk && rng.one_in(2) { disk_faults(&mut rng) } else { tie_faults(&schedule.spec, &mut rng) };
+        for (delay_ms, fault) in faults {
             schedule.faults.push(PlannedFault::new(at_ms + delay_ms, fault));
         }
     }
     schedule
+}
+
+/// The id of the cluster decides whether it has `ping`, a shared disk, and watchdogs.
+fn make_pair(schedule: &mut Schedule) {
+    schedule.cluster_id += FIRST_CLUSTER_ID;
+    let mut rng = Rng::new(schedule.cluster_id);
+    let ping = if rng.one_in(2) { vec![IpAddr::from([192, 0, 2, 254])] } else { Vec::new() };
+    let disk = if rng.one_in(2) { Some("/dev/shared".to_owned()) } else { None };
+    let all_stop = schedule.spec.resources.values().all(|resource| resource.quorum_loss == QuorumLoss::Stop);
+    if disk.is_some() && all_stop && !rng.one_in(3) {
+        let mut builder = SimSpecBuilder { spec: schedule.spec.clone() };
+        builder.use_watchdog("n1");
+        builder.use_watchdog("n2");
+        schedule.spec = builder.spec;
+    }
+    let delay = if disk.is_some() && schedule.spec.devices.values().any(FencingDevice::is_watchdog) {
+        Pair::DEFAULT_DELAY_WITH_DISK
+    } else {
+        DELAY
+    };
+    schedule.spec.cluster.pair = Some(Pair { delay, ping, disk });
+}
+
+/// No other fault is added, because a daemon that starts on a new copy without hearing its peer cannot notice it.
+fn link_cut_with_copy_of_disk(rng: &mut Rng) -> Vec<PlannedFault> {
+    let copy =
+        Fault::SharedDiskMisbehaves { host: rng.index_below(2), behavior: DiskBehavior::Copy, duration_ms: 30_000 };
+    vec![
+        PlannedFault::new(SETTLED_BY_MS, copy),
+        PlannedFault::new(SETTLED_BY_MS + rng.range(0, 8_000), link_cut(20_000)),
+    ]
+}
+
+/// Related faults of the shared disk and the link, each with its delay in ms from the first.
+fn disk_faults(rng: &mut Rng) -> Vec<(u64, Fault)> {
+    let host = rng.index_below(2);
+    let duration_ms = rng.range(3_000, 30_000);
+    let disk_fault = |host: usize, behavior: DiskBehavior| Fault::SharedDiskMisbehaves { host, behavior, duration_ms };
+    let behavior = *rng.pick(&[DiskBehavior::Fails, DiskBehavior::Hangs, DiskBehavior::Slow]);
+    let mut faults = vec![(0, link_cut(rng.range(3_000, 30_000)))];
+    match rng.range(0, 5) {
+        0 => faults.push((rng.range(0, 4_000), disk_fault(host, behavior))),
+        1 => faults.extend([(0, disk_fault(0, behavior)), (0, disk_fault(1, behavior))]),
+        2 => faults.extend([(0, disk_fault(0, DiskBehavior::Slow)), (0, disk_fault(1, DiskBehavior::Slow))]),
+        3 => faults.push((rng.range(0, 6_000), Fault::SharedDiskWiped)),
+        _ => {
+            let crash = Fault::DaemonKilled { host, duration_ms: rng.range(100, 3_000) };
+            faults.extend([(1_500, disk_fault(host, DiskBehavior::Slow)), (rng.range(3_000, 7_000), crash)]);
+        }
+    }
+    faults
 }
 
 /// A fault whose outcome is checked if no other fault happens.
@@ -96,7 +155,7 @@ fn tie_faults(spec: &Spec, rng: &mut Rng) -> Vec<(u64, Fault)> {
             (rng.range(500, 9_000), Fault::OffConfirmed { host }),
         ],
         7 if spec.files.is_empty() => {
-            vec![(0, Fault::PairRemoved { duration_ms: rng.range(100, 6_000) }), (rng.range(0, 60), interruption)]
+            vec![(0, Fault::PairChanged { duration_ms: rng.range(100, 6_000) }), (rng.range(0, 60), interruption)]
         }
         _ => {
             let request = if rng.one_in(2) { Fault::LeaveRequested { host } } else { Fault::FenceRequested { host } };

@@ -5,6 +5,7 @@ use super::agents::ServiceId;
 use super::devices::FenceDeviceReport;
 use super::log::Proposer;
 use crate::faults::recovery::FaultRecoveryStep;
+use crate::pair::DiskStep;
 use hafen_model::{AttemptId, CommitStatus, DeviceId, InstanceId, StatusDelivery, WatchdogInfo};
 use hafen_reconcile::{NodeEvent, PowerReading, ProposalId};
 use hafen_state::Command;
@@ -97,6 +98,11 @@ pub enum SimEvent {
         status: CommitStatus,
         delivery: StatusDelivery,
     },
+    SharedDiskStep {
+        host: usize,
+        daemon_id: u64,
+        step: DiskStep,
+    },
     WatchdogArmed {
         host: usize,
         daemon_id: u64,
@@ -145,6 +151,7 @@ impl SimEvent {
             | Self::FenceDone { host, .. }
             | Self::EntriesStored { host, .. }
             | Self::WatchdogArmed { host, .. }
+            | Self::SharedDiskStep { host, .. }
             | Self::ForgeAnswered { host, .. }
             | Self::DeviceChecked { host, .. } => Some(*host),
             Self::ProposalArrives { receiving_host, .. } => Some(*receiving_host),
@@ -233,6 +240,7 @@ impl Sim {
                     NodeEvent::CommitStatusSent { number: status_number, status, delivery, retry_after: None },
                 );
             }
+            SimEvent::SharedDiskStep { host, daemon_id, step } => self.run_disk_step(host, daemon_id, step),
             SimEvent::WatchdogArmed { host, daemon_id, watchdog_info } => {
                 self.deliver_event(host, daemon_id, NodeEvent::WatchdogArmed(Ok(watchdog_info)));
             }

@@ -60,7 +60,7 @@ impl State {
             return Err(WatchdogEvidenceError::NoWatchdogFencingLevel { node: name.clone() });
         }
         let voter_count = self.spec().map_or(0, |spec| spec.nodes.values().filter(|node| node.role.votes()).count());
-        if voter_count < MIN_WATCHDOG_VOTERS {
+        if voter_count < MIN_WATCHDOG_VOTERS && self.pair_disk().is_none() {
             return Err(WatchdogEvidenceError::TooFewVoters { node: name.clone(), voters: voter_count });
         }
         if self.is_watchdog_disarmed(name) {

@@ -1,5 +1,5 @@
 //! The entry with which one node of a pair continues alone. It follows the membership that makes the node the only
-//! voter, and is the evidence that the peer is off.
+//! voter, and is the evidence that the peer is off, unless the node has only won the shared disk.
 //!
 //! The entry names no boot. The node's Raft stood still during the proof, so every boot of the peer that is in the log
 //! before this entry is over.
@@ -19,6 +19,8 @@ pub struct Alone {
     pub incarnation: Incarnation,
     pub peer: NodeId,
     pub proof: AloneProof,
+    /// The number of the node's win, if the pair has a shared disk.
+    pub disk_win: Option<u64>,
 }
 
 /// How a node knows that its peer will not continue the log.
@@ -28,11 +30,14 @@ pub enum AloneProof {
     Fenced { level: u32, devices: Vec<DeviceId>, duration_ms: u64 },
     /// An operator has stated that the peer is off.
     Confirmed { by: String, reason: String },
+    /// The node has won the shared disk. The peer may still run, so its claims stay until it is fenced.
+    WonDisk,
 }
 
 impl State {
     pub(crate) fn apply_alone(&mut self, ctx: &mut ApplyContext<'_>, alone: &Alone) -> Result<(), Refusal> {
         let Alone { node, peer, proof, .. } = alone;
+        self.last_disk_win = self.last_disk_win.max(alone.disk_win.unwrap_or(0));
         let peer_state = self.known_node_mut(peer)?;
         let boot = peer_state.incarnation.boot.clone();
         if matches!(peer_state.membership, Membership::Online | Membership::Joining) {
@@ -58,7 +63,16 @@ impl State {
                 self.end_boot_confirmed_off(ctx, peer, &boot, by, reason);
                 Ok(())
             }
+            AloneProof::WonDisk => Ok(()),
         }
+    }
+
+    pub(crate) fn apply_disk_win(&mut self, number: u64) -> Result<(), Refusal> {
+        if number <= self.last_disk_win {
+            return Err(Refusal::NothingToDo);
+        }
+        self.last_disk_win = number;
+        Ok(())
     }
 
     /// An open attempt of the remaining node against this boot of its peer, without a fencing level.

@@ -10,6 +10,8 @@
 
 mod alone;
 mod tail;
+#[cfg(test)]
+mod tests;
 mod turns;
 mod votes;
 
@@ -27,6 +29,11 @@ impl State {
     /// The `pair` of the target.
     pub fn pair(&self) -> Option<&Pair> {
         self.spec()?.cluster.pair.as_ref()
+    }
+
+    /// The path of the pair's shared disk.
+    pub fn pair_disk(&self) -> Option<&str> {
+        self.pair()?.disk.as_deref()
     }
 
     /// The other node of the pair. None if the target is not a pair with this node.

@@ -14,21 +14,30 @@ pub enum TieObstacle {
     NoVote,
     /// This boot cannot know whether the peer fenced the previous boot and continued alone.
     NewBoot,
-    /// The two nodes may disagree on whether they are a pair.
+    /// The two nodes may disagree on whether they are a pair, or on their tie-breaker.
     PairChanging,
     Maintenance,
     /// No fencing level of the peer gives evidence.
     NoUsableLevel,
     NoDeviceAnswers,
     FencingFailed(String),
+    /// The peer has won the shared disk.
+    PeerWon,
+    DiskUnusable,
+    /// This boot has never heard its peer, which may still be booting.
+    JoinGrace,
 }
 
 impl TieObstacle {
     /// Whether the peer may have entries that this node lacks. Only `hafen recover` can override such an obstacle.
     pub fn may_peer_have_continued(&self) -> bool {
         match self {
-            Self::NoVote | Self::NewBoot | Self::PairChanging => true,
-            Self::Maintenance | Self::NoUsableLevel | Self::NoDeviceAnswers | Self::FencingFailed(_) => false,
+            Self::NoVote | Self::NewBoot | Self::PairChanging | Self::PeerWon | Self::DiskUnusable => true,
+            Self::Maintenance
+            | Self::NoUsableLevel
+            | Self::NoDeviceAnswers
+            | Self::FencingFailed(_)
+            | Self::JoinGrace => false,
         }
     }
 }
@@ -52,7 +61,8 @@ impl LogTail {
         for (index, entry) in entries {
             Arc::make_mut(&mut stored).apply(*index, entry);
             // Compare after every entry, because the peer may have applied a change that a later entry undoes.
-            is_pair_changing |= pair_nodes(&stored) != pair_nodes(&applied);
+            is_pair_changing |=
+                pair_nodes(&stored) != pair_nodes(&applied) || stored.pair_disk() != applied.pair_disk();
         }
         Self { applied, stored, voter_sets, is_pair_changing }
     }
@@ -70,8 +80,20 @@ impl LogTail {
         [&self.applied, &self.stored]
     }
 
-    /// Fails unless this boot of `node` has every committed entry, and the peer can commit no further one without it.
+    /// Fails unless this boot of `node` may use the tie-breaker.
     pub fn check_may_break_tie(&self, node: &NodeId, boot: &BootId) -> Result<(), TieObstacle> {
+        self.check_has_vote(node)?;
+        // A shared disk shows whether the peer has continued alone. Without one, only a boot that has joined knows that:
+        // it still runs, so it was not fenced.
+        let has_joined = self.states().into_iter().all(|state| state.check_boot_is_live(node, boot).is_ok());
+        if self.applied.pair_disk().is_none() && !has_joined && !planted(Planted::PairNewBootBreaksTie) {
+            return Err(TieObstacle::NewBoot);
+        }
+        Ok(())
+    }
+
+    /// Fails unless the peer needs the tie-breaker to commit an entry without `node`, and agrees on the tie-breaker.
+    pub fn check_has_vote(&self, node: &NodeId) -> Result<(), TieObstacle> {
         let Some(pair_nodes) = pair_nodes(&self.applied) else { return Err(TieObstacle::PairChanging) };
         if self.is_pair_changing && !planted(Planted::PairChangeInTailIgnored) {
             return Err(TieObstacle::PairChanging);
@@ -82,11 +104,6 @@ impl LogTail {
         let is_in_every_set = self.voter_sets.iter().all(|voter_set| voter_set.contains(node));
         if voters != pair_nodes || (!is_in_every_set && !planted(Planted::PairJointMembershipIgnored)) {
             return Err(TieObstacle::NoVote);
-        }
-        // A boot that has joined and still runs was not fenced, so the peer has not continued without it.
-        let has_joined = self.states().into_iter().all(|state| state.check_boot_is_live(node, boot).is_ok());
-        if !has_joined && !planted(Planted::PairNewBootBreaksTie) {
-            return Err(TieObstacle::NewBoot);
         }
         Ok(())
     }

@@ -103,6 +103,13 @@ struct FencingSection {
     fenced_for_stop: BTreeMap<ResourceId, NodeId>,
 }
 
+/// The stored form of `State::last_disk_win`.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct PairSection {
+    last_disk_win: u64,
+}
+
 /// The stored form of a spec's cluster settings that format 1 does not have.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -215,6 +222,7 @@ impl JsonSections {
             STRICT_CHECKS_FEATURE_LEVEL,
             &FencingSection { fenced_for_stop: state.fenced_for_stop.clone() },
         );
+        sections.insert_unless_default("pair", PAIR_FEATURE_LEVEL, &PairSection { last_disk_win: state.last_disk_win });
         let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::from_spec(spec)));
         let specs = SpecsSection { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
         sections.insert_unless_default("specs", STORAGE_FORMAT_3_FEATURE_LEVEL, &specs);
@@ -248,6 +256,7 @@ impl JsonSections {
             Rollout { excused_until_effective, deadline_pending, found_running, ..std::mem::take(&mut state.rollout) };
         state.awaited_monitors = self.take::<MaintenanceSection>("maintenance")?.awaited_monitors;
         state.fenced_for_stop = self.take::<FencingSection>("fencing")?.fenced_for_stop;
+        state.last_disk_win = self.take::<PairSection>("pair")?.last_disk_win;
         let specs: SpecsSection = self.take("specs")?;
         for (digest, sections) in specs.sections {
             if let Some(spec) = state.specs.get_mut(&digest) {

@@ -43,11 +43,11 @@ pub(crate) fn describe_lost_peer(node: &str, peer: &NodeId, obstacle: Option<&Ti
     let Some(obstacle) = obstacle else {
         return CauseAndStep {
             cause: format!("{node} has lost {peer}"),
-            step: format!("wait a few seconds; {node} fences {peer} and continues alone, unless {peer} returns"),
+            step: format!("wait a few seconds; {node} continues alone, unless {peer} returns"),
         };
     };
     let reason = match obstacle {
-        TieObstacle::NoVote | TieObstacle::NewBoot | TieObstacle::PairChanging => {
+        TieObstacle::NoVote | TieObstacle::NewBoot | TieObstacle::PairChanging | TieObstacle::PeerWon => {
             return CauseAndStep {
                 cause: format!("{node} waits for {peer}, which may have continued alone"),
                 step: format!(
@@ -56,6 +56,15 @@ pub(crate) fn describe_lost_peer(node: &str, peer: &NodeId, obstacle: Option<&Ti
                 ),
             };
         }
+        TieObstacle::DiskUnusable => {
+            return CauseAndStep {
+                cause: format!("{node} has lost {peer} and cannot use the shared disk"),
+                step: format!(
+                    "check the storage and the network; if {peer} is lost for good, see `hafen recover --help`"
+                ),
+            };
+        }
+        TieObstacle::JoinGrace => "it may still be booting, and `joinGrace` is not over".to_owned(),
         TieObstacle::Maintenance => "the cluster is in maintenance".to_owned(),
         TieObstacle::NoUsableLevel => "its fencing levels are all unreliable or untested".to_owned(),
         TieObstacle::NoDeviceAnswers => "its fencing devices do not respond".to_owned(),

@@ -57,6 +57,7 @@ pub fn redacted_state(original: &State) -> State {
         sessions: _,
         started_guests: _,
         fenced_for_stop: _,
+        last_disk_win: _,
         awaited_monitors: _,
         without_quorum: _,
     } = &mut state;

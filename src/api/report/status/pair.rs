@@ -23,7 +23,7 @@ pub(super) fn pair_view(input: &StatusInput<'_>) -> Option<PairView> {
             None => format!("{sole_voter} is alone"),
         };
     } else {
-        view.summary = format!("{first} goes first; tie-breaker fencing");
+        view.summary = format!("{first} goes first; tie-breaker {}", state.pair_disk().unwrap_or("fencing"));
     }
     Some(view)
 }

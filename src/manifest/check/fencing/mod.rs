@@ -206,12 +206,15 @@ fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
     };
     let voter_count = tree.nodes().filter(|(_, node)| node.role().votes()).count();
     check_watchdog_lease_timing(tree, watchdog_node, report);
-    if voter_count < MIN_WATCHDOG_VOTERS {
+    // `check::pair` has the rule for pairs.
+    let is_pair = tree.cluster().is_some_and(|cluster| cluster.pair.is_some());
+    if voter_count < MIN_WATCHDOG_VOTERS && !is_pair {
         let message = format!(
             "watchdog fencing needs at least three voters (found {voter_count}), so that a majority remains when a \
              node is lost"
         );
-        let help = "add voters or a witness until there are three".to_owned();
+        let help =
+            "add voters or a witness until there are three, or give two nodes a shared disk in `pair.disk`".to_owned();
         report.add(
             Code::TooFewVotersForWatchdog,
             watchdog_node.file,

@@ -21,8 +21,8 @@ documents! {
         detection: Option<RawDetection>,
         /// How lost nodes are fenced.
         fencing: Option<RawFencing>,
-        /// Lets one of exactly two nodes fence the other and continue alone; `{}` is enough. Without this field, two
-        /// nodes need a witness.
+        /// Lets one of exactly two nodes continue alone when it has lost the other; `{}` is enough. Without this field,
+        /// two nodes need a witness.
         pair: Option<RawPair>,
         /// What a node without quorum does with its resources; default Stop.
         quorum_loss: Option<QuorumLoss>,
@@ -65,13 +65,16 @@ documents! {
         defaults: Option<RawDefaults>,
     }
 
-    /// How the two nodes of a pair take turns, so that they do not fence each other at the same time.
+    /// How the two nodes of a pair break a tie. They take turns, so that they do not try at the same time.
     struct RawPair {
-        /// The length of one turn, which must outlast a power-off; default 10s.
+        /// The length of one turn, which must outlast a power-off; default 10s, or 1s with `disk`.
         delay: Option<RawDuration>,
         /// Addresses of routers. A node that reaches one of them goes before a node that reaches none.
         #[schemars(length(max = 8))]
         ping: Option<Vec<RawAddress>>,
+        /// A blank disk of at least 1 MiB that both nodes share, such as `/dev/disk/by-id/wwn-0x600…`. It breaks a
+        /// tie instead of fencing, so watchdogs are enough to fence the nodes.
+        disk: Option<String>,
     }
 
     /// A recurring time window in which commits may restart, move or stop services.

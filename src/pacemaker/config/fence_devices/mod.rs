@@ -168,7 +168,7 @@ fn report_unsupported_params(params: &FencerParams<'_, '_>, omissions: &mut Omis
     if params.consume("delay_max").and_then(parse_duration_ms).is_some_and(|ms| ms > 0) {
         params.report_unimported_param(
             "delay_max",
-            "hafen has no random delays: give the device of one of the two nodes a fixed `delay`",
+            "hafen has no random delays: two nodes take turns by `pair.delay` in the Cluster",
             omissions,
         );
     }

@@ -49,6 +49,7 @@ impl<'a> ResourceReader<'_, 'a> {
             meta.inherit(&default_meta);
         }
         if self.scope.is_for_running()
+            && !(self.scope.is_pair && crate::config::pair::is_replaced_in_pair(agent_type))
             && let Some(reason) = why_primitive_cannot_run(agent, &params, &meta)
         {
             self.leave_out(element, reason);

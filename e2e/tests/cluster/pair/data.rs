@@ -1,0 +1,65 @@
+//! A replicated database in a pair.
+
+use super::fixture::{Pair, SHORT_TURNS, pair_manifests, wait_for_listen_time};
+use hafen_harness::checks::{holds_vip, wait_for_command};
+use hafen_harness::cluster::WAIT_TIMEOUT;
+use hafen_harness::lab::PduMode;
+use hafen_harness::manifests::document;
+use std::time::Duration;
+
+const IS_PRIMARY_COMMAND: &str = "grep -qi '^master\\|^promoted' /run/db.state";
+
+/// A pair whose primary is on n1. The replica is in sync unless `/srv/shared/replication-is-broken` exists.
+fn start_pair_with_database() -> Pair {
+    let resource = "agent: \"ocf:heartbeat:Stateful\", params: { state: /run/db.state }, priority: 10, \
+        promoteIf: [sh, -c, \"test ! -e /srv/shared/replication-is-broken\"], operations: { monitor: { interval: 1s } }";
+    let documents = [
+        document("Resource", "db", resource),
+        document("Clone", "dbs", "resource: db, promotable: {}"),
+        document("Location", "first", "resource: dbs, nodes: [n1], role: Promoted, strength: Preferred, weight: 10"),
+    ];
+    let mut manifests = pair_manifests(SHORT_TURNS);
+    manifests.insert("db.yaml".into(), documents.concat());
+    let pair = Pair::start(&manifests);
+    wait_for_command(&pair.cluster, "n1", "hafen events -n 1000 | grep -q 'is in sync'");
+    wait_for_command(&pair.cluster, "n1", &format!("hafen promote dbs --on n1 && {IS_PRIMARY_COMMAND}"));
+    wait_for_listen_time();
+    pair
+}
+
+fn is_primary(pair: &Pair, node: &str) -> bool {
+    pair.lab().node(node).sh(IS_PRIMARY_COMMAND).success()
+}
+
+#[test]
+#[ignore = "takes a minute; `make pair-test` runs it"]
+fn without_link_and_devices_the_primary_stops_and_their_return_fences_nobody() {
+    let pair = start_pair_with_database();
+    let (serving, _) = pair.serving_and_standby();
+    pair.set_pdus(PduMode::Fails);
+    pair.lab().isolate("n1");
+    std::thread::sleep(Duration::from_secs(10));
+    assert!(is_primary(&pair, "n1"));
+    pair.lab().wait_until(WAIT_TIMEOUT, "the primary stops", || !is_primary(&pair, "n1"));
+    assert!(holds_vip(&pair.cluster, serving) && !is_primary(&pair, "n2"));
+    pair.set_pdus(PduMode::Works);
+    std::thread::sleep(Duration::from_secs(1));
+    pair.lab().heal();
+    pair.wait_until_both_vote();
+    wait_for_command(&pair.cluster, "n1", IS_PRIMARY_COMMAND);
+    assert_eq!((pair.off_request_count("n1"), pair.off_request_count("n2")), (0, 0));
+    pair.finish();
+}
+
+#[test]
+#[ignore = "takes a minute; `make pair-test` runs it"]
+fn the_replica_replaces_a_primary_that_hangs() {
+    let pair = start_pair_with_database();
+    pair.lab().node("n1").freeze();
+    // A replica cannot tell a primary that hangs from broken replication.
+    pair.lab().node("n2").sh("touch /srv/shared/replication-is-broken").ok();
+    wait_for_command(&pair.cluster, "n2", IS_PRIMARY_COMMAND);
+    assert_eq!(pair.off_request_count("n1"), 1);
+    pair.lab().node("n2").sh("rm /srv/shared/replication-is-broken").ok();
+    pair.finish();
+}

@@ -1,0 +1,122 @@
+//! Turns a Pacemaker cluster of two nodes into a pair. What keeps its nodes from fencing each other at the same time
+//! becomes the `pair` of the Cluster: fencing delays, `fence_heuristics_ping` and `fence_sbd`.
+
+use crate::omissions::OmissionCollector;
+use crate::xml::XmlElement;
+use hafen_model::watchdog::WATCHDOG_AGENT;
+use hafen_model::{FencingDevice, NodeRole, Pair, Spec};
+use std::time::Duration;
+
+const PING_AGENT: &str = "fence_heuristics_ping";
+const SBD_AGENT: &str = "fence_sbd";
+/// The device of sbd cannot be used, because it is not blank, and Pacemaker needs it until the cluster is switched.
+const DISK_PLACEHOLDER: &str = "/dev/disk/by-id/FILL-IN";
+
+pub(crate) fn can_become_pair(spec: &Spec) -> bool {
+    let voter_count = spec.nodes.values().filter(|node| node.role == NodeRole::Voter).count();
+    voter_count == 2 && spec.cluster.fencing.enabled
+}
+
+/// Whether [`convert_to_pair`] replaces the fence devices of this agent, which hafen cannot run.
+pub(crate) fn is_replaced_in_pair(agent: &str) -> bool {
+    agent == PING_AGENT || agent == SBD_AGENT
+}
+
+/// Sets `pair`, unless a node is then left without fencing.
+pub(crate) fn convert_to_pair(spec: &mut Spec, configuration: XmlElement<'_>, omissions: &mut OmissionCollector) {
+    let mut pair = Pair::default();
+    let mut longest_delay = Duration::ZERO;
+    for (name, device) in &mut spec.devices {
+        longest_delay = longest_delay.max(device.delay);
+        if device.agent == SBD_AGENT {
+            *device = FencingDevice::new(WATCHDOG_AGENT);
+        }
+        if device.is_watchdog() {
+            pair.disk = Some(DISK_PLACEHOLDER.to_owned());
+        }
+        if device.agent != PING_AGENT {
+            continue;
+        }
+        let targets = device.params.get("ping_targets").map_or("", String::as_str);
+        for target in targets.split(',').map(str::trim).filter(|target| !target.is_empty()) {
+            let address = target.trim_start_matches("inet6:").trim_start_matches("inet:");
+            match address.parse() {
+                Ok(address) if pair.ping.contains(&address) => {}
+                Ok(address) => pair.ping.push(address),
+                Err(_) => {
+                    let message = format!("`{name}` pings `{target}`: add its address to `pair.ping` in the Cluster");
+                    omissions.add_harmless_omission(configuration, message);
+                }
+            }
+        }
+    }
+    remove_ping_devices(spec);
+    if spec.nodes.len() != 2 || spec.nodes.values().any(|node| node.fencing.is_empty()) {
+        return;
+    }
+    if pair.disk.is_some() {
+        pair.delay = Pair::DEFAULT_DELAY_WITH_DISK;
+        let message = "watchdogs need a shared disk to break a tie: name a blank one in `pair.disk` of the Cluster";
+        omissions.add_plan_changing_omission(configuration, message);
+    } else if !longest_delay.is_zero() {
+        pair.delay = longest_delay;
+    }
+    for device in spec.devices.values_mut() {
+        device.delay = Duration::ZERO;
+    }
+    spec.cluster.pair = Some(pair);
+}
+
+fn remove_ping_devices(spec: &mut Spec) {
+    spec.devices.retain(|_, device| device.agent != PING_AGENT);
+    for node in spec.nodes.values_mut() {
+        for level in &mut node.fencing {
+            level.retain(|name| spec.devices.contains_key(name));
+        }
+        node.fencing.retain(|level| !level.is_empty());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::scope::ImportScope;
+    use expect_test::expect;
+    use hafen_manifest::Purpose;
+
+    fn device_xml(name: &str, agent: &str, key: &str, value: &str) -> String {
+        format!(
+            r#"<primitive id="{name}" class="stonith" type="{agent}"><instance_attributes id="{name}-i">
+            <nvpair id="{name}-p" name="{key}" value="{value}"/></instance_attributes></primitive>"#
+        )
+    }
+
+    fn describe_import(devices: &str, topology: &str) -> String {
+        let text = format!(
+            r#"<cib><configuration><crm_config/><nodes><node id="1" uname="n1"/><node id="2" uname="n2"/></nodes>
+            <resources>{devices}</resources><constraints/>{topology}</configuration><status/></cib>"#
+        );
+        let scope = ImportScope { is_pair: true, ..ImportScope::new(Purpose::Run) };
+        let spec = crate::import_with_scope(&text, None, &scope).unwrap().spec;
+        let agents: Vec<&str> = spec.devices.values().map(|device| device.agent.as_str()).collect();
+        format!("{:?}, agents {agents:?}, levels {:?}", spec.cluster.pair, spec.nodes["n1"].fencing)
+    }
+
+    #[test]
+    fn the_longest_delay_and_the_ping_targets_become_the_turns() {
+        let devices = device_xml("pdu", "fence_apc", "pcmk_delay_base", "15s")
+            + &device_xml("ping", "fence_heuristics_ping", "ping_targets", "192.0.2.254,inet6:2001:db8::1");
+        let topology = r#"<fencing-topology><fencing-level id="l" index="1" target-pattern="n.*" devices="ping,pdu"/>
+            </fencing-topology>"#;
+        expect![[r#"Some(Pair { delay: 15s, ping: [192.0.2.254, 2001:db8::1], disk: None }), agents ["fence_apc"], levels [[DeviceId("pdu")]]"#]].assert_eq(&describe_import(&devices, topology));
+    }
+
+    #[test]
+    fn sbd_becomes_watchdogs_with_another_disk() {
+        expect![[r#"Some(Pair { delay: 1s, ping: [], disk: Some("/dev/disk/by-id/FILL-IN") }), agents ["watchdog"], levels [[DeviceId("sbd")]]"#]].assert_eq(&describe_import(&device_xml("sbd", "fence_sbd", "devices", "/dev/sdb"), ""));
+    }
+
+    #[test]
+    fn two_nodes_without_fence_devices_are_no_pair() {
+        expect!["None, agents [], levels []"].assert_eq(&describe_import("", ""));
+    }
+}

@@ -1,0 +1,143 @@
+use super::*;
+use crate::deploy::target::spec_to_chunks;
+use crate::testing::{TestCluster, incarnation};
+use crate::{Command, Entry, Membership, OverrideKind, OverrideScope};
+use hafen_model::{BootId, LogIndex, Spec};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// A pair in which n2 runs `db`.
+fn pair_cluster(disk: Option<&str>) -> TestCluster {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.spec.cluster.pair = Some(Pair { disk: disk.map(str::to_owned), ..Pair::default() });
+    cluster.state.feature_level = PAIR_FEATURE_LEVEL;
+    cluster.add_resources(&["db", "web", "cron"]).add_running(&["db@n2"]);
+    cluster
+}
+
+/// The entry that makes `spec` the target.
+fn push_entry(state: &State, spec: &Spec) -> Entry {
+    let (digest, chunks) = spec_to_chunks(spec);
+    let total = chunks.len() as u32;
+    let mut commands = Vec::new();
+    for (number, bytes) in (0..).zip(chunks) {
+        commands.push(Command::SpecChunk { digest, number, total, bytes });
+    }
+    let parent = state.target.as_ref().map(|target| target.revision.clone());
+    commands.push(Command::SetTarget {
+        revision: digest.to_string().as_str().into(),
+        parent,
+        spec: digest,
+        by: "ann".into(),
+    });
+    Entry { at_ms: state.now_ms, commands }
+}
+
+fn state_of(cluster: &TestCluster) -> State {
+    let mut state = cluster.state.clone();
+    state.apply(LogIndex(state.index.0 + 1), &push_entry(&state, &cluster.spec));
+    assert_eq!(state.pair(), cluster.spec.cluster.pair.as_ref());
+    state
+}
+
+fn names(nodes: &[&str]) -> BTreeSet<NodeId> {
+    nodes.iter().map(|node| (*node).into()).collect()
+}
+
+fn tail_of(state: &State, entries: &[Entry], voter_sets: &[&[&str]]) -> LogTail {
+    let indexed_entries: Vec<(LogIndex, &Entry)> = (state.index.0 + 1..).map(LogIndex).zip(entries).collect();
+    LogTail::new(Arc::new(state.clone()), &indexed_entries, voter_sets.iter().map(|voters| names(voters)).collect())
+}
+
+fn apply_alone(state: &mut State, proof: AloneProof, disk_win: Option<u64>) {
+    let alone = Alone { node: "n1".into(), incarnation: incarnation("n1"), peer: "n2".into(), proof, disk_win };
+    state.apply(LogIndex(state.index.0 + 1), &Entry { at_ms: state.now_ms, commands: vec![Command::Alone(alone)] });
+}
+
+#[test]
+fn the_node_that_serves_more_goes_first_unless_it_is_drained() {
+    let turns = |cluster: &TestCluster| ["n1", "n2"].map(|node| state_of(cluster).tie_break_turn(&node.into()));
+    let mut cluster = pair_cluster(None);
+    assert_eq!(turns(&cluster), [1, 0]);
+    cluster.add_running(&["web@n1"]);
+    assert_eq!(turns(&cluster), [0, 1], "the first name wins a draw");
+    cluster.drain("n1");
+    assert_eq!(turns(&cluster), [2, 1]);
+}
+
+#[test]
+fn a_node_in_maintenance_gives_up_its_vote_and_gets_it_back() {
+    let mut cluster = pair_cluster(None);
+    let both_voters = ["n1".into(), "n2".into()];
+    assert_eq!(state_of(&cluster).next_voters(&both_voters), None);
+    assert_eq!(state_of(&cluster).next_voters(&["n1".into()]), Some(names(&["n1", "n2"])));
+    cluster.add_override(OverrideScope::Node("n2".into()), OverrideKind::Maintenance);
+    assert_eq!(state_of(&cluster).next_voters(&both_voters), Some(names(&["n1"])));
+    cluster.add_override(OverrideScope::Node("n1".into()), OverrideKind::Maintenance);
+    assert_eq!(state_of(&cluster).next_voters(&["n1".into()]), None, "the last voter keeps its vote");
+}
+
+#[test]
+fn a_node_needs_its_vote_in_every_set_and_a_boot_that_has_joined_or_a_disk() {
+    let state = state_of(&pair_cluster(None));
+    let check = |voter_sets: &[&[&str]]| {
+        tail_of(&state, &[], voter_sets).check_may_break_tie(&"n1".into(), &incarnation("n1").boot)
+    };
+    assert_eq!(check(&[&["n1", "n2"]]), Ok(()));
+    assert_eq!(check(&[&["n1", "n2"], &["n1"]]), Ok(()));
+    assert_eq!(check(&[&["n1", "n2"], &["n2"]]), Err(TieObstacle::NoVote));
+    assert_eq!(check(&[&["n1", "n2", "n3"]]), Err(TieObstacle::NoVote));
+
+    let check_new_boot =
+        |state: &State| tail_of(state, &[], &[&["n1", "n2"]]).check_may_break_tie(&"n1".into(), &BootId::new("later"));
+    assert_eq!(check_new_boot(&state), Err(TieObstacle::NewBoot));
+    assert_eq!(check_new_boot(&state_of(&pair_cluster(Some("/dev/a")))), Ok(()));
+}
+
+#[test]
+fn an_unapplied_change_of_the_tie_breaker_forbids_its_use() {
+    let cluster = pair_cluster(None);
+    let state = state_of(&cluster);
+    let check = |pair: Option<Pair>| {
+        let mut spec = cluster.spec.clone();
+        spec.cluster.pair = pair;
+        tail_of(&state, &[push_entry(&state, &spec)], &[&["n1", "n2"]]).check_has_vote(&"n1".into())
+    };
+    assert_eq!(check(Some(Pair { delay: Pair::DEFAULT_DELAY * 2, ..Pair::default() })), Ok(()));
+    assert_eq!(check(Some(Pair { disk: Some("/dev/a".into()), ..Pair::default() })), Err(TieObstacle::PairChanging));
+    assert_eq!(check(None), Err(TieObstacle::PairChanging));
+}
+
+#[test]
+fn fencing_or_an_operator_ends_the_claims_of_the_peer() {
+    let cluster = pair_cluster(None);
+    let devices = cluster.spec.nodes["n2"].fencing[0].clone();
+    let fenced = AloneProof::Fenced { level: 0, devices, duration_ms: 1 };
+    for proof in [fenced, AloneProof::Confirmed { by: "ann".into(), reason: "no power".into() }] {
+        let mut state = state_of(&cluster);
+        apply_alone(&mut state, proof, None);
+        assert_eq!(state.nodes["n2"].membership, Membership::Fenced);
+        assert!(state.claims.is_empty());
+    }
+}
+
+#[test]
+fn a_win_of_the_disk_ends_no_claim_and_its_number_is_stored() {
+    let mut state = state_of(&pair_cluster(Some("/dev/a")));
+    apply_alone(&mut state, AloneProof::WonDisk, Some(3));
+    assert_eq!(state.nodes["n2"].membership, Membership::Suspect);
+    assert_eq!(state.claims.len(), 1);
+    let stored = crate::storage::snapshot::decode(&crate::storage::snapshot::encode(&state)).unwrap();
+    assert_eq!((stored.last_disk_win, stored.pair_disk()), (3, Some("/dev/a")));
+}
+
+hafen_model::found_by!(
+    planted_pair_change_in_tail_ignored,
+    PairChangeInTailIgnored,
+    an_unapplied_change_of_the_tie_breaker_forbids_its_use
+);
+hafen_model::found_by!(
+    planted_pair_alone_is_no_evidence,
+    PairAloneIsNoEvidence,
+    fencing_or_an_operator_ends_the_claims_of_the_peer
+);
