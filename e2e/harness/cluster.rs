@@ -51,7 +51,9 @@ impl Cluster {
         cluster
     }
 
+    /// A node that is off stays outside the cluster.
     fn init_and_join_nodes(&self) {
+        let nodes: Vec<Node<'_>> = self.lab.nodes().into_iter().filter(Node::is_on).collect();
         services::prepare_web(&self.lab);
         let first_node = self.lab.node("n1");
         first_node.sh(&format!("hafen init --name n1 --addresses {} --cluster lab", first_node.addresses())).ok();
@@ -59,14 +61,13 @@ impl Cluster {
         self.lab.wait_until(WAIT_TIMEOUT, "the first node leads", || {
             self.status("n1").is_some_and(|s| !s["leader"].is_null())
         });
-        for node in self.lab.nodes().into_iter().skip(1) {
+        for node in &nodes[1..] {
             let token = first_node.sh("hafen token").ok();
             let name = node.name();
             node.sh(&format!("echo '{token}' | hafen join - --name {name} --addresses {}", node.addresses())).ok();
             node.start_daemon();
         }
-        let node_count = self.lab.nodes().len();
-        self.lab.wait_until(WAIT_TIMEOUT, "all nodes have joined", || self.online_nodes("n1").len() == node_count);
+        self.lab.wait_until(WAIT_TIMEOUT, "all nodes have joined", || self.online_nodes("n1").len() == nodes.len());
     }
 
     /// A cluster to which these manifests were pushed, on n1.
@@ -249,9 +250,9 @@ impl Cluster {
         self.lab.node(node).sh("git -C /var/lib/hafen/repo.git rev-parse main").stdout.trim().to_owned()
     }
 
-    /// Waits until all nodes follow the same commit and their repositories have it as `main`. Returns the commit.
+    /// Waits until all powered nodes follow the same commit and their repositories have it as `main`. Returns the commit.
     pub fn wait_for_common_target(&self) -> String {
-        let nodes = self.lab.nodes();
+        let nodes: Vec<Node<'_>> = self.lab.nodes().into_iter().filter(Node::is_on).collect();
         let mut revisions = Vec::new();
         self.lab.wait_until(WAIT_TIMEOUT, "all nodes follow one target", || {
             revisions =

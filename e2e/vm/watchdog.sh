@@ -9,13 +9,20 @@
 #   cut     its network is cut; it lets go of everything in time, and resets itself once it learns that it was given up
 #   frozen  its daemon stands still (SIGSTOP): its watchdog ends it
 #   hangs   its network is cut, and a stop hangs: its watchdog ends it (the last: the service would not move back)
-# usage: watchdog.sh [cut|frozen|hangs]...      HAFEN=program (target/debug/hafen)   WATCHDOG=i6300esb|softdog
+# With PAIR=1 only n1 and n3 run, as a pair with a shared disk. The bar is then 20 s, because the tie comes first.
+#   link    only in a pair: the link to n1 is cut; the machine wins the disk, which renews its lease, and it serves on
+# usage: watchdog.sh [link|cut|frozen|hangs]...    HAFEN=program (target/debug/hafen)   WATCHDOG=i6300esb|softdog   PAIR=1
 set -u
 cd "$(dirname "$0")" || exit 1
 ./image.sh || exit 1
 # shellcheck source=e2e/vm/lib.sh
 . ./lib.sh
-HAFEN=${HAFEN:-../../target/debug/hafen} WATCHDOG=${WATCHDOG:-i6300esb} BAR=${BAR:-15} VIP=$NET.100
+HAFEN=${HAFEN:-../../target/debug/hafen} WATCHDOG=${WATCHDOG:-i6300esb} VIP=$NET.100
+if [ -n "${PAIR:-}" ]; then
+    JOINING=(3) BAR=${BAR:-20} ROLE=Voter PAIR_FIELD="pair: { disk: /run/pair-disk, ping: [$NET.254] }"
+else
+    JOINING=(2 4 3) BAR=${BAR:-15} ROLE=Agent PAIR_FIELD=
+fi
 CASES=("$@")
 [ ${#CASES[@]} -gt 0 ] || CASES=(cut frozen hangs)
 FAILED=0
@@ -34,6 +41,7 @@ metadata: { name: vm }
 spec:
   detection: { heartbeat: 100ms, suspectAfter: 3s }
   watchdog: { selfStopAfter: 3500ms, timeout: 2s }
+  $PAIR_FIELD
 ---
 apiVersion: hafen/v1alpha1
 kind: FencingDevice
@@ -53,13 +61,15 @@ spec: { addresses: [$NET.1], fencing: [[none]] }
 ---
 apiVersion: hafen/v1alpha1
 kind: Node
-metadata: { name: n2 }
-spec: { addresses: [$NET.2], fencing: [[none]] }
+metadata: { name: n3 }
+spec: { addresses: [$NET.3], role: $ROLE, fencing: [[dog]] }
+Y
+    [ -n "${PAIR:-}" ] || cat <<Y
 ---
 apiVersion: hafen/v1alpha1
 kind: Node
-metadata: { name: n3 }
-spec: { addresses: [$NET.3], role: Agent, fencing: [[dog]] }
+metadata: { name: n2 }
+spec: { addresses: [$NET.2], fencing: [[none]] }
 ---
 apiVersion: hafen/v1alpha1
 kind: Node
@@ -110,12 +120,12 @@ on() {
 agent() {
     local i=$1
     case $i in
-    3) vm_sh 3 'HAFEN_LOG=info,openraft=off setsid /opt/hafen/hafen agent >>/var/log/hafen.log 2>&1 </dev/null & sleep 0.1' ;;
+    3) vm_sh 3 'ln -sf /dev/vdc /run/pair-disk; HAFEN_LOG=info,openraft=off setsid /opt/hafen/hafen agent >>/var/log/hafen.log 2>&1 </dev/null & sleep 0.1' ;;
     *)
         # A /run of its own, in a mount namespace that `unshare` has made: agents of both nodes keep their state there.
         ip netns exec "$NS-$i" unshare --mount --propagation private bash -c \
-            'mount -t tmpfs run /run && exec env HAFEN_LOG=info,openraft=off HAFEN_DATA_DIR="$1" HAFEN_BOOT_ID_FILE="$1.boot" "$2" agent' \
-            _ "$RUN/p$i" "$RUN/hafen" >>"$RUN/p$i.log" 2>&1 </dev/null &
+            'mount -t tmpfs run /run && ln -s "$3" /run/pair-disk && exec env HAFEN_LOG=info,openraft=off HAFEN_DATA_DIR="$1" HAFEN_BOOT_ID_FILE="$1.boot" "$2" agent' \
+            _ "$RUN/p$i" "$RUN/hafen" "$RUN/n3.data" >>"$RUN/p$i.log" 2>&1 </dev/null &
         echo $! >"$RUN/p$i.pid"
         disown
         ;;
@@ -170,7 +180,7 @@ wait_for() { # SECONDS WHAT COMMAND...
 }
 
 armed() { [ "$(on 1 'hafen events -n 1000' | grep -c 'n3 has armed its watchdog')" -gt "${ARMED:-0}" ]; }
-online() { [ "$(on 1 'hafen status -o json' | tr -d ' \n' | grep -o '"membership":"Online"' | wc -l)" -ge 4 ]; }
+online() { [ "$(on 1 'hafen status -o json' | tr -d ' \n' | grep -o '"membership":"Online"' | wc -l)" -gt ${#JOINING[@]} ]; }
 answers() { on 1 'hafen status -o json' | tr -d ' \n' | grep -q '"leader":"n'; }
 at_home() { [ "$(holder)" = 3 ]; }
 
@@ -194,7 +204,7 @@ agent 1
 wait_for 60 "n1 leads" answers || { logs; exit 1; }
 vm_wait 3 || exit 1
 say "the machine is up after $(since "$begun") s, with $WATCHDOG"
-for i in 2 4 3; do
+for i in "${JOINING[@]}"; do
     token=$(on 1 'hafen token 2>/dev/null')
     on $i "for try in 1 2 3; do echo '$token' | hafen join - --name n$i --addresses $NET.$i && break; sleep 2; done" 2>&1
     agent $i
@@ -266,6 +276,23 @@ lose() {
     wait_for 90 "n3 is let in again" online || logs
     wait_for 90 "it has armed its watchdog again" armed
 }
-for case in "${CASES[@]}"; do lose "$case"; done
+
+isolate_ports() { local port; for port in n3 p1; do ip netns exec "$NS" bridge link set dev $port isolated "$1"; done; }
+is_machine_alone() { on 3 'hafen status' | grep -q 'n3 is alone'; }
+
+cut_link() {
+    # A daemon breaks no tie in its first ten seconds.
+    sleep 11
+    isolate_ports on
+    wait_for 60 "link: the machine continues alone" is_machine_alone || logs
+    sleep "$BAR"
+    if at_home && ! on 3 'hafen events -n 1000' | grep -qi 'stop'; then say "link: n3 serves on"; else fail "link: n3 was disturbed"; logs; fi
+    isolate_ports off
+    wait_for 90 "n1 is let in again" online || logs
+}
+
+for case in "${CASES[@]}"; do
+    if [ "$case" = link ]; then cut_link; else lose "$case"; fi
+done
 [ $FAILED = 0 ] && say "every takeover within $BAR s"
 exit $FAILED

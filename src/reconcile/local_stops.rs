@@ -22,7 +22,8 @@ pub(crate) fn plan_stops(spec: &Spec, local_state: &mut State, node: &NodeId) ->
 }
 
 /// Whether a node that cannot use the log carries out this planned step as a stop. This includes demotions: their
-/// result could not be committed, so the plan would ask for them forever. Agents can stop a promoted instance directly.
+/// result could not be committed, so the plan would ask for them forever. If an agent refuses to stop a promoted
+/// instance, the agent runner demotes it first.
 pub(crate) fn is_stop_or_demote(kind: &StepKind) -> bool {
     matches!(kind, StepKind::Stop | StepKind::Demote)
 }

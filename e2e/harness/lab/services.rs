@@ -38,7 +38,7 @@ pub const MARIADB: &[(&str, &str)] = &[
 pub fn prepare_web(lab: &Lab) {
     let conf = "worker_processes 1; pid /run/nginx.pid; error_log /var/log/web.log; events {} \
                 http { access_log off; server { listen 80 reuseport; location / { return 200 \"$hostname\\n\"; } } }";
-    for node in lab.nodes() {
+    for node in lab.nodes().into_iter().filter(|node| node.is_on()) {
         node.sh(&format!("cat >{WEB_CONF} <<'CONF'\n{conf}\nCONF")).ok();
     }
 }

@@ -70,10 +70,21 @@ impl AgentRunner {
 }
 
 impl RunnerInner {
+    /// A node that cannot use the log stops a primary without demoting it. Some agents refuse that, and report that the
+    /// instance is still promoted.
+    async fn run_and_demote_if_needed(&self, request: &AgentRequest) -> AgentOutcome {
+        let outcome = self.run(request.clone()).await;
+        if request.kind != ActionKind::Stop || outcome.monitor_result() != MonitorResult::RunningPromoted {
+            return outcome;
+        }
+        let demotion = self.run(AgentRequest { kind: ActionKind::Demote, ..request.clone() }).await;
+        if demotion.succeeded(ActionKind::Demote) { self.run(request.clone()).await } else { outcome }
+    }
+
     /// Runs an action without installing files, and then the health check that the action needs.
     pub(super) async fn run_with_health_check(&self, request: &AgentRequest) -> AgentOutcome {
         let started_at = Instant::now();
-        let outcome = self.run(request.clone()).await;
+        let outcome = self.run_and_demote_if_needed(request).await;
         let check = self.health_check_for(request);
         if check.is_none() || matches!(request.kind, ActionKind::Start | ActionKind::Stop) {
             self.health_records.clear(&request.instance);

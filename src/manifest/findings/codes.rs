@@ -196,7 +196,7 @@ codes! {
     QuorumLossConflictsWithWatchdog = 523 Error "a resource that keeps running without quorum on a node with only watchdog fencing"
         "Watchdog fencing is safe only because a node that loses quorum stops its resources or is reset. A resource that is frozen or demoted instead would keep running. Set `quorumLoss` to `Stop` or `Fence`, or give the node another fencing device."
     TooFewVotersForWatchdog = 524 Warning "watchdog fencing with too few voters"
-        "An expired watchdog confirms that a node is off only if a majority of the voters agrees without that node. This needs at least three voters; a witness counts as one."
+        "An expired watchdog confirms that a node is off only if a majority of the voters agrees without that node. This needs at least three voters; a witness counts as one. Two nodes need `pair` with a shared `disk` instead."
 
     NoAddress = 525 Error "a node without addresses"
         "The other nodes cannot reach this node. Add one address per network: `addresses: [192.0.2.1]`. Imported manifests have no addresses, because a CIB does not contain them. You can still compute a plan (`hafen plan DIR --state FILE`)."
@@ -248,7 +248,7 @@ codes! {
     TakesWhatNodeNeeds = 565 Error "a service that controls something that a node needs"
         "hafen stops a service on every node where it is not assigned. If the service is the address of a node, a unit that the node or hafen needs, or a file system that holds hafen's own files, that stop disconnects the node or stops its daemon. The same applies to the address of a fencing device, and for blocking hafen's port. Give the service an address, unit or directory of its own. To only monitor it, write `managed: false`."
     PairCannotBreakTie = 566 Error "a pair that could not break a tie"
-        "A node of a pair continues alone only after it has switched its peer off. So `pair` needs exactly two nodes, each with a vote and a fencing level that the other node can use, and fencing must be enabled. The commit that adds a witness removes `pair`."
+        "A node of a pair continues alone only after it has switched its peer off, or has won their shared `disk`. So `pair` needs exactly two nodes, each with a vote and a fencing level, and fencing must be enabled. Watchdogs need the `disk`. The commit that adds a witness removes `pair`."
     PairOnlyBmc = 567 Warning "a node of a pair that only its BMC can fence"
         "A BMC that loses power together with its node cannot confirm that the node is off. The peer then takes nothing over, and stops its primaries, until an operator runs `hafen fence confirm`. A power switch as a second level avoids that."
     PairMayLoseWrites = 568 Warning "replicated data that a pair does not protect"

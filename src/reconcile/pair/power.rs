@@ -12,8 +12,9 @@ use std::time::Duration;
 
 /// A device that is reachable reads the power within this time.
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause before a device that has failed is asked again.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The pause before a device that has failed is asked again grows with the length of the outage, between these limits.
+const MIN_RETRY_PAUSE: Duration = Duration::from_secs(1);
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// One fencing level of the peer.
 #[derive(Debug, Clone)]
@@ -73,10 +74,11 @@ impl PowerReadings {
 
     /// Asks each device of these levels, until it has answered once.
     pub fn ask_devices(&mut self, cx: &Context, peer: &NodeId, levels: &[FencingLevel], out: &mut Output) {
+        let retry_pause = (cx.elapsed(self.started_at) / 10).clamp(MIN_RETRY_PAUSE, MAX_RETRY_PAUSE);
         for (name, device) in levels.iter().flat_map(|level| &level.devices) {
             let is_due = match self.devices.get(name) {
                 None => true,
-                Some(DeviceAnswer::Failed { at }) => cx.elapsed(*at) >= RETRY_PAUSE,
+                Some(DeviceAnswer::Failed { at }) => cx.elapsed(*at) >= retry_pause,
                 Some(DeviceAnswer::Pending | DeviceAnswer::On | DeviceAnswer::Off) => false,
             };
             if is_due {

@@ -48,13 +48,19 @@ impl PeerSilence {
         self.echoed_seq.is_some()
     }
 
+    /// A peer that has just booted can get its vote back before it has echoed a heartbeat. The silence of its previous
+    /// boot must not count then.
+    fn duration_as_voter(&self, cx: &Context) -> Duration {
+        self.duration.min(cx.elapsed(cx.voters_changed_at))
+    }
+
     pub fn is_silent(&self, cx: &Context) -> bool {
-        self.duration > cx.suspect_after()
+        self.duration_as_voter(cx) > cx.suspect_after()
     }
 
     /// Whether the peer is lost, or has missed so many heartbeats that its power should be read.
     pub fn is_suspicious(&self, cx: &Context, leaderless_since: Option<Duration>) -> bool {
-        self.duration > silence_before_power_check(cx).min(cx.suspect_after())
+        self.duration_as_voter(cx) > silence_before_power_check(cx).min(cx.suspect_after())
             || self.lost_without_leader_since(cx, leaderless_since).is_some()
     }
 
@@ -70,7 +76,8 @@ impl PeerSilence {
         }
         let allowed_silence = if is_peer_restarting { LISTEN_TIME.max(cx.suspect_after()) } else { cx.suspect_after() };
         let listening_since = cx.started_at.max(self.last_stall_at);
-        let lost_at = (self.last_echo_at + allowed_silence).max(listening_since + LISTEN_TIME);
+        let lost_at =
+            (self.last_echo_at.max(cx.voters_changed_at) + allowed_silence).max(listening_since + LISTEN_TIME);
         if lost_at <= cx.now && !cx.has_recently_stalled() { Some(lost_at) } else { None }
     }
 

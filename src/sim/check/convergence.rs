@@ -43,7 +43,9 @@ impl Sim {
         if self.pair.is_some() && self.is_voter_missing() {
             return Some("a node has not got its vote back".into());
         }
-        if self.pair.as_ref().is_some_and(|pair| pair.disk.last_win() > state.last_disk_win) {
+        // The win of an excluded host is logged only when a machine joins under its name again.
+        let is_any_host_excluded = self.hosts.iter().any(|host| host.exclusion.is_some());
+        if !is_any_host_excluded && self.pair.as_ref().is_some_and(|pair| pair.disk.last_win() > state.last_disk_win) {
             return Some("a win of the shared disk is not in the log".into());
         }
         let graph = self.graph(self.states.len() - 1);

@@ -44,13 +44,14 @@ impl Sim {
         self.stats.notified_clone_op_count += 1;
     }
 
-    /// Whether an instance could have received a notification: it was running on an online node for as long as the
-    /// notification was pending.
+    /// Whether an instance could have received a notification: it was running on an online node, outside a
+    /// maintenance, for as long as the notification was pending.
     fn could_receive_notification(&self, key: &ClaimKey, notice_id: Epoch) -> bool {
         let states_with_notice = self.states.iter().rev().skip_while(|state| !state.notices.contains_key(&notice_id));
         states_with_notice.take_while(|state| state.notices.contains_key(&notice_id)).all(|state| {
             state.claims.get(key).is_some_and(|claim| claim.is_running())
                 && state.nodes[&key.node].membership == Membership::Online
+                && !state.is_unmanaged_on(&key.instance.resource, &key.node)
         })
     }
 }

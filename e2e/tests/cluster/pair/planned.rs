@@ -62,7 +62,9 @@ fn restarts_reboots_and_maintenance_fence_nobody() {
 fn each_node_can_be_fenced_as_a_test() {
     let pair = Pair::start(&pair_manifests(SHORT_TURNS));
     for node in ["n1", "n2"] {
-        pair.cluster.hafen(peer_of(node), &format!("fence test {node} --yes")).ok();
+        for command in [format!("drain {node}"), format!("fence test {node} --yes"), format!("undrain {node}")] {
+            pair.cluster.hafen(peer_of(node), &command).ok();
+        }
         pair.wait_until_both_vote();
         assert_eq!(pair.off_request_count(node), 1);
     }
@@ -92,6 +94,7 @@ fn remove_witness(pair: &Pair, manifests: &Manifests) {
     pair.lab().wait_until(WAIT_TIMEOUT, "three nodes vote", || pair.voters("n1").len() == 3);
     pair.push("n1", manifests);
     pair.lab().wait_until(WAIT_TIMEOUT, "two nodes vote", || pair.voters("n1") == ["n1", "n2"]);
+    pair.cluster.hafen("n3", "leave").ok();
     pair.lab().node("n3").off();
     pair.wait_until_both_vote();
 }
