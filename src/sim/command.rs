@@ -272,7 +272,7 @@ fn injected_bug_parser() -> impl clap::builder::TypedValueParser<Value = Planted
 
 #[cfg(feature = "mutants")]
 fn injectable_bugs() -> impl Iterator<Item = Planted> {
-    crate::mutants::EXPECTED_VIOLATIONS_BY_MUTANT.iter().map(|(fault, _)| *fault)
+    crate::mutants::all_mutants().into_iter().map(|(fault, _)| fault)
 }
 
 /// Runs mutation tests on the simulator's checkers. First, all seeds must pass with the unmodified code. Then each
@@ -308,7 +308,7 @@ fn detect_remaining_mutants(
     selected_bugs: &[Planted],
 ) -> Result<SimOutcome, CommandError> {
     let mut outcome = SimOutcome::Passed;
-    let mutants = crate::mutants::EXPECTED_VIOLATIONS_BY_MUTANT;
+    let mutants = crate::mutants::all_mutants();
     while let Some((fault, expected_invariants)) = mutants.get(next_index.fetch_add(1, Ordering::Relaxed) as usize) {
         if !selected_bugs.is_empty() && !selected_bugs.contains(fault) {
             continue;

@@ -13,7 +13,7 @@ pub const MAX_SEEDS: u64 = 10_000;
 
 /// For each bug that can be injected, the invariants that it may violate. A violation of any one of them counts as
 /// detection.
-pub const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
+const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::GrantedPastLimit, &[I::InstanceLimits, I::Claims]),
     (Planted::PromotedPastLimit, &[I::InstanceLimits]),
     // With this bug, the log also accepts a report about an earlier claim. It then wrongly believes that the service
@@ -82,6 +82,10 @@ pub const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::FilesRemovedBeforeStop, &[I::Files]),
     (Planted::FailedStopFencesAgain, &[I::NoNeedlessFencing]),
     (Planted::FailedStopLosesQuorum, &[I::NoNeedlessFencing]),
+];
+
+/// The same for the bugs that only a pair can show. They are searched among the seeds of pairs.
+const EXPECTED_VIOLATIONS_BY_PAIR_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::PairJointMembershipIgnored, &[I::OneNodeAlone, I::CommittedEntriesKept]),
     (Planted::PairNewBootBreaksTie, &[I::OneNodeAlone, I::CommittedEntriesKept]),
     (Planted::PairWithoutTurns, &[I::PairOutcome]),
@@ -97,6 +101,11 @@ pub const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::PairTrustsCopyOfDisk, &[I::OneNodeAlone, I::CommittedEntriesKept, I::Evidence]),
 ];
 
+/// Every bug that can be injected, with the invariants that it may violate.
+pub fn all_mutants() -> Vec<(Planted, &'static [Invariant])> {
+    [EXPECTED_VIOLATIONS_BY_MUTANT, EXPECTED_VIOLATIONS_BY_PAIR_MUTANT].concat()
+}
+
 /// The first violation that the checkers reported for an injected bug.
 #[derive(Debug, Clone)]
 pub struct MutantDetection {
@@ -111,7 +120,9 @@ pub struct MutantDetection {
 pub fn detect_mutant(fault: Planted, expected_invariants: &[Invariant], seed_count: u64) -> Option<MutantDetection> {
     super::clear_started_cluster_cache();
     plant(Some(fault));
-    let detection = (1..=seed_count).find_map(|seed| {
+    let needs_pair = EXPECTED_VIOLATIONS_BY_PAIR_MUTANT.iter().any(|(pair_fault, _)| *pair_fault == fault);
+    let first_seed = if needs_pair { crate::schedule::FIRST_SEED_OF_PAIRS_ONLY } else { 1 };
+    let detection = (first_seed..first_seed + seed_count).find_map(|seed| {
         let violation = run(&Schedule::from_seed(seed)).err()?;
         let is_expected = expected_invariants.contains(&violation.invariant);
         Some(MutantDetection { seed, invariant: violation.invariant, message: violation.message, is_expected })

@@ -33,7 +33,7 @@ const MANIFEST_CHANGE_SCHEDULE_ONE_IN: u64 = 6;
 /// In one of this many seeds, the cluster is a pair.
 const PAIR_SCHEDULE_ONE_IN: u64 = 12;
 /// From this seed on, every cluster is a pair.
-const FIRST_SEED_OF_PAIRS_ONLY: u64 = 1_000_000_000_000;
+pub const FIRST_SEED_OF_PAIRS_ONLY: u64 = 1_000_000_000_000;
 /// The limits for the number of faults in a schedule. Several faults can overlap.
 const MIN_FAULTS: u64 = 1;
 const MAX_FAULTS: u64 = 9;
