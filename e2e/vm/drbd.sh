@@ -15,6 +15,7 @@ export VM_PACKAGES=lvm2,libvirt-daemon-system,libvirt-clients,libxml2-utils,qemu
 . ./steps.sh
 [ $# -gt 0 ] || set -- install moves grow cut_links power_cuts behind destroy
 VM_TIMEOUT=300 ROUNDS=${ROUNDS:-10} SAID=$RUN/said HELPERS=()
+export HAFEN_AGE_KEY=$RUN/witness.key
 
 hafen() { HAFEN_DATA_DIR=$RUN/witness "$RUN/hafen" "$@"; }
 beside() { ip netns exec "$NS" "$@" </dev/null & HELPERS+=($!); }

@@ -112,7 +112,7 @@ on() {
     shift
     case $i in
     3) vm_sh 3 "export PATH=/opt/hafen:\$PATH; $*" ;;
-    *) ip netns exec "$NS-$i" env "PATH=$RUN:$PATH" "HAFEN_DATA_DIR=$RUN/p$i" bash -c "$*" ;;
+    *) ip netns exec "$NS-$i" env "PATH=$RUN:$PATH" "HAFEN_DATA_DIR=$RUN/p$i" "HAFEN_AGE_KEY=$RUN/p$i.key" bash -c "$*" ;;
     esac
 }
 
@@ -124,7 +124,7 @@ agent() {
     *)
         # A /run of its own, in a mount namespace that `unshare` has made: agents of both nodes keep their state there.
         ip netns exec "$NS-$i" unshare --mount --propagation private bash -c \
-            'mount -t tmpfs run /run && ln -s "$3" /run/pair-disk && exec env HAFEN_LOG=info,openraft=off HAFEN_DATA_DIR="$1" HAFEN_BOOT_ID_FILE="$1.boot" "$2" agent' \
+            'mount -t tmpfs run /run && ln -s "$3" /run/pair-disk && exec env HAFEN_LOG=info,openraft=off HAFEN_DATA_DIR="$1" HAFEN_AGE_KEY="$1.key" HAFEN_BOOT_ID_FILE="$1.boot" "$2" agent' \
             _ "$RUN/p$i" "$RUN/hafen" "$RUN/n3.data" >>"$RUN/p$i.log" 2>&1 </dev/null &
         echo $! >"$RUN/p$i.pid"
         disown

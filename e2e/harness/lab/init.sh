@@ -23,6 +23,10 @@ new_root() { # builds the node's root at $1
     mount -t tmpfs -o size=64m,mode=755 "$LAB/$NAME" "$R"
     mkdir -p "$R"/{usr,etc,var,proc,sys,dev,run,tmp,root,home,mnt,old,opt/lab,opt/hafen,srv/shared}
     for d in bin sbin lib lib32 lib64 libx32; do [ ! -d "/usr/$d" ] || ln -s "usr/$d" "$R/$d"; done
+    # A whiteout hides the host's own hafen, whose keys all nodes would otherwise share.
+    for d in etc/hafen var/lib/hafen; do
+        if [ -e "/$d" ] && [ ! -e "$D/disk/$d" ]; then mkdir -p "$D/disk/${d%/*}"; mknod "$D/disk/$d" c 0 0; fi
+    done
     for d in usr etc var; do
         mkdir -p "$D/disk/$d" "$D/disk/.work-$d"
         mount -t overlay "$NAME-$d" -o "lowerdir=/$d,upperdir=$D/disk/$d,workdir=$D/disk/.work-$d" "$R/$d"
