@@ -98,7 +98,8 @@ sim: deps-build ## simulate clusters under faults: SEEDS=1000 FROM=1; prints the
 
 mutants: deps-build ## plant every known fault in the code, and check that the simulator or a test finds it
 	$(CARGO) test --locked --lib --features hafen-sim/mutants --target-dir target/mutants \
-	  --package hafen-log --package hafen-manifest --package hafen-plan --package hafen-sim --package hafen-state planted_
+	  --package hafen-log --package hafen-manifest --package hafen-plan --package hafen-reconcile --package hafen-sim \
+	  --package hafen-state planted_
 	$(CARGO) run --locked --profile sim --package hafen-sim --features mutants --target-dir target/mutants -- mutants
 
 clean: ## remove what was built

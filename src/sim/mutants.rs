@@ -90,14 +90,12 @@ const EXPECTED_VIOLATIONS_BY_PAIR_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::PairNewBootBreaksTie, &[I::OneNodeAlone, I::CommittedEntriesKept]),
     (Planted::PairWithoutTurns, &[I::PairOutcome]),
     (Planted::PairFailedFencingIsProof, &[I::Evidence, I::InstanceLimits]),
-    (Planted::PairAbsentNodeKeepsVote, &[I::PairOutcome]),
     (Planted::PairPrimaryRunsWithoutLeader, &[I::Quorum]),
     (Planted::PairBidIgnoresRival, &[I::OneNodeAlone, I::CommittedEntriesKept]),
     (Planted::PairOpenWinIgnored, &[I::OneNodeAlone, I::CommittedEntriesKept, I::Evidence]),
     (Planted::PairWinIsNotLogged, &[I::Convergence]),
     (Planted::PairDiskRenewsLeaseOfLoser, &[I::Evidence]),
     (Planted::PairDiskRenewsLeaseWithoutVote, &[I::Evidence]),
-    (Planted::PairLeaseCountsBeforeSoleVoter, &[I::Evidence]),
     (Planted::PairTrustsCopyOfDisk, &[I::OneNodeAlone, I::CommittedEntriesKept, I::Evidence]),
 ];
 

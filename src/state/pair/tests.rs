@@ -1,3 +1,5 @@
+//! Tests the rules of a pair that follow from the log: who has a vote, who may break a tie, and what `Alone` proves.
+
 use super::*;
 use crate::deploy::target::spec_to_chunks;
 use crate::testing::{TestCluster, incarnation};
@@ -131,6 +133,11 @@ fn a_win_of_the_disk_ends_no_claim_and_its_number_is_stored() {
     assert_eq!((stored.last_disk_win, stored.pair_disk()), (3, Some("/dev/a")));
 }
 
+hafen_model::found_by!(
+    planted_pair_absent_node_keeps_vote,
+    PairAbsentNodeKeepsVote,
+    a_node_in_maintenance_gives_up_its_vote_and_gets_it_back
+);
 hafen_model::found_by!(
     planted_pair_change_in_tail_ignored,
     PairChangeInTailIgnored,

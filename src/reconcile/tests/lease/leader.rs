@@ -60,6 +60,33 @@ fn a_new_leader_counts_every_lease_from_its_own_start() {
 }
 
 #[test]
+fn a_lease_that_the_shared_disk_renews_counts_from_when_the_leader_is_the_only_voter() {
+    let mut pair = TestCluster::new(&["n1", "n2"]);
+    pair.add_resources(&["a"]);
+    pair.spec.devices.values_mut().for_each(|device| device.agent = "watchdog".into());
+    pair.spec.cluster.pair = Some(Pair { disk: Some("/dev/shared".into()), ..Pair::default() });
+    let mut cluster = WatchdogCluster::from_cluster(&pair);
+    let mut driver = cluster.start_node("n1");
+    cluster.suspect("n2");
+    driver.step(1_000, NodeEvent::Committed(Arc::new(cluster.state.clone())));
+    driver.now_ms = 8_000;
+    driver.voters = vec!["n1".into()];
+    driver.set_leader("n1", 1);
+    for (at_ms, expected_wait_ms) in [(19_999, None), (20_000, Some(&12_000))] {
+        driver.hear_peers(at_ms, &[]);
+        driver.answer_proposals();
+        driver.hear_peers(at_ms, &[]);
+        assert_eq!(driver.watchdog_waits_ms().first(), expected_wait_ms, "at {at_ms} ms");
+    }
+}
+
+hafen_model::found_by!(
+    planted_pair_lease_counts_before_sole_voter,
+    PairLeaseCountsBeforeSoleVoter,
+    a_lease_that_the_shared_disk_renews_counts_from_when_the_leader_is_the_only_voter
+);
+
+#[test]
 fn node_without_dependents_is_not_proven_off() {
     let mut cluster = WatchdogCluster::new();
     let mut driver = cluster.start_node("n1");

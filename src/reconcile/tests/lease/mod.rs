@@ -42,7 +42,7 @@ impl WatchdogCluster {
 
     fn from_cluster(test_cluster: &TestCluster) -> Self {
         let mut cluster = Self { state: State::default() };
-        for node in ["n1", "n2", "n3"] {
+        for node in test_cluster.spec.nodes.keys().map(NodeId::as_str) {
             cluster.state.admitted.insert(node.into(), AdmittedNode { addresses: Vec::new(), port: 7443 });
             cluster.apply(Command::Join { node: node.into(), incarnation: incarnation(node), join_info: join_info() });
         }
@@ -52,7 +52,7 @@ impl WatchdogCluster {
         for command in push_commands(&test_cluster.spec, Revision::from("1"), None) {
             cluster.apply(command);
         }
-        for node in ["n1", "n2", "n3"] {
+        for node in test_cluster.spec.nodes.keys().map(NodeId::as_str) {
             cluster.apply(Command::Probe(ProbeReport {
                 resource: "a".into(),
                 node: node.into(),
@@ -134,6 +134,7 @@ impl WatchdogCluster {
             now_ms: 0,
             effects: Vec::new(),
             open_proposals: Vec::new(),
+            voters: self.state.nodes.keys().cloned().collect(),
         };
         driver.step(0, NodeEvent::Committed(Arc::new(self.state.clone())));
         driver.set_leader("n1", 1);
@@ -147,6 +148,8 @@ struct NodeDriver {
     now_ms: u64,
     effects: Vec<Effect>,
     open_proposals: Vec<ProposalId>,
+    /// The voters that `set_leader` reports.
+    voters: Vec<NodeId>,
 }
 
 impl NodeDriver {
@@ -165,7 +168,7 @@ impl NodeDriver {
             is_self: self.node.name().as_str() == leader,
             term,
             leader: Some(leader.into()),
-            voters: ["n1", "n2", "n3"].map(NodeId::new).into(),
+            voters: self.voters.clone(),
             ..Leadership::default()
         };
         self.step(self.now_ms, NodeEvent::Leadership(leadership));
