@@ -1,10 +1,10 @@
 #!/bin/bash
 # A guest on DRBD (`make drbd-test`). Its two hosts are virtual machines with LVM, DRBD and libvirt; the witness is a daemon
-# of this machine.
+# of this machine. With PAIR=1 there is no witness, and the hosts are a pair.
 #
 # The guest (e2e/harness/guests/writer.s) numbers its writes, checks each block, and tells this machine of every write that was
 # acknowledged and of the last write that it finds when it boots. After each case both copies must be equal.
-# usage: drbd.sh [CASE]...    ROUNDS=10   HAFEN=program (target/debug/hafen)   KEEP=1 leaves the machines running
+# usage: drbd.sh [CASE]...    ROUNDS=10   HAFEN=program (target/debug/hafen)   PAIR=1   KEEP=1 leaves the machines running
 set -euo pipefail
 cd "$(dirname "$0")"
 export VM_DIR=${VM_DIR:-/var/tmp/hafen-drbd} VM_NS=${VM_NS:-hafen-drbd} VM_KIND=
@@ -17,7 +17,11 @@ export VM_PACKAGES=lvm2,libvirt-daemon-system,libvirt-clients,libxml2-utils,qemu
 VM_TIMEOUT=300 ROUNDS=${ROUNDS:-10} SAID=$RUN/said HELPERS=()
 export HAFEN_AGE_KEY=$RUN/witness.key
 
-hafen() { HAFEN_DATA_DIR=$RUN/witness "$RUN/hafen" "$@"; }
+# In a pair, the commands go to the host SURVIVOR, which the current case leaves running.
+SURVIVOR=1
+hafen() (
+    if [ -n "${PAIR:-}" ]; then on $SURVIVOR "hafen ${*@Q}" && echo; else HAFEN_DATA_DIR=$RUN/witness "$RUN/hafen" "$@"; fi
+)
 beside() { ip netns exec "$NS" "$@" </dev/null & HELPERS+=($!); }
 
 finish() {
@@ -29,6 +33,7 @@ finish() {
 }
 
 witness() {
+    [ -z "${PAIR:-}" ] || return 0
     # A /srv of its own, in a mount namespace that `unshare` has made: fence_lab looks for its switch there.
     # shellcheck disable=SC2016 # for the inner shell
     beside unshare --mount --propagation private bash -c 'mount -t tmpfs srv /srv && mkdir /srv/shared &&
@@ -37,6 +42,7 @@ witness() {
 }
 
 push() { # MESSAGE
+    if [ -n "${PAIR:-}" ]; then push_from $SURVIVOR "$RUN/m" "$1"; return; fi
     git -C "$RUN/m" add -A
     git -C "$RUN/m" -c user.name=admin -c user.email=admin@example.net commit -qm "$1"
     git -C "$RUN/m" push -q -o allow-removals "$RUN/witness/repo.git" main 2>"$RUN/pushed" || fail "$(cat "$RUN/pushed")"
@@ -58,7 +64,7 @@ check_writes() {
 settle() {
     wait_for "all is well" hafen wait --for healthy --timeout 10s
     writes
-    ACTIVE=$(hafen vm list | awk '{ print substr($3, 2) }') OTHER=$((3 - ACTIVE))
+    ACTIVE=$(hafen vm list | awk 'NF { print substr($3, 2) }') OTHER=$((3 - ACTIVE)) SURVIVOR=$ACTIVE
     check_writes
 }
 
@@ -74,6 +80,17 @@ compare() {
     settle
 }
 
+join_witness() {
+    local i
+    hafen init --name n3 --addresses "$NET.254" --cluster vm >/dev/null 2>&1
+    witness
+    wait_for "the witness leads" hafen token
+    for i in 1 2; do
+        on $i "hafen join $(hafen token 2>/dev/null) --name n$i --addresses $NET.$i; touch /etc/joined; sync" >/dev/null
+    done
+    wait_for "all are online" eval '[ "$(hafen status | grep -c Online)" = 3 ]'
+}
+
 case_install() {
     local i
     rm -rf "$RUN/m" "$RUN/witness" "$RUN/witness.log"
@@ -81,16 +98,18 @@ case_install() {
     ../harness/guests/writer.sh "$RUN/writer.img"
     vm_payload "$RUN/hafen" "$RUN/writer.img" drbd/at-boot
     for i in 1 2; do vm_start $i '' fresh; done
-    hafen init --name n3 --addresses "$NET.254" --cluster vm >/dev/null 2>&1
-    witness
     for i in 1 2; do
         vm_wait $i
         wait_for "libvirt answers on n$i" on $i 'virsh capabilities'
-        on $i "hafen join $(hafen token 2>/dev/null) --name n$i --addresses $NET.$i; touch /etc/joined; sync" >/dev/null
     done
-    wait_for "all are online" eval '[ "$(hafen status | grep -c Online)" = 3 ]'
+    if [ -n "${PAIR:-}" ]; then join_pair; else join_witness; fi
     git init -q -b main "$RUN/m"
     sed "s/SHA256/$(sha256sum <"$RUN/writer.img" | cut -c-64)/" drbd/cluster.yaml >"$RUN/m/cluster.yaml"
+    if [ -n "${PAIR:-}" ]; then
+        sed -i -e 's/ role: Agent,//' -e 's/^  hosts:/  pair: { delay: 30s }\n&/' "$RUN/m/cluster.yaml"
+    else
+        cp drbd/witness.yaml "$RUN/m"
+    fi
     cp drbd/shop.* "$RUN/m"
     push "Add a guest"
     for i in 1 2; do wait_for "n$i is trusted" hafen fence trust n$i --reason "the test switches it"; done
@@ -117,10 +136,9 @@ case_grow() {
     vm_lives "$OTHER" || vm_start "$OTHER" ''
 }
 
-link() { local i; for i in 1 2; do ip netns exec "$NS" bridge link set dev "n$i" isolated "$1"; done; }
 is_behind() { hafen vm disk list | grep -q "n$1 is not in sync"; }
 
-# Every second cut comes while both copies are primary.
+# Every second cut comes while both copies are primary. In a pair, the host of the guest fences the other.
 case_cut_links() {
     local boot round
     boot=$(last 2)
@@ -129,21 +147,21 @@ case_cut_links() {
             hafen move shop --to "n$OTHER" --no-wait 2>/dev/null
             on "$ACTIVE" 'until grep -q Primary/Primary /proc/drbd; do sleep 0.1; done'
         fi
-        link on
+        vm_isolate on
         wait_for "the other copy is behind" is_behind "$OTHER"
         writes
-        link off
+        vm_isolate off
         settle
         hafen cleanup shop 2>/dev/null
     done
     [ "$(last 2)" = "$boot" ] || fail "a cut link has rebooted the guest"
-    [ ! -s "$RUN/fenced" ] || fail "a cut link has fenced $(cat "$RUN/fenced")"
+    [ -n "${PAIR:-}" ] || [ ! -s "$RUN/fenced" ] || fail "a cut link has fenced $(cat "$RUN/fenced")"
 }
 
 case_power_cuts() {
     local was
     for _ in $(seq "$ROUNDS"); do
-        was=$ACTIVE
+        was=$ACTIVE SURVIVOR=$OTHER
         vm_off "$ACTIVE"
         sleep 1
         writes
@@ -162,7 +180,8 @@ case_behind() {
     sleep 1
     written=$(last 3)
     vm_lives "$OTHER" || vm_start "$OTHER" ''
-    wait_for "n$OTHER is back" eval "hafen status | grep -q 'n$OTHER .*Online'"
+    SURVIVOR=$OTHER
+    wait_for "n$OTHER is back" eval "hafen status 2>&1 | grep -q 'n$OTHER .*Online\|n$OTHER waits'"
     vm_lives "$ACTIVE" || vm_start "$ACTIVE" ''
     wait_for "the guest writes" writes_after "$written"
     settle
@@ -170,7 +189,7 @@ case_behind() {
 }
 
 case_destroy() {
-    git -C "$RUN/m" rm -q shop.yaml
+    rm "$RUN/m/shop.yaml"
     push "Remove the guest"
     wait_for "it is stopped" hafen vm disk destroy shop-root --dry-run
     on_each "1 2" 'lvs vg0/hafen-shop-root'

@@ -81,6 +81,8 @@ vm_lives() { [ -e "$RUN/n$1.pid" ] && grep -qsa "hafen-n$1" "/proc/$(cat "$RUN/n
 vm_off() { while vm_lives "$1"; do kill -9 "$(cat "$RUN/n$1.pid")"; sleep 0.2; done; }
 vm_cut() { ip -n "$NS" link set "n$1" nomaster; }
 vm_heal() { ip -n "$NS" link set "n$1" master br0; }
+# vm_isolate on|off: cuts only the link between the machines 1 and 2.
+vm_isolate() { local i; for i in 1 2; do ip netns exec "$NS" bridge link set dev "n$i" isolated "$1"; done; }
 
 # vm_down: ends the machines and takes the network away.
 vm_down() {

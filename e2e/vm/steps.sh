@@ -25,3 +25,19 @@ wait_for() { # WHAT COMMAND...
         sleep 3
     done
 }
+
+# join_pair: makes the machines 1 and 2 a cluster. Their `at-boot` starts the daemon once /etc/joined exists.
+join_pair() {
+    on 1 "hafen init --name n1 --addresses $NET.1 --cluster vm; touch /etc/joined; sync" >/dev/null
+    wait_for "n1 leads" on 1 'hafen token >/run/token'
+    on 2 "hafen join $(on 1 'cat /run/token') --name n2 --addresses $NET.2; touch /etc/joined; sync" >/dev/null
+    # shellcheck disable=SC2016 # for the machine's shell
+    wait_for "both are online" on 1 '[ $(hafen status | grep -c Online) = 2 ]'
+}
+
+# push_from I DIRECTORY MESSAGE: commits the files of a directory of this machine, and pushes them on machine I.
+push_from() {
+    on "$1" "rm -rf /tmp/m; git clone -q /var/lib/hafen/repo.git /tmp/m; cd /tmp/m; rm -f ./*
+        echo $(tar -C "$2" --exclude=.git -cz . | base64 -w0) | base64 -d | tar -xz; git add -A
+        git -c user.name=admin -c user.email=admin@example.net commit -qm '$3'; git push -q -o allow-removals origin HEAD:main" >/dev/null
+}

@@ -1,11 +1,12 @@
-# A database on a replicated disk: two nodes hold the data, and a witness breaks the tie if they lose contact.
+# A database on a replicated disk: two nodes hold the data, and fencing breaks the tie if they lose contact.
 #
-# Shows: a promotable Clone, an Order and a Colocation with its promoted role, a preferred Location by label, a witness,
+# Shows: a promotable Clone, an Order and a Colocation with its promoted role, a preferred Location by label, a pair,
 # and a fencing level in which both power supplies of a node must be off.
 apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: drbd }
 spec:
+  pair: {}
   detection: { profile: Default }
   fencing: { enabled: true, timeout: 60s, action: Reboot }
 ---

@@ -12,11 +12,3 @@ metadata: { name: n2, labels: { rack: b } }
 spec:
   addresses: [10.77.0.12, 10.78.0.12]
   fencing: [[pdu-a, pdu-b]]
----
-# The witness votes but runs no services, so it needs no fencing.
-apiVersion: hafen/v1alpha1
-kind: Node
-metadata: { name: w1 }
-spec:
-  addresses: [10.77.0.13, 10.78.0.13]
-  role: Witness

@@ -6,6 +6,7 @@ spec:
   agent: ocf:linbit:drbd
   params:
     drbd_resource: db
+  promoteIf: [sh, -c, 'test "$(drbdadm dstate $0 | uniq)" = UpToDate/UpToDate', db]
   operations:
     start: { timeout: 240s }
     stop: { timeout: 100s }
@@ -25,16 +26,20 @@ spec:
   promotable: { max: 1 }
   notify: true
   interleave: true
-# /etc/drbd.d/db.res, the same on all three machines, for DRBD 9. DRBD's quorum replaces a `fence-peer` handler: a
-# copy that may have missed writes cannot be promoted. The hostnames are the names of the nodes. On w1, which runs no
-# resources, run `drbdadm up db` at boot.
+---
+# Chooses the first primary. Later, only the last primary or a replica that is in sync with it is promoted.
+apiVersion: hafen/v1alpha1
+kind: Location
+metadata: { name: drbd-first-on-n1 }
+spec: { resource: drbd-db, nodes: [n1], role: Promoted, strength: Preferred, weight: 10 }
+# /etc/drbd.d/db.res, the same on both nodes, for DRBD 8.4. The hostnames are the names of the nodes. A primary that
+# has lost its peer blocks its writes until hafen has recorded that the other replica must not be promoted.
 #
 #   resource db {
-#     options { auto-promote no; quorum majority; on-no-quorum io-error; }
 #     net { protocol C; }
+#     disk { fencing resource-and-stonith; }
+#     handlers { fence-peer "sh /run/hafen/shims/hafen-fence-peer"; }
 #     device /dev/drbd0; disk /dev/vg0/db; meta-disk internal;
-#     on n1 { node-id 0; address 10.78.0.11:7788; }
-#     on n2 { node-id 1; address 10.78.0.12:7788; }
-#     on w1 { node-id 2; address 10.78.0.13:7788; disk none; }
-#     connection-mesh { hosts n1 n2 w1; }
+#     on n1 { address 10.78.0.11:7788; }
+#     on n2 { address 10.78.0.12:7788; }
 #   }

@@ -231,6 +231,7 @@ impl RaftStateMachine<TypeConfig> for LogStateMachine {
         .await;
         match install_result {
             Ok(state) => {
+                tracing::info!(index = state.index.0, "installed a snapshot from the leader");
                 self.restore(meta, state);
                 Ok(())
             }

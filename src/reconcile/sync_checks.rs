@@ -1,6 +1,7 @@
 //! Runs a resource's `promoteIf` command (the sync check), which says whether the replica on this node has all the data
 //! of the primary. On the primary's node, this module runs an extra monitor instead: a replica's negative result counts
-//! only if the primary was healthy (`state::primaries`).
+//! only if the primary was healthy (`state::primaries`). A primary that has lost its replicas also runs `promoteIf`,
+//! to learn when they are back (`state::replication_loss`).
 //!
 //! If the command fails, hangs or cannot be run, the replica counts as out of sync.
 
@@ -79,6 +80,9 @@ impl SyncChecks {
                     ops.start_unscheduled_monitor(cx, key, claim, out);
                 }
                 report_stopped_replica(cx, resource, primary, out);
+                if let Some(lost_at) = primary.replication_lost_at {
+                    self.check_replication_on_primary(cx, resource, claim, command, lost_at, out);
+                }
                 continue;
             }
             let Some(timing) = sync_check_timing(cx, claim) else { continue };
@@ -90,6 +94,29 @@ impl SyncChecks {
             if let Some(result) = replica.last_result {
                 report_result(cx, result, primary_key, primary, out);
             }
+        }
+    }
+
+    fn check_replication_on_primary(
+        &mut self,
+        cx: &Context,
+        resource: &ResourceId,
+        claim: &Claim,
+        command: &CommandLine,
+        lost_at: LogIndex,
+        out: &mut Output,
+    ) {
+        let has_replica = cx.state.claims_of(resource).any(|(key, claim)| key.node != *cx.node() && claim.is_running());
+        let (true, Some(timing)) = (has_replica, sync_check_timing(cx, claim)) else { return };
+        let local_replica = self.replicas.entry(resource.clone()).or_default();
+        local_replica.expire_run_and_result(claim.changed_at, lost_at, timing, cx.now);
+        local_replica.start_if_due(cx, resource, command, timing, out);
+        if let Some(result) = local_replica.last_result
+            && result.is_in_sync
+        {
+            let (node, began) = (cx.node().clone(), result.log_index_at_start);
+            let command = Command::ReplicationRestored { resource: resource.clone(), node, began };
+            out.propose_unless_pending(ProposalTag::InSync(resource.clone()), command);
         }
     }
 }
@@ -200,7 +227,7 @@ fn report_result(
 ) {
     let is_in_sync_in_log =
         primary.in_sync.contains(cx.node()) && !primary.maybe_out_of_sync_since.contains_key(cx.node());
-    if result.is_in_sync == is_in_sync_in_log {
+    if result.is_in_sync == is_in_sync_in_log || primary.replication_lost_at.is_some() {
         return;
     }
     // Below `STRICT_CHECKS_FEATURE_LEVEL`, the log accepts every negative result at once. But `promoteIf` also fails

@@ -278,6 +278,10 @@ impl State {
             }
             Command::Alone(alone) => self.apply_alone(ctx, alone),
             Command::DiskWin { number } => self.apply_disk_win(*number),
+            Command::ReplicationLost { resource, node, boot } => self.apply_replication_lost(ctx, resource, node, boot),
+            Command::ReplicationRestored { resource, node, began } => {
+                self.apply_replication_restored(resource, node, *began)
+            }
         }
     }
 

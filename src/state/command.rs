@@ -446,6 +446,18 @@ pub enum Command {
     DiskWin {
         number: u64,
     },
+    /// A primary has lost its replicas, and asks whether it may write without them.
+    ReplicationLost {
+        resource: ResourceId,
+        node: NodeId,
+        boot: BootId,
+    },
+    /// A `promoteIf` that began at the log index `began` has passed on a primary that had lost its replicas.
+    ReplicationRestored {
+        resource: ResourceId,
+        node: NodeId,
+        began: LogIndex,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -526,7 +538,9 @@ impl Command {
             | Self::TargetTookEffect { .. }
             | Self::RollbackRefused { .. }
             | Self::Alone(_)
-            | Self::DiskWin { .. } => 4,
+            | Self::DiskWin { .. }
+            | Self::ReplicationLost { .. }
+            | Self::ReplicationRestored { .. } => 4,
             Self::Advance { to, .. } => match to {
                 Phase::Reloading => 2,
                 Phase::Starting

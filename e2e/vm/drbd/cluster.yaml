@@ -22,9 +22,3 @@ apiVersion: hafen/v1alpha1
 kind: Node
 metadata: { name: n2 }
 spec: { addresses: [10.79.7.2], role: Agent, fencing: [[pdu]], capacity: { memory: 256 } }
----
-apiVersion: hafen/v1alpha1
-kind: Node
-metadata: { name: n3 }
-# It alone votes: an emulated host stands still for longer than a leader may.
-spec: { addresses: [10.79.7.254], role: Witness }

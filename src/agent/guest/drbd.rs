@@ -14,6 +14,11 @@ use std::path::Path;
 /// Pacemaker's tools.
 pub const FENCE_PEER_HANDLER: &str = "hafen-fence-peer";
 
+/// The environment variable in which DRBD tells a handler the name of its resource.
+pub const DRBD_RESOURCE_VARIABLE: &str = "DRBD_RESOURCE";
+/// The DRBD resource of a guest's disk is named by this prefix and the disk's id.
+pub const GUEST_DRBD_PREFIX: &str = "hafen-";
+
 /// The exit code with which `hafen shim hafen-fence-peer` passes a verdict to the handler script. The codes differ from
 /// those of hafen's own errors, after which the script asks again.
 pub fn fence_peer_exit_code(verdict: DrbdFencePeerVerdict) -> u8 {
@@ -30,13 +35,13 @@ pub fn fence_peer_script(binary: &str) -> String {
     let resume_writes_code = fence_peer_exit_code(DrbdFencePeerVerdict::ResumeWrites);
     let refuse_code = fence_peer_exit_code(DrbdFencePeerVerdict::Refuse);
     format!(
-        "#!/bin/sh\nwhile :; do\n  '{binary}' shim {FENCE_PEER_HANDLER} \"${{DRBD_RESOURCE#hafen-}}\"\n  \
+        "#!/bin/sh\nwhile :; do\n  '{binary}' shim {FENCE_PEER_HANDLER} \"${{DRBD_RESOURCE#{GUEST_DRBD_PREFIX}}}\"\n  \
          case $? in {resume_writes_code}) exit 4 ;; {refuse_code}) exit 20 ;; esac\n  sleep 0.3\ndone\n"
     )
 }
 
 fn drbd_resource_name(volume: &GuestVolume) -> String {
-    format!("hafen-{}", volume.id)
+    format!("{GUEST_DRBD_PREFIX}{}", volume.id)
 }
 
 /// Asks DRBD for the status of this host's disk replica. Returns None if the DRBD resource is not up.

@@ -11,7 +11,9 @@ pub mod processes;
 mod tpm;
 mod volumes;
 
-pub use drbd::{FENCE_PEER_HANDLER, fence_peer_exit_code, fence_peer_script};
+pub use drbd::{
+    DRBD_RESOURCE_VARIABLE, FENCE_PEER_HANDLER, GUEST_DRBD_PREFIX, fence_peer_exit_code, fence_peer_script,
+};
 pub use error::HostError;
 pub use libvirt::GuestConsole;
 

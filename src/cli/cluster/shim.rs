@@ -28,6 +28,7 @@ pub struct ShimArgs {
 /// resource. Resource parameters are not sent, because they can contain secrets.
 fn should_forward_env_var(name: &str) -> bool {
     name.starts_with("HAFEN_")
+        || name == hafen_agent::guest::DRBD_RESOURCE_VARIABLE
         || name.starts_with("OCF_RESKEY_CRM_meta_")
         || (name.starts_with("OCF_") && !name.starts_with("OCF_RESKEY_"))
 }

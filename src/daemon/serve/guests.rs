@@ -3,12 +3,7 @@
 use crate::run::event_loop::ReconcilerStatus;
 use crate::run::transport::PeerTransport;
 use crate::shared::Daemon;
-use hafen_agent::guest::fence_peer_exit_code;
-use hafen_api::types::ShimView;
-use hafen_guest::{
-    DiskReportError, DrbdFencePeerVerdict, GuestClusterView, GuestError, GuestPeerRequest, GuestPeerResponse,
-    GuestResult,
-};
+use hafen_guest::{DiskReportError, GuestClusterView, GuestError, GuestPeerRequest, GuestPeerResponse, GuestResult};
 use hafen_log::RaftLog;
 use hafen_model::{BootId, DiskId, NodeId, ResourceId};
 use hafen_net::{PeerClients, RequestRetryPolicy};
@@ -100,18 +95,6 @@ impl GuestClusterView for DaemonClusterHandle {
             RequestRetryPolicy::Never,
         ));
         serde_json::from_slice(&response.map_err(GuestError::host)?).map_err(GuestError::host)
-    }
-}
-
-/// Answers a call of DRBD's `fence-peer` handler.
-pub(crate) async fn fence_peer(daemon: &Daemon, disk: DiskId) -> ShimView {
-    let cluster = DaemonClusterHandle::new(daemon);
-    let verdict =
-        tokio::task::spawn_blocking(move || DrbdFencePeerVerdict::request(&cluster, &cluster.node, &disk)).await;
-    ShimView {
-        exit: fence_peer_exit_code(verdict.unwrap_or(DrbdFencePeerVerdict::AskAgain)),
-        stdout: String::new(),
-        stderr: String::new(),
     }
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod backend;
 pub(crate) mod cache;
 pub(crate) mod changes;
 pub(crate) mod consoles;
+mod fence_peer;
 pub(crate) mod guests;
 pub(crate) mod history_file;
 mod logs;

@@ -42,9 +42,9 @@ enum ShimError {
 /// Executes an agent's call of a Pacemaker tool, and returns the output and exit code that the real tool would give.
 pub(crate) async fn handle_shim_call(daemon: &Daemon, request: ShimCall) -> ShimView {
     if request.name == hafen_agent::guest::FENCE_PEER_HANDLER
-        && let [disk] = request.arguments.as_slice()
+        && let [name] = request.arguments.as_slice()
     {
-        return super::guests::fence_peer(daemon, disk.as_str().into()).await;
+        return super::fence_peer::handle_fence_peer_call(daemon, &request, name).await;
     }
     let instance = request.environment.get("OCF_RESOURCE_INSTANCE").map(String::as_str);
     let shim_request = shim::parse(&request.name, &request.arguments, instance);

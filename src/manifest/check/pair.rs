@@ -5,8 +5,6 @@ use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use hafen_model::{FencingDevice, Kind, NodeDefinition, Pair, QuorumLoss, Spec};
 
-const DRBD_AGENT: &str = "ocf:linbit:drbd";
-
 pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
     let Some((doc, raw)) = tree.clusters().next() else { return };
     let (Some(raw_pair), Some(pair)) = (&raw.pair, &spec.cluster.pair) else { return };
@@ -91,9 +89,15 @@ fn check_replicated_resources(tree: &DocumentTree, spec: &Spec, report: &mut Fin
     let clones = spec.clones_by_resource();
     for (name, resource) in &spec.resources {
         let Some(doc) = tree.find(Kind::Resource, name.as_str()) else { continue };
-        if resource.agent.to_string() == DRBD_AGENT {
+        if let Some(drbd_resource) = resource.drbd_resource() {
+            if spec.files.has_promote_if(name) {
+                continue;
+            }
             let message = format!("in a pair, an outdated copy of `{name}` can be promoted");
-            let help = "add a witness that gives DRBD a quorum, and remove `pair`".to_owned();
+            let help = format!(
+                "add `promoteIf: [sh, -c, 'test \"$(drbdadm dstate $0 | uniq)\" = UpToDate/UpToDate', {drbd_resource}]`, \
+                 and give DRBD the handler that `hafen explain HA0568` names"
+            );
             report.add(Code::PairMayLoseWrites, doc.file, doc.span(&["agent"]), message, Some(help));
         } else if resource.quorum_loss == QuorumLoss::Freeze
             && clones.get(name).is_some_and(|clone| clone.promotable.is_some())

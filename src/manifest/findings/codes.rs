@@ -252,7 +252,7 @@ codes! {
     PairOnlyBmc = 567 Warning "a node of a pair that only its BMC can fence"
         "A BMC that loses power together with its node cannot confirm that the node is off. The peer then takes nothing over, and stops its primaries, until an operator runs `hafen fence confirm`. A power switch as a second level avoids that."
     PairMayLoseWrites = 568 Warning "replicated data that a pair does not protect"
-        "While the two nodes have no contact, nobody can record that a replica falls behind, and its node may still win the tie. So a primary normally stops after 20s, which `quorumLoss: Freeze` prevents. `ocf:linbit:drbd` relies on DRBD's own quorum, which needs a third machine. The disks of a VirtualMachine are not affected."
+        "While the two nodes have no contact, nobody can record that a replica falls behind, and its node may still win the tie. So a primary normally stops after 20s, which `quorumLoss: Freeze` prevents. `ocf:linbit:drbd` loses no write if it has a `promoteIf`, and DRBD has the settings `fencing resource-and-stonith` and `fence-peer \"sh /run/hafen/shims/hafen-fence-peer\"`. The disks of a VirtualMachine are not affected."
 
     UnknownAgent = 601 Error "an agent that is not installed"
         "This agent is not installed on the machine that checked the manifests, but other agents of the same provider are. The name is probably misspelled."

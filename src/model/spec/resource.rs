@@ -47,6 +47,14 @@ pub struct Resource {
 }
 
 impl Resource {
+    /// The name of DRBD's resource, if the agent is `ocf:linbit:drbd`.
+    pub fn drbd_resource(&self) -> Option<&str> {
+        if self.agent.to_string() != "ocf:linbit:drbd" {
+            return None;
+        }
+        self.params.get("drbd_resource").map(String::as_str)
+    }
+
     /// The digest of the agent and its parameters. If it changes, the running instance counts as another service and
     /// must be restarted.
     pub fn identity_digest(&self) -> Digest {

@@ -6,3 +6,4 @@ pub(crate) mod disks;
 pub(crate) mod file_reports;
 pub(crate) mod guests;
 pub(crate) mod primaries;
+pub(crate) mod replication_loss;

@@ -64,6 +64,10 @@ pub struct PrimaryRecord {
     /// that became diverged are not listed, because an operator decides about their data.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub earlier_primaries: BTreeSet<NodeId>,
+    /// The index of the log entry in which the primary last reported that it writes without its replicas. None if
+    /// replication has worked since then (see `replication_loss`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replication_lost_at: Option<LogIndex>,
 }
 
 impl PrimaryRecord {
@@ -378,6 +382,7 @@ impl State {
         }
         if is_strict {
             if !has_promote_if
+                || (primary_record.replication_lost_at.is_some() && !planted(Planted::ReplicaInSyncWithoutReplication))
                 || primary_record.maybe_out_of_sync_since.get(node).is_some_and(|marked_at| began < *marked_at)
             {
                 return Err(Refusal::StaleObservation);
@@ -523,7 +528,7 @@ impl State {
     }
 }
 
-fn mark_out_of_sync(
+pub(super) fn mark_out_of_sync(
     ctx: &mut ApplyContext<'_>,
     primary_record: &mut PrimaryRecord,
     resource: &ResourceId,
@@ -567,6 +572,7 @@ fn inherit_primary_record(
     earlier_primaries.retain(|node| !new_record.joined.contains(node) && !diverged_nodes.contains(node));
     new_record.diverged = diverged_nodes;
     new_record.earlier_primaries = earlier_primaries;
+    new_record.replication_lost_at = old_record.replication_lost_at;
     new_record.current_until_ms = old_record.current_until_ms;
     new_record.definition = new_record.definition.or(old_record.definition);
 }

@@ -4,6 +4,7 @@
 //! writes with the one that is stored.
 
 use super::*;
+use crate::pair::{Alone, AloneProof};
 use crate::storage::snapshot::{FORMAT, SnapshotError, decode, decode_entry, encode, encode_entry};
 
 fn format1_sample() -> (Entry, State) {
@@ -171,12 +172,40 @@ fn format4_sample() -> (Entry, State) {
     (Entry { at_ms: 79, commands }, fixture.state)
 }
 
+/// An entry and a state that use what pairs added to feature level 4.
+fn format4_pair_sample() -> (Entry, State) {
+    let mut fixture = super::replicas::replicated_cluster();
+    let replication_lost = super::replicas::replication_loss::replication_lost_command("n1");
+    fixture.apply_ok(replication_lost.clone());
+    let ping = vec![[192, 0, 2, 1].into()];
+    fixture.manifests.spec.cluster.pair = Some(Pair { ping, disk: Some("/dev/a".into()), ..Pair::default() });
+    fixture.push("3");
+    fixture.state.last_disk_win = 7;
+    let mut commands = vec![
+        replication_lost,
+        Command::ReplicationRestored { resource: "drbd".into(), node: "n1".into(), began: LogIndex(5) },
+        Command::DiskWin { number: 8 },
+    ];
+    let proofs = [
+        AloneProof::Fenced { level: 1, devices: vec!["pdu-n2".into()], duration_ms: 300 },
+        AloneProof::Confirmed { by: "ann".into(), reason: "a fire".into() },
+        AloneProof::WonDisk,
+    ];
+    for proof in proofs {
+        let incarnation = incarnation("n1", 1, 1);
+        let alone = Alone { node: "n1".into(), incarnation, peer: "n2".into(), proof, disk_win: Some(9) };
+        commands.push(Command::Alone(alone));
+    }
+    (Entry { at_ms: 80, commands }, fixture.state)
+}
+
 #[test]
 fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
     check_stored_format(1, format1_sample(), include_str!("format1.hex"));
     check_stored_format(2, format2_sample(), include_str!("format2.hex"));
     check_stored_format(3, format3_sample(), include_str!("format3.hex"));
     check_stored_format(4, format4_sample(), include_str!("format4.hex"));
+    check_stored_format(4, format4_pair_sample(), include_str!("format4-pair.hex"));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::fixture::{Pair, SHORT_TURNS, pair_manifests, peer_of, wait_for_listen
 use hafen_harness::checks::{assert_contains, holds_vip};
 use hafen_harness::cluster::{MAX_UNDISTURBED_GAP, WAIT_TIMEOUT};
 use hafen_harness::lab::{CLIENT_ADDRESS, PacketLoss, PduMode};
-use hafen_harness::manifests::edit;
+use hafen_harness::manifests::{document, edit};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -47,6 +47,29 @@ fn either_node_continues_after_a_power_cut_and_its_peer_votes_again() {
 fn twenty_power_cuts_lose_no_push() {
     let pair = Pair::start(&without_power_on(pair_manifests(SHORT_TURNS)));
     cut_power_during_pushes(&pair, 20);
+    pair.finish();
+}
+
+#[test]
+#[ignore = "takes a minute; `make pair-test` runs it"]
+fn the_peer_returns_from_a_snapshot() {
+    let pair = Pair::start(&without_power_on(pair_manifests(SHORT_TURNS)));
+    pair.lab().node("n2").off();
+    pair.wait_until_alone("n1");
+    // The log is compacted at 8 MiB, and each of these commits adds half a MiB.
+    let document = document("Files", "large", "nodes: [n1], files: { /etc/large: { text: \"$text\" } }");
+    let push_large_commit = format!(
+        "set -e; cd /root/manifests; text=$(head -c 400000 /dev/urandom | base64 -w0); cat >large.yaml <<END\n{document}END\n\
+         git add -A; git -c user.name=admin -c user.email=admin@example.net commit -qm large; \
+         git push -q /var/lib/hafen/repo.git HEAD:main"
+    );
+    for _ in 0..24 {
+        pair.lab().node("n1").sh(&push_large_commit).ok();
+    }
+    pair.push_until_acknowledged("n1");
+    pair.lab().node("n2").on();
+    pair.wait_until_both_vote();
+    assert_contains(&pair.lab().node("n2").logs(), "installed a snapshot");
     pair.finish();
 }
 

@@ -38,3 +38,49 @@ fn absent_since_ms(state: &State, name: &NodeId) -> Option<u64> {
     let (_, maintenance) = state.overrides_of(&scope).find(|(_, entry)| entry.kind == OverrideKind::Maintenance)?;
     Some(maintenance.since_ms)
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::report::status::tests::{DEFAULT_CONTEXT, StatusContext, planned_status};
+    use expect_test::expect;
+    use hafen_model::Pair;
+    use hafen_state::pair::TieObstacle;
+    use hafen_state::testing::TestCluster;
+    use hafen_state::{OverrideKind, OverrideScope};
+
+    fn pair_that_serves_on_n2() -> TestCluster {
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.spec.cluster.pair = Some(Pair::default());
+        cluster.add_resources(&["db"]).add_running(&["db@n2"]);
+        cluster
+    }
+
+    /// The line about the pair, the summary, and the problems.
+    fn describe(cluster: &TestCluster, context: StatusContext) -> String {
+        let status = planned_status(cluster, context);
+        let mut lines = vec![status.pair.unwrap().summary, status.summary];
+        lines.extend(status.problems);
+        lines.join("\n")
+    }
+
+    #[test]
+    fn a_pair_is_degraded_while_one_node_votes() {
+        let mut cluster = pair_that_serves_on_n2();
+        expect!["Healthy: n2 goes first; tie-breaker fencing"].assert_eq(&describe(&cluster, StatusContext { voters: &["n1", "n2"], ..DEFAULT_CONTEXT }));
+        cluster.add_override(OverrideScope::Node("n2".into()), OverrideKind::Maintenance);
+        expect![[r#"
+            Degraded: n1 is alone since 1970-01-01T00:00:00Z
+            n1 is alone: n2 has no vote and cannot take over. Next: when the work is done, run `hafen maintenance off --node n2`"#]].assert_eq(&describe(&cluster, StatusContext { voters: &["n1"], ..DEFAULT_CONTEXT }));
+    }
+
+    #[test]
+    fn a_node_that_waits_says_why_and_what_ends_the_wait() {
+        let describe_wait = |obstacle: TieObstacle| {
+            let mut context = StatusContext { leader: None, voters: &["n1", "n2"], ..DEFAULT_CONTEXT };
+            context.unreplicated_state.tie_obstacle = Some(obstacle);
+            describe(&pair_that_serves_on_n2(), context)
+        };
+        expect!["NoQuorum: n1 waits for n2, which may have continued alone"].assert_eq(&describe_wait(TieObstacle::NewBoot));
+        expect!["NoQuorum: n1 waits for n2, which is not proven off"].assert_eq(&describe_wait(TieObstacle::NoDeviceAnswers));
+    }
+}
