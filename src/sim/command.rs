@@ -32,10 +32,6 @@ pub enum CommandError {
 pub struct SimArgs {
     #[command(subcommand)]
     subcommand: SimCommand,
-    /// Run with this bug injected into hafen's code
-    #[cfg(feature = "mutants")]
-    #[arg(long, global = true, value_name = "FAULT", value_parser = injected_bug_parser())]
-    plant: Option<Planted>,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -49,6 +45,10 @@ enum SimCommand {
         /// Also print every proposal, probe and refusal
         #[arg(short, long)]
         verbose: bool,
+        /// Run with this bug injected into hafen's code
+        #[cfg(feature = "mutants")]
+        #[arg(long, value_name = "FAULT", value_parser = injected_bug_parser())]
+        plant: Option<Planted>,
     },
     /// Run many seeds; for the first one that violates an invariant, find the faults that reproduce it
     Run {
@@ -84,9 +84,11 @@ enum SimCommand {
 /// example commands.
 pub fn run(args: &SimArgs, program: &str) -> Result<SimOutcome, CommandError> {
     #[cfg(feature = "mutants")]
-    hafen_model::planted::plant(args.plant);
+    if let SimCommand::Replay { plant, .. } = &args.subcommand {
+        hafen_model::planted::plant(*plant);
+    }
     match &args.subcommand {
-        SimCommand::Replay { seed, only, verbose } => replay(program, *seed, only.as_deref(), *verbose),
+        SimCommand::Replay { seed, only, verbose, .. } => replay(program, *seed, only.as_deref(), *verbose),
         SimCommand::Run { seeds, from, jobs } => run_seeds(program, *seeds, *from, *jobs),
         SimCommand::Script { files } => run_scripts(files),
         #[cfg(feature = "mutants")]

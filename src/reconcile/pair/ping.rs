@@ -61,5 +61,8 @@ impl Pings {
 }
 
 fn configured_addresses(cx: &Context) -> &[IpAddr] {
-    cx.state.pair().map_or(&[], |pair| &pair.ping)
+    match (cx.state.pair(), cx.state.pair_peer(cx.node())) {
+        (Some(pair), Some(_)) => &pair.ping,
+        _ => &[],
+    }
 }

@@ -3,6 +3,7 @@
 use super::Invariant;
 use crate::world::Sim;
 use crate::world::agents::{instance_service_id, resource_service_id};
+use crate::world::machines::SimHost;
 use hafen_model::{DeviceId, InstanceId, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, InstanceVerdict};
 use hafen_state::deploy::rollout::Trial;
@@ -81,7 +82,8 @@ impl Sim {
     }
 
     fn is_voter_missing(&self) -> bool {
-        *self.voter_masks(self.log.committed_len) != [self.host_mask(|host| self.hosts[host].is_voter)]
+        let expected_mask = self.host_mask(|host| self.hosts[host].is_voter || self.is_witness_in_target(host));
+        *self.voter_masks(self.log.committed_len) != [expected_mask]
     }
 
     /// Describes a host with the wrong membership: a running host that is not online, or a permanently lost host that
@@ -100,13 +102,17 @@ impl Sim {
         None
     }
 
-    /// The hosts whose membership differs from `membership`, with their actual membership. Excluded and permanently
-    /// lost hosts are left out.
+    /// False for a host that is excluded or permanently lost, or that git does not list.
+    fn must_be_member(&self, host: &SimHost) -> bool {
+        !host.stays_off && host.exclusion.is_none() && self.spec.nodes.contains_key(&host.name)
+    }
+
+    /// The members whose membership differs from `membership`, with their actual membership.
     fn hosts_with_other_membership(&self, membership: Membership) -> BTreeMap<&NodeId, Option<Membership>> {
         let mut hosts = BTreeMap::new();
         for host in &self.hosts {
             let actual_membership = self.newest_state().nodes.get(&host.name).map(|node| node.membership);
-            if !host.stays_off && host.exclusion.is_none() && actual_membership != Some(membership) {
+            if self.must_be_member(host) && actual_membership != Some(membership) {
                 hosts.insert(&host.name, actual_membership);
             }
         }
@@ -116,7 +122,7 @@ impl Sim {
     /// Describes a host whose daemon is missing, has not joined, or lacks the newest state.
     fn describe_unready_daemon(&self) -> Option<String> {
         for (index, host) in self.hosts.iter().enumerate() {
-            if host.stays_off || host.exclusion.is_some() {
+            if !self.must_be_member(host) {
                 continue;
             }
             let joined_incarnation = self.newest_state().nodes.get(&host.name).map(|node| &node.incarnation);

@@ -218,6 +218,10 @@ impl Sim {
                 self.push_pair(false);
                 self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RestorePair));
             }
+            Fault::WitnessAdded { duration_ms } => {
+                self.push_witness();
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RestorePair));
+            }
             Fault::Cleanup => self.clear_failures(),
             Fault::FenceRequested { host } => self.request_fencing(host),
             Fault::LeaveRequested { host } => self.send_to_daemon(host, NodeEvent::Stop),

@@ -109,6 +109,9 @@ impl fmt::Display for Fault {
             Self::PairChanged { duration_ms } => {
                 write!(f, "git has another `pair`{}", FaultDurationSuffix(*duration_ms))
             }
+            Self::WitnessAdded { duration_ms } => {
+                write!(f, "git has a witness instead of `pair`{}", FaultDurationSuffix(*duration_ms))
+            }
             Self::StartedByHand { host, resource } => {
                 write!(f, "somebody starts {resource} on {} by hand", HostName(*host))
             }

@@ -245,6 +245,10 @@ pub enum Fault {
     PairChanged {
         duration_ms: u64,
     },
+    /// A commit replaces `pair` by a witness, and another one reverts it after `duration_ms`.
+    WitnessAdded {
+        duration_ms: u64,
+    },
     /// The daemon restarts with the newest version of hafen.
     Upgrade {
         host: usize,
@@ -298,6 +302,7 @@ impl Fault {
             | Self::RouterLost { duration_ms, .. }
             | Self::SharedDiskMisbehaves { duration_ms, .. }
             | Self::PairChanged { duration_ms }
+            | Self::WitnessAdded { duration_ms }
             | Self::AgentsUnavailable { duration_ms, .. }
             | Self::DeviceMisbehaves { duration_ms, .. }
             | Self::Override { duration_ms, .. } => *duration_ms,

@@ -126,7 +126,7 @@ impl Sim {
     /// In some runs, switches a random machine off permanently. The cluster must prove it off, and run its services on
     /// other nodes.
     fn maybe_lose_host_permanently(&mut self) {
-        if self.hosts.len() < 3 || !self.rng.one_in(PERMANENT_HOST_LOSS_ONE_IN) {
+        if self.spec.nodes.len() < 3 || !self.rng.one_in(PERMANENT_HOST_LOSS_ONE_IN) {
             return;
         }
         let host = self.rng.index_below(self.hosts.len());

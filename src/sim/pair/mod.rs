@@ -12,12 +12,16 @@ pub(crate) use schedule::pair_schedule;
 use crate::world::log::{LogEntryRecord, VoterChange};
 use crate::world::{Sim, SimEvent};
 use disk::SimSharedDisk;
-use hafen_model::{LogIndex, NodeId, Pair};
+use hafen_model::{LogIndex, NodeDefinition, NodeId, NodeRole, Pair};
 use hafen_reconcile::{NodeEvent, PairEffect, PairEvent};
 use hafen_state::pair::{Alone, LogTail};
 use hafen_state::{Command, Entry};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// Some pairs have this third machine. It has joined, but git lists it only while it replaces `pair`.
+const WITNESS_NAME: &str = "n3";
+const WITNESS_HOST: usize = 2;
 
 /// What the simulation knows about a cluster that began as a pair.
 #[derive(Debug, Clone)]
@@ -46,6 +50,24 @@ impl SimPair {
 }
 
 impl Sim {
+    /// Call this before the first push.
+    pub fn keep_witness_of_pair_out_of_git(&mut self) {
+        if self.pair.is_some() && self.spec.nodes.remove(WITNESS_NAME).is_some() {
+            self.hosts[WITNESS_HOST].is_voter = false;
+        }
+    }
+
+    pub fn push_witness(&mut self) {
+        self.spec.cluster.pair = None;
+        self.spec.nodes.insert(WITNESS_NAME.into(), NodeDefinition::new(NodeRole::Witness));
+        self.push();
+    }
+
+    /// An automatic rollback can leave the witness in the target.
+    pub fn is_witness_in_target(&self, host: usize) -> bool {
+        host == WITNESS_HOST && self.newest_state().voters().contains(&&self.hosts[host].name)
+    }
+
     pub fn perform_pair_effect(&mut self, host: usize, daemon_id: u64, effect: PairEffect) {
         match effect {
             PairEffect::PauseLog => self.pause_log(host, daemon_id),
@@ -173,6 +195,7 @@ impl Sim {
     pub fn push_pair(&mut self, is_original: bool) {
         let Some(pair) = &self.pair else { return };
         let settings = pair.settings.clone();
+        self.spec.nodes.remove(WITNESS_NAME);
         self.spec.cluster.pair = match settings.disk {
             _ if is_original => Some(settings),
             Some(_) if !self.has_watchdogs => Some(Pair { disk: None, ..settings }),

@@ -1,13 +1,13 @@
 //! Generates pairs: with plain services, with a replicated database, or with a guest. Each gets the faults of its kind
 //! of cluster, and those that concern the tie-breaker.
 
-use super::DiskBehavior;
+use super::{DiskBehavior, WITNESS_HOST, WITNESS_NAME};
 use crate::build::SimSpecBuilder;
 use crate::faults::Fault;
 use crate::rng::Rng;
 use crate::schedule::{DISTINCT_CLUSTER_COUNT, FIRST_FAULT_MS, PlannedFault, Schedule};
 use crate::world::agents::SimulatedBehavior;
-use hafen_model::{FencingDevice, Pair, QuorumLoss, Spec};
+use hafen_model::{FencingDevice, NodeDefinition, NodeRole, Pair, QuorumLoss, Spec};
 use hafen_state::{OverrideKind, OverrideScope};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -49,8 +49,13 @@ pub fn pair_schedule(seed: u64) -> Schedule {
     let mut at_ms = SETTLED_BY_MS;
     for _ in 0..rng.range(0, 3) {
         at_ms += rng.range(0, 9_000);
-        let faults =
-            if has_disk && rng.one_in(2) { disk_faults(&mut rng) } else { tie_faults(&schedule.spec, &mut rng) };
+        let faults = if schedule.spec.nodes.contains_key(WITNESS_NAME) && rng.one_in(2) {
+            witness_faults(&mut rng)
+        } else if has_disk && rng.one_in(2) {
+            disk_faults(&mut rng)
+        } else {
+            tie_faults(&schedule.spec, &mut rng)
+        };
         for (delay_ms, fault) in faults {
             schedule.faults.push(PlannedFault::new(at_ms + delay_ms, fault));
         }
@@ -58,7 +63,7 @@ pub fn pair_schedule(seed: u64) -> Schedule {
     schedule
 }
 
-/// The id of the cluster decides whether it has `ping`, a shared disk, and watchdogs.
+/// The id of the cluster decides whether it has `ping`, a shared disk, watchdogs, and a third machine.
 fn make_pair(schedule: &mut Schedule) {
     schedule.cluster_id += FIRST_CLUSTER_ID;
     let mut rng = Rng::new(schedule.cluster_id);
@@ -77,6 +82,23 @@ fn make_pair(schedule: &mut Schedule) {
         DELAY
     };
     schedule.spec.cluster.pair = Some(Pair { delay, ping, disk });
+    if schedule.spec.files.is_empty() && schedule.spec.guests.all.is_empty() && rng.one_in(5) {
+        schedule.spec.nodes.insert(WITNESS_NAME.into(), NodeDefinition::new(NodeRole::Witness));
+    }
+}
+
+/// A witness comes and goes, and a fault meets one of the two changes. Each fault has its delay in ms from the first.
+fn witness_faults(rng: &mut Rng) -> Vec<(u64, Fault)> {
+    let witness_ms = rng.range(100, 12_000);
+    let duration_ms = rng.range(3_000, 30_000);
+    let host = rng.index_below(WITNESS_HOST + 1);
+    let fault = match rng.range(0, 3) {
+        0 => link_cut(duration_ms),
+        1 => Fault::Isolated { host, duration_ms },
+        _ => Fault::PowerCut { host, duration_ms },
+    };
+    let change_at_ms = if rng.one_in(2) { 0 } else { witness_ms };
+    vec![(0, Fault::WitnessAdded { duration_ms: witness_ms }), (change_at_ms + rng.range(0, 1_500), fault)]
 }
 
 /// No other fault is added, because a daemon that starts on a new copy without hearing its peer cannot notice it.

@@ -181,6 +181,7 @@ impl Sim {
             last_operator_action_at_ms: 0,
             uses_long_stable_period: false,
         };
+        sim.keep_witness_of_pair_out_of_git();
         for host in 0..sim.hosts.len() {
             let at_ms = sim.rng.range(0, 500);
             sim.enqueue(at_ms, SimEvent::Boot { host, boot_count: 0 });

@@ -78,7 +78,8 @@ fn a_pair_may_wait_for_its_last_turn() {
     let mut cluster = TestCluster::new(&["n1", "n2"]);
     cluster.spec.cluster.pair = Some(hafen_model::Pair::default());
     cluster.add_resources(&["a"]);
-    expect!["1s500ms suspectAfter + 30s the last turn of the pair + 1m fencing of n1 + 20s start of a = 1m51s500ms"].assert_eq(&bounds_text(&cluster, "a")[0]);
+    expect!["1s500ms suspectAfter + 30s the last turn of the pair + 1m fencing of n1 + 20s start of a = 1m51s500ms"]
+        .assert_eq(&bounds_text(&cluster, "a")[0]);
 }
 
 #[test]

@@ -66,7 +66,8 @@ mod tests {
     #[test]
     fn a_pair_is_degraded_while_one_node_votes() {
         let mut cluster = pair_that_serves_on_n2();
-        expect!["Healthy: n2 goes first; tie-breaker fencing"].assert_eq(&describe(&cluster, StatusContext { voters: &["n1", "n2"], ..DEFAULT_CONTEXT }));
+        expect!["Healthy: n2 goes first; tie-breaker fencing"]
+            .assert_eq(&describe(&cluster, StatusContext { voters: &["n1", "n2"], ..DEFAULT_CONTEXT }));
         cluster.add_override(OverrideScope::Node("n2".into()), OverrideKind::Maintenance);
         expect![[r#"
             Degraded: n1 is alone since 1970-01-01T00:00:00Z
@@ -80,7 +81,9 @@ mod tests {
             context.unreplicated_state.tie_obstacle = Some(obstacle);
             describe(&pair_that_serves_on_n2(), context)
         };
-        expect!["NoQuorum: n1 waits for n2, which may have continued alone"].assert_eq(&describe_wait(TieObstacle::NewBoot));
-        expect!["NoQuorum: n1 waits for n2, which is not proven off"].assert_eq(&describe_wait(TieObstacle::NoDeviceAnswers));
+        expect!["NoQuorum: n1 waits for n2, which may have continued alone"]
+            .assert_eq(&describe_wait(TieObstacle::NewBoot));
+        expect!["NoQuorum: n1 waits for n2, which is not proven off"]
+            .assert_eq(&describe_wait(TieObstacle::NoDeviceAnswers));
     }
 }
