@@ -54,8 +54,11 @@ guest-test: deps-test ## guests of libvirt: each step of a live move is cut, ans
 pair-test: deps-test ## the slow tests of a pair: twenty power cuts, a crash at each step of a tie, and more (as root, a quarter of an hour)
 	$(CARGO) test --locked --workspace --test cluster pair::$(ONLY) -- --ignored --nocapture --test-threads=1
 
-drbd-test: build ## a guest on DRBD in virtual machines: power cuts, moves and cut links (ROUNDS=10; as root, half an hour)
+drbd-test: build ## DRBD in virtual machines, with a witness and as a pair: power cuts, moves and cut links (ROUNDS=10; as root, an hour)
 	@./e2e/vm/drbd.sh
+	$(CARGO) build --locked --release --bin hafen
+	@PAIR=1 HAFEN=$(CURDIR)/target/release/hafen ./e2e/vm/drbd.sh
+	@./e2e/vm/drbd-agent.sh
 
 vm-test: deb ## the package on three Debian machines with systemd, DRBD and MariaDB (as root, minutes; apt installs qemu)
 	@./e2e/vm/systemd.sh

@@ -40,7 +40,7 @@ write() {
 check_write() { on "$1" "dd if=/dev/drbd0 bs=4k count=1 iflag=direct status=none | head -n 1 | grep -qx $WRITTEN"; }
 
 # replication add|del: cuts or mends only DRBD's link. A reboot of the primary mends it too.
-replication() { on $ACTIVE "for port in sport dport; do ip rule $1 ipproto tcp \$port 7788 blackhole; done"; }
+replication() { on $ACTIVE "for port in sport dport; do ip rule $1 ipproto 6 \$port 7788 blackhole; done"; }
 
 write_without_replica() {
     replication add

@@ -200,6 +200,8 @@ planted_faults! {
     PairLeaseCountsBeforeSoleVoter,
     /// A node trusts a shared disk on which it has never seen its peer.
     PairTrustsCopyOfDisk,
+    /// A node whose peer has died during a bid for the shared disk says that it is about to continue.
+    PairLostBidIsNotShown,
     /// A replica that has not noticed a cut link counts as in sync although its primary writes without it.
     ReplicaInSyncWithoutReplication,
     /// A `promoteIf` from before the loss of replication counts as proof that replication works again.

@@ -353,7 +353,8 @@ fn check_voters_have_quorum(next_spec: &Spec, state: &State, proposer: Option<&N
     let unreachable: Vec<NodeId> = member_voters.iter().copied().filter(is_unreachable).cloned().collect();
     let reachable = member_voters.len() - unreachable.len();
     // In a pair, a node that is not online has no vote, and it gets one only when it is online again.
-    let needed = if state.pair().is_some() { 1 } else { member_voters.len() / 2 + 1 };
+    let is_pair = state.pair().is_some() || next_spec.cluster.pair.is_some();
+    let needed = if is_pair { 1 } else { member_voters.len() / 2 + 1 };
     if reachable < needed {
         return Err(TargetRefusal::NoQuorum { reachable, voters: member_voters.len(), unreachable });
     }

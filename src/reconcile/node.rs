@@ -248,7 +248,9 @@ impl Node {
 
     fn run_fencing(&mut self) {
         self.fence_executor.run(&self.cx, &mut self.out);
-        if self.tie_breaker.is_using_devices() {
+        // An operator must be able to find out why the tie-breaker does not get on.
+        let is_check_wanted = self.tie_breaker.obstacle().is_some() && self.device_checks.is_check_requested();
+        if self.tie_breaker.is_using_devices() && !is_check_wanted {
             return;
         }
         self.silent_nodes.check_power_of_silent_nodes(&self.cx, &mut self.device_checks, &mut self.out);

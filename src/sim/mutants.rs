@@ -96,6 +96,7 @@ const EXPECTED_VIOLATIONS_BY_PAIR_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::PairWinIsNotLogged, &[I::Convergence]),
     (Planted::PairDiskRenewsLeaseOfLoser, &[I::Evidence]),
     (Planted::PairDiskRenewsLeaseWithoutVote, &[I::Evidence]),
+    (Planted::PairLostBidIsNotShown, &[I::PairOutcome]),
     (Planted::PairTrustsCopyOfDisk, &[I::OneNodeAlone, I::CommittedEntriesKept, I::Evidence]),
 ];
 

@@ -77,6 +77,10 @@ impl State {
     /// All nodes that apply the same entries end up with byte-identical states.
     pub fn apply(&mut self, index: LogIndex, entry: &Entry) -> (Vec<Result<(), Refusal>>, Vec<Event>) {
         self.index = index;
+        // The clock has stood still during the tie. The winner is the next leader, whose first `Tick` would set it too.
+        if matches!(entry.commands.as_slice(), [Command::Alone(_)]) {
+            self.now_ms = self.now_ms.max(entry.at_ms);
+        }
         let mut events = Vec::new();
         let mut ctx = ApplyContext { index, at_ms: self.entry_time_ms(entry.at_ms), events: &mut events };
         let mut command_results = Vec::with_capacity(entry.commands.len());

@@ -164,6 +164,8 @@ pub enum NodeLoss {
     Fenced,
     /// The last attempt to fence the node failed, but other evidence, such as an operator's word, says that it was off.
     ConfirmedOff,
+    /// The node is off, and can return only by joining again, as after `hafen recover`.
+    NotAdmitted,
     /// The node sends heartbeats, but is suspect anyway, for example because a stop failed on it.
     Suspect { reason: String },
     /// `hafen recover` excluded the node. The log counts it as online until `join_grace` has passed.

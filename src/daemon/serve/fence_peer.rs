@@ -20,7 +20,7 @@ pub(super) async fn handle_fence_peer_call(daemon: &Daemon, call: &ShimCall, nam
 
 async fn decide(daemon: &Daemon, drbd_resource: &str) -> DrbdFencePeerVerdict {
     let state = daemon.log().state();
-    if let Some(resource) = state.spec().and_then(|spec| spec.resource_of_drbd(drbd_resource)) {
+    if let Some(resource) = state.resource_of_drbd(drbd_resource, &daemon.node_config().name) {
         return decide_for_resource(daemon, resource).await;
     }
     if let Some(disk) = drbd_resource.strip_prefix(GUEST_DRBD_PREFIX) {

@@ -146,12 +146,6 @@ impl Spec {
         clones
     }
 
-    /// The resource that runs the DRBD resource of this name.
-    pub fn resource_of_drbd(&self, drbd_resource: &str) -> Option<&ResourceId> {
-        let (name, _) = self.resources.iter().find(|(_, resource)| resource.drbd_resource() == Some(drbd_resource))?;
-        Some(name)
-    }
-
     /// The primitive resources that a name stands for. A resource stands for itself, a group for its members in order,
     /// and a clone for the primitives of the cloned resource or group.
     pub fn primitives_of<'a>(&'a self, name: &'a ResourceId) -> Vec<&'a ResourceId> {

@@ -185,6 +185,10 @@ impl SharedDisk {
         Some(outcome)
     }
 
+    pub fn is_peer_bidding(&self, cx: &Context) -> bool {
+        self.trusted_slots(cx).is_some_and(|slots| slots.peer.wants)
+    }
+
     fn judge_bid(&self, cx: &Context, tail: &LogTail) -> Bid {
         let Some(slots) = self.trusted_slots(cx) else { return Bid::Ended(BidOutcome::NotWon) };
         let has_rival = slots.peer.wants && !planted(Planted::PairBidIgnoresRival);

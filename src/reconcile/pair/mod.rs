@@ -119,6 +119,7 @@ pub(crate) struct TieBreaker {
     last_tail: Option<(LogTail, Duration)>,
     failed_levels: BTreeSet<u32>,
     last_fencing_error: Option<String>,
+    has_lost_bid: bool,
     next_try_at: Duration,
     /// Whether fence agents run. They may outlast their attempt, and their result must not count for the next one.
     are_agents_running: bool,
@@ -262,6 +263,7 @@ impl TieBreaker {
             return None;
         }
         if inputs.is_exiting {
+            self.obstacle = lost_since.map(|_| TieObstacle::ShuttingDown);
             return None;
         }
         if tail.applied().pair_disk().is_some() {
@@ -332,6 +334,9 @@ impl TieBreaker {
             self.obstacle = lost_since.map(|_| obstacle);
             return None;
         }
+        if self.has_lost_bid && self.disk.is_peer_bidding(cx) && !planted(Planted::PairLostBidIsNotShown) {
+            self.obstacle = Some(TieObstacle::PeerBidding);
+        }
         if cx.now < self.next_try_at {
             return None;
         }
@@ -371,6 +376,7 @@ impl TieBreaker {
         self.last_tail = None;
         self.failed_levels.clear();
         self.last_fencing_error = None;
+        self.has_lost_bid = false;
         self.confirmation = None;
     }
 
@@ -427,6 +433,7 @@ impl TieBreaker {
                 self.continue_alone(cx, peer, proof, Some(number), out);
             }
             Some(BidOutcome::NotWon) => {
+                self.has_lost_bid = true;
                 // The two nodes wait for different times, so that their next bids do not meet again.
                 self.next_try_at = cx.now + PAUSE_AFTER_RESUME + turn_delay(cx, true);
                 self.resume(cx, PairEffect::ResumeLog, out);

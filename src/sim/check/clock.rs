@@ -4,7 +4,7 @@
 use super::Invariant;
 use crate::schedule::MAX_LINK_DELAY_MS;
 use crate::world::{START_WALL_MS, Sim};
-use hafen_state::{STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{Command, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 
 /// How far the cluster-wide clock may run ahead of the true time after a leader has set it, in ms. This allows for
 /// clock drift, and for a long network delay of the entry that set the clock.
@@ -27,7 +27,9 @@ impl Sim {
         if new_agreed_time_ms == old_agreed_time_ms {
             return;
         }
-        let may_set_clock = state_before.leader.as_ref().is_none_or(|leader| leader.may_set_clock);
+        let commands = &self.log.entries[state.index.0 as usize - 1].entry.commands;
+        let ends_tie = matches!(commands.as_slice(), [Command::Alone(_)]);
+        let may_set_clock = ends_tie || state_before.leader.as_ref().is_none_or(|leader| leader.may_set_clock);
         let offset_ms = new_agreed_time_ms as i64 - self.now_ms as i64;
         match self.checker.cluster_clock_offset_ms {
             Some(initial_offset_ms) if !may_set_clock && leader_term_of(state_before) == leader_term_of(state) => {

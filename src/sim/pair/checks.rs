@@ -11,6 +11,8 @@ use hafen_state::{OverrideKind, OverrideScope};
 const TAKEOVER_DEADLINE_MS: u64 = 16_000;
 /// The time that a primary and the services after it get to stop, in ms.
 const PRIMARY_STOP_DEADLINE_MS: u64 = 14_000;
+/// The time for which a node may wait for its dead peer without naming an obstacle, in ms.
+const UNEXPLAINED_WAIT_LIMIT_MS: u64 = 25_000;
 
 impl Sim {
     /// Call this before a host makes itself the only voter.
@@ -30,6 +32,7 @@ impl Sim {
         self.check_only_fault_has_its_outcome();
         for host in 0..2 {
             self.check_primary_stops_without_leader(host);
+            self.check_waiting_node_says_why(host);
         }
     }
 
@@ -77,6 +80,23 @@ impl Sim {
             _ => return,
         };
         self.report_violation(Invariant::PairOutcome, problem.to_owned());
+    }
+
+    fn check_waiting_node_says_why(&mut self, host: usize) {
+        let is_unexplained = self.hosts[host].daemon.as_ref().is_some_and(|daemon| {
+            self.states[daemon.state_index].pair().is_some() && daemon.node.tie_obstacle().is_none()
+        });
+        let is_waiting = self.log.leader.is_none()
+            && !self.hosts[1 - host].is_up
+            && self.is_daemon_responsive(host)
+            && self.hosts[host].disk_stalled_until_ms <= self.now_ms
+            && !self.hosts[host].is_ignored_by_checkers();
+        let Some(pair) = &mut self.pair else { return };
+        if !is_waiting || !is_unexplained {
+            pair.last_explained_ms[host] = self.now_ms;
+        } else if self.now_ms - pair.last_explained_ms[host] > UNEXPLAINED_WAIT_LIMIT_MS {
+            self.report_violation(Invariant::PairOutcome, format!("n{} waits for its peer without a reason", host + 1));
+        }
     }
 
     fn check_primary_stops_without_leader(&mut self, host: usize) {

@@ -32,6 +32,8 @@ pub struct SimPair {
     pub router_lost_until_ms: [u64; 2],
     /// For each host, when its daemon last knew a leader.
     pub last_leader_contact_ms: [u64; 2],
+    /// For each host, when its status last did not promise that it is about to continue without its dead peer.
+    pub last_explained_ms: [u64; 2],
     /// The host that had the first turn when the first fault began.
     pub first_host: Option<usize>,
     pub disk: SimSharedDisk,
@@ -43,6 +45,7 @@ impl SimPair {
             settings,
             router_lost_until_ms: [0; 2],
             last_leader_contact_ms: [0; 2],
+            last_explained_ms: [0; 2],
             first_host: None,
             disk: SimSharedDisk::default(),
         }

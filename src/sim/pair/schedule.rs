@@ -118,11 +118,16 @@ fn disk_faults(rng: &mut Rng) -> Vec<(u64, Fault)> {
     let disk_fault = |host: usize, behavior: DiskBehavior| Fault::SharedDiskMisbehaves { host, behavior, duration_ms };
     let behavior = *rng.pick(&[DiskBehavior::Fails, DiskBehavior::Hangs, DiskBehavior::Slow]);
     let mut faults = vec![(0, link_cut(rng.range(3_000, 30_000)))];
-    match rng.range(0, 5) {
+    match rng.range(0, 6) {
         0 => faults.push((rng.range(0, 4_000), disk_fault(host, behavior))),
         1 => faults.extend([(0, disk_fault(0, behavior)), (0, disk_fault(1, behavior))]),
         2 => faults.extend([(0, disk_fault(0, DiskBehavior::Slow)), (0, disk_fault(1, DiskBehavior::Slow))]),
         3 => faults.push((rng.range(0, 6_000), Fault::SharedDiskWiped)),
+        // A node dies during its bid.
+        4 => {
+            let power_cut = Fault::PowerCut { host, duration_ms: 45_000 };
+            faults.extend([(0, disk_fault(host, DiskBehavior::Slow)), (rng.range(1_500, 5_000), power_cut)]);
+        }
         _ => {
             let crash = Fault::DaemonKilled { host, duration_ms: rng.range(100, 3_000) };
             faults.extend([(1_500, disk_fault(host, DiskBehavior::Slow)), (rng.range(3_000, 7_000), crash)]);

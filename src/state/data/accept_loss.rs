@@ -53,7 +53,7 @@ impl State {
     }
 
     /// Refuses a command unless the resource has `promoteIf` and may run on this node. Returns the target's spec.
-    pub(super) fn check_has_promote_if(&self, resource: &ResourceId, node: &NodeId) -> Result<Arc<Spec>, Refusal> {
+    fn check_has_promote_if(&self, resource: &ResourceId, node: &NodeId) -> Result<Arc<Spec>, Refusal> {
         if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
             return Err(Refusal::NotAllowed {
                 reason: "this command requires this version of hafen on every node".into(),

@@ -44,6 +44,7 @@ impl State {
             peer_state.mark_suspect(&boot, ctx.at_ms, LOST_PEER_REASON);
         }
         ctx.emit_event(EventKind::Suspected, Some(peer), None, format!("{node} has lost {peer} and continues alone"));
+        self.outdate_replicas_of_unmanaged_primaries(ctx, peer);
         if planted(Planted::PairAloneIsNoEvidence) {
             return Ok(());
         }

@@ -17,12 +17,15 @@ pub enum TieObstacle {
     /// The two nodes may disagree on whether they are a pair, or on their tie-breaker.
     PairChanging,
     Maintenance,
+    ShuttingDown,
     /// No fencing level of the peer gives evidence.
     NoUsableLevel,
     NoDeviceAnswers,
     FencingFailed(String),
     /// The peer has won the shared disk.
     PeerWon,
+    /// The peer's bid for the shared disk has defeated this node's last one. A peer that died during it never withdraws it.
+    PeerBidding,
     DiskUnusable,
     /// This boot has never heard its peer, which may still be booting.
     JoinGrace,
@@ -32,8 +35,14 @@ impl TieObstacle {
     /// Whether the peer may have entries that this node lacks. Only `hafen recover` can override such an obstacle.
     pub fn may_peer_have_continued(&self) -> bool {
         match self {
-            Self::NoVote | Self::NewBoot | Self::PairChanging | Self::PeerWon | Self::DiskUnusable => true,
+            Self::NoVote
+            | Self::NewBoot
+            | Self::PairChanging
+            | Self::PeerWon
+            | Self::PeerBidding
+            | Self::DiskUnusable => true,
             Self::Maintenance
+            | Self::ShuttingDown
             | Self::NoUsableLevel
             | Self::NoDeviceAnswers
             | Self::FencingFailed(_)

@@ -124,6 +124,17 @@ fn fencing_or_an_operator_ends_the_claims_of_the_peer() {
 }
 
 #[test]
+fn the_events_of_a_long_tie_have_the_time_of_its_end() {
+    let mut state = state_of(&pair_cluster(None));
+    state.now_ms = 1_000_000;
+    let proof = AloneProof::Confirmed { by: "ann".into(), reason: "no power".into() };
+    let alone = Alone { node: "n1".into(), incarnation: incarnation("n1"), peer: "n2".into(), proof, disk_win: None };
+    let entry = Entry { at_ms: 4_600_000, commands: vec![Command::Alone(alone)] };
+    let (_, events) = state.apply(LogIndex(state.index.0 + 1), &entry);
+    assert_eq!((events[0].at_ms, state.now_ms), (entry.at_ms, entry.at_ms));
+}
+
+#[test]
 fn a_win_of_the_disk_ends_no_claim_and_its_number_is_stored() {
     let mut state = state_of(&pair_cluster(Some("/dev/a")));
     apply_alone(&mut state, AloneProof::WonDisk, Some(3));

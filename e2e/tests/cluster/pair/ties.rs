@@ -168,8 +168,15 @@ fn without_a_fencing_device_an_operator_breaks_the_tie() {
     pair.lab().node(serving).off();
     pair.wait_for_status_text(standby, &format!("hafen fence confirm {serving}"));
     assert!(!holds_vip(&pair.cluster, standby));
+    let check = pair.cluster.hafen(standby, "fence check");
+    assert!(!check.success() && !check.stdout.contains("no answer yet"), "{}", check.stdout);
     pair.cluster.hafen(standby, &format!("fence confirm {serving} --reason 'it has no power' --yes")).ok();
     pair.wait_until_alone(standby);
+    // A commit that removes `pair` can be reverted while the peer is away.
+    let mut without_pair = pair_manifests(SHORT_TURNS);
+    edit(&mut without_pair, "cluster.yaml", &format!("pair: {{ {SHORT_TURNS} }}, "), "");
+    pair.push(standby, &without_pair);
+    pair.push(standby, &pair_manifests(SHORT_TURNS));
     pair.set_pdus(PduMode::Works);
     pair.lab().node(serving).on();
     pair.finish();

@@ -225,6 +225,9 @@ impl<'a> RootCauseFinder<'a> {
     fn classify_node_loss(&self, node: &NodeView, rows: &[&ResourceView]) -> NodeLoss {
         let input = self.detector.input;
         if node.membership == MembershipView::Fenced {
+            if input.state.generation > 0 && !input.state.admitted.contains_key(node.name.as_str()) {
+                return NodeLoss::NotAdmitted;
+            }
             let last_attempt = input.state.attempts.values().rev().find(|attempt| attempt.node.as_str() == node.name);
             return match last_attempt.and_then(|attempt| attempt.outcome.as_ref()) {
                 Some(FenceOutcome::Failed(_) | FenceOutcome::Unknown(_)) => NodeLoss::ConfirmedOff,

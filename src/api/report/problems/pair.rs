@@ -2,10 +2,11 @@
 
 use super::ProblemDetector;
 use super::connections::CauseAndStep;
-use super::text::{confirm_off_hint, start_node_hint};
+use super::text::{confirm_off_hint, join_hint, start_node_hint};
 use crate::types::{NoLeaderCause, ProblemKind};
 use hafen_model::NodeId;
 use hafen_state::pair::TieObstacle;
+use hafen_state::{OverrideKind, State};
 
 impl ProblemDetector<'_> {
     /// Why this node has no leader, if the reason is that it has lost the other voter of its pair.
@@ -24,18 +25,29 @@ impl ProblemDetector<'_> {
     pub(super) fn sole_voter(&self) -> Option<ProblemKind> {
         let [node] = self.input.leadership.voters.as_slice() else { return None };
         let peer = self.input.state.pair_peer(node)?;
-        if self.is_lost(peer.as_str()) {
+        if self.is_lost(peer.as_str()) || self.is_lost(node.as_str()) {
             return None;
         }
-        let next_step = if !self.input.state.is_online(peer) {
-            Some(start_node_hint(peer.as_str()))
-        } else if self.input.state.has_node_maintenance_override(peer) {
-            Some(format!("when the work is done, run `hafen maintenance off --node {peer}`"))
-        } else {
-            None
-        };
+        let next_step = step_that_returns_vote(self.input.state, peer);
         Some(ProblemKind::PairAlone { node: node.clone(), peer: peer.clone(), next_step })
     }
+}
+
+fn step_that_returns_vote(state: &State, node: &NodeId) -> Option<String> {
+    if !state.nodes.contains_key(node) {
+        return Some(join_hint(node.as_str()));
+    }
+    if !state.is_online(node) {
+        return Some(start_node_hint(node.as_str()));
+    }
+    if !state.has_node_maintenance_override(node) {
+        return None;
+    }
+    let command = format!("run `hafen maintenance off --node {node}`");
+    if state.drain_override(node).is_some_and(|drain| drain.kind == OverrideKind::Shutdown) {
+        return Some(format!("{command}; the shutdown of {node} waits for that"));
+    }
+    Some(format!("when the work is done, {command}"))
 }
 
 /// Says why a node does not continue without its peer. Without an obstacle, it is about to.
@@ -47,7 +59,11 @@ pub(crate) fn describe_lost_peer(node: &str, peer: &NodeId, obstacle: Option<&Ti
         };
     };
     let reason = match obstacle {
-        TieObstacle::NoVote | TieObstacle::NewBoot | TieObstacle::PairChanging | TieObstacle::PeerWon => {
+        TieObstacle::NoVote
+        | TieObstacle::NewBoot
+        | TieObstacle::PairChanging
+        | TieObstacle::PeerWon
+        | TieObstacle::PeerBidding => {
             return CauseAndStep {
                 cause: format!("{node} waits for {peer}, which may have continued alone"),
                 step: format!(
@@ -64,10 +80,16 @@ pub(crate) fn describe_lost_peer(node: &str, peer: &NodeId, obstacle: Option<&Ti
                 ),
             };
         }
+        TieObstacle::ShuttingDown => {
+            return CauseAndStep {
+                cause: format!("{node} has lost {peer}, and does not continue alone because it is shutting down"),
+                step: start_node_hint(peer.as_str()),
+            };
+        }
         TieObstacle::JoinGrace => "it may still be booting, and `joinGrace` is not over".to_owned(),
         TieObstacle::Maintenance => "the cluster is in maintenance".to_owned(),
         TieObstacle::NoUsableLevel => "its fencing levels are all unreliable or untested".to_owned(),
-        TieObstacle::NoDeviceAnswers => "its fencing devices do not respond".to_owned(),
+        TieObstacle::NoDeviceAnswers => "its fencing devices do not respond (`hafen fence check` shows why)".to_owned(),
         TieObstacle::FencingFailed(error) => error.clone(),
     };
     CauseAndStep {

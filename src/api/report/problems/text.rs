@@ -283,6 +283,10 @@ fn describe(kind: &ProblemKind) -> Description {
     }
 }
 
+pub fn join_hint(node: &str) -> String {
+    format!("run `hafen token` here, and `hafen join` with an empty data directory on {node}")
+}
+
 fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
     let confirm_step = confirm_off_hint(node);
     match loss {
@@ -292,6 +296,7 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
         NodeLoss::ConfirmedOff => {
             Description::new(format!("{node} was confirmed off and has not rejoined")).next_step(start_node_hint(node))
         }
+        NodeLoss::NotAdmitted => Description::new(format!("{node} is no longer a member")).next_step(join_hint(node)),
         NodeLoss::Suspect { reason } => Description::new(format!("{node} is suspected to have failed"))
             .detail(describe_suspicion(without_full_stop(reason)))
             .next_step("see `hafen events`"),

@@ -55,23 +55,40 @@ mod tests {
         cluster
     }
 
-    /// The line about the pair, the summary, and the problems.
+    /// The line about the pair, and the summary.
     fn describe(cluster: &TestCluster, context: StatusContext) -> String {
         let status = planned_status(cluster, context);
-        let mut lines = vec![status.pair.unwrap().summary, status.summary];
-        lines.extend(status.problems);
-        lines.join("\n")
+        format!("{}\n{}", status.pair.unwrap().summary, status.summary)
     }
 
     #[test]
     fn a_pair_is_degraded_while_one_node_votes() {
         let mut cluster = pair_that_serves_on_n2();
-        expect!["Healthy: n2 goes first; tie-breaker fencing"]
-            .assert_eq(&describe(&cluster, StatusContext { voters: &["n1", "n2"], ..DEFAULT_CONTEXT }));
+        expect![[r#"
+            n2 goes first; tie-breaker fencing
+            healthy: 2 nodes online, 1 resource running"#]]
+        .assert_eq(&describe(&cluster, StatusContext { voters: &["n1", "n2"], ..DEFAULT_CONTEXT }));
         cluster.add_override(OverrideScope::Node("n2".into()), OverrideKind::Maintenance);
         expect![[r#"
-            Degraded: n1 is alone since 1970-01-01T00:00:00Z
-            n1 is alone: n2 has no vote and cannot take over. Next: when the work is done, run `hafen maintenance off --node n2`"#]].assert_eq(&describe(&cluster, StatusContext { voters: &["n1"], ..DEFAULT_CONTEXT }));
+            n1 is alone since 1970-01-01T00:00:00Z
+            degraded: n1 is alone: n2 has no vote and cannot take over. Next: when the work is done, run `hafen maintenance off --node n2` (also: manual maintenance of node n2)"#]].assert_eq(&describe(&cluster, StatusContext { voters: &["n1"], ..DEFAULT_CONTEXT }));
+    }
+
+    #[test]
+    fn a_peer_that_is_no_member_must_join_again() {
+        let mut cluster = pair_that_serves_on_n2();
+        cluster.state.claims.clear();
+        cluster.state.assignment.clear();
+        cluster.state.generation = 1;
+        cluster.state.admitted.remove("n2");
+        cluster.state.nodes.get_mut("n2").unwrap().membership = hafen_state::Membership::Fenced;
+        expect![[r#"
+            n1 is alone since 1970-01-01T00:00:00Z
+            degraded: n2 is no longer a member. Next: run `hafen token` here, and `hafen join` with an empty data directory on n2"#]].assert_eq(&describe(&cluster, StatusContext { voters: &["n1"], ..DEFAULT_CONTEXT }));
+        cluster.state.nodes.remove("n2");
+        expect![[r#"
+            n1 is alone
+            degraded: n1 is alone: n2 has no vote and cannot take over. Next: run `hafen token` here, and `hafen join` with an empty data directory on n2"#]].assert_eq(&describe(&cluster, StatusContext { voters: &["n1"], ..DEFAULT_CONTEXT }));
     }
 
     #[test]
@@ -81,9 +98,13 @@ mod tests {
             context.unreplicated_state.tie_obstacle = Some(obstacle);
             describe(&pair_that_serves_on_n2(), context)
         };
-        expect!["NoQuorum: n1 waits for n2, which may have continued alone"]
+        expect![[r#"
+            n1 waits for n2, which may have continued alone
+            no quorum: n1 waits for n2, which may have continued alone. Next: power on n2 and run `systemctl start hafen` there, and check the network; if n2 is lost for good, see `hafen recover --help`"#]]
             .assert_eq(&describe_wait(TieObstacle::NewBoot));
-        expect!["NoQuorum: n1 waits for n2, which is not proven off"]
+        expect![[r#"
+            n1 waits for n2, which is not proven off
+            no quorum: n1 has lost n2 and cannot fence it: its fencing devices do not respond (`hafen fence check` shows why). Next: make sure that n2 is powered off, then run `hafen fence confirm n2 --reason 'unplugged it'`"#]]
             .assert_eq(&describe_wait(TieObstacle::NoDeviceAnswers));
     }
 }

@@ -147,6 +147,10 @@ impl DeviceChecks {
         }
     }
 
+    pub fn is_check_requested(&self) -> bool {
+        self.devices.values().any(|schedule| !schedule.nodes_requested_by_operator.is_empty())
+    }
+
     /// The node whose power state the device is reading now. Returns `None` unless that is an early check of a silent
     /// node.
     pub fn silent_node_being_checked(&self, device: &DeviceId) -> Option<&NodeId> {

@@ -1,6 +1,7 @@
 //! A primary that records the loss of its replication, as DRBD's `fence-peer` handler does.
 
 use super::*;
+use crate::pair::{Alone, AloneProof};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
@@ -140,4 +141,46 @@ fn a_loss_that_is_recorded_during_a_promotion_outlasts_it() {
     fixture.report("drbd:1@n2", ActionKind::Promote, 0).unwrap();
     let record = &fixture.state.primaries["drbd"];
     assert!(record.replication_lost_at.is_some() && record.diverged.is_empty());
+}
+
+#[test]
+fn a_primary_may_write_alone_until_it_has_followed_a_commit() {
+    let ask_after_commit = |name: &str, change: fn(&mut StateFixture)| {
+        let mut fixture = replicated_cluster();
+        change(&mut fixture);
+        fixture.push("3");
+        let boot = incarnation("n1", 1, 1).boot;
+        fixture.apply_ok(Command::ReplicationLost { resource: name.into(), node: "n1".into(), boot });
+        assert!(!fixture.state.primaries[name].is_current(&"n2".into()));
+    };
+    ask_after_commit("disk", |fixture| {
+        fixture.rename("drbd", "disk");
+        give_promote_if(&mut fixture.manifests.spec, "disk");
+    });
+    ask_after_commit("drbd", |fixture| {
+        for file_set in Arc::make_mut(&mut fixture.manifests.spec.files).sets.values_mut() {
+            file_set.eligible_nodes.remove("n1");
+        }
+    });
+    ask_after_commit("drbd", |fixture| {
+        let spec = &mut fixture.manifests.spec;
+        spec.resources.remove("drbd");
+        spec.clones.clear();
+        spec.files = Arc::default();
+    });
+}
+
+#[test]
+fn the_winner_of_a_tie_is_in_sync_unless_the_lost_primary_was_in_maintenance() {
+    for is_in_maintenance in [false, true] {
+        let mut fixture = replicated_cluster();
+        if is_in_maintenance {
+            fixture.begin_maintenance("ms");
+        }
+        let proof = AloneProof::Confirmed { by: "ann".into(), reason: "no power".into() };
+        let incarnation = incarnation("n2", 1, 1);
+        let alone = Alone { node: "n2".into(), incarnation, peer: "n1".into(), proof, disk_win: None };
+        fixture.apply_ok(Command::Alone(alone));
+        assert_eq!(fixture.may_promote("drbd", "n2"), !is_in_maintenance);
+    }
 }
