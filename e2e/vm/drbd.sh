@@ -181,7 +181,7 @@ case_behind() {
     written=$(last 3)
     vm_lives "$OTHER" || vm_start "$OTHER" ''
     SURVIVOR=$OTHER
-    wait_for "n$OTHER is back" eval "hafen status 2>&1 | grep -q 'n$OTHER .*Online\|n$OTHER waits'"
+    wait_for "n$OTHER is back" eval "(hafen status || true) 2>&1 | grep -q 'n$OTHER .*Online\|n$OTHER waits'"
     vm_lives "$ACTIVE" || vm_start "$ACTIVE" ''
     wait_for "the guest writes" writes_after "$written"
     settle

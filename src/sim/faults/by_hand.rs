@@ -16,7 +16,15 @@ impl Sim {
         if self.hosts[host].is_up && is_probed {
             let service =
                 RunningService { started_by_hand_at_ms: Some(self.now_ms), ..RunningService::new(definition) };
-            self.hosts[host].services.entry(service_id).or_insert(service);
+            self.hosts[host].services.entry(service_id.clone()).or_insert(service);
+            // The cluster notices a manual move only because the service is missing at its source.
+            for machine in &mut self.hosts {
+                if let Some(service) = machine.services.get_mut(&service_id)
+                    && service.moved_by_hand_at_ms.is_some()
+                {
+                    service.started_by_hand_at_ms = Some(self.now_ms);
+                }
+            }
         }
     }
 
