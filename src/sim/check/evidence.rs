@@ -1,11 +1,11 @@
 //! Checks that all evidence is true: a service whose claim has ended does not run, and a boot that was proven off is
 //! off.
 
-use super::Invariant;
+use super::{Invariant, accepted_commands};
 use crate::world::Sim;
 use crate::world::agents::instance_service_id;
 use hafen_model::ResourceId;
-use hafen_state::State;
+use hafen_state::{Command, Entry, Refusal, State};
 
 /// Whether a commit has removed an unmanaged resource. Its services go on running without the cluster.
 fn was_removed_while_unmanaged(state_before: &State, state_after: &State, resource: &ResourceId) -> bool {
@@ -37,6 +37,16 @@ impl Sim {
                 self.hosts[host].services.get(&service_id).is_some_and(|service| !service.is_outside_cluster_control());
             if is_same_boot && is_running && !self.hosts[host].is_ignored_by_checkers() {
                 self.report_violation(Invariant::Evidence, format!("the claim on {key} ended although it runs there"));
+            }
+        }
+    }
+
+    /// A node that has left probes nothing, although its daemon may still wait for its vote to be taken.
+    pub(super) fn ignore_manual_moves_to_leaving_nodes(&mut self, entry: &Entry, answers: &[Result<(), Refusal>]) {
+        for command in accepted_commands(entry, answers) {
+            if let Command::Leave { node, .. } = command {
+                let host = self.host_index(node);
+                self.hosts[host].ignore_recent_manual_moves(self.now_ms);
             }
         }
     }

@@ -368,6 +368,7 @@ impl Sim {
     pub fn check_applied_entry(&mut self, state: &State, entry: &Entry, answers: &[Result<(), Refusal>]) {
         let state_before = Arc::clone(self.newest_state());
         self.check_refusal_changes_nothing(&state_before, state, entry, answers);
+        self.ignore_manual_moves_to_leaving_nodes(entry, answers);
         self.check_new_claims(&state_before, state);
         self.check_ended_claims_not_running(&state_before, state);
         self.check_fenced_boots_are_off(state);

@@ -91,6 +91,7 @@ impl Sim {
         });
         let is_waiting = self.log.leader.is_none()
             && !self.hosts[1 - host].is_up
+            && self.voter_masks(self.log.synced_len[host]).iter().any(|mask| mask & (1 << (1 - host)) != 0)
             && self.is_daemon_responsive(host)
             && self.hosts[host].disk_stalled_until_ms <= self.now_ms
             && !self.hosts[host].is_ignored_by_checkers();
