@@ -32,6 +32,10 @@ pub async fn run(args: &LeaveArgs, context: &CliContext) -> Result<Exit, CliErro
 /// Asks the daemon to end, and waits until it has ended.
 pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Duration) -> Result<Exit, CliError> {
     let client = context.client()?;
+    // A daemon that cannot report its status must still be stoppable.
+    if let Ok(status) = client.get::<StatusView>("/v1/status", &[]).await {
+        warn_if_only_voter(&status);
+    }
     let () = client.post("/v1/shutdown", &ShutdownRequest { what: kind }).await?;
     let deadline = Instant::now() + timeout;
     let mut progress_line = ProgressLine::new();
@@ -61,5 +65,12 @@ pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Durati
             ));
         }
         tokio::time::sleep(STATUS_POLL_INTERVAL).await;
+    }
+}
+
+fn warn_if_only_voter(status: &StatusView) {
+    let node = &status.node;
+    if status.pair.as_ref().is_some_and(|pair| pair.alone.as_ref() == Some(node)) {
+        term::print_warning(&format!("{node} is the only voter, so its peer runs no services until {node} is back"));
     }
 }

@@ -47,7 +47,8 @@ fn restarts_reboots_and_maintenance_fence_nobody() {
     pair.wait_until_both_vote();
 
     for node in ["n1", "n2"] {
-        pair.cluster.hafen(node, "agent --stop").ok();
+        let output = pair.cluster.hafen(node, "agent --stop 2>&1").ok();
+        assert_eq!(output.contains("is the only voter"), node == "n2", "{output}");
         lab.node(node).off();
     }
     lab.node("n1").on();

@@ -117,7 +117,7 @@ fn node_row(node: &NodeView, status: &StatusView) -> Row {
     let membership = match (node.membership, node.last_known_ms) {
         (MembershipView::Online | MembershipView::Joining, Some(last_known_ms)) => {
             since_ms = Some(last_known_ms);
-            term::style_warning("no heartbeat")
+            term::style_warning(if node.name == status.node { "waiting to join" } else { "no heartbeat" })
         }
         (MembershipView::Online, None) => term::style_success(&membership_name),
         (MembershipView::Joining, None) => term::style_progress(&membership_name),
