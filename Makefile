@@ -66,7 +66,7 @@ vm-test: deb ## the package on three Debian machines with systemd, DRBD and Mari
 watchdog-test: build ## takeover from a virtual machine whose only fencing is its watchdog (as root, minutes; apt installs qemu)
 	@./e2e/vm/watchdog.sh
 	@WATCHDOG=softdog ./e2e/vm/watchdog.sh frozen
-	@PAIR=1 ./e2e/vm/watchdog.sh link cut frozen hangs
+	@PAIR=1 ./e2e/vm/watchdog.sh link cut frozen fenced hangs
 
 fuzz: ## feed the parsers what nobody would write: SECONDS=180 for each target (needs nightly; rustup installs it; not part of test)
 	@./fuzz/run.sh $(or $(SECONDS),180)

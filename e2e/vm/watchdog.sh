@@ -8,10 +8,11 @@
 # the takeover is 15 s; a machine that still held the service when another took over would be a failure of everything.
 #   cut     its network is cut; it lets go of everything in time, and resets itself once it learns that it was given up
 #   frozen  its daemon stands still (SIGSTOP): its watchdog ends it
+#   fenced  `hafen fence n3` asks for it: its watchdog ends it, and the command waits for that
 #   hangs   its network is cut, and a stop hangs: its watchdog ends it (the last: the service would not move back)
 # With PAIR=1 only n1 and n3 run, as a pair with a shared disk. The bar is then 20 s, because the tie comes first.
 #   link    only in a pair: the link to n1 is cut; the machine wins the disk, which renews its lease, and it serves on
-# usage: watchdog.sh [link|cut|frozen|hangs]...    HAFEN=program (target/debug/hafen)   WATCHDOG=i6300esb|softdog   PAIR=1
+# usage: watchdog.sh [link|cut|frozen|fenced|hangs]...    HAFEN=program (target/debug/hafen)   WATCHDOG=i6300esb|softdog   PAIR=1
 set -u
 cd "$(dirname "$0")" || exit 1
 ./image.sh || exit 1
@@ -24,7 +25,7 @@ else
     JOINING=(2 4 3) BAR=${BAR:-15} ROLE=Agent PAIR_FIELD=
 fi
 CASES=("$@")
-[ ${#CASES[@]} -gt 0 ] || CASES=(cut frozen hangs)
+[ ${#CASES[@]} -gt 0 ] || CASES=(cut frozen fenced hangs)
 FAILED=0
 trap down EXIT
 trap 'exit 130' INT TERM
@@ -232,6 +233,7 @@ lose() {
         read -r _ < <(vm_sh "$active" 'kill -STOP $(pidof hafen); echo done')
         began=$(now)
         ;;
+    fenced) on 1 'hafen fence n3 --yes' || fail "fenced: the command has failed" ;;
     esac
     by=$((SECONDS + 40))
     while [ $SECONDS -lt $by ] && [ -z "$taken" ]; do
@@ -250,7 +252,7 @@ lose() {
         say "$case: n$new took over after $taken s; n$active ended after ${ended:-(it lives)} s"
         awk -v t="$taken" -v bar="$BAR" 'BEGIN { exit !(t <= bar) }' || fail "$case: $taken s are more than $BAR s"
         case $case-$alive in
-        hangs-yes | frozen-yes) fail "$case: n$active lived when n$new took over" ;;
+        hangs-yes | frozen-yes | fenced-yes) fail "$case: n$active lived when n$new took over" ;;
         esac
     fi
     if [ "$case" = cut ]; then

@@ -206,6 +206,8 @@ planted_faults! {
     ReplicaInSyncWithoutReplication,
     /// A `promoteIf` from before the loss of replication counts as proof that replication works again.
     ReplicationRestoredByOldCheck,
+    /// An online node that has only a watchdog is never fenced, whatever asks for it.
+    WatchdogNodeIgnoresFenceRequest,
 }
 
 /// Whether this fault is switched on in this thread.

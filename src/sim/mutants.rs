@@ -98,6 +98,7 @@ const EXPECTED_VIOLATIONS_BY_PAIR_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::PairDiskRenewsLeaseWithoutVote, &[I::Evidence]),
     (Planted::PairLostBidIsNotShown, &[I::PairOutcome]),
     (Planted::PairTrustsCopyOfDisk, &[I::OneNodeAlone, I::CommittedEntriesKept, I::Evidence]),
+    (Planted::WatchdogNodeIgnoresFenceRequest, &[I::Convergence]),
 ];
 
 /// Every bug that can be injected, with the invariants that it may violate.

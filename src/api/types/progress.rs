@@ -45,6 +45,7 @@ impl WaitFor {
                 }
                 move_progress(status, instances, node, Some(Role::Promoted))
             }
+            Self::BootEnded { node, boot } => boot_end_progress(status, node, boot),
             Self::BackAfter { node, boot } => reboot_progress(status, node, boot),
             Self::Attempt { attempt } => fencing_progress(status, *attempt),
         }
@@ -63,6 +64,7 @@ impl WaitFor {
             | Self::Stopped { .. }
             | Self::Started { .. }
             | Self::Attempt { .. }
+            | Self::BootEnded { .. }
             | Self::BackAfter { .. } => false,
         }
     }
@@ -163,6 +165,18 @@ fn reboot_progress(status: &StatusView, node: &str, previous_boot: &str) -> Prog
         }
     }
     Progress::Missing(format!("{node} has not rejoined yet"))
+}
+
+fn boot_end_progress(status: &StatusView, node: &str, boot: &str) -> Progress {
+    if let Some(node_view) = status.nodes.iter().find(|node_view| node_view.name == node) {
+        if node_view.membership == MembershipView::Fenced || node_view.boot.as_deref() != Some(boot) {
+            return Progress::Reached;
+        }
+        if node_view.membership == MembershipView::Left {
+            return Progress::Stuck(format!("{node} has left the cluster"));
+        }
+    }
+    Progress::Missing(format!("{node} is not confirmed off yet"))
 }
 
 fn fencing_progress(status: &StatusView, attempt: u64) -> Progress {

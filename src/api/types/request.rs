@@ -231,6 +231,8 @@ pub enum WaitFor {
     Started { instances: Vec<String> },
     /// The fencing attempt has an outcome.
     Attempt { attempt: u64 },
+    /// This boot of the node is confirmed off, or the node has rebooted.
+    BootEnded { node: String, boot: String },
     /// The node is online again after a reboot, so its boot id differs from `boot`.
     BackAfter { node: String, boot: String },
 }

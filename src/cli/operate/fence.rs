@@ -242,13 +242,17 @@ async fn fence_node(
     let response: FenceView = client.post("/v1/fence", &request).await?;
     term::print_stderr(&response.summary);
 
-    let Some(attempt) = response.attempt else { return Ok(Exit::Ok) };
     let Some(timeout) = args.wait.timeout() else { return Ok(Exit::Ok) };
+    let off_condition = match (response.attempt, &boot) {
+        (Some(attempt), _) => WaitFor::Attempt { attempt },
+        (None, Some(boot)) => WaitFor::BootEnded { node: node.clone(), boot: boot.clone() },
+        (None, None) => return Ok(Exit::Ok),
+    };
     let wait_started_at = Instant::now();
-    OperationEffectWaiter::new(&client, &WaitFor::Attempt { attempt }).wait(timeout).await?;
+    OperationEffectWaiter::new(&client, &off_condition).wait(timeout).await?;
     term::print_stderr(&term::style_success(&format!("{node} is confirmed off")));
     if kind == FenceKind::Test
-        && let Some(boot) = boot
+        && let (Some(attempt), Some(boot)) = (response.attempt, boot)
     {
         wait_until_rebooted(&client, attempt, node, boot, timeout.saturating_sub(wait_started_at.elapsed())).await?;
     }

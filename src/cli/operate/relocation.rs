@@ -31,7 +31,11 @@ pub fn blocking_operator_task<'a>(condition: &WaitFor, status: &'a StatusView) -
             let mut rows = status.resources.iter().filter(|row| resources.iter().any(|name| name == row.resource()));
             return rows.find_map(|row| task_for_lost_node_of(row, status));
         }
-        WaitFor::Nothing | WaitFor::Started { .. } | WaitFor::Attempt { .. } | WaitFor::BackAfter { .. } => {
+        WaitFor::Nothing
+        | WaitFor::Started { .. }
+        | WaitFor::Attempt { .. }
+        | WaitFor::BootEnded { .. }
+        | WaitFor::BackAfter { .. } => {
             return None;
         }
     };

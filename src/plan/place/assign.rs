@@ -29,7 +29,7 @@ pub struct ProposedAssignment {
     pub placements: BTreeMap<InstanceId, Option<AssignedPlacement>>,
     /// Fencing attempts to start now.
     pub fence: Vec<FenceDecision>,
-    /// Suspect nodes that must be proven off before the plan can go on. The evidence need not come from a fencing
+    /// Nodes that must be proven off before the plan can go on. The evidence need not come from a fencing
     /// attempt: a reboot or an elapsed watchdog counts too.
     pub awaited: BTreeSet<NodeId>,
     pub verdicts: BTreeMap<InstanceId, InstanceVerdict>,

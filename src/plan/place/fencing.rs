@@ -99,12 +99,18 @@ pub fn nodes_to_fence(
     nodes
 }
 
-/// Suspect nodes that must be proven off because something depends on them. Any kind of evidence counts.
+/// Suspect nodes that must be proven off because something depends on them, and online nodes that must reset
+/// themselves. Any kind of evidence counts.
 pub fn nodes_to_prove_off(
     ctx: &PlanContext<'_>,
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
 ) -> BTreeSet<NodeId> {
     let mut awaited_node_ids = BTreeSet::new();
+    for node_info in ctx.nodes.iter() {
+        if node_info.fence_reason.is_some() && node_info.fence_method == FenceMethod::Timeout {
+            awaited_node_ids.insert(node_info.id.clone());
+        }
+    }
     let mut suspect_nodes = ctx
         .nodes
         .iter_enumerated()

@@ -13,6 +13,7 @@ use crate::pacemaker::remote::RemoteNodeAccess;
 use crate::place::context::PlanContext;
 use crate::place::reasons::override_reason;
 use crate::place::score::has_other_eligible_node;
+use hafen_model::planted::{Planted, planted};
 use hafen_model::{
     DeviceId, FenceWhen, FencingDevice, NodeDefinition, NodeId, NodeRole, QuorumLoss, Reason, ResourceId, Spec,
 };
@@ -321,10 +322,8 @@ pub fn mark_nodes_to_fence(ctx: &mut PlanContext<'_>) {
     for (node, node_info) in ctx.nodes.iter_enumerated_mut() {
         // A Pacemaker guest node is not powered off. Its container is restarted instead.
         let is_guest_node = node_info.remote_node_access.is_some_and(|access| access.container.is_some());
-        if node_info.availability == NodeAvailability::Absent
-            || node_info.fence_method != FenceMethod::Device
-            || is_guest_node
-        {
+        let can_be_fenced = node_info.fence_method == FenceMethod::Device || would_reset_itself(ctx.state, node_info);
+        if node_info.availability == NodeAvailability::Absent || !can_be_fenced || is_guest_node {
             continue;
         }
         let is_online = node_info.availability == NodeAvailability::Online;
@@ -363,6 +362,15 @@ impl PlanContext<'_> {
 /// Whether this network partition has lost the quorum and must therefore fence its own nodes (`quorumLoss: Fence`).
 fn must_fence_own_nodes(ctx: &PlanContext<'_>) -> bool {
     ctx.state.without_quorum && ctx.spec.cluster.quorum_loss == QuorumLoss::Fence
+}
+
+/// Whether an online node would let its watchdog reset it, once the leader has made it suspect.
+fn would_reset_itself(state: &State, node_info: &NodeInfo<'_>) -> bool {
+    node_info.availability == NodeAvailability::Online
+        && node_info.fence_method == FenceMethod::Timeout
+        && state.fence_request_reason(node_info.id).is_some()
+        && state.watchdog_lease_expiry_wait(node_info.id).is_ok()
+        && !planted(Planted::WatchdogNodeIgnoresFenceRequest)
 }
 
 /// Prevents fencing with `when: Always` if no resource is managed, because fencing would protect nothing.

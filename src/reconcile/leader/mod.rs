@@ -137,16 +137,15 @@ impl LeaderDuties {
         self.last_plan_inputs = Some(plan_inputs);
         let mut plan = plan::assign(spec, &cx.state);
         let assignment_changes = if plan_inputs.is_waiting_for_joins { Vec::new() } else { plan.changes(&cx.state) };
+        let mut commands: Vec<Command> = plan.awaited.iter().filter_map(|node| self_reset_command(cx, node)).collect();
         self.peer_leases.set_nodes_awaiting_off_proof(plan.awaited);
         self.plan_verdicts = plan.verdicts;
         if planted(Planted::FencesNoSilentNode) {
             plan.fence.clear();
         }
         let leader = cx.incarnation().clone();
-        let mut commands = Vec::new();
         for decision in plan.fence {
-            // In a pair, the result could not be committed if the node were switched off with its vote.
-            if cx.leadership.voters.contains(&decision.node) && cx.state.must_give_up_vote(&decision.node) {
+            if must_lose_vote_before_fencing(cx, &decision.node) {
                 continue;
             }
             commands.push(Command::FenceStart {
@@ -219,6 +218,25 @@ impl LeaderDuties {
     pub fn next_commit_status_due(&self, cx: &Context) -> Option<Duration> {
         self.commit_status_sender.next_due(cx)
     }
+}
+
+/// In a pair, the result of the fencing could not be committed if the node went off with its vote.
+fn must_lose_vote_before_fencing(cx: &Context, node: &NodeId) -> bool {
+    cx.leadership.voters.contains(node) && cx.state.must_give_up_vote(node)
+}
+
+/// Begins the fencing of an online node that has only a watchdog. The lease of a suspect node is not renewed, and the
+/// node stops feeding its watchdog when it learns why it is suspect.
+fn self_reset_command(cx: &Context, node: &NodeId) -> Option<Command> {
+    if !cx.state.is_online(node) || must_lose_vote_before_fencing(cx, node) {
+        return None;
+    }
+    Some(Command::Suspect {
+        leader: cx.incarnation().clone(),
+        node: node.clone(),
+        boot: cx.state.nodes.get(node)?.incarnation.boot.clone(),
+        reason: format!("it must reset itself; {}", cx.state.fence_request_reason(node)?),
+    })
 }
 
 /// Whether the leader delays placement, because its daemon has just started and another node is about to join. After a

@@ -217,7 +217,8 @@ impl Sim {
     /// The boot of a host as a simulated operator sees it, in a status that is [`OPERATOR_STATUS_STALENESS_MS`] old.
     pub fn boot_seen_by_operator(&self, host: usize) -> BootId {
         let machine = &self.hosts[host];
-        let has_rebooted_since_status = machine.booted_at_ms + OPERATOR_STATUS_STALENESS_MS > self.now_ms;
+        let has_rebooted_since_status =
+            machine.boot_count > 1 && machine.booted_at_ms + OPERATOR_STATUS_STALENESS_MS > self.now_ms;
         if has_rebooted_since_status { machine.previous_boot_id.clone() } else { machine.boot_id.clone() }
     }
 

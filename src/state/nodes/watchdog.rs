@@ -119,6 +119,11 @@ impl State {
         self.watchdog_device_of(name).is_some() || self.nodes.get(name).is_some_and(|node| node.watchdog.is_some())
     }
 
+    /// Whether no other node can switch this node off, so that it must reset itself.
+    pub fn has_only_watchdog_fencing(&self, name: &NodeId) -> bool {
+        self.watchdog_device_of(name).is_some() && !self.node_document(name).is_some_and(has_power_device)
+    }
+
     /// Whether fencing this node can succeed at all. If the node has only a watchdog and that is not armed, no attempt
     /// can succeed, and a suspect node cannot arm it.
     pub fn can_fencing_succeed(&self, name: &NodeId) -> bool {

@@ -45,6 +45,9 @@ pub fn prepare(state: &State, request: &FenceRequest, operator: &str) -> Result<
             }
             requested_fencing_level(request, &name, levels)?;
             refuse_impossible_fencing(state, &name)?;
+            if state.has_only_watchdog_fencing(&name) {
+                return prepare_watchdog_reset(state, &name, node, &request.reason, operator);
+            }
             let summary = format!("fencing {name} (boot id {})", node.incarnation.boot);
             Ok(prepare_power_off(state, &name, node, None, &request.reason, operator, summary))
         }
@@ -136,6 +139,23 @@ fn prepare_power_off(
         expires_ms: None,
     };
     PreparedFenceRequest { commands: vec![command], attempt: Some(state.last_attempt.0 + 1), summary }
+}
+
+/// Builds the command to fence a node that has only a watchdog. The node resets itself, so there is no attempt.
+fn prepare_watchdog_reset(
+    state: &State,
+    name: &NodeId,
+    node: &NodeState,
+    reason: &str,
+    operator: &str,
+) -> Result<PreparedFenceRequest, ApiError> {
+    if let Err(error) = state.watchdog_lease_expiry_wait(name) {
+        let hint = format!("power it off manually, then run `hafen fence confirm {name} --reason TEXT`");
+        return Err(ApiError::new(ErrorCode::Unsafe, format!("cannot fence {name}: {error}")).hint(hint));
+    }
+    let summary = format!("letting the watchdog of {name} reset it (boot id {})", node.incarnation.boot);
+    let request = prepare_power_off(state, name, node, None, reason, operator, summary);
+    Ok(PreparedFenceRequest { attempt: None, ..request })
 }
 
 fn prepare_node_override(

@@ -3,8 +3,9 @@
 use super::*;
 use crate::testing::{refusal_text, state_with_target};
 use expect_test::expect;
-use hafen_state::StoredNodeManifest;
+use hafen_model::{LeaseTiming, WatchdogInfo, WatchdogKind};
 use hafen_state::testing::TestCluster;
+use hafen_state::{StoredNodeManifest, WatchdogReport};
 use std::sync::Arc;
 
 fn three_node_cluster() -> TestCluster {
@@ -130,6 +131,22 @@ fn a_watchdog_cannot_be_tested_from_outside() {
         Unsafe: fencing level 1 of n2 is its watchdog, which another node cannot trigger
         hint: test the watchdog on n2, then run `hafen fence trust n2 --level 1`"#]]
     .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Test, None)));
+}
+
+#[test]
+fn a_node_with_only_a_watchdog_is_fenced_without_an_attempt_if_that_is_armed() {
+    let mut cluster = three_node_cluster();
+    node_manifest_mut(&mut cluster, "n2").devices.values_mut().for_each(|device| device.agent = "watchdog".into());
+    expect![[r#"
+        Unsafe: cannot fence n2: n2 has not reported an armed watchdog
+        hint: power it off manually, then run `hafen fence confirm n2 --reason TEXT`"#]]
+    .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Fence, None)));
+
+    let timing = LeaseTiming::DEFAULT;
+    let device = WatchdogInfo { identity: "iTCO_wdt".into(), kind: WatchdogKind::Hardware, timeout: timing.timeout };
+    cluster.state.nodes.get_mut("n2").unwrap().watchdog = Some(WatchdogReport { device, timing });
+    let request = prepare_fence(&cluster, "n2", FenceKind::Fence, None).unwrap();
+    assert_eq!((request.commands.len(), request.attempt), (1, None));
 }
 
 #[test]

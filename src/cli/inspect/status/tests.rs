@@ -251,3 +251,15 @@ fn a_node_is_back_when_it_is_online_with_another_boot() {
     status.nodes[1].membership = MembershipView::Fenced;
     assert!(matches!(back_after("b0").progress(&status), Progress::Missing(_)));
 }
+
+#[test]
+fn a_boot_has_ended_when_it_is_confirmed_off_or_the_node_has_rebooted() {
+    use hafen_api::types::{Progress, WaitFor};
+    let ended = |boot: &str| WaitFor::BootEnded { node: "n2".into(), boot: boot.into() };
+    let mut status = healthy_status();
+    assert_eq!(ended("b0").progress(&status), Progress::Reached);
+    status.nodes[1].membership = MembershipView::Suspect;
+    assert!(matches!(ended("b1").progress(&status), Progress::Missing(_)));
+    status.nodes[1].membership = MembershipView::Fenced;
+    assert_eq!(ended("b1").progress(&status), Progress::Reached);
+}
