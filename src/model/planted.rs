@@ -180,7 +180,7 @@ planted_faults! {
     PairAloneInSameTerm,
     /// The entry with which a node continues alone does not end the boot of its peer.
     PairAloneIsNoEvidence,
-    /// A node of a pair keeps its vote when it leaves, is in maintenance or is to be fenced.
+    /// A node of a pair keeps its vote when it leaves or is in maintenance.
     PairAbsentNodeKeepsVote,
     /// Two nodes that have both continued alone accept each other's requests.
     PairSoleVotersMerge,

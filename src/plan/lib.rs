@@ -17,8 +17,8 @@
 //!
 //! Modules: `place` decides which node runs what, `order` the sequence of actions. `explain` gives reasons and
 //! predictions. `diagnosis` says why a service is down and what would help. `target_checks` checks a new target.
-//! `operator_stops` finds what operators stopped. `pacemaker` holds what only imported clusters need. `index` has the
-//! types by which all of them refer to nodes and resources.
+//! `operator_stops` finds what operators stopped. `voters` chooses the Raft voters. `pacemaker` holds what only imported
+//! clusters need. `index` has the types by which all of them refer to nodes and resources.
 
 mod diagnosis;
 mod explain;
@@ -30,6 +30,7 @@ mod place;
 mod target_checks;
 #[cfg(test)]
 mod testing;
+mod voters;
 
 pub use diagnosis::{Diagnosis, Remedy, Setting, diagnose, failed_replicas, instances_in_progress};
 pub use explain::dry_run::{DryRun, DryRunRound};
@@ -57,6 +58,7 @@ pub use place::promotion::promotion_attribute_name;
 pub use place::runnable::mark_unsupported_resources;
 pub use place::unfinished_moves::is_override_needed_to_finish_moves;
 pub use target_checks::{TargetProposal, TargetRefusal, WaivedChecks, check_target};
+pub use voters::next_voters;
 
 use hafen_model::Reason;
 use serde::{Deserialize, Serialize};

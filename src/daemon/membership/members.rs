@@ -143,7 +143,7 @@ async fn apply_next_membership_change(
             return Ok(true);
         }
     }
-    if let Some(next_voters) = state.next_voters(voters) {
+    if let Some(next_voters) = hafen_plan::next_voters(state, voters) {
         tracing::info!(voters = ?next_voters, "changing the voters");
         log.set_voters(next_voters).await?;
         return Ok(true);

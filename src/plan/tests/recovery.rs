@@ -1,6 +1,7 @@
 //! Probes, fencing, failures, overrides and changed definitions.
 
 use super::*;
+use crate::voters::pair_nodes_to_fence;
 
 #[test]
 fn an_idle_cluster_changes_nothing() {
@@ -435,6 +436,16 @@ fn a_failed_stop_on_the_only_node_waits_for_an_operator() {
     assert!(cluster.assign().fence.is_empty());
     assert_eq!(cluster.steps_text(), "");
     assert!(matches!(verdict(&cluster, "a"), InstanceVerdict::Blocked(Reason::FailedBlocked { .. })));
+}
+
+#[test]
+fn a_failed_stop_takes_the_vote_of_a_node_of_a_pair_only_if_it_is_fenced() {
+    let mut cluster = two_nodes();
+    cluster.spec.cluster.pair = Some(Pair::default());
+    cluster.add_resources(&["a"]).add_running(&["a@n1"]).add_failure("a@n1", FailureKind::TimedOut).fence = true;
+    assert_eq!(pair_nodes_to_fence(&cluster.spec, &cluster.state), ["n1".into()].into());
+    cluster.add_location("a", "n1", Strength::Required, 0);
+    assert!(pair_nodes_to_fence(&cluster.spec, &cluster.state).is_empty());
 }
 
 #[test]

@@ -222,7 +222,7 @@ impl LeaderDuties {
 
 /// In a pair, the result of the fencing could not be committed if the node went off with its vote.
 fn must_lose_vote_before_fencing(cx: &Context, node: &NodeId) -> bool {
-    cx.leadership.voters.contains(node) && cx.state.must_give_up_vote(node)
+    cx.leadership.voters.contains(node) && cx.state.pair_peer(node).is_some()
 }
 
 /// Begins the fencing of an online node that has only a watchdog. The lease of a suspect node is not renewed, and the

@@ -187,7 +187,7 @@ impl Sim {
 
     fn next_voter_mask(&self, leader: usize, mask: u64) -> Option<u64> {
         let state = &self.states[self.hosts[leader].daemon.as_ref()?.state_index];
-        let next_voters: BTreeSet<NodeId> = state.next_voters(&self.names_in(mask))?;
+        let next_voters: BTreeSet<NodeId> = hafen_plan::next_voters(state, &self.names_in(mask))?;
         Some(
             self.host_mask(|host| next_voters.contains(&self.hosts[host].name) && self.hosts[host].exclusion.is_none()),
         )

@@ -70,13 +70,15 @@ fn the_node_that_serves_more_goes_first_unless_it_is_drained() {
 #[test]
 fn a_node_in_maintenance_gives_up_its_vote_and_gets_it_back() {
     let mut cluster = pair_cluster(None);
+    let next_voters =
+        |cluster: &TestCluster, voters: &[NodeId]| state_of(cluster).next_voters(voters, &BTreeSet::new());
     let both_voters = ["n1".into(), "n2".into()];
-    assert_eq!(state_of(&cluster).next_voters(&both_voters), None);
-    assert_eq!(state_of(&cluster).next_voters(&["n1".into()]), Some(names(&["n1", "n2"])));
+    assert_eq!(next_voters(&cluster, &both_voters), None);
+    assert_eq!(next_voters(&cluster, &["n1".into()]), Some(names(&["n1", "n2"])));
     cluster.add_override(OverrideScope::Node("n2".into()), OverrideKind::Maintenance);
-    assert_eq!(state_of(&cluster).next_voters(&both_voters), Some(names(&["n1"])));
+    assert_eq!(next_voters(&cluster, &both_voters), Some(names(&["n1"])));
     cluster.add_override(OverrideScope::Node("n1".into()), OverrideKind::Maintenance);
-    assert_eq!(state_of(&cluster).next_voters(&["n1".into()]), None, "the last voter keeps its vote");
+    assert_eq!(next_voters(&cluster, &["n1".into()]), None, "the last voter keeps its vote");
 }
 
 #[test]

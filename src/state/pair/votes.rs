@@ -8,12 +8,13 @@ use std::collections::BTreeSet;
 
 impl State {
     /// The next set of Raft voters, with one voter added or removed. None if no change is needed or possible now.
-    pub fn next_voters(&self, voters: &[NodeId]) -> Option<BTreeSet<NodeId>> {
+    /// `nodes_to_fence` are the nodes that the planner is about to fence.
+    pub fn next_voters(&self, voters: &[NodeId], nodes_to_fence: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
         let mut voters: BTreeSet<NodeId> = voters.iter().cloned().collect();
         let mut wanted_voters: BTreeSet<NodeId> = self.voters().into_iter().cloned().collect();
         if self.pair().is_some() {
-            wanted_voters
-                .retain(|name| !self.must_give_up_vote(name) && (voters.contains(name) || self.is_online(name)));
+            wanted_voters.retain(|name| !self.must_give_up_vote(name) && !nodes_to_fence.contains(name));
+            wanted_voters.retain(|name| voters.contains(name) || self.is_online(name));
         }
         if wanted_voters.is_empty() {
             return None;
@@ -33,7 +34,7 @@ impl State {
         Some(voters)
     }
 
-    /// Whether this node of a pair is gone or is about to go.
+    /// Whether this node of a pair is gone or is in maintenance.
     pub fn must_give_up_vote(&self, node: &NodeId) -> bool {
         if self.pair_peer(node).is_none() || planted(Planted::PairAbsentNodeKeepsVote) {
             return false;
@@ -43,7 +44,7 @@ impl State {
             // A node that has a vote and is listed as fenced has rebooted, and is about to join again.
             Membership::Online | Membership::Joining | Membership::Fenced => false,
         });
-        is_absent || self.has_node_maintenance_override(node) || self.fence_request_reason(node).is_some()
+        is_absent || self.has_node_maintenance_override(node)
     }
 
     /// Whether the peer of this node can be the only voter, so that this node may be switched off.
