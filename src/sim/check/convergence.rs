@@ -7,7 +7,7 @@ use crate::world::machines::SimHost;
 use hafen_model::{DeviceId, InstanceId, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, InstanceVerdict};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{Membership, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{Membership, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -43,6 +43,9 @@ impl Sim {
         }
         if self.pair.is_some() && self.is_voter_missing() {
             return Some("a node has not got its vote back".into());
+        }
+        if let Some(node) = state.nodes.keys().find(|node| is_watchdog_reset_outstanding(&state, node)) {
+            return Some(format!("{node} has not reset itself, although an operator has asked for it"));
         }
         // The win of an excluded host is logged only when a machine joins under its name again.
         let is_any_host_excluded = self.hosts.iter().any(|host| host.exclusion.is_some());
@@ -262,4 +265,13 @@ fn have_params_changed(state_before: &State, state_after: &State, resource: &Res
 fn has_online_node_with_data(state: &State, resource: &ResourceId) -> bool {
     let Some(primary) = state.primaries.get(resource) else { return true };
     primary.joined.iter().any(|node| state.nodes[node].membership == Membership::Online)
+}
+
+/// Whether an operator waits for the fencing of a node that has only a watchdog, and nothing stands in its way.
+fn is_watchdog_reset_outstanding(state: &State, node: &NodeId) -> bool {
+    let scope = OverrideScope::Node(node.clone());
+    state.overrides.values().any(|override_| override_.scope == scope && override_.kind == OverrideKind::Fence)
+        && state.has_only_watchdog_fencing(node)
+        && state.can_fencing_succeed(node)
+        && state.nodes.keys().all(|other| state.is_online(other))
 }
