@@ -82,6 +82,16 @@ fn a_node_in_maintenance_gives_up_its_vote_and_gets_it_back() {
 }
 
 #[test]
+fn two_nodes_that_are_to_be_fenced_give_up_their_votes_one_after_the_other() {
+    let state = state_of(&pair_cluster(None));
+    let both_nodes = names(&["n1", "n2"]);
+    assert_eq!(state.next_voters(&["n1".into(), "n2".into()], &both_nodes), Some(names(&["n1"])));
+    assert_eq!(state.next_voters(&["n2".into()], &both_nodes), None);
+    assert_eq!(state.next_voters(&["n1".into()], &names(&["n1"])), Some(both_nodes));
+    assert_eq!(state.next_voters(&["n1".into(), "n2".into()], &names(&["n1"])), Some(names(&["n2"])));
+}
+
+#[test]
 fn a_node_needs_its_vote_in_every_set_and_a_boot_that_has_joined_or_a_disk() {
     let state = state_of(&pair_cluster(None));
     let check = |voter_sets: &[&[&str]]| {

@@ -13,8 +13,14 @@ impl State {
         let mut voters: BTreeSet<NodeId> = voters.iter().cloned().collect();
         let mut wanted_voters: BTreeSet<NodeId> = self.voters().into_iter().cloned().collect();
         if self.pair().is_some() {
-            wanted_voters.retain(|name| !self.must_give_up_vote(name) && !nodes_to_fence.contains(name));
-            wanted_voters.retain(|name| voters.contains(name) || self.is_online(name));
+            wanted_voters
+                .retain(|name| !self.must_give_up_vote(name) && (voters.contains(name) || self.is_online(name)));
+            let first_voter = wanted_voters.intersection(&voters).next().cloned();
+            wanted_voters.retain(|name| !nodes_to_fence.contains(name));
+            // If both nodes are to be fenced, one keeps its vote until it has fenced the other.
+            if wanted_voters.is_empty() {
+                wanted_voters.extend(first_voter);
+            }
         }
         if wanted_voters.is_empty() {
             return None;
