@@ -38,7 +38,8 @@ impl State {
     pub(crate) fn apply_alone(&mut self, ctx: &mut ApplyContext<'_>, alone: &Alone) -> Result<(), Refusal> {
         let Alone { node, peer, proof, .. } = alone;
         self.last_disk_win = self.last_disk_win.max(alone.disk_win.unwrap_or(0));
-        let peer_state = self.known_node_mut(peer)?;
+        // A peer that got its vote but never joined has no claims to end.
+        let Some(peer_state) = self.nodes.get_mut(peer) else { return Ok(()) };
         let boot = peer_state.incarnation.boot.clone();
         if matches!(peer_state.membership, Membership::Online | Membership::Joining) {
             peer_state.mark_suspect(&boot, ctx.at_ms, LOST_PEER_REASON);

@@ -92,6 +92,22 @@ fn two_nodes_that_are_to_be_fenced_give_up_their_votes_one_after_the_other() {
 }
 
 #[test]
+fn a_node_may_continue_without_a_peer_that_has_never_joined() {
+    let mut state = state_of(&pair_cluster(Some("/dev/shared")));
+    state.nodes.remove("n1");
+    let alone = Alone {
+        node: "n2".into(),
+        incarnation: incarnation("n2"),
+        peer: "n1".into(),
+        proof: AloneProof::WonDisk,
+        disk_win: Some(1),
+    };
+    let entry = Entry { at_ms: state.now_ms, commands: vec![Command::Alone(alone)] };
+    let (results, _) = state.apply(LogIndex(state.index.0 + 1), &entry);
+    assert_eq!((results, state.last_disk_win), (vec![Ok(())], 1));
+}
+
+#[test]
 fn a_node_needs_its_vote_in_every_set_and_a_boot_that_has_joined_or_a_disk() {
     let state = state_of(&pair_cluster(None));
     let check = |voter_sets: &[&[&str]]| {
