@@ -31,9 +31,10 @@ impl Sim {
         let service_id = action.service_id();
         let Some(service) = self.hosts[action.host].services.get(&service_id) else { return };
         // After a failed reload, the service may have the old or the new parameters. The same holds until the end of a
-        // reload is reported.
+        // reload is reported, which a boot that a device has wrongly reported as off can never do.
         let is_reload_uncertain = self.checker.reloads_with_unknown_outcome.contains(&(action.host, service_id));
         let may_have_reloaded = is_reload_uncertain
+            || self.hosts[action.host].is_ignored_by_checkers()
             || is_reloading(&action.committed_state, &action.key)
             || is_reloading(&action.local_state, &action.key);
         // If a probe found the service already running, its original parameters are unknown. It is then monitored with
