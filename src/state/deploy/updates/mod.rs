@@ -1,0 +1,216 @@
+//! What the log knows about the rolling update of a clone: which instances are outdated, and which have had their turn.
+//!
+//! Invariant: a turn that was planned before another instance changed is refused.
+//!
+//! Deliberately absent: whose turn it is. That depends on the placement, so `plan` decides it.
+
+mod halts;
+
+pub use halts::{UpdateHalt, UpdateHaltCause};
+
+use crate::apply::ApplyContext;
+use crate::{Claim, ClaimKey, EventKind, Phase, ProbeKey, Refusal, State};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{ActionKind, FileStatus, HealthCheck, LogIndex, MonitorResult, NodeId, ResourceId, Role, Spec};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A rolling update that has begun.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UpdateRecord {
+    /// The nodes whose instances have begun their turn.
+    pub nodes: BTreeSet<NodeId>,
+    pub halt: Option<UpdateHalt>,
+    /// The members that an operator wants restarted, each with the log index of that request.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub restarts: BTreeMap<ResourceId, LogIndex>,
+}
+
+impl State {
+    /// Whether an instance has other parameters than this spec, has not loaded its newest files, or awaits a restart.
+    pub fn is_outdated(&self, spec: &Spec, key: &ClaimKey, claim: &Claim) -> bool {
+        self.has_previous_version(spec, key, claim) || self.is_restart_requested(key, claim)
+    }
+
+    fn has_previous_version(&self, spec: &Spec, key: &ClaimKey, claim: &Claim) -> bool {
+        self.has_outdated_params(spec, key, claim)
+            || self.file_status(spec, &(&key.instance.resource).into(), &key.node) == Some(&FileStatus::Outdated)
+    }
+
+    pub fn is_restart_requested(&self, key: &ClaimKey, claim: &Claim) -> bool {
+        let mut requests = self.updates.values().filter_map(|update| update.restarts.get(&key.instance.resource));
+        requests.any(|requested_at| claim.granted_at < *requested_at)
+    }
+
+    pub(crate) fn apply_rolling_restart(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        resource: &ResourceId,
+        actor: &str,
+        reason: &str,
+    ) -> Result<(), Refusal> {
+        let unknown_resource = || Refusal::UnknownResource { resource: resource.clone() };
+        let spec = self.spec().cloned().ok_or_else(unknown_resource)?;
+        let clone = spec.clone_with_update_of_service(resource).ok_or_else(unknown_resource)?;
+        let restarts = spec.primitives_of(resource).into_iter().map(|member| (member.clone(), self.index));
+        self.updates.entry(clone.clone()).or_default().restarts.extend(restarts);
+        let text = format!("{actor} restarts the instances of {resource} in turn: {reason}");
+        ctx.emit_event(EventKind::Override, None, None, text);
+        Ok(())
+    }
+
+    fn reset_update(&mut self, clone: &ResourceId, open_turns: BTreeSet<NodeId>) {
+        let Some(update) = self.updates.remove(clone) else { return };
+        if !open_turns.is_empty() || !update.restarts.is_empty() {
+            self.updates.insert(clone.clone(), UpdateRecord { nodes: open_turns, halt: None, ..update });
+        }
+    }
+
+    fn has_outdated_params(&self, spec: &Spec, key: &ClaimKey, claim: &Claim) -> bool {
+        let Some(claimed_definition) = self.definitions.get(&claim.definition) else { return false };
+        let Some(resource) = spec.resources.get(&key.instance.resource) else { return false };
+        !claimed_definition.resource.has_same_agent_and_params(resource)
+    }
+
+    /// The health check of an action. An instance that awaits its turn is monitored only with a check that is known to
+    /// fit its version, because a wrong one would restart all such instances at once.
+    pub fn health_check_for(&self, key: &ClaimKey, action: ActionKind) -> Option<&HealthCheck> {
+        let (spec, resource) = (self.spec()?, &key.instance.resource);
+        let check = spec.files.health_check(resource)?;
+        let Some(claim) = self.claims.get(key) else { return Some(check) };
+        let awaits_turn = spec.clone_with_update_of(resource).is_some() && self.has_outdated_params(spec, key, claim);
+        if action != ActionKind::Monitor || !awaits_turn {
+            return Some(check);
+        }
+        let previous_spec = self.last_good_spec()?;
+        let is_known_to_fit = !self.has_outdated_params(previous_spec, key, claim)
+            && previous_spec.files.health_check(resource) == Some(check);
+        is_known_to_fit.then_some(check)
+    }
+
+    /// Whether a clone has outdated instances, or has not finished the turn of the last one.
+    pub fn is_updating(&self, spec: &Spec, clone: &ResourceId) -> bool {
+        self.updates.contains_key(clone) || self.has_outdated_instance(spec, clone)
+    }
+
+    fn has_outdated_instance(&self, spec: &Spec, clone: &ResourceId) -> bool {
+        let mut claims = spec.primitives_of(clone).into_iter().flat_map(|member| self.claims_of(member));
+        claims.any(|(key, claim)| self.is_outdated(spec, key, claim))
+    }
+
+    /// The nodes on which a resource takes requests. An instance that reloads does not, because its gate is closed.
+    pub fn serving_nodes<'a>(&'a self, resource: &'a ResourceId) -> impl Iterator<Item = &'a NodeId> {
+        let claims =
+            self.claims_of(resource).filter(|(_, claim)| claim.is_running() && claim.phase != Phase::Reloading);
+        claims.map(|(key, _)| &key.node).filter(|node| self.is_online(node))
+    }
+
+    /// Whether a stopped instance of a clone is expected back on this node. An update waits for no other node.
+    pub fn may_take_turn(&self, spec: &Spec, clone: &ResourceId, node: &NodeId) -> bool {
+        let Some(definition) = spec.nodes.get(node) else { return false };
+        let is_banned = spec.locations.values().any(|location| {
+            location.role != Some(Role::Promoted)
+                && location.bans_node(node, definition)
+                && spec.clone_with_update_of_service(&location.resource) == Some(clone)
+        });
+        self.is_online(node) && self.drain_override(node).is_none() && !is_banned
+    }
+
+    /// Whether the last probe of a resource on this node found its agent missing.
+    pub fn is_agent_missing(&self, resource: &ResourceId, node: &NodeId) -> bool {
+        let probe = self.probes.get(&ProbeKey { resource: resource.clone(), node: node.clone() });
+        probe.is_some_and(|probe| probe.reading == MonitorResult::NotInstalled)
+    }
+
+    /// The clone in whose rolling update this change of phase may begin a turn.
+    pub(crate) fn clone_updated_by(&self, key: &ClaimKey, next_phase: Phase) -> Option<&ResourceId> {
+        let spec = self.spec()?;
+        let clone = spec.clone_with_update_of(&key.instance.resource)?;
+        let interrupts_service =
+            matches!(next_phase, Phase::Stopping | Phase::Reloading) && self.claims.get(key)?.is_running_and_idle();
+        (interrupts_service && self.has_outdated_instance(spec, clone)).then_some(clone)
+    }
+
+    /// Refuses a turn if another instance of the clone has changed since the log entry `seen_index`. Two nodes that
+    /// know different states could otherwise both conclude that the turn is theirs.
+    pub(crate) fn check_update_turn_not_outdated(
+        &self,
+        key: &ClaimKey,
+        next_phase: Phase,
+        seen_index: LogIndex,
+    ) -> Result<(), Refusal> {
+        let (Some(spec), Some(clone)) = (self.spec(), self.clone_updated_by(key, next_phase)) else { return Ok(()) };
+        let has_changed = self.has_new_target_since(seen_index)
+            || self.update_halt(clone).is_some_and(|halt| halt.since > seen_index)
+            || spec.primitives_of(clone).into_iter().any(|member| self.has_instance_changed_since(member, seen_index));
+        if has_changed && !planted(Planted::UpdateAcceptsStaleTurn) {
+            return Err(Refusal::StaleObservation);
+        }
+        Ok(())
+    }
+
+    fn has_instance_changed_since(&self, resource: &ResourceId, index: LogIndex) -> bool {
+        // A released claim leaves a probe result behind.
+        let first_key = ProbeKey { resource: resource.clone(), node: NodeId::default() };
+        let mut probes = self.probes.range(first_key..).take_while(|(key, _)| key.resource == *resource);
+        probes.any(|(_, probe)| probe.recorded_at > index)
+            || self.claims_of(resource).any(|(_, claim)| claim.changed_at > index)
+    }
+
+    /// Records that the instance on this node has begun its turn.
+    pub(crate) fn record_update_turn(&mut self, clone: ResourceId, node: &NodeId) {
+        if self.updates.entry(clone).or_default().nodes.insert(node.clone()) {
+            self.extend_trial();
+        }
+    }
+
+    /// Halts the updates in which an instance has failed, and forgets those that are over.
+    pub(crate) fn review_updates(&mut self, ctx: &mut ApplyContext<'_>) {
+        let Some(spec) = self.spec().filter(|spec| !spec.updates.is_empty()).cloned() else { return };
+        for clone in spec.updates.keys() {
+            if let Some(halt) = self.update_halt(clone) {
+                if self.is_halt_over(&spec, clone, halt) {
+                    self.reset_update(clone, BTreeSet::new());
+                }
+            } else if self.is_updating(&spec, clone) {
+                if let Some(halt) = self.find_update_failure(&spec, clone) {
+                    self.halt_update(ctx, clone, halt);
+                } else if self.is_update_finished(&spec, clone) {
+                    self.updates.remove(clone);
+                } else if self.waits_only_for_maintenance(&spec, clone) {
+                    // A crash that comes days later must not count as a failure of these turns.
+                    self.reset_update(clone, BTreeSet::new());
+                }
+            }
+        }
+    }
+
+    /// Whether all assigned instances of a clone run, and are known to have the newest version.
+    fn is_update_finished(&self, spec: &Spec, clone: &ResourceId) -> bool {
+        self.are_all_turns_over(spec, clone) && !self.has_outdated_instance(spec, clone)
+    }
+
+    fn waits_only_for_maintenance(&self, spec: &Spec, clone: &ResourceId) -> bool {
+        let mut claims = spec.primitives_of(clone).into_iter().flat_map(|member| self.claims_of(member));
+        self.are_all_turns_over(spec, clone)
+            && claims.all(|(key, claim)| {
+                !self.is_outdated(spec, key, claim)
+                    || self.is_unmanaged_in_spec(spec, &key.instance.resource, &key.node)
+            })
+    }
+
+    fn are_all_turns_over(&self, spec: &Spec, clone: &ResourceId) -> bool {
+        let members = spec.primitives_of(clone);
+        for (instance, assignment) in self.assignment.iter().filter(|(id, _)| members.contains(&&id.resource)) {
+            if self.is_unmanaged_in_spec(spec, &instance.resource, &assignment.to.node) {
+                continue;
+            }
+            let file_status = self.file_status(spec, &(&instance.resource).into(), &assignment.to.node);
+            if !self.is_instance_running_and_idle(instance) || matches!(file_status, None | Some(FileStatus::OnTrial)) {
+                return false;
+            }
+        }
+        true
+    }
+}
