@@ -88,7 +88,7 @@ pub use nodes::types::{
     BootWithDiskRollback, FenceAttempt, FencingLevelVerification, FencingLevelVerificationKey, Leader, Membership,
     NodeState, PowerOnAfterFenceState, StoredNodeManifest, Suspicion, UnusableDevice, WatchdogReport,
 };
-pub use nodes::watchdog::WatchdogEvidenceError;
+pub use nodes::watchdog::{WatchdogEvidenceError, is_watchdog};
 pub use overrides::{COMPLETED_MOVE_ACTOR, Override, OverrideKind, OverrideScope};
 pub use refusal::Refusal;
 pub use sessions::{Session, SessionChange, Sessions};

@@ -17,12 +17,13 @@
 use crate::InstanceVerdict;
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
 use crate::place::context::PlanContext;
-use crate::place::nodes::{FenceMethod, NodeAvailability, NodeInfo, is_watchdog};
+use crate::place::nodes::{FenceMethod, NodeAvailability, NodeInfo};
 use crate::place::score::has_other_eligible_node;
 use hafen_model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason};
 use hafen_state::event::describe_suspicion;
 use hafen_state::{
     AssignedPlacement, ClaimKey, FENCING_RETRY_PAUSE_MS, FenceAttempt, FenceOutcome, OverrideKind, OverrideScope,
+    is_watchdog,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

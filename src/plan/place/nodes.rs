@@ -14,12 +14,8 @@ use crate::place::context::PlanContext;
 use crate::place::reasons::override_reason;
 use crate::place::score::has_other_eligible_node;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{
-    DeviceId, FenceWhen, FencingDevice, NodeDefinition, NodeId, NodeRole, QuorumLoss, Reason, ResourceId, Spec,
-};
-use hafen_state::{
-    ClaimFailure, Membership, NodeState, Override, OverrideKind, OverrideScope, State, StoredNodeManifest,
-};
+use hafen_model::{FenceWhen, NodeDefinition, NodeId, NodeRole, QuorumLoss, Reason, ResourceId, Spec};
+use hafen_state::{ClaimFailure, Membership, NodeState, Override, OverrideKind, OverrideScope, State, is_watchdog};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What the planner knows about one node.
@@ -296,12 +292,6 @@ fn configured_fence_method(
     } else {
         FenceMethod::Device
     }
-}
-
-/// Whether a device of a node is its watchdog.
-pub fn is_watchdog(spec: &Spec, stored_document: Option<&StoredNodeManifest>, device: &DeviceId) -> bool {
-    let stored_device = stored_document.and_then(|document| document.devices.get(device));
-    stored_device.or_else(|| spec.devices.get(device)).is_some_and(FencingDevice::is_watchdog)
 }
 
 /// Marks the nodes that must be fenced whatever runs there.

@@ -31,17 +31,17 @@ impl InstanceOperations {
         if cx.is_isolated() {
             return;
         }
-        let has_uncommitted_stops = blockers.isolation.has_uncommitted_stops() || self.is_uncommitted_op_running(cx);
+        let has_uncommitted_ops = blockers.isolation.has_uncommitted_stops() || self.is_uncommitted_op_running(cx);
         for step in steps {
             let key = &step.key;
             if self.is_busy(key) || blockers.isolation.has_uncommitted_stop(key) {
                 continue;
             }
-            // A service that was stopped without a quorum still looks running in the log. A start or promotion could
-            // wrongly rely on that service, so both wait until the stop is committed. Also wait while this node is
-            // behind the log: it may not know yet which services have stopped on other nodes.
+            // A service that was stopped or is restarted without a quorum still looks running in the log. A start or
+            // promotion could wrongly rely on that service, so both wait until the log knows. Also wait while this node
+            // is behind the log: it may not know yet which services have stopped on other nodes.
             if matches!(step.kind, StepKind::Start | StepKind::Promote)
-                && (has_uncommitted_stops || !blockers.log_progress.is_up_to_date(cx))
+                && (has_uncommitted_ops || !blockers.log_progress.is_up_to_date(cx))
             {
                 continue;
             }

@@ -249,7 +249,7 @@ impl State {
 }
 
 /// Whether a fencing device is a watchdog. Its definition in the node's stored document takes precedence.
-fn is_watchdog(spec: &Spec, document: Option<&StoredNodeManifest>, device: &DeviceId) -> bool {
+pub fn is_watchdog(spec: &Spec, document: Option<&StoredNodeManifest>, device: &DeviceId) -> bool {
     let stored_device = document.and_then(|document| document.devices.get(device));
     stored_device.or(spec.devices.get(device)).is_some_and(FencingDevice::is_watchdog)
 }
