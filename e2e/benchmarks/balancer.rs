@@ -41,9 +41,10 @@ fn bench_balancer_throughput() {
     shop.deploy(&manifests);
     let peer = KeepalivedLab::new(&haproxy_files(&shop), &format!("{PREPARE_NGINX} && systemctl start nginx"));
     let (mut rates, mut peer_rates, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
-    for _ in 0..THROUGHPUT_RUNS {
+    for run in 1..=THROUGHPUT_RUNS {
         let rate = requests_per_second(&shop.cluster.lab, &peer.lab);
         let peer_rate = requests_per_second(&peer.lab, &shop.cluster.lab);
+        eprintln!("run {run} of {THROUGHPUT_RUNS}: hafen {rate:.0}, keepalived {peer_rate:.0} requests per second");
         rates.push(rate);
         peer_rates.push(peer_rate);
         ratios.push(100.0 * rate / peer_rate);
