@@ -6,6 +6,8 @@ use crate::error::{ApiError, ErrorCode};
 use crate::types::{BackendHealth, BalancerView, OperateRequest, Operation};
 use hafen_model::{ResourceId, Spec};
 
+const FORCE_HINT: &str = "add `--force` to do it anyway";
+
 pub fn ensure_a_backend_stays_up(
     spec: &Spec,
     balancers: &[BalancerView],
@@ -20,18 +22,21 @@ pub fn ensure_a_backend_stays_up(
         let message = format!("only the backend on {last_node} gets requests from {name}; the others fail its check");
         let error =
             ApiError::new(ErrorCode::Unsafe, message).hint(format!("`hafen why {name}` shows their last checks"));
-        if let Operation::Drain { node } = &request.operation
-            && node == last_node
-        {
-            return Err(error.hint("add `--force` to do it anyway"));
-        }
-        if let Operation::RollingRestart { resource } = &request.operation
-            && spec.primitives_of(&resource.as_str().into()).contains(&&ResourceId::new(&*balancer.backend_resource))
-        {
-            return Err(error);
+        match &request.operation {
+            Operation::Drain { node } if node == last_node => return Err(error.hint(FORCE_HINT)),
+            Operation::Ban { resource, node } if node == last_node && contains_backend(spec, resource, balancer) => {
+                return Err(error.hint(FORCE_HINT));
+            }
+            // `hafen restart` has no `--force`.
+            Operation::RollingRestart { resource } if contains_backend(spec, resource, balancer) => return Err(error),
+            _ => {}
         }
     }
     Ok(())
+}
+
+fn contains_backend(spec: &Spec, service: &str, balancer: &BalancerView) -> bool {
+    spec.primitives_of(&service.into()).contains(&&ResourceId::new(&*balancer.backend_resource))
 }
 
 fn only_node_that_passes(balancer: &BalancerView) -> Option<&str> {

@@ -6,17 +6,14 @@
 use super::state_after_commands;
 use crate::report::verdicts::{verdict_views, why_command_hint};
 use crate::types::Verdict;
-use hafen_model::{Balancer, ResourceId, Spec};
+use hafen_model::ResourceId;
 use hafen_plan::{self as plan, DryRun};
 use hafen_state::{Command, OverrideKind, OverrideScope, State};
 
 /// Why `resource` would not run again after `stop_commands` and the end of that stop, with the next step. None if it
-/// would run again. A Balancer always has an obstacle, because its restart would refuse all clients.
+/// would run again.
 pub fn restart_obstacle(state: &State, resource: &ResourceId, stop_commands: &[Command]) -> Option<String> {
     let spec = state.spec()?;
-    if let Some(obstacle) = balancer_obstacle(spec, resource) {
-        return Some(obstacle);
-    }
     let mut dry_run = DryRun::new(spec, &state_after_commands(state, stop_commands).ok()?);
     dry_run.finish();
     let mut restarted_state = dry_run.state;
@@ -39,17 +36,6 @@ pub fn restart_obstacle(state: &State, resource: &ResourceId, stop_commands: &[C
     let (instance, view) = blocked_members.into_iter().min_by_key(|(_, view)| view.next.is_none())?;
     let next_step = view.next.unwrap_or_else(|| why_command_hint(instance.resource.as_str()));
     Some(format!("{instance} would not start again: {}. Next: {next_step}", view.reason))
-}
-
-/// A restart of a Balancer would stop all its HAProxies and its address, although a reload does the same job.
-fn balancer_obstacle(spec: &Spec, resource: &ResourceId) -> Option<String> {
-    let name = *spec.primitives_of(resource).first()?;
-    let backend = &spec.balancing.balancers.get(name)?.backend;
-    Some(format!(
-        "a restart of {name} would refuse all its clients. Next: run `hafen restart {backend}` for its backends, or \
-         `systemctl reload {}` on each node for a new version of HAProxy",
-        Balancer::unit(name.as_str())
-    ))
 }
 
 #[cfg(test)]

@@ -3,11 +3,22 @@
 use super::{PreparedOperation, resolve_resource, state_after_commands};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::WaitFor;
-use hafen_model::{ResourceId, UpdateObstacle};
+use hafen_model::{Balancer, ResourceId, UpdateObstacle};
 use hafen_state::{Command, State};
 
+/// Whether a restart must not stop all instances of this service at once.
+pub fn needs_rolling_restart(state: &State, service: &ResourceId) -> bool {
+    clone_to_restart(state, service).is_some() || balancer_of(state, service).is_some()
+}
+
+/// The Balancer whose HAProxies this resource or clone runs.
+fn balancer_of<'a>(state: &'a State, service: &ResourceId) -> Option<(&'a ResourceId, &'a Balancer)> {
+    let spec = state.spec()?;
+    spec.balancing.balancers.get_key_value(*spec.primitives_of(service).first()?)
+}
+
 /// The clone whose `update` applies to a restart of this service. None if no instance runs that it could protect.
-pub fn clone_to_restart<'a>(state: &'a State, service: &ResourceId) -> Option<&'a ResourceId> {
+fn clone_to_restart<'a>(state: &'a State, service: &ResourceId) -> Option<&'a ResourceId> {
     let spec = state.spec()?;
     let clone = spec.clone_with_update_of_service(service)?;
     let mut claims = spec.primitives_of(service).into_iter().flat_map(|member| state.claims_of(member));
@@ -16,6 +27,7 @@ pub fn clone_to_restart<'a>(state: &'a State, service: &ResourceId) -> Option<&'
 
 pub(super) fn prepare(state: &State, name: &str, reason: &str, operator: &str) -> Result<PreparedOperation, ApiError> {
     let resource = resolve_resource(state, name)?;
+    ensure_no_balancer(state, &resource)?;
     let Some(clone) = clone_to_restart(state, &resource) else {
         let message = format!("{name} does not run as a clone with `update`");
         return Err(ApiError::new(ErrorCode::Unsafe, message).hint(format!("run `hafen restart {name}`")));
@@ -35,6 +47,15 @@ pub(super) fn prepare(state: &State, name: &str, reason: &str, operator: &str) -
     }
     let summary = format!("restarting the instances of {name} in turn");
     Ok(PreparedOperation::new(commands, WaitFor::Updated { clone: clone.to_string() }, summary))
+}
+
+/// A restart of HAProxy also stops the address of its Balancer, although a reload does the same job.
+fn ensure_no_balancer(state: &State, service: &ResourceId) -> Result<(), ApiError> {
+    let Some((name, balancer)) = balancer_of(state, service) else { return Ok(()) };
+    let unit = Balancer::unit(name.as_str());
+    Err(ApiError::new(ErrorCode::Unsafe, format!("a restart of {name} would refuse all its clients"))
+        .hint(format!("to restart its backends, run `hafen restart {}`", balancer.backend))
+        .hint(format!("after an upgrade of HAProxy, run `systemctl reload {unit}` on each node")))
 }
 
 fn lasting_obstacle(state: &State, clone: &ResourceId, commands: &[Command]) -> Option<UpdateObstacle> {

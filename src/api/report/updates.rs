@@ -6,12 +6,14 @@ use hafen_plan::RollingUpdate;
 use hafen_state::State;
 
 pub(super) fn update_view(state: &State, update: &RollingUpdate) -> UpdateView {
+    let halt = state.update_halt(&update.clone);
     let mut view = UpdateView {
         clone: update.clone.to_string(),
         updated: names(&update.updated),
         in_progress: names(&update.in_progress),
         queued: names(&update.queued),
-        halted_on: state.update_halt(&update.clone).map(|halt| halt.node.to_string()),
+        halted_on: halt.map(|halt| halt.node.to_string()),
+        halt_reason: halt.map(ToString::to_string),
     };
     // The failed instance may have no placement, or may run again with its previous files.
     if let Some(node) = &view.halted_on

@@ -92,6 +92,8 @@ pub struct UpdateView {
     pub queued: Vec<String>,
     /// The node on which a failure has halted the update.
     pub halted_on: Option<String>,
+    /// The failure that has halted the update.
+    pub halt_reason: Option<String>,
 }
 
 impl UpdateView {

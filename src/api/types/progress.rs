@@ -96,8 +96,12 @@ impl WaitFor {
 
 fn update_progress(status: &StatusView, clone: &str) -> Progress {
     let Some(update) = status.updates.iter().find(|update| update.clone == clone) else { return Progress::Reached };
-    let text = format!("{clone}: {}", update.summary());
-    if update.halted_on.is_some() { Progress::Stuck(text) } else { Progress::Missing(text) }
+    match &update.halt_reason {
+        Some(reason) => {
+            Progress::Stuck(format!("the update of {clone} has halted, because {reason}. Next: `hafen why {clone}`"))
+        }
+        None => Progress::Missing(format!("{clone}: {}", update.summary())),
+    }
 }
 
 /// The status rows of one instance. An instance that is moving has two, one for each node.

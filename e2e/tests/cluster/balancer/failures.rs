@@ -22,6 +22,13 @@ fn keep_connection_open(shop: &Shop, node: &str) -> std::net::TcpStream {
     shop.cluster.lab.client_connect_to(&format!("10.77.0.1{}:8080", &node[1..])).expect("the backend listens")
 }
 
+#[track_caller]
+fn assert_unsafe(shop: &Shop, arguments: &str, reason: &str) {
+    let output = shop.cluster.hafen("n3", arguments);
+    assert_contains(&output.stderr, reason);
+    assert_eq!(output.status, Some(107));
+}
+
 fn check_power_cuts(backend_count: usize) {
     let shop = Shop::new(&shop_manifests(backend_count));
     let mut off_at = SystemTime::now();
@@ -148,7 +155,7 @@ fn mistakes_are_named_and_fence_nobody() {
         );
     }
     assert_contains(&cluster.hafen("n1", "move shop --to n2").stderr, "`hafen move shop-address --to n2`");
-    assert_contains(&cluster.hafen("n1", "restart shop").stderr, "`hafen restart api`");
+    assert_unsafe(&shop, "restart shop", "`hafen restart api`");
     let mut moved_manifests = manifests.clone();
     edit(&mut moved_manifests, MANIFEST, "port: 443", "port: 444");
     assert_refused(&cluster.push("n1", &moved_manifests, "-o dry-run"), &["shop will refuse clients on port 443"]);
@@ -163,11 +170,10 @@ fn mistakes_are_named_and_fence_nobody() {
     wait_for_command(cluster, "n3", "hafen status | grep 'gets no requests from shop.*Layer4 timeout'");
     check_console_shows_backend_down(&shop);
     let last_node = if shop.backend_node() == "n1" { "n2" } else { "n1" };
-    for command in [&format!("drain {last_node} --reason test"), "restart apis"] {
-        assert_contains(
-            &cluster.hafen("n3", command).stderr,
-            &format!("only the backend on {last_node} gets requests"),
-        );
+    for command in
+        [&format!("drain {last_node} --reason test"), &format!("move apis --away-from {last_node}"), "restart apis"]
+    {
+        assert_unsafe(&shop, command, &format!("only the backend on {last_node} gets requests"));
     }
     blocked_node.sh("nft delete table inet firewall").ok();
 
@@ -175,7 +181,7 @@ fn mistakes_are_named_and_fence_nobody() {
     cluster.push("n1", &manifests, "").ok();
     wait_for_command(cluster, "n3", "hafen status | grep '0 of 2 updated; halted by a failure on n1; queued n2'");
     assert_contains(&cluster.hafen("n3", "status").stdout, "`hafen rollback`");
-    assert_eq!(cluster.lab.node("n1").sh("hafen drain n2 --reason test; echo $?").stdout.trim(), "107");
+    assert_unsafe(&shop, "drain n2 --reason test", "`atLeast: 1`");
     shop.hafen("rollback --reason test");
     shop.wait_until_ready();
 
@@ -230,6 +236,17 @@ fn a_check_that_comes_with_new_parameters_spares_the_queued_instances() {
         wait_for_command(&shop.cluster, "n3", "hafen status | grep 'halted by a failure on n1; queued n2'");
     });
     report.assert_no_failure("a wrong check with new parameters");
+}
+
+#[test]
+#[ignore = "takes minutes: make balancer-test"]
+fn a_restart_that_halts_leads_to_the_cause() {
+    let shop = Shop::new(&shop_manifests(2));
+    shop.cluster.lab.node("n1").sh("sed -i 's/status = 200/status = 500/' /srv/shared/backend.py").ok();
+    let output = shop.cluster.lab.node("n3").sh_for("hafen restart apis", WAIT_TIMEOUT);
+    assert_contains(&output.stderr, "because the new version of api failed on n1. Next: `hafen why apis`");
+    assert_contains(&shop.hafen("why apis"), "did not pass within 10s");
+    wait_until_served(&shop);
 }
 
 fn check_console_shows_backend_down(shop: &Shop) {

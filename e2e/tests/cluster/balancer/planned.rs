@@ -2,7 +2,7 @@
 
 use super::wait_until_no_rule_is_left;
 use hafen_harness::balancer::load::{LoadReport, load_from_node_during};
-use hafen_harness::balancer::{ADDRESS, MANIFEST, Shop, URL, shop_manifests};
+use hafen_harness::balancer::{ADDRESS, MANIFEST, Shop, URL, on_all_nodes, shop_manifests};
 use hafen_harness::checks::{assert_contains, wait_for_command};
 use hafen_harness::cluster::WAIT_TIMEOUT;
 use hafen_harness::manifests::edit;
@@ -36,6 +36,16 @@ fn restart_backends(shop: &Shop, backend_count: usize) {
     assert_eq!(start_count() - previous_count, backend_count);
 }
 
+/// Replaces the program as a package does, and follows the advice of the manual.
+fn upgrade_haproxy(shop: &Shop) {
+    let lab = &shop.cluster.lab;
+    on_all_nodes(lab, "cd /usr/sbin && cp haproxy haproxy.new && echo >>haproxy.new && mv haproxy.new haproxy");
+    on_all_nodes(lab, "systemctl reload hafen-balancer-shop");
+    for node in lab.nodes() {
+        wait_for_command(&shop.cluster, node.name(), "cmp /proc/$(pgrep --newest -x haproxy)/exe /usr/sbin/haproxy");
+    }
+}
+
 fn check_changes(backend_count: usize) {
     let mut manifests = shop_manifests(backend_count);
     let shop = Shop::new(&manifests);
@@ -45,6 +55,7 @@ fn check_changes(backend_count: usize) {
     shop.load_during(|| _ = shop.update(&mut manifests, "param-1", "param-2")).assert_no_failure("changed parameter");
     shop.load_during(|| shop.push_bad_version(&manifests, "param-2")).assert_no_failure("bad parameter");
     shop.load_during(|| restart_backends(&shop, backend_count)).assert_no_failure("restart");
+    shop.load_during(|| upgrade_haproxy(&shop)).assert_no_failure("upgrade of HAProxy");
     shop.load_during(|| shop.renew_certificate(10)).assert_no_failure("renewed certificate");
     wait_for_command(&shop.cluster, "n2", "hafen status | grep 'certificate of shop on n1, n2 and n3 expires'");
 

@@ -362,7 +362,7 @@ pub async fn execute_operation(
         if let Operation::Stop { resource } = &request.operation {
             let resource = resource.as_str().into();
             view.restart_obstacle = restart_obstacle(&state, &resource, &prepared_operation.commands);
-            view.has_rolling_restart = operate::rolling_restart::clone_to_restart(&state, &resource).is_some();
+            view.has_rolling_restart = operate::rolling_restart::needs_rolling_restart(&state, &resource);
         }
         view.plan = Some(backend.predict(prepared_operation.commands).await?);
         return Ok(view);
