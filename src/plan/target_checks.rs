@@ -342,7 +342,8 @@ fn check_voters_have_quorum(next_spec: &Spec, state: &State, proposer: Option<&N
     if voters.is_empty() {
         return Err(TargetRefusal::NoVoter);
     }
-    let member_voters: Vec<&NodeId> = voters.into_iter().filter(|name| state.nodes.contains_key(*name)).collect();
+    let is_member = |name: &&NodeId| state.nodes.contains_key(*name) && !state.is_excluded_by_recovery(name.as_str());
+    let member_voters: Vec<&NodeId> = voters.into_iter().filter(is_member).collect();
     if member_voters.is_empty() {
         let stays_voter = proposer
             .and_then(|proposer| next_spec.nodes.get(proposer))

@@ -76,3 +76,13 @@ fn a_rollback_does_not_stop_a_service_that_was_taken_over() {
         Err(TargetRefusal::StopsPreexistingServices(vec!["a".into()]))
     );
 }
+
+#[test]
+fn nodes_that_a_recovery_has_excluded_do_not_count_as_voters() {
+    let mut cluster = running_cluster();
+    cluster.suspect("n2").suspect("n3");
+    assert!(matches!(check_as_target(&cluster, WaivedChecks::default()), Err(TargetRefusal::NoQuorum { .. })));
+    cluster.state.generation = 1;
+    cluster.state.admitted = [("n1".into(), hafen_state::AdmittedNode { addresses: Vec::new(), port: 7443 })].into();
+    assert_eq!(check_as_target(&cluster, WaivedChecks::default()), Ok(()));
+}

@@ -36,6 +36,11 @@ pub enum StoredTokenRole {
 const MAX_TOKENS: usize = 1_000;
 
 impl State {
+    /// Whether `hafen recover` has continued without this node, and no machine has joined under its name since.
+    pub fn is_excluded_by_recovery(&self, node: &str) -> bool {
+        self.generation > 0 && !self.admitted.contains_key(node)
+    }
+
     pub(crate) fn apply_store_token(&mut self, token_id: u64, token: &StoredToken) -> Result<(), Refusal> {
         let now_ms = self.now_ms;
         if self.tokens.values().filter(|stored_token| stored_token.expires_ms > now_ms).count() >= MAX_TOKENS {

@@ -225,7 +225,7 @@ impl<'a> RootCauseFinder<'a> {
     fn classify_node_loss(&self, node: &NodeView, rows: &[&ResourceView]) -> NodeLoss {
         let input = self.detector.input;
         if node.membership == MembershipView::Fenced {
-            if input.state.generation > 0 && !input.state.admitted.contains_key(node.name.as_str()) {
+            if input.state.is_excluded_by_recovery(&node.name) {
                 return NodeLoss::NotAdmitted;
             }
             let last_attempt = input.state.attempts.values().rev().find(|attempt| attempt.node.as_str() == node.name);

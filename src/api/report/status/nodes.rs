@@ -31,7 +31,7 @@ fn node_view(input: &StatusInput<'_>, name: &NodeId) -> NodeView {
         recipient: member.and_then(|member| member.recipient.clone()),
         links: input.links.iter().filter(|link| link.node == name.as_str()).cloned().collect(),
         last_known_ms: None,
-        left_behind: is_excluded_by_recovery(input, name),
+        left_behind: may_run_despite_recovery(input, name),
         notes: node_notes(input, name),
     };
     view.last_known_ms = last_known_ms(input, &view);
@@ -73,13 +73,12 @@ fn last_known_ms(input: &StatusInput<'_>, node: &NodeView) -> Option<u64> {
 
 /// Whether `hafen recover` excluded the node while it may still run services. The log counts such a node as online
 /// until the leader has missed its heartbeats for long enough.
-fn is_excluded_by_recovery(input: &StatusInput<'_>, name: &NodeId) -> bool {
+fn may_run_despite_recovery(input: &StatusInput<'_>, name: &NodeId) -> bool {
     let state = input.state;
     let Some(member) = state.nodes.get(name) else { return false };
-    state.generation > 0
+    state.is_excluded_by_recovery(name.as_str())
         && may_be_running_services(membership_view(member.membership))
         && name != input.node
-        && !state.admitted.contains_key(name)
 }
 
 /// Short notes about anything unusual on a node, such as "drained" or "in maintenance".
@@ -101,7 +100,7 @@ fn node_notes(input: &StatusInput<'_>, name: &NodeId) -> Vec<String> {
     if let Some(note) = unlisted_or_unjoined_note(input, name) {
         notes.push(note.into());
     }
-    if is_excluded_by_recovery(input, name) {
+    if may_run_despite_recovery(input, name) {
         notes.push("excluded by `hafen recover`; no heartbeat since then".into());
     }
     if let Some(member) = member {
