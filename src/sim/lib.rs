@@ -33,6 +33,8 @@ mod schedule;
 pub mod script;
 mod shrink;
 #[cfg(test)]
+mod testing;
+#[cfg(test)]
 mod tests;
 mod updates;
 mod world;

@@ -162,6 +162,12 @@ impl TurnBudget {
                 }
             }
         }
+        // An instance in maintenance has no placement while it is stopped, and otherwise counts as running.
+        for node in ctx.state.turns_paused_by_maintenance(ctx.spec, clone_info.id) {
+            if !budget.busy_nodes.contains(node) {
+                budget.busy_nodes.push(node.clone());
+            }
+        }
         budget
     }
 

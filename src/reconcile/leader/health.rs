@@ -21,6 +21,9 @@ pub(super) struct ClusterHealth<'a> {
 impl ClusterHealth<'_> {
     /// The first reason why the cluster is not healthy, in one line. Returns `None` if it is healthy.
     pub fn first_problem(&self, cx: &Context) -> Option<String> {
+        if let Some(halt) = cx.state.halt_caused_by_target() {
+            return Some(halt.to_string());
+        }
         if let Some((instance, problem)) = self.instance_problems(cx).first() {
             return Some(format!("{instance}: {problem}"));
         }

@@ -56,8 +56,10 @@ impl TrialTracker {
             return None;
         };
         let mut problems = health.problems_by_resource(cx);
-        problems.retain(|name, _| !excused_resources.contains(name));
-        let is_healthy = health.is_plan_idle && problems.is_empty();
+        problems.retain(|name, _| !excused_resources.contains(name) && !is_update_paused_by_maintenance(state, name));
+        // After a halt at the last instance, nothing waits, so the plan shows no problem.
+        let halt = state.halt_caused_by_target();
+        let is_healthy = health.is_plan_idle && problems.is_empty() && halt.is_none();
         if !is_healthy {
             self.healthy_period = None;
         } else if self.healthy_period.is_none_or(|period| period.target_accepted_at != target.accepted_at) {
@@ -92,7 +94,8 @@ impl TrialTracker {
         if *until_ms > state.now_ms || state.rollout.deadline_pending {
             return None;
         }
-        let reason = halted_update_reason(state).or_else(|| trial_failure_reason(*confirmed_by, &problems, health))?;
+        let reason =
+            halt.map(ToString::to_string).or_else(|| trial_failure_reason(*confirmed_by, &problems, health))?;
         match state.last_good_spec() {
             Some(spec) if !is_rollback && !planted(Planted::RollbackUnchecked) => {
                 self.roll_back(cx, spec, revision, reason)
@@ -137,9 +140,9 @@ impl TrialTracker {
     }
 }
 
-fn halted_update_reason(state: &State) -> Option<String> {
-    let mut clones = state.updates.keys().filter(|clone| state.would_rollback_change(clone));
-    clones.find_map(|clone| state.update_halt(clone)).map(ToString::to_string)
+fn is_update_paused_by_maintenance(state: &State, resource: &ResourceId) -> bool {
+    let Some(spec) = state.spec() else { return false };
+    spec.clone_with_update_of(resource).is_some_and(|clone| !state.turns_paused_by_maintenance(spec, clone).is_empty())
 }
 
 /// The reason for which a trial fails after its deadline. Returns `None` if the cluster is healthy now, but not yet for

@@ -1,6 +1,7 @@
 //! Tests replicas, renames and rollbacks on simulated clusters, and that a commit does what its plan says.
 
 use super::*;
+use crate::testing::{run_for, run_until_condition};
 use crate::world::agents::SimulatedBehavior;
 use expect_test::expect;
 use hafen_plan::{PredictedKind, predict};
@@ -18,20 +19,6 @@ fn converged_sim(cluster_variant: u64) -> Sim {
     run_for(&mut sim, 1_000);
     assert_eq!(primary_host(&sim), Some(0));
     sim
-}
-
-#[track_caller]
-fn run_until_condition(sim: &mut Sim, mut is_done: impl FnMut(&mut Sim) -> bool) {
-    let deadline_ms = sim.now_ms + 60_000;
-    while !is_done(sim) {
-        assert!(sim.now_ms < deadline_ms, "{:?}", sim.convergence_problem());
-        run_for(sim, 100);
-    }
-}
-
-#[track_caller]
-fn run_for(sim: &mut Sim, duration_ms: u64) {
-    sim.run_until(sim.now_ms + duration_ms).unwrap();
 }
 
 fn is_in_sync(sim: &Sim, node: &str) -> bool {

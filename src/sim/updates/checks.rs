@@ -6,7 +6,7 @@
 use crate::check::Invariant;
 use crate::world::Sim;
 use hafen_model::{ActionKind, ExecStatus, NodeId, ResourceId, UpdatePolicy};
-use hafen_state::{Claim, ClaimKey, Command, Phase, State};
+use hafen_state::{Claim, ClaimKey, Command, OverrideKind, Phase, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -109,7 +109,10 @@ fn is_claim_of_target(state: &State, key: &ClaimKey) -> bool {
         .is_some_and(|(claim, target)| claim.granted_at > target.accepted_at)
 }
 
-/// An instance that a lost node or an override keeps down is no longer down for the update.
+/// An instance that a lost node or an override keeps down is no longer down for the update. A maintenance only pauses
+/// its turn.
 fn is_still_down(state: &State, resource: &ResourceId, node: &NodeId) -> bool {
-    state.is_online(node) && state.overrides.is_empty() && !state.claim_on(resource, node).is_some_and(is_serving)
+    state.is_online(node)
+        && state.overrides.values().all(|entry| entry.kind == OverrideKind::Maintenance)
+        && !state.claim_on(resource, node).is_some_and(is_serving)
 }

@@ -2,6 +2,8 @@
 
 mod checks;
 mod schedule;
+#[cfg(test)]
+mod tests;
 
 pub use checks::UpdateTurns;
 pub use schedule::update_schedule;

@@ -10,6 +10,7 @@ use crate::schedule::{FIRST_FAULT_MS, PlannedFault, Schedule, random_fault, shor
 use crate::world::agents::SimulatedBehavior;
 use hafen_files::memory::MARKER_THAT_FAILS_SERVICE;
 use hafen_model::{ActionKind, CommitConfirmation, ConfirmedBy, Spec, UpdatePolicy};
+use hafen_state::{OverrideKind, OverrideScope};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -71,13 +72,18 @@ fn random_change(at_ms: u64, rng: &mut Rng) -> Fault {
 
 fn random_disturbance(spec: &Spec, rng: &mut Rng) -> Fault {
     let host = rng.index_below(spec.nodes.len());
-    match rng.range(0, 8) {
+    match rng.range(0, 9) {
         0 => Fault::LeaderStepsDown,
         1 | 2 => Fault::PowerCut { host, duration_ms: rng.range(200, 6_000) },
         3 => Fault::SlowLinks { host, extra_delay_ms: rng.range(20, 600), duration_ms: rng.range(1_000, 6_000) },
         4 | 5 => {
             let behavior = *rng.pick(&[SimulatedBehavior::Fails, SimulatedBehavior::Slow]);
             Fault::AgentMisbehaves { host, resource: "api".into(), kind: ActionKind::Start, behavior }
+        }
+        6 => {
+            let node = spec.nodes.keys().nth(host).expect("the index is below the number of nodes");
+            let scope = if rng.one_in(3) { OverrideScope::Cluster } else { OverrideScope::Node(node.clone()) };
+            Fault::Override { scope, kind: OverrideKind::Maintenance, duration_ms: rng.range(500, 8_000) }
         }
         _ => random_fault(spec, &BTreeMap::new(), spec.nodes.len(), rng),
     }

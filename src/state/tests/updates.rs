@@ -55,6 +55,11 @@ impl StateFixture {
         self.run("api:1@n2");
     }
 
+    fn pause_for_maintenance(&mut self, scope: OverrideScope) {
+        let kind = OverrideKind::Maintenance;
+        self.apply_ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None });
+    }
+
     fn let_target_take_effect(&mut self) {
         self.state.rollout.excused_until_effective = None;
     }
@@ -149,8 +154,7 @@ fn a_requested_restart_outlasts_a_halt() {
 #[test]
 fn a_crash_halts_nothing_while_the_update_only_waits_for_a_maintenance() {
     let mut fixture = outdated_clone(None);
-    let (scope, kind) = (OverrideScope::Node("n2".into()), OverrideKind::Maintenance);
-    fixture.apply_ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None });
+    fixture.pause_for_maintenance(OverrideScope::Node("n2".into()));
     fixture.stop_first_instance(MonitorResult::Stopped);
     fixture.run("api:0@n1");
     fixture.report("api:0@n1", ActionKind::Monitor, 1).unwrap();
@@ -245,4 +249,25 @@ fn a_failed_start_halts_although_a_restart_was_requested_during_it() {
     fixture.apply_ok(Command::RollingRestart { resource: "apis".into(), by: "ann".into(), reason: String::new() });
     fixture.report("api:0@n1", ActionKind::Start, 1).unwrap();
     assert_eq!(fixture.halt_cause(), Some(UpdateHaltCause::Failed));
+}
+
+#[test]
+fn a_reload_that_fails_during_a_maintenance_halts_the_update() {
+    let mut fixture = outdated_clone(None);
+    fixture.state.record_update_turn("apis".into(), &"n1".into());
+    fixture.state.claims.get_mut(&claim_key("api:0@n1")).unwrap().phase = Phase::Reloading;
+    fixture.pause_for_maintenance(OverrideScope::Cluster);
+    fixture.report("api:0@n1", ActionKind::Reload, 1).unwrap();
+    assert_eq!(fixture.halt_cause(), Some(UpdateHaltCause::Failed));
+}
+
+#[test]
+fn a_commit_that_only_renames_the_clone_is_not_the_cause_of_a_halt() {
+    let mut fixture = halted_clone(None);
+    fixture.let_target_take_effect();
+    fixture.manifests.spec.clones.remove("apis");
+    fixture.manifests.add_clone("backends", "api");
+    fixture.manifests.spec.updates = [("backends".into(), UpdatePolicy::DEFAULT)].into();
+    fixture.push("4");
+    assert!(!fixture.state.would_rollback_change(&"backends".into()));
 }

@@ -182,7 +182,15 @@ impl State {
     /// Whether a rollback would undo an update of this clone. It would not if the update comes from a renewed secret.
     pub fn would_rollback_change(&self, clone: &ResourceId) -> bool {
         let (Some(spec), Some(last_good_spec)) = (self.spec(), self.last_good_spec()) else { return false };
-        self.rollout.excused_until_effective.is_some() && !runs_clone_identically(spec, clone, last_good_spec, clone)
+        let last_good_clone = name_in_other_spec(spec, last_good_spec, clone).unwrap_or(clone);
+        self.rollout.excused_until_effective.is_some()
+            && !runs_clone_identically(spec, clone, last_good_spec, last_good_clone)
+    }
+
+    /// The first halt that a rollback would end.
+    pub fn halt_caused_by_target(&self) -> Option<&UpdateHalt> {
+        let mut clones = self.updates.keys().filter(|clone| self.would_rollback_change(clone));
+        clones.find_map(|clone| self.update_halt(clone))
     }
 
     /// Ends the halts of the clones that the next spec changes, because it may be the fix. An update follows its clone
@@ -191,7 +199,7 @@ impl State {
         let Some(spec) = self.spec().cloned() else { return };
         let mut next_updates = BTreeMap::new();
         for clone in spec.updates.keys() {
-            let Some(next_clone) = next_name_of_clone(&spec, next_spec, clone) else { continue };
+            let Some(next_clone) = name_in_other_spec(&spec, next_spec, clone) else { continue };
             let is_changed = !runs_clone_identically(&spec, clone, next_spec, next_clone);
             if is_changed && !self.does_halt_outlast_commit(next_spec, clone, next_clone) {
                 self.retry_update(clone);
@@ -223,10 +231,10 @@ impl State {
     }
 }
 
-/// The clone with `update` that has the members of this one in the next spec, or else its name.
-fn next_name_of_clone<'a>(spec: &Spec, next_spec: &'a Spec, clone: &ResourceId) -> Option<&'a ResourceId> {
-    let by_member = spec.primitives_of(clone).into_iter().find_map(|member| next_spec.clone_with_update_of(member));
-    by_member.or_else(|| next_spec.updates.keys().find(|name| *name == clone))
+/// The clone with `update` that has the members of this one in another spec, or else its name.
+fn name_in_other_spec<'a>(spec: &Spec, other_spec: &'a Spec, clone: &ResourceId) -> Option<&'a ResourceId> {
+    let by_member = spec.primitives_of(clone).into_iter().find_map(|member| other_spec.clone_with_update_of(member));
+    by_member.or_else(|| other_spec.updates.keys().find(|name| *name == clone))
 }
 
 fn runs_clone_identically(spec: &Spec, clone: &ResourceId, other_spec: &Spec, other_clone: &ResourceId) -> bool {

@@ -211,6 +211,30 @@ impl State {
                 return false;
             }
         }
-        true
+        self.turns_paused_by_maintenance(spec, clone).is_empty()
+    }
+
+    /// The nodes whose instances are in maintenance, and have begun their turn but not finished it.
+    pub fn turns_paused_by_maintenance(&self, spec: &Spec, clone: &ResourceId) -> Vec<&NodeId> {
+        let Some(update) = self.updates.get(clone) else { return Vec::new() };
+        let members = spec.primitives_of(clone);
+        let mut nodes = Vec::new();
+        for node in &update.nodes {
+            if members.iter().all(|member| self.is_unmanaged_in_spec(spec, member, node))
+                && self.may_take_turn(spec, clone, node)
+                && !members.iter().all(|member| self.has_finished_turn(spec, member, node))
+            {
+                nodes.push(node);
+            }
+        }
+        nodes
+    }
+
+    fn has_finished_turn(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
+        let Some(claim) = self.claim_on(resource, node) else {
+            // If the clone has more nodes than instances, this one may have started elsewhere.
+            return self.claims_of(resource).count() >= spec.max_instances(resource, spec.nodes.len());
+        };
+        claim.is_running_and_idle() && self.file_status(spec, &resource.into(), node) != Some(&FileStatus::OnTrial)
     }
 }
