@@ -84,7 +84,7 @@ impl Engine {
             }
             ErrorKind::SyntaxError => match first_confusable(line) {
                 Some(confusable_char) => return (detail, Some(format!("in this line, {confusable_char}"))),
-                None => "if the file itself contains such braces, set `delimiters`",
+                None => "if the file itself contains such braces, put them between `{% raw %}` and `{% endraw %}`",
             },
             ErrorKind::TemplateNotFound => "write a constant path, relative to this file",
             ErrorKind::UnknownMethod => {

@@ -1,6 +1,7 @@
 //! Checks Balancers, gates and `update`. The generated documents pass all other checks too.
 
 use super::expand::agent;
+use super::own_template;
 use crate::check::nodes::check_duration_not_zero;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
@@ -35,10 +36,13 @@ pub fn check_spec(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) 
     for (doc, _) in tree.clones() {
         check_at_least(doc, spec, &services, report);
     }
-    for (doc, _) in tree.balancers() {
+    for (doc, raw) in tree.balancers() {
         let Some(balancer) = spec.balancing.balancers.get(doc.name.as_str()) else { continue };
         check_backend(doc, balancer, spec, report);
         check_addresses_are_free(doc, balancer, spec, report);
+        if raw.template.is_some() {
+            own_template::check(doc, balancer, spec, report);
+        }
     }
     check_ports(tree, spec, &services, report);
 }
@@ -134,7 +138,7 @@ fn check_backend(doc: &ManifestDoc, balancer: &Balancer, spec: &Spec, report: &m
         && policy.at_least == 0
     {
         let message = format!("`atOnce: {}` restarts all instances of `{backend}` together", policy.at_once);
-        let help = "add `atLeast: 1` to the `update` of its Clone".to_owned();
+        let help = "write `atLeast: 1` in the `update` of its Clone".to_owned();
         report.add(Code::NoSpareBackend, doc.file, span, message, Some(help));
     }
 }

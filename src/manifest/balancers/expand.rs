@@ -38,9 +38,11 @@ const CHECK_SCRIPT: &str = r#"for program in haproxy nft ss; do
   exit 1
 done
 output=$(haproxy -c "$@" 2>&1) && ! echo "$output" | grep -q 'already specified' && exit 0
-echo "$output" | sed -E '/^\[NOTICE\]|(rror\(s\)|errors) found in configuration/d; s/^\[[A-Z]+\] +\([0-9]+\) : (config : )?//'
+echo "$output" | sed -E '/^\[NOTICE\]|(rror\(s\)|errors) found in configuration|file is valid/d; s/^\[[A-Z]+\] +\([0-9]+\) : (config : )?//'
 case $output in *certificate.pem*)
-  echo "The secret tls.certificate needs the certificate and its unencrypted key, unless that is in tls.key."
+  echo "The secret tls.certificate needs the certificate and its unencrypted key, unless that is in tls.key." ;;
+*'already specified'*)
+  echo "Remove that line from the template. hafen sets user, group, maxconn and hard-stop-after in the section global."
 esac
 exit 1
 "#;
@@ -79,9 +81,14 @@ pub(super) fn agent(name: &str) -> String {
     format!("systemd:{}", Balancer::unit(name))
 }
 
+/// The path of the file that `template` replaces.
+pub(super) fn config_file(name: &str) -> String {
+    format!("{}/haproxy.cfg", Balancer::config_directory(name))
+}
+
 fn resource_document(root: &YamlNode, name: &str, raw: &RawBalancer) -> YamlDocument {
     let global_file = format!("{}/global.cfg", Balancer::config_directory(name));
-    let config_file = format!("{}/haproxy.cfg", Balancer::config_directory(name));
+    let config_file = config_file(name);
     let unit_file = format!("/etc/systemd/system/{}", Balancer::unit(name));
     let config_options = ["-f", &global_file, "-f", &config_file];
     let check = [["sh", "-c", CHECK_SCRIPT, "sh"], config_options].concat();

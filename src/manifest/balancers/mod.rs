@@ -4,6 +4,7 @@
 pub mod check;
 pub mod expand;
 pub mod gates;
+mod own_template;
 #[cfg(test)]
 mod tests;
 
@@ -60,11 +61,6 @@ fn address_names(root: &YamlNode) -> Vec<String> {
 
 /// Adds the Balancers, the gates and the update policies to a spec that has its file sets.
 pub(super) fn resolve(tree: &DocumentTree, spec: &mut Spec) {
-    for (doc, raw) in tree.clones() {
-        if let Some(update) = raw.update {
-            spec.updates.insert(ResourceId::new(doc.name.as_str()), resolve_update(update));
-        }
-    }
     for (doc, raw) in tree.resources() {
         if let Some(gate) = &raw.gate {
             spec.balancing.gates.insert(ResourceId::new(doc.name.as_str()), resolve_gate(gate));
@@ -84,13 +80,31 @@ pub(super) fn resolve(tree: &DocumentTree, spec: &mut Spec) {
         };
         spec.balancing.balancers.insert(ResourceId::new(doc.name.as_str()), balancer);
     }
+    for (doc, raw) in tree.clones() {
+        if let Some(update) = raw.update {
+            let clone = ResourceId::new(doc.name.as_str());
+            let policy = resolve_update(update, spec, &clone);
+            spec.updates.insert(clone, policy);
+        }
+    }
 }
 
-fn resolve_update(raw: RawUpdate) -> UpdatePolicy {
+fn resolve_update(raw: RawUpdate, spec: &Spec, clone: &ResourceId) -> UpdatePolicy {
     UpdatePolicy {
         at_once: raw.at_once.unwrap_or(UpdatePolicy::DEFAULT.at_once),
-        at_least: raw.at_least.unwrap_or(UpdatePolicy::DEFAULT.at_least),
+        at_least: raw.at_least.unwrap_or_else(|| default_at_least(spec, clone)),
     }
+}
+
+/// A Balancer keeps its last backend while the others are lost, unless it never has a second one.
+fn default_at_least(spec: &Spec, clone: &ResourceId) -> u32 {
+    let members = spec.primitives_of(clone);
+    for Balancer { backend, backend_nodes, .. } in spec.balancing.balancers.values() {
+        if members.contains(&backend) && spec.max_instances(backend, backend_nodes.len()) > 1 {
+            return 1;
+        }
+    }
+    UpdatePolicy::DEFAULT.at_least
 }
 
 fn resolve_gate(raw: &RawGate) -> Gate {

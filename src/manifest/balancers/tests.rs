@@ -86,9 +86,16 @@ fn two_balancers_share_the_gate_of_the_last_member_of_a_group() {
     let spec = load_spec(&manifest_files(&backends, &(shop("") + &document("Balancer", "admin", admin))));
     let gate = &spec.balancing.gates["api"];
     assert_eq!((&gate.ports, gate.drain), (&[8080, 8081, 9000].into(), Duration::from_secs(60)));
-    assert_eq!(spec.updates, [("apis".into(), UpdatePolicy::DEFAULT)].into());
+    assert_eq!(spec.updates, [("apis".into(), UpdatePolicy { at_once: 1, at_least: 1 })].into());
     let health = spec.files.health_check_on(&"n2".into(), spec.files.health_check(&"api".into()).unwrap());
     assert_eq!(health.method, HealthCheckMethod::Http("http://10.77.0.12:8081/up".into()));
+}
+
+#[test]
+fn a_single_backend_can_be_updated() {
+    let backends = backends().replace("resource: api", "resource: api, max: 1");
+    let spec = load(&manifest_files(&backends, &shop("")), &AgentCatalogue::default()).spec.unwrap();
+    assert_eq!(spec.updates["apis"].at_least, 0);
 }
 
 #[test]

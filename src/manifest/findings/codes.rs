@@ -265,6 +265,8 @@ codes! {
         "A Balancer hides the restart of a backend by sending the requests to the others. That needs a Clone with more instances than its `update` takes down at once."
     BalancedReplicas = 575 Warning "a Balancer in front of a promotable clone"
         "A Balancer sends its clients to every instance, whatever its role, so writes would reach the replicas. To reach only the primary, give the Resource an `address`. For clients that only read, waive this finding."
+    UnsuitableBalancerTemplate = 576 Warning "a `template` that does not suit its Balancer"
+        "The template replaces `haproxy.cfg`, so it must listen at the Balancer's `port`; hafen's health check does not notice if it does not. HAProxy first reads hafen's own section `global`, so a template must not set `user`, `group`, `maxconn` or `hard-stop-after` there."
 
     UnknownAgent = 601 Error "an agent that is not installed"
         "This agent is not installed on the machine that checked the manifests, but other agents of the same provider are. The name is probably misspelled."

@@ -94,7 +94,7 @@ documents! {
         /// How many instances may be down or updating at the same time; default 1.
         #[schemars(range(min = 1, max = 10_000))]
         at_once: Option<u32>,
-        /// How many other instances must run for one to be updated or drained; default 0.
+        /// How many other instances must run for one to be updated or drained; default 0, or 1 behind a Balancer.
         #[schemars(range(max = 10_000))]
         at_least: Option<u32>,
     }

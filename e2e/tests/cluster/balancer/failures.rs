@@ -162,7 +162,7 @@ fn mistakes_are_named_and_fence_nobody() {
     let mut own_manifests = manifests.clone();
     edit(&mut own_manifests, MANIFEST, "  port: 443", "  port: 443\n  template: own.cfg.j2");
     own_manifests.insert("own.cfg.j2".into(), "global\n  maxconn 50000".into());
-    assert_refused(&cluster.push("n1", &own_manifests, ""), &["already specified"]);
+    assert_refused(&cluster.push("n1", &own_manifests, ""), &["HA0576", "already specified", "Remove that line"]);
     assert_contains(&cluster.hafen("n1", "stop apis --dry-run").stderr, "shop loses all its backends");
 
     let blocked_node = cluster.lab.node(shop.backend_node());
