@@ -47,6 +47,11 @@ impl JoinTracker {
         self.last_joins.get(name).map_or(Duration::MAX, |join| now.saturating_sub(join.observed_at))
     }
 
+    /// When this daemon last saw a `Join` of any node.
+    pub fn last_join_at(&self) -> Duration {
+        self.last_joins.values().map(|join| join.observed_at).max().unwrap_or_default()
+    }
+
     /// The heartbeat sequence number that a boot must echo to prove that it was alive after the node's last `Join`.
     /// Returns `None` if no number is assigned yet.
     pub fn heartbeat_nonce(&self, name: &NodeId) -> Option<u64> {

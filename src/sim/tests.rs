@@ -236,6 +236,13 @@ fn a_live_migration_waits_until_its_target_has_read_its_claim() {
     assert_eq!(run(&Schedule::from_seed(900_003_700)).err(), None);
 }
 
+/// With this seed, a new boot may not use an operator's word that its peer is off. The peer then returns, and both
+/// nodes join before it has echoed a heartbeat.
+#[test]
+fn a_confirmation_does_not_apply_to_a_peer_that_has_returned_since() {
+    assert_eq!(run(&Schedule::from_seed(1_000_020_000_340)).err(), None);
+}
+
 hafen_model::found_by!(
     planted_moves_before_claim_is_read,
     MigratesBeforeClaimIsApplied,

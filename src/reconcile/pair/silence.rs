@@ -48,10 +48,8 @@ impl PeerSilence {
         self.echoed_seq.is_some()
     }
 
-    /// A peer that has just booted can get its vote back before it has echoed a heartbeat. The silence of its previous
-    /// boot must not count then.
     fn duration_as_voter(&self, cx: &Context) -> Duration {
-        self.duration.min(cx.elapsed(cx.voters_changed_at))
+        self.duration.min(cx.elapsed(silence_counts_from(cx)))
     }
 
     pub fn is_silent(&self, cx: &Context) -> bool {
@@ -77,7 +75,7 @@ impl PeerSilence {
         let allowed_silence = if is_peer_restarting { LISTEN_TIME.max(cx.suspect_after()) } else { cx.suspect_after() };
         let listening_since = cx.started_at.max(self.last_stall_at);
         let lost_at =
-            (self.last_echo_at.max(cx.voters_changed_at) + allowed_silence).max(listening_since + LISTEN_TIME);
+            (self.last_echo_at.max(silence_counts_from(cx)) + allowed_silence).max(listening_since + LISTEN_TIME);
         if lost_at <= cx.now && !cx.has_recently_stalled() { Some(lost_at) } else { None }
     }
 
@@ -86,4 +84,10 @@ impl PeerSilence {
         let lost_at = leaderless_since?.max(self.heard_since) + MAX_TIME_WITHOUT_LEADER;
         if lost_at <= cx.now { Some(lost_at) } else { None }
     }
+}
+
+/// A peer that has just booted can get its vote back, or commit a `Join` with this node, before it has echoed a
+/// heartbeat. The silence of its previous boot must not count then.
+fn silence_counts_from(cx: &Context) -> Duration {
+    cx.voters_changed_at.max(cx.joins.last_join_at())
 }
