@@ -162,7 +162,7 @@ impl TurnBudget {
                 }
             }
         }
-        // An instance in maintenance has no placement while it is stopped, and otherwise counts as running.
+        // In maintenance, a stopped instance has no placement, and one whose files are on trial counts as running.
         for node in ctx.state.turns_paused_by_maintenance(ctx.spec, clone_info.id) {
             if !budget.busy_nodes.contains(node) {
                 budget.busy_nodes.push(node.clone());
@@ -287,10 +287,10 @@ fn add_member(ctx: &PlanContext<'_>, placements: &FuturePlacements, member: Reso
     let is_managed = !ctx.state.is_unmanaged_in_spec(ctx.spec, &id.resource, &key.node);
     let availability = if !claim.is_running() || !ctx.nodes[instance.node].is_online_and_clean() {
         Availability::Down
-    } else if !is_managed {
-        Availability::Running
     } else if claim.phase == Phase::Reloading {
         Availability::Reloading
+    } else if !is_managed {
+        Availability::Running
     } else if !is_placed {
         Availability::Leaving
     } else {

@@ -118,3 +118,11 @@ fn instances_whose_files_are_on_trial_wait_for_their_turns() {
     }
     assert_eq!(cluster.steps_text(), "");
 }
+
+#[test]
+fn an_instance_that_reloads_does_not_count_as_running_in_a_maintenance() {
+    let mut cluster = outdated_clone(2, 2);
+    cluster.state.claims.get_mut(&claim_key("api:0@n1")).unwrap().phase = Phase::Reloading;
+    cluster.add_override(OverrideScope::Node("n1".into()), OverrideKind::Maintenance);
+    assert_eq!(verdict(&cluster, "api:1"), queued(UpdateObstacle::Busy { node: "n1".into() }));
+}

@@ -36,6 +36,9 @@ pub fn update_schedule(seed: u64) -> Schedule {
         let resource = (*rng.pick(&["apis", "sites", "dirs"])).into();
         faults.push(PlannedFault::new(rng.range(FIRST_FAULT_MS, at_ms + 2_000), Fault::RollingRestart { resource }));
     }
+    if rng.one_in(3) {
+        faults.push(PlannedFault::new(at_ms + rng.range(0, 1_500), random_maintenance(&spec, &mut rng)));
+    }
     Schedule { seed, faults, ..Schedule::without_faults(cluster_id, spec) }
 }
 
@@ -70,20 +73,25 @@ fn random_change(at_ms: u64, rng: &mut Rng) -> Fault {
     }
 }
 
+fn random_maintenance(spec: &Spec, rng: &mut Rng) -> Fault {
+    let mut scopes = vec![OverrideScope::Cluster];
+    scopes.extend(spec.nodes.keys().cloned().map(OverrideScope::Node));
+    Fault::Override {
+        scope: rng.pick(&scopes).clone(),
+        kind: OverrideKind::Maintenance,
+        duration_ms: rng.range(500, 8_000),
+    }
+}
+
 fn random_disturbance(spec: &Spec, rng: &mut Rng) -> Fault {
     let host = rng.index_below(spec.nodes.len());
-    match rng.range(0, 9) {
+    match rng.range(0, 8) {
         0 => Fault::LeaderStepsDown,
         1 | 2 => Fault::PowerCut { host, duration_ms: rng.range(200, 6_000) },
         3 => Fault::SlowLinks { host, extra_delay_ms: rng.range(20, 600), duration_ms: rng.range(1_000, 6_000) },
         4 | 5 => {
             let behavior = *rng.pick(&[SimulatedBehavior::Fails, SimulatedBehavior::Slow]);
             Fault::AgentMisbehaves { host, resource: "api".into(), kind: ActionKind::Start, behavior }
-        }
-        6 => {
-            let node = spec.nodes.keys().nth(host).expect("the index is below the number of nodes");
-            let scope = if rng.one_in(3) { OverrideScope::Cluster } else { OverrideScope::Node(node.clone()) };
-            Fault::Override { scope, kind: OverrideKind::Maintenance, duration_ms: rng.range(500, 8_000) }
         }
         _ => random_fault(spec, &BTreeMap::new(), spec.nodes.len(), rng),
     }
