@@ -3,7 +3,7 @@
 use super::wait_until_no_rule_is_left;
 use hafen_harness::balancer::load::load_during;
 use hafen_harness::balancer::{MANIFEST, Shop, URL, on_all_nodes, shop_manifests};
-use hafen_harness::checks::{assert_contains, etc_checksum};
+use hafen_harness::checks::{assert_contains, etc_checksum, wait_for_command};
 use hafen_harness::cluster::deploy;
 use hafen_harness::manifests::edit;
 
@@ -90,6 +90,8 @@ fn adding_and_removing_a_balancer_restarts_no_backend() {
     let shop = Shop::prepare();
     on_all_nodes(&shop.cluster.lab, "touch /etc/api.conf");
     deploy(&shop.cluster, "n1", &without_balancer);
+    // Without a Balancer nothing waits for the warm-up, during which the next push would be refused.
+    wait_for_command(&shop.cluster, "n2", "curl -sf 127.0.0.1:8080");
     let node = shop.cluster.lab.node("n2");
     let snapshot = || (node.sh("systemctl show -p InvocationID api").ok(), etc_checksum(node));
     let before = snapshot();
