@@ -10,7 +10,10 @@ use hafen_harness::balancer::{
 use hafen_harness::cluster::WAIT_TIMEOUT;
 use hafen_harness::lab::{Lab, Node};
 use hafen_harness::manifests::edit;
-use std::time::Duration;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
 
 const EVENTS: [&str; 8] = [
     "drain of a backend's node",
@@ -23,8 +26,10 @@ const EVENTS: [&str; 8] = [
     "power cut of the balancer's node",
 ];
 const MOVE_COUNT: usize = 20;
-/// Many short runs in turns let both labs meet the same changes of the machine's speed.
-const THROUGHPUT_RUNS: usize = 41;
+const THROUGHPUT_RUNS: usize = 12;
+const THROUGHPUT_RUN_TIME: Duration = Duration::from_secs(10);
+/// The speed of a virtual machine varies by a tenth from one second to the next, so the labs take much shorter turns.
+const TIME_SLICE: Duration = Duration::from_millis(50);
 const HAPROXY_FILES: &str = "/etc/haproxy/hafen-shop /etc/systemd/system/hafen-balancer-shop.service";
 /// A backend that is fast enough to let HAProxy limit the throughput.
 const PREPARE_NGINX: &str =
@@ -36,21 +41,29 @@ fn bench_balancer_throughput() {
     edit(&mut manifests, MANIFEST, "ocf:lab:Api", "systemd:nginx");
     let shop = Shop::prepare();
     on_all_nodes(&shop.cluster.lab, PREPARE_NGINX);
-    // Each lab is frozen while the other one is measured, so that hafen's daemons cost only their own lab.
-    edit(&mut manifests, "cluster.yaml", "spec: { ", "spec: { detection: { suspectAfter: 20s }, ");
     shop.deploy(&manifests);
-    let peer = KeepalivedLab::new(&haproxy_files(&shop), &format!("{PREPARE_NGINX} && systemctl start nginx"));
+    let start_nginx = format!("{PREPARE_NGINX} && systemctl start nginx");
+    let peer = KeepalivedLab::new(shop.cluster.lab.start_another(), &haproxy_files(&shop), &start_nginx);
     let (mut rates, mut peer_rates, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    let lab = &shop.cluster.lab;
+    let (started_at, cpu_time_before) = (Instant::now(), cpu_time_of_daemons(lab));
     for run in 1..=THROUGHPUT_RUNS {
-        let rate = requests_per_second(&shop.cluster.lab, &peer.lab);
-        let peer_rate = requests_per_second(&peer.lab, &shop.cluster.lab);
+        let (rate, peer_rate);
+        if run % 2 == 0 {
+            [rate, peer_rate] = requests_per_second([lab, &peer.lab]);
+        } else {
+            [peer_rate, rate] = requests_per_second([&peer.lab, lab]);
+        }
         eprintln!("run {run} of {THROUGHPUT_RUNS}: hafen {rate:.0}, keepalived {peer_rate:.0} requests per second");
         rates.push(rate);
         peer_rates.push(peer_rate);
         ratios.push(100.0 * rate / peer_rate);
     }
     println!("| requests per second | hafen {} | keepalived {} |", describe(rates), describe(peer_rates));
-    println!("| hafen's share of keepalived's rate in the following run, in % | {} |", describe(ratios));
+    println!("| hafen's share of keepalived's rate, in % | {} |", describe(ratios));
+    // The daemons also run during the turns of the other lab, so the ratio does not show what they cost.
+    let cores = (cpu_time_of_daemons(lab) - cpu_time_before).div_duration_f64(started_at.elapsed());
+    println!("| hafen's three daemons with their agents, in % of a core | {:.1} |", 100.0 * cores);
 }
 
 /// The median, and the quartiles in parentheses.
@@ -60,15 +73,42 @@ fn describe(mut values: Vec<f64>) -> String {
     format!("{median:.1} ({lower:.1}–{upper:.1})")
 }
 
-fn requests_per_second(lab: &Lab, other_lab: &Lab) -> f64 {
-    other_lab.nodes().iter().for_each(Node::freeze);
-    let output = lab.client_sh(&format!("wrk --threads 1 --connections 32 --duration 2s {URL}")).ok();
-    other_lab.nodes().iter().for_each(Node::thaw);
-    // The thawed lab first does the work that has become due.
-    std::thread::sleep(Duration::from_secs(1));
-    assert!(!output.contains("Non-2xx"), "{output}");
-    let rate = output.lines().find_map(|line| line.strip_prefix("Requests/sec:")).expect("wrk prints the rate");
+/// Loads the two labs in turns, by stopping and continuing their clients.
+fn requests_per_second(labs: [&Lab; 2]) -> [f64; 2] {
+    let clients = labs.map(start_wrk);
+    let deadline = Instant::now() + THROUGHPUT_RUN_TIME;
+    while Instant::now() < deadline {
+        for client in &clients {
+            let pid = Pid::from_raw(client.id().cast_signed());
+            kill(pid, Signal::SIGSTOP).expect("it is our child");
+            std::thread::sleep(TIME_SLICE);
+            kill(pid, Signal::SIGCONT).expect("it is our child");
+        }
+    }
+    // Each client has run for half of the time.
+    clients.map(|client| 2.0 * rate_of_wrk(client))
+}
+
+fn start_wrk(lab: &Lab) -> Child {
+    let wrk = format!("wrk --threads 1 --connections 32 --duration {}s {URL}", THROUGHPUT_RUN_TIME.as_secs());
+    lab.client_process(&wrk).stdout(Stdio::piped()).spawn().expect("nsenter is installed")
+}
+
+fn rate_of_wrk(wrk: Child) -> f64 {
+    let output = wrk.wait_with_output().expect("it is our child");
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(!report.contains("Non-2xx"), "{report}");
+    let rate = report.lines().find_map(|line| line.strip_prefix("Requests/sec:")).expect("wrk prints the rate");
     rate.trim().parse().expect("the rate is a number")
+}
+
+fn cpu_time_of_daemons(lab: &Lab) -> Duration {
+    let mut total = Duration::ZERO;
+    for node in lab.nodes() {
+        let ticks = node.sh("awk '{ print $14 + $15 + $16 + $17 }' /proc/$(pgrep -xo hafen)/stat").ok();
+        total += Duration::from_millis(10) * ticks.parse::<u32>().expect("awk prints a number");
+    }
+    total
 }
 
 #[test]
@@ -76,7 +116,7 @@ fn bench_balancer_events() {
     let shop = Shop::new(&shop_manifests(3));
     let files = haproxy_files(&shop);
     let reports = events_under_hafen(shop);
-    let peer_reports = KeepalivedLab::new(&files, &start_backend_command("good")).run_events();
+    let peer_reports = KeepalivedLab::new(Lab::with_systemd(3), &files, &start_backend_command("good")).run_events();
     for ((event, report), peer_report) in EVENTS.iter().zip(reports).zip(peer_reports) {
         println!("| {event} | hafen: {report} | keepalived: {peer_report} |");
     }
@@ -115,8 +155,7 @@ struct KeepalivedLab {
 }
 
 impl KeepalivedLab {
-    fn new(haproxy_files: &[u8], start_backend: &str) -> Self {
-        let lab = Lab::with_systemd(3);
+    fn new(lab: Lab, haproxy_files: &[u8], start_backend: &str) -> Self {
         prepare_nodes(&lab);
         std::fs::write(lab.shared().join("haproxy.tar"), haproxy_files).expect("the storage is writable");
         for (index, node) in lab.nodes().into_iter().enumerate() {

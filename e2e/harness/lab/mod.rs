@@ -71,7 +71,8 @@ pub struct Lab {
     lab_state: Arc<LabState>,
     /// The process `janitor.sh`, which removes the lab when its standard input is closed.
     janitor: Child,
-    _exclusive_guard: MutexGuard<'static, ()>,
+    /// None in a lab that was started beside another one.
+    _exclusive_guard: Option<MutexGuard<'static, ()>>,
 }
 
 /// The parts of the lab. The threads that serve the PDUs and the control socket share them.
@@ -106,6 +107,15 @@ impl Lab {
             panic!("{reason}");
         }
         let exclusive_guard = SINGLE_LAB_LOCK.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        Lab::start(nodes, init, Some(exclusive_guard))
+    }
+
+    /// Starts a second lab of the same kind. The other constructors would wait for the end of this one.
+    pub fn start_another(&self) -> Lab {
+        Lab::start(self.lab_state.machines.len(), self.lab_state.init, None)
+    }
+
+    fn start(nodes: usize, init: Init, exclusive_guard: Option<MutexGuard<'static, ()>>) -> Lab {
         wipe();
         let (dir, owner_lock) = make_lab_dir();
         let janitor = Command::new(script("janitor.sh"))
@@ -267,6 +277,11 @@ impl Lab {
         let command =
             format!("exec setpriv --pdeathsig KILL unshare --pid --mount-proc --kill-child {program} >/dev/null 2>&1");
         client_command(&self.lab_state.name(), &command).spawn().expect("nsenter is installed")
+    }
+
+    /// Prepares a single process on the client host. It is a direct child, so it can be sent signals.
+    pub fn client_process(&self, program: &str) -> Command {
+        client_command(&self.lab_state.name(), &format!("exec setpriv --pdeathsig KILL {program}"))
     }
 
     /// Runs a shell command on the client host, which has the files of the real host and the network of the client.
