@@ -16,12 +16,6 @@ pub const MAX_SEEDS: u64 = 10_000;
 const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::GrantedPastLimit, &[I::InstanceLimits, I::Claims]),
     (Planted::PromotedPastLimit, &[I::InstanceLimits]),
-    // With this bug, the log also accepts a report about an earlier claim. It then wrongly believes that the service
-    // runs, and starts the services that depend on it.
-    (
-        Planted::ClaimCommandIgnoresEpoch,
-        &[I::Evidence, I::Claims, I::InstanceLimits, I::NoActionDuringRelease, I::Order],
-    ),
     (Planted::EpochRepeats, &[I::Claims]),
     (Planted::UpdateIgnoresStoppedInstance, &[I::RollingUpdates]),
     (Planted::UpdateContinuesAfterFailure, &[I::RollingUpdates]),

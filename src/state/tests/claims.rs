@@ -214,6 +214,12 @@ fn an_old_epoch_changes_nothing_of_a_new_claim() {
     assert!(matches!(fixture.try_apply(advance_command), Err(Refusal::WrongEpoch { .. })));
 }
 
+hafen_model::found_by!(
+    planted_claim_command_ignores_epoch,
+    ClaimCommandIgnoresEpoch,
+    an_old_epoch_changes_nothing_of_a_new_claim
+);
+
 #[test]
 fn observations_that_began_before_the_last_change_are_dropped() {
     let mut fixture = StateFixture::new();
