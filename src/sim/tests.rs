@@ -243,6 +243,12 @@ fn a_confirmation_does_not_apply_to_a_peer_that_has_returned_since() {
     assert_eq!(run(&Schedule::from_seed(1_000_020_000_340)).err(), None);
 }
 
+/// With this seed, a commit arrives while an instance stops for its turn, and its node then enters maintenance.
+#[test]
+fn an_instance_that_is_stopping_keeps_its_turn_through_a_commit() {
+    assert_eq!(run(&Schedule::from_seed(966_306_502)).err(), None);
+}
+
 hafen_model::found_by!(
     planted_moves_before_claim_is_read,
     MigratesBeforeClaimIsApplied,

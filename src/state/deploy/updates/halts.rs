@@ -5,7 +5,7 @@
 //! turn afterwards.
 
 use crate::apply::ApplyContext;
-use crate::{AlarmCause, Claim, OperationHistory, OperationReport, State};
+use crate::{AlarmCause, Claim, OperationHistory, OperationReport, Phase, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, FileStatus, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
@@ -147,18 +147,18 @@ impl State {
     pub(crate) fn retry_update(&mut self, clone: &ResourceId) {
         let (Some(spec), Some(update)) = (self.spec(), self.updates.get(clone)) else { return };
         let mut open_turns = update.nodes.clone();
-        open_turns.retain(|node| self.is_instance_stopped(spec, clone, node));
+        open_turns.retain(|node| self.is_instance_stopped_or_stopping(spec, clone, node));
         self.reset_update(clone, open_turns);
     }
 
-    /// Whether a member of the clone has no claim on this node, and no other member awaits its recovery there.
-    fn is_instance_stopped(&self, spec: &Spec, clone: &ResourceId, node: &NodeId) -> bool {
+    /// Whether a member of the clone is stopped or stopping on this node, and no member awaits its recovery there.
+    fn is_instance_stopped_or_stopping(&self, spec: &Spec, clone: &ResourceId, node: &NodeId) -> bool {
         let mut is_stopped = false;
         for member in spec.primitives_of(clone) {
             match self.claim_on(member, node) {
                 Some(claim) if claim.failure.is_some() => return false,
-                Some(_) => {}
-                None => is_stopped = true,
+                Some(claim) if claim.phase != Phase::Stopping => {}
+                Some(_) | None => is_stopped = true,
             }
         }
         is_stopped
