@@ -102,6 +102,7 @@ fn rate_of_wrk(wrk: Child) -> f64 {
     rate.trim().parse().expect("the rate is a number")
 }
 
+/// Unlike `measure::cpu_time`, this includes the agents that the daemons have run.
 fn cpu_time_of_daemons(lab: &Lab) -> Duration {
     let mut total = Duration::ZERO;
     for node in lab.nodes() {

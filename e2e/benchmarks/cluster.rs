@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::measure::{RUNS, measure_outage, print_row};
+use crate::measure::{RUNS, cpu_time, measure_outage, print_row};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{quickstart, with_high_fence_limit};
 
@@ -206,11 +206,4 @@ fn bench_at_rest() {
             );
         }
     }
-}
-
-/// Processor time of a process, including threads that have ended. Do not use the ticks of `/proc/PID/stat`: the kernel
-/// samples them, and a thread that wakes up every 100 ms may be in every sample or in none.
-fn cpu_time(pid: i32) -> Duration {
-    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid)).expect("it lives");
-    Duration::from(nix::time::clock_gettime(clock).expect("it lives"))
 }

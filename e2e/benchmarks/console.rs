@@ -1,6 +1,6 @@
 //! Measures how fast the web console answers, and how much processor time open pages cost the daemon.
 
-use crate::measure::{RUNS, print_row};
+use crate::measure::{RUNS, cpu_time, print_row};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::console::{create_login_link, signed_in_curl_command};
 use hafen_harness::manifests::{document, quickstart};
@@ -42,16 +42,15 @@ fn bench_console_of_64_nodes_and_2000_resources() {
     );
 
     let stream_command = format!("{curl_command}/live?page=/ -N");
-    let read_cpu_ticks =
-        || node.sh("awk '{ print $14 + $15 }' /proc/$(pgrep -xo hafen)/stat").ok().parse::<f64>().expect("ticks");
+    let pid = node.daemon_pid().expect("it runs");
     for page_count in [0, 50] {
         let stream_processes: Vec<_> = (0..page_count).map(|_| cluster.lab.client_spawn(&stream_command)).collect();
         std::thread::sleep(Duration::from_secs(5));
-        let ticks_before = read_cpu_ticks();
+        let cpu_before = cpu_time(pid);
         std::thread::sleep(IDLE_MEASURING_TIME);
         println!(
             "with {page_count} open pages the daemon takes {:.1} % of a core",
-            (read_cpu_ticks() - ticks_before) / IDLE_MEASURING_TIME.as_secs_f64()
+            (cpu_time(pid) - cpu_before).div_duration_f64(IDLE_MEASURING_TIME) * 100.0
         );
         stream_processes
             .into_iter()

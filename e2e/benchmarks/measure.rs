@@ -30,3 +30,10 @@ pub fn measure_outage(cluster: &Cluster, cause_fault: impl FnOnce(), is_service_
     std::thread::sleep(Duration::from_millis(300));
     probe.finish().longest_gap()
 }
+
+/// Processor time of a process, including threads that have ended. Do not use the ticks of `/proc/PID/stat`: the kernel
+/// samples them, and a thread that wakes up every 100 ms may be in every sample or in none.
+pub fn cpu_time(pid: i32) -> Duration {
+    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid)).expect("it lives");
+    Duration::from(nix::time::clock_gettime(clock).expect("it lives"))
+}
