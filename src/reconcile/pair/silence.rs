@@ -1,5 +1,6 @@
 //! Decides whether the peer is lost. Only a heartbeat that echoes a new one of this node counts as a sign of life, so
-//! both nodes notice a link that works in one direction only.
+//! both nodes notice a link that works in one direction only. The silence counts anew after a `Join` and after a
+//! change of the voters.
 
 use crate::context::Context;
 use crate::fencing::early_power_check::silence_before_power_check;
