@@ -77,7 +77,7 @@ pub use deploy::outbox::{
 };
 pub use deploy::renames::{RenameCriticalState, RenameError};
 pub use deploy::rollout::Rollout;
-pub use deploy::updates::{UpdateHalt, UpdateHaltCause, UpdateRecord};
+pub use deploy::updates::{UpdateHalt, UpdateHaltCause, UpdateRecord, UpdateTurn};
 pub use deploy::upload::SpecUpload;
 pub use durations::Durations;
 pub use event::{Event, EventKind};

@@ -149,7 +149,7 @@ impl TurnBudget {
             policy,
             halted_on: ctx.state.update_halt(clone_info.id).map(|halt| halt.node.clone()),
             awaited_node: node_with_pending_balancer_reload(ctx, clone_info),
-            busy_nodes: nodes_awaiting_their_agent(ctx, clone_info),
+            busy_nodes: Vec::new(),
             running_count: 0,
         };
         for instance in instances {
@@ -162,8 +162,10 @@ impl TurnBudget {
                 }
             }
         }
-        // In maintenance, a stopped instance has no placement, and one whose files are on trial counts as running.
-        for node in ctx.state.turns_paused_by_maintenance(ctx.spec, clone_info.id) {
+        // The loop above misses these turns: their instances have no placement, or count as running in a maintenance.
+        let mut open_turns = ctx.state.turns_awaiting_their_agent(ctx.spec, clone_info.id);
+        open_turns.extend(ctx.state.turns_paused_by_maintenance(ctx.spec, clone_info.id));
+        for node in open_turns {
             if !budget.busy_nodes.contains(node) {
                 budget.busy_nodes.push(node.clone());
             }
@@ -223,19 +225,6 @@ fn node_with_pending_balancer_reload(ctx: &PlanContext<'_>, clone_info: &CloneIn
         }
     }
     None
-}
-
-/// The nodes whose instances have stopped for the update, and have no placement because the new agent is missing.
-/// Either the new files bring it, or the update is about to halt.
-fn nodes_awaiting_their_agent(ctx: &PlanContext<'_>, clone_info: &CloneInfo<'_>) -> Vec<NodeId> {
-    let Some(record) = ctx.state.updates.get(clone_info.id) else { return Vec::new() };
-    let mut nodes = Vec::new();
-    for node in record.nodes.iter().filter(|node| ctx.state.may_take_turn(ctx.spec, clone_info.id, node)) {
-        if clone_info.members.iter().any(|member| ctx.state.is_agent_missing(ctx.resources[*member].id, node)) {
-            nodes.push(node.clone());
-        }
-    }
-    nodes
 }
 
 /// The instances that have a claim, or that the leader is going to start.

@@ -60,3 +60,22 @@ fn an_update_and_its_verification_wait_for_a_turn_that_a_maintenance_has_interru
     assert_eq!(sim.stats.start_count, start_count_before + 3);
     assert!(sim.newest_state().rollout.rolled_back.is_empty());
 }
+
+#[test]
+fn a_commit_and_a_maintenance_during_the_stop_of_a_failed_instance_take_no_other_instance_down() {
+    let mut sim = running_clone(None);
+    let service_id = sim.spec_service_id(&"api".into()).unwrap();
+    sim.hosts[0].permanent_action_faults.insert((service_id.clone(), ActionKind::Start), SimulatedBehavior::Fails);
+    sim.hosts[0].permanent_action_faults.insert((service_id, ActionKind::Stop), SimulatedBehavior::Slow);
+    push_new_version(&mut sim);
+    run_until_condition(&mut sim, |sim| {
+        sim.newest_state().claims.values().any(|claim| claim.failure.is_some() && claim.phase == Phase::Stopping)
+    });
+    let start_count_before = sim.stats.start_count;
+    push_new_version(&mut sim);
+    let (scope, kind) = (OverrideScope::Node("n1".into()), OverrideKind::Maintenance);
+    sim.inject_fault(Fault::Override { scope, kind, duration_ms: 70_000 });
+    run_for(&mut sim, 60_000);
+    assert_eq!(sim.newest_state().update_halt(&"apis".into()), None);
+    assert_eq!(sim.stats.start_count, start_count_before);
+}

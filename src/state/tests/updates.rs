@@ -271,3 +271,22 @@ fn a_commit_that_only_renames_the_clone_is_not_the_cause_of_a_halt() {
     fixture.push("4");
     assert!(!fixture.state.would_rollback_change(&"backends".into()));
 }
+
+#[test]
+fn a_failed_instance_keeps_its_turn_through_a_cleanup_without_halting_the_update_again() {
+    let mut fixture = outdated_clone(None);
+    fixture.stop_first_instance(MonitorResult::Stopped);
+    fixture.run("api:0@n1");
+    fixture.report("api:0@n1", ActionKind::Monitor, 1).unwrap();
+    assert_eq!(fixture.halt_cause(), Some(UpdateHaltCause::Failed));
+    fixture.apply_ok(Command::ClearFailures { resource: None, node: None, by: "ann".into() });
+    assert_eq!(fixture.halt_cause(), None);
+
+    fixture.stop("api:0@n1");
+    for node in ["n1", "n3"] {
+        fixture.apply_ok(fixture.probe_command("api", node, MonitorResult::Stopped));
+    }
+    fixture.run("api:0@n1");
+    fixture.report("api:0@n1", ActionKind::Monitor, 1).unwrap();
+    assert_eq!(fixture.halt_cause(), Some(UpdateHaltCause::Failed));
+}

@@ -1,11 +1,10 @@
 //! Which failures halt a rolling update, and what ends a halt.
 //!
 //! Invariant: a halt lasts until a commit changes the clone and clears its failed start, an operator cleans up, or
-//! newer files arrive. It does not expire with the failure that caused it, and the instance that has failed keeps its
-//! turn afterwards.
+//! newer files arrive. It does not expire with the failure that caused it.
 
 use crate::apply::ApplyContext;
-use crate::{AlarmCause, Claim, OperationHistory, OperationReport, Phase, State};
+use crate::{AlarmCause, Claim, OperationHistory, OperationReport, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, FileStatus, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
@@ -70,13 +69,14 @@ impl State {
         resource: &ResourceId,
         node: &NodeId,
     ) -> Option<UpdateHaltCause> {
-        let has_had_turn = self.updates.get(clone).is_some_and(|update| update.nodes.contains(node));
+        let turn = self.updates.get(clone).and_then(|update| update.turns.get(node));
         let file_status = self.file_status(spec, &resource.into(), node);
         if matches!(file_status, Some(FileStatus::Refused(_))) {
             return Some(UpdateHaltCause::FilesRejected);
         }
         for (key, claim) in self.claims_of(resource).filter(|(key, _)| key.node == *node) {
             let Some(failure) = &claim.failure else { continue };
+            let has_had_turn = turn.is_some_and(|turn| turn.covers(claim));
             let has_new_version_failed = match failure.action {
                 // A recovery starts the new version too, without waiting for its turn.
                 ActionKind::Start => {
@@ -96,7 +96,7 @@ impl State {
                 return Some(UpdateHaltCause::Failed);
             }
         }
-        if !has_had_turn || self.claim_on(resource, node).is_some() || !self.may_take_turn(spec, clone, node) {
+        if turn.is_none() || self.claim_on(resource, node).is_some() || !self.may_take_turn(spec, clone, node) {
             return None;
         }
         // The new files may contain the systemd unit, so a missing unit means nothing until they are written.
@@ -138,30 +138,6 @@ impl State {
             Some(FileStatus::Outdated) => true,
             Some(_) | None => self.is_update_finished(spec, clone),
         }
-    }
-
-    /// Forgets the halt and the finished turns of an update. A requested restart stays until it is done.
-    ///
-    /// An instance that has not come back keeps its turn. Otherwise each attempt that does not repair it would take
-    /// one more instance down.
-    pub(crate) fn retry_update(&mut self, clone: &ResourceId) {
-        let (Some(spec), Some(update)) = (self.spec(), self.updates.get(clone)) else { return };
-        let mut open_turns = update.nodes.clone();
-        open_turns.retain(|node| self.is_instance_stopped_or_stopping(spec, clone, node));
-        self.reset_update(clone, open_turns);
-    }
-
-    /// Whether a member of the clone is stopped or stopping on this node, and no member awaits its recovery there.
-    fn is_instance_stopped_or_stopping(&self, spec: &Spec, clone: &ResourceId, node: &NodeId) -> bool {
-        let mut is_stopped = false;
-        for member in spec.primitives_of(clone) {
-            match self.claim_on(member, node) {
-                Some(claim) if claim.failure.is_some() => return false,
-                Some(claim) if claim.phase != Phase::Stopping => {}
-                Some(_) | None => is_stopped = true,
-            }
-        }
-        is_stopped
     }
 
     /// Forgets a start that began before the newest commit and has failed after it. That commit may be the fix, so the

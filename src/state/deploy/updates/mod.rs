@@ -1,26 +1,25 @@
 //! What the log knows about the rolling update of a clone: which instances are outdated, and which have had their turn.
 //!
-//! Invariant: a turn that was planned before another instance changed is refused.
-//!
 //! Deliberately absent: whose turn it is. That depends on the placement, so `plan` decides it.
 
 mod halts;
+mod turns;
 
 pub use halts::{UpdateHalt, UpdateHaltCause};
+pub use turns::UpdateTurn;
 
 use crate::apply::ApplyContext;
 use crate::{Claim, ClaimKey, EventKind, Phase, ProbeKey, Refusal, State};
-use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, FileStatus, HealthCheck, LogIndex, MonitorResult, NodeId, ResourceId, Role, Spec};
+use hafen_model::{ActionKind, FileStatus, HealthCheck, LogIndex, MonitorResult, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// A rolling update that has begun.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UpdateRecord {
-    /// The nodes whose instances have begun their turn.
-    pub nodes: BTreeSet<NodeId>,
+    /// The turns that have begun, by the node of their instance.
+    pub turns: BTreeMap<NodeId, UpdateTurn>,
     pub halt: Option<UpdateHalt>,
     /// The members that an operator wants restarted, each with the log index of that request.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -60,10 +59,10 @@ impl State {
         Ok(())
     }
 
-    fn reset_update(&mut self, clone: &ResourceId, open_turns: BTreeSet<NodeId>) {
+    fn reset_update(&mut self, clone: &ResourceId, open_turns: BTreeMap<NodeId, UpdateTurn>) {
         let Some(update) = self.updates.remove(clone) else { return };
         if !open_turns.is_empty() || !update.restarts.is_empty() {
-            self.updates.insert(clone.clone(), UpdateRecord { nodes: open_turns, halt: None, ..update });
+            self.updates.insert(clone.clone(), UpdateRecord { turns: open_turns, halt: None, ..update });
         }
     }
 
@@ -106,81 +105,27 @@ impl State {
         claims.map(|(key, _)| &key.node).filter(|node| self.is_online(node))
     }
 
-    /// Whether a stopped instance of a clone is expected back on this node. An update waits for no other node.
-    pub fn may_take_turn(&self, spec: &Spec, clone: &ResourceId, node: &NodeId) -> bool {
-        let Some(definition) = spec.nodes.get(node) else { return false };
-        let is_banned = spec.locations.values().any(|location| {
-            location.role != Some(Role::Promoted)
-                && location.bans_node(node, definition)
-                && spec.clone_with_update_of_service(&location.resource) == Some(clone)
-        });
-        self.is_online(node) && self.drain_override(node).is_none() && !is_banned
-    }
-
     /// Whether the last probe of a resource on this node found its agent missing.
-    pub fn is_agent_missing(&self, resource: &ResourceId, node: &NodeId) -> bool {
+    fn is_agent_missing(&self, resource: &ResourceId, node: &NodeId) -> bool {
         let probe = self.probes.get(&ProbeKey { resource: resource.clone(), node: node.clone() });
         probe.is_some_and(|probe| probe.reading == MonitorResult::NotInstalled)
-    }
-
-    /// The clone in whose rolling update this change of phase may begin a turn.
-    pub(crate) fn clone_updated_by(&self, key: &ClaimKey, next_phase: Phase) -> Option<&ResourceId> {
-        let spec = self.spec()?;
-        let clone = spec.clone_with_update_of(&key.instance.resource)?;
-        let interrupts_service =
-            matches!(next_phase, Phase::Stopping | Phase::Reloading) && self.claims.get(key)?.is_running_and_idle();
-        (interrupts_service && self.has_outdated_instance(spec, clone)).then_some(clone)
-    }
-
-    /// Refuses a turn if another instance of the clone has changed since the log entry `seen_index`. Two nodes that
-    /// know different states could otherwise both conclude that the turn is theirs.
-    pub(crate) fn check_update_turn_not_outdated(
-        &self,
-        key: &ClaimKey,
-        next_phase: Phase,
-        seen_index: LogIndex,
-    ) -> Result<(), Refusal> {
-        let (Some(spec), Some(clone)) = (self.spec(), self.clone_updated_by(key, next_phase)) else { return Ok(()) };
-        let has_changed = self.has_new_target_since(seen_index)
-            || self.update_halt(clone).is_some_and(|halt| halt.since > seen_index)
-            || spec.primitives_of(clone).into_iter().any(|member| self.has_instance_changed_since(member, seen_index));
-        if has_changed && !planted(Planted::UpdateAcceptsStaleTurn) {
-            return Err(Refusal::StaleObservation);
-        }
-        Ok(())
-    }
-
-    fn has_instance_changed_since(&self, resource: &ResourceId, index: LogIndex) -> bool {
-        // A released claim leaves a probe result behind.
-        let first_key = ProbeKey { resource: resource.clone(), node: NodeId::default() };
-        let mut probes = self.probes.range(first_key..).take_while(|(key, _)| key.resource == *resource);
-        probes.any(|(_, probe)| probe.recorded_at > index)
-            || self.claims_of(resource).any(|(_, claim)| claim.changed_at > index)
-    }
-
-    /// Records that the instance on this node has begun its turn.
-    pub(crate) fn record_update_turn(&mut self, clone: ResourceId, node: &NodeId) {
-        if self.updates.entry(clone).or_default().nodes.insert(node.clone()) {
-            self.extend_trial();
-        }
     }
 
     /// Halts the updates in which an instance has failed, and forgets those that are over.
     pub(crate) fn review_updates(&mut self, ctx: &mut ApplyContext<'_>) {
         let Some(spec) = self.spec().filter(|spec| !spec.updates.is_empty()).cloned() else { return };
         for clone in spec.updates.keys() {
-            if let Some(halt) = self.update_halt(clone) {
-                if self.is_halt_over(&spec, clone, halt) {
-                    self.reset_update(clone, BTreeSet::new());
-                }
-            } else if self.is_updating(&spec, clone) {
+            if self.update_halt(clone).is_some_and(|halt| self.is_halt_over(&spec, clone, halt)) {
+                self.retry_update(clone);
+            }
+            if self.update_halt(clone).is_none() && self.is_updating(&spec, clone) {
                 if let Some(halt) = self.find_update_failure(&spec, clone) {
                     self.halt_update(ctx, clone, halt);
                 } else if self.is_update_finished(&spec, clone) {
                     self.updates.remove(clone);
                 } else if self.waits_only_for_maintenance(&spec, clone) {
                     // A crash that comes days later must not count as a failure of these turns.
-                    self.reset_update(clone, BTreeSet::new());
+                    self.reset_update(clone, BTreeMap::new());
                 }
             }
         }
@@ -212,29 +157,5 @@ impl State {
             }
         }
         self.turns_paused_by_maintenance(spec, clone).is_empty()
-    }
-
-    /// The nodes whose instances are in maintenance, and have begun their turn but not finished it.
-    pub fn turns_paused_by_maintenance(&self, spec: &Spec, clone: &ResourceId) -> Vec<&NodeId> {
-        let Some(update) = self.updates.get(clone) else { return Vec::new() };
-        let members = spec.primitives_of(clone);
-        let mut nodes = Vec::new();
-        for node in &update.nodes {
-            if members.iter().all(|member| self.is_unmanaged_in_spec(spec, member, node))
-                && self.may_take_turn(spec, clone, node)
-                && !members.iter().all(|member| self.has_finished_turn(spec, member, node))
-            {
-                nodes.push(node);
-            }
-        }
-        nodes
-    }
-
-    fn has_finished_turn(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
-        let Some(claim) = self.claim_on(resource, node) else {
-            // If the clone has more nodes than instances, this one may have started elsewhere.
-            return self.claims_of(resource).count() >= spec.max_instances(resource, spec.nodes.len());
-        };
-        claim.is_running_and_idle() && self.file_status(spec, &resource.into(), node) != Some(&FileStatus::OnTrial)
     }
 }
