@@ -157,7 +157,7 @@ fn a_crash_halts_nothing_while_the_update_only_waits_for_a_maintenance() {
     fixture.pause_for_maintenance(OverrideScope::Node("n2".into()));
     fixture.stop_first_instance(MonitorResult::Stopped);
     fixture.run("api:0@n1");
-    fixture.report("api:0@n1", ActionKind::Monitor, 1).unwrap();
+    fixture.monitor("api:0@n1", MonitorResult::Stopped).unwrap();
     assert_eq!(fixture.halt_cause(), None);
 }
 
@@ -277,7 +277,7 @@ fn a_failed_instance_keeps_its_turn_through_a_cleanup_without_halting_the_update
     let mut fixture = outdated_clone(None);
     fixture.stop_first_instance(MonitorResult::Stopped);
     fixture.run("api:0@n1");
-    fixture.report("api:0@n1", ActionKind::Monitor, 1).unwrap();
+    fixture.monitor("api:0@n1", MonitorResult::Stopped).unwrap();
     assert_eq!(fixture.halt_cause(), Some(UpdateHaltCause::Failed));
     fixture.apply_ok(Command::ClearFailures { resource: None, node: None, by: "ann".into() });
     assert_eq!(fixture.halt_cause(), None);
@@ -287,6 +287,6 @@ fn a_failed_instance_keeps_its_turn_through_a_cleanup_without_halting_the_update
         fixture.apply_ok(fixture.probe_command("api", node, MonitorResult::Stopped));
     }
     fixture.run("api:0@n1");
-    fixture.report("api:0@n1", ActionKind::Monitor, 1).unwrap();
+    fixture.monitor("api:0@n1", MonitorResult::Stopped).unwrap();
     assert_eq!(fixture.halt_cause(), Some(UpdateHaltCause::Failed));
 }
