@@ -50,6 +50,7 @@ slapd:/usr/sbin/slapd
 ldap-utils:/usr/bin/ldapsearch
 chrony:/usr/sbin/chronyd
 haproxy:/usr/sbin/haproxy
+prometheus:/usr/bin/prometheus
 postgresql:/usr/share/doc/postgresql
 chromium:/usr/bin/chromium|/usr/bin/chromium-browser
 chromium-driver:/usr/bin/chromedriver

@@ -51,6 +51,7 @@ skip_without /usr/bin/gpg-agent 'test(openpgp_signatures)'
 skip_without /lib/systemd/systemd 'test(/^services::(systemd|files|relocatable)::|^operate::advice::|^balancer::/) |
     test(as_root_real_units)'
 skip_without /usr/sbin/haproxy 'test(/^balancer::|haproxy_accepts/)'
+skip_without /usr/bin/prometheus 'test(prometheus_)'
 skip_without /usr/bin/ipmi_sim 'test(/^bmc::.*ipmi/)'
 skip_without /usr/bin/virt-xml-validate 'test(/^guests::life::/) | test(libvirt)'
 skip_without /usr/bin/chromedriver 'test(/^operate::console::/) | test(a_browser_has_its_screen)'

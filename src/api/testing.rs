@@ -181,3 +181,11 @@ pub fn contacts_of_n1(received_heartbeats: &[ReceivedHeartbeat]) -> HeartbeatCon
     table.finish_receive_batch(Duration::from_millis(LISTENING_TIME_MS));
     table.contacts().clone()
 }
+
+/// Compares the table at the end of a page of the manual. `make fix` rewrites it.
+pub fn expect_page_to_end_with(page: &str, table: &str) {
+    let path = format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"));
+    let text = std::fs::read_to_string(&path).unwrap();
+    let (prose, _) = text.split_once(table.lines().next().unwrap()).expect("the page has the heading of the table");
+    expect_test::expect_file![path].assert_eq(&format!("{prose}{table}"));
+}

@@ -20,6 +20,8 @@ pub enum Exit {
     NegativeResult = 1,
     /// The result is unknown, for example because an input cannot be read.
     ResultUnknown = 2,
+    /// Only for `hafen status -o nagios`, whose help documents it.
+    NagiosUnknown = 3,
     /// The command-line arguments are wrong (`EX_USAGE` in sysexits.h).
     Usage = 64,
     /// `EX_UNAVAILABLE`: the daemon cannot be reached.

@@ -108,6 +108,7 @@ enum CliCommand {
     Sessions(cluster::login::SessionsArgs),
     Secret(author::secret::SecretArgs),
     New(author::new::NewArgs),
+    Metrics(inspect::metrics::MetricsArgs),
 }
 
 /// The option `-o`, for commands that print a document.
@@ -260,6 +261,7 @@ fn dispatch(cli: Cli) -> Result<Exit, CliError> {
         CliCommand::Restart(args) => block_on(operate::restart::run(args, &context)),
         CliCommand::Secret(args) => block_on(author::secret::run(args, &context)),
         CliCommand::New(args) => block_on(author::new::run(args, &context)),
+        CliCommand::Metrics(args) => block_on(inspect::metrics::run(args, &context)),
         CliCommand::Ack(args) => block_on(operate::ack::run(args, &context)),
     }
 }

@@ -7,6 +7,7 @@ pub mod events;
 pub mod guests;
 pub mod history;
 pub mod logs;
+pub mod metrics;
 pub mod overview;
 pub mod planned;
 pub(crate) mod problems;

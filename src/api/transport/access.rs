@@ -91,11 +91,13 @@ pub enum Route {
     SendKeys,
     Members,
     Rekey,
+    Metrics,
+    Healthz,
 }
 
 impl Route {
     /// Route, method, path and the access that is needed.
-    pub const TABLE: [(Self, Method, &'static str, Access); 35] = [
+    pub const TABLE: [(Self, Method, &'static str, Access); 37] = [
         (Self::Status, Method::GET, "/v1/status", Access::Viewer),
         (Self::Events, Method::GET, "/v1/events", Access::Viewer),
         (Self::FollowEvents, Method::GET, "/v1/events/follow", Access::Viewer),
@@ -136,6 +138,8 @@ impl Route {
         (Self::SendKeys, Method::POST, "/v1/consoles/{id}", Access::Operator),
         (Self::Members, Method::GET, "/v1/members", Access::Local),
         (Self::Rekey, Method::POST, "/v1/rekey", Access::Local),
+        (Self::Metrics, Method::GET, "/metrics", Access::Viewer),
+        (Self::Healthz, Method::GET, "/healthz", Access::Anyone),
     ];
 }
 

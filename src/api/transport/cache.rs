@@ -7,6 +7,7 @@ use super::lock;
 use super::routes::current_status_view;
 use crate::ApiError;
 use crate::operate;
+use crate::report::metrics::{self, MetricsInput, survival::SurvivalCache};
 use crate::report::overview::commit_steps::{self, UndoableCommits};
 use crate::report::overview::{self, fence_test_steps, losses::FailureSimulationCache};
 use crate::report::text::resource_of;
@@ -19,6 +20,8 @@ use tokio::sync::watch;
 
 /// The maximum number of problems whose start time is looked up in the history. Each lookup may read the whole history.
 const MAX_PROBLEM_START_LOOKUPS: usize = 12;
+/// How long a scrape waits for the simulation of losses. Prometheus gives up after 10 s by default.
+const SURVIVAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a node keeps in memory for its API.
 #[derive(Default)]
@@ -29,6 +32,7 @@ pub struct ApiCache {
     pub(super) local_sessions: Arc<Mutex<Sessions>>,
     undoable_commits: Mutex<Option<UndoableCommits>>,
     failure_simulations: tokio::sync::Mutex<FailureSimulationCache>,
+    survival: Arc<tokio::sync::Mutex<SurvivalCache>>,
     status: tokio::sync::Mutex<Option<Arc<CachedStatus>>>,
 }
 
@@ -142,6 +146,21 @@ pub async fn losses<B: ClusterBackend>(
             .simulate_component_failures(&backend.state(), required_component.as_deref(), || Instant::now() < deadline)
     })
     .await
+}
+
+/// The text of `/metrics`. A slow simulation of losses continues in the background, and a later scrape gets its result.
+pub(super) async fn metrics<B: StatusBackend>(backend: &Arc<B>) -> Result<String, ApiError> {
+    // The cached status is not used, because its clock stands still while nothing changes.
+    let input = Arc::new(
+        run_blocking(backend, |backend| MetricsInput::new(backend.state(), current_status_view(backend))).await?,
+    );
+    let simulation = async {
+        let mut cache = Arc::clone(&backend.cache().survival).lock_owned().await;
+        let input = Arc::clone(&input);
+        run_blocking(backend, move |_| cache.survivable_losses(&input)).await
+    };
+    let survivable_losses = tokio::time::timeout(SURVIVAL_TIMEOUT, simulation).await.unwrap_or(Ok(None))?;
+    run_blocking(backend, move |_| metrics::render(&input, survivable_losses)).await
 }
 
 async fn run_blocking<B: ClusterBackend, T: Send + 'static>(

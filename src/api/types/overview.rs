@@ -212,6 +212,11 @@ impl MapRow {
     pub fn is_up(&self) -> bool {
         self.marks.values().any(|mark| if self.promotable { *mark == Mark::Promoted } else { mark.serves() })
     }
+
+    /// Whether hafen should keep the resource up, but it is not known to be.
+    pub fn is_down(&self) -> bool {
+        !self.is_up() && !self.stopped && self.unmanaged.is_none()
+    }
 }
 
 /// Why hafen does not start, stop or recover a resource.

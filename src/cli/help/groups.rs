@@ -45,6 +45,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
             "init",
             "token",
             "sessions",
+            "metrics",
             "join",
             "leave",
             "renumber",

@@ -3,6 +3,7 @@
 pub(crate) mod events;
 pub(crate) mod history;
 pub(crate) mod logs;
+pub(crate) mod metrics;
 pub(crate) mod output;
 pub(crate) mod overview;
 pub(crate) mod status;

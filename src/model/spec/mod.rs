@@ -147,8 +147,7 @@ impl Spec {
     /// How many instances of a resource can run on this number of eligible nodes.
     pub fn max_instances(&self, resource: &ResourceId, eligible_node_count: usize) -> usize {
         let Some((_, clone)) = self.clone_of(resource) else { return 1 };
-        let max = clone.max.map_or_else(|| self.resource_nodes().count(), |max| max as usize);
-        max.min(eligible_node_count * clone.per_node as usize)
+        clone.max_instances(self.resource_nodes().count(), eligible_node_count)
     }
 
     /// The clone of this resource, if it has `update`.

@@ -478,6 +478,12 @@ pub struct CloneSpec {
 }
 
 impl CloneSpec {
+    /// How many instances can run, if `eligible_node_count` of the `node_count` nodes that run resources are eligible.
+    pub fn max_instances(&self, node_count: usize, eligible_node_count: usize) -> usize {
+        let max = self.max.map_or(node_count, |max| max as usize);
+        max.min(eligible_node_count * self.per_node as usize)
+    }
+
     /// Creates a clone of this resource with default settings.
     pub fn new(resource: impl Into<ResourceId>) -> Self {
         Self {

@@ -23,11 +23,22 @@ pub struct FailureSimulationCache {
 
 /// The digests of everything on which the result of a simulation depends.
 #[derive(PartialEq)]
-struct SimulationCacheKey {
+pub(crate) struct SimulationCacheKey {
     spec: Digest,
     /// The digest of `hafen_plan::situation`, which summarizes the state for the planner.
     planner_state: Digest,
     failover_inputs: Digest,
+}
+
+impl SimulationCacheKey {
+    /// None before the first push.
+    pub fn of(state: &State) -> Option<Self> {
+        Some(Self {
+            spec: state.target.as_ref()?.spec,
+            planner_state: Digest::of(&hafen_plan::situation(state)),
+            failover_inputs: failover_inputs_digest(state),
+        })
+    }
 }
 
 impl FailureSimulationCache {
@@ -40,12 +51,8 @@ impl FailureSimulationCache {
         has_time: impl Fn() -> bool,
     ) -> LossesView {
         let mut view = LossesView::default();
-        let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return view };
-        let key = Some(SimulationCacheKey {
-            spec: target.spec,
-            planner_state: Digest::of(&hafen_plan::situation(state)),
-            failover_inputs: failover_inputs_digest(state),
-        });
+        let Some(spec) = state.spec() else { return view };
+        let key = SimulationCacheKey::of(state);
         if self.key != key {
             *self = Self { key, results_by_component: BTreeMap::new() };
         }
@@ -77,10 +84,9 @@ fn failover_inputs_digest(state: &State) -> Digest {
         .iter()
         .map(|(name, primary)| (name, &primary.node, &primary.in_sync, &primary.joined, &primary.diverged))
         .collect();
-    Digest::of(
-        format!("{:?}", (node_attributes, missing_agent_probes, primaries, &state.file_reports, &state.durations))
-            .as_bytes(),
-    )
+    let inputs =
+        (node_attributes, missing_agent_probes, primaries, &state.file_reports, &state.durations, &state.disks);
+    Digest::of(format!("{inputs:?}").as_bytes())
 }
 
 fn simulate_component_failure(

@@ -3,6 +3,7 @@
 //! [`access`](super::access) defines who may call each route. This module enforces it for all routes in one place.
 
 mod console;
+mod monitoring;
 
 use super::access::{Access, ApiListener, AuthError, Caller, Route, bearer_token, forbidden_error, is_allowed};
 use super::backend::{
@@ -106,6 +107,8 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
         Route::SendKeys => post(console::send_keys::<B>),
         Route::Members => get(members::<B>),
         Route::Rekey => post(rekey::<B>),
+        Route::Metrics => get(monitoring::metrics::<B>),
+        Route::Healthz => get(monitoring::healthz::<B>),
     }
 }
 

@@ -1,12 +1,13 @@
 //! `hafen status`: prints the health of the cluster in one line, then the details, failures first.
 
+mod nagios;
 mod text;
 
 pub use text::{describe_verdict, format_text};
 
 use crate::error::{CliError, Exit};
 use crate::print::term;
-use crate::{CliContext, OutputFormat, OutputFormatArgs};
+use crate::{CliContext, OutputFormat};
 use hafen_api::Client;
 use hafen_api::types::{Health, StatusView};
 use std::io::IsTerminal;
@@ -25,6 +26,7 @@ const MIN_COMMIT_PREFIX_LENGTH: usize = 4;
 #[command(after_help = "Examples:
   hafen status
   hafen status -w
+  hafen status -o nagios
   hafen status --revision 3f2a91c
   hafen status --export state.json")]
 pub struct StatusArgs {
@@ -38,11 +40,30 @@ pub struct StatusArgs {
     /// for bug reports
     #[arg(long, value_name = "FILE", conflicts_with = "watch")]
     export: Option<PathBuf>,
-    #[command(flatten)]
-    format: OutputFormatArgs,
+    /// Output format
+    #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
+    output: StatusFormat,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum StatusFormat {
+    /// Human-readable text
+    Text,
+    /// The JSON document of the API
+    Json,
+    /// A check for Nagios or Icinga: exits 1 if degraded, 2 if a resource is down or the quorum is lost, 3 if unknown
+    Nagios,
 }
 
 pub async fn run(args: &StatusArgs, context: &CliContext) -> Result<Exit, CliError> {
+    let format = match args.output {
+        StatusFormat::Text => OutputFormat::Text,
+        StatusFormat::Json => OutputFormat::Json,
+        StatusFormat::Nagios if args.watch || args.revision.is_some() || args.export.is_some() => {
+            return Err(CliError::usage("`-o nagios` cannot be combined with `--watch`, `--revision` or `--export`"));
+        }
+        StatusFormat::Nagios => return nagios::run(context).await,
+    };
     let client = context.client()?;
     if let Some(file) = &args.export {
         let bytes = client.bytes("/v1/export").await?;
@@ -50,13 +71,13 @@ pub async fn run(args: &StatusArgs, context: &CliContext) -> Result<Exit, CliErr
         return Ok(Exit::Ok);
     }
     if args.watch {
-        return watch(&client, args.format.output).await;
+        return watch(&client, format).await;
     }
     let status: StatusView = client.get("/v1/status", &[]).await?;
     if let Some(revision) = &args.revision {
         return report_if_revision_is_target(&status, revision);
     }
-    print_status(&status, args.format.output)?;
+    print_status(&status, format)?;
     Ok(exit_code_for_health(status.health))
 }
 

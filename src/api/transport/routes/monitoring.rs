@@ -1,0 +1,22 @@
+//! The routes for monitoring systems. They also answer without a quorum.
+
+use crate::error::ApiError;
+use crate::report::metrics;
+use crate::transport::backend::{ClusterBackend, StatusBackend};
+use crate::transport::cache;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use std::sync::Arc;
+
+pub async fn metrics<B: StatusBackend>(State(backend): State<Arc<B>>) -> Result<Response, ApiError> {
+    Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], cache::metrics(&backend).await?).into_response())
+}
+
+/// This route needs no token, so it reveals nothing but the quorum, and computes no status.
+pub async fn healthz<B: ClusterBackend>(State(backend): State<Arc<B>>) -> (StatusCode, &'static str) {
+    match backend.leadership().leader {
+        Some(_) => (StatusCode::OK, "ok\n"),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "no quorum\n"),
+    }
+}

@@ -1,0 +1,87 @@
+//! `hafen status -o nagios`: the status as a check for Nagios, Icinga and Checkmk.
+
+use crate::CliContext;
+use crate::error::{CliError, Exit};
+use crate::print::term;
+use hafen_api::single_line;
+use hafen_api::types::{Health, MembershipView, OverviewView, StatusView};
+
+// Monitoring systems give the exit codes their own meanings.
+const WARNING: Exit = Exit::NegativeResult;
+const CRITICAL: Exit = Exit::ResultUnknown;
+
+pub async fn run(context: &CliContext) -> Result<Exit, CliError> {
+    // Monitoring systems read only stdout, so an error goes there too.
+    let (exit, text) = match read_status(context).await {
+        Ok((status, down_count)) => check(&status, down_count),
+        Err(error) => (Exit::NagiosUnknown, format!("HAFEN UNKNOWN - {}\n", plain_line(&error.message))),
+    };
+    term::print(&text)?;
+    Ok(exit)
+}
+
+/// Returns the status, and the number of resources that are down.
+async fn read_status(context: &CliContext) -> Result<(StatusView, usize), CliError> {
+    let client = context.client()?;
+    let status = client.get("/v1/status", &[]).await?;
+    let overview: OverviewView = client.get("/v1/overview", &[]).await?;
+    Ok((status, overview.map.rows.iter().filter(|row| row.is_down()).count()))
+}
+
+fn check(status: &StatusView, down_count: usize) -> (Exit, String) {
+    let (exit, label) = match status.health {
+        Health::Healthy | Health::Converging | Health::Unconfigured => (Exit::Ok, "OK"),
+        Health::Degraded if down_count == 0 => (WARNING, "WARNING"),
+        Health::Degraded | Health::NoQuorum => (CRITICAL, "CRITICAL"),
+    };
+    let online_nodes =
+        status.nodes.iter().filter(|node| node.membership == MembershipView::Online && node.last_known_ms.is_none());
+    let mut text = format!(
+        "HAFEN {label} - {} | nodes_online={};;;0;{} resources_down={down_count} problems={}\n",
+        plain_line(&status.summary),
+        online_nodes.count(),
+        status.nodes.len(),
+        status.problems.len()
+    );
+    for problem in &status.problems {
+        text += &format!("{}\n", plain_line(problem));
+    }
+    (exit, text)
+}
+
+/// A vertical bar would begin the performance data.
+fn plain_line(text: &str) -> String {
+    single_line(text).replace('|', "¦")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inspect::status::tests::healthy_status;
+    use expect_test::expect;
+
+    #[test]
+    fn a_degraded_cluster_is_critical_only_if_a_resource_is_down() {
+        let exit = |health, down_count| check(&StatusView { health, ..healthy_status() }, down_count).0;
+        assert_eq!(exit(Health::Converging, 1), Exit::Ok);
+        assert_eq!(exit(Health::Degraded, 0), WARNING);
+        assert_eq!(exit(Health::Degraded, 1), CRITICAL);
+        assert_eq!(exit(Health::NoQuorum, 0), CRITICAL);
+    }
+
+    #[test]
+    fn the_output_of_an_agent_is_no_performance_data() {
+        let problem = "db failed: a | b=1\nc".to_owned();
+        let status = StatusView {
+            health: Health::Degraded,
+            summary: problem.clone(),
+            problems: vec![problem],
+            ..healthy_status()
+        };
+        expect![[r#"
+            HAFEN CRITICAL - db failed: a ¦ b=1 c | nodes_online=2;;;0;2 resources_down=1 problems=1
+            db failed: a ¦ b=1 c
+        "#]]
+        .assert_eq(&check(&status, 1).1);
+    }
+}
