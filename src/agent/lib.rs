@@ -23,7 +23,7 @@
 mod address;
 pub mod catalogue;
 mod cgroup;
-mod command;
+pub mod command;
 mod exit_watcher;
 pub mod fence;
 mod files;

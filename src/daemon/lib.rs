@@ -15,6 +15,7 @@
 mod compat;
 mod deploy;
 mod membership;
+mod notify;
 mod permissions;
 mod run;
 

@@ -37,21 +37,7 @@ impl ForgeHttpClient {
         token: ForgeToken,
         ca_file: Option<&str>,
     ) -> Result<Self, ForgeError> {
-        // reqwest uses the crypto provider of the process. Setting it twice is harmless.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-
-        let mut builder = Client::builder()
-            .user_agent(concat!("hafen/", env!("CARGO_PKG_VERSION")))
-            .redirect(reqwest::redirect::Policy::none())
-            .connect_timeout(CONNECT_TIMEOUT)
-            // Keep no idle connections: requests are rare, so a pooled connection may be dead when it is next used.
-            .pool_max_idle_per_host(0);
-        if let Some(path) = ca_file {
-            builder = builder.tls_certs_merge(read_certificates(path)?);
-        }
-        let client =
-            builder.build().map_err(|error| ForgeError::ClientSetupFailed { reason: root_cause_message(&error) })?;
-        Ok(Self { client, provider, base_url, token, timeout: REQUEST_TIMEOUT })
+        Ok(Self { client: http_client(ca_file)?, provider, base_url, token, timeout: REQUEST_TIMEOUT })
     }
 
     #[cfg(test)]
@@ -160,6 +146,23 @@ impl ForgeHttpClient {
     }
 }
 
+/// A client for a server outside the cluster. It trusts the CAs of the machine and of `ca_file`, and follows no redirect.
+pub fn http_client(ca_file: Option<&str>) -> Result<Client, ForgeError> {
+    // reqwest uses the crypto provider of the process. Setting it twice is harmless.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+
+    let mut builder = Client::builder()
+        .user_agent(concat!("hafen/", env!("CARGO_PKG_VERSION")))
+        .redirect(reqwest::redirect::Policy::none())
+        .connect_timeout(CONNECT_TIMEOUT)
+        // Keep no idle connections: requests are rare, so a pooled connection may be dead when it is next used.
+        .pool_max_idle_per_host(0);
+    if let Some(path) = ca_file {
+        builder = builder.tls_certs_merge(read_certificates(path)?);
+    }
+    builder.build().map_err(|error| ForgeError::ClientSetupFailed { reason: root_cause_message(&error) })
+}
+
 /// Reads additional CAs from a PEM file.
 fn read_certificates(path: &str) -> Result<Vec<Certificate>, ForgeError> {
     let bytes = std::fs::read(path).map_err(|error| ca_file_error(path, error))?;
@@ -181,7 +184,7 @@ fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// The innermost cause of an error. The errors that wrap it only say that the request failed.
-fn root_cause_message(error: &reqwest::Error) -> String {
+pub fn root_cause_message(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {
         cause = inner;

@@ -23,6 +23,7 @@ mod tests;
 
 pub use comment::{ForgeCommentResult, MAX_COMMENT_BYTES};
 pub use error::ForgeError;
+pub use http::{http_client, root_cause_message};
 
 use hafen_model::Provider;
 use http::ForgeHttpClient;

@@ -182,7 +182,8 @@ fn load_and_check(
     check::cycles::check(&tree, &topology, &mut report);
     check::placement::check(&tree, &topology, &mut report);
     check::timing::check(&tree, &topology, &mut report);
-    check::source::check(&tree, &mut report);
+    check::cluster::source::check(&tree, &mut report);
+    check::cluster::notify::check(&tree, &mut report);
     check::plaintext_secrets::check(&tree, &mut report);
     check::signatures::check(&tree, &files, &mut report);
     let secrets = check::secret_refs::check(&tree, &files, &mut report);
@@ -201,7 +202,7 @@ fn load_and_check(
         balancers::resolve(&tree, spec);
         balancers::check::check_spec(&tree, spec, &mut report);
         check::node_needs::check(&tree, spec, &mut report);
-        check::pair::check(&tree, spec, &mut report);
+        check::cluster::pair::check(&tree, spec, &mut report);
     }
     let survive_check_waivers =
         spec.as_ref().map(|spec| collect_survive_check_waivers(&tree, spec, &mut report)).unwrap_or_default();

@@ -15,6 +15,7 @@ pub mod duration;
 pub mod git;
 pub mod id;
 mod id_text;
+pub mod notify;
 pub mod planted;
 pub mod reason;
 pub mod scenario;

@@ -249,6 +249,10 @@ fn convert_cib<'a>(
     };
     report_standby_and_maintenance(&context, &nodes, &mut omissions);
     let mut spec = build_spec(&context, &nodes, quorum_loss, &mut omissions);
+    if scope.is_for_running() {
+        spec.cluster.notify.receivers =
+            config::alerts::read_alerts(configuration, &id_ref_resolver, &rule_input, &mut omissions);
+    }
     let ConstraintDataOutsideSpec { mut skipped_probes, sets, temporary_constraints } =
         read_constraints(&mut spec, &context, &mut omissions);
     config::containers::apply_container_meta_attributes(&mut spec, &cib_resources);

@@ -58,7 +58,7 @@ pub enum EventKind {
     Announced,
     // An agent applied changed parameters without a restart.
     Reloaded,
-    // Commit statuses cannot be sent to the git hosting service, or can be sent again.
+    // Commit statuses or notifications cannot be sent, or can be sent again.
     Report,
     // A node reports on a file set.
     Files,

@@ -19,7 +19,7 @@
 //! - `command` has the commands, `refusal` the reasons for refusing them, and `apply` applies one entry.
 //! - `claims` decides who may run an instance, `nodes` tracks membership and fencing, `deploy` tracks the target, and
 //!   `data` tracks replicas, disks and files.
-//! - `overrides`, `maintenance`, `clock`, `alarms`, `durations` and `sessions` have one topic each.
+//! - `overrides`, `maintenance`, `clock`, `alarms`, `durations`, `notifications` and `sessions` have one topic each.
 //! - `pair` has the rules by which one of two nodes continues alone.
 //! - `event` has the events that operators see.
 //! - `storage` turns states into bytes, and into documents for plans that are made outside the cluster.
@@ -38,6 +38,7 @@ pub mod event;
 mod maintenance;
 pub mod node_local;
 mod nodes;
+pub mod notifications;
 mod overrides;
 pub mod pair;
 pub mod port;
@@ -253,6 +254,9 @@ pub struct State {
     /// The rolling updates that have begun, by clone. Stored since format 4.
     #[serde(skip)]
     pub updates: BTreeMap<ResourceId, UpdateRecord>,
+    /// What the receivers of the Cluster have been told, and have yet to be told. Stored since format 4.
+    #[serde(skip)]
+    pub notifications: notifications::Notifications,
     /// True if the online nodes are not a majority. Only a state that was read from a JSON document for offline
     /// planning can have this flag, because a live cluster commits nothing without a quorum. It is never stored.
     #[serde(skip)]

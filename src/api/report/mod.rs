@@ -8,6 +8,7 @@ pub mod guests;
 pub mod history;
 pub mod logs;
 pub mod metrics;
+pub mod notifications;
 pub mod overview;
 pub mod planned;
 pub(crate) mod problems;

@@ -93,11 +93,12 @@ pub enum Route {
     Rekey,
     Metrics,
     Healthz,
+    NotifyTest,
 }
 
 impl Route {
     /// Route, method, path and the access that is needed.
-    pub const TABLE: [(Self, Method, &'static str, Access); 37] = [
+    pub const TABLE: [(Self, Method, &'static str, Access); 38] = [
         (Self::Status, Method::GET, "/v1/status", Access::Viewer),
         (Self::Events, Method::GET, "/v1/events", Access::Viewer),
         (Self::FollowEvents, Method::GET, "/v1/events/follow", Access::Viewer),
@@ -140,6 +141,7 @@ impl Route {
         (Self::Rekey, Method::POST, "/v1/rekey", Access::Local),
         (Self::Metrics, Method::GET, "/metrics", Access::Viewer),
         (Self::Healthz, Method::GET, "/healthz", Access::Anyone),
+        (Self::NotifyTest, Method::POST, "/v1/notify/test", Access::Operator),
     ];
 }
 

@@ -9,16 +9,16 @@
 use super::access::{AuthError, Caller};
 use super::cache::ApiCache;
 use super::events::EventStore;
-use super::secrets::GitServerSecretError;
+use super::secrets::SecretFileError;
 use super::webhook::Webhooks;
 use crate::error::ApiError;
 use crate::report::status::UnreplicatedLocalState;
 use crate::transport::guest_console::OpenConsole;
 use crate::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
-    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, LogsView, MembersView, OutputView, PlanView,
-    ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView, ShutdownKind,
-    SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
+    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, LogsView, MembersView, NotifyTestView, OutputView,
+    PlanView, ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView,
+    ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
 use axum::body::Bytes;
 use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ProxyReports, ResourceId, Revision};
@@ -126,6 +126,8 @@ pub trait OperateBackend: StatusBackend {
     fn fence(&self, request: FenceRequest, caller: Caller) -> impl Future<Output = BackendResult<FenceView>> + Send;
     /// Queries the fencing devices of the other nodes from this node, and waits for their answers.
     fn fence_check(&self, request: FenceCheckRequest) -> impl Future<Output = BackendResult<FenceCheckView>> + Send;
+    /// Sends a test message from every node to every receiver.
+    fn test_notifications(&self) -> impl Future<Output = BackendResult<NotifyTestView>> + Send;
 }
 
 /// For git's hooks, `hafen plan` and the console's editor: everything that needs the repository.
@@ -174,7 +176,7 @@ pub trait WebhookBackend: ClusterBackend {
     /// The rate limiter for webhooks, and the counts of accepted and refused ones.
     fn webhooks(&self) -> &Webhooks;
     /// The secret with which webhooks must be signed. None: they need no signature.
-    fn webhook_secret(&self) -> impl Future<Output = Result<Option<Vec<u8>>, GitServerSecretError>> + Send;
+    fn webhook_secret(&self) -> impl Future<Output = Result<Option<Vec<u8>>, SecretFileError>> + Send;
 }
 
 /// For `hafen vm console` and the guest pages of the web console.

@@ -1,5 +1,5 @@
-//! Reads the secrets that the daemon shares with a git server (a forge, such as GitHub): API tokens and webhook
-//! secrets. Each is in its own file on this node.
+//! Reads the secrets that the daemon shares with other servers: API tokens, and the secrets and URLs of
+//! webhooks. Each is in its own file on this node.
 
 use std::io::{self, Read};
 
@@ -10,7 +10,7 @@ const MAX_SECRET_BYTES: u64 = 4096;
 /// A secret that cannot be read. The message has the path, but never the content of the file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot read the secret in `{path}`: {problem}")]
-pub struct GitServerSecretError {
+pub struct SecretFileError {
     pub path: String,
     pub problem: SecretFileProblem,
 }
@@ -30,13 +30,13 @@ pub enum SecretFileProblem {
 }
 
 /// Reads a secret, which is the first line of its file, on a blocking thread.
-pub async fn read_secret(path: &str) -> Result<String, GitServerSecretError> {
+pub async fn read_secret(path: &str) -> Result<String, SecretFileError> {
     let owned_path = path.to_owned();
     let result = match tokio::task::spawn_blocking(move || read_first_line(&owned_path)).await {
         Ok(result) => result,
         Err(error) => Err(SecretFileProblem::Inaccessible(error.to_string())),
     };
-    result.map_err(|problem| GitServerSecretError { path: path.to_owned(), problem })
+    result.map_err(|problem| SecretFileError { path: path.to_owned(), problem })
 }
 
 fn read_first_line(path: &str) -> Result<String, SecretFileProblem> {

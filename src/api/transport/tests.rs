@@ -4,7 +4,7 @@ use super::access::AuthError;
 use super::backend::*;
 use super::cache::ApiCache;
 use super::events::EventStore;
-use super::secrets::{GitServerSecretError, SecretFileProblem};
+use super::secrets::{SecretFileError, SecretFileProblem};
 use super::socket;
 use crate::client::{Client, ClientError};
 use crate::error::{ApiError, ErrorCode, ErrorView};
@@ -34,7 +34,7 @@ struct FakeBackend {
     contacts: hafen_net::HeartbeatContacts,
     webhooks: crate::Webhooks,
     cache: ApiCache,
-    webhook_secret: Result<Option<Vec<u8>>, GitServerSecretError>,
+    webhook_secret: Result<Option<Vec<u8>>, SecretFileError>,
 }
 
 impl FakeBackend {
@@ -161,6 +161,9 @@ impl OperateBackend for FakeBackend {
     async fn fence(&self, _request: FenceRequest, _caller: Caller) -> Result<FenceView, ApiError> {
         unsupported()
     }
+    async fn test_notifications(&self) -> Result<NotifyTestView, ApiError> {
+        unsupported()
+    }
     async fn fence_check(&self, _request: FenceCheckRequest) -> Result<FenceCheckView, ApiError> {
         unsupported()
     }
@@ -223,7 +226,7 @@ impl WebhookBackend for FakeBackend {
     fn webhooks(&self) -> &crate::Webhooks {
         &self.webhooks
     }
-    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, GitServerSecretError> {
+    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, SecretFileError> {
         self.webhook_secret.clone()
     }
 }
@@ -587,7 +590,7 @@ async fn a_webhook_with_a_secret_must_be_signed_and_its_cost_is_bounded() {
 async fn a_webhook_is_refused_if_its_secret_is_unreadable_and_accepted_if_none_is_set() {
     for (secret, expected, fetch_request_count) in [
         (
-            Err(GitServerSecretError { path: "gone".into(), problem: SecretFileProblem::Empty }),
+            Err(SecretFileError { path: "gone".into(), problem: SecretFileProblem::Empty }),
             StatusCode::SERVICE_UNAVAILABLE,
             0,
         ),

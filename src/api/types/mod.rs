@@ -19,6 +19,7 @@ mod edit;
 mod guests;
 mod history;
 mod logs;
+mod notifications;
 mod overview;
 mod plan;
 mod problem;
@@ -42,6 +43,7 @@ pub use edit::{EditRequest, EditView, RevertRequest, TextView};
 pub use guests::{DiskView, GuestView, GuestsView};
 pub use history::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
 pub use logs::{LogLine, LogsView, ResourceLog};
+pub use notifications::{NotificationView, NotificationsView, NotifyTestResult, NotifyTestView};
 pub use overview::{
     CapacityView, LossAnswer, LossesView, MapNode, MapRow, MapView, Mark, Marks, OverviewView, ProblemView, StepAction,
     StepView, TimedAction, UnmanagedReason,
@@ -129,6 +131,8 @@ kinds!(
     EditKind = Edit,
     MembersKind = Members,
     RekeyKind = Rekey,
+    NotificationsKind = Notifications,
+    NotifyTestKind = NotifyTest,
 );
 
 /// The name and the schema of every document, for `schemas/output-NAME.json` and `hafen schema`.
@@ -167,6 +171,8 @@ pub fn schemas() -> Vec<(&'static str, schemars::Schema)> {
         ("edit", schemars::schema_for!(EditView)),
         ("members", schemars::schema_for!(MembersView)),
         ("rekey", schemars::schema_for!(RekeyView)),
+        ("notifications", schemars::schema_for!(NotificationsView)),
+        ("notify-test", schemars::schema_for!(NotifyTestView)),
         ("error", schemars::schema_for!(super::error::ErrorView)),
     ]
 }

@@ -115,6 +115,8 @@ pub enum ProblemKind {
     RolledBack { revision: Revision, reason: String },
     /// The git server (such as GitHub or GitLab) does not accept the commit statuses that hafen reports.
     ForgeUnreachable { provider: Provider, since_ms: u64, reason: String },
+    /// Several attempts to send notifications to this receiver have failed.
+    ReceiverFailing { receiver: String, error: String },
 
     /// A disk of a guest has replicas that are unusable or have errors.
     DiskFaulty { disk: String, faults: Vec<String> },

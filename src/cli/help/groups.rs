@@ -46,6 +46,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
             "token",
             "sessions",
             "metrics",
+            "notify",
             "join",
             "leave",
             "renumber",

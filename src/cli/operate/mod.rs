@@ -7,6 +7,7 @@ pub(crate) mod effect;
 pub(crate) mod fence;
 pub(crate) mod maintenance;
 pub(crate) mod move_;
+pub(crate) mod notify;
 pub(crate) mod promote;
 mod relocation;
 pub(crate) mod request;

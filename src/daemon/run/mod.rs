@@ -14,11 +14,11 @@ pub(crate) mod transport;
 use crate::deploy::{history, source_poller, sync};
 use crate::membership::setup::{LocalNodeConfig, log_identity};
 use crate::membership::{addresses, members, recover, retired, setup};
-use crate::permissions;
 use crate::serve::outputs::AgentOutputs;
 use crate::serve::{backend, changes, guests, history_file, routes};
 use crate::shared::{self, Daemon, DaemonParts};
 use crate::{DaemonError, DaemonExit, RunOptions};
+use crate::{notify, permissions};
 use effects::EffectExecutor;
 use event_loop::{EventLoopInputs, LoopExit, ReconcilerStatus};
 use hafen_agent::{self as agent, AgentRunner, Watchdog, install_shims};
@@ -213,6 +213,7 @@ fn spawn_background_tasks(
     tokio::spawn(shared::collect_events(daemon.clone()));
     tokio::spawn(history_file::record_history(daemon.clone(), data_dir.to_owned()));
     tokio::spawn(changes::invalidate_status_on_change(daemon.clone()));
+    tokio::spawn(notify::send_notifications(daemon.clone()));
 
     // The reconciler must know of an uncommitted `hafen recover` before its first step.
     let recovery_request = recover::read_pending_recovery(data_dir, log.identity().generation);

@@ -8,7 +8,7 @@ use hafen_api::transport::backend::{
     ClusterBackend, DeployBackend, EditOutcome, GuestBackend, GuestConsoleKind, InspectBackend, LocalBackend,
     OperateBackend, StatusBackend, WebhookBackend,
 };
-use hafen_api::transport::secrets::{self, GitServerSecretError};
+use hafen_api::transport::secrets::{self, SecretFileError};
 
 use crate::DaemonError;
 use crate::membership::retired::{are_both_alone, is_excluded_by_recovery};
@@ -24,9 +24,9 @@ use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::transport::socket;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
-    FenceView, HistoryView, LineCommit, LinkView, LogsView, MembersView, NodeLag, OutputView, PlanView, ProblemKind,
-    PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView,
-    TextView, VerdictView, WhyView,
+    FenceView, HistoryView, LineCommit, LinkView, LogsView, MembersView, NodeLag, NotifyTestView, OutputView, PlanView,
+    ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView, ShutdownKind,
+    SignatureView, TextView, VerdictView, WhyView,
 };
 use hafen_api::{ApiError, Caller, ErrorCode, UnreplicatedLocalState, Webhooks};
 use hafen_manifest::{SourceFile, SourceTree};
@@ -264,6 +264,10 @@ impl OperateBackend for Daemon {
         })
     }
 
+    async fn test_notifications(&self) -> BackendResult<NotifyTestView> {
+        crate::notify::test_message::test_on_all_nodes(self).await
+    }
+
     async fn fence_check(&self, request: FenceCheckRequest) -> BackendResult<FenceCheckView> {
         let this_node = self.node();
         let check_started_ms = self.wall_ms();
@@ -340,7 +344,7 @@ impl WebhookBackend for Daemon {
         &self.webhooks
     }
 
-    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, GitServerSecretError> {
+    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, SecretFileError> {
         let state = self.log().state();
         let source = state.spec().and_then(|spec| spec.cluster.source.as_ref());
         let Some(secret) = source.and_then(|source| source.webhook.as_ref()) else { return Ok(None) };

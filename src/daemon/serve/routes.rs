@@ -5,6 +5,7 @@ use super::{consoles, guests, logs, outputs, rekey};
 use crate::compat;
 use crate::deploy::git::{GitError, run_git};
 use crate::deploy::{check_files, check_units, source_poller};
+use crate::notify::test_message;
 use crate::run::{proxy_reports, secret_files};
 use crate::shared::Daemon;
 use axum::Router;
@@ -40,6 +41,7 @@ pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
             post(check_file_sets.layer(DefaultBodyLimit::max(hafen_model::git::files::MAX_TOTAL_BYTES as usize))),
         )
         .route(check_units::CHECK_UNITS_ROUTE, post(find_unusable_units))
+        .route(test_message::TEST_ROUTE, post(test_notifications))
         .route(rekey::REKEY_ROUTE, post(rekey_secrets))
         .route(proxy_reports::REPORT_ROUTE, post(report_proxies))
         .route(secret_files::INSPECT_ROUTE, post(inspect_secret_files))
@@ -204,6 +206,10 @@ async fn rekey_secrets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Respon
         Ok(request) => axum::Json(rekey::rekey_locally(&daemon, request).await).into_response(),
         Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     }
+}
+
+async fn test_notifications(State(daemon): State<Arc<Daemon>>) -> Response {
+    axum::Json(test_message::test_locally(&daemon).await).into_response()
 }
 
 async fn report_proxies(State(daemon): State<Arc<Daemon>>) -> Response {

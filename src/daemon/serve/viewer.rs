@@ -23,12 +23,12 @@ use hafen_api::transport::backend::{
 use hafen_api::transport::cache::ApiCache;
 use hafen_api::transport::events::EventStore;
 use hafen_api::transport::guest_console::OpenConsole;
-use hafen_api::transport::secrets::GitServerSecretError;
+use hafen_api::transport::secrets::SecretFileError;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
-    FenceView, HistoryView, LineCommit, LinkView, LogsView, MembersView, OutputView, PlanView, ProblemKind,
-    PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView,
-    TextView, TokenRequest, TokenView, VerdictView, WhyView,
+    FenceView, HistoryView, LineCommit, LinkView, LogsView, MembersView, NotifyTestView, OutputView, PlanView,
+    ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView, ShutdownKind,
+    SignatureView, StatusView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
 use hafen_api::{Access, ApiError, ApiListener, Caller, UnreplicatedLocalState, Webhooks};
 use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ProxyReports, ResourceId, Revision};
@@ -45,14 +45,18 @@ type BackendResult<T> = Result<T, ApiError>;
 
 /// The routes on the cluster's port that need a token or a session.
 pub(crate) fn remote_routes(daemon: Arc<Daemon>) -> Router {
-    let viewer_backend =
-        ViewerBackend { cache: daemon.api_cache.sibling(), snapshot: Mutex::default(), daemon: Arc::clone(&daemon) };
-    let viewer_routes = api_and_console(Arc::new(viewer_backend));
+    let viewer_routes = api_and_console(Arc::new(ViewerBackend::new(&daemon)));
     let operator_routes = api_and_console(Arc::clone(&daemon));
     Router::new().fallback(move |request: Request| async move {
         let routes = if is_operator(&daemon, request.headers()).await { operator_routes } else { viewer_routes };
         routes.oneshot(request).await
     })
+}
+
+/// The status as a viewer gets it, which may therefore leave the cluster.
+pub(crate) async fn viewer_status(daemon: &Arc<Daemon>) -> Result<StatusView, tokio::task::JoinError> {
+    let backend = ViewerBackend::new(daemon);
+    tokio::task::spawn_blocking(move || hafen_api::current_status_view(&backend)).await
 }
 
 fn api_and_console<B: hafen_api::Backend>(backend: Arc<B>) -> Router {
@@ -91,6 +95,10 @@ impl RedactedSnapshot {
 }
 
 impl ViewerBackend {
+    fn new(daemon: &Arc<Daemon>) -> Self {
+        Self { cache: daemon.api_cache.sibling(), snapshot: Mutex::default(), daemon: Arc::clone(daemon) }
+    }
+
     fn snapshot(&self) -> Arc<RedactedSnapshot> {
         let mut cached_snapshot = lock(&self.snapshot);
         let original = self.daemon.state();
@@ -277,7 +285,7 @@ impl WebhookBackend for ViewerBackend {
         self.daemon.webhooks()
     }
 
-    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, GitServerSecretError> {
+    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, SecretFileError> {
         self.daemon.webhook_secret().await
     }
 }
@@ -292,6 +300,10 @@ impl OperateBackend for ViewerBackend {
     }
 
     async fn fence(&self, _: FenceRequest, _: Caller) -> BackendResult<FenceView> {
+        forbidden()
+    }
+
+    async fn test_notifications(&self) -> BackendResult<NotifyTestView> {
         forbidden()
     }
 

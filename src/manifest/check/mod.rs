@@ -7,6 +7,7 @@
 //! its clone or the Cluster, use `resolve::InheritedSettingsChain`.
 
 pub mod agents;
+pub mod cluster;
 pub mod constraints;
 pub mod cycles;
 pub mod eligibility;
@@ -16,7 +17,6 @@ pub mod files;
 pub mod health;
 pub mod node_needs;
 pub mod nodes;
-pub mod pair;
 pub mod params;
 pub mod placement;
 pub mod plaintext_secrets;
@@ -24,5 +24,4 @@ pub mod references;
 pub mod resources;
 pub mod secret_refs;
 pub mod signatures;
-pub mod source;
 pub mod timing;

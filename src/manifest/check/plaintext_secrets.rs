@@ -37,7 +37,7 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, device) in tree.devices() {
         for (key, value) in device.params.iter().flatten().filter(|(key, _)| !has_key(&device.secrets, key)) {
             let help = format!("write `secrets: {{ {key}: {{ file: /etc/hafen/secrets/{} }} }}`", doc.name);
-            check_param_is_not_secret(doc, key, value, help, report);
+            check_param_is_not_secret(doc, &["params", key], value, help, report);
         }
     }
     for (doc, resource) in tree.resources() {
@@ -46,10 +46,16 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
                 "write `secrets: {{ {key}: {{ file: /etc/hafen/secrets/{} }} }}`, or encrypt it: `{{ age: … }}`",
                 doc.name
             );
-            check_param_is_not_secret(doc, key, value, help, report);
+            check_param_is_not_secret(doc, &["params", key], value, help, report);
         }
     }
     for (doc, cluster) in tree.clusters() {
+        for (position, receiver) in cluster.notify.iter().flatten().enumerate() {
+            for (key, value) in receiver.env.iter().flatten() {
+                let help = "let the command read it from a file on the nodes".to_owned();
+                check_param_is_not_secret(doc, &["notify", &position.to_string(), "env", key], value, help, report);
+            }
+        }
         let Some(source) = &cluster.source else { continue };
         let forge_settings = source.report.as_ref();
         let deploy_key_help = "use a deploy key (`ssh://`), or git's credential store on the nodes";
@@ -73,11 +79,12 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
 
 fn check_param_is_not_secret(
     doc: &ManifestDoc,
-    key: &str,
+    path: &[&str],
     RawString(value): &RawString,
     help: String,
     report: &mut FindingReport,
 ) {
+    let key = path.last().copied().unwrap_or_default();
     let message = if is_secret_name(key) && may_be_secret(value) {
         format!("`{key}` looks like a secret; do not store secrets in manifests as plain text")
     } else if let Some(secret_kind) = detect_secret_kind(value) {
@@ -85,7 +92,7 @@ fn check_param_is_not_secret(
     } else {
         return;
     };
-    report.add(Code::SecretInParams, doc.file, doc.key_span(&["params", key]), message, Some(help));
+    report.add(Code::SecretInParams, doc.file, doc.key_span(path), message, Some(help));
 }
 
 fn is_secret_name(key: &str) -> bool {

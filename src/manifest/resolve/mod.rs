@@ -7,6 +7,7 @@
 
 pub mod constraints;
 pub mod file_sets;
+pub mod notify;
 pub mod rules;
 pub mod topology;
 
@@ -280,6 +281,7 @@ fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
             disk: raw.disk.clone(),
             ping: raw.ping.iter().flatten().map(|address| address.0).collect(),
         }),
+        notify: notify::notify_settings(raw),
         watchdog: lease_timing(raw),
         survive: raw.survive.unwrap_or(defaults.survive),
         drift_policy: raw.drift_policy.unwrap_or(defaults.drift_policy),

@@ -5,6 +5,7 @@ pub mod files;
 pub mod formats;
 pub mod guest;
 pub mod json_schema;
+pub mod notify;
 pub mod raw;
 #[cfg(test)]
 mod reference;

@@ -52,8 +52,8 @@ impl PlanId {
         if !spec.guests.all.is_empty() {
             manifests = postcard::to_extend(&spec.guests, manifests).expect("plain data always serialises");
         }
-        if !spec.updates.is_empty() || !spec.balancing.is_empty() {
-            let settings = (&spec.updates, &spec.balancing);
+        if spec.setting_of_level_4().is_some() || spec.cluster.pair.is_some() {
+            let settings = (&spec.updates, &spec.balancing, &spec.cluster.pair, &spec.cluster.notify);
             manifests = postcard::to_extend(&settings, manifests).expect("plain data always serialises");
         }
 

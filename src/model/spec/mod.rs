@@ -162,6 +162,11 @@ impl Spec {
 
     /// The first feature in use that nodes below feature level 4 would ignore, as a phrase for messages.
     pub fn feature_of_level_4(&self) -> Option<&'static str> {
+        self.setting_of_level_4().or(self.files.feature_of_level_4())
+    }
+
+    /// Like [`Self::feature_of_level_4`], without the features of files.
+    pub(crate) fn setting_of_level_4(&self) -> Option<&'static str> {
         if !self.balancing.balancers.is_empty() {
             return Some("a Balancer");
         }
@@ -171,7 +176,10 @@ impl Spec {
         if !self.updates.is_empty() {
             return Some("`update`");
         }
-        self.files.feature_of_level_4()
+        if !self.cluster.notify.is_empty() {
+            return Some("`notify` or `deadMansSwitch`");
+        }
+        None
     }
 
     /// Maps each cloned resource to its clone. For many look-ups this is faster than [`Self::clone_of`], which searches

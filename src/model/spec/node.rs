@@ -1,6 +1,7 @@
 //! Nodes, the cluster around them and the devices that fence them.
 
 use super::window::ChangeWindow;
+use crate::notify::NotifySettings;
 use crate::{
     DeviceId, ForgeStatusDestination, LeaseTiming, NodeId, Pair, QuorumLoss, ResourceId, SecretFile, SecretRefs,
 };
@@ -45,6 +46,9 @@ pub struct Cluster {
     /// Set if one of two nodes may continue alone. This is stored in an extension section too.
     #[serde(skip)]
     pub pair: Option<Pair>,
+    /// Where notifications go. This is stored in an extension section too.
+    #[serde(skip)]
+    pub notify: NotifySettings,
 }
 
 impl Cluster {
@@ -68,6 +72,7 @@ impl Cluster {
             drift_policy: DriftPolicy::default(),
             scoring: Scoring::default(),
             pair: None,
+            notify: NotifySettings::default(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Reads the `configuration` section of a CIB: resources, constraints and their options.
 
+pub(crate) mod alerts;
 pub(crate) mod bundles;
 pub(crate) mod cluster;
 pub(crate) mod constraints;

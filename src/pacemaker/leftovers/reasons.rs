@@ -26,7 +26,8 @@ const DESCRIPTION: Reason = harmless("write it as a comment");
 pub(super) fn for_element(tag: &str, place: Place<'_>) -> Reason {
     match (place.parent_tag, tag) {
         ("acls", _) => harmless("hafen distinguishes only between read and write access"),
-        ("alerts", _) => harmless("hafen does not run alert agents: use `hafen events -f -o json`"),
+        ("alerts", _) => harmless("alerts do not change a plan"),
+        ("alert", "select") => harmless("every receiver gets all notifications"),
         ("resources", "template") | ("tags", "tag") => harmless("no imported element refers to it"),
         ("tag", "obj_ref") => harmless("it does not refer to any imported element"),
         ("operations", "op") => harmless("it is disabled or overridden, or hafen does not run this operation"),

@@ -103,7 +103,7 @@ fn unread_settings_are_reported_and_significant_ones_can_change_a_plan() {
     let imported = import(&text, None).unwrap();
     expect![[r#"
         [harmless] line 3: acl_role reader: hafen distinguishes only between read and write access
-        [harmless] line 3: alert mail-me: hafen does not run alert agents: use `hafen events -f -o json` (also not imported: `path`)
+        [harmless] line 3: alert mail-me: alerts do not change a plan (also not imported: `path`)
         [harmless] line 7: nvpair o3: `no-qourum-policy` is not imported: hafen has no equivalent, or it has no effect here
         [harmless] line 30: op dm: `colour` is not imported: hafen has no equivalent, or it has no effect here
         [changes the plan] line 30: op dm: `requires` is not imported: hafen has no equivalent
@@ -137,7 +137,7 @@ fn known_names_are_reported_where_nothing_consumes_them() {
         [changes the plan] line 58: rule: `id-ref` is not imported: the import does not follow this reference: replace it with the content that it refers to
         [harmless] line 61: tag unused: no imported element refers to it (also not imported: `obj_ref`)
         [harmless] line 62: fencing-level level: it selects no node (also not imported: `devices`, `index`)
-        [harmless] line 69: alert mail: hafen does not run alert agents: use `hafen events -f -o json` (also not imported: `path`, `recipient`, `value`)
+        [harmless] line 69: alert mail: alerts do not change a plan (also not imported: `path`, `recipient`, `value`)
     "#]].assert_eq(&format_omissions(&import(LOSSY_CIB, Some(1_700_000_000)).unwrap().omissions));
 }
 

@@ -2,6 +2,7 @@
 
 use super::json::{document, duration_or_null_if_default, null_if_default, null_if_empty, object_without_empty_fields};
 use super::resource_defaults::{ClusterResourceDefaults, cluster_defaults_to_json};
+use hafen_model::notify::{NotifySettings, Receiver};
 use hafen_model::spec::defaults;
 use hafen_model::{
     Cluster, FailureDetection, FencingDevice, FencingPolicy, ForgeStatusDestination, GitSource, NodeDefinition, Pair,
@@ -29,6 +30,7 @@ pub(super) fn cluster_to_json(cluster: &Cluster, cluster_defaults: &ClusterResou
         ("placement", null_if_default(cluster.placement, default.placement)),
         ("scoring", null_if_default(cluster.scoring, default.scoring)),
         ("source", json!(source)),
+        ("notify", null_if_empty(&commands_to_json(&cluster.notify))),
         ("defaults", cluster_defaults_to_json(cluster_defaults)),
     ]);
     // An empty `pair` has a meaning, so it is added after the empty fields are removed.
@@ -36,6 +38,22 @@ pub(super) fn cluster_to_json(cluster: &Cluster, cluster_defaults: &ClusterResou
         spec["pair"] = pair_to_json(pair);
     }
     spec
+}
+
+/// Pacemaker has no webhooks, so an import has only commands.
+fn commands_to_json(settings: &NotifySettings) -> Vec<Value> {
+    let mut receivers = Vec::new();
+    for (name, receiver) in &settings.receivers {
+        if let Receiver::Command { command, env, format } = receiver {
+            receivers.push(object_without_empty_fields([
+                ("name", json!(name)),
+                ("command", json!(command)),
+                ("env", json!(env)),
+                ("format", json!(format)),
+            ]));
+        }
+    }
+    receivers
 }
 
 fn pair_to_json(pair: &Pair) -> Value {

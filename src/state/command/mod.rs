@@ -476,6 +476,8 @@ pub enum Command {
         by: String,
         reason: String,
     },
+    /// The health of the cluster has changed, or a receiver has been sent a message.
+    Notification(super::notifications::NotificationCommand),
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -559,6 +561,7 @@ impl Command {
             | Self::DiskWin { .. }
             | Self::GateFailed { .. }
             | Self::RollingRestart { .. }
+            | Self::Notification(_)
             | Self::ReplicationLost { .. }
             | Self::ReplicationRestored { .. } => 4,
             Self::Advance { to, .. } => match to {

@@ -97,6 +97,7 @@ impl State {
         self.drop_removed_unmanaged_claims(ctx, &spec);
         self.clear_failures_of_changed_resources(&spec, &renames);
         self.forget_superseded_updates(&spec);
+        self.update_receivers(&spec);
         let unhealthy_definitions = self.take_previous_target();
         self.target = Some(Target { revision, spec: digest, accepted_at: ctx.index, accepted_ms: ctx.at_ms, by });
         self.update_definitions_from_spec(&spec);

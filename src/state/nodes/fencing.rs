@@ -323,6 +323,8 @@ impl State {
         attempt.outcome = Some(outcome);
         attempt.ended_ms = self.now_ms;
         if has_failed {
+            let boot = attempt.boot.clone();
+            self.notify_of_failed_fencing(ctx, &node_name, &boot);
             // Remove the request for a fencing test after its first failed attempt, so that the test is not repeated.
             self.remove_node_overrides(&node_name, |kind| matches!(kind, OverrideKind::TestFence { .. }));
         }

@@ -224,6 +224,7 @@ impl JsonSections {
         );
         sections.insert_unless_default("pair", PAIR_FEATURE_LEVEL, &PairSection { last_disk_win: state.last_disk_win });
         sections.insert_unless_default("updates", STRICT_CHECKS_FEATURE_LEVEL, &state.updates);
+        sections.insert_unless_default("notifications", STRICT_CHECKS_FEATURE_LEVEL, &state.notifications);
         let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::from_spec(spec)));
         let specs = SpecsSection { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
         sections.insert_unless_default("specs", STORAGE_FORMAT_3_FEATURE_LEVEL, &specs);
@@ -259,6 +260,7 @@ impl JsonSections {
         state.fenced_for_stop = self.take::<FencingSection>("fencing")?.fenced_for_stop;
         state.last_disk_win = self.take::<PairSection>("pair")?.last_disk_win;
         state.updates = self.take("updates")?;
+        state.notifications = self.take("notifications")?;
         let specs: SpecsSection = self.take("specs")?;
         for (digest, sections) in specs.sections {
             if let Some(spec) = state.specs.get_mut(&digest) {
@@ -290,6 +292,7 @@ impl JsonSections {
         sections.insert_unless_default("pair", PAIR_FEATURE_LEVEL, &spec.cluster.pair);
         sections.insert_unless_default("updates", STRICT_CHECKS_FEATURE_LEVEL, &spec.updates);
         sections.insert_unless_default("balancing", STRICT_CHECKS_FEATURE_LEVEL, &spec.balancing);
+        sections.insert_unless_default("notify", STRICT_CHECKS_FEATURE_LEVEL, &spec.cluster.notify);
         sections
     }
 
@@ -304,6 +307,7 @@ impl JsonSections {
         spec.cluster.pair = self.take("pair")?;
         spec.updates = self.take("updates")?;
         spec.balancing = self.take("balancing")?;
+        spec.cluster.notify = self.take("notify")?;
         self.check_no_unknown_sections()
     }
 }

@@ -8,7 +8,7 @@ use hafen_model::{NodeId, Spec};
 use hafen_state::{FencingLevelVerificationKey, Membership, OutOfDateFileSet, State};
 
 /// Everything that degrades the cluster although its services run: configuration files, replicas, fencing, and reports
-/// to the git server. `now_ms` is the current time by the clock in the Raft log.
+/// to the git server and to receivers. `now_ms` is the current time by the clock in the Raft log.
 pub fn degrading_problems(state: &State, now_ms: u64) -> Vec<ProblemKind> {
     let mut problems = Vec::new();
     for file_set in state.out_of_date_file_sets().iter().filter(|file_set| !file_set.is_under_way()) {
@@ -17,6 +17,7 @@ pub fn degrading_problems(state: &State, now_ms: u64) -> Vec<ProblemKind> {
     if let Some(spec) = state.spec() {
         problems.extend(replicas::settled_replica_problems(spec, state, now_ms));
         problems.extend(disabled_or_untested_fencing(spec, state));
+        problems.extend(failing_receivers(spec, state));
     }
     problems.extend(unreachable_git_server_problem(state));
     problems
@@ -64,4 +65,14 @@ fn unreachable_git_server_problem(state: &State) -> Option<ProblemKind> {
     let failure = state.outbox.failing.as_ref()?;
     let provider = state.git_hosting_config()?.provider;
     Some(ProblemKind::ForgeUnreachable { provider, since_ms: failure.since_ms, reason: failure.reason.clone() })
+}
+
+fn failing_receivers(spec: &Spec, state: &State) -> Vec<ProblemKind> {
+    let mut problems = Vec::new();
+    for receiver in spec.cluster.notify.receivers.keys() {
+        if let Some(error) = state.notifications.outbox.lasting_error(receiver) {
+            problems.push(ProblemKind::ReceiverFailing { receiver: receiver.clone(), error: error.to_owned() });
+        }
+    }
+    problems
 }

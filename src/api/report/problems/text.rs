@@ -302,6 +302,11 @@ fn describe(kind: &ProblemKind) -> Description {
         ))
         .detail(without_full_stop(reason))
         .next_step("push a fix, or run `hafen revert`, which adds a commit that undoes it"),
+        ProblemKind::ReceiverFailing { receiver, error } => {
+            Description::new(format!("notifications to {receiver} fail"))
+                .detail(error)
+                .next_step("run `hafen notify test`, which shows the cause and ends the pause between attempts")
+        }
         ProblemKind::ForgeUnreachable { provider, since_ms, reason } => Description::new(format!(
             "reporting commit statuses to {provider} has been failing since {}",
             format_timestamp(*since_ms)

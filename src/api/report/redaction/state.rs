@@ -60,6 +60,7 @@ pub fn redacted_state(original: &State) -> State {
         last_disk_win: _,
         awaited_monitors: _,
         updates: _,
+        notifications: _,
         without_quorum: _,
     } = &mut state;
 

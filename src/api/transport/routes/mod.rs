@@ -109,6 +109,7 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
         Route::Rekey => post(rekey::<B>),
         Route::Metrics => get(monitoring::metrics::<B>),
         Route::Healthz => get(monitoring::healthz::<B>),
+        Route::NotifyTest => post(monitoring::test_notifications::<B>),
     }
 }
 

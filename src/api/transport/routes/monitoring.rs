@@ -2,8 +2,10 @@
 
 use crate::error::ApiError;
 use crate::report::metrics;
-use crate::transport::backend::{ClusterBackend, StatusBackend};
+use crate::transport::backend::{ClusterBackend, OperateBackend, StatusBackend};
 use crate::transport::cache;
+use crate::types::NotifyTestView;
+use axum::Json;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -19,4 +21,10 @@ pub async fn healthz<B: ClusterBackend>(State(backend): State<Arc<B>>) -> (Statu
         Some(_) => (StatusCode::OK, "ok\n"),
         None => (StatusCode::SERVICE_UNAVAILABLE, "no quorum\n"),
     }
+}
+
+pub async fn test_notifications<B: OperateBackend>(
+    State(backend): State<Arc<B>>,
+) -> Result<Json<NotifyTestView>, ApiError> {
+    backend.test_notifications().await.map(Json)
 }

@@ -5,6 +5,7 @@ use super::{
     TimeZoneName, documents,
 };
 use crate::schema::guest::{RawHosts, RawImage};
+use crate::schema::notify::{RawDeadMansSwitch, RawReceiver};
 use hafen_model::spec::defaults;
 use hafen_model::{
     ConfirmedBy, DriftPolicy, FenceWhen, FencingAction, NodeRole, Placement, QuorumLoss, Scoring, SignatureKind,
@@ -57,6 +58,11 @@ documents! {
         /// any time.
         #[schemars(length(max = 50))]
         change_windows: Option<Vec<RawChangeWindow>>,
+        /// The webhooks and commands that are told of fencing, of changes of health, and of a lost quorum.
+        #[schemars(length(max = 100))]
+        notify: Option<Vec<RawReceiver>>,
+        /// A URL that the leader calls regularly, so that another service notices when the whole cluster is down.
+        dead_mans_switch: Option<Box<RawDeadMansSwitch>>,
         /// The disk images and CD-ROM images that guests can use, by name.
         images: Option<BTreeMap<String, RawImage>>,
         /// How the hosts of guests connect to each other for DRBD replication and live migration.

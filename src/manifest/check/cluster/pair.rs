@@ -1,6 +1,6 @@
 //! Checks that a cluster with `pair` can break a tie, and warns of the settings that weaken a pair.
 
-use super::nodes::check_duration_not_zero;
+use crate::check::nodes::check_duration_not_zero;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use hafen_model::{FencingDevice, Kind, NodeDefinition, Pair, QuorumLoss, Spec};

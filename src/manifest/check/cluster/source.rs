@@ -4,6 +4,7 @@
 //!
 //! Deliberately absent: whether the forge exists and accepts the token. This module does not use the network.
 
+use super::url::check_url;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::schema::source::{RawReport, RawSource};
@@ -34,7 +35,7 @@ fn check_webhook(doc: &ManifestDoc, source: &RawSource, report: &mut FindingRepo
 fn check_forge_report_settings(doc: &ManifestDoc, raw: &RawReport, report: &mut FindingReport) {
     match &raw.url {
         Some(url) => {
-            check_url(doc, "url", url, report);
+            check_url(doc, &["source", "report", "url"], url, report);
             if url.starts_with("http://") {
                 let message = "the token would be sent unencrypted";
                 let help = "write `https://`; if you use your own CA, set `ca` to its certificate file".to_owned();
@@ -55,7 +56,7 @@ fn check_forge_report_settings(doc: &ManifestDoc, raw: &RawReport, report: &mut 
         None => {}
     }
     if let Some(url) = &raw.target_url {
-        check_url(doc, "targetUrl", url, report);
+        check_url(doc, &["source", "report", "targetUrl"], url, report);
     }
     if !raw.provider.is_valid_project(&raw.project) {
         let message = format!("`{}` is not a valid project name on {}", raw.project, raw.provider);
@@ -73,24 +74,6 @@ fn check_forge_report_settings(doc: &ManifestDoc, raw: &RawReport, report: &mut 
     }
 }
 
-fn check_url(doc: &ManifestDoc, field: &str, url: &str, report: &mut FindingReport) {
-    let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
-    let host = host.and_then(|rest| rest.split('/').next()).unwrap_or_default();
-
-    if host.is_empty() || !host.chars().all(is_host_char) || url.contains(|c: char| c.is_whitespace() || c.is_control())
-    {
-        let message = format!("`{field}` is not a valid URL");
-        let help = "begin it with `https://` and the host name".to_owned();
-        report.add(Code::BadUrl, doc.file, doc.span(&["source", "report", field]), message, Some(help));
-    }
-}
-
 fn is_valid_status_context(text: &str) -> bool {
     !text.is_empty() && !text.contains(char::is_control) && text.len() <= MAX_STATUS_CONTEXT_LEN
-}
-
-/// Whether a character may appear in the host part of a URL. `@` is allowed, because `plaintext_secrets` reports
-/// passwords in URLs with a better message.
-fn is_host_char(c: char) -> bool {
-    c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | ':' | '[' | ']' | '@' | '_')
 }

@@ -1,0 +1,158 @@
+//! Writes notifications as a mail, as JSON, or as the variables of Pacemaker's alert agents.
+//!
+//! Invariant: the text of a notification, which may quote an operator, adds no header to a mail, does not end it, and
+//! mentions nobody in a chat.
+
+use crate::format::{format_timestamp, single_line};
+use crate::types::{NotificationView, NotificationsView};
+use hafen_model::NodeId;
+use hafen_state::notifications::{Batch, Notification, NotificationKind};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Clone, Copy)]
+pub struct Message<'a> {
+    pub cluster: &'a str,
+    pub sender: &'a NodeId,
+    pub batch: &'a Batch,
+}
+
+impl Message<'_> {
+    pub fn to_mail(self) -> String {
+        let headers = "MIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n\
+                       Auto-Submitted: auto-generated\n";
+        format!("Subject: {}\n{headers}\n{}", self.title(), self.body())
+    }
+
+    pub fn to_view(self) -> NotificationsView {
+        // Only a run of backticks ends a code block, but Slack reads `<!channel>` even inside one.
+        let code = format!("{}\n{}", self.title(), self.body()).replace("``", "''").replace('<', "&lt;");
+        NotificationsView {
+            cluster: self.cluster.to_owned(),
+            sender: self.sender.to_string(),
+            title: self.title(),
+            text: format!("```\n{code}```"),
+            dropped: self.batch.dropped_count,
+            notifications: self.batch.notifications.iter().map(notification_view).collect(),
+            ..NotificationsView::default()
+        }
+    }
+
+    /// The environment of an alert agent. Pacemaker has no alerts for health, so those are alerts about a node.
+    pub fn alert_variables(self, notification: &Notification) -> BTreeMap<String, String> {
+        let has_failed = notification.kind == NotificationKind::FencingFailed;
+        let is_fencing = has_failed || notification.kind == NotificationKind::Fenced;
+        let variables = [
+            ("kind", if is_fencing { "fencing" } else { "node" }.to_owned()),
+            ("version", concat!("hafen-", env!("CARGO_PKG_VERSION")).to_owned()),
+            ("node_sequence", notification.number.to_string()),
+            ("timestamp", format_timestamp(notification.at_ms)),
+            ("timestamp_epoch", (notification.at_ms / 1000).to_string()),
+            ("timestamp_usec", (notification.at_ms % 1000 * 1000).to_string()),
+            ("node", notification.node.as_ref().unwrap_or(self.sender).to_string()),
+            ("desc", single_line(&notification.text.replace('\n', "; "))),
+            ("rc", u8::from(has_failed).to_string()),
+        ];
+        variables.map(|(name, value)| (format!("CRM_alert_{name}"), value)).into()
+    }
+
+    /// The title consists of names and hafen's own words.
+    fn title(self) -> String {
+        let notifications = &self.batch.notifications;
+        let newest = notifications.last().map(headline).unwrap_or_default();
+        match notifications.len() {
+            0 | 1 => format!("hafen {}: {newest}", self.cluster),
+            count => format!("hafen {}: {newest} (and {} earlier)", self.cluster, count - 1),
+        }
+    }
+
+    /// Texts are indented, because mail programs act on a line that begins with `.` or `~`.
+    fn body(self) -> String {
+        let mut body = String::new();
+        if self.batch.dropped_count > 0 {
+            body += &format!("earlier notifications dropped: {}; see `hafen events`\n", self.batch.dropped_count);
+        }
+        for notification in &self.batch.notifications {
+            body += &format!("{} {}\n", format_timestamp(notification.at_ms), headline(notification));
+            for line in notification.text.lines() {
+                body += &format!("  {}\n", single_line(line));
+            }
+        }
+        body
+    }
+}
+
+fn headline(notification: &Notification) -> String {
+    let node = notification.node.as_ref().map_or("", NodeId::as_str);
+    match notification.kind {
+        NotificationKind::Healthy => "healthy".to_owned(),
+        NotificationKind::Degraded => "degraded".to_owned(),
+        NotificationKind::Fenced => format!("{node} went down"),
+        NotificationKind::FencingFailed => format!("fencing of {node} failed"),
+        NotificationKind::QuorumLost => format!("{node} has no quorum"),
+        NotificationKind::QuorumRestored => format!("{node} has a quorum again"),
+        NotificationKind::Test => format!("test from {node}"),
+    }
+}
+
+fn notification_view(notification: &Notification) -> NotificationView {
+    let Notification { number, at_ms, kind, node, text } = notification.clone();
+    let node = node.map(|node| node.to_string());
+    // A node without a quorum has its own numbers, so the number alone is not unique.
+    let id = format!("{}-{at_ms}-{number}", node.as_deref().unwrap_or("cluster"));
+    NotificationView { id, at_ms, kind, node, text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::expect;
+
+    #[test]
+    fn the_reason_of_an_operator_stays_text() {
+        let text = "ann confirmed that n3 is off (\rBcc: eve\n.\n~!id\n````` @all <!channel>)".to_owned();
+        let notification =
+            Notification { number: 9, at_ms: 1_500, kind: NotificationKind::Fenced, node: Some("n3".into()), text };
+        let batch = Batch { notifications: vec![notification], dropped_count: 2 };
+        let message = Message { cluster: "prod", sender: &"n1".into(), batch: &batch };
+        expect![[r#"
+            Subject: hafen prod: n3 went down
+            MIME-Version: 1.0
+            Content-Type: text/plain; charset=utf-8
+            Content-Transfer-Encoding: 8bit
+            Auto-Submitted: auto-generated
+
+            earlier notifications dropped: 2; see `hafen events`
+            1970-01-01T00:00:01Z n3 went down
+              ann confirmed that n3 is off ( Bcc: eve
+              .
+              ~!id
+              ````` @all <!channel>)
+        "#]]
+        .assert_eq(&message.to_mail());
+        expect![[r#"
+            ```
+            hafen prod: n3 went down
+            earlier notifications dropped: 2; see `hafen events`
+            1970-01-01T00:00:01Z n3 went down
+              ann confirmed that n3 is off ( Bcc: eve
+              .
+              ~!id
+              ''''` @all &lt;!channel>)
+            ```"#]]
+        .assert_eq(&message.to_view().text);
+        expect![[r#"
+            {
+                "CRM_alert_desc": "ann confirmed that n3 is off ( Bcc: eve; .; ~!id; ````` @all <!channel>)",
+                "CRM_alert_kind": "fencing",
+                "CRM_alert_node": "n3",
+                "CRM_alert_node_sequence": "9",
+                "CRM_alert_rc": "0",
+                "CRM_alert_timestamp": "1970-01-01T00:00:01Z",
+                "CRM_alert_timestamp_epoch": "1",
+                "CRM_alert_timestamp_usec": "500000",
+                "CRM_alert_version": "hafen-0.3.0-dev",
+            }
+        "#]]
+        .assert_debug_eq(&message.alert_variables(&batch.notifications[0]));
+    }
+}

@@ -1,0 +1,88 @@
+//! The leader's part: it reports changes of health, delivers the outbox of the log, and calls the dead man's switch.
+
+use super::debounce::Debounce;
+use super::{POLL_INTERVAL, next_round, send};
+use crate::serve::viewer::viewer_status;
+use crate::shared::Daemon;
+use hafen_api::report::notifications::health_change;
+use hafen_api::transport::backend::ClusterBackend;
+use hafen_net::clock::time_since_boot;
+use hafen_state::Command;
+use hafen_state::notifications::NotificationCommand;
+use hafen_state::port::Log;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a change of health must last. A new leader needs some of this time to learn what is lost.
+const HEALTH_CHANGE_DELAY: Duration = Duration::from_secs(5);
+
+pub(super) async fn report_health_changes(daemon: &Arc<Daemon>) {
+    while next_round(daemon).await.is_some() {
+        if should_watch_health(daemon) {
+            watch_health(daemon).await;
+        }
+    }
+}
+
+fn should_watch_health(daemon: &Daemon) -> bool {
+    is_leader(daemon) && daemon.state().notifications.outbox.has_receivers()
+}
+
+async fn watch_health(daemon: &Arc<Daemon>) {
+    let mut status_changes = daemon.api_cache.subscribe();
+    let mut debounce = Debounce::new(HEALTH_CHANGE_DELAY);
+    let mut change = None;
+    while should_watch_health(daemon) {
+        if status_changes.borrow_and_update().has_changed() {
+            let Ok(status) = viewer_status(daemon).await else { return };
+            change = health_change(&status, &daemon.state().notifications.reported_problems);
+        }
+        if debounce.has_lasted(change.is_some(), time_since_boot()) {
+            commit_while_leader(daemon, change.take()).await;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub(super) async fn deliver_outbox(daemon: &Daemon) {
+    while let Some(spec) = next_round(daemon).await {
+        if is_leader(daemon) {
+            let state = daemon.state();
+            let clock_ms = || daemon.log_clock_ms();
+            let attempts = send::send_due(daemon, &spec.cluster, &state.notifications.outbox, clock_ms).await;
+            commit_while_leader(daemon, attempts.into_iter().map(NotificationCommand::Attempted)).await;
+        }
+    }
+}
+
+pub(super) async fn call_dead_mans_switch(daemon: &Daemon) {
+    let mut last_call_at: Option<Duration> = None;
+    while let Some(spec) = next_round(daemon).await {
+        let Some(switch) = spec.cluster.notify.dead_mans_switch.as_ref().filter(|_| is_leader(daemon)) else {
+            continue;
+        };
+        if last_call_at.is_some_and(|at| time_since_boot().saturating_sub(at) < switch.interval) {
+            continue;
+        }
+        last_call_at = Some(time_since_boot());
+        if let Err(error) = send::call_webhook(&switch.webhook, None).await {
+            tracing::warn!(%error, "cannot call the dead man's switch");
+        }
+    }
+}
+
+/// Repeats the proposal until it has an answer. Otherwise a stalled log would make this node repeat its messages.
+pub(super) async fn commit_while_leader(daemon: &Daemon, commands: impl IntoIterator<Item = NotificationCommand>) {
+    let commands: Vec<Command> = commands.into_iter().map(Command::Notification).collect();
+    while !commands.is_empty() && is_leader(daemon) {
+        match daemon.log().propose_as_leader(daemon.leadership().term, commands.clone()).await {
+            Ok(_) => return,
+            Err(error) => tracing::info!(%error, "cannot record a notification yet"),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn is_leader(daemon: &Daemon) -> bool {
+    daemon.leadership().leader == Some(daemon.node())
+}

@@ -1,0 +1,118 @@
+//! Hands messages to webhooks and commands.
+//!
+//! Invariant: the text of an error has no URL, no response and no output of a command. Each may contain a secret.
+
+use crate::shared::Daemon;
+use futures_util::future::join_all;
+use hafen_agent::command::{self, CommandFailure};
+use hafen_api::report::notifications::Message;
+use hafen_api::transport::secrets::{SecretFileError, read_secret};
+use hafen_api::types::NotificationsView;
+use hafen_forge::{ForgeError, http_client, root_cause_message};
+use hafen_model::notify::{MessageFormat, Receiver, Webhook, WebhookUrl};
+use hafen_model::{Cluster, ExecStatus};
+use hafen_state::notifications::{DeliveryAttempt, NotificationOutbox};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The timeout of one request or command. Pacemaker gives its alert agents the same.
+pub(super) const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SendError {
+    #[error(transparent)]
+    UrlFile(#[from] SecretFileError),
+    #[error(transparent)]
+    Client(#[from] ForgeError),
+    #[error("the URL is not a valid HTTP or HTTPS URL")]
+    BadUrl,
+    #[error("cannot reach the server: {0}")]
+    Unreachable(String),
+    #[error("the server answered with HTTP {0}")]
+    Status(u16),
+    #[error("no result within {} s", SEND_TIMEOUT.as_secs())]
+    TimedOut,
+    /// Only `hafen notify test` shows the cause.
+    #[error("the command failed")]
+    Command(#[source] CommandFailure),
+}
+
+/// Sends the messages that are due, all at the same time.
+pub(super) async fn send_due(
+    daemon: &Daemon,
+    cluster: &Cluster,
+    outbox: &NotificationOutbox,
+    clock_ms: impl Fn() -> u64 + Copy,
+) -> Vec<DeliveryAttempt> {
+    let mut attempts = Vec::new();
+    for (name, batch) in outbox.due_batches(clock_ms()) {
+        let Some(receiver) = cluster.notify.receivers.get(&name) else { continue };
+        attempts.push(async move {
+            let message = Message { cluster: &cluster.name, sender: &daemon.node_config().name, batch: &batch };
+            let error = send(receiver, message).await.err().map(|error| error.to_string());
+            tracing::info!(receiver = name, count = batch.notifications.len(), error, "sending notifications");
+            batch.attempt(&name, clock_ms(), error)
+        });
+    }
+    join_all(attempts).await
+}
+
+pub(super) async fn send(receiver: &Receiver, message: Message<'_>) -> Result<(), SendError> {
+    let (command, env, format) = match receiver {
+        Receiver::Webhook(webhook) => return call_webhook(webhook, Some(message.to_view())).await,
+        Receiver::Command { command, env, format } => (command, env, format),
+    };
+    match format {
+        MessageFormat::Mail => run_command(command, env.clone(), Some(message.to_mail())).await,
+        MessageFormat::Json => {
+            let json = serde_json::to_string(&message.to_view()).expect("plain data always serialises");
+            run_command(command, env.clone(), Some(json + "\n")).await
+        }
+        MessageFormat::Pacemaker => {
+            for notification in &message.batch.notifications {
+                let mut variables = message.alert_variables(notification);
+                variables.extend(env.clone());
+                run_command(command, variables, None).await?;
+            }
+            Ok(())
+        }
+    }
+}
+
+/// Sends a POST with the document, or a GET without one.
+pub(super) async fn call_webhook(webhook: &Webhook, document: Option<NotificationsView>) -> Result<(), SendError> {
+    tokio::time::timeout(SEND_TIMEOUT, send_request(webhook, document)).await.unwrap_or(Err(SendError::TimedOut))
+}
+
+async fn send_request(webhook: &Webhook, document: Option<NotificationsView>) -> Result<(), SendError> {
+    let url = match &webhook.url {
+        WebhookUrl::Text(url) => url.clone(),
+        WebhookUrl::File(path) => read_secret(path).await?,
+    };
+    // Creating a client reads all CAs of the machine.
+    let ca_file = webhook.ca.clone();
+    let client = tokio::task::spawn_blocking(move || http_client(ca_file.as_deref())).await;
+    let client = client.map_err(|error| ForgeError::ClientSetupFailed { reason: error.to_string() })??;
+    let request = match document {
+        Some(document) => client.post(url).json(&document),
+        None => client.get(url),
+    };
+    match request.send().await {
+        Ok(response) if response.status().is_success() => Ok(()),
+        Ok(response) => Err(SendError::Status(response.status().as_u16())),
+        Err(error) if error.is_builder() => Err(SendError::BadUrl),
+        Err(error) => Err(SendError::Unreachable(root_cause_message(&error.without_url()))),
+    }
+}
+
+async fn run_command(words: &[String], env: BTreeMap<String, String>, input: Option<String>) -> Result<(), SendError> {
+    let mut program = command::program(words, SEND_TIMEOUT);
+    program.env.extend(env);
+    program.stdin = input.map(Into::into);
+    let result = command::run(program).await;
+    match result.status {
+        ExecStatus::Exited(0) => Ok(()),
+        ExecStatus::TimedOut => Err(SendError::TimedOut),
+        status => Err(SendError::Command(CommandFailure::new(status, &result.output))),
+    }
+}

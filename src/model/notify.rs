@@ -1,0 +1,78 @@
+//! Where a cluster sends its notifications: the fields `notify` and `deadMansSwitch` of the Cluster.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// These settings are stored as JSON, so a new field needs only a default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NotifySettings {
+    pub receivers: BTreeMap<String, Receiver>,
+    pub dead_mans_switch: Option<DeadMansSwitch>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Receiver {
+    Webhook(Webhook),
+    Command { command: Vec<String>, env: BTreeMap<String, String>, format: MessageFormat },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Webhook {
+    pub url: WebhookUrl,
+    /// A PEM file with further CAs to trust.
+    pub ca: Option<String>,
+}
+
+/// The URL of a webhook often contains its secret, so no message may quote it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WebhookUrl {
+    Text(String),
+    /// The path of a file on every node, whose first line is the URL.
+    File(String),
+}
+
+/// How a command receives its notifications.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum MessageFormat {
+    /// A mail with its headers on standard input, as `sendmail` reads it.
+    #[default]
+    Mail,
+    /// The document of a webhook on standard input.
+    Json,
+    /// One run for each notification, with the `CRM_alert_` variables of Pacemaker's alert agents.
+    Pacemaker,
+}
+
+/// A service outside the cluster that raises an alarm when the leader stops calling it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeadMansSwitch {
+    pub webhook: Webhook,
+    pub interval: Duration,
+}
+
+impl DeadMansSwitch {
+    pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
+}
+
+impl NotifySettings {
+    pub fn is_empty(&self) -> bool {
+        self.receivers.is_empty() && self.dead_mans_switch.is_none()
+    }
+}
+
+impl Receiver {
+    /// The host of the URL, or the name of the file or of the program.
+    pub fn default_name(&self) -> &str {
+        let path = match self {
+            Self::Webhook(Webhook { url: WebhookUrl::Text(url), .. }) => {
+                let authority = url.split(['/', '?', '#']).nth(2).unwrap_or_default();
+                return authority.rsplit('@').next().unwrap_or_default();
+            }
+            Self::Webhook(Webhook { url: WebhookUrl::File(path), .. }) => path,
+            Self::Command { command, .. } => command.first().map_or("", String::as_str),
+        };
+        path.rsplit('/').next().unwrap_or_default()
+    }
+}
