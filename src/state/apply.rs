@@ -297,6 +297,7 @@ impl State {
                 Ok(())
             }
             Command::Notification(command) => self.apply_notification_command(ctx, command),
+            Command::Token(command) => self.apply_token_command(ctx, command),
             Command::Alone(alone) => self.apply_alone(ctx, alone),
             Command::DiskWin { number } => self.apply_disk_win(*number),
             Command::ReplicationLost { resource, node, boot } => self.apply_replication_lost(ctx, resource, node, boot),

@@ -19,7 +19,8 @@
 //! - `command` has the commands, `refusal` the reasons for refusing them, and `apply` applies one entry.
 //! - `claims` decides who may run an instance, `nodes` tracks membership and fencing, `deploy` tracks the target, and
 //!   `data` tracks replicas, disks and files.
-//! - `overrides`, `maintenance`, `clock`, `alarms`, `durations`, `notifications` and `sessions` have one topic each.
+//! - `overrides`, `maintenance`, `clock`, `alarms`, `durations`, `notifications`, `sessions` and `tokens` have one topic
+//!   each.
 //! - `pair` has the rules by which one of two nodes continues alone.
 //! - `event` has the events that operators see.
 //! - `storage` turns states into bytes, and into documents for plans that are made outside the cluster.
@@ -50,6 +51,7 @@ pub mod storage;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod tokens;
 
 pub use alarms::{Alarm, AlarmCause, AlarmEndReason};
 pub use claims::history::OperationHistory;
@@ -96,6 +98,7 @@ pub use sessions::{Session, SessionChange, Sessions};
 pub use storage::document::{StateDocument, StateDocumentError};
 pub use storage::export::ExportedTarget;
 pub use storage::sections::{STORAGE_FORMAT_3_FEATURE_LEVEL, clear_unsupported_fields};
+pub use tokens::{TokenCommand, TokenDetails};
 
 use hafen_model::spec::guest::Guest;
 use hafen_model::{
@@ -257,6 +260,9 @@ pub struct State {
     /// What the receivers of the Cluster have been told, and have yet to be told. Stored since format 4.
     #[serde(skip)]
     pub notifications: notifications::Notifications,
+    /// The names and origins of `tokens`. Stored since format 4.
+    #[serde(skip)]
+    pub token_details: BTreeMap<u64, TokenDetails>,
     /// True if the online nodes are not a majority. Only a state that was read from a JSON document for offline
     /// planning can have this flag, because a live cluster commits nothing without a quorum. It is never stored.
     #[serde(skip)]

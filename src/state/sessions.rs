@@ -69,6 +69,13 @@ impl Sessions {
         self.by_secret.get(secret).filter(|session| session.is_valid(now_ms))
     }
 
+    /// Ends the sessions that were created on a node. Returns how many of them were valid.
+    pub(crate) fn end_sessions_of(&mut self, node: &NodeId, now_ms: u64) -> usize {
+        let valid_count = self.valid_sessions(now_ms).filter(|(_, session)| session.node == *node).count();
+        self.by_secret.retain(|_, session| session.node != *node);
+        valid_count
+    }
+
     pub fn apply(&mut self, change: &SessionChange, now_ms: u64) -> Result<(), Refusal> {
         match change {
             SessionChange::CreateLink { link, session } => {

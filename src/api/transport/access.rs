@@ -94,11 +94,13 @@ pub enum Route {
     Metrics,
     Healthz,
     NotifyTest,
+    Tokens,
+    RevokeToken,
 }
 
 impl Route {
     /// Route, method, path and the access that is needed.
-    pub const TABLE: [(Self, Method, &'static str, Access); 38] = [
+    pub const TABLE: [(Self, Method, &'static str, Access); 40] = [
         (Self::Status, Method::GET, "/v1/status", Access::Viewer),
         (Self::Events, Method::GET, "/v1/events", Access::Viewer),
         (Self::FollowEvents, Method::GET, "/v1/events/follow", Access::Viewer),
@@ -142,6 +144,8 @@ impl Route {
         (Self::Metrics, Method::GET, "/metrics", Access::Viewer),
         (Self::Healthz, Method::GET, "/healthz", Access::Anyone),
         (Self::NotifyTest, Method::POST, "/v1/notify/test", Access::Operator),
+        (Self::Tokens, Method::GET, "/v1/tokens", Access::Operator),
+        (Self::RevokeToken, Method::POST, "/v1/tokens/{name}/revoke", Access::Operator),
     ];
 }
 

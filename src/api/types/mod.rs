@@ -29,6 +29,7 @@ mod sessions;
 mod status;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod whatif;
 mod why;
 
@@ -57,7 +58,7 @@ pub use progress::Progress;
 pub use request::{
     CheckRequest, DeviceAnswerState, DeviceAnswerView, FenceCheckRequest, FenceCheckView, FenceKind, FenceRequest,
     FenceView, FileText, KeyView, OperateRequest, Operation, OperationView, OutputView, PushAnswer, PushRequest,
-    PushView, ShimCall, ShimView, ShutdownKind, ShutdownRequest, TokenRequest, TokenRoleName, TokenView, WaitFor,
+    PushView, ShimCall, ShimView, ShutdownKind, ShutdownRequest, WaitFor,
 };
 pub use sessions::{LoginRequest, LoginView, SessionView, SessionsView};
 pub use status::{
@@ -66,6 +67,7 @@ pub use status::{
     ResourceView, RolloutView, StatusView, TargetView, TrialView, TrustView, Verdict, VerdictView, WebhookRefusalView,
     WebhookView,
 };
+pub use tokens::{ListedToken, TokenRequest, TokenRoleName, TokenView, TokensView};
 pub use whatif::{
     BarView, HomeView, HomelessView, LackView, LossView, OutagesView, QuorumView, ScenarioView, SimulationView,
     StoryLine, StoryWord, SuiteView, SurvivalView, WorstOutageView, WorstView,
@@ -110,6 +112,7 @@ kinds!(
     FenceKindMarker = Fence,
     FenceCheckKind = FenceCheck,
     TokenKind = Token,
+    TokensKind = Tokens,
     CommentKind = Comment,
     PushKind = Push,
     OutputKind = Output,
@@ -151,6 +154,7 @@ pub fn schemas() -> Vec<(&'static str, schemars::Schema)> {
         ("fence", schemars::schema_for!(FenceView)),
         ("fence-check", schemars::schema_for!(FenceCheckView)),
         ("token", schemars::schema_for!(TokenView)),
+        ("tokens", schemars::schema_for!(TokensView)),
         ("comment", schemars::schema_for!(CommentView)),
         ("key", schemars::schema_for!(KeyView)),
         ("push", schemars::schema_for!(PushView)),

@@ -2,7 +2,6 @@
 
 use super::{
     ApiVersion, CheckView, FenceCheckKind, FenceKindMarker, KeyKind, OperationKind, OutputKind, PlanView, PushKind,
-    TokenKind,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -330,36 +329,6 @@ pub enum DeviceAnswerState {
     Unusable,
     /// The device was not asked, or has not answered yet.
     Unknown,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct TokenRequest {
-    pub role: TokenRoleName,
-    pub ttl_ms: u64,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum)]
-pub enum TokenRoleName {
-    /// Lets one node join the cluster
-    Node,
-    /// Gives read-only access to the API
-    Viewer,
-    /// Gives read and write access to the API
-    Operator,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct TokenView {
-    #[serde(default)]
-    pub api_version: ApiVersion,
-    #[serde(default)]
-    pub kind: TokenKind,
-    /// The token itself. Keep it secret: whoever has it can use it.
-    pub token: String,
-    pub role: TokenRoleName,
-    pub expires_ms: u64,
 }
 
 /// The keys of a node for secrets in git (`hafen keygen`).

@@ -10,11 +10,8 @@ use hafen_api::{Access, ApiError, Caller, ErrorCode};
 use hafen_model::{Digest, NodeId};
 use hafen_net::token::{self, TokenId};
 use hafen_net::{JoinGrant, JoinRequest, JoinToken, PeerAddr, TokenError, TokenRecord, TokenRole};
-use hafen_state::{Command, StoredToken, StoredTokenRole};
+use hafen_state::{StoredToken, StoredTokenRole, TokenCommand, TokenDetails};
 use std::net::SocketAddr;
-
-/// The longest validity of a token: 30 days.
-const MAX_TOKEN_TTL_MS: u64 = 30 * 24 * 3_600_000;
 
 impl AuthBackend for Daemon {
     async fn create_token(&self, request: TokenRequest, caller: Caller) -> Result<TokenView, ApiError> {
@@ -23,8 +20,7 @@ impl AuthBackend for Daemon {
             TokenRoleName::Viewer => StoredTokenRole::Viewer,
             TokenRoleName::Operator => StoredTokenRole::Operator,
         };
-        let ttl_ms = request.ttl_ms.min(MAX_TOKEN_TTL_MS);
-        let expires_ms = self.log_clock_ms().saturating_add(ttl_ms);
+        let expires_ms = request.expires_ms(self.log_clock_ms());
         let mut addresses = Vec::new();
         for member in member_addresses(self) {
             for (_, address) in member.link_addresses() {
@@ -37,7 +33,9 @@ impl AuthBackend for Daemon {
         let token_text = token.to_text().map_err(ApiError::internal)?;
         let stored_token =
             StoredToken { secret_hash: token_record.secret_hash, role, expires_ms, by: caller.name, used_by: None };
-        self.commit(vec![Command::PutToken { id: token_record.id.0, token: stored_token }]).await?;
+        let details = TokenDetails { name: request.name.clone(), node: self.node() };
+        let command = TokenCommand::Create { id: token_record.id.0, token: stored_token, details };
+        self.commit(vec![command.for_feature_level(self.state().feature_level)]).await?;
         Ok(TokenView {
             api_version: Default::default(),
             kind: Default::default(),
@@ -45,7 +43,7 @@ impl AuthBackend for Daemon {
             role: request.role,
             // The user compares this expiry time with a local clock, so use the wall clock instead of the cluster-wide
             // time.
-            expires_ms: self.wall_ms().saturating_add(ttl_ms),
+            expires_ms: request.expires_ms(self.wall_ms()),
         })
     }
 
@@ -60,7 +58,11 @@ impl AuthBackend for Daemon {
             TokenRole::Viewer => Access::Viewer,
             TokenRole::Operator => Access::Operator,
         };
-        Ok(Caller { name: format!("token of {}", stored_token.by), access })
+        let name = match state.token_details.get(&token.id.0).and_then(|details| details.name.as_ref()) {
+            Some(name) => format!("token {name} of {}", stored_token.by),
+            None => format!("token of {}", stored_token.by),
+        };
+        Ok(Caller { name, access })
     }
 
     async fn join(&self, request: Vec<u8>) -> Result<Vec<u8>, ApiError> {

@@ -478,6 +478,8 @@ pub enum Command {
     },
     /// The health of the cluster has changed, or a receiver has been sent a message.
     Notification(super::notifications::NotificationCommand),
+    /// Like [`Command::PutToken`] and [`Command::RevokeToken`], with names and events.
+    Token(super::TokenCommand),
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -562,6 +564,7 @@ impl Command {
             | Self::GateFailed { .. }
             | Self::RollingRestart { .. }
             | Self::Notification(_)
+            | Self::Token(_)
             | Self::ReplicationLost { .. }
             | Self::ReplicationRestored { .. } => 4,
             Self::Advance { to, .. } => match to {

@@ -32,7 +32,7 @@ pub enum StoredTokenRole {
     Operator,
 }
 
-/// The maximum number of valid tokens. Tokens expire after some hours, so normal use stays far below this.
+/// The maximum number of valid tokens. Normal use stays far below this.
 const MAX_TOKENS: usize = 1_000;
 
 impl State {
@@ -82,6 +82,7 @@ impl State {
         token.used_by = Some(name.clone());
         self.admitted.insert(name.clone(), admitted_node);
         ctx.emit_event(EventKind::Joined, Some(name), None, format!("{name} was admitted to the cluster"));
+        self.revoke_credentials_of(ctx, name);
         Ok(())
     }
 

@@ -264,6 +264,7 @@ impl State {
         self.history.retain(|key, _| &key.node != node_name);
         self.forget_probes_on(node_name);
         ctx.emit_event(EventKind::Left, Some(node_name), None, format!("{node_name} was removed from the cluster"));
+        self.revoke_credentials_of(ctx, node_name);
         Ok(())
     }
 

@@ -224,6 +224,7 @@ impl JsonSections {
         );
         sections.insert_unless_default("pair", PAIR_FEATURE_LEVEL, &PairSection { last_disk_win: state.last_disk_win });
         sections.insert_unless_default("updates", STRICT_CHECKS_FEATURE_LEVEL, &state.updates);
+        sections.insert_unless_default("tokens", STRICT_CHECKS_FEATURE_LEVEL, &state.token_details);
         sections.insert_unless_default("notifications", STRICT_CHECKS_FEATURE_LEVEL, &state.notifications);
         let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::from_spec(spec)));
         let specs = SpecsSection { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
@@ -260,6 +261,7 @@ impl JsonSections {
         state.fenced_for_stop = self.take::<FencingSection>("fencing")?.fenced_for_stop;
         state.last_disk_win = self.take::<PairSection>("pair")?.last_disk_win;
         state.updates = self.take("updates")?;
+        state.token_details = self.take("tokens")?;
         state.notifications = self.take("notifications")?;
         let specs: SpecsSection = self.take("specs")?;
         for (digest, sections) in specs.sections {

@@ -38,6 +38,7 @@ pub fn redacted_state(original: &State) -> State {
         definitions: _,
         admitted: _,
         tokens: _,
+        token_details: _,
         last_attempt: _,
         verified_fencing_levels: _,
         overrides: _,

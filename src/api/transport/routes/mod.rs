@@ -4,6 +4,7 @@
 
 mod console;
 mod monitoring;
+mod tokens;
 
 use super::access::{Access, ApiListener, AuthError, Caller, Route, bearer_token, forbidden_error, is_allowed};
 use super::backend::{
@@ -23,7 +24,7 @@ use crate::types::{
     ApiVersion, CheckRequest, CheckView, DiffView, EventView, EventWhyView, EventsKind, EventsView, FenceCheckRequest,
     FenceCheckView, FenceRequest, FenceView, FileWhyView, HistoryView, LogsView, MembersView, OperateRequest,
     Operation, OperationKind, OperationView, OutputView, PushRequest, PushView, RekeyRequest, RekeyView, ShimCall,
-    ShimView, ShutdownRequest, StatusView, TokenRequest, TokenView, WhyView,
+    ShimView, ShutdownRequest, StatusView, WhyView,
 };
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Extension, Path, Query, Request, State};
@@ -86,7 +87,9 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
         Route::Operate => post(run_operation::<B>),
         Route::Fence => post(fence::<B>),
         Route::FenceCheck => post(fence_check::<B>),
-        Route::Token => post(create_token::<B>),
+        Route::Token => post(tokens::create::<B>),
+        Route::Tokens => get(tokens::list::<B>),
+        Route::RevokeToken => post(tokens::revoke::<B>),
         Route::Push => post(push::<B>),
         Route::Output => get(output::<B>),
         Route::Logs => get(logs::<B>),
@@ -158,7 +161,7 @@ async fn check_access<B: AuthBackend>(
     response
 }
 
-/// Returns when a token has expired, so that a stream does not outlive it.
+/// Returns when a token has expired or is revoked, so that a stream does not outlive it.
 async fn wait_until_token_invalid<B: AuthBackend>(backend: Arc<B>, token: String) {
     while backend.authenticate_bearer(&token).await.is_ok() {
         tokio::time::sleep(TOKEN_REVALIDATION_INTERVAL).await;
@@ -402,14 +405,6 @@ async fn fence_check<B: OperateBackend>(
     Json(request): Json<FenceCheckRequest>,
 ) -> Result<Json<FenceCheckView>, ApiError> {
     backend.fence_check(request).await.map(Json)
-}
-
-async fn create_token<B: AuthBackend>(
-    State(backend): State<Arc<B>>,
-    Extension(caller): Extension<Caller>,
-    Json(request): Json<TokenRequest>,
-) -> Result<Json<TokenView>, ApiError> {
-    backend.create_token(request, caller).await.map(Json)
 }
 
 async fn push<B: DeployBackend>(
