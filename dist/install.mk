@@ -7,6 +7,7 @@ PREFIX ?= /usr
 DESTDIR ?=
 BIN ?= target/dist/hafen
 UNITDIR ?= $(PREFIX)/lib/systemd/system
+SYSUSERSDIR ?= $(PREFIX)/lib/sysusers.d
 MANDIR ?= $(PREFIX)/share/man/man1
 BASHDIR ?= $(PREFIX)/share/bash-completion/completions
 ZSHDIR ?= $(PREFIX)/share/zsh/site-functions
@@ -39,6 +40,7 @@ install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
 	  chmod 0644 $(DESTDIR)$(UNITDIR)/$$unit || exit 1; \
 	done
 	$(INSTALL) -D -m 0644 dist/sessions.conf $(DESTDIR)$(UNITDIR)/session-.scope.d/hafen.conf
+	$(INSTALL) -D -m 0644 dist/sysusers.conf $(DESTDIR)$(SYSUSERSDIR)/hafen.conf
 	$(BIN) man --out $(DESTDIR)$(MANDIR)
 	$(BIN) completion bash > $(DESTDIR)$(BASHDIR)/hafen
 	$(BIN) completion zsh > $(DESTDIR)$(ZSHDIR)/_hafen
@@ -53,7 +55,7 @@ install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
 
 uninstall: ## remove what `install` installed; data in /var/lib/hafen stays
 	rm -f $(DESTDIR)$(PREFIX)/bin/hafen $(DESTDIR)$(UNITDIR)/hafen.service $(DESTDIR)$(UNITDIR)/hafen-shutdown.service
-	rm -f $(DESTDIR)$(UNITDIR)/session-.scope.d/hafen.conf
+	rm -f $(DESTDIR)$(UNITDIR)/session-.scope.d/hafen.conf $(DESTDIR)$(SYSUSERSDIR)/hafen.conf
 	rm -f $(DESTDIR)$(MANDIR)/hafen.1 $(DESTDIR)$(MANDIR)/hafen-*.1
 	rm -f $(DESTDIR)$(BASHDIR)/hafen $(DESTDIR)$(ZSHDIR)/_hafen $(DESTDIR)$(FISHDIR)/hafen.fish
 	rm -rf $(DESTDIR)$(DOCDIR) $(DESTDIR)$(EXAMPLEDIR) $(DESTDIR)$(SCHEMADIR)

@@ -44,7 +44,7 @@ pub struct Client {
 impl Client {
     /// Creates a client. It connects at its first request.
     pub fn new(data_dir: &Path) -> Result<Self, ClientError> {
-        Self::at(socket::path(data_dir))
+        Self::at(socket::path_for_current_user(data_dir))
     }
 
     /// Creates a client for a socket path. git's hooks get this path from the daemon.

@@ -198,9 +198,8 @@ impl From<ClientError> for CliError {
             ClientError::Refused(error) => error.into(),
             ClientError::Unreachable { .. } => Self::new(CliErrorKind::Unreachable, text)
                 .hint("start the daemon with `systemctl start hafen` or `hafen agent`"),
-            ClientError::Denied { .. } => {
-                Self::new(CliErrorKind::Unreachable, text).hint("use sudo, or add your user to the group `hafen`")
-            }
+            ClientError::Denied { .. } => Self::new(CliErrorKind::Unreachable, text)
+                .hint("use sudo, or add your user to the group `hafen-view` or `hafen-operate`"),
             ClientError::TimedOut { .. } => Self::new(CliErrorKind::TimedOut, text)
                 .hint("the request may still take effect; check with `hafen status`"),
             ClientError::Broken(_) => Self::new(CliErrorKind::Unreachable, text)

@@ -108,6 +108,7 @@ enum CliCommand {
     Sessions(cluster::login::SessionsArgs),
     Secret(author::secret::SecretArgs),
     New(author::new::NewArgs),
+    Keys(cluster::keys::KeysArgs),
     Notify(operate::notify::NotifyArgs),
     Metrics(inspect::metrics::MetricsArgs),
 }
@@ -264,6 +265,7 @@ fn dispatch(cli: Cli) -> Result<Exit, CliError> {
         CliCommand::New(args) => block_on(author::new::run(args, &context)),
         CliCommand::Metrics(args) => block_on(inspect::metrics::run(args, &context)),
         CliCommand::Notify(args) => block_on(operate::notify::run(args, &context)),
+        CliCommand::Keys(_) => block_on(cluster::keys::run(&context)),
         CliCommand::Ack(args) => block_on(operate::ack::run(args, &context)),
     }
 }

@@ -34,6 +34,7 @@ pub(super) struct DaemonParts {
     pub node_config: LocalNodeConfig,
     pub boot: BootId,
     pub identity: NodeIdentity,
+    pub certificates: Arc<net::ServerCertificates>,
     pub log: RaftLog<PeerTransport>,
     pub peers: PeerClients,
     pub heartbeats: Arc<HeartbeatService>,

@@ -63,7 +63,7 @@ pub use spec::file_sets::{
 pub use spec::health::{HealthCheck, HealthCheckMethod, NODE_ADDRESS_PLACEHOLDER};
 pub use spec::node::{
     Cluster, CommitConfirmation, ConfirmedBy, DEFAULT_PORT, DriftPolicy, FailureDetection, FenceWhen, FencingAction,
-    FencingDevice, FencingPolicy, GitSource, NodeDefinition, NodeRole, Placement, Scoring,
+    FencingDevice, FencingPolicy, GitSource, NodeDefinition, NodeRole, Placement, Scoring, SiteCertificate,
 };
 pub use spec::pair::Pair;
 pub use spec::params::{ParamValue, Params};

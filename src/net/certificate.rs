@@ -95,6 +95,23 @@ pub(super) fn sign_certificate_request(
     sign(ca_certificate, ca_key, node, &signing_request.public_key, now_ms)
 }
 
+/// A certificate for clients that connect by one of these names. It cannot make its holder a member. Only the CA limits
+/// its validity, because the node may have just booted with a wrong clock.
+pub(super) fn new_server_certificate(
+    ca_certificate: &str,
+    ca_key: &str,
+    node: &NodeId,
+    key: &str,
+    names: Vec<String>,
+) -> Result<String, NetError> {
+    let mut params = CertificateParams::new(names).map_err(certificate_error)?;
+    params.distinguished_name.push(DnType::CommonName, format!("hafen node {:.50}", node.as_str()));
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    // The default follows from the key, and Firefox refuses a second certificate with the same number.
+    params.serial_number = Some(super::identity::random_bytes::<16>()?.to_vec().into());
+    sign_with_ca(ca_certificate, ca_key, params, &KeyPair::from_pem(key).map_err(certificate_error)?)
+}
+
 fn sign(
     ca_certificate: &str,
     ca_key: &str,
@@ -102,13 +119,22 @@ fn sign(
     public_key: &impl PublicKeyData,
     now_ms: u64,
 ) -> Result<String, NetError> {
-    let ca_key = KeyPair::from_pem(ca_key).map_err(certificate_error)?;
-    let issuer = Issuer::from_ca_cert_pem(ca_certificate, ca_key).map_err(certificate_error)?;
     let name = server_name(node);
     let mut params = certificate_params(&name, now_ms);
     params.subject_alt_names = vec![rcgen::SanType::DnsName(name.try_into().map_err(certificate_error)?)];
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    sign_with_ca(ca_certificate, ca_key, params, public_key)
+}
+
+fn sign_with_ca(
+    ca_certificate: &str,
+    ca_key: &str,
+    mut params: CertificateParams,
+    public_key: &impl PublicKeyData,
+) -> Result<String, NetError> {
+    let ca_key = KeyPair::from_pem(ca_key).map_err(certificate_error)?;
+    let issuer = Issuer::from_ca_cert_pem(ca_certificate, ca_key).map_err(certificate_error)?;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;
     Ok(params.signed_by(public_key, &issuer).map_err(certificate_error)?.pem())
 }

@@ -148,6 +148,12 @@ impl NodeIdentity {
         certificate::sign_certificate_request(&self.ca_certificate_pem, ca_key, node, csr_pem, now_ms)
     }
 
+    /// Signs this node's key for these DNS names and IP addresses.
+    pub(super) fn issue_server_certificate(&self, names: Vec<String>) -> Result<String, NetError> {
+        let ca_key = self.ca_key_pem.as_deref().ok_or(NetError::NoCaKey)?;
+        certificate::new_server_certificate(&self.ca_certificate_pem, ca_key, &self.node, &self.key_pem, names)
+    }
+
     /// The private key of the cluster's CA, as PEM. It is passed on to each node that joins.
     pub fn ca_key_pem(&self) -> Option<&str> {
         self.ca_key_pem.as_deref()
@@ -158,22 +164,17 @@ impl NodeIdentity {
         Ok(hafen_model::Digest::of(&self.ca_der()?))
     }
 
-    /// SHA-256 of this node's certificate, as browsers show it.
-    pub fn fingerprint(&self) -> Result<hafen_model::Digest, NetError> {
-        Ok(self
-            .certificate_chain_der()?
-            .first()
-            .map(|node_certificate| hafen_model::Digest::of(node_certificate))
-            .unwrap_or_default())
-    }
-
     pub(super) fn ca_der(&self) -> Result<CertificateDer<'static>, NetError> {
         CertificateDer::from_pem_slice(self.ca_certificate_pem.as_bytes()).map_err(pem_error)
     }
 
     /// This node's certificate and the CA's. A joining node receives the CA's certificate only in this chain.
     pub(super) fn certificate_chain_der(&self) -> Result<Vec<CertificateDer<'static>>, NetError> {
-        let node_certificate = CertificateDer::from_pem_slice(self.certificate_pem.as_bytes()).map_err(pem_error)?;
+        self.chain_of(&self.certificate_pem)
+    }
+
+    pub(super) fn chain_of(&self, certificate_pem: &str) -> Result<Vec<CertificateDer<'static>>, NetError> {
+        let node_certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes()).map_err(pem_error)?;
         Ok(vec![node_certificate, self.ca_der()?])
     }
 
@@ -253,7 +254,7 @@ pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn identity_dir(data_dir: &Path) -> PathBuf {
+pub(super) fn identity_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("identity")
 }
 
@@ -320,7 +321,7 @@ fn pem_error(error: rustls::pki_types::pem::Error) -> NetError {
 }
 
 /// Returns a closure for `map_err` that adds the path to an I/O error.
-fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> NetError {
+pub(super) fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> NetError {
     move |source| NetError::File { path: path.to_owned(), source }
 }
 

@@ -12,7 +12,7 @@
 //! that are days off, and their time server may be a service of this cluster. A node with a certificate of the CA is a
 //! member for as long as the routes accept it.
 
-use super::{NetError, NodeIdentity};
+use super::{NetError, NodeIdentity, ServerCertificates};
 use hafen_model::Digest;
 use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -29,6 +29,14 @@ const TLS_VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::T
 /// The TLS server settings of a cluster member, for HTTP/2 and HTTP/1.1. A client may omit its certificate, but an
 /// invalid one is refused.
 pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, NetError> {
+    server_config_with(identity, Arc::new(ServerCertificates::new(identity)?))
+}
+
+/// Like [`server_config`], with certificates that may change while the server runs.
+pub fn server_config_with(
+    identity: &NodeIdentity,
+    certificates: Arc<ServerCertificates>,
+) -> Result<Arc<ServerConfig>, NetError> {
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(root_store(identity)?), crypto_provider())
         .allow_unauthenticated()
         .build()
@@ -37,8 +45,7 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, NetEr
         .with_protocol_versions(TLS_VERSIONS)
         .map_err(tls_error)?
         .with_client_cert_verifier(Arc::new(NoExpiryClientVerifier(verifier)))
-        .with_single_cert(identity.certificate_chain_der()?, identity.key_der()?)
-        .map_err(tls_error)?;
+        .with_cert_resolver(certificates);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
@@ -239,7 +246,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
     }
 }
 
-fn crypto_provider() -> Arc<CryptoProvider> {
+pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

@@ -1,10 +1,9 @@
 //! The table of all routes, with the access that each route needs.
 //!
-//! Whether a caller may use a route depends on the listener through which the request arrived. Every caller on the
-//! local socket is an operator, because the socket's file mode admits only root and the group `hafen`. On the network a
-//! bearer token makes the caller a viewer or an operator. Without a token only two routes are open: `join`, whose
-//! request carries its own secret, and `webhook`, which reveals nothing. Routes between nodes are not in this table:
-//! the daemon adds them, and they need a node certificate.
+//! A local caller has the access of the socket that it could open. On the network, a bearer token makes the caller a
+//! viewer or an operator. Without a token only three routes are open: `join`, whose request carries its own secret, and
+//! `webhook` and `healthz`, which reveal next to nothing. Routes between nodes are not in this table: the daemon adds
+//! them, and they need a node certificate.
 
 use crate::error::{ApiError, ErrorCode};
 use axum::http::{HeaderMap, Method, header};
@@ -19,15 +18,15 @@ pub enum Access {
     Viewer,
     /// The route needs an operator: a caller who may change the cluster.
     Operator,
-    /// The caller must be on this machine, because the route concerns its processes, repository or secrets.
+    /// The caller must be root on this machine, or in the group `hafen`. These routes can make it root on every node.
     Local,
 }
 
 /// The listener through which a request arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApiListener {
-    /// The Unix socket `DATA_DIR/hafen.sock`.
-    Local,
+    /// A Unix socket in the data directory, whose callers all have this access.
+    Local(Access),
     /// The cluster's TLS port.
     Network,
 }
@@ -96,11 +95,12 @@ pub enum Route {
     NotifyTest,
     Tokens,
     RevokeToken,
+    Ca,
 }
 
 impl Route {
     /// Route, method, path and the access that is needed.
-    pub const TABLE: [(Self, Method, &'static str, Access); 40] = [
+    pub const TABLE: [(Self, Method, &'static str, Access); 41] = [
         (Self::Status, Method::GET, "/v1/status", Access::Viewer),
         (Self::Events, Method::GET, "/v1/events", Access::Viewer),
         (Self::FollowEvents, Method::GET, "/v1/events/follow", Access::Viewer),
@@ -146,6 +146,7 @@ impl Route {
         (Self::NotifyTest, Method::POST, "/v1/notify/test", Access::Operator),
         (Self::Tokens, Method::GET, "/v1/tokens", Access::Operator),
         (Self::RevokeToken, Method::POST, "/v1/tokens/{name}/revoke", Access::Operator),
+        (Self::Ca, Method::GET, "/v1/ca", Access::Viewer),
     ];
 }
 
@@ -157,7 +158,8 @@ pub fn bearer_token(headers: &HeaderMap) -> Option<String> {
 /// Whether a caller may use a route that needs `required_access`. `caller` is None if the request has no valid token.
 pub fn is_allowed(listener: ApiListener, caller: Option<&Caller>, required_access: Access) -> bool {
     match (required_access, listener) {
-        (Access::Anyone, _) | (Access::Viewer | Access::Operator | Access::Local, ApiListener::Local) => true,
+        (Access::Anyone, _) => true,
+        (_, ApiListener::Local(access)) => access >= required_access,
         (Access::Local, ApiListener::Network) => false,
         (Access::Viewer | Access::Operator, ApiListener::Network) => {
             caller.is_some_and(|caller| caller.access >= required_access)
@@ -206,6 +208,8 @@ mod tests {
         assert!(!is_allowed(ApiListener::Network, Some(&operator), Access::Local));
         assert!(!is_allowed(ApiListener::Network, None, Access::Viewer));
         assert!(is_allowed(ApiListener::Network, None, Access::Anyone));
-        assert!(is_allowed(ApiListener::Local, None, Access::Local));
+        assert!(is_allowed(ApiListener::Local(Access::Local), None, Access::Local));
+        assert!(!is_allowed(ApiListener::Local(Access::Operator), None, Access::Local));
+        assert!(!is_allowed(ApiListener::Local(Access::Viewer), None, Access::Operator));
     }
 }

@@ -164,6 +164,8 @@ pub trait AuthBackend: ClusterBackend {
     /// Handles the request of a new machine to join the cluster. The `net` crate defines the encoding of request and
     /// response.
     fn join(&self, request: Vec<u8>) -> impl Future<Output = BackendResult<Vec<u8>>> + Send;
+    /// The certificate of the cluster's CA, in PEM format.
+    fn ca_certificate(&self) -> String;
     /// The first address of this node and the digest of its certificate, for a login link.
     fn address_and_fingerprint(&self) -> BackendResult<(SocketAddr, Digest)>;
 }

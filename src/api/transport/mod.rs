@@ -5,6 +5,7 @@ pub mod backend;
 pub mod cache;
 pub mod events;
 pub mod guest_console;
+pub mod openapi;
 pub(crate) mod routes;
 pub mod secrets;
 pub mod sessions;

@@ -1,14 +1,17 @@
-//! The local socket: how it is opened, and how the caller at its other end is identified.
+//! The local sockets: how they are opened, and how the caller at the other end is identified.
 //!
-//! The file mode of the socket is the access check. It is 0660, owned by root and the group `hafen`, if this group
-//! exists. Otherwise it is 0600.
+//! Each level of access has its own socket, whose file mode is the access check. It is 0660, owned by root and the
+//! socket's group. If that group does not exist, the main socket is 0600, and another one is not opened.
 
 use super::access::{Access, ApiListener, Caller};
 use super::backend::Backend;
 use super::routes::router;
+use crate::error::{ApiError, ErrorCode};
 use axum::extract::connect_info::Connected;
 use axum::http::HeaderMap;
 use axum::serve::IncomingStream;
+use nix::errno::Errno;
+use nix::unistd::AccessFlags;
 use std::future::Future;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -16,14 +19,76 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::net::UnixListener;
 
-/// The group whose members are operators.
-pub const OPERATOR_GROUP: &str = "hafen";
 /// The request header with the name of the user who ran `sudo`. The socket's peer credentials show only root.
 pub const SUDO_USER_HEADER: &str = "hafen-user";
 
-/// The path of the socket for a data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LocalSocket {
+    file_name: &'static str,
+    group: &'static str,
+    access: Access,
+}
+
+impl LocalSocket {
+    pub const MAIN: Self = Self { file_name: "hafen.sock", group: "hafen", access: Access::Local };
+    pub const OPERATORS: Self = Self { file_name: "operate.sock", group: "hafen-operate", access: Access::Operator };
+    pub const VIEWERS: Self = Self { file_name: "view.sock", group: "hafen-view", access: Access::Viewer };
+
+    /// Opens the socket, unless nobody needs it. A socket file that an earlier daemon left behind is removed. The caller
+    /// must hold the lock of the data directory.
+    pub fn bind(self, data_dir: &Path) -> io::Result<Option<UnixListener>> {
+        let path = data_dir.join(self.file_name);
+        remove_if_exists(&path)?;
+        let group = nix::unistd::Group::from_name(self.group).ok().flatten();
+        if group.is_none() && self != Self::MAIN {
+            return Ok(None);
+        }
+        // Bind under a temporary name, so that no client can connect before the mode is set.
+        let temporary_path = path.with_extension("sock.new");
+        remove_if_exists(&temporary_path)?;
+        let listener = UnixListener::bind(&temporary_path)?;
+        let has_group_access =
+            group.is_some_and(|group| nix::unistd::chown(&temporary_path, None, Some(group.gid)).is_ok());
+        let mode = if has_group_access { 0o660 } else { 0o600 };
+        std::fs::set_permissions(&temporary_path, std::fs::Permissions::from_mode(mode))?;
+        std::fs::rename(&temporary_path, &path)?;
+        Ok(Some(listener))
+    }
+
+    /// Serves the routes on the socket until `shutdown` completes.
+    pub async fn serve<B: Backend>(
+        self,
+        listener: UnixListener,
+        backend: Arc<B>,
+        shutdown: impl Future<Output = ()> + Send + 'static,
+    ) -> io::Result<()> {
+        let routes = router(backend, ApiListener::Local(self.access));
+        axum::serve(listener, routes.into_make_service_with_connect_info::<SocketPeer>())
+            .with_graceful_shutdown(shutdown)
+            .await
+    }
+}
+
+/// The path of the main socket for a data directory.
 pub fn path(data_dir: &Path) -> PathBuf {
-    data_dir.join("hafen.sock")
+    data_dir.join(LocalSocket::MAIN.file_name)
+}
+
+/// The socket that gives this process the most access.
+pub(crate) fn path_for_current_user(data_dir: &Path) -> PathBuf {
+    let main_path = path(data_dir);
+    if nix::unistd::access(&main_path, AccessFlags::W_OK) != Err(Errno::EACCES) {
+        return main_path;
+    }
+    let other_paths = [LocalSocket::OPERATORS, LocalSocket::VIEWERS].map(|socket| data_dir.join(socket.file_name));
+    other_paths.into_iter().find(|path| nix::unistd::access(path, AccessFlags::W_OK).is_ok()).unwrap_or(main_path)
+}
+
+/// The error for a request that needs more access than its socket gives.
+pub(super) fn forbidden_error(required_access: Access) -> ApiError {
+    let socket = if required_access == Access::Local { LocalSocket::MAIN } else { LocalSocket::OPERATORS };
+    ApiError::new(ErrorCode::Forbidden, format!("not allowed: this needs root or the group `{}`", socket.group))
+        .hint("repeat the command with sudo")
 }
 
 /// The process at the other end of the socket, as the kernel identifies it.
@@ -38,8 +103,8 @@ impl Connected<IncomingStream<'_, UnixListener>> for SocketPeer {
     }
 }
 
-/// The operator who sent a local request.
-pub(crate) fn identify_caller(peer: Option<&SocketPeer>, headers: &HeaderMap) -> Caller {
+/// The user who sent a local request.
+pub(crate) fn identify_caller(peer: Option<&SocketPeer>, headers: &HeaderMap, access: Access) -> Caller {
     let uid = peer.and_then(|peer| peer.uid);
     let sudo_user = headers
         .get(SUDO_USER_HEADER)
@@ -50,7 +115,7 @@ pub(crate) fn identify_caller(peer: Option<&SocketPeer>, headers: &HeaderMap) ->
         (None, Some(uid)) => user_name(uid),
         (None, None) => "local".to_owned(),
     };
-    Caller { name, access: Access::Local }
+    Caller { name, access }
 }
 
 fn user_name(uid: u32) -> String {
@@ -60,39 +125,9 @@ fn user_name(uid: u32) -> String {
     }
 }
 
-/// Opens the socket. A socket file that an earlier daemon left behind is replaced. The caller must hold the lock of the
-/// data directory.
-pub fn bind(data_dir: &Path) -> io::Result<UnixListener> {
-    let path = path(data_dir);
-    remove_if_exists(&path)?;
-    // Bind under a temporary name, so that no client can connect before the mode is set.
-    let temporary_path = data_dir.join("hafen.sock.new");
-    remove_if_exists(&temporary_path)?;
-    let listener = UnixListener::bind(&temporary_path)?;
-    let group = nix::unistd::Group::from_name(OPERATOR_GROUP).ok().flatten();
-    let has_group_access =
-        group.is_some_and(|group| nix::unistd::chown(&temporary_path, None, Some(group.gid)).is_ok());
-    std::fs::set_permissions(
-        &temporary_path,
-        std::fs::Permissions::from_mode(if has_group_access { 0o660 } else { 0o600 }),
-    )?;
-    std::fs::rename(&temporary_path, &path)?;
-    Ok(listener)
-}
-
 fn remove_if_exists(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,
     }
-}
-
-/// Serves the routes on the socket until `shutdown` completes.
-pub async fn serve<B: Backend>(
-    listener: UnixListener,
-    backend: Arc<B>,
-    shutdown: impl Future<Output = ()> + Send + 'static,
-) -> io::Result<()> {
-    let service = router(backend, ApiListener::Local).into_make_service_with_connect_info::<SocketPeer>();
-    axum::serve(listener, service).with_graceful_shutdown(shutdown).await
 }

@@ -9,11 +9,12 @@ use hafen_model::Kind;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// Print JSON Schemas of manifests
+/// Print JSON Schemas of manifests, or the OpenAPI document
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "Examples:
   hafen schema Resource
-  hafen schema --out schemas/")]
+  hafen schema --out schemas/
+  hafen schema --openapi")]
 pub struct SchemaArgs {
     /// Only this kind of document, such as Resource
     #[arg(value_parser = parse_kind)]
@@ -21,6 +22,9 @@ pub struct SchemaArgs {
     /// Write all schemas into this directory
     #[arg(long, conflicts_with = "kind")]
     pub out: Option<PathBuf>,
+    /// Print the OpenAPI document, which describes every route of the API
+    #[arg(long, conflicts_with_all = ["kind", "out"])]
+    pub openapi: bool,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,6 +39,7 @@ fn parse_kind(text: &str) -> Result<Kind, UnknownKind> {
 pub fn run(args: &SchemaArgs) -> Exit {
     let result = match &args.out {
         Some(dir) => write_all_schemas(dir),
+        None if args.openapi => print_text(&format!("{:#}\n", hafen_api::transport::openapi::document())),
         None => print_schema(args.kind),
     };
     match result {
@@ -49,6 +54,10 @@ pub fn run(args: &SchemaArgs) -> Exit {
 fn print_schema(kind: Option<Kind>) -> Result<(), CliError> {
     let name = kind.map_or_else(|| "manifest.json".to_owned(), |kind| format!("{}.json", kind.as_str().to_lowercase()));
     let text = manifest::json_schemas().remove(&name).map(|schema| format!("{schema:#}\n")).unwrap_or_default();
+    print_text(&text)
+}
+
+fn print_text(text: &str) -> Result<(), CliError> {
     match io::stdout().write_all(text.as_bytes()) {
         // The reader closed the pipe early, which is no error.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -72,12 +81,15 @@ mod tests {
     #[test]
     fn every_schema_is_written() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(run(&SchemaArgs { kind: None, out: Some(dir.path().join("schemas")) }), Exit::Ok);
+        assert_eq!(run(&SchemaArgs { kind: None, openapi: false, out: Some(dir.path().join("schemas")) }), Exit::Ok);
         for (name, schema) in manifest::json_schemas() {
             let written = std::fs::read_to_string(dir.path().join("schemas").join(&name)).unwrap();
             assert_eq!(written, serde_json::to_string_pretty(&schema).unwrap() + "\n", "{name}");
         }
-        assert_eq!(run(&SchemaArgs { kind: None, out: Some("/dev/null/x".into()) }), Exit::ResultUnknown);
+        assert_eq!(
+            run(&SchemaArgs { kind: None, openapi: false, out: Some("/dev/null/x".into()) }),
+            Exit::ResultUnknown
+        );
         assert_eq!(parse_kind("resource"), Ok(Kind::Resource));
         assert!(parse_kind("Pod").is_err());
     }

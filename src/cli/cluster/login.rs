@@ -26,6 +26,9 @@ pub struct LoginArgs {
     /// How long the session lasts, at most 30d
     #[arg(long, default_value = "8h", value_parser = term::parse_duration, value_name = "TIME")]
     ttl: Duration,
+    /// Put this host name into the link instead of the node's address, to use the certificate of the Cluster's `tls`
+    #[arg(long, value_name = "NAME")]
+    host: Option<String>,
     /// Also show the link as a QR code
     #[arg(long)]
     qr: bool,
@@ -49,7 +52,12 @@ pub struct SessionsArgs {
 pub async fn login(args: &LoginArgs, context: &CliContext) -> Result<Exit, CliError> {
     let request =
         LoginRequest { author: args.author.clone(), may_act: !args.viewer, ttl_ms: args.ttl.as_millis() as u64 };
-    let response: LoginView = context.client()?.post("/v1/login", &request).await?;
+    let mut response: LoginView = context.client()?.post("/v1/login", &request).await?;
+    if let Some(host) = &args.host
+        && let Some((_, port_and_path)) = response.link.rsplit_once(':')
+    {
+        response.link = format!("https://{host}:{port_and_path}");
+    }
     if args.format.output == OutputFormat::Json {
         term::print_json(&response)?;
         return Ok(Exit::Ok);
@@ -68,10 +76,12 @@ pub async fn login(args: &LoginArgs, context: &CliContext) -> Result<Exit, CliEr
         session_permission_label(session),
         term::format_time(session.ends_ms)
     ));
-    term::print_stderr(&format!(
-        "the browser will warn about an unknown certificate; its SHA-256 fingerprint is {}",
-        response.fingerprint
-    ));
+    if args.host.is_none() {
+        term::print_stderr(&format!(
+            "the browser will warn about an unknown certificate; its SHA-256 fingerprint is {}",
+            response.fingerprint
+        ));
+    }
     if session.local {
         term::print_warning(
             "this session is read-only and valid only on this node (no quorum, or an upgrade is in progress)",

@@ -5,6 +5,7 @@ pub(crate) mod hook;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod keygen;
+pub(crate) mod keys;
 pub(crate) mod leave;
 pub(crate) mod login;
 pub(crate) mod recover;

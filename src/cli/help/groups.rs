@@ -51,6 +51,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
             "leave",
             "renumber",
             "keygen",
+            "keys",
             "agent",
             "schema",
             "completion",

@@ -162,7 +162,7 @@ fn switch_addresses(daemon: &Daemon, config: &LocalNodeConfig) {
 }
 
 /// The addresses in a node's Node document. None if there is no such document, or if it lists no address.
-pub(super) fn addresses_in_git<'a>(state: &'a State, name: &NodeId) -> Option<&'a Vec<IpAddr>> {
+pub(crate) fn addresses_in_git<'a>(state: &'a State, name: &NodeId) -> Option<&'a Vec<IpAddr>> {
     let addresses = &state.spec()?.nodes.get(name)?.addresses;
     if addresses.is_empty() { None } else { Some(addresses) }
 }

@@ -15,7 +15,7 @@ use crate::deploy::{history, source_poller, sync};
 use crate::membership::setup::{LocalNodeConfig, log_identity};
 use crate::membership::{addresses, members, recover, retired, setup};
 use crate::serve::outputs::AgentOutputs;
-use crate::serve::{backend, changes, guests, history_file, routes};
+use crate::serve::{certificates, changes, guests, history_file, routes, sockets};
 use crate::shared::{self, Daemon, DaemonParts};
 use crate::{DaemonError, DaemonExit, RunOptions};
 use crate::{notify, permissions};
@@ -114,6 +114,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let daemon = Arc::new(Daemon::new(DaemonParts {
         node_config,
         boot,
+        certificates: Arc::new(net::ServerCertificates::new(&identity)?),
         identity,
         log: log.clone(),
         peers: peers.clone(),
@@ -131,7 +132,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     );
 
     serve_network(&daemon, &data_dir, listeners)?;
-    backend::serve_socket(daemon.clone(), &socket, shutdown.clone()).await?;
+    sockets::serve_sockets(&daemon, &data_dir)?;
     spawn_background_tasks(&daemon, &data_dir, exclusion_notice);
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 
@@ -185,7 +186,9 @@ fn start_heartbeats(
 /// Serves the cluster's port on these listeners, and on every address that git names later.
 fn serve_network(daemon: &Arc<Daemon>, data_dir: &Path, listeners: Vec<TcpListener>) -> Result<(), DaemonError> {
     let bound_addresses = listeners.iter().filter_map(|listener| Some(listener.local_addr().ok()?.ip())).collect();
-    let tls_config = net::tls::server_config(&daemon.parts.identity)?;
+    certificates::load_address_certificate(daemon, data_dir);
+    tokio::spawn(certificates::keep_certificates_current(daemon.clone(), data_dir.to_owned()));
+    let tls_config = net::tls::server_config_with(&daemon.parts.identity, daemon.parts.certificates.clone())?;
     let router = routes::node_routes(daemon.clone()).merge(crate::serve::viewer::remote_routes(daemon.clone()));
     let shutdown = daemon.shutdown_token().clone();
     let serve_listener = move |listener| {

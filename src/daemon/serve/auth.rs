@@ -89,12 +89,16 @@ impl AuthBackend for Daemon {
         serde_json::to_vec(&join_grant).map_err(ApiError::internal)
     }
 
+    fn ca_certificate(&self) -> String {
+        self.parts.identity.ca_certificate_pem.clone()
+    }
+
     fn address_and_fingerprint(&self) -> Result<(SocketAddr, Digest), ApiError> {
         let own_address = member_addresses(self).swap_remove(0);
         let Some(address) = own_address.addresses.first() else {
             return Err(ApiError::refused("this node is not listening on any address"));
         };
-        let fingerprint = self.parts.identity.fingerprint().map_err(ApiError::internal)?;
+        let fingerprint = self.parts.certificates.fingerprint();
         Ok((SocketAddr::new(*address, own_address.port), fingerprint))
     }
 }

@@ -10,7 +10,6 @@ use hafen_api::transport::backend::{
 };
 use hafen_api::transport::secrets::{self, SecretFileError};
 
-use crate::DaemonError;
 use crate::membership::retired::{are_both_alone, is_excluded_by_recovery};
 use crate::run::pair;
 use crate::shared::{Daemon, lock};
@@ -21,7 +20,6 @@ use hafen_api::report::verdicts;
 use hafen_api::transport::cache::ApiCache;
 use hafen_api::transport::events::EventStore;
 use hafen_api::transport::guest_console::OpenConsole;
-use hafen_api::transport::socket;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
     FenceView, HistoryView, LineCommit, LinkView, LogsView, MembersView, NodeLag, NotifyTestView, OutputView, PlanView,
@@ -38,32 +36,14 @@ use hafen_state::port::{Applied, Leadership, Log, ProposeError};
 use hafen_state::{Command, State, StateDocument};
 use std::collections::{BTreeMap, BTreeSet};
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio_util::sync::CancellationToken;
 
 /// How long a check of the fencing devices waits for their responses. The client's timeout is a little longer.
 const FENCE_CHECK_TIMEOUT: Duration = Duration::from_secs(50);
 
 type BackendResult<T> = Result<T, ApiError>;
-
-/// Opens the local socket and serves it in the background.
-pub(crate) async fn serve_socket(
-    daemon: Arc<Daemon>,
-    path: &Path,
-    shutdown: CancellationToken,
-) -> Result<(), DaemonError> {
-    let data_dir = path.parent().unwrap_or(Path::new("."));
-    let listener = socket::bind(data_dir).map_err(DaemonError::file(path))?;
-    tokio::spawn(async move {
-        if let Err(error) = socket::serve(listener, daemon, async move { shutdown.cancelled().await }).await {
-            tracing::error!(%error, "the local socket failed");
-        }
-    });
-    Ok(())
-}
 
 impl ClusterBackend for Daemon {
     fn node(&self) -> NodeId {

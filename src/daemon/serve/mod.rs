@@ -3,6 +3,7 @@
 mod auth;
 pub(crate) mod backend;
 pub(crate) mod cache;
+pub(crate) mod certificates;
 pub(crate) mod changes;
 pub(crate) mod consoles;
 mod fence_peer;
@@ -13,5 +14,6 @@ pub(crate) mod outputs;
 mod rekey;
 pub(crate) mod routes;
 pub(crate) mod shims;
+pub(crate) mod sockets;
 pub(crate) mod viewer;
 pub(crate) mod why;

@@ -73,7 +73,7 @@ async fn is_operator(daemon: &Daemon, headers: &HeaderMap) -> bool {
 }
 
 /// The daemon as viewers see it. It also serves requests without a token, such as a join or a sign-in.
-struct ViewerBackend {
+pub(super) struct ViewerBackend {
     daemon: Arc<Daemon>,
     cache: ApiCache,
     snapshot: Mutex<Option<Arc<RedactedSnapshot>>>,
@@ -95,7 +95,7 @@ impl RedactedSnapshot {
 }
 
 impl ViewerBackend {
-    fn new(daemon: &Arc<Daemon>) -> Self {
+    pub fn new(daemon: &Arc<Daemon>) -> Self {
         Self { cache: daemon.api_cache.sibling(), snapshot: Mutex::default(), daemon: Arc::clone(daemon) }
     }
 
@@ -269,6 +269,10 @@ impl AuthBackend for ViewerBackend {
 
     async fn join(&self, request: Vec<u8>) -> BackendResult<Vec<u8>> {
         self.daemon.join(request).await
+    }
+
+    fn ca_certificate(&self) -> String {
+        self.daemon.ca_certificate()
     }
 
     fn address_and_fingerprint(&self) -> BackendResult<(SocketAddr, Digest)> {

@@ -28,7 +28,7 @@ use hafen_model::{
     Colocation, CommitConfirmation, DeepMonitor, DeviceId, DocumentRef, FailureDetection, FailurePolicy, FencingDevice,
     FencingPolicy, ForgeStatusDestination, GitSource, Group, Kind, LeaseTiming, Location, MonitorDepths,
     NodeDefinition, NodeId, NodeSelector, OnLoss, OpName, OperationSettings, Order, Origin, Pair, Promotable,
-    QuorumLoss, Resource, ResourceId, SecretFile, SignatureRule, Signers, Spec, Ticket,
+    QuorumLoss, Resource, ResourceId, SecretFile, SignatureRule, Signers, SiteCertificate, Spec, Ticket,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -282,6 +282,10 @@ fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
             ping: raw.ping.iter().flatten().map(|address| address.0).collect(),
         }),
         notify: notify::notify_settings(raw),
+        tls: raw.tls.as_ref().map(|raw| SiteCertificate {
+            certificate_file: raw.certificate.file.clone(),
+            key_file: raw.key.as_ref().unwrap_or(&raw.certificate).file.clone(),
+        }),
         watchdog: lease_timing(raw),
         survive: raw.survive.unwrap_or(defaults.survive),
         drift_policy: raw.drift_policy.unwrap_or(defaults.drift_policy),

@@ -53,7 +53,8 @@ impl PlanId {
             manifests = postcard::to_extend(&spec.guests, manifests).expect("plain data always serialises");
         }
         if spec.setting_of_level_4().is_some() || spec.cluster.pair.is_some() {
-            let settings = (&spec.updates, &spec.balancing, &spec.cluster.pair, &spec.cluster.notify);
+            let settings =
+                (&spec.updates, &spec.balancing, &spec.cluster.pair, &spec.cluster.notify, &spec.cluster.tls);
             manifests = postcard::to_extend(&settings, manifests).expect("plain data always serialises");
         }
 

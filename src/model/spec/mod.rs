@@ -179,7 +179,7 @@ impl Spec {
         if !self.cluster.notify.is_empty() {
             return Some("`notify` or `deadMansSwitch`");
         }
-        None
+        self.cluster.tls.is_some().then_some("`tls` in the Cluster")
     }
 
     /// Maps each cloned resource to its clone. For many look-ups this is faster than [`Self::clone_of`], which searches

@@ -49,6 +49,16 @@ pub struct Cluster {
     /// Where notifications go. This is stored in an extension section too.
     #[serde(skip)]
     pub notify: NotifySettings,
+    /// This is stored in an extension section too.
+    #[serde(skip)]
+    pub tls: Option<SiteCertificate>,
+}
+
+/// The site's own certificate for the console and the API. Both files are on every node, and may be the same file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteCertificate {
+    pub certificate_file: String,
+    pub key_file: String,
 }
 
 impl Cluster {
@@ -72,6 +82,7 @@ impl Cluster {
             drift_policy: DriftPolicy::default(),
             scoring: Scoring::default(),
             pair: None,
+            tls: None,
             notify: NotifySettings::default(),
         }
     }

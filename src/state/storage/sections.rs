@@ -294,6 +294,7 @@ impl JsonSections {
         sections.insert_unless_default("pair", PAIR_FEATURE_LEVEL, &spec.cluster.pair);
         sections.insert_unless_default("updates", STRICT_CHECKS_FEATURE_LEVEL, &spec.updates);
         sections.insert_unless_default("balancing", STRICT_CHECKS_FEATURE_LEVEL, &spec.balancing);
+        sections.insert_unless_default("tls", STRICT_CHECKS_FEATURE_LEVEL, &spec.cluster.tls);
         sections.insert_unless_default("notify", STRICT_CHECKS_FEATURE_LEVEL, &spec.cluster.notify);
         sections
     }
@@ -309,6 +310,7 @@ impl JsonSections {
         spec.cluster.pair = self.take("pair")?;
         spec.updates = self.take("updates")?;
         spec.balancing = self.take("balancing")?;
+        spec.cluster.tls = self.take("tls")?;
         spec.cluster.notify = self.take("notify")?;
         self.check_no_unknown_sections()
     }

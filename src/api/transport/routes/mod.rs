@@ -110,6 +110,7 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
         Route::SendKeys => post(console::send_keys::<B>),
         Route::Members => get(members::<B>),
         Route::Rekey => post(rekey::<B>),
+        Route::Ca => get(ca_certificate::<B>),
         Route::Metrics => get(monitoring::metrics::<B>),
         Route::Healthz => get(monitoring::healthz::<B>),
         Route::NotifyTest => post(monitoring::test_notifications::<B>),
@@ -135,19 +136,23 @@ async fn check_access<B: AuthBackend>(
     next: Next,
 ) -> Response {
     let token = match guard.listener {
-        ApiListener::Local => None,
+        ApiListener::Local(_) => None,
         ApiListener::Network => bearer_token(request.headers()),
     };
     let caller = match (guard.listener, &token) {
-        (ApiListener::Local, _) => {
+        (ApiListener::Local(access), _) => {
             let peer = request.extensions().get::<ConnectInfo<socket::SocketPeer>>();
-            Ok(socket::identify_caller(peer.map(|info| &info.0), request.headers()))
+            Ok(socket::identify_caller(peer.map(|info| &info.0), request.headers(), access))
         }
         (ApiListener::Network, Some(token)) => guard.backend.authenticate_bearer(token).await,
         (ApiListener::Network, None) => Err(AuthError::NoToken),
     };
     if !is_allowed(guard.listener, caller.as_ref().ok(), guard.required_access) {
-        return forbidden_error(guard.required_access, caller.err()).into_response();
+        let error = match guard.listener {
+            ApiListener::Local(_) => socket::forbidden_error(guard.required_access),
+            ApiListener::Network => forbidden_error(guard.required_access, caller.err()),
+        };
+        return error.into_response();
     }
     let caller = caller.unwrap_or(Caller { name: "unknown".into(), access: Access::Anyone });
     request.extensions_mut().insert(caller);
@@ -511,4 +516,8 @@ async fn verify_webhook<B: WebhookBackend>(backend: &B, request: Request) -> Res
 
 async fn join<B: AuthBackend>(State(backend): State<Arc<B>>, body: Bytes) -> Result<Vec<u8>, ApiError> {
     backend.join(body.to_vec()).await
+}
+
+async fn ca_certificate<B: AuthBackend>(State(backend): State<Arc<B>>) -> String {
+    backend.ca_certificate()
 }

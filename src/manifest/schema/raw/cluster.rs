@@ -63,12 +63,29 @@ documents! {
         notify: Option<Vec<RawReceiver>>,
         /// A URL that the leader calls regularly, so that another service notices when the whole cluster is down.
         dead_mans_switch: Option<Box<RawDeadMansSwitch>>,
+        /// Your own certificate for the console and the API. Clients get it if they use one of its DNS names.
+        tls: Option<Box<RawSiteCertificate>>,
         /// The disk images and CD-ROM images that guests can use, by name.
         images: Option<BTreeMap<String, RawImage>>,
         /// How the hosts of guests connect to each other for DRBD replication and live migration.
         hosts: Option<RawHosts>,
         /// Default settings for all resources.
         defaults: Option<RawDefaults>,
+    }
+
+    /// A certificate for the console and the API. Each node reads its files again every 10s.
+    struct RawSiteCertificate {
+        /// The certificate and its chain, with the private key unless `key` is set.
+        certificate: RawPemFile,
+        /// The private key.
+        key: Option<RawPemFile>,
+    }
+
+    /// A file in PEM format, which must exist on each node.
+    struct RawPemFile {
+        /// The absolute path of the file.
+        #[schemars(extend("format" = "hafen-path"))]
+        file: String,
     }
 
     /// How the two nodes of a pair break a tie. They take turns, so that they do not try at the same time.

@@ -1,0 +1,34 @@
+//! Serves the API on the local sockets, one for each group of users.
+
+use super::viewer::ViewerBackend;
+use crate::DaemonError;
+use crate::shared::Daemon;
+use hafen_api::Backend;
+use hafen_api::transport::socket::{self, LocalSocket};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+/// Only the main socket is needed to run a cluster, so an error of another one is a warning.
+pub(crate) fn serve_sockets(daemon: &Arc<Daemon>, data_dir: &Path) -> Result<(), DaemonError> {
+    let results = [
+        serve_socket(daemon, data_dir, LocalSocket::OPERATORS, Arc::clone(daemon)),
+        serve_socket(daemon, data_dir, LocalSocket::VIEWERS, Arc::new(ViewerBackend::new(daemon))),
+    ];
+    for error in results.into_iter().filter_map(Result::err) {
+        tracing::warn!(%error, "cannot open the socket for operators or viewers");
+    }
+    serve_socket(daemon, data_dir, LocalSocket::MAIN, Arc::clone(daemon))
+        .map_err(DaemonError::file(&socket::path(data_dir)))
+}
+
+fn serve_socket(daemon: &Daemon, data_dir: &Path, socket: LocalSocket, backend: Arc<impl Backend>) -> io::Result<()> {
+    let Some(listener) = socket.bind(data_dir)? else { return Ok(()) };
+    let shutdown = daemon.shutdown_token().clone().cancelled_owned();
+    tokio::spawn(async move {
+        if let Err(error) = socket.serve(listener, backend, shutdown).await {
+            tracing::error!(%error, "a local socket failed");
+        }
+    });
+    Ok(())
+}
