@@ -1,6 +1,7 @@
 //! End-to-end tests with real daemons, git, agents and power cuts, on machines made of namespaces. They need root.
 
 mod balancer;
+mod clients;
 mod failure;
 mod guests;
 mod lab;

@@ -215,6 +215,41 @@ fn format4_balancer_sample() -> (Entry, State) {
     (Entry { at_ms: 81, commands: vec![command, restart] }, fixture.state)
 }
 
+/// An entry and a state that use what notifications, named tokens and `tls` added to feature level 4.
+fn format4_clients_sample() -> (Entry, State) {
+    use crate::notifications::{DeliveryAttempt, NotificationCommand};
+    use hafen_model::notify::{DeadMansSwitch, MessageFormat, Receiver, Webhook, WebhookUrl};
+
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = 4;
+    let cluster = &mut fixture.manifests.spec.cluster;
+    let webhook = Webhook { url: WebhookUrl::File("/etc/switch".into()), ca: None };
+    let mail = Receiver::Command { command: vec!["sendmail".into()], env: [].into(), format: MessageFormat::Mail };
+    cluster.notify.receivers.insert("mail".into(), mail);
+    cluster.notify.dead_mans_switch = Some(DeadMansSwitch { webhook, interval: DeadMansSwitch::DEFAULT_INTERVAL });
+    cluster.tls = Some(SiteCertificate { certificate_file: "/etc/c.pem".into(), key_file: "/etc/k.pem".into() });
+    fixture.push("2");
+    let role = StoredTokenRole::Viewer;
+    let token =
+        StoredToken { secret_hash: Digest::default(), role, expires_ms: u64::MAX, by: "ann".into(), used_by: None };
+    let details = TokenDetails { name: Some("wall".into()), node: "n1".into() };
+    let attempt = DeliveryAttempt { receiver: "mail".into(), last_number: 1, ended_ms: 7, error: Some("full".into()) };
+    let mut commands = vec![
+        Command::Notification(NotificationCommand::HealthChanged {
+            problems: ["node n3".into()].into(),
+            text: "lost".into(),
+        }),
+        Command::Notification(NotificationCommand::Attempted(attempt)),
+        Command::Notification(NotificationCommand::RetryNow { receiver: "mail".into() }),
+        Command::Token(TokenCommand::Create { id: 9, token, details }),
+    ];
+    for command in &commands {
+        fixture.apply_ok(command.clone());
+    }
+    commands.push(Command::Token(TokenCommand::Revoke { id: 9, by: "ann".into() }));
+    (Entry { at_ms: 82, commands }, fixture.state)
+}
+
 #[test]
 fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
     check_stored_format(1, format1_sample(), include_str!("format1.hex"));
@@ -223,6 +258,7 @@ fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
     check_stored_format(4, format4_sample(), include_str!("format4.hex"));
     check_stored_format(4, format4_pair_sample(), include_str!("format4-pair.hex"));
     check_stored_format(4, format4_balancer_sample(), include_str!("format4-balancer.hex"));
+    check_stored_format(4, format4_clients_sample(), include_str!("format4-clients.hex"));
 }
 
 #[test]

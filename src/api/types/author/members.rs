@@ -54,7 +54,7 @@ impl From<EncryptedKey> for hafen_model::SopsRecipient {
 }
 
 /// Asks the cluster to encrypt data keys for its current members.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RekeyRequest {
     pub data_keys: Vec<DataKey>,

@@ -1,0 +1,103 @@
+//! A webhook, a command and a dead man's switch through the loss of nodes, of the leader and of the quorum.
+
+use super::make_healthy;
+use axum::http::StatusCode;
+use axum::routing::{get, post};
+use axum::{Json, Router, extract::State};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
+use hafen_harness::lab::{CLIENT_ADDRESS, Lab};
+use serde_json::Value;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
+
+const SECRET: &str = "s3cr3t-path";
+
+#[derive(Default)]
+struct Inbox {
+    is_refusing: bool,
+    refused: Vec<Value>,
+    accepted: Vec<Value>,
+    last_switch_call: Option<Instant>,
+}
+
+type SharedInbox = Arc<Mutex<Inbox>>;
+
+async fn receive_message(State(inbox): State<SharedInbox>, Json(message): Json<Value>) -> StatusCode {
+    let mut inbox = inbox.lock().unwrap();
+    let notifications = message["notifications"].as_array().unwrap().clone();
+    if inbox.is_refusing {
+        inbox.refused.extend(notifications);
+        return StatusCode::SERVICE_UNAVAILABLE;
+    }
+    inbox.accepted.extend(notifications);
+    StatusCode::OK
+}
+
+async fn receive_switch_call(State(inbox): State<SharedInbox>) {
+    inbox.lock().unwrap().last_switch_call = Some(Instant::now());
+}
+
+/// Serves until the runtime is dropped.
+fn serve(lab: &Lab, inbox: SharedInbox) -> Runtime {
+    let listener = lab.client_listen(8080);
+    listener.set_nonblocking(true).unwrap();
+    let routes =
+        Router::new().route(&format!("/{SECRET}"), post(receive_message)).route("/ping", get(receive_switch_call));
+    let runtime = Runtime::new().unwrap();
+    runtime.spawn(async { axum::serve(tokio::net::TcpListener::from_std(listener)?, routes.with_state(inbox)).await });
+    runtime
+}
+
+fn find(notifications: &[Value], kind: &str, node: &str) -> Option<Value> {
+    notifications.iter().find(|notification| notification["kind"] == kind && notification["node"] == node).cloned()
+}
+
+#[test]
+fn notifications_outlast_their_leader_and_a_node_reports_its_lost_quorum() {
+    let cluster = Cluster::new(3);
+    let lab = &cluster.lab;
+    let shared_inbox = SharedInbox::default();
+    let _server = serve(lab, shared_inbox.clone());
+    let inbox = || shared_inbox.lock().unwrap();
+    let mail = || std::fs::read_to_string(lab.shared().join("mail")).unwrap();
+    let write_url = |node| lab.node(node).sh(&format!("echo http://{CLIENT_ADDRESS}:8080/{SECRET} >/etc/chat")).ok();
+    write_url("n1");
+    write_url("n2");
+    let settings = format!(
+        "notify: [{{ urlFile: /etc/chat }}, {{ command: [tee, -a, /srv/shared/mail] }}], \
+         deadMansSwitch: {{ url: 'http://{CLIENT_ADDRESS}:8080/ping', interval: 2s }}, \
+         fencing: {{ when: Always, action: 'Off' }}"
+    );
+    make_healthy(&cluster, &settings);
+
+    let test = cluster.hafen("n2", "notify test");
+    assert!(!test.success() && test.stdout.contains("cannot read the secret in `/etc/chat`"), "{}", test.stdout);
+    assert_eq!(test.stdout.matches("delivered").count(), 8, "{}", test.stdout);
+    write_url("n3");
+
+    inbox().is_refusing = true;
+    let leader = cluster.leader("n1").unwrap();
+    let follower = cluster.other_running_node(&leader);
+    lab.node(&follower).off();
+    lab.wait_until(WAIT_TIMEOUT, "the fencing is refused", || find(&inbox().refused, "Fenced", &follower).is_some());
+    lab.node(&follower).on();
+    cluster.settle();
+
+    let leader = cluster.leader(&follower).unwrap();
+    lab.node(&leader).off();
+    inbox().is_refusing = false;
+    lab.wait_until(WAIT_TIMEOUT, "a new leader sends", || find(&inbox().accepted, "Fenced", &leader).is_some());
+    let refused = find(&inbox().refused, "Fenced", &follower);
+    assert_eq!(find(&inbox().accepted, "Fenced", &follower), refused);
+    lab.wait_until(WAIT_TIMEOUT, "a mail names the problem", || mail().contains(&format!("degraded\n  {leader} ")));
+    assert!(inbox().last_switch_call.unwrap().elapsed() < Duration::from_secs(5));
+
+    lab.node(&cluster.other_running_node(&follower)).off();
+    lab.wait_until(WAIT_TIMEOUT, "the last node sends", || find(&inbox().accepted, "QuorumLost", &follower).is_some());
+    assert!(inbox().last_switch_call.unwrap().elapsed() > Duration::from_secs(5));
+
+    for text in lab.nodes().iter().map(|node| node.logs()).chain([mail(), cluster.events(&follower)]) {
+        assert!(!text.contains(SECRET), "{text}");
+    }
+}
