@@ -45,8 +45,12 @@ pub(super) async fn send_due(
     clock_ms: impl Fn() -> u64 + Copy,
 ) -> Vec<DeliveryAttempt> {
     let mut attempts = Vec::new();
-    for (name, batch) in outbox.due_batches(clock_ms()) {
+    for (name, mut batch) in outbox.due_batches(clock_ms()) {
         let Some(receiver) = cluster.notify.receivers.get(&name) else { continue };
+        // An alert agent takes one notification. Each needs its own result, or a failure would repeat the earlier ones.
+        if matches!(receiver, Receiver::Command { format: MessageFormat::Pacemaker, .. }) {
+            batch.notifications.truncate(1);
+        }
         attempts.push(async move {
             let message = Message { cluster: &cluster.name, sender: &daemon.node_config().name, batch: &batch };
             let error = send(receiver, message).await.err().map(|error| error.to_string());

@@ -1,6 +1,6 @@
 //! A listing of manifests as they were written: every field of every document, with its file and line.
 
-use crate::text::redact::SecretRedactor;
+use crate::text::redact::{SecretRedactor, redact_urls};
 use crate::{Kind, Origin};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -43,8 +43,12 @@ impl ManifestListing {
         let mut redacted_listing = self.clone();
         let objects =
             redacted_listing.objects.values_mut().flat_map(|documents_by_name| documents_by_name.values_mut());
-        for field in objects.flat_map(|document| document.fields.values_mut()) {
+        for (path, field) in objects.flat_map(|document| &mut document.fields) {
             field.value = redactor.redact_field(&field.name, &field.value);
+            // Whoever knows the URL of a webhook can use it, and any part of the URL may be the secret.
+            if path.starts_with("notify[") || path.starts_with("deadMansSwitch.") {
+                field.value = redact_urls(&field.value);
+            }
         }
         redacted_listing
     }

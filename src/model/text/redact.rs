@@ -72,6 +72,12 @@ pub fn redact(text: &str) -> String {
     redact_assignments(&redact_url_passwords(text))
 }
 
+/// Hides each word that contains a URL.
+pub(crate) fn redact_urls(text: &str) -> String {
+    let words: Vec<&str> = text.split(' ').map(|word| if word.contains("://") { REDACTED } else { word }).collect();
+    words.join(" ")
+}
+
 fn redact_url_passwords(text: &str) -> String {
     let mut redacted_text = String::new();
     let mut remaining_text = text;

@@ -12,7 +12,7 @@ mod tests;
 pub use outbox::{Batch, DeliveryAttempt, Notification, NotificationKind, NotificationOutbox};
 
 use crate::apply::ApplyContext;
-use crate::{EventKind, Refusal, State};
+use crate::{EventKind, OverrideKind, OverrideScope, Refusal, State};
 use hafen_model::{BootId, NodeId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,8 +86,14 @@ impl State {
 
     pub(crate) fn notify_of_failed_fencing(&mut self, ctx: &ApplyContext<'_>, node: &NodeId, boot: &BootId) {
         let has_boot_ended = self.nodes.get(node).is_none_or(|member| member.has_boot_ended(boot));
+        // A failed test must not hide a real failure, which may come months later in the same boot.
+        let scope = OverrideScope::Node(node.clone());
+        let is_test = self
+            .overrides
+            .values()
+            .any(|entry| entry.scope == scope && matches!(entry.kind, OverrideKind::TestFence { .. }));
         let Notifications { outbox, failed_fencing, .. } = &mut self.notifications;
-        if has_boot_ended || !outbox.has_receivers() || failed_fencing.get(node) == Some(boot) {
+        if has_boot_ended || is_test || !outbox.has_receivers() || failed_fencing.get(node) == Some(boot) {
             return;
         }
         failed_fencing.insert(node.clone(), boot.clone());

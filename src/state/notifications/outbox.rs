@@ -76,6 +76,7 @@ pub struct DeliveryAttempt {
 #[serde(default)]
 struct ReceiverRecord {
     delivered_number: u64,
+    /// The newest notification that was queued at the last attempt.
     attempted_number: u64,
     next_attempt_ms: u64,
     /// When the receiver may get a whole burst again.
@@ -133,10 +134,10 @@ impl NotificationOutbox {
         if attempt.last_number <= record.delivered_number || attempt.last_number > self.last_number {
             return;
         }
-        record.attempted_number = attempt.last_number;
+        record.attempted_number = self.last_number;
         match &attempt.error {
             Some(error) => record.record_failure(attempt.ended_ms, error),
-            None => record.record_delivery(attempt.ended_ms),
+            None => record.record_delivery(attempt.ended_ms, attempt.last_number),
         }
         self.remove_delivered();
     }
@@ -166,8 +167,8 @@ impl NotificationOutbox {
 }
 
 impl ReceiverRecord {
-    fn record_delivery(&mut self, now_ms: u64) {
-        self.delivered_number = self.attempted_number;
+    fn record_delivery(&mut self, now_ms: u64, last_number: u64) {
+        self.delivered_number = last_number;
         self.burst_restored_ms = self.burst_restored_ms.max(now_ms).saturating_add(MESSAGE_INTERVAL_MS);
         self.next_attempt_ms = self.burst_restored_ms.saturating_sub((MESSAGE_BURST - 1) * MESSAGE_INTERVAL_MS);
         self.failure_count = 0;

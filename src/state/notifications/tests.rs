@@ -60,6 +60,17 @@ fn a_cluster_without_receivers_stores_nothing_new() {
 }
 
 #[test]
+fn a_failed_test_does_not_hide_a_real_failure() {
+    let mut fixture = cluster_with_receiver();
+    let (scope, kind) = (OverrideScope::Node("n3".into()), OverrideKind::TestFence { level: 0 });
+    fixture.apply_ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None });
+    let attempt = fixture.fence("n3", "n1");
+    fixture.report_fence_result(attempt, FenceOutcome::Failed(String::new())).unwrap();
+    assert_eq!(queued_kinds(&fixture), []);
+    assert!(fixture.state.notifications.failed_fencing.is_empty());
+}
+
+#[test]
 fn a_planned_reboot_is_not_reported() {
     let mut fixture = cluster_with_receiver();
     fixture.apply_ok(Command::Leave { node: "n3".into(), incarnation: fixture.state.nodes["n3"].incarnation.clone() });

@@ -28,7 +28,7 @@ fn a_token_works_on_every_node_until_it_is_revoked_and_curl_verifies_both_certif
         lab.wait_until(WAIT_TIMEOUT, target, || status_code(target) == "200");
     }
 
-    assert_eq!(cluster.hafen("n2", "token --list | grep wall | tr -s ' '").ok(), "wall viewer root on n1 never");
+    assert_eq!(cluster.hafen("n2", "token --list | grep wall | xargs").ok(), "wall viewer root on n1 never");
     cluster.hafen("n2", "token --revoke wall").ok();
     assert_eq!(status_code("--cacert ca.pem https://n2"), "403");
     assert!(cluster.events("n2").contains("root revoked the token wall"));

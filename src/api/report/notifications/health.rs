@@ -5,7 +5,9 @@
 
 use crate::single_line;
 use crate::types::{Health, ProblemKind, StatusView};
+use hafen_model::Digest;
 use hafen_model::text::excerpt::shorten;
+use hafen_state::Phase;
 use hafen_state::notifications::NotificationCommand;
 use std::collections::BTreeSet;
 
@@ -17,12 +19,24 @@ const MAX_SUBJECTS: usize = 200;
 
 /// The command that reports this status, unless it has the same problems. It must be the status of a viewer.
 pub fn health_change(status: &StatusView, reported_problems: &BTreeSet<String>) -> Option<NotificationCommand> {
+    let mut subjects: Vec<String> = status.detected_problems.iter().map(|problem| subject(&problem.kind)).collect();
+    let mut descriptions = status.problems.clone();
+    // A restart after a failure is no problem of the status, but it may take minutes.
+    for row in status.resources.iter().filter(|row| row.fail_count > 0 && row.has_phase(Phase::Starting)) {
+        subjects.push(format!("instance {}", row.instance));
+        descriptions.push(format!(
+            "{} has failed, and is starting. Next: run `hafen logs {}`",
+            row.instance,
+            row.resource()
+        ));
+    }
     let text = match status.health {
-        Health::Healthy => single_line(&status.summary),
-        Health::Degraded => problem_lines(&status.problems).join("\n"),
-        Health::Converging | Health::Unconfigured | Health::NoQuorum => return None,
+        Health::Unconfigured | Health::NoQuorum => return None,
+        Health::Converging if subjects.is_empty() => return None,
+        Health::Healthy if subjects.is_empty() => single_line(&status.summary),
+        Health::Healthy | Health::Converging | Health::Degraded => problem_lines(&descriptions).join("\n"),
     };
-    let problems = status.detected_problems.iter().take(MAX_SUBJECTS).map(|problem| subject(&problem.kind)).collect();
+    let problems = subjects.into_iter().take(MAX_SUBJECTS).collect();
     (problems != *reported_problems).then_some(NotificationCommand::HealthChanged { problems, text })
 }
 
@@ -66,12 +80,14 @@ fn subject(problem: &ProblemKind) -> String {
         Kind::RolledBack { revision, .. } => format!("rollback {revision}"),
         Kind::ReceiverFailing { receiver, .. } => format!("receiver {receiver}"),
         Kind::DiskFaulty { disk, .. } => format!("disk {disk}"),
-        Kind::Alarm { message, .. } => format!("alarm {}", hafen_model::Digest::of(message.as_bytes())),
+        Kind::Alarm { message, .. } => format!("alarm {}", Digest::of(message.as_bytes())),
         Kind::FencingDisabled | Kind::FencingUntested { .. } => "fencing".to_owned(),
         Kind::TargetUnconfirmed { .. } | Kind::NoGoodTarget { .. } => "target".to_owned(),
-        Kind::ConfigFiles { .. } => "files".to_owned(),
         Kind::ForgeUnreachable { .. } => "forge".to_owned(),
-        Kind::Condition { .. } => "daemon".to_owned(),
+        // These exist only as messages, whose numbers change while the problem lasts.
+        Kind::ConfigFiles { message, .. } | Kind::Condition { message } => {
+            format!("message {}", Digest::of(message.replace(|c: char| !c.is_alphabetic(), "").as_bytes()))
+        }
     }
 }
 
@@ -84,6 +100,20 @@ mod tests {
         ProblemKind::DeviceUnusable { device: device.into(), nodes: vec!["n1".into()], reason: reason.into() }
     }
 
+    fn condition(message: &str) -> ProblemKind {
+        ProblemKind::Condition { message: message.into() }
+    }
+
+    #[test]
+    fn a_start_is_a_change_only_after_a_failure() {
+        let mut state = healthy_state();
+        state.claims.values_mut().for_each(|claim| claim.phase = Phase::Starting);
+        let mut status = status_of(&state, DEFAULT_CONTEXT);
+        assert_eq!(health_change(&status, &BTreeSet::new()), None);
+        status.resources[0].fail_count = 1;
+        assert!(health_change(&status, &BTreeSet::new()).is_some());
+    }
+
     #[test]
     fn another_problem_is_a_change_but_another_text_is_not() {
         let mut reported_problems = BTreeSet::new();
@@ -92,6 +122,9 @@ mod tests {
             (vec![unusable("a", "refused")], true),
             (vec![unusable("a", "timed out")], false),
             (vec![unusable("a", "timed out"), unusable("b", "refused")], true),
+            (vec![condition("9.5 MiB are free")], true),
+            (vec![condition("8 MiB are free")], false),
+            (vec![condition("8 MiB are free"), condition("the clock is off")], true),
             (vec![], true),
         ] {
             let status = status_of(&healthy_state(), StatusContext { conditions, ..DEFAULT_CONTEXT });

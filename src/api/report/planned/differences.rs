@@ -165,6 +165,16 @@ mod tests {
     }
 
     #[test]
+    fn the_urls_of_receivers_are_never_shown() {
+        let listing = listing_of(
+            "kind: Cluster\nmetadata: { name: c }\nspec:\n  deadMansSwitch: { url: 'https://s3cret.example' }\n  \
+             notify: [{ url: 'https://a/s3cret' }, { command: [curl, 'https://a/s3cret'], env: { A: 'http://s3cret' } }]",
+        );
+        let text = diff_lines(&ManifestListing::default(), &listing).concat();
+        assert!(text.contains("curl") && !text.contains("s3cret"), "{text}");
+    }
+
+    #[test]
     fn fields_redacted_on_the_old_side_are_listed_as_not_compared() {
         let text = "password: s3cret, options: \"user=a,password=s3cret\", ip: one";
         let old_listing = listing_of(&resource("a", text)).redacted();

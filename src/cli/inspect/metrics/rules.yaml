@@ -15,7 +15,9 @@ groups:
           description: Nothing can fail over. Run `hafen status` on a node that is still up.
 
       - alert: HafenClusterUnreachable
-        expr: max by (cluster) (max_over_time(hafen_quorum{cluster!=""}[1d])) unless on (cluster) hafen_quorum
+        expr: >-
+          max by (cluster) (max_over_time(hafen_quorum{cluster!=""}[1d]) unless on (instance) hafen_quorum)
+          unless on (cluster) hafen_quorum
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -70,10 +72,9 @@ groups:
 
       - alert: HafenResourceFailed
         expr: >-
-          max by (cluster, resource, node) (
-            (hafen_resource_failures > 0 unless hafen_resource_failures <= hafen_resource_failures offset 15m)
-            and on (cluster, instance) instance:hafen_quorum:current
-          )
+          max by (cluster, resource, node) (hafen_resource_failures) > 0
+          unless max by (cluster, resource, node) (hafen_resource_failures)
+            <= max by (cluster, resource, node) (hafen_resource_failures offset 15m)
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.cluster }}: {{ $labels.resource }} has failed on {{ $labels.node }}"

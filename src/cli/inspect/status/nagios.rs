@@ -30,9 +30,10 @@ async fn read_status(context: &CliContext) -> Result<(StatusView, usize), CliErr
 
 fn check(status: &StatusView, down_count: usize) -> (Exit, String) {
     let (exit, label) = match status.health {
+        _ if down_count > 0 => (CRITICAL, "CRITICAL"),
         Health::Healthy | Health::Converging | Health::Unconfigured => (Exit::Ok, "OK"),
-        Health::Degraded if down_count == 0 => (WARNING, "WARNING"),
-        Health::Degraded | Health::NoQuorum => (CRITICAL, "CRITICAL"),
+        Health::Degraded => (WARNING, "WARNING"),
+        Health::NoQuorum => (CRITICAL, "CRITICAL"),
     };
     let online_nodes =
         status.nodes.iter().filter(|node| node.membership == MembershipView::Online && node.last_known_ms.is_none());
@@ -63,7 +64,8 @@ mod tests {
     #[test]
     fn a_degraded_cluster_is_critical_only_if_a_resource_is_down() {
         let exit = |health, down_count| check(&StatusView { health, ..healthy_status() }, down_count).0;
-        assert_eq!(exit(Health::Converging, 1), Exit::Ok);
+        assert_eq!(exit(Health::Converging, 0), Exit::Ok);
+        assert_eq!(exit(Health::Converging, 1), CRITICAL);
         assert_eq!(exit(Health::Degraded, 0), WARNING);
         assert_eq!(exit(Health::Degraded, 1), CRITICAL);
         assert_eq!(exit(Health::NoQuorum, 0), CRITICAL);
