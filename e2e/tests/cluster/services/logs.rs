@@ -151,6 +151,11 @@ fn no_route_shows_output_to_a_viewer(cluster: &Cluster) {
         let body = if method == "POST" { "-H 'content-type: application/json' -d @/srv/shared/plan.json" } else { "" };
         // A stream never ends, so the time limit of curl ends it.
         let (query, seconds) = if template.ends_with("/follow") { ("?after=0", 1) } else { ("", 20) };
+        let expected_text = match route {
+            Route::Metrics => "# EOF",
+            Route::Ca => "BEGIN CERTIFICATE",
+            _ => "\"kind\"",
+        };
         for path in paths {
             assert!(!path.contains('{'), "this test has no value for a parameter of {path}");
             let command = format!(
@@ -158,7 +163,7 @@ fn no_route_shows_output_to_a_viewer(cluster: &Cluster) {
                  'https://10.77.0.11:7443{path}{query}'"
             );
             let answer = n1.sh(&command).stdout;
-            assert!(answer.trim_end().ends_with(" 200") && answer.contains("\"kind\""), "{path}: {answer}");
+            assert!(answer.trim_end().ends_with(" 200") && answer.contains(expected_text), "{path}: {answer}");
             assert!(!answer.contains(MARKER), "{path}: {answer}");
         }
     }
