@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::measure::{RUNS, cpu_time, measure_outage, print_row};
+use crate::measure::{RUNS, TIME_AT_REST, cpu_time, cpu_time_of_children, measure_outage, print_row};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{quickstart, with_high_fence_limit};
 
@@ -151,6 +151,36 @@ fn bench_pushes() {
     print_row("100 resources added by one push: applied to the last start", vec![last_start_delay]);
 }
 
+/// The processor time of a push, in git and in the daemon with its children, at the start and after many pushes.
+#[test]
+fn bench_push_cost_over_time() {
+    /// About as many pushes lie between two repacks, so that a sample has its share of them.
+    const PUSHES_PER_SAMPLE: u32 = 20;
+    let cluster = Cluster::with(3, &quickstart());
+    cluster.settle();
+    let n1 = cluster.lab.node("n1");
+    let pid = n1.daemon_pid().expect("it runs");
+    let mut push_count = 1;
+    let mut push = |count: u32| {
+        let script = format!(
+            "cd /root/manifests; TIMEFORMAT='%3U %3S'; for number in $(seq {push_count} {}); do \
+             echo \"# $number\" >>cluster.yaml; git -c gc.auto=0 commit -qam $number; \
+             {{ time git push -q /var/lib/hafen/repo.git main >/dev/null 2>&1; }} 2>&1 || exit 1; done",
+            push_count + count - 1
+        );
+        push_count += count;
+        let daemon_before = cpu_time(pid) + cpu_time_of_children(pid);
+        let times = n1.sh_for(&script, Duration::from_secs(u64::from(count) * 5)).ok();
+        let git_seconds: f64 = times.split_whitespace().map(|word| word.parse::<f64>().expect("a number")).sum();
+        (cpu_time(pid) + cpu_time_of_children(pid) - daemon_before + Duration::from_secs_f64(git_seconds)) / count
+    };
+    let early_cost = push(PUSHES_PER_SAMPLE);
+    push(1_000 - PUSHES_PER_SAMPLE * 3 / 2);
+    let late_cost = push(PUSHES_PER_SAMPLE);
+    let ratio = late_cost.as_secs_f64() / early_cost.as_secs_f64();
+    println!("\nCPU of a push: {early_cost:.1?} around push 10, {late_cost:.1?} around push 1,000: {ratio:.2} times");
+}
+
 /// The processor time in nanoseconds and the number of wake-ups of a daemon so far, by thread name. A thread whose
 /// files cannot be read any more counts as zero.
 fn usage_by_thread(pid: i32) -> std::collections::BTreeMap<String, (u64, u64)> {
@@ -184,18 +214,17 @@ fn bench_at_rest() {
         let leader = cluster.leader("n1").unwrap_or_default();
         let pids = ["n1", "n2", "n3"].map(|name| (name, cluster.lab.node(name).daemon_pid().expect("it runs")));
         let usage_before = pids.map(|(_, pid)| (cpu_time(pid), usage_by_thread(pid)));
-        let measuring_time = Duration::from_secs(30);
-        std::thread::sleep(measuring_time);
+        std::thread::sleep(TIME_AT_REST);
         for ((name, pid), (cpu_before, usage_before)) in pids.into_iter().zip(usage_before) {
-            let cpu_percent = (cpu_time(pid) - cpu_before).as_secs_f64() / measuring_time.as_secs_f64() * 100.0;
+            let cpu_percent = (cpu_time(pid) - cpu_before).as_secs_f64() / TIME_AT_REST.as_secs_f64() * 100.0;
             let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it lives");
             let rss = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default().trim();
             let format_thread = |(thread, (ns, wakeups)): (String, (u64, u64))| {
                 let (ns_before, wakeups_before) = usage_before.get(&thread).copied().unwrap_or_default();
-                let cpu_percent = ns.saturating_sub(ns_before) as f64 / measuring_time.as_nanos() as f64 * 100.0;
+                let cpu_percent = ns.saturating_sub(ns_before) as f64 / TIME_AT_REST.as_nanos() as f64 * 100.0;
                 format!(
                     "{thread} {cpu_percent:.2} {:.0}",
-                    wakeups.saturating_sub(wakeups_before) as f64 / measuring_time.as_secs_f64()
+                    wakeups.saturating_sub(wakeups_before) as f64 / TIME_AT_REST.as_secs_f64()
                 )
             };
             let thread_texts: Vec<String> = usage_by_thread(pid).into_iter().map(format_thread).collect();

@@ -7,6 +7,8 @@ use hafen_harness::lab::ProbeKind;
 
 /// With this many runs, a single stall does not change the median.
 pub const RUNS: usize = 5;
+/// How long the cost of an idle cluster is measured.
+pub const TIME_AT_REST: Duration = Duration::from_secs(30);
 
 /// Prints one line of the table: median, minimum and maximum.
 pub fn print_row(label: &str, mut durations: Vec<Duration>) {
@@ -36,4 +38,19 @@ pub fn measure_outage(cluster: &Cluster, cause_fault: impl FnOnce(), is_service_
 pub fn cpu_time(pid: i32) -> Duration {
     let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid)).expect("it lives");
     Duration::from(nix::time::clock_gettime(clock).expect("it lives"))
+}
+
+/// Processor time of the children that a process has waited for.
+pub fn cpu_time_of_children(pid: i32) -> Duration {
+    /// `USER_HZ` is 100 on every architecture that hafen runs on.
+    const TICK: Duration = Duration::from_millis(10);
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it lives");
+    let (_, fields_after_name) = stat.rsplit_once(") ").expect("the name is in parentheses");
+    // These are `cutime` and `cstime`, the fields 16 and 17 in proc(5).
+    TICK * fields_after_name
+        .split(' ')
+        .skip(13)
+        .take(2)
+        .map(|ticks| ticks.parse::<u32>().expect("a number"))
+        .sum::<u32>()
 }

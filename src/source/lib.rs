@@ -25,6 +25,7 @@ mod edit;
 mod error;
 mod fetch;
 mod hooks;
+mod maintenance;
 mod pack;
 mod pack_parts;
 mod process;

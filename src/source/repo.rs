@@ -196,8 +196,7 @@ impl Repo {
         Ok(revisions)
     }
 
-    /// Stops protecting a revision. The next [`Repo::collect_garbage`] may remove its objects if nothing else needs
-    /// them.
+    /// Stops protecting a revision. A `git gc` may then remove its objects if nothing else needs them.
     pub fn remove_gc_protection(&self, revision: &Revision) -> Result<(), SourceError> {
         let git = self.open_libgit2()?;
         parse_oid(revision)?;
@@ -206,18 +205,6 @@ impl Repo {
             Err(error) if error.code() == ErrorCode::NotFound => Ok(()),
             Err(error) => Err(self.git_error("removing a ref", error)),
         }
-    }
-
-    /// Runs `git gc` if there are many packs. Call it about once a day, at a quiet time.
-    ///
-    /// git never does this by itself in this repository (`gc.auto=0`), so that no push has to wait for it.
-    pub fn collect_garbage(&self, timeout: Duration) -> Result<(), SourceError> {
-        let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        let args = ["-c", "gc.auto=6700", "-c", "gc.autoDetach=false", "gc", "--auto", "--quiet"];
-        let git_call =
-            GitCall { name: "gc", operation: "packing objects", git_dir: &self.path, args: &args, env: &[], timeout };
-        process::run(&git_call).inspect_err(|_| self.remove_temp_packs())?;
-        Ok(())
     }
 
     /// Creates a `Repo` without opening it. The path is made absolute, because git runs with the repository as its

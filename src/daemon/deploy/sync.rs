@@ -89,6 +89,19 @@ pub(crate) async fn sync_local_repo(daemon: Arc<Daemon>, local_revision: watch::
     }
 }
 
+/// Keeps the repository small, by a check after each new revision. It runs beside [`sync_local_repo`], so that a slow
+/// repack delays no later revision.
+pub(crate) async fn collect_garbage(daemon: Arc<Daemon>, mut local_revision: watch::Receiver<Option<Revision>>) {
+    while local_revision.changed().await.is_ok() {
+        let state = daemon.log().state();
+        let targets = state.target.iter().chain(&state.last_good);
+        let needed_revisions: Vec<Revision> = targets.map(|target| target.revision.clone()).collect();
+        if let Err(error) = run_git(daemon.repo(), move |repo| repo.collect_garbage(&needed_revisions)).await {
+            tracing::warn!(%error, "cannot combine the packs of the git repository");
+        }
+    }
+}
+
 /// Sets `main` to this revision. Gets missing objects from any peer that has them.
 async fn update_main_branch(daemon: &Daemon, revision: &Revision) -> Result<(), MainBranchUpdateError> {
     let main_tip_revision = run_git(daemon.repo(), |repo| repo.main_tip()).await?;

@@ -5,7 +5,6 @@ use super::disk::random_bytes;
 use super::{GitFixture, git};
 use hafen_model::Revision;
 use std::path::Path;
-use std::time::Duration;
 
 /// The packs and temporary files of a repository. Tests compare them to see that nothing was added.
 fn object_files(repo: &Repo) -> Vec<String> {
@@ -166,22 +165,26 @@ fn writers_of_the_same_ref_wait_for_each_other() {
 }
 
 #[test]
-fn garbage_collection_joins_many_packs() {
+fn garbage_collection_bounds_packs_and_refs_and_loses_no_commit() {
     let fixture = GitFixture::new();
     let repo = fixture.repo();
-    let mut previous_revision = None;
+    let mut revisions: Vec<Revision> = Vec::new();
     for number in 0..55 {
         fixture.write("a.yaml", number.to_string());
         let revision = fixture.commit("again");
-        let known_revisions: Vec<_> = previous_revision.iter().cloned().collect();
+        let known_revisions = Vec::from_iter(revisions.last().cloned());
         repo.install_pack(&fixture.clone_as_repo().pack(&revision, &known_revisions).unwrap(), &revision).unwrap();
-        previous_revision = Some(revision);
+        revisions.push(revision);
+        // The newest revision is stored for a push that the log has not committed yet.
+        if let [first, .., deployed, pending] = revisions.as_slice() {
+            repo.set_main_branch(deployed).unwrap();
+            repo.collect_garbage(std::slice::from_ref(first)).unwrap();
+            let protected_revisions = repo.protected_revisions().unwrap();
+            assert!(protected_revisions.contains(first) && protected_revisions.contains(pending));
+            assert!(protected_revisions.len() < 30 && repo.pack_count() < 30, "after {number} pushes");
+        }
     }
-    repo.collect_garbage(Duration::from_secs(60)).unwrap();
-    let pack_count = object_files(&repo).iter().filter(|name| name.ends_with(".pack")).count();
-    assert!(pack_count <= 2, "{pack_count}");
-    assert_eq!(repo.protected_revisions().unwrap().len(), 55);
-    assert_eq!(repo.log(&previous_revision.unwrap(), 100).unwrap().len(), 55);
+    assert_eq!(repo.log(revisions.last().unwrap(), 100).unwrap().len(), 55);
 }
 
 /// A repository with two commits of files that do not compress.
