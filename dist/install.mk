@@ -8,6 +8,8 @@ DESTDIR ?=
 BIN ?= target/dist/hafen
 UNITDIR ?= $(PREFIX)/lib/systemd/system
 SYSUSERSDIR ?= $(PREFIX)/lib/sysusers.d
+SYSCONFDIR ?= $(if $(filter /usr /usr/local,$(PREFIX)),,$(PREFIX))/etc
+NEEDRESTARTDIR ?= $(SYSCONFDIR)/needrestart/conf.d
 MANDIR ?= $(PREFIX)/share/man/man1
 BASHDIR ?= $(PREFIX)/share/bash-completion/completions
 ZSHDIR ?= $(PREFIX)/share/zsh/site-functions
@@ -18,15 +20,21 @@ SCHEMADIR ?= $(PREFIX)/share/hafen/schemas
 INSTALL ?= install
 
 CARGO_DEB = target/deb-lab/bin/cargo-deb
-# dpkg sorts 0.3.0~dev before 0.3.0, but 0.3.0-dev after it.
-DEB_VERSION = $(subst -,~,$(shell sed -n 's/^version = "\(.*\)"$$/\1/p' Cargo.toml))-1
+# dpkg and rpm sort 0.3.0~dev before 0.3.0.
+PACKAGE_VERSION = $(subst -,~,$(shell sed -n 's/^version = "\(.*\)"$$/\1/p' Cargo.toml))
 
-.PHONY: deb install uninstall
+.PHONY: deb rpm install uninstall
 
 deb: $(if $(filter target/dist/hafen,$(BIN)),dist) $(CARGO_DEB) ## build a Debian package in target/debian (BIN= packs another build)
 	rm -rf target/package target/debian
 	$(MAKE) -s install PREFIX=/usr DESTDIR=target/package ZSHDIR=/usr/share/zsh/vendor-completions
-	$(CARGO_DEB) --package hafen --deb-version '$(DEB_VERSION)' --no-build --locked --fast --compress-system
+	$(CARGO_DEB) --package hafen --deb-version '$(PACKAGE_VERSION)-1' --no-build --locked --fast --compress-system
+
+rpm: $(if $(filter target/dist/hafen,$(BIN)),dist) deps-rpm ## build an rpm in target/rpm, on the distribution that it is for (BIN= packs another build)
+	rm -rf target/package target/rpm
+	$(MAKE) -s install PREFIX=/usr DESTDIR=target/package
+	rpmbuild -bb --quiet --define '_topdir $(CURDIR)/target/rpm' --define '_rpmdir $(CURDIR)/target/rpm' \
+	  --define 'hafen_version $(PACKAGE_VERSION)' --define 'hafen_files $(CURDIR)/target/package' dist/hafen.spec
 
 $(CARGO_DEB):
 	$(CARGO) install --locked --debug --no-default-features --root target/deb-lab cargo-deb@3.8.0
@@ -41,6 +49,7 @@ install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
 	done
 	$(INSTALL) -D -m 0644 dist/sessions.conf $(DESTDIR)$(UNITDIR)/session-.scope.d/hafen.conf
 	$(INSTALL) -D -m 0644 dist/sysusers.conf $(DESTDIR)$(SYSUSERSDIR)/hafen.conf
+	$(INSTALL) -D -m 0644 dist/needrestart.conf $(DESTDIR)$(NEEDRESTARTDIR)/hafen.conf
 	$(BIN) man --out $(DESTDIR)$(MANDIR)
 	$(BIN) completion bash > $(DESTDIR)$(BASHDIR)/hafen
 	$(BIN) completion zsh > $(DESTDIR)$(ZSHDIR)/_hafen
@@ -56,6 +65,7 @@ install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
 uninstall: ## remove what `install` installed; data in /var/lib/hafen stays
 	rm -f $(DESTDIR)$(PREFIX)/bin/hafen $(DESTDIR)$(UNITDIR)/hafen.service $(DESTDIR)$(UNITDIR)/hafen-shutdown.service
 	rm -f $(DESTDIR)$(UNITDIR)/session-.scope.d/hafen.conf $(DESTDIR)$(SYSUSERSDIR)/hafen.conf
+	rm -f $(DESTDIR)$(NEEDRESTARTDIR)/hafen.conf
 	rm -f $(DESTDIR)$(MANDIR)/hafen.1 $(DESTDIR)$(MANDIR)/hafen-*.1
 	rm -f $(DESTDIR)$(BASHDIR)/hafen $(DESTDIR)$(ZSHDIR)/_hafen $(DESTDIR)$(FISHDIR)/hafen.fish
 	rm -rf $(DESTDIR)$(DOCDIR) $(DESTDIR)$(EXAMPLEDIR) $(DESTDIR)$(SCHEMADIR)
