@@ -3,12 +3,14 @@
 use super::types::{ApiVersion, ErrorKind};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use hafen_model::open_enum::allow_other_values;
 use hafen_model::text::suggest;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The kind of an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum ErrorCode {
     /// The request is not valid.
     Usage,
@@ -27,6 +29,9 @@ pub enum ErrorCode {
     NotPlaced,
     /// A bug in hafen.
     Internal,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 impl ErrorCode {
@@ -38,7 +43,7 @@ impl ErrorCode {
             Self::NoQuorum => StatusCode::SERVICE_UNAVAILABLE,
             Self::Unsafe | Self::Refused | Self::NotPlaced => StatusCode::CONFLICT,
             Self::Unknown | Self::TimedOut => StatusCode::GATEWAY_TIMEOUT,
-            Self::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::Internal | Self::Other => StatusCode::INTERNAL_SERVER_ERROR,
         }
     }
 }

@@ -178,7 +178,7 @@ impl From<ApiError> for CliError {
     fn from(error: ApiError) -> Self {
         let kind = match error.code {
             ErrorCode::Usage => CliErrorKind::Usage,
-            ErrorCode::Forbidden | ErrorCode::Refused => CliErrorKind::Failed,
+            ErrorCode::Forbidden | ErrorCode::Refused | ErrorCode::Other => CliErrorKind::Failed,
             ErrorCode::NoSuchObject => CliErrorKind::NoSuchObject,
             ErrorCode::NoQuorum => CliErrorKind::NoQuorum,
             ErrorCode::Unsafe => CliErrorKind::Unsafe,

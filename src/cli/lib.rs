@@ -109,6 +109,7 @@ enum CliCommand {
     Secret(author::secret::SecretArgs),
     New(author::new::NewArgs),
     Keys(cluster::keys::KeysArgs),
+    Upgrade(cluster::upgrade::UpgradeArgs),
     Notify(operate::notify::NotifyArgs),
     Metrics(inspect::metrics::MetricsArgs),
 }
@@ -133,6 +134,8 @@ enum OutputFormat {
 #[derive(Debug)]
 struct CliContext {
     data_dir: PathBuf,
+    /// The version of this program, as the status shows it for a node.
+    version: String,
 }
 
 impl CliContext {
@@ -167,7 +170,7 @@ pub fn main_with_commit(commit: Option<&str>) -> ExitCode {
 
 fn parse_and_run(commit: Option<&str>) -> Exit {
     match parse(std::env::args_os(), commit) {
-        Ok(cli) => dispatch(cli).unwrap_or_else(|error| error.report()),
+        Ok(cli) => dispatch(cli, commit).unwrap_or_else(|error| error.report()),
         Err(error) => report_clap_error(&error),
     }
 }
@@ -181,6 +184,15 @@ fn version(commit: Option<&str>) -> String {
     let version_number = env!("CARGO_PKG_VERSION");
     match commit {
         Some(commit) => format!("{version_number} ({commit})"),
+        None => version_number.to_owned(),
+    }
+}
+
+/// The version with the hash of the commit as its build metadata, such as `0.3.0+1a2b3c4`.
+fn semantic_version(commit: Option<&str>) -> String {
+    let version_number = env!("CARGO_PKG_VERSION");
+    match commit.and_then(|hash_and_date| hash_and_date.split(' ').next()) {
+        Some(hash) => format!("{version_number}+{hash}"),
         None => version_number.to_owned(),
     }
 }
@@ -203,13 +215,13 @@ fn report_clap_error(error: &clap::Error) -> Exit {
 }
 
 /// Runs the chosen command.
-fn dispatch(cli: Cli) -> Result<Exit, CliError> {
+fn dispatch(cli: Cli, commit: Option<&str>) -> Result<Exit, CliError> {
     match cli.color {
         Color::Auto => anstream::ColorChoice::Auto.write_global(),
         Color::Always => anstream::ColorChoice::Always.write_global(),
         Color::Never => anstream::ColorChoice::Never.write_global(),
     }
-    let context = CliContext { data_dir: cli.data_dir };
+    let context = CliContext { data_dir: cli.data_dir, version: semantic_version(commit) };
     match &cli.command {
         CliCommand::Validate(args) => Ok(author::validate::run_with_agent_catalogue(args, read_agent_catalogue)),
         CliCommand::Fmt(args) => author::fmt::run(args),
@@ -265,7 +277,8 @@ fn dispatch(cli: Cli) -> Result<Exit, CliError> {
         CliCommand::New(args) => block_on(author::new::run(args, &context)),
         CliCommand::Metrics(args) => block_on(inspect::metrics::run(args, &context)),
         CliCommand::Notify(args) => block_on(operate::notify::run(args, &context)),
-        CliCommand::Keys(_) => block_on(cluster::keys::run(&context)),
+        CliCommand::Keys(args) => block_on(cluster::keys::run(args, &context)),
+        CliCommand::Upgrade(args) => block_on(cluster::upgrade::run(args, &context)),
         CliCommand::Ack(args) => block_on(operate::ack::run(args, &context)),
     }
 }

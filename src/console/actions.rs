@@ -175,7 +175,9 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
                 let view = backend.push(request_to_repush_commit(revision), caller).await?;
                 match view.answer {
                     PushAnswer::Accepted => Ok(format!("revision {revision:.8} is deployed again")),
-                    PushAnswer::Unknown => Err(ProposeError::Unknown(view.reason.unwrap_or_default()).into()),
+                    PushAnswer::Unknown | PushAnswer::Other => {
+                        Err(ProposeError::Unknown(view.reason.unwrap_or_default()).into())
+                    }
                     PushAnswer::Refused => Err(refusal_error(view.reason)),
                 }
             }

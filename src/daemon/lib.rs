@@ -87,6 +87,8 @@ impl DaemonError {
 #[derive(Debug, Clone)]
 pub struct RunOptions {
     pub data_dir: PathBuf,
+    /// The version that the status shows for this node.
+    pub version: String,
 }
 
 /// Why a daemon ended without an error.

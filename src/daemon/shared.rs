@@ -1,14 +1,17 @@
 //! The state that all tasks of the daemon share: the log, the repository, the status that the reconciler publishes, and
 //! caches.
 
+use crate::membership::keys::CurrentKeys;
 use crate::membership::setup::LocalNodeConfig;
 use crate::run::event_loop::ReconcilerStatus;
 use crate::run::port_probes::PortProbes;
 use crate::run::transport::PeerTransport;
 use crate::serve::cache::{BlameCache, SignatureCache};
 use crate::serve::outputs::AgentOutputs;
+use crate::serve::upgrade::RunningProgram;
 use hafen_agent::AgentRunner;
 use hafen_agent::shim::Dampening;
+use hafen_api::report::libraries::DeletedLibraryReports;
 use hafen_api::report::redaction::redacted_event;
 use hafen_api::transport::cache::ApiCache;
 use hafen_api::transport::events::EventStore;
@@ -33,6 +36,8 @@ use tokio_util::sync::CancellationToken;
 pub(super) struct DaemonParts {
     pub node_config: LocalNodeConfig,
     pub boot: BootId,
+    pub program: RunningProgram,
+    /// The identity at the start of the daemon. `Daemon::keys` has its current key and keyring.
     pub identity: NodeIdentity,
     pub certificates: Arc<net::ServerCertificates>,
     pub log: RaftLog<PeerTransport>,
@@ -49,6 +54,7 @@ pub(super) struct DaemonParts {
 /// The state that the daemon's request handlers and background tasks share.
 pub(super) struct Daemon {
     pub(super) parts: DaemonParts,
+    pub(super) keys: CurrentKeys,
     pub(super) event_store: EventStore,
     /// The same events without the output of agents.
     pub(super) viewer_event_store: EventStore,
@@ -56,6 +62,7 @@ pub(super) struct Daemon {
     pub(super) status_problems: Mutex<BTreeMap<&'static str, String>>,
     pub(super) secret_file_warnings: Mutex<Vec<String>>,
     pub(super) proxy_reports: Mutex<hafen_model::ProxyReports>,
+    pub(super) deleted_libraries: Mutex<DeletedLibraryReports>,
     pub(super) port_probes: Mutex<PortProbes>,
     push_lock: tokio::sync::Mutex<()>,
     /// Wakes the task that fetches `source.url`.
@@ -69,17 +76,21 @@ pub(super) struct Daemon {
     pub(super) dampening: Arc<Mutex<Dampening>>,
     /// Whether an operator asked this node to leave the cluster permanently.
     pub(super) is_leaving_permanently: AtomicBool,
+    /// Ends the daemon like SIGTERM.
+    pub(super) restart_request: tokio::sync::Notify,
 }
 
 impl Daemon {
     pub fn new(parts: DaemonParts) -> Self {
         Self {
+            keys: CurrentKeys::new(parts.identity.clone()),
             parts,
             event_store: EventStore::default(),
             viewer_event_store: EventStore::default(),
             status_problems: Mutex::default(),
             secret_file_warnings: Mutex::default(),
             proxy_reports: Mutex::default(),
+            deleted_libraries: Mutex::default(),
             port_probes: Mutex::default(),
             push_lock: tokio::sync::Mutex::default(),
             fetch_request_sender: OnceLock::new(),
@@ -90,6 +101,7 @@ impl Daemon {
             consoles: Default::default(),
             dampening: Arc::default(),
             is_leaving_permanently: AtomicBool::new(false),
+            restart_request: tokio::sync::Notify::new(),
         }
     }
     pub fn log(&self) -> &RaftLog<PeerTransport> {

@@ -101,7 +101,9 @@ pub enum HeartbeatRefusal {
 /// Signs and verifies the heartbeats of one cluster.
 pub struct HeartbeatCodec {
     cluster_id: String,
-    key: hmac::Key,
+    signing_key: hmac::Key,
+    /// The keys that are accepted too, during a renewal.
+    other_keys: Vec<hmac::Key>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -141,7 +143,12 @@ enum WireBootId {
 
 impl HeartbeatCodec {
     pub fn new(cluster_id: &str, key: &[u8; 32]) -> Self {
-        Self { cluster_id: cluster_id.to_owned(), key: hmac::Key::new(hmac::HMAC_SHA256, key) }
+        let signing_key = hmac::Key::new(hmac::HMAC_SHA256, key);
+        Self { cluster_id: cluster_id.to_owned(), signing_key, other_keys: Vec::new() }
+    }
+
+    pub fn accept_key(&mut self, key: &[u8; 32]) {
+        self.other_keys.push(hmac::Key::new(hmac::HMAC_SHA256, key));
     }
 
     /// Encodes and signs a heartbeat. Truncates the list `heard` when the datagram is full. Returns the datagram and
@@ -180,7 +187,7 @@ impl HeartbeatCodec {
             }
             entries_written += 1;
         }
-        let signature = hmac::sign(&self.key, &bytes);
+        let signature = hmac::sign(&self.signing_key, &bytes);
         bytes.extend_from_slice(signature.as_ref());
         (bytes, entries_written)
     }
@@ -193,7 +200,7 @@ impl HeartbeatCodec {
             if payload.len().is_multiple_of(2) { VERSION_WITH_LOG_PROGRESS } else { VERSION_WITHOUT_LOG_PROGRESS };
         let mut bytes = vec![version];
         bytes.extend_from_slice(payload);
-        let signature = hmac::sign(&self.key, &bytes);
+        let signature = hmac::sign(&self.signing_key, &bytes);
         bytes.extend_from_slice(signature.as_ref());
         self.decode(&bytes)
     }
@@ -207,7 +214,10 @@ impl HeartbeatCodec {
             VERSION_WITH_LOG_PROGRESS => true,
             _ => return Err(HeartbeatRefusal::UnknownVersion),
         };
-        hmac::verify(&self.key, signed_bytes, signature).map_err(|_| HeartbeatRefusal::BadSignature)?;
+        let mut keys = std::iter::once(&self.signing_key).chain(&self.other_keys);
+        if !keys.any(|key| hmac::verify(key, signed_bytes, signature).is_ok()) {
+            return Err(HeartbeatRefusal::BadSignature);
+        }
         let mut remaining_bytes = payload;
         let header: WireHeader = decode_next(&mut remaining_bytes)?;
         if header.cluster_id != self.cluster_id {
@@ -384,7 +394,7 @@ mod tests {
                 bytes.truncate(bytes.len() - MAC_BYTES);
             }
             bytes.extend(payload);
-            let signature = hmac::sign(&codec.key, &bytes);
+            let signature = hmac::sign(&codec.signing_key, &bytes);
             bytes.extend_from_slice(signature.as_ref());
             match codec.decode(&bytes) {
                 Ok(_) | Err(HeartbeatRefusal::Malformed | HeartbeatRefusal::OtherCluster) => {}

@@ -15,7 +15,9 @@ pub mod duration;
 pub mod git;
 pub mod id;
 mod id_text;
+pub mod keys;
 pub mod notify;
+pub mod open_enum;
 pub mod planted;
 pub mod reason;
 pub mod scenario;
@@ -42,6 +44,7 @@ pub use id::{
     AttemptId, BootId, DeviceId, Digest, DiskId, Epoch, Incarnation, InstanceId, LogIndex, NodeId, OverrideId,
     ResourceId, Revision,
 };
+pub use keys::{HeartbeatKey, Keyring, KeyringVersion};
 pub use reason::{Reason, UpdateObstacle};
 pub use secrets::{
     AgeSecret, SecretFile, SecretRef, SecretRefs, SopsDocument, SopsRecipient, SopsSecret, SopsText, SopsValue,

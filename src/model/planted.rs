@@ -218,6 +218,10 @@ planted_faults! {
     UpdateIgnoresAtLeast,
     /// The log accepts a turn of a rolling update that was planned before another instance began its own.
     UpdateAcceptsStaleTurn,
+    /// A node uses a new key before the others have confirmed that they accept it.
+    NewKeyUsedAtOnce,
+    /// A new heartbeat key enters the log while a member still accepts the key of a removed node.
+    NewKeyPrecedesRevocation,
 }
 
 /// Whether this fault is switched on in this thread.

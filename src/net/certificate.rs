@@ -5,15 +5,16 @@
 //!
 //! A node's name in TLS is a hash of its name, because manifests allow names that DNS does not (underscores, 128
 //! characters, case-sensitive letters). A certificate is valid for servers and clients. Certificates are never revoked.
-//! A node that left the cluster still has a valid certificate, but the routes refuse it because it is no member.
+//! Instead, members accept only the keys in their keyring, which they know by [`key_digest`].
 
 use super::NetError;
-use hafen_model::{Digest, NodeId};
+use hafen_model::{Digest, Keyring, NodeId};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, date_time_ymd,
 };
 use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use std::time::Duration;
 
 /// How far the clocks of two nodes may differ when they are set up.
@@ -40,6 +41,28 @@ pub fn certificate_belongs_to_node(names: &[String], node: &NodeId) -> bool {
     names.iter().any(|name| name.eq_ignore_ascii_case(&expected_name))
 }
 
+/// What a certificate says about its holder.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeCertificate {
+    pub names: Vec<String>,
+    pub key: Digest,
+}
+
+impl NodeCertificate {
+    pub(super) fn read(certificate: &CertificateDer<'_>) -> Option<Self> {
+        Some(Self { names: dns_names(certificate), key: key_digest(certificate).ok()? })
+    }
+
+    pub fn belongs_to(&self, node: &NodeId) -> bool {
+        certificate_belongs_to_node(&self.names, node)
+    }
+
+    /// Whether the certificate names a member, and has that member's key.
+    pub fn is_in(&self, keyring: &Keyring) -> bool {
+        keyring.members.keys().any(|node| keyring.accepts(node, &self.key) && self.belongs_to(node))
+    }
+}
+
 /// The DNS names of a certificate; empty if it cannot be read.
 pub fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     match webpki::EndEntityCert::try_from(certificate) {
@@ -48,7 +71,21 @@ pub fn dns_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     }
 }
 
+/// SHA-256 of the public key of a certificate, in the form of `SubjectPublicKeyInfo`.
+fn key_digest(certificate: &CertificateDer<'_>) -> Result<Digest, NetError> {
+    match webpki::EndEntityCert::try_from(certificate) {
+        Ok(certificate) => Ok(Digest::of(&certificate.subject_public_key_info())),
+        Err(error) => Err(NetError::Certificate(error.to_string())),
+    }
+}
+
+pub fn key_digest_of_pem(certificate_pem: &str) -> Result<Digest, NetError> {
+    let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes());
+    key_digest(&certificate.map_err(|error| NetError::Certificate(error.to_string()))?)
+}
+
 /// A certificate as PEM, with its private key as PEM.
+#[derive(serde::Serialize, serde::Deserialize)]
 pub(super) struct KeyAndCertificate {
     pub key: String,
     pub certificate: String,
@@ -64,7 +101,7 @@ pub(super) fn new_ca(cluster_id: &str, now_ms: u64) -> Result<KeyAndCertificate,
     Ok(KeyAndCertificate { key: key.serialize_pem(), certificate: certificate.pem() })
 }
 
-/// Creates a key for `node` and signs it. Only the first node of a cluster calls this, after it has created the CA.
+/// Creates a key for `node` and signs it.
 pub(super) fn new_node_certificate(
     ca: &KeyAndCertificate,
     node: &NodeId,
@@ -156,7 +193,6 @@ fn certificate_error(error: rcgen::Error) -> NetError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rustls::pki_types::pem::PemObject;
 
     #[test]
     fn any_name_a_manifest_allows_has_a_name_in_tls() {

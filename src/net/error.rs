@@ -12,7 +12,12 @@ use std::path::PathBuf;
 pub enum NetError {
     /// The request never reached the peer, so the peer has not executed it.
     #[error("could not reach node `{node}`: {reason}")]
-    NotSent { node: NodeId, reason: String },
+    NotSent {
+        node: NodeId,
+        reason: String,
+        /// Whether the machine that answered has a key that is not in the keyring.
+        has_unpinned_key: bool,
+    },
     /// The peer may have received and executed the request.
     #[error("node `{node}` did not answer: {reason}")]
     OutcomeUnknown { node: NodeId, reason: String },

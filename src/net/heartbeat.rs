@@ -79,6 +79,7 @@ struct HeartbeatThreadShared {
 
 struct HeartbeatState {
     table: HeartbeatTable,
+    codec: HeartbeatCodec,
     /// The addresses of the peers. They are in an `Arc`, so that the thread can send to them without holding the lock.
     peers: Arc<BTreeMap<NodeId, PeerAddr>>,
     /// This node's addresses, link 0 first.
@@ -97,7 +98,8 @@ impl HeartbeatService {
         let now = clock::time_since_boot();
         let table =
             HeartbeatTable::new(identity.node.clone(), incarnation.clone(), interval, thread_stall_threshold, now);
-        let state = Mutex::new(HeartbeatState { table, peers: Arc::default(), links, new_sockets: None });
+        let codec = identity.heartbeat_codec();
+        let state = Mutex::new(HeartbeatState { table, codec, peers: Arc::default(), links, new_sockets: None });
         let shared = Arc::new(HeartbeatThreadShared { should_stop: AtomicBool::new(false), state });
         shared.set_peers(peers);
         let (change_sender, changes) = watch::channel(0);
@@ -105,7 +107,6 @@ impl HeartbeatService {
         let worker = HeartbeatWorker {
             local_node: identity.node.clone(),
             incarnation,
-            codec: HeartbeatCodec::new(&identity.cluster_id, &identity.heartbeat_key),
             sockets,
             shared: shared.clone(),
             changes: change_sender,
@@ -147,6 +148,11 @@ impl HeartbeatService {
     /// Replaces the nodes with which this node exchanges heartbeats, from the next heartbeat on.
     pub fn set_peers(&self, peers: BTreeMap<NodeId, PeerAddr>) {
         self.shared.set_peers(peers);
+    }
+
+    /// Signs and verifies heartbeats with the keys of this identity from now on.
+    pub fn set_keys(&self, identity: &NodeIdentity) {
+        self.shared.lock().codec = identity.heartbeat_codec();
     }
 
     /// Changes this node's own addresses, from the next heartbeat on.
@@ -209,7 +215,6 @@ impl HeartbeatThreadShared {
 struct HeartbeatWorker {
     local_node: NodeId,
     incarnation: Incarnation,
-    codec: HeartbeatCodec,
     sockets: Vec<UdpSocket>,
     shared: Arc<HeartbeatThreadShared>,
     /// Publishes [`HeartbeatTable::change_count`].
@@ -267,8 +272,8 @@ impl HeartbeatWorker {
                 // Stop at any error. An error other than "no data" is about a datagram that this socket sent earlier,
                 // and does not affect the next read.
                 let Ok((length, age)) = receive(socket, &mut buffer, &mut control_buffer) else { break };
-                let heartbeat = self.codec.decode(&buffer[..length]);
                 let mut state = self.shared.lock();
+                let heartbeat = state.codec.decode(&buffer[..length]);
                 // `age` comes from the wall clock, and is wrong if that clock was set meanwhile. The heartbeat cannot
                 // have arrived before the previous read, so use that as the lower bound.
                 let now = clock::time_since_boot();
@@ -303,7 +308,7 @@ impl HeartbeatWorker {
         let mut entries_written = 0;
         for (link, socket) in (0u8..).zip(&self.sockets) {
             heartbeat.link = link;
-            let (datagram, count) = self.codec.encode(&heartbeat);
+            let (datagram, count) = self.shared.lock().codec.encode(&heartbeat);
             entries_written = count;
             for peer in peers.values() {
                 for (_, address) in

@@ -10,7 +10,7 @@
 
 use super::token::{TokenId, TokenSecret};
 use super::{JoinToken, NetError, PeerAddr, certificate, peers, tls};
-use hafen_model::NodeId;
+use hafen_model::{Keyring, NodeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -44,6 +44,9 @@ pub struct JoinGrant {
     pub ca_key_pem: Option<String>,
     pub certificate_pem: String,
     pub heartbeat_key: [u8; 32],
+    /// The current keys. The new node replays the log, whose earlier states pin keys that may have changed since.
+    #[serde(default)]
+    pub keyring: Option<Keyring>,
     /// A counter that increases whenever `hafen recover` rebuilds the cluster's log after a lost quorum.
     #[serde(default)]
     pub generation: u64,

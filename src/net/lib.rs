@@ -4,9 +4,10 @@
 //! its links. [`heartbeat`] tracks which nodes were heard, and when. [`token`] and [`join`] let a new node prove that
 //! it may join. [`ping`] and [`shared_disk`] serve the tie-breaker of a pair.
 //!
-//! Invariants: this node sends nothing to a peer of another cluster, and accepts nothing from one. A certificate proves
-//! *which node* a peer is. Whether that node still has any rights is decided by the routes, which look it up in the
-//! committed members. Durations are measured with [`clock::time_since_boot`] (monotonic, counts sleep), never with the
+//! Invariants: this node sends nothing to a peer of another cluster, and accepts nothing from one. A certificate says
+//! *which node* a peer is, and the keyring says whether its key still counts. Clients check that in the handshake. On a
+//! server the routes check it, so that they can tell a former member why it is refused.
+//! Durations are measured with [`clock::time_since_boot`] (monotonic, counts sleep), never with the
 //! wall clock. Certificates are valid at any wall time. The caller passes the time that decides whether a token has
 //! expired.
 //!
@@ -32,7 +33,7 @@ pub mod token;
 #[cfg(test)]
 mod tests;
 
-pub use certificate::{certificate_belongs_to_node, server_name};
+pub use certificate::{NodeCertificate, server_name};
 pub use contacts::{
     HeartbeatContact, HeartbeatContacts, LinkState, LocalLogProgress, PeerBootHeartbeats, PeerHeartbeatReport,
     PeerLinkStatus,

@@ -15,7 +15,7 @@
 //! If accepting a connection fails, the listener tries again. The listener does not check what a client may do; the
 //! routes check that.
 
-use super::certificate;
+use super::certificate::NodeCertificate;
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::Request;
@@ -84,11 +84,10 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// How long open requests may continue after the shutdown began.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
-/// The client of a request: the DNS names of its verified certificate, or `None` if it has no certificate.
-///
-/// Compare them with [`crate::certificate_belongs_to_node`]. The route must check whether that node is still a member.
+/// The client of a request: its verified certificate, or `None` if it has none. The route must check whether it belongs
+/// to a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PeerCert(pub Option<Arc<Vec<String>>>);
+pub struct PeerCert(pub Option<Arc<NodeCertificate>>);
 
 /// A response extension that marks a stream which runs until the client disconnects. It exempts the connection from the
 /// time-outs for anonymous clients. Use it only for authenticated callers.
@@ -208,7 +207,7 @@ async fn accept_tls(
         }
     };
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let peer = PeerCert(certificate.map(|certificate| Arc::new(certificate::dns_names(certificate))));
+    let peer = PeerCert(certificate.and_then(NodeCertificate::read).map(Arc::new));
     let slot = match &peer.0 {
         None => slots.anonymous.clone().try_acquire_owned().map_err(|_| {
             debug!(%address, "refused a connection: too many without a certificate");

@@ -87,7 +87,7 @@ pub enum RequestRetryPolicy {
 pub struct PeerClients(Arc<PeerClientsInner>);
 
 struct PeerClientsInner {
-    tls: rustls::ClientConfig,
+    tls: RwLock<rustls::ClientConfig>,
     local_addresses: RwLock<Vec<IpAddr>>,
     links_by_peer: RwLock<BTreeMap<NodeId, PeerLinks>>,
 }
@@ -114,12 +114,25 @@ impl PeerClients {
     /// Creates the clients, without any peers yet. `local_addresses` are this node's addresses, link 0 first. A link
     /// that has no entry there connects from any local address.
     pub fn new(identity: &NodeIdentity, local_addresses: Vec<IpAddr>) -> Result<Self, NetError> {
-        let tls = tls::client_config(identity)?;
+        let tls = RwLock::new(tls::client_config(identity)?);
         Ok(Self(Arc::new(PeerClientsInner {
             tls,
             local_addresses: RwLock::new(local_addresses),
             links_by_peer: RwLock::default(),
         })))
+    }
+
+    /// Changes this node's key and the keys that it accepts. All peers get new connections, because an open one may
+    /// lead to a machine whose key was revoked.
+    pub fn set_keys(&self, identity: &NodeIdentity) -> Result<(), NetError> {
+        let mut links_by_peer = self.write_table();
+        *self.0.tls.write().unwrap_or_else(PoisonError::into_inner) = tls::client_config(identity)?;
+        for (node, peer) in links_by_peer.iter_mut() {
+            for (index, link) in peer.links.iter_mut().enumerate() {
+                link.client = self.0.build_client(node, &peer.address, index)?;
+            }
+        }
+        Ok(())
     }
 
     /// Changes this node's own addresses. All peers get new connections.
@@ -132,9 +145,11 @@ impl PeerClients {
 
     /// Replaces the table of peers. Connections to peers whose addresses did not change stay open.
     pub fn set_peers(&self, peers: BTreeMap<NodeId, PeerAddr>) -> Result<(), NetError> {
+        // Hold the lock throughout, so that `set_keys` cannot miss a client that is being built.
+        let mut links_by_peer = self.write_table();
         let mut new_peers = BTreeMap::new();
         for (node, address) in &peers {
-            if self.read_table().get(node).is_some_and(|peer| &peer.address == address) {
+            if links_by_peer.get(node).is_some_and(|peer| &peer.address == address) {
                 continue;
             }
             let mut links = Vec::new();
@@ -144,7 +159,6 @@ impl PeerClients {
             }
             new_peers.insert(node.clone(), PeerLinks { address: address.clone(), links });
         }
-        let mut links_by_peer = self.write_table();
         links_by_peer.retain(|node, _| peers.contains_key(node));
         links_by_peer.extend(new_peers);
         Ok(())
@@ -260,7 +274,7 @@ impl PeerClients {
                 }
                 client_to_retry.get_or_insert(client);
                 error_to_report = error;
-            } else if matches!(error_to_report, NetError::NotSent { .. }) {
+            } else if matches!(error_to_report, NetError::NotSent { has_unpinned_key: false, .. }) {
                 error_to_report = error;
             }
         }
@@ -317,7 +331,7 @@ impl PeerClientsInner {
         let (local_index, remote_address) =
             link_address.ok_or_else(|| NetError::Tls(format!("`{node}` has no link {link}")))?;
         reqwest::Client::builder()
-            .tls_backend_preconfigured(self.tls.clone())
+            .tls_backend_preconfigured(self.tls.read().unwrap_or_else(PoisonError::into_inner).clone())
             .resolve(&certificate::server_name(node), SocketAddr::new(remote_address, peer.port))
             .local_address(self.local_address(local_index, remote_address))
             .no_proxy()
@@ -397,13 +411,13 @@ async fn read_until_longer_than(
 fn classify_delivery_error(node: &NodeId, error: &reqwest::Error) -> NetError {
     let reason = describe_request_error(error);
     if error.is_connect() || error.is_builder() {
-        return not_sent_error(node, reason);
+        return NetError::NotSent { node: node.clone(), reason, has_unpinned_key: tls::is_unpinned_key_error(error) };
     }
     NetError::OutcomeUnknown { node: node.clone(), reason }
 }
 
 fn not_sent_error(node: &NodeId, reason: impl ToString) -> NetError {
-    NetError::NotSent { node: node.clone(), reason: reason.to_string() }
+    NetError::NotSent { node: node.clone(), reason: reason.to_string(), has_unpinned_key: false }
 }
 
 /// The text of an error with its causes, without the URL, whose host name is only a hash.

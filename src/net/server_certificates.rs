@@ -28,12 +28,12 @@ const MAX_PEM_BYTES: u64 = 1 << 20;
 #[derive(Debug)]
 pub struct ServerCertificates {
     member_name: String,
-    for_members: Arc<CertifiedKey>,
-    for_clients: Mutex<CertificatesForClients>,
+    certificates: Mutex<Certificates>,
 }
 
 #[derive(Debug)]
-struct CertificatesForClients {
+struct Certificates {
+    members: Arc<CertifiedKey>,
     addresses: Arc<CertifiedKey>,
     site: Option<Arc<CertifiedKey>>,
 }
@@ -55,12 +55,18 @@ pub enum SiteCertificateError {
 
 impl ServerCertificates {
     pub fn new(identity: &NodeIdentity) -> Result<Self, NetError> {
-        let for_members = with_node_key(identity, &identity.certificate_pem)?;
-        let for_clients = Mutex::new(CertificatesForClients { addresses: Arc::clone(&for_members), site: None });
-        Ok(Self { member_name: certificate::server_name(&identity.node), for_members, for_clients })
+        let members = with_node_key(identity, &identity.certificate_pem)?;
+        let certificates = Mutex::new(Certificates { addresses: Arc::clone(&members), members, site: None });
+        Ok(Self { member_name: certificate::server_name(&identity.node), certificates })
     }
 
-    /// Loads the address certificate, or issues a new one if it lacks an address.
+    /// Shows members the key of this identity from now on. Other clients get it after [`Self::set_addresses`].
+    pub fn set_key(&self, identity: &NodeIdentity) -> Result<(), NetError> {
+        self.lock().members = with_node_key(identity, &identity.certificate_pem)?;
+        Ok(())
+    }
+
+    /// Loads the address certificate, or issues a new one if it lacks an address or has another key.
     pub fn set_addresses(
         &self,
         identity: &NodeIdentity,
@@ -97,16 +103,16 @@ impl ServerCertificates {
     }
 
     fn for_name(&self, name: Option<&str>) -> Arc<CertifiedKey> {
-        let for_clients = self.lock();
-        Arc::clone(match (name, &for_clients.site) {
-            (Some(name), _) if name == self.member_name => &self.for_members,
+        let certificates = self.lock();
+        Arc::clone(match (name, &certificates.site) {
+            (Some(name), _) if name == self.member_name => &certificates.members,
             (Some(name), Some(site)) if has_name(site, name) => site,
-            _ => &for_clients.addresses,
+            _ => &certificates.addresses,
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, CertificatesForClients> {
-        self.for_clients.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Certificates> {
+        self.certificates.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,16 +4,16 @@
 //! [`server_config`] and [`client_config`] build the settings from a node's identity. A joining node has no identity
 //! yet, so its settings are built from the fingerprint of the CA.
 //!
-//! Invariants: a client accepts a server only if its certificate has the name of the intended node. A server accepts a
+//! Invariants: a client accepts a server only if its certificate has the name of the intended node, and a key that
+//! the keyring lists for that node. A server accepts a
 //! client without a certificate (browsers, joining nodes; the routes decide what it may do), but never a client with a
 //! certificate of another CA.
 //!
 //! The validity period of a certificate is ignored ([`verify_ignoring_validity_period`]): machines boot with clocks
-//! that are days off, and their time server may be a service of this cluster. A node with a certificate of the CA is a
-//! member for as long as the routes accept it.
+//! that are days off, and their time server may be a service of this cluster.
 
-use super::{NetError, NodeIdentity, ServerCertificates};
-use hafen_model::Digest;
+use super::{NetError, NodeCertificate, NodeIdentity, ServerCertificates};
+use hafen_model::{Digest, Keyring};
 use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
@@ -53,7 +53,8 @@ pub fn server_config_with(
 /// The TLS client settings for requests to other members: HTTP/2, with this node's certificate.
 pub fn client_config(identity: &NodeIdentity) -> Result<ClientConfig, NetError> {
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(root_store(identity)?), crypto_provider());
-    let verifier = Arc::new(NoExpiryServerVerifier(verifier.build().map_err(tls_error)?));
+    let ca_verifier = verifier.build().map_err(tls_error)?;
+    let verifier = Arc::new(MemberVerifier { ca_verifier, keyring: identity.keyring.clone() });
     let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(TLS_VERSIONS)
         .map_err(tls_error)?
@@ -62,6 +63,8 @@ pub fn client_config(identity: &NodeIdentity) -> Result<ClientConfig, NetError> 
         .with_client_auth_cert(identity.certificate_chain_der()?, identity.key_der()?)
         .map_err(tls_error)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
+    // A resumed session shows no certificate, so neither side would notice a key that has changed.
+    config.resumption = rustls::client::Resumption::disabled();
     Ok(config)
 }
 
@@ -103,11 +106,19 @@ fn verify_ignoring_validity_period<T>(
     }
 }
 
-/// Verifies a server's certificate like rustls, but ignores its validity period.
+/// Verifies a server's certificate like rustls, but ignores its validity period, and requires a key of the keyring.
 #[derive(Debug)]
-struct NoExpiryServerVerifier(Arc<WebPkiServerVerifier>);
+struct MemberVerifier {
+    ca_verifier: Arc<WebPkiServerVerifier>,
+    keyring: Option<Keyring>,
+}
 
-impl ServerCertVerifier for NoExpiryServerVerifier {
+/// The error of a handshake with a server whose key is not in the keyring.
+#[derive(Debug, thiserror::Error)]
+#[error("the machine that answers has a key that is not pinned for this node")]
+struct UnpinnedKeyError;
+
+impl ServerCertVerifier for MemberVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -116,9 +127,16 @@ impl ServerCertVerifier for NoExpiryServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        verify_ignoring_validity_period(now, |now| {
-            self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-        })
+        let verified = verify_ignoring_validity_period(now, |now| {
+            self.ca_verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        })?;
+        let Some(keyring) = &self.keyring else { return Ok(verified) };
+        // Whoever has the CA's key can put several names into a certificate, so only the intended name counts.
+        let names = vec![server_name.to_str().into_owned()];
+        match NodeCertificate::read(end_entity) {
+            Some(NodeCertificate { key, .. }) if (NodeCertificate { names, key }).is_in(keyring) => Ok(verified),
+            Some(_) | None => Err(rustls::Error::Other(rustls::OtherError(Arc::new(UnpinnedKeyError)))),
+        }
     }
 
     fn verify_tls12_signature(
@@ -127,7 +145,7 @@ impl ServerCertVerifier for NoExpiryServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, cert, dss)
+        self.ca_verifier.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -136,11 +154,23 @@ impl ServerCertVerifier for NoExpiryServerVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, cert, dss)
+        self.ca_verifier.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.ca_verifier.supported_verify_schemes()
+    }
+}
+
+/// Whether a request has failed because the server's key is not in the keyring.
+pub(super) fn is_unpinned_key_error(error: &(dyn std::error::Error + 'static)) -> bool {
+    if let Some(rustls::Error::Other(rustls::OtherError(cause))) = error.downcast_ref() {
+        return cause.is::<UnpinnedKeyError>();
+    }
+    // The `source` of an I/O error skips the error that it wraps.
+    match error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref) {
+        Some(wrapped) => is_unpinned_key_error(wrapped),
+        None => error.source().is_some_and(is_unpinned_key_error),
     }
 }
 

@@ -369,7 +369,10 @@ fn nodes_below_feature_level(state: &State, level: u32) -> Vec<NodeId> {
 
 /// The end of a refusal that names the nodes to upgrade. Empty in the moment after the last upgrade.
 fn upgrade_advice(outdated_nodes: &[NodeId]) -> String {
-    if outdated_nodes.is_empty() { String::new() } else { format!("; upgrade {}", join_nodes(outdated_nodes)) }
+    if outdated_nodes.is_empty() {
+        return "; run `hafen upgrade --finish`".to_owned();
+    }
+    format!("; upgrade {}, then run `hafen upgrade --finish`", join_nodes(outdated_nodes))
 }
 
 fn join_nodes(nodes: &[NodeId]) -> String {

@@ -8,6 +8,7 @@ use super::{
     State,
 };
 use crate::event::format_elapsed;
+use crate::keys::KeyCommand;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, InstanceId, LogIndex, NodeId, Reason};
 
@@ -102,8 +103,10 @@ impl State {
         self.prune_reloads();
         self.update_clone_notifications();
         // After these commands, the node's disk may have been replaced or restored from a backup.
-        if let Command::Admit { node, .. } | Command::RemoveNode { node } | Command::MarkDiskRolledBack { node, .. } =
-            command
+        if let Command::Admit { node, .. }
+        | Command::Keys(KeyCommand::Admit { node, .. })
+        | Command::RemoveNode { node }
+        | Command::MarkDiskRolledBack { node, .. } = command
         {
             self.forget_files_and_replicas_on(node);
             self.mark_disk_replicas_for_recreation(ctx, node);
@@ -111,6 +114,7 @@ impl State {
         self.expire_replica_sync_status(ctx);
         self.expire_post_maintenance_monitors();
         self.review_updates(ctx);
+        self.advance_key_renewals(ctx);
     }
 
     /// The timestamp that events of a log entry show. It is the proposer's wall clock, unless that is obviously wrong.
@@ -230,7 +234,7 @@ impl State {
             Command::Admit { token, node, addresses, port } => {
                 self.apply_admit_node(ctx, *token, node, addresses, *port)
             }
-            Command::RaiseLevel { level } => self.apply_raise_feature_level(*level),
+            Command::RaiseLevel { level } => self.apply_raise_feature_level(ctx, *level),
             Command::Rebooted { leader, node, boot } => self.apply_rebooted(ctx, leader, node, boot),
             Command::DeviceChecked { node, incarnation, device, error } => {
                 self.apply_device_checked(ctx, node, incarnation, device, error.as_deref())
@@ -298,6 +302,7 @@ impl State {
             }
             Command::Notification(command) => self.apply_notification_command(ctx, command),
             Command::Token(command) => self.apply_token_command(ctx, command),
+            Command::Keys(command) => self.apply_key_command(ctx, command),
             Command::Alone(alone) => self.apply_alone(ctx, alone),
             Command::DiskWin { number } => self.apply_disk_win(*number),
             Command::ReplicationLost { resource, node, boot } => self.apply_replication_lost(ctx, resource, node, boot),

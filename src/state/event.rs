@@ -1,6 +1,7 @@
 //! Events: messages that tell operators what happened in the cluster. `hafen events`, `status` and the logs show them.
 
 use hafen_model::compat::SuspicionCause;
+use hafen_model::open_enum::allow_other_values;
 use hafen_model::{InstanceId, LogIndex, NodeId, Reason};
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +31,7 @@ pub struct Event {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum EventKind {
     Target,
     Assigned,
@@ -68,6 +70,9 @@ pub enum EventKind {
     Disk,
     // An operator opened the console of a guest.
     Console,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 /// The sentence of an event, followed by its details.

@@ -21,6 +21,7 @@
 //!   `data` tracks replicas, disks and files.
 //! - `overrides`, `maintenance`, `clock`, `alarms`, `durations`, `notifications`, `sessions` and `tokens` have one topic
 //!   each.
+//! - `keys` pins, revokes and renews the keys of the members.
 //! - `pair` has the rules by which one of two nodes continues alone.
 //! - `event` has the events that operators see.
 //! - `storage` turns states into bytes, and into documents for plans that are made outside the cluster.
@@ -36,6 +37,7 @@ mod data;
 pub mod deploy;
 mod durations;
 pub mod event;
+pub mod keys;
 mod maintenance;
 pub mod node_local;
 mod nodes;
@@ -86,6 +88,7 @@ pub use durations::Durations;
 pub use event::{Event, EventKind};
 pub use nodes::admission::{AdmittedNode, StoredToken, StoredTokenRole};
 pub use nodes::devices::MAX_REASON_CHARS as MAX_DEVICE_ERROR_CHARS;
+pub use nodes::feature_level::needs_finished_upgrade;
 pub use nodes::fencing::FENCING_RETRY_PAUSE_MS;
 pub use nodes::types::{
     BootWithDiskRollback, FenceAttempt, FencingLevelVerification, FencingLevelVerificationKey, Leader, Membership,
@@ -115,7 +118,7 @@ use std::sync::Arc;
 /// - 3 adds storage format 3, reports of operations that were not run, fencing of nodes whose disk lost data, tracking
 ///   of devices that wrongly reported "off", fence requests that name a boot, alarms that can be acknowledged, and file
 ///   sets.
-/// - 4 adds format 4, pairs, Balancers, rolling updates, and the rules of [`STRICT_CHECKS_FEATURE_LEVEL`].
+/// - 4 adds format 4, pairs, Balancers, rolling updates, pinned keys, and the rules of [`STRICT_CHECKS_FEATURE_LEVEL`].
 pub const FEATURE_LEVEL: u32 = 4;
 
 /// From this feature level on, the state machine applies stricter rules. They concern replicated data (modules
@@ -263,6 +266,9 @@ pub struct State {
     /// The names and origins of `tokens`. Stored since format 4.
     #[serde(skip)]
     pub token_details: BTreeMap<u64, TokenDetails>,
+    /// The keys by which members recognise each other. Stored since format 4.
+    #[serde(skip)]
+    pub keys: keys::Keys,
     /// True if the online nodes are not a majority. Only a state that was read from a JSON document for offline
     /// planning can have this flag, because a live cluster commits nothing without a quorum. It is never stored.
     #[serde(skip)]

@@ -12,6 +12,7 @@ mod file_sets;
 mod gates;
 mod guests;
 mod health;
+mod libraries;
 mod locks;
 
 use super::AgentError;

@@ -16,8 +16,8 @@ pub(super) fn acknowledge(
     operator: &str,
 ) -> Result<PreparedOperation, ApiError> {
     if state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
-        return Err(ApiError::refused("cannot acknowledge alarms: some nodes run an older version of hafen")
-            .hint("upgrade hafen on all nodes; an alarm stops degrading `hafen status` after one day"));
+        return Err(ApiError::refused(hafen_state::needs_finished_upgrade("`hafen ack`"))
+            .hint("an alarm stops degrading `hafen status` after one day"));
     }
     let mut alarms: Vec<&Alarm> = state.alarms.iter().filter(|alarm| state.alarm_end_reason(alarm).is_none()).collect();
     if let Some(subject) = subject_name {

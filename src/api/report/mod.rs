@@ -6,6 +6,8 @@ pub mod balancers;
 pub mod events;
 pub mod guests;
 pub mod history;
+pub mod keys;
+pub mod libraries;
 pub mod logs;
 pub mod metrics;
 pub mod notifications;
@@ -17,6 +19,7 @@ mod remedies;
 pub mod status;
 pub mod text;
 mod updates;
+pub mod upgrade;
 pub mod verdicts;
 pub mod why;
 

@@ -64,7 +64,7 @@ pub fn format_duration(ms: u64) -> String {
 pub fn format_estimate(estimate: EstimateView) -> String {
     let duration = format_duration(estimate.ms);
     match estimate.basis {
-        EstimateBasis::Measured => format!("about {duration}"),
+        EstimateBasis::Measured | EstimateBasis::Other => format!("about {duration}"),
         EstimateBasis::TimeOut => format!("up to {duration}"),
     }
 }
@@ -73,7 +73,7 @@ pub fn format_estimate(estimate: EstimateView) -> String {
 pub fn format_time_until(estimate: EstimateView) -> String {
     let duration = format_duration(estimate.ms);
     match estimate.basis {
-        EstimateBasis::Measured => format!("in about {duration}"),
+        EstimateBasis::Measured | EstimateBasis::Other => format!("in about {duration}"),
         EstimateBasis::TimeOut => format!("within {duration}"),
     }
 }
@@ -127,6 +127,7 @@ fn action_phrase(action: &PlannedAction) -> String {
         Impact::Migrate => "migrates live to",
         Impact::Promote => "is promoted on",
         Impact::Demote => "is demoted on",
+        Impact::Other => "changes on",
         Impact::Fence => return "is fenced".to_owned(),
     };
     format!("{verb} {}", action.node.as_deref().unwrap_or_default())

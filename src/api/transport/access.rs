@@ -96,11 +96,16 @@ pub enum Route {
     Tokens,
     RevokeToken,
     Ca,
+    Keys,
+    RenewKeys,
+    Upgrade,
+    RestartDaemon,
+    FinishUpgrade,
 }
 
 impl Route {
     /// Route, method, path and the access that is needed.
-    pub const TABLE: [(Self, Method, &'static str, Access); 41] = [
+    pub const TABLE: [(Self, Method, &'static str, Access); 46] = [
         (Self::Status, Method::GET, "/v1/status", Access::Viewer),
         (Self::Events, Method::GET, "/v1/events", Access::Viewer),
         (Self::FollowEvents, Method::GET, "/v1/events/follow", Access::Viewer),
@@ -147,6 +152,11 @@ impl Route {
         (Self::Tokens, Method::GET, "/v1/tokens", Access::Operator),
         (Self::RevokeToken, Method::POST, "/v1/tokens/{name}/revoke", Access::Operator),
         (Self::Ca, Method::GET, "/v1/ca", Access::Viewer),
+        (Self::Keys, Method::GET, "/v1/keys", Access::Operator),
+        (Self::RenewKeys, Method::POST, "/v1/keys/renew", Access::Operator),
+        (Self::Upgrade, Method::GET, "/v1/upgrade", Access::Operator),
+        (Self::RestartDaemon, Method::POST, "/v1/upgrade/restart/{node}", Access::Operator),
+        (Self::FinishUpgrade, Method::POST, "/v1/upgrade/finish", Access::Operator),
     ];
 }
 

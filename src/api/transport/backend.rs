@@ -16,9 +16,9 @@ use crate::report::status::UnreplicatedLocalState;
 use crate::transport::guest_console::OpenConsole;
 use crate::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
-    FenceRequest, FenceView, HistoryView, LineCommit, LinkView, LogsView, MembersView, NotifyTestView, OutputView,
-    PlanView, ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView,
-    ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
+    FenceRequest, FenceView, HistoryView, InstalledProgram, LineCommit, LinkView, LogsView, MembersView,
+    NotifyTestView, OutputView, PlanView, ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest,
+    ShimCall, ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
 use axum::body::Bytes;
 use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ProxyReports, ResourceId, Revision};
@@ -35,12 +35,26 @@ type BackendResult<T> = Result<T, ApiError>;
 
 /// Everything that the router needs. It is implemented for every type that implements all of its supertraits.
 pub trait Backend:
-    StatusBackend + InspectBackend + OperateBackend + DeployBackend + AuthBackend + GuestBackend + LocalBackend
+    StatusBackend
+    + InspectBackend
+    + OperateBackend
+    + DeployBackend
+    + AuthBackend
+    + GuestBackend
+    + LocalBackend
+    + UpgradeBackend
 {
 }
 
 impl<B> Backend for B where
-    B: StatusBackend + InspectBackend + OperateBackend + DeployBackend + AuthBackend + GuestBackend + LocalBackend
+    B: StatusBackend
+        + InspectBackend
+        + OperateBackend
+        + DeployBackend
+        + AuthBackend
+        + GuestBackend
+        + LocalBackend
+        + UpgradeBackend
 {
 }
 
@@ -205,6 +219,14 @@ pub trait LocalBackend: ClusterBackend {
     fn rekey(&self, request: RekeyRequest) -> impl Future<Output = BackendResult<RekeyView>> + Send;
     /// Begins to drain and stop this daemon. Returns at once.
     fn shutdown(&self, kind: ShutdownKind) -> impl Future<Output = BackendResult<()>> + Send;
+}
+
+/// For `hafen upgrade`.
+pub trait UpgradeBackend: ClusterBackend {
+    /// Asks a node which program it has on its disk.
+    fn installed_program(&self, node: &NodeId) -> impl Future<Output = InstalledProgram> + Send;
+    /// Makes the daemon of a node exit, so that systemd starts the installed program. Its services keep running.
+    fn restart_into_installed_program(&self, node: &NodeId) -> impl Future<Output = BackendResult<()>> + Send;
 }
 
 /// Which console of a virtual machine is meant: its graphical screen or its serial line.

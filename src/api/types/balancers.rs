@@ -1,5 +1,6 @@
 //! Balancers with their backends, and the progress of rolling updates.
 
+use hafen_model::open_enum::allow_other_values;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +42,7 @@ pub struct BackendView {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum BackendHealth {
     /// The backend gets requests.
     Up,
@@ -50,6 +52,9 @@ pub enum BackendHealth {
     Down,
     /// Its instance runs, and no HAProxy has said whether it gets requests.
     Unknown,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 impl BackendHealth {
@@ -58,7 +63,7 @@ impl BackendHealth {
             Self::Up => "up",
             Self::Out => "out",
             Self::Down => "down",
-            Self::Unknown => "unknown",
+            Self::Unknown | Self::Other => "unknown",
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The differences between two trees of manifests: `hafen diff`, and the beginning of a plan.
 
 use super::{ApiVersion, DiffKind};
+use hafen_model::open_enum::allow_other_values;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -56,10 +57,14 @@ pub struct FieldChange {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum ChangeKind {
     Added,
     Changed,
     Removed,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 impl ChangeKind {

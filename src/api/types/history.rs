@@ -1,6 +1,7 @@
 //! The commits that the cluster followed (`hafen history`), and the signature of a revision.
 
 use super::{ApiVersion, HistoryKind};
+use hafen_model::open_enum::allow_other_values;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -38,12 +39,16 @@ pub struct HistoryCommit {
 
 /// Whether a commit is the deployed revision, the last good revision, or another earlier commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum Standing {
     /// The deployed revision.
     Target,
     /// The last good revision before the deployed one. A rollback returns to it.
     LastGood,
     Past,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 /// The signature of a commit, checked against the signers that the deployed manifests allow.
@@ -60,11 +65,15 @@ pub struct SignatureView {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum SignatureState {
     Good,
     Unsigned,
     /// The key does not belong to a listed signer, or it has expired or was revoked since.
     NotCounted,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 impl SignatureView {
@@ -74,6 +83,7 @@ impl SignatureView {
             (SignatureState::Good, Some(signer)) => format!("signed by {signer}"),
             (SignatureState::Good, None) => "signed".to_owned(),
             (SignatureState::Unsigned, _) => "not signed".to_owned(),
+            (SignatureState::Other, _) => "signature of unknown state".to_owned(),
             (SignatureState::NotCounted, _) => "signature not accepted".to_owned(),
         }
     }

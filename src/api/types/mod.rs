@@ -11,6 +11,7 @@
 //! The schemas are `schemas/output-*.json`, and a test compares them with these types. The doc comments of the
 //! serialized types are the descriptions in these schemas.
 
+mod admin;
 mod author;
 mod balancers;
 pub mod compat;
@@ -29,10 +30,12 @@ mod sessions;
 mod status;
 #[cfg(test)]
 mod tests;
-mod tokens;
 mod whatif;
 mod why;
 
+pub use admin::keys::{KeysView, NodeKeyView, SecretUseView};
+pub use admin::tokens::{ListedToken, TokenRequest, TokenRoleName, TokenView, TokensView};
+pub use admin::upgrade::{InstalledProgram, NodeProgramView, UpgradeView};
 pub use author::comment::{CommentOutcome, CommentView};
 pub use author::fmt::{FormattedFile, FormattedResult, FormattedView};
 pub use author::members::{DataKey, EncryptedKey, MemberView, MembersView, RekeyRequest, RekeyView};
@@ -67,7 +70,6 @@ pub use status::{
     ResourceView, RolloutView, StatusView, TargetView, TrialView, TrustView, Verdict, VerdictView, WebhookRefusalView,
     WebhookView,
 };
-pub use tokens::{ListedToken, TokenRequest, TokenRoleName, TokenView, TokensView};
 pub use whatif::{
     BarView, HomeView, HomelessView, LackView, LossView, OutagesView, QuorumView, ScenarioView, SimulationView,
     StoryLine, StoryWord, SuiteView, SurvivalView, WorstOutageView, WorstView,
@@ -136,6 +138,8 @@ kinds!(
     RekeyKind = Rekey,
     NotificationsKind = Notifications,
     NotifyTestKind = NotifyTest,
+    KeysKind = Keys,
+    UpgradeKind = Upgrade,
 );
 
 /// The name and the schema of every document, for `schemas/output-NAME.json` and `hafen schema`.
@@ -177,6 +181,8 @@ pub fn schemas() -> Vec<(&'static str, schemars::Schema)> {
         ("rekey", schemars::schema_for!(RekeyView)),
         ("notifications", schemars::schema_for!(NotificationsView)),
         ("notify-test", schemars::schema_for!(NotifyTestView)),
+        ("keys", schemars::schema_for!(KeysView)),
+        ("upgrade", schemars::schema_for!(UpgradeView)),
         ("error", schemars::schema_for!(super::error::ErrorView)),
     ]
 }

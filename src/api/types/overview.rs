@@ -1,6 +1,7 @@
 //! What is wrong, what helps, and what runs where: `hafen overview`, and the first page of the console.
 
 use super::{ApiVersion, EstimateView, HomelessView, LossesKind, Operation, OverviewKind};
+use hafen_model::open_enum::{allow_other_values, none_if_unknown};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -73,6 +74,7 @@ pub struct StepView {
     pub command: String,
     /// The operation to send to `POST /v1/operate`. Null if the step has an `action`, or is to edit the manifest at
     /// `at`.
+    #[serde(default, deserialize_with = "none_if_unknown")]
     pub operation: Option<Operation>,
     /// What the step does, if it is neither an operation nor an edit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -84,11 +86,15 @@ pub struct StepView {
 /// A step that is not a request to `POST /v1/operate`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", tag = "action")]
+#[schemars(transform = allow_other_values)]
 pub enum StepAction {
     /// Reverts the commits that were rolled back, with `POST /v1/revert`.
     Revert,
     /// Tests a fencing level (from 1) of a drained node, with `POST /v1/fence`.
     TestFencing { node: String, level: u32 },
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 /// An action of a plan. Its times count from the beginning of that plan.
@@ -221,10 +227,14 @@ impl MapRow {
 
 /// Why hafen does not start, stop or recover a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum UnmanagedReason {
     Maintenance,
     /// The manifest says `managed: false`.
     Manifest,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 /// The status of one resource on each node, keyed by node name.
@@ -232,6 +242,7 @@ pub type Marks = BTreeMap<String, Mark>;
 
 /// The status of a resource on one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum Mark {
     Runs,
     Promoted,
@@ -241,6 +252,9 @@ pub enum Mark {
     /// The resource ran on this node when the node was lost.
     Gone,
     Failed,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 impl Mark {
@@ -258,6 +272,7 @@ impl Mark {
             Self::Waits => "waiting",
             Self::Gone => "last seen running",
             Self::Failed => "failed",
+            Self::Other => "unknown",
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::{
     ApiVersion, ChainLink, Change, ChangeKind, CheckKind, LineCommit, PlanKind, Verdict, VerdictView, WhyKind,
 };
+use hafen_model::open_enum::allow_other_values;
 use hafen_model::{Diagnostic, Role, Severity};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -89,12 +90,16 @@ pub struct EstimateView {
 
 /// Whether an estimated duration comes from measurements or from timeouts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum EstimateBasis {
     /// The estimate is the longest of the recently measured durations on this cluster.
     #[default]
     Measured,
     /// At least one operation was never measured, so its timeout was used. The estimate is an upper bound.
     TimeOut,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 /// A period in which an instance is down or not promoted.
@@ -126,6 +131,7 @@ pub struct Untouched {
 
 /// The effect of an action on the users of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum Impact {
     Start,
     Stop,
@@ -136,6 +142,9 @@ pub enum Impact {
     Promote,
     Demote,
     Fence,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 /// An instance that would have no eligible node, or a resource that would have no promoted replica.
@@ -183,6 +192,8 @@ impl PlanView {
     /// Whether the plan contains what `--fail-on` looks for.
     pub fn does(&self, condition: FailOn) -> bool {
         match condition {
+            // An action that this version does not know may be what the caller wants to rule out.
+            _ if self.has_impact(&[Impact::Other]) => true,
             FailOn::Restart => self.has_impact(&[Impact::Restart]),
             FailOn::Move => self.has_impact(&[Impact::Move, Impact::Migrate]),
             FailOn::Outage => !self.outages.is_empty(),

@@ -48,6 +48,9 @@ impl WaitFor {
             }
             Self::BootEnded { node, boot } => boot_end_progress(status, node, boot),
             Self::BackAfter { node, boot } => reboot_progress(status, node, boot),
+            Self::Other => Progress::Stuck(
+                "the operation was accepted, but this program is too old to wait for it; see `hafen status`".into(),
+            ),
             Self::Attempt { attempt } => fencing_progress(status, *attempt),
         }
     }
@@ -67,7 +70,8 @@ impl WaitFor {
             | Self::Updated { .. }
             | Self::Attempt { .. }
             | Self::BootEnded { .. }
-            | Self::BackAfter { .. } => false,
+            | Self::BackAfter { .. }
+            | Self::Other => false,
         }
     }
 
@@ -203,7 +207,7 @@ fn fencing_progress(status: &StatusView, attempt: u64) -> Progress {
             attempt_view.node,
             attempt_view.devices.join(", ")
         )),
-        AttemptOutcome::Failed | AttemptOutcome::Unknown => Progress::Stuck(format!(
+        AttemptOutcome::Failed | AttemptOutcome::Unknown | AttemptOutcome::Other => Progress::Stuck(format!(
             "fencing of {} did not succeed: {}",
             attempt_view.node,
             attempt_view.error.as_deref().unwrap_or("cause unknown")

@@ -3,6 +3,7 @@
 use super::{
     ApiVersion, CheckView, FenceCheckKind, FenceKindMarker, KeyKind, OperationKind, OutputKind, PlanView, PushKind,
 };
+use hafen_model::open_enum::allow_other_values;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -56,11 +57,15 @@ pub struct PushView {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum PushAnswer {
     Accepted,
     Refused,
     /// The revision may or may not be deployed. `hafen status` shows the deployed revision.
     Unknown,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 /// An instruction from an operator that is not written in the manifests.
@@ -220,6 +225,7 @@ pub struct OperationView {
 /// What a client must wait for in the cluster's status, until an operation has taken effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", tag = "what")]
+#[schemars(transform = allow_other_values)]
 pub enum WaitFor {
     /// The operation takes effect when it is committed.
     Nothing,
@@ -243,6 +249,9 @@ pub enum WaitFor {
     BootEnded { node: String, boot: String },
     /// The node is online again after a reboot, so its boot id differs from `boot`.
     BackAfter { node: String, boot: String },
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -323,12 +332,16 @@ pub struct DeviceAnswerView {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum DeviceAnswerState {
     /// The device responded. If the node is online, the device also reported it as powered on.
     Usable,
     Unusable,
     /// The device was not asked, or has not answered yet.
     Unknown,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 /// The keys of a node for secrets in git (`hafen keygen`).

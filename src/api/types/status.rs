@@ -1,6 +1,7 @@
 //! The present state of the cluster: `hafen status`, `hafen events`.
 
 use super::{ApiVersion, EventsKind, SignatureView, StatusKind};
+use hafen_model::open_enum::{allow_other_values, none_if_unknown};
 use hafen_model::{FencingAction, NodeRole, Role};
 use hafen_state::{Event, EventKind};
 use schemars::JsonSchema;
@@ -60,8 +61,9 @@ pub struct StatusView {
     /// The problems that certainly last until an operator acts. `hafen wait` gives up on them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs_operator: Vec<OperatorTask>,
-    /// Risks that do not degrade the cluster: secret files that differ between nodes or that all users can read, and
-    /// certificates of Balancers that expire soon.
+    /// Risks that do not degrade the cluster: secret files that differ between nodes or that all users can read,
+    /// certificates of Balancers that expire soon, services with deleted libraries, and an upgrade or a renewal of keys
+    /// that is not finished.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The Balancers, sorted by name.
@@ -151,6 +153,7 @@ pub struct RolloutView {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum TrialView {
     /// No confirmation is required.
     #[default]
@@ -163,6 +166,9 @@ pub enum TrialView {
     Passed,
     /// The revision was not confirmed, and there was no good revision to roll back to.
     Failed,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 /// A commit that was rolled back, with the time and the reason.
@@ -223,6 +229,7 @@ pub struct DeviceFault {
 
 /// The overall state of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum Health {
     /// Everything runs as the deployed revision specifies.
     Healthy,
@@ -234,6 +241,9 @@ pub enum Health {
     Degraded,
     /// There is no leader, so the cluster cannot start or move services.
     NoQuorum,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -253,6 +263,7 @@ pub struct TargetView {
 pub struct NodeView {
     pub name: String,
     /// The role of the node: voter, agent or witness. Null if the node has joined but is not in the manifests.
+    #[serde(default, deserialize_with = "none_if_unknown")]
     pub role: Option<NodeRole>,
     pub membership: MembershipView,
     /// When the membership last changed. Null if the node never joined.
@@ -320,6 +331,7 @@ impl TrustView {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum MembershipView {
     /// The node is in the manifests, but it never joined.
     Absent,
@@ -328,6 +340,9 @@ pub enum MembershipView {
     Suspect,
     Fenced,
     Left,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 /// One network link to another node.
@@ -357,6 +372,7 @@ impl LinkView {
 
 /// How the TCP port of a node responds. Earlier values show more signs of life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum PortView {
     /// The daemon answers.
     Open,
@@ -368,6 +384,9 @@ pub enum PortView {
     TimedOut,
     /// The network or a firewall reports that the host cannot be reached.
     Unreachable,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 /// The status of one instance on one node. An instance that has no node is listed without one.
@@ -415,11 +434,15 @@ impl ResourceView {
 /// The planner's conclusion about an instance. `Keep`: nothing needs to change. `Act`: an action is due or in progress.
 /// `Wait`: it waits for something else. `Blocked`: it cannot proceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum Verdict {
     Keep,
     Act,
     Wait,
     Blocked,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 /// The planner's verdict on an instance.
@@ -491,11 +514,15 @@ pub struct FencingView {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum AttemptOutcome {
     Open,
     Off,
     Failed,
     Unknown,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 impl AttemptOutcome {

@@ -2,6 +2,7 @@
 
 use super::{ApiVersion, OutagesKind, SimulationKind, SuiteKind, SurvivalKind};
 use hafen_model::Role;
+use hafen_model::open_enum::allow_other_values;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -117,6 +118,7 @@ pub struct HomelessView {
 
 /// What a resource lacks after a simulated fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = allow_other_values)]
 pub enum LackView {
     /// The resource is not running on any node.
     Nowhere,
@@ -124,6 +126,9 @@ pub enum LackView {
     TooFewCopies,
     /// The resource is running, but has no primary.
     NotPromoted,
+    /// A value of a newer version.
+    #[serde(other)]
+    Other,
 }
 
 /// One obstacle that keeps a resource from running.

@@ -73,7 +73,7 @@ pub fn run(args: &AgentArgs, context: &CliContext) -> Result<Exit, CliError> {
         return block_on(leave::shut_down(context, ShutdownKind::Stop, args.timeout));
     }
     start_logging(args.log_format, &args.log)?;
-    match daemon::run(&RunOptions { data_dir: context.data_dir.clone() })? {
+    match daemon::run(&RunOptions { data_dir: context.data_dir.clone(), version: context.version.clone() })? {
         DaemonExit::Left => Ok(Exit::Ok),
         // SIGTERM gets a distinct exit code. The systemd unit uses it to restart the daemon after a stray SIGTERM, but
         // not after a requested stop.

@@ -237,7 +237,7 @@ fn push_result_for_git(name: &str, revision: &Revision, response: Result<PushVie
     let reason = match response {
         Ok(PushView { answer: PushAnswer::Accepted, .. }) => return RefUpdateResult::Accepted { name },
         Ok(PushView { answer: PushAnswer::Refused, reason, .. }) => reason.unwrap_or_else(|| "refused".to_owned()),
-        Ok(PushView { answer: PushAnswer::Unknown, reason, .. }) => {
+        Ok(PushView { answer: PushAnswer::Unknown | PushAnswer::Other, reason, .. }) => {
             unknown_push_outcome_message(revision, reason.as_deref().unwrap_or("no answer from the cluster"))
         }
         Err(ClientError::Refused(error)) if error.code != hafen_api::ErrorCode::Unknown => error.message,

@@ -12,3 +12,4 @@ pub(crate) mod recover;
 pub(crate) mod renumber;
 pub(crate) mod shim;
 pub(crate) mod token;
+pub(crate) mod upgrade;

@@ -52,6 +52,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
             "renumber",
             "keygen",
             "keys",
+            "upgrade",
             "agent",
             "schema",
             "completion",

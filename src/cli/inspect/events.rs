@@ -168,7 +168,8 @@ fn format_line(event: &EventView, text: &str) -> String {
         | EventKind::Left
         | EventKind::Cleanup
         | EventKind::Leader
-        | EventKind::Announced => padded_kind,
+        | EventKind::Announced
+        | EventKind::Other => padded_kind,
     };
     // A node of an earlier release may have stored a reason with line breaks.
     let text = hafen_api::single_line(text);

@@ -43,11 +43,11 @@ fn commit_row(commit: &HistoryCommit) -> Vec<String> {
     let target_label = match commit.standing {
         Standing::Target => term::style_success("deployed"),
         Standing::LastGood => "last good".to_owned(),
-        Standing::Past => String::new(),
+        Standing::Past | Standing::Other => String::new(),
     };
     let signature_text = commit.signature.as_ref().map(|signature| match signature.state {
         SignatureState::Good => signature.words(),
-        SignatureState::Unsigned => term::style_warning(&signature.words()),
+        SignatureState::Unsigned | SignatureState::Other => term::style_warning(&signature.words()),
         SignatureState::NotCounted => term::style_error(&signature.words()),
     });
     vec![

@@ -150,7 +150,7 @@ fn is_cluster_idle(status: &StatusView, revision: Option<&str>) -> bool {
         && status.fencing.iter().all(|attempt| attempt.outcome != AttemptOutcome::Open)
         && status.nodes.iter().all(|node| match node.membership {
             MembershipView::Online | MembershipView::Left | MembershipView::Absent => true,
-            MembershipView::Joining | MembershipView::Suspect | MembershipView::Fenced => false,
+            MembershipView::Joining | MembershipView::Suspect | MembershipView::Fenced | MembershipView::Other => false,
         })
         && status.nodes.iter().flat_map(|node| &node.links).all(|link| link.up)
 }
@@ -204,7 +204,9 @@ impl WaitCondition {
             Self::Healthy => Some(status.summary.clone()),
             Self::Confirmed => match status.rollout.trial {
                 TrialView::Off | TrialView::Passed => None,
-                TrialView::On | TrialView::Returned => Some("the deployed revision is not confirmed yet".to_owned()),
+                TrialView::On | TrialView::Returned | TrialView::Other => {
+                    Some("the deployed revision is not confirmed yet".to_owned())
+                }
                 TrialView::Failed => Some("the deployed revision was not confirmed in time".to_owned()),
             },
         }

@@ -198,7 +198,7 @@ fn device_row(device: &DeviceAnswerView) -> Vec<String> {
     let mut result = match device.answer {
         DeviceAnswerState::Usable => term::style_success("usable"),
         DeviceAnswerState::Unusable => term::style_error("not usable"),
-        DeviceAnswerState::Unknown => term::style_warning("unknown"),
+        DeviceAnswerState::Unknown | DeviceAnswerState::Other => term::style_warning("unknown"),
     };
     if let Some(reason) = &device.why {
         result += &format!(": {reason}");

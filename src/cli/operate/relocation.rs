@@ -36,7 +36,8 @@ pub fn blocking_operator_task<'a>(condition: &WaitFor, status: &'a StatusView) -
         | WaitFor::Updated { .. }
         | WaitFor::Attempt { .. }
         | WaitFor::BootEnded { .. }
-        | WaitFor::BackAfter { .. } => {
+        | WaitFor::BackAfter { .. }
+        | WaitFor::Other => {
             return None;
         }
     };

@@ -13,7 +13,7 @@ pub fn format_balancer(balancer: &BalancerView) -> String {
 fn backend_row(backend: &BackendView) -> Vec<String> {
     let style = match backend.health {
         BackendHealth::Up => term::style_success,
-        BackendHealth::Out | BackendHealth::Unknown => term::style_warning,
+        BackendHealth::Out | BackendHealth::Unknown | BackendHealth::Other => term::style_warning,
         BackendHealth::Down => term::style_error,
     };
     let last_check = backend.last_check.as_ref().map(|check| format!("last check: {check}"));

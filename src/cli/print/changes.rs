@@ -124,7 +124,7 @@ fn shown_diff_lines(all_lines: &[String], detail: Detail) -> Vec<String> {
 fn diff_marker(change: ChangeKind) -> String {
     match change {
         ChangeKind::Added => term::style_success("+"),
-        ChangeKind::Changed => term::style_warning("~"),
+        ChangeKind::Changed | ChangeKind::Other => term::style_warning("~"),
         ChangeKind::Removed => term::style_error("-"),
     }
 }
@@ -205,7 +205,7 @@ pub fn format_markdown(changes: &[Change]) -> String {
 fn change_kind_label(change: ChangeKind) -> &'static str {
     match change {
         ChangeKind::Added => "added",
-        ChangeKind::Changed => "changed",
+        ChangeKind::Changed | ChangeKind::Other => "changed",
         ChangeKind::Removed => "removed",
     }
 }

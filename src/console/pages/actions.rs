@@ -142,7 +142,7 @@ pub fn step_url(step: &StepView) -> Option<String> {
         Some(StepAction::TestFencing { node, level }) => {
             Some(ConsoleAction::TestFencing { node, level: level.to_string() }.link())
         }
-        None => match step.operation.clone() {
+        Some(StepAction::Other) | None => match step.operation.clone() {
             Some(operation) => Some(ConsoleAction::Operate(operation).link()),
             None => step.at.as_deref().map(editor_url),
         },

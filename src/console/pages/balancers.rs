@@ -42,6 +42,6 @@ fn health_icon(health: BackendHealth) -> &'static str {
         BackendHealth::Up => "run",
         BackendHealth::Out => "held",
         BackendHealth::Down => "fail",
-        BackendHealth::Unknown => "warn",
+        BackendHealth::Unknown | BackendHealth::Other => "warn",
     }
 }

@@ -203,7 +203,7 @@ fn headline(ctx: PageContext<'_>) -> Markup {
         Health::Healthy => "well",
         Health::Converging => "start",
         Health::Unconfigured => "held",
-        Health::Degraded => "warn",
+        Health::Degraded | Health::Other => "warn",
     };
     // Leave the suggested command out of the headline if the page lists suggestions or pending actions below it. The
     // same advice would otherwise appear twice.

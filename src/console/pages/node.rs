@@ -126,6 +126,7 @@ fn icon_and_title(
         MembershipView::Left => ("held", "has left the cluster".to_owned()),
         MembershipView::Fenced => ("fail", "is fenced".to_owned()),
         MembershipView::Suspect => ("fail", "is lost".to_owned()),
+        MembershipView::Other => ("warn", "is in an unknown state".to_owned()),
         MembershipView::Online if is_lost(node) => ("fail", "does not respond".to_owned()),
         MembershipView::Online if status.leader.is_none() => ("warn", "responds, but there is no quorum".to_owned()),
         MembershipView::Online => match column {
@@ -147,6 +148,7 @@ fn membership_label(membership: MembershipView) -> &'static str {
         MembershipView::Suspect => "Suspect",
         MembershipView::Fenced => "Fenced",
         MembershipView::Left => "Stopped",
+        MembershipView::Other => "Unknown",
     }
 }
 
@@ -284,7 +286,7 @@ fn fencing_attempt(ctx: PageContext<'_>, attempt: &FencingView) -> Markup {
         AttemptOutcome::Open => "in progress",
         AttemptOutcome::Off => "succeeded",
         AttemptOutcome::Failed => "failed",
-        AttemptOutcome::Unknown => "outcome unknown",
+        AttemptOutcome::Unknown | AttemptOutcome::Other => "outcome unknown",
     };
     html! {
         "Fencing with " (attempt.devices.join(", ")) " from " (attempt.executor) ": " b { (outcome) }

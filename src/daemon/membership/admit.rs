@@ -13,8 +13,9 @@ use crate::shared::Daemon;
 use hafen_api::operate::fencing;
 use hafen_api::types::{FenceKind, FenceRequest};
 use hafen_api::{ApiError, ErrorCode};
-use hafen_model::NodeId;
+use hafen_model::{Digest, NodeId};
 use hafen_net::JoinRequest;
+use hafen_state::keys::{KEY_PINNING_FEATURE_LEVEL, KeyCommand};
 use hafen_state::port::Log;
 use hafen_state::{Command, Membership, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::time::Duration;
@@ -33,7 +34,7 @@ pub(crate) struct MachineAdmission {
 }
 
 /// Admits a machine whose token is valid. An earlier member of its name is removed first.
-pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<MachineAdmission, ApiError> {
+pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest, key: Digest) -> Result<MachineAdmission, ApiError> {
     let JoinRequest { token, name, addresses, port, .. } = request;
     let state = daemon.log().state();
     let supports_machine_numbers = state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
@@ -55,7 +56,12 @@ pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<Mach
             ));
         }
     }
-    let command = Command::Admit { token: token.0, node: name.clone(), addresses: addresses.clone(), port: *port };
+    let (token, node, addresses, port) = (token.0, name.clone(), addresses.clone(), *port);
+    let command = if state.feature_level >= KEY_PINNING_FEATURE_LEVEL {
+        Command::Keys(KeyCommand::Admit { token, node, addresses, port, key })
+    } else {
+        Command::Admit { token, node, addresses, port }
+    };
     let applied_entry = daemon.commit(vec![command]).await?;
     Ok(MachineAdmission {
         machine_number: if supports_machine_numbers { applied_entry.index.0 } else { 0 },

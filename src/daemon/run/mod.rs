@@ -1,5 +1,6 @@
 //! Starts the daemon, runs its event loop and background tasks, and shuts it down.
 
+pub(crate) mod deleted_libraries;
 pub(crate) mod disk;
 pub(crate) mod effects;
 pub(crate) mod event_loop;
@@ -13,8 +14,9 @@ pub(crate) mod transport;
 
 use crate::deploy::{history, source_poller, sync};
 use crate::membership::setup::{LocalNodeConfig, log_identity};
-use crate::membership::{addresses, members, recover, retired, setup};
+use crate::membership::{addresses, keys, members, recover, retired, setup};
 use crate::serve::outputs::AgentOutputs;
+use crate::serve::upgrade::RunningProgram;
 use crate::serve::{certificates, changes, guests, history_file, routes, sockets};
 use crate::shared::{self, Daemon, DaemonParts};
 use crate::{DaemonError, DaemonExit, RunOptions};
@@ -67,7 +69,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let exclusion_notice = transport.exclusion_notice.clone();
     let log = start_log(&data_dir, &identity, &node_config, transport).await?;
     let incarnation = clock::next_incarnation(&data_dir, boot.clone())?;
-    tracing::info!(node = %node_config.name, %incarnation, version = env!("CARGO_PKG_VERSION"), "starting");
+    tracing::info!(node = %node_config.name, %incarnation, version = options.version, "starting");
 
     let listeners = addresses::listen(&node_config)?;
 
@@ -114,6 +116,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let daemon = Arc::new(Daemon::new(DaemonParts {
         node_config,
         boot,
+        program: RunningProgram::new(executable_path),
         certificates: Arc::new(net::ServerCertificates::new(&identity)?),
         identity,
         log: log.clone(),
@@ -136,7 +139,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     spawn_background_tasks(&daemon, &data_dir, exclusion_notice);
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 
-    let config = reconciler_config(daemon.node_config(), incarnation);
+    let config = reconciler_config(daemon.node_config(), incarnation, &options.version);
     let inputs = EventLoopInputs { events, process_exits, heartbeats, peers };
     let loop_exit = tokio::select! {
         loop_exit = event_loop::run(config, log, inputs, executor, reconciler_status_sender, shutdown.clone()) => loop_exit,
@@ -212,11 +215,13 @@ fn spawn_background_tasks(
     data_dir: &Path,
     exclusion_notices: watch::Sender<Option<RecoveryExclusionNotice>>,
 ) {
-    let DaemonParts { log, heartbeats, events, shutdown, .. } = &daemon.parts;
+    let DaemonParts { log, heartbeats, events, .. } = &daemon.parts;
     tokio::spawn(shared::collect_events(daemon.clone()));
     tokio::spawn(history_file::record_history(daemon.clone(), data_dir.to_owned()));
     tokio::spawn(changes::invalidate_status_on_change(daemon.clone()));
     tokio::spawn(notify::send_notifications(daemon.clone()));
+    tokio::spawn(keys::follow_log(daemon.clone(), data_dir.to_owned()));
+    tokio::spawn(keys::catch_up_without_leader(daemon.clone(), data_dir.to_owned()));
 
     // The reconciler must know of an uncommitted `hafen recover` before its first step.
     let recovery_request = recover::read_pending_recovery(data_dir, log.identity().generation);
@@ -231,13 +236,15 @@ fn spawn_background_tasks(
     tokio::spawn(port_probes::probe_ports_periodically(daemon.clone()));
     tokio::spawn(proxy_reports::collect_periodically(daemon.clone()));
     tokio::spawn(secret_files::compare_periodically(daemon.clone()));
+    tokio::spawn(deleted_libraries::collect_periodically(daemon.clone()));
     tokio::spawn(disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
 
     let (local_revision_sender, local_revision) = watch::channel(None);
     tokio::spawn(sync::sync_local_repo(daemon.clone(), local_revision_sender));
+    tokio::spawn(sync::collect_garbage(daemon.clone(), local_revision.clone()));
     tokio::spawn(history::inspect_new_targets(daemon.clone(), local_revision));
     tokio::spawn(source_poller::poll_git_source_forever(daemon.clone()));
-    tokio::spawn(shut_down_on_signal(events.clone(), shutdown.clone()));
+    tokio::spawn(shut_down_on_signal(daemon.clone()));
 }
 
 /// Keeps the members of the Raft log up to date. If a `hafen recover` is not committed yet, commits it first.
@@ -248,14 +255,18 @@ async fn manage_raft_members(daemon: Arc<Daemon>, data_dir: PathBuf, recovery: O
     members::reconcile_members(&daemon).await;
 }
 
-fn reconciler_config(node_config: &LocalNodeConfig, incarnation: Incarnation) -> reconcile::ReconcilerConfig {
+fn reconciler_config(
+    node_config: &LocalNodeConfig,
+    incarnation: Incarnation,
+    version: &str,
+) -> reconcile::ReconcilerConfig {
     reconcile::ReconcilerConfig {
         node: node_config.name.clone(),
         incarnation,
         facts: NodeJoinInfo {
             addresses: node_config.addresses.clone(),
             port: node_config.port,
-            version: env!("CARGO_PKG_VERSION").into(),
+            version: version.to_owned(),
             feature_level: FEATURE_LEVEL,
             recipient: secrets_public_key(),
         },
@@ -323,15 +334,17 @@ fn secrets_public_key() -> Option<String> {
     }
 }
 
-/// Ends the daemon after SIGTERM or SIGINT, and leaves all services running. To leave the cluster, use `hafen agent
-/// --stop`.
-async fn shut_down_on_signal(events: mpsc::UnboundedSender<reconcile::NodeEvent>, shutdown: CancellationToken) {
+/// Ends the daemon after SIGTERM, SIGINT or a request of `hafen upgrade`, and leaves all services running. To leave the
+/// cluster, use `hafen agent --stop`.
+async fn shut_down_on_signal(daemon: Arc<Daemon>) {
     use tokio::signal::unix::{SignalKind, signal};
+    let DaemonParts { events, shutdown, .. } = &daemon.parts;
     let Ok(mut sigterm) = signal(SignalKind::terminate()) else { return };
     let Ok(mut sigint) = signal(SignalKind::interrupt()) else { return };
     tokio::select! {
         _ = sigterm.recv() => {}
         _ = sigint.recv() => {}
+        () = daemon.restart_request.notified() => {}
         () = shutdown.cancelled() => return,
     }
     // Let the reconciler announce the restart first, so that the cluster does not treat it as a node failure.

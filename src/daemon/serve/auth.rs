@@ -19,6 +19,9 @@ impl AuthBackend for Daemon {
             TokenRoleName::Node => StoredTokenRole::Node,
             TokenRoleName::Viewer => StoredTokenRole::Viewer,
             TokenRoleName::Operator => StoredTokenRole::Operator,
+            TokenRoleName::Other => {
+                return Err(ApiError::new(ErrorCode::Usage, "unknown role; use Node, Viewer or Operator"));
+            }
         };
         let expires_ms = request.expires_ms(self.log_clock_ms());
         let mut addresses = Vec::new();
@@ -71,7 +74,8 @@ impl AuthBackend for Daemon {
         check_join_token(self, &request).map_err(|error| ApiError::new(ErrorCode::Forbidden, error.to_string()))?;
         let identity = &self.parts.identity;
         let certificate = identity.sign_csr(&request.csr, &request.name, self.wall_ms()).map_err(ApiError::refused)?;
-        let MachineAdmission { machine_number, predecessor_note } = admit::admit(self, &request).await?;
+        let key = hafen_net::certificate::key_digest_of_pem(&certificate).map_err(ApiError::internal)?;
+        let MachineAdmission { machine_number, predecessor_note } = admit::admit(self, &request, key).await?;
         let mut peers = members::peer_addresses(&self.state(), &request.name, &self.node_config().renumbered);
         peers.entry(self.node()).or_insert_with(|| self.own_address());
         let join_grant = JoinGrant {
@@ -81,6 +85,7 @@ impl AuthBackend for Daemon {
             ca_key_pem: identity.ca_key_pem().map(str::to_owned),
             certificate_pem: certificate,
             heartbeat_key: identity.heartbeat_key,
+            keyring: self.state().keyring(),
             generation: self.log().identity().generation,
             machine: machine_number,
             predecessor_note,

@@ -15,7 +15,10 @@ use crate::run::pair;
 use crate::shared::{Daemon, lock};
 use hafen_api::operate::{self, fence_check, fencing};
 use hafen_api::report::balancers::{balancer_problems, certificate_warnings};
+use hafen_api::report::keys::key_warnings;
+use hafen_api::report::libraries::deleted_library_warnings;
 use hafen_api::report::planned::predict;
+use hafen_api::report::upgrade::unfinished_upgrade_warning;
 use hafen_api::report::verdicts;
 use hafen_api::transport::cache::ApiCache;
 use hafen_api::transport::events::EventStore;
@@ -174,6 +177,10 @@ impl StatusBackend for Daemon {
     fn warnings(&self) -> Vec<String> {
         let mut warnings = lock(&self.secret_file_warnings).clone();
         warnings.extend(certificate_warnings(&lock(&self.proxy_reports), net::clock::wall_ms()));
+        let state = self.log().state();
+        warnings.extend(deleted_library_warnings(&state, &lock(&self.deleted_libraries)));
+        warnings.extend(key_warnings(&state));
+        warnings.extend(unfinished_upgrade_warning(&state));
         warnings
     }
 

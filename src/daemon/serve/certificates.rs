@@ -34,7 +34,7 @@ impl CertificateSettings {
 /// Call this before the port opens, so that the first client can verify the node too.
 pub(crate) fn load_address_certificate(daemon: &Daemon, data_dir: &Path) {
     let addresses = CertificateSettings::of(daemon, &daemon.log().state()).addresses;
-    if let Err(error) = daemon.parts.certificates.set_addresses(&daemon.parts.identity, data_dir, &addresses) {
+    if let Err(error) = daemon.parts.certificates.set_addresses(&daemon.keys.identity(), data_dir, &addresses) {
         tracing::warn!(%error, "cannot issue or store the certificate for the addresses of this node");
     }
 }

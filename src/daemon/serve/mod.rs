@@ -15,5 +15,6 @@ mod rekey;
 pub(crate) mod routes;
 pub(crate) mod shims;
 pub(crate) mod sockets;
+pub(crate) mod upgrade;
 pub(crate) mod viewer;
 pub(crate) mod why;

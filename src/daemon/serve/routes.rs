@@ -1,12 +1,13 @@
 //! The HTTP routes that other nodes call, for example for Raft and git objects. Only members of the cluster may use
 //! them.
 
-use super::{consoles, guests, logs, outputs, rekey};
+use super::{consoles, guests, logs, outputs, rekey, upgrade};
 use crate::compat;
 use crate::deploy::git::{GitError, run_git};
 use crate::deploy::{check_files, check_units, source_poller};
+use crate::membership::keys;
 use crate::notify::test_message;
-use crate::run::{proxy_reports, secret_files};
+use crate::run::{deleted_libraries, proxy_reports, secret_files};
 use crate::shared::Daemon;
 use axum::Router;
 use axum::body::Bytes;
@@ -19,7 +20,7 @@ use axum::routing::{get, post};
 use hafen_api::transport::backend::GuestConsoleKind;
 use hafen_log::{RaftRequestError, RpcKind};
 use hafen_model::{NodeId, Revision};
-use hafen_net::{PeerCert, certificate_belongs_to_node};
+use hafen_net::{NodeCertificate, PeerCert};
 use hafen_source::{MAX_PACK_PART_BYTES, PackDownloadProgress, SourceError};
 use hafen_state::port::Log;
 use serde::Deserialize;
@@ -29,8 +30,13 @@ use std::sync::Arc;
 const MAX_SOURCE_PROBLEM_BYTES: usize = 64 * 1024;
 
 pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
-    Router::new()
+    let raft_routes = Router::new()
         .route("/node/raft/{kind}", post(handle_raft_rpc))
+        .layer(middleware::from_fn_with_state(daemon.clone(), require_member))
+        // This runs first, so that a replaced machine learns why its key is refused.
+        .layer(middleware::from_fn_with_state(daemon.clone(), refuse_replaced_machine));
+    Router::new()
+        .route(keys::KEYRING_ROUTE, get(serve_keyring))
         .route(hafen_net::probe::PROBE_ROUTE, get(StatusCode::NO_CONTENT))
         .route(
             "/node/git/pack",
@@ -42,6 +48,9 @@ pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
         )
         .route(check_units::CHECK_UNITS_ROUTE, post(find_unusable_units))
         .route(test_message::TEST_ROUTE, post(test_notifications))
+        .route(upgrade::PROGRAM_ROUTE, post(report_program))
+        .route(upgrade::RESTART_ROUTE, post(restart_daemon))
+        .route(deleted_libraries::REPORT_ROUTE, get(report_deleted_libraries))
         .route(rekey::REKEY_ROUTE, post(rekey_secrets))
         .route(proxy_reports::REPORT_ROUTE, post(report_proxies))
         .route(secret_files::INSPECT_ROUTE, post(inspect_secret_files))
@@ -58,12 +67,15 @@ pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
         // Check the client certificate before any request body is read, so that unauthenticated clients cannot exhaust
         // the memory.
         .layer(middleware::from_fn_with_state(daemon.clone(), require_member))
+        .merge(raft_routes)
         .with_state(daemon)
 }
 
 async fn require_member(State(daemon): State<Arc<Daemon>>, request: Request, next: Next) -> Response {
     let refusal = match request.extensions().get::<PeerCert>() {
-        Some(certificate) if is_member(&daemon, certificate) => return next.run(request).await,
+        Some(PeerCert(Some(certificate))) if daemon.keys.is_member(certificate, &daemon.log().state()) => {
+            return next.run(request).await;
+        }
         // The certificate belongs to this cluster, but its node is not a member any more.
         Some(PeerCert(Some(_))) if daemon.log().identity().generation > 0 => {
             return excluded_by_recovery_response(daemon.log().identity().generation);
@@ -76,12 +88,8 @@ async fn require_member(State(daemon): State<Arc<Daemon>>, request: Request, nex
     (StatusCode::FORBIDDEN, refusal).into_response()
 }
 
-/// Whether the certificate belongs to a member. While this node knows no members yet, it accepts every certificate of
-/// the cluster. Otherwise it could never learn the members.
-fn is_member(daemon: &Daemon, certificate: &PeerCert) -> bool {
-    let Some(certificate_names) = &certificate.0 else { return false };
-    let state = daemon.log().state();
-    state.admitted.is_empty() || state.admitted.keys().any(|node| certificate_belongs_to_node(certificate_names, node))
+async fn serve_keyring(State(daemon): State<Arc<Daemon>>) -> Response {
+    axum::Json(daemon.keys.keyring()).into_response()
 }
 
 #[derive(Deserialize)]
@@ -92,18 +100,22 @@ struct RaftRpcQuery {
     machine_number: u64,
 }
 
-async fn handle_raft_rpc(
+async fn refuse_replaced_machine(
     State(daemon): State<Arc<Daemon>>,
-    Path(kind): Path<String>,
     Query(query): Query<RaftRpcQuery>,
     request: Request,
+    next: Next,
 ) -> Response {
-    let generation = daemon.log().identity().generation;
-    if let Some(PeerCert(Some(certificate_names))) = request.extensions().get::<PeerCert>()
-        && let Some(node) = sender_name_if_replaced(&daemon.log().state(), certificate_names, query.machine_number)
+    if let Some(PeerCert(Some(certificate))) = request.extensions().get::<PeerCert>()
+        && let Some(node) = sender_name_if_replaced(&daemon.log().state(), certificate, query.machine_number)
     {
         return (StatusCode::GONE, compat::machine_replaced_body(&node)).into_response();
     }
+    next.run(request).await
+}
+
+async fn handle_raft_rpc(State(daemon): State<Arc<Daemon>>, Path(kind): Path<String>, request: Request) -> Response {
+    let generation = daemon.log().identity().generation;
     let Some(kind) = RpcKind::ALL.into_iter().find(|candidate| candidate.as_str() == kind) else {
         return (StatusCode::NOT_FOUND, "no such request").into_response();
     };
@@ -129,11 +141,13 @@ async fn handle_raft_rpc(
 /// Returns `None` otherwise, also if this node has not applied the new machine's join yet.
 fn sender_name_if_replaced(
     state: &hafen_state::State,
-    certificate_names: &[String],
+    certificate: &NodeCertificate,
     machine_number: u64,
 ) -> Option<NodeId> {
     let (name, _) = state.nodes.iter().find(|(name, node)| {
-        node.incarnation.boot.machine_number() > machine_number && certificate_belongs_to_node(certificate_names, name)
+        state.admitted.contains_key(*name)
+            && node.incarnation.boot.machine_number() > machine_number
+            && certificate.belongs_to(name)
     })?;
     Some(name.clone())
 }
@@ -210,6 +224,18 @@ async fn rekey_secrets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Respon
 
 async fn test_notifications(State(daemon): State<Arc<Daemon>>) -> Response {
     axum::Json(test_message::test_locally(&daemon).await).into_response()
+}
+
+async fn report_program(State(daemon): State<Arc<Daemon>>) -> Response {
+    axum::Json(daemon.parts.program.compare_with_disk().await).into_response()
+}
+
+async fn restart_daemon(State(daemon): State<Arc<Daemon>>) -> Response {
+    axum::Json(upgrade::restart_locally(&daemon).await).into_response()
+}
+
+async fn report_deleted_libraries(State(daemon): State<Arc<Daemon>>) -> Response {
+    axum::Json(deleted_libraries::local_report(&daemon)).into_response()
 }
 
 async fn report_proxies(State(daemon): State<Arc<Daemon>>) -> Response {

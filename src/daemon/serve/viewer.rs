@@ -18,7 +18,7 @@ use hafen_api::report::verdicts;
 use hafen_api::transport::access::{AuthError, bearer_token};
 use hafen_api::transport::backend::{
     AuthBackend, ClusterBackend, DeployBackend, EditOutcome, GuestBackend, GuestConsoleKind, InspectBackend,
-    LocalBackend, OperateBackend, StatusBackend, WebhookBackend,
+    LocalBackend, OperateBackend, StatusBackend, UpgradeBackend, WebhookBackend,
 };
 use hafen_api::transport::cache::ApiCache;
 use hafen_api::transport::events::EventStore;
@@ -26,9 +26,9 @@ use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::transport::secrets::SecretFileError;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
-    FenceView, HistoryView, LineCommit, LinkView, LogsView, MembersView, NotifyTestView, OutputView, PlanView,
-    ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView, ShutdownKind,
-    SignatureView, StatusView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
+    FenceView, HistoryView, InstalledProgram, LineCommit, LinkView, LogsView, MembersView, NotifyTestView, OutputView,
+    PlanView, ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView,
+    ShutdownKind, SignatureView, StatusView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
 use hafen_api::{Access, ApiError, ApiListener, Caller, UnreplicatedLocalState, Webhooks};
 use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ProxyReports, ResourceId, Revision};
@@ -340,6 +340,16 @@ impl LocalBackend for ViewerBackend {
     }
 
     async fn shutdown(&self, _: ShutdownKind) -> BackendResult<()> {
+        forbidden()
+    }
+}
+
+impl UpgradeBackend for ViewerBackend {
+    async fn installed_program(&self, _: &NodeId) -> InstalledProgram {
+        InstalledProgram::Unknown { error: "a viewer may not ask".into() }
+    }
+
+    async fn restart_into_installed_program(&self, _: &NodeId) -> BackendResult<()> {
         forbidden()
     }
 }

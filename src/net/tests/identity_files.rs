@@ -68,3 +68,18 @@ fn an_identity_with_mismatched_files_is_refused() {
     }
     assert!(NodeIdentity::load(dir.path()).is_ok());
 }
+
+#[test]
+fn a_next_key_outlasts_a_restart_and_counts_only_after_its_adoption() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut identity = NodeIdentity::init(dir.path(), "c", &"n1".into(), 0).unwrap();
+    let stored_key = || NodeIdentity::load(dir.path()).unwrap().key_digest().unwrap();
+    for _ in 0..2 {
+        let previous_key = stored_key();
+        let offered_key = identity.prepare_next_key(dir.path(), 0).unwrap().digest;
+        assert!(offered_key != previous_key && stored_key() == previous_key);
+        let next_key = identity.prepare_next_key(dir.path(), 0).unwrap();
+        identity.adopt_next_key(dir.path(), next_key).unwrap();
+        assert_eq!((stored_key(), identity.key_digest().unwrap()), (offered_key, offered_key));
+    }
+}

@@ -48,6 +48,7 @@ fn join_grant(existing_member: &NodeIdentity, key: &JoiningNodeKey, node: &NodeI
         ca_key_pem: None,
         certificate_pem: existing_member.sign_csr(&key.csr_pem, node, issued_ms).unwrap(),
         heartbeat_key: existing_member.heartbeat_key,
+        keyring: None,
         generation: 0,
         machine: 0,
         predecessor_note: None,
@@ -57,7 +58,7 @@ fn join_grant(existing_member: &NodeIdentity, key: &JoiningNodeKey, node: &NodeI
 
 /// Answers with the names in the client's certificate, or `anonymous`.
 async fn client_names(axum::Extension(peer): axum::Extension<PeerCert>) -> String {
-    peer.0.map_or("anonymous".into(), |names| names.join(" "))
+    peer.0.map_or("anonymous".into(), |certificate| certificate.names.join(" "))
 }
 
 async fn listen(identity: &NodeIdentity, address: SocketAddr) -> (SocketAddr, CancellationToken) {
@@ -330,4 +331,21 @@ fn a_peer_that_restarted_is_reached_at_once_over_its_only_link() {
     let second_server_runtime = new_runtime();
     let _shutdown = second_server_runtime.block_on(listen(&n2, address));
     assert_eq!(client_runtime.block_on(post()).unwrap(), "a");
+}
+
+#[tokio::test]
+async fn no_request_reaches_a_server_whose_key_was_revoked_even_over_an_open_connection() {
+    let mut n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen(&join_member(&n1, "n2"), SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let clients = peer_clients(&n1, "n2", &[FIRST_LINK_IP], address.port());
+    request_client_name(&clients, "n2").await.unwrap();
+    let replacement_key = join_member(&n1, "n2").key_digest().unwrap();
+    n1.keyring = Some(hafen_model::Keyring {
+        version: hafen_model::KeyringVersion { generation: 0, index: hafen_model::LogIndex(1) },
+        members: [("n2".into(), vec![replacement_key])].into(),
+        heartbeat_keys: Vec::new(),
+    });
+    clients.set_keys(&n1).unwrap();
+    let error = request_client_name(&clients, "n2").await.unwrap_err();
+    assert!(matches!(error, NetError::NotSent { has_unpinned_key: true, .. }), "{error}");
 }

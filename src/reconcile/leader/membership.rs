@@ -1,10 +1,10 @@
 //! The leader's commands about the list of nodes. They remove nodes that are no longer in git, mark boots whose disks
-//! were restored to an older state, and raise the feature level.
+//! were restored to an older state, and set the feature level of a new cluster.
 
 use crate::context::Context;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, NodeId};
-use hafen_state::{Command, FEATURE_LEVEL, Membership, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{Command, Membership, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::collections::BTreeMap;
 
 /// The boots of other nodes that have reported that their disk was restored to an older state.
@@ -64,9 +64,8 @@ pub(super) fn commands_to_remove_nodes(state: &State) -> Vec<Command> {
     commands
 }
 
-/// Raises the feature level as soon as the versions of all nodes support a higher one.
+/// Starts a new cluster at the newest feature level.
 pub(super) fn command_to_raise_feature_level(state: &State) -> Option<Command> {
-    let supported_level = state.nodes.values().map(|node| node.feature_level).min()?;
-    let level = supported_level.min(FEATURE_LEVEL);
-    if level > state.feature_level { Some(Command::RaiseLevel { level }) } else { None }
+    let level = state.supported_feature_level();
+    if state.is_new_cluster() && level > state.feature_level { Some(Command::RaiseLevel { level }) } else { None }
 }

@@ -14,6 +14,9 @@ fn enclosing_group_or_resource(spec: &Spec, resource: &ResourceId) -> ResourceId
     group.map_or_else(|| resource.clone(), |(name, _)| name.clone())
 }
 
+/// How long after the upgrade of a node the operator tries `hafen upgrade --finish`.
+const UPGRADE_TRIAL_MS: u64 = 10_000;
+
 impl Sim {
     /// Carries out a planned fault.
     pub fn apply_fault(&mut self, fault_index: usize) {
@@ -233,6 +236,7 @@ impl Sim {
             Fault::Upgrade { host } => {
                 self.hosts[host].feature_level = FEATURE_LEVEL;
                 self.send_to_daemon(host, NodeEvent::Restart);
+                self.enqueue(UPGRADE_TRIAL_MS, SimEvent::ApplyRecovery(FaultRecoveryStep::FinishUpgrade));
             }
         }
     }

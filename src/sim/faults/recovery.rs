@@ -37,6 +37,8 @@ pub enum FaultRecoveryStep {
     RestoreVote(usize),
     /// A commit adds `pair` again.
     RestorePair,
+    /// An operator raises the feature level, if every node supports a higher one.
+    FinishUpgrade,
 }
 
 impl Sim {
@@ -90,6 +92,12 @@ impl Sim {
             FaultRecoveryStep::RestoreVote(host) => {
                 if self.hosts[host].exclusion.is_none() && !self.set_voter_status(host, true) {
                     self.enqueue(500, SimEvent::ApplyRecovery(FaultRecoveryStep::RestoreVote(host)));
+                }
+            }
+            FaultRecoveryStep::FinishUpgrade => {
+                let level = self.newest_state().supported_feature_level();
+                if level > self.newest_state().feature_level {
+                    _ = self.submit_as_operator(vec![hafen_state::Command::RaiseLevel { level }]);
                 }
             }
             FaultRecoveryStep::RestorePair => self.push_pair(true),

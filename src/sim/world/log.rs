@@ -105,7 +105,8 @@ fn is_shown_in_script_trace(event: &Event) -> bool {
         | EventKind::InSync
         | EventKind::Disk
         | EventKind::Console
-        | EventKind::Report => false,
+        | EventKind::Report
+        | EventKind::Other => false,
     }
 }
 

@@ -480,6 +480,8 @@ pub enum Command {
     Notification(super::notifications::NotificationCommand),
     /// Like [`Command::PutToken`] and [`Command::RevokeToken`], with names and events.
     Token(super::TokenCommand),
+    /// Pins or renews the keys of members.
+    Keys(super::keys::KeyCommand),
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -565,6 +567,7 @@ impl Command {
             | Self::RollingRestart { .. }
             | Self::Notification(_)
             | Self::Token(_)
+            | Self::Keys(_)
             | Self::ReplicationLost { .. }
             | Self::ReplicationRestored { .. } => 4,
             Self::Advance { to, .. } => match to {

@@ -55,9 +55,7 @@ impl State {
     /// Refuses a command unless the resource has `promoteIf` and may run on this node. Returns the target's spec.
     fn check_has_promote_if(&self, resource: &ResourceId, node: &NodeId) -> Result<Arc<Spec>, Refusal> {
         if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
-            return Err(Refusal::NotAllowed {
-                reason: "this command requires this version of hafen on every node".into(),
-            });
+            return Err(Refusal::NotAllowed { reason: crate::needs_finished_upgrade("this command") });
         }
         let Some(spec) = self.spec().filter(|spec| spec.files.has_promote_if(resource)) else {
             return Err(Refusal::NotAllowed { reason: format!("{resource} has no `promoteIf`") });

@@ -83,6 +83,9 @@ impl State {
         self.admitted.insert(name.clone(), admitted_node);
         ctx.emit_event(EventKind::Joined, Some(name), None, format!("{name} was admitted to the cluster"));
         self.revoke_credentials_of(ctx, name);
+        if self.nodes.contains_key(name) {
+            self.report_exposed_secrets(ctx, name);
+        }
         Ok(())
     }
 
@@ -104,7 +107,7 @@ impl State {
         if !self.is_node_name_vacant(name) {
             return Err(Refusal::NotAllowed { reason: format!("the old machine of {name} is not confirmed off") });
         }
-        if self.admitted.remove(name).is_none() {
+        if !self.revoke_admission(ctx, name) {
             return Err(Refusal::NothingToDo);
         }
         // The leader drops a node that has a stored `Node` manifest but is no longer in git. Clear the stored manifest,

@@ -177,7 +177,11 @@ impl State {
             });
         }
         self.generation = generation;
-        self.admitted.retain(|node_name, _| node_name == surviving_node);
+        let excluded_nodes: Vec<NodeId> =
+            self.admitted.keys().filter(|node| *node != surviving_node).cloned().collect();
+        for node_name in &excluded_nodes {
+            self.revoke_admission(ctx, node_name);
+        }
         // Drop any request to fence the surviving node. The operator wants it to continue, and no other node is left
         // that could fence it.
         if self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL {

@@ -2,10 +2,7 @@
 
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
-use crate::{
-    AdmittedNode, EventKind, FEATURE_LEVEL, Leader, Membership, NodeJoinInfo, NodeState, OverrideKind, Refusal,
-    STRICT_CHECKS_FEATURE_LEVEL, State,
-};
+use crate::{AdmittedNode, EventKind, Leader, Membership, NodeJoinInfo, NodeState, OverrideKind, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, NodeId};
 
@@ -259,41 +256,18 @@ impl State {
         }
         self.store_node_numbers(node_name);
         self.nodes.remove(node_name);
-        self.admitted.remove(node_name);
+        self.revoke_admission(ctx, node_name);
         self.previously_distrusted.extend(self.distrusted_devices.remove(node_name).unwrap_or_default().into_keys());
         self.history.retain(|key, _| &key.node != node_name);
         self.forget_probes_on(node_name);
         ctx.emit_event(EventKind::Left, Some(node_name), None, format!("{node_name} was removed from the cluster"));
         self.revoke_credentials_of(ctx, node_name);
+        self.report_exposed_secrets(ctx, node_name);
         Ok(())
     }
 
     /// Removes the `Shutdown` override, which a node sets for itself when it begins to shut down.
     pub(super) fn clear_shutdown_override(&mut self, node_name: &NodeId) {
         self.remove_node_overrides(node_name, |kind| *kind == OverrideKind::Shutdown);
-    }
-
-    /// Raises the feature level of the cluster, once every member supports the new one.
-    pub(crate) fn apply_raise_feature_level(&mut self, new_level: u32) -> Result<(), Refusal> {
-        if new_level <= self.feature_level {
-            return Err(Refusal::NothingToDo);
-        }
-        if new_level > FEATURE_LEVEL {
-            return Err(Refusal::NotAllowed {
-                reason: format!("this version of hafen does not support feature level {new_level}"),
-            });
-        }
-        if let Some((node_name, _)) = self.nodes.iter().find(|(_, node)| node.feature_level < new_level) {
-            return Err(Refusal::NotAllowed {
-                reason: format!("{node_name} does not support feature level {new_level} yet"),
-            });
-        }
-        self.feature_level = new_level;
-        if new_level >= STRICT_CHECKS_FEATURE_LEVEL
-            && let Some(spec) = self.spec().cloned()
-        {
-            self.reconcile_primary_records(&spec);
-        }
-        Ok(())
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod attributes;
 pub(crate) mod devices;
 mod evidence;
 pub(crate) mod failure_fencing;
+pub(crate) mod feature_level;
 pub(crate) mod fencing;
 pub(crate) mod members;
 pub(crate) mod types;

@@ -5,6 +5,7 @@
 //! the data that it cannot read. A section whose fields all have their defaults is not written.
 
 use super::snapshot::SnapshotError;
+use crate::keys::KEY_PINNING_FEATURE_LEVEL;
 use crate::pair::PAIR_FEATURE_LEVEL;
 use crate::{
     AlarmCause, BootWithDiskRollback, DiskRecord, FEATURE_LEVEL, FileReports, PrimaryRecord, Rollout,
@@ -225,6 +226,7 @@ impl JsonSections {
         sections.insert_unless_default("pair", PAIR_FEATURE_LEVEL, &PairSection { last_disk_win: state.last_disk_win });
         sections.insert_unless_default("updates", STRICT_CHECKS_FEATURE_LEVEL, &state.updates);
         sections.insert_unless_default("tokens", STRICT_CHECKS_FEATURE_LEVEL, &state.token_details);
+        sections.insert_unless_default("keys", KEY_PINNING_FEATURE_LEVEL, &state.keys);
         sections.insert_unless_default("notifications", STRICT_CHECKS_FEATURE_LEVEL, &state.notifications);
         let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::from_spec(spec)));
         let specs = SpecsSection { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
@@ -262,6 +264,7 @@ impl JsonSections {
         state.last_disk_win = self.take::<PairSection>("pair")?.last_disk_win;
         state.updates = self.take("updates")?;
         state.token_details = self.take("tokens")?;
+        state.keys = self.take("keys")?;
         state.notifications = self.take("notifications")?;
         let specs: SpecsSection = self.take("specs")?;
         for (digest, sections) in specs.sections {

@@ -250,6 +250,35 @@ fn format4_clients_sample() -> (Entry, State) {
     (Entry { at_ms: 82, commands }, fixture.state)
 }
 
+/// An entry and a state in the middle of a renewal of keys.
+fn format4_keys_sample() -> (Entry, State) {
+    use crate::keys::KeyCommand;
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = 4;
+    let boot = |node| incarnation(node, 1, 1).boot;
+    let mut commands = vec![Command::Keys(KeyCommand::RenewNodeKeys { by: "ann".into() })];
+    for node in ["n1", "n2"] {
+        commands.push(Command::Keys(KeyCommand::Pin { node: node.into(), boot: boot(node), key: Digest([1; 32]) }));
+        commands.push(Command::Keys(KeyCommand::Offer { node: node.into(), boot: boot(node), key: Digest([2; 32]) }));
+    }
+    commands.push(Command::Leave { node: "n3".into(), incarnation: incarnation("n3", 1, 1) });
+    commands.push(Command::FreeNodeName { node: "n3".into() });
+    commands.push(Command::Keys(KeyCommand::Confirm { node: "n1".into(), seen_index: LogIndex(99) }));
+    for command in &commands {
+        fixture.apply_ok(command.clone());
+    }
+    commands.push(Command::Keys(KeyCommand::RenewHeartbeatKey { key: HeartbeatKey::Renewed([3; 32]) }));
+    let key = Digest([4; 32]);
+    commands.push(Command::Keys(KeyCommand::Admit {
+        token: 1,
+        node: "n3".into(),
+        addresses: Vec::new(),
+        port: 1,
+        key,
+    }));
+    (Entry { at_ms: 83, commands }, fixture.state)
+}
+
 #[test]
 fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
     check_stored_format(1, format1_sample(), include_str!("format1.hex"));
@@ -259,6 +288,7 @@ fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
     check_stored_format(4, format4_pair_sample(), include_str!("format4-pair.hex"));
     check_stored_format(4, format4_balancer_sample(), include_str!("format4-balancer.hex"));
     check_stored_format(4, format4_clients_sample(), include_str!("format4-clients.hex"));
+    check_stored_format(4, format4_keys_sample(), include_str!("format4-keys.hex"));
 }
 
 #[test]

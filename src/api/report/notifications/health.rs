@@ -31,7 +31,7 @@ pub fn health_change(status: &StatusView, reported_problems: &BTreeSet<String>) 
         ));
     }
     let text = match status.health {
-        Health::Unconfigured | Health::NoQuorum => return None,
+        Health::Unconfigured | Health::NoQuorum | Health::Other => return None,
         Health::Converging if subjects.is_empty() => return None,
         Health::Healthy if subjects.is_empty() => single_line(&status.summary),
         Health::Healthy | Health::Converging | Health::Degraded => problem_lines(&descriptions).join("\n"),

@@ -43,7 +43,7 @@ pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, pla
         }
         Health::NoQuorum => return Headline::without_estimate(format!("{} has no quorum", status.node)),
         Health::Unconfigured => return Headline::without_estimate("No manifests have been pushed yet"),
-        Health::Healthy | Health::Converging | Health::Degraded => {}
+        Health::Healthy | Health::Converging | Health::Degraded | Health::Other => {}
     }
     if let Some(problem) = worst_problem {
         if let Some(node) = problem.kind.lost_node() {

@@ -97,7 +97,7 @@ pub fn is_lost(node: &NodeView) -> bool {
         MembershipView::Suspect | MembershipView::Fenced => true,
         MembershipView::Online => are_all_links_down(node),
         // A node that has not joined yet is not a failure.
-        MembershipView::Absent | MembershipView::Joining | MembershipView::Left => false,
+        MembershipView::Absent | MembershipView::Joining | MembershipView::Left | MembershipView::Other => false,
     }
 }
 
@@ -143,7 +143,7 @@ impl<'a> RootCauseFinder<'a> {
                 HeldUp::Failure(_) => !row.is_running(),
                 HeldUp::Unrelated | HeldUp::Dependency(_) | HeldUp::NoNode => row.phase.is_none(),
             },
-            Verdict::Keep | Verdict::Act => false,
+            Verdict::Keep | Verdict::Act | Verdict::Other => false,
         }
     }
 

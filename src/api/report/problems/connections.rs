@@ -102,7 +102,7 @@ pub(super) fn describe_port(finding: &PortFinding) -> CauseAndStep {
             format!("TCP port {port} of {node} is open, but its UDP heartbeats do not arrive"),
             format!("open UDP port {port} between the nodes"),
         ),
-        (PortView::NoAnswer, _) => {
+        (PortView::NoAnswer | PortView::Other, _) => {
             (format!("{node} is overloaded or hung (it accepts connections, but they time out)"), check_load_step(node))
         }
         (PortView::Refused | PortView::Unreachable, true) => {

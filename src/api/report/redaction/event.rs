@@ -16,6 +16,8 @@ pub fn redacted_event(event: &Event) -> Event {
 fn may_quote_program(event: &Event) -> bool {
     match event.kind {
         EventKind::Failed | EventKind::FenceFailed | EventKind::FenceCheck | EventKind::Files => true,
+        // A newer version has written this event into the history before a downgrade.
+        EventKind::Other => true,
         // A failure can be the reason for a fencing, a rollback, an alarm or the status of a commit.
         EventKind::FenceStarted | EventKind::Target | EventKind::Alarm | EventKind::Report => true,
         // Without a node, the event is an operator's decision about a disk.

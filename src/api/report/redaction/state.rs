@@ -39,6 +39,7 @@ pub fn redacted_state(original: &State) -> State {
         admitted: _,
         tokens: _,
         token_details: _,
+        keys: _,
         last_attempt: _,
         verified_fencing_levels: _,
         overrides: _,

@@ -52,7 +52,7 @@ fn membership_view(membership: Membership) -> MembershipView {
 fn may_be_running_services(membership: MembershipView) -> bool {
     match membership {
         MembershipView::Joining | MembershipView::Online | MembershipView::Suspect => true,
-        MembershipView::Absent | MembershipView::Fenced | MembershipView::Left => false,
+        MembershipView::Absent | MembershipView::Fenced | MembershipView::Left | MembershipView::Other => false,
     }
 }
 
@@ -91,6 +91,9 @@ fn node_notes(input: &StatusInput<'_>, name: &NodeId) -> Vec<String> {
         }
         if member.restarting {
             notes.push("daemon is restarting".into());
+        }
+        if !member.version.is_empty() && crate::report::upgrade::do_versions_differ(input.state) {
+            notes.push(format!("version {}", member.version));
         }
     }
     let scope = OverrideScope::Node(name.clone());

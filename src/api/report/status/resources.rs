@@ -35,7 +35,7 @@ pub(super) fn resource_views(input: &StatusInput<'_>, nodes: &[NodeView]) -> Vec
 fn urgency(row: &ResourceView) -> u8 {
     match row.verdict.verdict {
         Verdict::Blocked => 0,
-        Verdict::Wait => 1,
+        Verdict::Wait | Verdict::Other => 1,
         Verdict::Act => 2,
         Verdict::Keep => 3,
     }

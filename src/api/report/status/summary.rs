@@ -35,7 +35,7 @@ pub(super) fn summary_line(status: &StatusView) -> String {
         Health::Healthy => "healthy",
         Health::Converging => "converging",
         Health::Unconfigured => "no manifests yet",
-        Health::Degraded => "degraded",
+        Health::Degraded | Health::Other => "degraded",
         Health::NoQuorum => "no quorum",
     };
     format!("{health_label}: {}", summary_details(status))
@@ -56,7 +56,7 @@ pub fn summary_details(status: &StatusView) -> String {
         Health::Unconfigured => {
             "push them to a node, by default with `git push NODE:/var/lib/hafen/repo.git main`".to_owned()
         }
-        Health::Degraded => status.problems.first().cloned().unwrap_or_default(),
+        Health::Degraded | Health::Other => status.problems.first().cloned().unwrap_or_default(),
         Health::NoQuorum => match status.detected_problems.iter().find(|problem| problem.kind.explains_lost_quorum()) {
             Some(problem) => problems::text::line(problem),
             None => no_quorum_reason(&status.nodes),

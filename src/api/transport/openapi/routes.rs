@@ -116,6 +116,11 @@ pub fn describe(route: Route) -> RouteDescription {
         Route::Metrics => returns(Body::Other("application/openmetrics-text"), "The metrics."),
         Route::Healthz => returns(Body::Other("text/plain"), "Answers 200 with a quorum, and 503 without."),
         Route::NotifyTest => returns(Body::json::<NotifyTestView>(), "Sends a test message to every receiver."),
+        Route::Keys => returns(Body::json::<KeysView>(), "The pinned keys, and the secrets that a node can read."),
+        Route::RenewKeys => returns(Body::json::<KeysView>(), "Begins to renew the keys of all nodes."),
+        Route::Upgrade => returns(Body::json::<UpgradeView>(), "The running and the installed program of each node."),
+        Route::RestartDaemon => returns(Body::json::<()>(), "Restarts a daemon whose program was replaced."),
+        Route::FinishUpgrade => returns(Body::json::<UpgradeView>(), "Raises the feature level."),
         Route::Ca => returns(Body::Other("text/plain"), "The certificate of the cluster's CA."),
     }
 }

@@ -3,8 +3,10 @@
 //! [`access`](super::access) defines who may call each route. This module enforces it for all routes in one place.
 
 mod console;
+mod keys;
 mod monitoring;
 mod tokens;
+mod upgrade;
 
 use super::access::{Access, ApiListener, AuthError, Caller, Route, bearer_token, forbidden_error, is_allowed};
 use super::backend::{
@@ -111,6 +113,11 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
         Route::Members => get(members::<B>),
         Route::Rekey => post(rekey::<B>),
         Route::Ca => get(ca_certificate::<B>),
+        Route::Keys => get(keys::list::<B>),
+        Route::RenewKeys => post(keys::renew::<B>),
+        Route::Upgrade => get(upgrade::show::<B>),
+        Route::RestartDaemon => post(upgrade::restart::<B>),
+        Route::FinishUpgrade => post(upgrade::finish::<B>),
         Route::Metrics => get(monitoring::metrics::<B>),
         Route::Healthz => get(monitoring::healthz::<B>),
         Route::NotifyTest => post(monitoring::test_notifications::<B>),

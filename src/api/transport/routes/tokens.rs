@@ -20,8 +20,8 @@ pub async fn create<B: AuthBackend>(
                 .hint("use letters, digits, `-`, `_` and `.`, as in `--name prometheus`"));
         }
         if backend.state().feature_level < STRICT_CHECKS_FEATURE_LEVEL {
-            return Err(ApiError::refused("a token with a name needs this version of hafen on every node")
-                .hint("finish the upgrade, or leave out `--name`"));
+            return Err(ApiError::refused(hafen_state::needs_finished_upgrade("a token with a name"))
+                .hint("or leave out `--name`"));
         }
     }
     backend.create_token(request, caller).await.map(Json)

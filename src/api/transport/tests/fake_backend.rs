@@ -243,3 +243,12 @@ impl LocalBackend for FakeBackend {
         Ok(())
     }
 }
+
+impl crate::transport::backend::UpgradeBackend for FakeBackend {
+    async fn installed_program(&self, _node: &NodeId) -> crate::types::InstalledProgram {
+        crate::types::InstalledProgram::Running
+    }
+    async fn restart_into_installed_program(&self, _node: &NodeId) -> Result<(), ApiError> {
+        unsupported()
+    }
+}

@@ -102,6 +102,7 @@ fn impact_label(impact: Impact) -> String {
         Impact::Restart => term::style_warning("restart"),
         Impact::Stop => term::style_error("stop"),
         Impact::Fence => term::style_error("fence"),
+        Impact::Other => term::style_warning("change"),
     }
 }
 
@@ -109,7 +110,7 @@ fn impact_label(impact: Impact) -> String {
 fn format_estimate(estimate: EstimateView) -> String {
     let time = format_rounded_duration(estimate.ms);
     match estimate.basis {
-        EstimateBasis::Measured => format!("about {time}"),
+        EstimateBasis::Measured | EstimateBasis::Other => format!("about {time}"),
         EstimateBasis::TimeOut => format!("up to {time}"),
     }
 }
@@ -162,6 +163,7 @@ fn describe_outage(outage: &OutageView) -> (String, &'static str) {
     let basis = match estimate.basis {
         EstimateBasis::Measured => "estimated from earlier runs",
         EstimateBasis::TimeOut => "worst case, from timeouts",
+        EstimateBasis::Other => "estimated",
     };
     (format_estimate(estimate), basis)
 }

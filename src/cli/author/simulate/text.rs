@@ -127,6 +127,7 @@ pub fn format_unplaced_resources(resources: &[HomelessView], indent: &str) -> St
             LackView::Nowhere => "is stopped",
             LackView::TooFewCopies => "has too few instances",
             LackView::NotPromoted => "has no promoted replica",
+            LackView::Other => "does not run as desired",
         };
         let location = unplaced.at.as_ref().map(|location| term::dim(&format!("  {location}"))).unwrap_or_default();
         text += &format!("{indent}{} {shortfall}{location}\n", term::bold(&unplaced.resource));

@@ -145,6 +145,7 @@ fn exit_code_for_health(health: Health) -> Exit {
         Health::Healthy | Health::Converging | Health::Unconfigured => Exit::Ok,
         Health::Degraded => Exit::NegativeResult,
         Health::NoQuorum => Exit::NoQuorum,
+        Health::Other => Exit::ResultUnknown,
     }
 }
 

@@ -34,6 +34,7 @@ fn check(status: &StatusView, down_count: usize) -> (Exit, String) {
         Health::Healthy | Health::Converging | Health::Unconfigured => (Exit::Ok, "OK"),
         Health::Degraded => (WARNING, "WARNING"),
         Health::NoQuorum => (CRITICAL, "CRITICAL"),
+        Health::Other => (Exit::NagiosUnknown, "UNKNOWN"),
     };
     let online_nodes =
         status.nodes.iter().filter(|node| node.membership == MembershipView::Online && node.last_known_ms.is_none());

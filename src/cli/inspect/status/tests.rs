@@ -238,6 +238,29 @@ fn a_drain_is_stuck_on_a_failed_stop_but_not_on_a_missing_destination() {
 }
 
 #[test]
+fn values_of_a_newer_version_are_read_and_never_count_as_healthy() {
+    let mut json = serde_json::to_value(degraded_status()).unwrap();
+    for pointer in [
+        "/health",
+        "/nodes/0/role",
+        "/nodes/0/membership",
+        "/resources/0/verdict/verdict",
+        "/fencing/0/outcome",
+        "/rollout/trial",
+    ] {
+        *json.pointer_mut(pointer).unwrap() = "FromTheFuture".into();
+    }
+    let status: StatusView = serde_json::from_value(json).unwrap();
+    assert_eq!((status.health, status.nodes[0].membership), (Health::Other, MembershipView::Other));
+    assert!(!status.resources[0].is_settled() && text::format_text(&status).contains("Other"));
+
+    let event = r#"{"index":1,"atMs":2,"kind":"FromTheFuture","node":null,"instance":null,"text":"news"}"#;
+    assert_eq!(serde_json::from_str::<hafen_api::types::EventView>(event).unwrap().text, "news");
+    let wait_for: hafen_api::types::WaitFor = serde_json::from_str(r#"{"what":"later","until":3}"#).unwrap();
+    assert_ne!(wait_for.progress(&status), hafen_api::types::Progress::Reached);
+}
+
+#[test]
 fn exit_codes_follow_the_verdict() {
     let health_states = [Health::Healthy, Health::Converging, Health::Unconfigured, Health::Degraded, Health::NoQuorum];
     assert_eq!(health_states.map(|health| exit_code_for_health(health) as u8), [0, 0, 0, 1, 106]);

@@ -64,7 +64,7 @@ fn format_summary(status: &StatusView) -> String {
     let line = match status.health {
         Health::Healthy => term::style_success(&status.summary),
         Health::Converging | Health::Unconfigured => term::style_progress(&status.summary),
-        Health::Degraded => term::style_warning(&status.summary),
+        Health::Degraded | Health::Other => term::style_warning(&status.summary),
         Health::NoQuorum => term::style_error(&status.summary),
     };
     format!("{cluster}{line}\n")
@@ -95,7 +95,7 @@ fn target_commit_line(status: &StatusView) -> String {
 fn describe_commit_trial(status: &StatusView) -> Option<String> {
     let rollout = &status.rollout;
     match rollout.trial {
-        TrialView::Off => None,
+        TrialView::Off | TrialView::Other => None,
         TrialView::On | TrialView::Returned => {
             let remaining_time = term::format_age(rollout.until_ms?, status.now_ms);
             let condition = if rollout.needs_operator() { "confirmed with `hafen confirm`" } else { "healthy" };
@@ -126,7 +126,9 @@ fn node_row(node: &NodeView, status: &StatusView) -> Row {
         (MembershipView::Online, None) => term::style_success(&membership_name),
         (MembershipView::Joining, None) => term::style_progress(&membership_name),
         (MembershipView::Suspect | MembershipView::Fenced, _) => term::style_error(&membership_name),
-        (MembershipView::Absent | MembershipView::Left, _) => term::style_warning(&membership_name),
+        (MembershipView::Absent | MembershipView::Left | MembershipView::Other, _) => {
+            term::style_warning(&membership_name)
+        }
     };
     notes.extend(node.notes.iter().cloned());
     let links: Vec<String> = node.links.iter().map(describe_link).collect();
@@ -159,7 +161,7 @@ pub fn describe_verdict(verdict: &VerdictView) -> String {
         Verdict::Keep if verdict.next.is_some() => return term::style_warning(reason),
         Verdict::Keep => term::style_success("ok"),
         Verdict::Act => term::style_progress("in progress"),
-        Verdict::Wait => term::style_warning("pending"),
+        Verdict::Wait | Verdict::Other => term::style_warning("pending"),
         Verdict::Blocked => term::style_error("BLOCKED"),
     };
     if reason.is_empty() { label } else { format!("{label}: {reason}") }
@@ -238,7 +240,7 @@ fn fencing_attempt_rows(attempt: &FencingView, status: &StatusView) -> Vec<Row> 
         AttemptOutcome::Open => term::style_progress("fencing is still running; it began"),
         AttemptOutcome::Off => term::style_success("confirmed off"),
         AttemptOutcome::Failed => term::style_error("fencing failed"),
-        AttemptOutcome::Unknown => term::style_error("fencing ended with an unknown outcome"),
+        AttemptOutcome::Unknown | AttemptOutcome::Other => term::style_error("fencing ended with an unknown outcome"),
     };
     let age = term::format_age(status.now_ms, attempt.ended_ms.unwrap_or(attempt.started_ms));
     let devices = attempt.devices.join(", ");

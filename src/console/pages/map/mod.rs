@@ -55,7 +55,7 @@ pub fn status_icon_name(mark: Mark) -> &'static str {
         Mark::Runs => "run",
         Mark::Promoted => "lead",
         Mark::Changes => "start",
-        Mark::Waits => "wait",
+        Mark::Waits | Mark::Other => "wait",
         Mark::Gone => "gone",
         Mark::Failed => "fail",
     }
@@ -64,7 +64,7 @@ pub fn status_icon_name(mark: Mark) -> &'static str {
 pub fn unmanaged_label(reason: UnmanagedReason) -> &'static str {
     match reason {
         UnmanagedReason::Maintenance => "in maintenance",
-        UnmanagedReason::Manifest => "unmanaged",
+        UnmanagedReason::Manifest | UnmanagedReason::Other => "unmanaged",
     }
 }
 

@@ -163,7 +163,8 @@ impl EarlierEvents<'_> {
             | EventKind::InSync
             | EventKind::Disk
             | EventKind::Console
-            | EventKind::Report => false,
+            | EventKind::Report
+            | EventKind::Other => false,
         })?;
         let age_ms = self.event.at_ms.saturating_sub(self.events[position].at_ms);
         (age_ms <= MAX_GUESSED_CAUSE_AGE_MS).then_some(CausingEvent::likely(position))
@@ -234,7 +235,8 @@ fn find_cause(earlier_events: &EarlierEvents<'_>) -> Option<CausingEvent> {
         | EventKind::InSync
         | EventKind::Disk
         | EventKind::Console
-        | EventKind::Report => None,
+        | EventKind::Report
+        | EventKind::Other => None,
     }
 }
 
@@ -340,7 +342,8 @@ fn manifest_explaining_event(spec: &Spec, event: &Event) -> Option<RuleView> {
         | EventKind::InSync
         | EventKind::Disk
         | EventKind::Console
-        | EventKind::Report => None,
+        | EventKind::Report
+        | EventKind::Other => None,
     }
 }
 

@@ -1,6 +1,7 @@
 //! The documents of `hafen token`.
 
-use super::{ApiVersion, TokenKind, TokensKind};
+use crate::types::{ApiVersion, TokenKind, TokensKind};
+use hafen_model::open_enum::allow_other_values;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +22,9 @@ impl TokenRequest {
     pub fn granted_ttl_ms(&self) -> u64 {
         match self.role {
             TokenRoleName::Viewer => self.ttl_ms,
-            TokenRoleName::Node | TokenRoleName::Operator => self.ttl_ms.min(MAX_WRITING_TOKEN_TTL_MS),
+            TokenRoleName::Node | TokenRoleName::Operator | TokenRoleName::Other => {
+                self.ttl_ms.min(MAX_WRITING_TOKEN_TTL_MS)
+            }
         }
     }
 
@@ -31,6 +34,7 @@ impl TokenRequest {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum)]
+#[schemars(transform = allow_other_values)]
 pub enum TokenRoleName {
     /// Lets one node join the cluster
     Node,
@@ -38,6 +42,10 @@ pub enum TokenRoleName {
     Viewer,
     /// Gives read and write access to the API
     Operator,
+    /// A value of a newer version.
+    #[serde(other)]
+    #[value(skip)]
+    Other,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

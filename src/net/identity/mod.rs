@@ -1,17 +1,22 @@
 //! The files under `DATA_DIR/identity` that make this machine a member of one cluster.
 //!
-//! `hafen init` or `hafen join` writes these files once. [`NodeIdentity`] holds their content.
+//! `hafen init` or `hafen join` writes these files, and `renewal` adds those that change later. [`NodeIdentity`] holds
+//! their content.
 //!
 //! Invariants: the directory is complete or absent (written under another name, then renamed). Keys that group or
 //! others can read are refused. Every node receives the CA's key when it joins, so that any node can admit a new one
-//! while others are down. The key cannot be limited to voters, because a node gets its role from the manifests only
-//! after it has joined. As a consequence, whoever steals a node's disk can sign certificates for new members. Having an
-//! identity does not prove that this node is still a member of the cluster.
+//! while others are down. So whoever steals a node's disk can sign certificates, and only the keyring says which of
+//! them belong to members.
+
+mod renewal;
+
+pub use renewal::NextNodeKey;
 
 use super::certificate::{self, KeyAndCertificate};
 use super::{JoinGrant, JoiningNodeKey, NetError};
 use hafen_fs::FileMode;
-use hafen_model::NodeId;
+use hafen_heartbeat::datagram::HeartbeatCodec;
+use hafen_model::{Digest, HeartbeatKey, Keyring, NodeId};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
@@ -38,8 +43,11 @@ pub struct NodeIdentity {
     pub certificate_pem: String,
     /// The certificate of the cluster's CA, in PEM format.
     pub ca_certificate_pem: String,
-    /// The key that signs and verifies heartbeats. It is the same on every member.
+    /// The key that signs the shared disk of a pair, and heartbeats until their key is renewed. It is the same on every
+    /// member.
     pub heartbeat_key: [u8; 32],
+    /// The keys of the other members. None until the cluster pins keys; every certificate of the CA counts then.
+    pub keyring: Option<Keyring>,
     key_pem: String,
     ca_key_pem: Option<String>,
 }
@@ -71,6 +79,7 @@ impl NodeIdentity {
             ca_certificate_pem: ca.certificate,
             ca_key_pem: Some(ca.key),
             heartbeat_key: random_bytes()?,
+            keyring: None,
         };
         identity.store(data_dir)?;
         Ok(identity)
@@ -96,6 +105,7 @@ impl NodeIdentity {
             ca_certificate_pem: grant.ca_certificate_pem.clone(),
             ca_key_pem: grant.ca_key_pem.clone(),
             heartbeat_key: grant.heartbeat_key,
+            keyring: grant.keyring.clone(),
         };
         identity.ensure_key_and_certificates_match(&identity_dir(data_dir))?;
         identity.store(data_dir)?;
@@ -109,17 +119,19 @@ impl NodeIdentity {
         ensure_owner_only_permissions(&dir, DIR_MODE)?;
         let heartbeat_key_hex = read_private_file(&dir.join("heartbeat.key"))?;
         let ca_key_path = dir.join("ca.key");
+        let KeyAndCertificate { key, certificate } = renewal::read_current_key(&dir)?;
         let identity = Self {
             cluster_id: metadata.cluster_id,
             cluster_name: metadata.cluster_name,
             node: metadata.node,
-            certificate_pem: read_private_file(&dir.join("node.pem"))?,
-            key_pem: read_private_file(&dir.join("node.key"))?,
+            certificate_pem: certificate,
+            key_pem: key,
+            keyring: renewal::read_keyring(&dir)?,
             ca_certificate_pem: read_private_file(&dir.join("ca.pem"))?,
             ca_key_pem: if ca_key_path.exists() { Some(read_private_file(&ca_key_path)?) } else { None },
-            heartbeat_key: heartbeat_key_hex.trim().parse::<hafen_model::Digest>().map(|digest| digest.0).map_err(
-                |_| NetError::Damaged { path: dir.join("heartbeat.key"), reason: "expected 64 hex digits".into() },
-            )?,
+            heartbeat_key: heartbeat_key_hex.trim().parse::<Digest>().map(|digest| digest.0).map_err(|_| {
+                NetError::Damaged { path: dir.join("heartbeat.key"), reason: "expected 64 hex digits".into() }
+            })?,
         };
         identity.ensure_key_and_certificates_match(&dir)?;
         Ok(identity)
@@ -135,6 +147,25 @@ impl NodeIdentity {
             found: self.cluster_id.clone(),
             wanted: expected_cluster.to_owned(),
         })
+    }
+
+    /// The digest by which the log pins this node's key.
+    pub fn key_digest(&self) -> Result<Digest, NetError> {
+        certificate::key_digest_of_pem(&self.certificate_pem)
+    }
+
+    pub(super) fn heartbeat_codec(&self) -> HeartbeatCodec {
+        let key_bytes = |key: &HeartbeatKey| match key {
+            HeartbeatKey::Initial => self.heartbeat_key,
+            HeartbeatKey::Renewed(bytes) => *bytes,
+        };
+        let keys = self.keyring.as_ref().and_then(|keyring| keyring.heartbeat_keys.split_first());
+        let (signing_key, other_keys) = keys.unwrap_or((&HeartbeatKey::Initial, &[]));
+        let mut codec = HeartbeatCodec::new(&self.cluster_id, &key_bytes(signing_key));
+        for key in other_keys {
+            codec.accept_key(&key_bytes(key));
+        }
+        codec
     }
 
     /// Whether this node can sign the certificates of joining nodes.
@@ -160,8 +191,8 @@ impl NodeIdentity {
     }
 
     /// SHA-256 of the CA's certificate. A join token contains it.
-    pub fn ca_fingerprint(&self) -> Result<hafen_model::Digest, NetError> {
-        Ok(hafen_model::Digest::of(&self.ca_der()?))
+    pub fn ca_fingerprint(&self) -> Result<Digest, NetError> {
+        Ok(Digest::of(&self.ca_der()?))
     }
 
     pub(super) fn ca_der(&self) -> Result<CertificateDer<'static>, NetError> {
@@ -228,6 +259,9 @@ impl NodeIdentity {
             let path = staging_dir.join(name);
             hafen_fs::replace(&path, content.as_bytes(), FileMode::Exact(FILE_MODE)).map_err(file_error(&path))?;
         }
+        if let Some(keyring) = &self.keyring {
+            renewal::write_keyring(&staging_dir, keyring)?;
+        }
         let dir = identity_dir(data_dir);
         fs::rename(&staging_dir, &dir).map_err(file_error(&dir))?;
         hafen_fs::sync_parent(&dir).map_err(file_error(data_dir))
@@ -241,6 +275,10 @@ impl std::fmt::Debug for NodeIdentity {
             .field("node", &self.node)
             .finish_non_exhaustive()
     }
+}
+
+pub fn new_heartbeat_key() -> Result<HeartbeatKey, NetError> {
+    Ok(HeartbeatKey::Renewed(random_bytes()?))
 }
 
 /// Random bytes from the operating system.

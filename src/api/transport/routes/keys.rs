@@ -1,0 +1,33 @@
+//! The routes that list and renew the keys of the members.
+
+use crate::error::ApiError;
+use crate::report::keys::keys_view;
+use crate::transport::access::Caller;
+use crate::transport::backend::ClusterBackend;
+use crate::types::KeysView;
+use axum::Json;
+use axum::extract::{Extension, State};
+use hafen_state::keys::{KEY_PINNING_FEATURE_LEVEL, KeyCommand};
+use hafen_state::{Command, Refusal, needs_finished_upgrade};
+use std::sync::Arc;
+
+pub async fn list<B: ClusterBackend>(State(backend): State<Arc<B>>) -> Json<KeysView> {
+    Json(keys_view(&backend.state()))
+}
+
+/// Begins a renewal, unless one is under way. It continues without the caller.
+pub async fn renew<B: ClusterBackend>(
+    State(backend): State<Arc<B>>,
+    Extension(caller): Extension<Caller>,
+) -> Result<Json<KeysView>, ApiError> {
+    if backend.state().feature_level < KEY_PINNING_FEATURE_LEVEL {
+        return Err(ApiError::refused(needs_finished_upgrade("renewing keys")));
+    }
+    let command = Command::Keys(KeyCommand::RenewNodeKeys { by: caller.name });
+    for result in backend.propose(vec![command]).await?.answers {
+        if result != Err(Refusal::NothingToDo) {
+            result?;
+        }
+    }
+    Ok(list(State(backend)).await)
+}

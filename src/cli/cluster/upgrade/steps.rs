@@ -1,0 +1,133 @@
+//! Decides which daemon `hafen upgrade` restarts next, and whether it has come back healthy.
+
+use crate::error::{CliError, CliErrorKind};
+use hafen_api::types::{Health, InstalledProgram, MembershipView, NodeProgramView, NodeView, StatusView, UpgradeView};
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Restart {
+    pub node: String,
+    /// Whether the operator must restart the daemon.
+    pub is_manual: bool,
+}
+
+/// The next daemon to restart. None if all run their installed program. Fails before the first restart if any node
+/// would stop the upgrade later.
+pub fn next_restart(
+    view: &UpgradeView,
+    status: &StatusView,
+    restarted_nodes: &[String],
+) -> Result<Option<Restart>, CliError> {
+    if status.health == Health::NoQuorum {
+        return Err(CliError::new(CliErrorKind::NoQuorum, status.summary.clone()));
+    }
+    // A restart takes a vote away for a moment, which a cluster with a missing node may not be able to spare.
+    if let Some(node) = status.nodes.iter().find(|node| node.membership != MembershipView::Absent && !is_online(node)) {
+        return Err(CliError::new(CliErrorKind::Unsafe, format!("{} is not online", node.name))
+            .hint("bring it back or remove it first; `hafen status` shows how"));
+    }
+    let mut restarts = Vec::new();
+    for NodeProgramView { name, installed, .. } in &view.nodes {
+        let is_manual = match installed {
+            InstalledProgram::Running => continue,
+            // This was a downgrade, or the new package is missing there.
+            InstalledProgram::NotSupported | InstalledProgram::Other if restarted_nodes.contains(name) => continue,
+            InstalledProgram::Replaced { can_restart, .. } => !can_restart,
+            InstalledProgram::NotSupported | InstalledProgram::Other => true,
+            InstalledProgram::Broken { error } => {
+                return Err(CliError::new(CliErrorKind::Unsafe, format!("on {name}, {error}"))
+                    .hint(format!("install hafen on {name} again")));
+            }
+            InstalledProgram::Unknown { error } => {
+                return Err(CliError::result_unknown(format!("{name} does not say what it has installed: {error}")));
+            }
+        };
+        restarts.push(Restart { node: name.clone(), is_manual });
+    }
+    // The leader places the services, so the new version takes that over only when it runs everywhere else.
+    Ok(restarts.into_iter().min_by_key(|restart| status.leader.as_ref() == Some(&restart.node)))
+}
+
+/// What the status of an older daemon says about the programs: a node is done if it runs `new_version`.
+pub fn programs_by_version(status: &StatusView, new_version: &str) -> UpgradeView {
+    let mut view = UpgradeView::default();
+    for node in &status.nodes {
+        let Some(version) = node.version.clone() else { continue };
+        let installed = if version == new_version { InstalledProgram::Running } else { InstalledProgram::NotSupported };
+        view.nodes.push(NodeProgramView { name: node.name.clone(), version, installed });
+    }
+    view
+}
+
+/// Why the cluster is not as well as `before` the restart of a daemon. None if the upgrade may continue.
+pub fn why_not_back(name: &str, before: &StatusView, now: &StatusView) -> Option<String> {
+    let joined_ms = |status: &StatusView| status.nodes.iter().find(|node| node.name == name)?.since_ms;
+    let is_back = now.nodes.iter().any(|node| node.name == name && is_online(node));
+    if !is_back || joined_ms(now) == joined_ms(before) {
+        return Some("its daemon has not joined again".to_owned());
+    }
+    if now.problems.len() > before.problems.len() {
+        return now.problems.iter().find(|problem| !before.problems.contains(problem)).cloned();
+    }
+    for instance in before.resources.iter().filter(|instance| instance.is_settled()) {
+        let rows: Vec<_> = now.resources.iter().filter(|row| row.instance == instance.instance).collect();
+        if rows.iter().any(|row| !row.is_settled() || row.fail_count > instance.fail_count) {
+            return Some(format!("{} has failed, or is not as desired", instance.instance));
+        }
+    }
+    (now.health > before.health).then(|| now.summary.clone())
+}
+
+fn is_online(node: &NodeView) -> bool {
+    node.membership == MembershipView::Online && node.last_known_ms.is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inspect::status::tests::healthy_status;
+
+    fn programs(installed: [InstalledProgram; 3]) -> UpgradeView {
+        let node = |(name, installed): (&str, _)| NodeProgramView { name: name.into(), version: "1".into(), installed };
+        UpgradeView { nodes: ["n1", "n2", "n3"].into_iter().zip(installed).map(node).collect(), ..Default::default() }
+    }
+
+    fn replaced() -> InstalledProgram {
+        InstalledProgram::Replaced { version: "2".into(), can_restart: true }
+    }
+
+    #[test]
+    fn the_leader_is_restarted_last_and_an_old_daemon_by_hand() {
+        let status = StatusView { leader: Some("n1".into()), ..healthy_status() };
+        let mut view = programs([replaced(), InstalledProgram::NotSupported, replaced()]);
+        let mut order = Vec::new();
+        while let Some(restart) = next_restart(&view, &status, &[]).unwrap() {
+            view.nodes.iter_mut().find(|node| node.name == restart.node).unwrap().installed = InstalledProgram::Running;
+            order.push(format!("{} {}", restart.node, restart.is_manual));
+        }
+        assert_eq!(order, ["n2 true", "n3 false", "n1 false"]);
+    }
+
+    #[test]
+    fn nothing_is_restarted_while_any_node_is_away_or_has_a_broken_program() {
+        let mut status = healthy_status();
+        let broken = InstalledProgram::Broken { error: "no libc".into() };
+        let error = next_restart(&programs([replaced(), replaced(), broken]), &status, &[]).unwrap_err();
+        assert_eq!(error.kind, CliErrorKind::Unsafe);
+        status.nodes[1].membership = MembershipView::Left;
+        let error = next_restart(&programs([replaced(), replaced(), replaced()]), &status, &[]).unwrap_err();
+        assert_eq!(error.kind, CliErrorKind::Unsafe);
+    }
+
+    #[test]
+    fn a_node_is_back_when_it_has_joined_again_and_nothing_is_worse() {
+        let before = healthy_status();
+        assert!(why_not_back("n2", &before, &before).is_some());
+        let mut after = before.clone();
+        after.nodes[1].since_ms = Some(u64::MAX);
+        assert_eq!(why_not_back("n2", &before, &after), None);
+        let with_problem = StatusView { problems: vec!["a link is down".into()], ..after.clone() };
+        assert_eq!(why_not_back("n2", &before, &with_problem).as_deref(), Some("a link is down"));
+        after.resources[0].fail_count += 1;
+        assert!(why_not_back("n2", &before, &after).is_some());
+    }
+}
