@@ -4,7 +4,7 @@ CARGO ?= cargo
 # e2e/deps.sh installs Rust and cargo's tools into these directories if they are missing.
 export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/nextest-lab/bin:$(CURDIR)/target/deny-lab/bin
 
-.PHONY: help deps build dist verify fix agents test demo db-test recipe-test guest-test pair-test balancer-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
+.PHONY: help deps build dist verify fix agents test demo db-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
@@ -56,6 +56,14 @@ pair-test: deps-test ## the slow tests of a pair: twenty power cuts, a crash at 
 
 balancer-test: deps-test ## the slow tests of Balancers: updates, moves and power cuts under load (ONLY=planned; as root, half an hour)
 	$(CARGO) test --locked --workspace --test cluster balancer::$(ONLY) -- --ignored --nocapture --test-threads=1
+
+PREVIOUS_RELEASE = 344c330
+
+upgrade-test: deps-test ## build the previous release, and upgrade a cluster of it under load (as root, ten minutes)
+	mkdir -p target/previous-release/source
+	set -o pipefail; git archive $(PREVIOUS_RELEASE) | tar -x -C target/previous-release/source
+	$(CARGO) build --locked --manifest-path target/previous-release/source/Cargo.toml --target-dir target/previous-release --bin hafen
+	$(CARGO) test --locked --workspace --test cluster lifecycle::previous_release:: -- --ignored --nocapture
 
 drbd-test: build ## DRBD in virtual machines, with a witness and as a pair: power cuts, moves and cut links (ROUNDS=10; as root, an hour)
 	@./e2e/vm/drbd.sh

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Installs what a job needs on Debian or Ubuntu.
 #
-#   deps.sh JOB...    a JOB is build, demo, test, verify, databases, recipes, bench or machines
+#   deps.sh JOB...    a JOB is build, demo, test, verify, databases, recipes, bench, machines or rpm
 #
 # It first says what is missing and roughly how long that takes. Without root it prints the command for the missing
 # packages and goes on, because building and most tests may still work. It starts no service. When nothing is missing
@@ -51,6 +51,7 @@ ldap-utils:/usr/bin/ldapsearch
 chrony:/usr/sbin/chronyd
 haproxy:/usr/sbin/haproxy
 prometheus:/usr/bin/prometheus
+needrestart:/usr/sbin/needrestart
 postgresql:/usr/share/doc/postgresql
 chromium:/usr/bin/chromium|/usr/bin/chromium-browser
 chromium-driver:/usr/bin/chromedriver
@@ -143,12 +144,15 @@ need() {
         need test
         need_packages keepalived:/usr/sbin/keepalived wrk:/usr/bin/wrk
         ;;
+    rpm)
+        need_packages rpm:/usr/bin/rpmbuild
+        ;;
     machines)
         need test
         need_packages "$MACHINE_PACKAGES"
         ;;
     *)
-        echo "usage: deps.sh build|demo|test|verify|databases|recipes|bench|machines..." >&2
+        echo "usage: deps.sh build|demo|test|verify|databases|recipes|bench|machines|rpm..." >&2
         exit 64
         ;;
     esac

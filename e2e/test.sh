@@ -49,9 +49,11 @@ skip_without /usr/sbin/fence_ipmilan 'test(/real_agents_are_listed|a_real_agent_
 skip_without /usr/bin/ssh-keygen 'test(/^tests::signing::|^push::signatures::|^operate::console::/)'
 skip_without /usr/bin/gpg-agent 'test(openpgp_signatures)'
 skip_without /lib/systemd/systemd 'test(/^services::(systemd|files|relocatable)::|^operate::advice::|^balancer::/) |
+    test(/^lifecycle::(upgrade|packages)::/) |
     test(as_root_real_units) | test(each_local_group)'
 skip_without /usr/sbin/haproxy 'test(/^balancer::|haproxy_accepts/)'
 skip_without /usr/bin/prometheus 'test(prometheus_)'
+skip_without /usr/sbin/needrestart 'test(needrestart_)'
 skip_without /usr/bin/ipmi_sim 'test(/^bmc::.*ipmi/)'
 skip_without /usr/bin/virt-xml-validate 'test(/^guests::life::/) | test(libvirt)'
 skip_without /usr/bin/chromedriver 'test(/^operate::console::/) | test(a_browser_has_its_screen)'

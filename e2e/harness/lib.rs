@@ -12,3 +12,4 @@ pub mod lab;
 pub mod manifests;
 pub mod paths;
 pub mod rootless;
+pub mod units;

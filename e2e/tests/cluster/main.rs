@@ -5,6 +5,7 @@ mod clients;
 mod failure;
 mod guests;
 mod lab;
+mod lifecycle;
 mod operate;
 mod pair;
 mod push;

@@ -4,42 +4,20 @@ use std::time::{Duration, Instant};
 
 use hafen_harness::checks::{join_count, membership, was_fenced};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
-use hafen_harness::lab::{Lab, Node};
+use hafen_harness::lab::Lab;
 use hafen_harness::manifests::{Manifests, quickstart};
-use hafen_harness::paths::repository_path;
+use hafen_harness::units::{install_hafen_units, write_file};
 
 const SLEEPING_UNIT: &str = "[Service]\nExecStart=/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target\n";
 const FAILING_UNIT: &str = "[Service]\nType=oneshot\nExecStart=/bin/false\n";
 
-fn write_file(node: Node<'_>, path: &str, text: &str) {
-    node.sh(&format!("mkdir -p $(dirname {path}) && cat >{path} <<'FILE'\n{text}\nFILE")).ok();
-}
-
-/// Installs the repository's units, with the lab's paths, and makes hafen's unit start the daemon of the nodes.
 fn install_units(lab: &Lab) {
-    let dist = repository_path("dist");
+    install_hafen_units(lab);
     for node in lab.nodes() {
-        for unit in ["hafen.service", "hafen-shutdown.service"] {
-            let text = std::fs::read_to_string(dist.join(unit)).expect("it is in the repository");
-            let text = text.replace("/usr/bin/hafen", "/opt/hafen/hafen");
-            write_file(node, &format!("/etc/systemd/system/{unit}"), &text);
-        }
-        write_file(
-            node,
-            "/etc/systemd/system/session-.scope.d/hafen.conf",
-            include_str!("../../../../dist/sessions.conf"),
-        );
-        let path = "/opt/hafen:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-        let drop_in = format!(
-            "[Service]\nEnvironment=HAFEN_BOOT_ID_FILE=/run/hafen-boot-id OCF_ROOT=/usr/lib/ocf PATH={path}\n\
-             StandardOutput=append:/var/log/hafen.log\nStandardError=append:/var/log/hafen.log\n"
-        );
-        write_file(node, "/etc/systemd/system/hafen.service.d/lab.conf", &drop_in);
         write_file(node, "/etc/systemd/system/nap.service", SLEEPING_UNIT);
         write_file(node, "/etc/systemd/system/broken.service", FAILING_UNIT);
         node.sh("systemctl daemon-reload").ok();
     }
-    lab.set_daemon_command("systemctl start hafen hafen-shutdown");
 }
 
 fn unit(name: &str) -> String {

@@ -1,0 +1,33 @@
+//! Runs hafen under its own systemd units, as the packages do.
+
+use crate::lab::{Lab, Node};
+
+pub fn write_file(node: Node<'_>, path: &str, text: &str) {
+    node.sh(&format!("mkdir -p $(dirname {path}) && cat >{path} <<'FILE'\n{text}\nFILE")).ok();
+}
+
+/// Installs the repository's units, with the lab's paths, and makes hafen's unit start the daemon of the nodes.
+pub fn install_hafen_units(lab: &Lab) {
+    let path = "/opt/hafen:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+    let drop_in = format!(
+        "[Service]\nEnvironment=HAFEN_BOOT_ID_FILE=/run/hafen-boot-id OCF_ROOT=/usr/lib/ocf PATH={path}\n\
+         StandardOutput=append:/var/log/hafen.log\nStandardError=append:/var/log/hafen.log\n"
+    );
+    let files = [
+        ("hafen.service", include_str!("../../dist/hafen.service")),
+        ("hafen-shutdown.service", include_str!("../../dist/hafen-shutdown.service")),
+        ("session-.scope.d/hafen.conf", include_str!("../../dist/sessions.conf")),
+        ("hafen.service.d/lab.conf", &drop_in),
+    ];
+    for node in lab.nodes() {
+        for (name, text) in files {
+            write_file(
+                node,
+                &format!("/etc/systemd/system/{name}"),
+                &text.replace("/usr/bin/hafen", "/opt/hafen/hafen"),
+            );
+        }
+        node.sh("systemctl daemon-reload").ok();
+    }
+    lab.set_daemon_command("systemctl start hafen hafen-shutdown");
+}

@@ -1,0 +1,6 @@
+//! What happens to a cluster over the years: keys are revoked, hafen is upgraded, and packages change under it.
+
+mod keys;
+mod packages;
+mod previous_release;
+mod upgrade;

@@ -1,0 +1,143 @@
+//! Upgrades a cluster of the previous release under load. `make upgrade-test` builds that release.
+
+use hafen_harness::checks::{assert_contains, assert_refused, join_count, wait_for_command, was_fenced};
+use hafen_harness::cluster::{Cluster, MAX_UNDISTURBED_GAP, WAIT_TIMEOUT};
+use hafen_harness::manifests::{Manifests, dummy, edit, quickstart};
+use hafen_harness::paths::{hafen_binary, repository_path};
+use hafen_harness::units::install_hafen_units;
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+
+fn previous_program() -> PathBuf {
+    let path = repository_path("target/previous-release/debug/hafen");
+    assert!(path.exists(), "{} is missing: `make upgrade-test` builds it", path.display());
+    path
+}
+
+fn manifests(dummy_count: usize) -> Manifests {
+    let mut manifests = quickstart();
+    let dummies = (0..dummy_count).map(|number| dummy(&format!("d{number}"), &format!("/run/d{number}"), ""));
+    manifests.insert("dummies.yaml".into(), dummies.collect());
+    manifests
+}
+
+fn restart_into(cluster: &Cluster, node: &str, program: &Path) {
+    let witness = cluster.other_running_node(node);
+    let joins = join_count(cluster, &witness, node);
+    cluster.lab.node(node).install(program);
+    cluster.lab.node(node).sh("systemctl restart hafen").ok();
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the daemon has joined", || join_count(cluster, &witness, node) > joins);
+    cluster.settle();
+}
+
+/// Runs `hafen upgrade` on a node, and restarts the daemons for which it asks.
+fn upgrade_with_an_operator(cluster: &Cluster, node: &str) {
+    let output_path = cluster.lab.shared().join("upgrade.txt");
+    std::thread::scope(|scope| {
+        let command = "hafen upgrade >/srv/shared/upgrade.txt 2>&1";
+        let upgrade = scope.spawn(|| cluster.lab.node(node).sh_for(command, 3 * WAIT_TIMEOUT));
+        let mut pending_nodes = NODES.to_vec();
+        cluster.lab.wait_until(3 * WAIT_TIMEOUT, "the upgrade has ended", || {
+            let output = std::fs::read_to_string(&output_path).unwrap_or_default();
+            for node in pending_nodes.extract_if(.., |node| output.contains(&format!("{node}: run `systemctl"))) {
+                cluster.lab.node(node).sh("systemctl restart hafen").ok();
+            }
+            upgrade.is_finished()
+        });
+        assert!(upgrade.join().unwrap().success(), "{}", std::fs::read_to_string(&output_path).unwrap());
+    });
+}
+
+/// Fails if a field of the old document is missing in the new one.
+fn assert_has_fields(old: &Value, new: &Value, path: &str) {
+    if let (Some(old), Some(new)) = (old.get(0), new.get(0)) {
+        assert_has_fields(old, new, &format!("{path}[0]"));
+    }
+    for (name, old_field) in old.as_object().into_iter().flatten() {
+        let new_field = new.get(name).unwrap_or_else(|| panic!("{path}.{name} is gone"));
+        assert_has_fields(old_field, new_field, &format!("{path}.{name}"));
+    }
+}
+
+fn check_previous_command_line(cluster: &Cluster) {
+    let n1 = cluster.lab.node("n1");
+    let run = |program: &str, command: &str| n1.sh(&format!("cd /root/manifests && {program} {command}"));
+    for command in ["status", "events -n 10000", "history", "overview", "why web", "plan .", "diff .", "validate ."] {
+        let command = format!("{command} -o json");
+        let (old, new) = (run("/srv/shared/hafen", &command), run("hafen", &command));
+        assert_eq!(old.status, new.status, "{command}: {old:?}");
+        let parse = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| panic!("{command}: {text}"));
+        assert_has_fields(&parse(&old.stdout), &parse(&new.stdout), &command);
+    }
+    for command in
+        ["events", "token --role viewer", "maintenance on d0 --reason test", "maintenance off d0", "cleanup d0"]
+    {
+        run("/srv/shared/hafen", command).ok();
+    }
+}
+
+#[test]
+#[ignore = "needs the previous release: make upgrade-test"]
+fn the_previous_release_is_upgraded_under_load_with_a_downgrade_and_a_power_cut() {
+    let (old, new) = (previous_program(), hafen_binary().expect("it was built"));
+    let cluster = Cluster::with_systemd(3, |lab| {
+        lab.install(&old);
+        install_hafen_units(lab);
+    });
+    let lab = &cluster.lab;
+    std::fs::copy(&old, lab.shared().join("hafen")).unwrap();
+    cluster.push_and_settle(&manifests(1));
+    lab.wait_until(WAIT_TIMEOUT, "the web server answers", || cluster.serving_node().is_some());
+    cluster.settle();
+
+    let serving_node = cluster.serving_node().expect("served");
+    let old_node = cluster.other_running_node(&serving_node);
+    let gap = cluster.longest_outage_during(|_| {
+        restart_into(&cluster, &serving_node, &new);
+        cluster.push(&serving_node, &manifests(2), "").ok();
+        cluster.wait_for_common_target();
+        cluster.push(&old_node, &manifests(3), "").ok();
+        cluster.settle();
+    });
+    assert!(gap < MAX_UNDISTURBED_GAP && !was_fenced(&cluster, "n1"), "{gap:?}\n{}", cluster.events("n1"));
+    assert_contains(&cluster.hafen(&serving_node, "status").stdout, "version 0.");
+    assert_eq!(cluster.hafen(&serving_node, "upgrade --finish").status, Some(107));
+
+    let outage = cluster.longest_outage_during(|_| {
+        lab.node(&serving_node).off();
+        lab.wait_until(WAIT_TIMEOUT, "the node is back", || {
+            was_fenced(&cluster, &old_node) && lab.node(&serving_node).is_up()
+        });
+        cluster.settle();
+    });
+    eprintln!("power cut in the mixed cluster: no answer for {outage:?}");
+
+    let mut with_new_feature = manifests(3);
+    edit(
+        &mut with_new_feature,
+        "cluster.yaml",
+        "spec: {}",
+        "spec: { notify: [{ command: [/bin/true], format: Json }] }",
+    );
+    let gap = cluster.longest_outage_during(|_| {
+        lab.install(&new);
+        upgrade_with_an_operator(&cluster, &old_node);
+        wait_for_command(&cluster, "n1", "hafen status | grep -q 'hafen upgrade --finish'");
+        assert_refused(&cluster.push("n1", &with_new_feature, ""), &["hafen upgrade --finish"]);
+        cluster.push_and_settle(&manifests(4));
+
+        NODES.iter().for_each(|node| restart_into(&cluster, node, &old));
+        cluster.push_and_settle(&manifests(3));
+        lab.install(&new);
+        upgrade_with_an_operator(&cluster, "n1");
+
+        cluster.hafen("n1", "upgrade --finish").ok();
+        cluster.push_and_settle(&with_new_feature);
+        cluster.hafen("n1", "keys --renew").ok();
+    });
+    assert!(gap < MAX_UNDISTURBED_GAP, "{gap:?}\n{}", cluster.events("n1"));
+    assert!(!cluster.hafen("n1", "status").stdout.contains("upgrade"));
+    check_previous_command_line(&cluster);
+}
