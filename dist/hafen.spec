@@ -9,7 +9,7 @@
 
 Name: hafen
 Version: %{hafen_version}
-Release: 1
+Release: 1%{?dist}
 Summary: A declarative, git-driven high-availability cluster manager
 License: MIT OR Apache-2.0
 Requires: git-core >= 2.36

@@ -85,6 +85,9 @@ pub enum TransportError {
     /// The peer certainly did not receive the request.
     #[error("not sent: {0}")]
     NotSent(String),
+    /// The request was not sent, because the machine at the peer's address has a key that this node does not know.
+    #[error("not sent: the peer has an unknown key")]
+    UnknownKey,
     /// The peer may have received the request.
     #[error("no answer: {0}")]
     Unknown(String),

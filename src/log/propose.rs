@@ -155,7 +155,9 @@ impl<T: Transport> RaftLog<T> {
             Ok(answer) => postcard::from_bytes(&answer).unwrap_or_else(|error| {
                 LeaderReply::Unknown(format!("the answer of {leader} cannot be read: {error}"))
             }),
-            Err(TransportError::NotSent(_) | TransportError::PeerIsSoleVoter) => LeaderReply::NotLeader,
+            Err(TransportError::NotSent(_) | TransportError::UnknownKey | TransportError::PeerIsSoleVoter) => {
+                LeaderReply::NotLeader
+            }
             Err(TransportError::Unknown(reason)) => LeaderReply::Unknown(format!("{leader}: {reason}")),
             Err(error @ (TransportError::LeftBehind { .. } | TransportError::Replaced)) => {
                 self.inner.participation_gate.halt_if_excluded(&error).await;

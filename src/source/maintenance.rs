@@ -25,16 +25,17 @@ impl Repo {
         self.remove_redundant_refs(needed_revisions)?;
         let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         // A geometric repack rewrites an object only when its pack has doubled, and not the whole history each time.
+        // Without `--pack-kept-objects`, git could leave out the objects of a pack that a push marks as kept meanwhile.
         let git_call = GitCall {
             name: "repack",
             operation: "packing objects",
             git_dir: self.path(),
-            args: &["repack", "--geometric=2", "-d", "-n", "--quiet", "--threads=1"],
+            args: &["repack", "--geometric=2", "--pack-kept-objects", "-d", "-n", "--quiet", "--threads=1"],
             env: &[],
             timeout: REPACK_TIMEOUT,
         };
         process::run(&git_call).inspect_err(|_| self.remove_temp_packs())?;
-        Ok(())
+        self.fsync_paths(&["objects/pack"])
     }
 
     pub(super) fn pack_count(&self) -> usize {

@@ -378,7 +378,7 @@ impl Repo {
         self.fsync_paths(&["config", "HEAD", "objects/pack", "objects", "refs/heads", "refs", ".", ".."])
     }
 
-    fn fsync_paths(&self, names: &[&str]) -> Result<(), SourceError> {
+    pub(super) fn fsync_paths(&self, names: &[&str]) -> Result<(), SourceError> {
         for name in names {
             let path = self.path.join(name);
             sync_directory(&path).map_err(|error| SourceError::io("syncing the repository to disk", &path, error))?;

@@ -7,21 +7,22 @@ use std::collections::BTreeSet;
 
 /// Packages install below these directories. Executable memory elsewhere is mostly that of just-in-time compilers.
 const PACKAGE_DIRECTORIES: [&str; 6] = ["/usr/", "/lib/", "/lib64/", "/bin/", "/sbin/", "/opt/"];
-/// How many processes of an instance are read, the lowest pids first. The workers of a server have the libraries of
+/// How many processes of a cgroup are read, the lowest pids first. The workers of a server have the libraries of
 /// their parent, and reading the maps of a process stalls it for a moment.
-const MAX_PROCESSES_PER_INSTANCE: usize = 16;
+const MAX_PROCESSES_PER_CGROUP: usize = 16;
 
 impl AgentRunner {
     /// The deleted files whose code the processes of an instance have mapped.
     pub async fn deleted_libraries(&self, instance: &InstanceId, agent: &AgentRef) -> BTreeSet<String> {
-        let cgroup = match agent {
-            AgentRef::Systemd { unit } => self.inner.systemd.cgroup_of(unit).await,
-            AgentRef::Ocf { .. } | AgentRef::Foreign { .. } => self.inner.cgroups.run_dir(instance),
+        let cgroups = match agent {
+            AgentRef::Systemd { unit } => self.inner.systemd.cgroups_with_parts(unit).await,
+            AgentRef::Ocf { .. } | AgentRef::Foreign { .. } => Vec::from_iter(self.inner.cgroups.run_dir(instance)),
         };
-        let Some(cgroup) = cgroup else { return BTreeSet::new() };
         let task = tokio::task::spawn_blocking(move || {
             let mut paths = BTreeSet::new();
-            for pid in pids_in_cgroup(&cgroup).into_iter().take(MAX_PROCESSES_PER_INSTANCE) {
+            for pid in
+                cgroups.iter().flat_map(|cgroup| pids_in_cgroup(cgroup).into_iter().take(MAX_PROCESSES_PER_CGROUP))
+            {
                 // A process that has just exited has no libraries.
                 let maps = std::fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
                 paths.extend(String::from_utf8_lossy(&maps).lines().filter_map(deleted_code_file).map(str::to_owned));

@@ -354,6 +354,18 @@ impl Systemd {
         Some(super::cgroup::mount_point()?.join(cgroup_path.trim_start_matches('/')))
     }
 
+    /// The cgroups of a unit, and of the units that restart with it.
+    pub async fn cgroups_with_parts(&self, unit: &str) -> Vec<PathBuf> {
+        let parts = query_systemd_or_default(async {
+            Ok(SystemdUnitState::load(&self.bus().await?, &full_unit_name(unit)).await?.consists_of)
+        });
+        let mut cgroups = Vec::from_iter(self.cgroup_of(unit).await);
+        for part in parts.await.unwrap_or_default() {
+            cgroups.extend(self.cgroup_of(&part).await);
+        }
+        cgroups
+    }
+
     /// How long systemd may take to stop a unit, including the time to kill it. Zero if `TimeoutStopUSec` cannot be
     /// read.
     async fn stop_timeout(&self, unit: &str) -> Duration {

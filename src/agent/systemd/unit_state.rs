@@ -47,6 +47,8 @@ pub(super) struct SystemdUnitState {
     pub sub_state: String,
     /// The units that this timer, path or socket starts.
     pub triggers: Vec<String>,
+    /// The units that stop and restart with this one (`PartOf=`), such as the instances below `postgresql.service`.
+    pub consists_of: Vec<String>,
     /// Whether systemd has queued a start or stop of the unit.
     pub has_job: bool,
     unit_file_state: String,
@@ -76,6 +78,7 @@ impl SystemdUnitState {
         let job = properties.remove("Job").and_then(|job| <(u32, OwnedObjectPath)>::try_from(job).ok());
         Ok(Self {
             triggers: take_property(&mut properties, "Triggers"),
+            consists_of: take_property(&mut properties, "ConsistsOf"),
             has_job: job.is_some_and(|(id, _)| id != 0),
             load_state: take_property(&mut properties, "LoadState"),
             active_state: take_property(&mut properties, "ActiveState"),

@@ -38,6 +38,12 @@ fn renewal_command(state: &State, key: &ClaimKey) -> String {
     if state.spec().is_some_and(|spec| spec.balancing.balancers.contains_key(resource)) {
         return format!("`systemctl reload hafen-balancer-{resource}` on {}", key.node);
     }
+    let is_rolling = state.spec().is_some_and(|spec| spec.clone_with_update_of(resource).is_some());
+    if state.claims_of(resource).count() > 1 && !is_rolling {
+        return format!(
+            "`hafen restart {resource}`, which stops all its instances at once, or drain one node after the other"
+        );
+    }
     format!("`hafen restart {resource}`")
 }
 

@@ -133,6 +133,8 @@ pub enum NoLeaderCause {
     Excluded,
     /// Both nodes of a pair have continued alone, and have halted.
     BothAlone,
+    /// This node and a peer do not accept each other's keys.
+    KeysRefused { peer: NodeId },
     /// This node has lost the other voter of its pair. Without an obstacle, it is about to break the tie.
     PeerLost { peer: NodeId, obstacle: Option<TieObstacle> },
     /// The other voters have a leader, which this node does not follow. `port` is this node's own.

@@ -72,6 +72,11 @@ async fn create(args: &TokenArgs, client: &Client) -> Result<Exit, CliError> {
                 TokenView::NEVER_MS => term::print_stderr("valid until it is revoked"),
                 expires_ms => term::print_stderr(&format!("valid until {}", term::format_time(expires_ms))),
             }
+            if args.role == TokenRoleName::Node && args.name.is_some() {
+                term::print_warning(
+                    "this token lets a node join, which equals root; for monitoring, use `--role viewer`",
+                );
+            }
         }
     }
     Ok(Exit::Ok)

@@ -28,18 +28,19 @@ const KEYRING_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// log refuses a new member for a moment.
 const REFUSAL_REPORT_DELAY: Duration = Duration::from_secs(5);
 const STORAGE_PROBLEM_KEY: &str = "keys";
-const REFUSAL_PROBLEM_KEY: &str = "keys refused";
 
 /// This node's identity with its current key and keyring.
 pub(crate) struct CurrentKeys {
     identity: Mutex<NodeIdentity>,
     /// Whether the disk has these keys. The lock is held during a change, so that files are written in order.
     are_stored: Mutex<bool>,
+    /// A peer that disagrees about the keys while no other one has answered, and since when.
+    refusal: Mutex<Option<(NodeId, Duration)>>,
 }
 
 impl CurrentKeys {
     pub fn new(identity: NodeIdentity) -> Self {
-        Self { identity: Mutex::new(identity), are_stored: Mutex::new(true) }
+        Self { identity: Mutex::new(identity), are_stored: Mutex::new(true), refusal: Mutex::default() }
     }
 
     pub fn identity(&self) -> NodeIdentity {
@@ -48,6 +49,12 @@ impl CurrentKeys {
 
     pub fn keyring(&self) -> Option<Keyring> {
         lock(&self.identity).keyring.clone()
+    }
+
+    /// The peer that has refused this node's key, or whose key this node has refused, for some time.
+    pub fn refusing_peer(&self) -> Option<NodeId> {
+        let (peer, since) = lock(&self.refusal).clone()?;
+        (clock::time_since_boot().saturating_sub(since) >= REFUSAL_REPORT_DELAY).then_some(peer)
     }
 
     /// Whether the certificate is that of a member. Without a keyring the name decides, and a node that knows no
@@ -186,23 +193,20 @@ fn next_command(daemon: &Daemon, data_dir: &Path, state: &State) -> Result<Optio
 /// Asks the other members for their keyrings whenever this node has no leader, until the daemon ends.
 pub(crate) async fn catch_up_without_leader(daemon: Arc<Daemon>, data_dir: PathBuf) {
     let mut raft_status = daemon.log().watch_view();
+    let mut awaited_members = daemon.log().watch_awaited_members();
     let mut reconciler_status = daemon.parts.reconciler_status.clone();
-    let mut refused_since = None;
     // Raft remembers the leader from before a restart, so the first round does not depend on that.
     let mut needs_keyring = true;
     loop {
-        let refusing_peer = if needs_keyring { fetch_keyrings(&daemon, &data_dir).await } else { None };
-        let now = clock::time_since_boot();
-        refused_since = refusing_peer.as_ref().map(|_| refused_since.unwrap_or(now));
-        let is_lasting = refused_since.is_some_and(|since| now.saturating_sub(since) >= REFUSAL_REPORT_DELAY);
-        let problem = refusing_peer.filter(|_| is_lasting).map(|peer| refusal_message(&daemon.node(), &peer));
-        daemon.set_status_problem(REFUSAL_PROBLEM_KEY, problem);
         if needs_keyring {
+            fetch_keyrings(&daemon, &data_dir).await;
             tokio::time::sleep(RETRY_PAUSE).await;
         } else {
+            *lock(&daemon.keys.refusal) = None;
             tokio::select! {
                 () = daemon.shutdown_token().cancelled() => return,
                 changed = raft_status.changed() => if changed.is_err() { return },
+                changed = awaited_members.changed() => if changed.is_err() { return },
                 changed = reconciler_status.changed() => if changed.is_err() { return },
             }
         }
@@ -210,21 +214,25 @@ pub(crate) async fn catch_up_without_leader(daemon: Arc<Daemon>, data_dir: PathB
     }
 }
 
-/// Applies the newest keyring of any peer. If no peer has sent one, returns a peer that disagrees about the keys.
-async fn fetch_keyrings(daemon: &Arc<Daemon>, data_dir: &Path) -> Option<NodeId> {
+/// Applies the newest keyring of any peer, and notes a peer that disagrees about the keys.
+async fn fetch_keyrings(daemon: &Arc<Daemon>, data_dir: &Path) {
     let peers: Vec<NodeId> = daemon.peers().addresses().into_keys().collect();
     let answers = join_all(peers.iter().map(|peer| fetch_keyring(daemon, data_dir, peer))).await;
+    let mut refusal = lock(&daemon.keys.refusal);
     if answers.iter().any(Result::is_ok) {
-        return None;
+        *refusal = None;
+        return;
     }
     for (peer, answer) in peers.into_iter().zip(answers) {
-        match answer {
-            Err(NetError::NotSent { has_unpinned_key: true, .. }) => return Some(peer),
-            Err(NetError::Status { code, .. }) if code == StatusCode::FORBIDDEN => return Some(peer),
-            Ok(()) | Err(_) => {}
+        let is_refusal = match answer {
+            Err(NetError::NotSent { has_unpinned_key, .. }) => has_unpinned_key,
+            Err(NetError::Status { code, .. }) => code == StatusCode::FORBIDDEN,
+            Ok(()) | Err(_) => false,
+        };
+        if is_refusal {
+            refusal.get_or_insert((peer, clock::time_since_boot()));
         }
     }
-    None
 }
 
 async fn fetch_keyring(daemon: &Arc<Daemon>, data_dir: &Path, peer: &NodeId) -> Result<(), NetError> {
@@ -235,11 +243,4 @@ async fn fetch_keyring(daemon: &Arc<Daemon>, data_dir: &Path, peer: &NodeId) -> 
         tracing::warn!(%error, %peer, "cannot use or store the keyring of a peer");
     }
     Ok(())
-}
-
-fn refusal_message(this_node: &NodeId, peer: &NodeId) -> String {
-    format!(
-        "{this_node} and {peer} do not accept each other's keys: one of them was removed or replaced, or has a data \
-         directory from before `hafen keys --renew`; stop hafen on that machine, and run `hafen join` with a new token"
-    )
 }

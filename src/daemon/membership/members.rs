@@ -10,7 +10,8 @@ use crate::shared::{Daemon, DaemonParts};
 use hafen_log::{RaftLog, RaftNode};
 use hafen_model::NodeId;
 use hafen_net::PeerAddr;
-use hafen_state::{Membership, State, StoredToken};
+use hafen_state::port::Log;
+use hafen_state::{Command, Membership, State, StoredToken};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 /// The pause between two attempts to change the members of the Raft log.
 const MEMBERSHIP_CHANGE_PAUSE: Duration = Duration::from_millis(500);
+const SELF_REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of alternative address lists per peer. The limit exists because heartbeats are sent to all of
 /// them.
 const MAX_ALTERNATE_ADDRESS_LISTS: usize = 6;
@@ -78,6 +80,21 @@ pub(crate) fn may_reuse_token(state: &State, token: &StoredToken, node: &NodeId)
         Membership::Suspect | Membership::Fenced | Membership::Left => false,
     });
     token.used_by.as_ref() == Some(node) && !has_joined
+}
+
+/// Removes this node after `hafen leave` if git has never listed it. The leader removes only nodes that git no longer
+/// lists, because it cannot tell this one from a new node that was shut down before its first push.
+pub(crate) async fn remove_self_if_never_listed(daemon: &Daemon) {
+    let node = daemon.node_config().name.clone();
+    let was_never_listed = daemon.log().state().nodes.get(&node).is_some_and(|member| member.document.is_none());
+    if !was_never_listed || daemon.log().leadership().voters.contains(&node) {
+        return;
+    }
+    // The answer may never come, because the removal also revokes this node's key.
+    let removal = tokio::time::timeout(SELF_REMOVAL_TIMEOUT, daemon.commit(vec![Command::RemoveNode { node }]));
+    if let Ok(Err(error)) = removal.await {
+        tracing::warn!(%error, "this node may still be a member");
+    }
 }
 
 /// Keeps the peers of this node and the members of the log up to date, until the daemon ends.

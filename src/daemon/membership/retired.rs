@@ -158,6 +158,12 @@ fn startup_wait_message(this_node: &NodeId, awaited_members: &AwaitedMembers) ->
             "{this_node} has started and is waiting for a majority of the voters: no response yet from {}",
             comma_separated_names(unresponsive_nodes)
         )),
+        AwaitedMembers::UnknownKey(nodes) => Some(format!(
+            "{this_node} waits, because {} answers with an unknown key: if the cluster has continued there, stop hafen \
+             here and run `hafen join` with a new token; if that machine has an old disk, power it off and run \
+             `systemctl restart hafen` here",
+            comma_separated_names(nodes)
+        )),
         AwaitedMembers::Silent(unresponsive_nodes, max_wait) => Some(format!(
             "{this_node} has started and is waiting up to {} for a response from {}: \
              the cluster may have been recovered there without this node",

@@ -296,6 +296,9 @@ async fn shut_down(
     if are_services_stopped && needs_operator {
         retired::serve_status_only(daemon, &daemon.parts.heartbeats).await;
     }
+    if are_services_stopped && daemon.is_leaving_permanently() {
+        members::remove_self_if_never_listed(daemon).await;
+    }
     daemon.shutdown_token().cancel();
     // Give open requests time to finish. Then remove the socket, so that no client connects to a dead daemon.
     tokio::time::sleep(SHUTDOWN_GRACE).await;

@@ -51,8 +51,10 @@ impl PeerTransport {
 
     /// Converts a network error into the [`TransportError`] that the Raft log expects.
     fn classify_error(&self, error: NetError) -> TransportError {
-        if let NetError::NotSent { .. } = error {
-            return TransportError::NotSent(error.to_string());
+        match error {
+            NetError::NotSent { has_unpinned_key: true, .. } => return TransportError::UnknownKey,
+            NetError::NotSent { .. } => return TransportError::NotSent(error.to_string()),
+            _ => {}
         }
         let NetError::Status { code, body } = &error else { return TransportError::Unknown(error.to_string()) };
         if *code == StatusCode::CONFLICT {

@@ -30,6 +30,7 @@ use hafen_api::types::{
     SignatureView, TextView, VerdictView, WhyView,
 };
 use hafen_api::{ApiError, Caller, ErrorCode, UnreplicatedLocalState, Webhooks};
+use hafen_log::AwaitedMembers;
 use hafen_manifest::{SourceFile, SourceTree};
 use hafen_model::{DeviceId, InstanceId, LogIndex, NodeId, ProxyReports, ResourceId, Revision};
 use hafen_net::{self as net};
@@ -60,8 +61,9 @@ impl ClusterBackend for Daemon {
     fn leadership(&self) -> Leadership {
         let mut leadership = self.log().leadership();
         // Hide the leader if Raft's information is outdated. Raft may still name a leader that this node can no longer
-        // reach, or name this node after all its followers are gone.
-        if self.is_isolated() || self.parts.reconciler_status.borrow().is_leaderless {
+        // reach, or name this node after all its followers are gone. It also remembers the leader from before a start.
+        let is_held_back = matches!(*self.log().watch_awaited_members().borrow(), AwaitedMembers::UnknownKey(_));
+        if self.is_isolated() || self.parts.reconciler_status.borrow().is_leaderless || is_held_back {
             leadership.leader = None;
         }
         leadership
@@ -170,6 +172,7 @@ impl StatusBackend for Daemon {
             lags: reconciler_status.lagging_nodes.iter().map(node_lag).collect(),
             is_excluded: is_excluded_by_recovery(self),
             are_both_alone: are_both_alone(self),
+            refusing_peer: self.keys.refusing_peer(),
             tie_obstacle: reconciler_status.tie_obstacle.clone(),
         }
     }

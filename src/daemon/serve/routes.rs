@@ -227,7 +227,7 @@ async fn test_notifications(State(daemon): State<Arc<Daemon>>) -> Response {
 }
 
 async fn report_program(State(daemon): State<Arc<Daemon>>) -> Response {
-    axum::Json(daemon.parts.program.compare_with_disk().await).into_response()
+    axum::Json(upgrade::installed_program(&daemon).await).into_response()
 }
 
 async fn restart_daemon(State(daemon): State<Arc<Daemon>>) -> Response {

@@ -8,6 +8,8 @@ use hafen_api::types::InstalledProgram;
 use hafen_api::{ApiError, ErrorCode};
 use hafen_model::NodeId;
 use hafen_net::{NetError, RequestRetryPolicy};
+use hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL;
+use hafen_state::port::Log;
 use hyper::StatusCode;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -16,8 +18,8 @@ use std::time::Duration;
 
 pub(crate) const PROGRAM_ROUTE: &str = "/node/program";
 pub(crate) const RESTART_ROUTE: &str = "/node/program/restart";
-const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
-/// It is longer than [`VERSION_TIMEOUT`], and shorter than the time for which the command line waits.
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(3);
+/// It is longer than two runs of the program, and shorter than the time for which the command line waits.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The file from which this daemon was started.
@@ -31,26 +33,36 @@ impl RunningProgram {
     pub fn new(path: PathBuf) -> Self {
         Self { inode: inode_of(&path), path }
     }
+}
 
-    pub async fn compare_with_disk(&self) -> InstalledProgram {
-        if inode_of(&self.path) == self.inode {
-            return InstalledProgram::Running;
-        }
-        match read_version(&self.path).await {
-            Ok(version) => InstalledProgram::Replaced { version, can_restart: is_run_by_systemd() },
-            Err(reason) => InstalledProgram::Broken { error: format!("`{} --version` {reason}", self.path.display()) },
-        }
+/// Compares the program on this node's disk with the running one.
+pub(crate) async fn installed_program(daemon: &Daemon) -> InstalledProgram {
+    let RunningProgram { path, inode } = &daemon.parts.program;
+    if inode_of(path) == *inode {
+        return InstalledProgram::Running;
     }
+    let version = match run_program(path, &["--version"]).await {
+        Ok(version) => version,
+        Err(reason) => return InstalledProgram::Broken { error: format!("`{} --version` {reason}", path.display()) },
+    };
+    // Earlier releases lack this option.
+    let output = run_program(path, &["upgrade", "--print-feature-level"]).await;
+    let level = output.ok().and_then(|text| text.parse().ok()).unwrap_or(STORAGE_FORMAT_3_FEATURE_LEVEL);
+    if level < daemon.log().state().feature_level {
+        return InstalledProgram::Broken { error: format!("{version} is too old for this cluster's feature level") };
+    }
+    InstalledProgram::Replaced { version, can_restart: is_run_by_systemd() }
 }
 
 fn inode_of(path: &Path) -> Option<u64> {
     std::fs::metadata(path).ok().map(|metadata| metadata.ino())
 }
 
-async fn read_version(program: &Path) -> Result<String, String> {
+/// The first line that a program prints, or why it has failed.
+async fn run_program(program: &Path, arguments: &[&str]) -> Result<String, String> {
     let mut command = tokio::process::Command::new(program);
-    command.arg("--version").stdin(Stdio::null()).kill_on_drop(true);
-    match tokio::time::timeout(VERSION_TIMEOUT, command.output()).await {
+    command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
+    match tokio::time::timeout(PROGRAM_TIMEOUT, command.output()).await {
         Ok(Ok(output)) if output.status.success() => Ok(first_line(&output.stdout)),
         Ok(Ok(output)) => Err(format!("failed with {}: {}", output.status, first_line(&output.stderr))),
         Ok(Err(error)) => Err(format!("cannot be run: {error}")),
@@ -69,7 +81,7 @@ fn is_run_by_systemd() -> bool {
 
 /// Begins the restart of this daemon if that is safe. Returns what is installed in any case.
 pub(crate) async fn restart_locally(daemon: &Daemon) -> InstalledProgram {
-    let installed = daemon.parts.program.compare_with_disk().await;
+    let installed = installed_program(daemon).await;
     if let InstalledProgram::Replaced { version, can_restart: true } = &installed {
         tracing::info!(%version, "restarting for `hafen upgrade`");
         daemon.restart_request.notify_one();
@@ -80,7 +92,7 @@ pub(crate) async fn restart_locally(daemon: &Daemon) -> InstalledProgram {
 impl UpgradeBackend for Daemon {
     async fn installed_program(&self, node: &NodeId) -> InstalledProgram {
         if *node == self.node_config().name {
-            return self.parts.program.compare_with_disk().await;
+            return installed_program(self).await;
         }
         ask_peer(self, node, PROGRAM_ROUTE).await
     }

@@ -169,7 +169,10 @@ impl RaftParticipationGate {
         match error {
             TransportError::LeftBehind { generation } => self.halt_if_recovered_elsewhere(*generation).await,
             TransportError::Replaced => self.halt_as_replaced().await,
-            TransportError::NotSent(_) | TransportError::Unknown(_) | TransportError::PeerIsSoleVoter => {}
+            TransportError::NotSent(_)
+            | TransportError::UnknownKey
+            | TransportError::Unknown(_)
+            | TransportError::PeerIsSoleVoter => {}
         }
     }
 
@@ -260,7 +263,11 @@ impl RaftParticipationGate {
                 None => Ok(reply_receiver.recv().await),
             };
             let (peer, AckedPositionReply { floor, had_recent_quorum }) = match reply {
-                Ok(Some(reply)) => reply,
+                Ok(Some((peer, QueryResult::Replied(reply)))) => (peer, reply),
+                Ok(Some((peer, QueryResult::UnknownKey))) => {
+                    round.record_unknown_key(peer);
+                    continue;
+                }
                 // All query tasks have ended, and too few members answered. Either `hafen recover` has continued the
                 // cluster without this node, or the log is closing.
                 Ok(None) => return,
@@ -282,7 +289,7 @@ impl RaftParticipationGate {
             AwaitedMembers::Silent(silent, _) => {
                 tracing::warn!(?silent, "joining the replicated log although some members did not answer")
             }
-            AwaitedMembers::Majority(_) | AwaitedMembers::Nobody => {
+            AwaitedMembers::Majority(_) | AwaitedMembers::UnknownKey(_) | AwaitedMembers::Nobody => {
                 tracing::info!("the members that answered confirm that the local log is complete")
             }
         }
@@ -333,6 +340,12 @@ pub(super) struct AckedPositionReply {
     had_recent_quorum: bool,
 }
 
+enum QueryResult {
+    Replied(AckedPositionReply),
+    /// The query continues, because this node may yet learn the key.
+    UnknownKey,
+}
+
 /// Asks one member what this node's disk must contain. Retries until it replies, or until the reply is no longer
 /// needed.
 async fn query_acked_position<T: Transport>(
@@ -340,7 +353,7 @@ async fn query_acked_position<T: Transport>(
     request_codec: RaftRequestCodec,
     peer: NodeId,
     participation_gate: RaftParticipationGate,
-    reply_sender: mpsc::UnboundedSender<(NodeId, AckedPositionReply)>,
+    reply_sender: mpsc::UnboundedSender<(NodeId, QueryResult)>,
 ) {
     while !reply_sender.is_closed() && participation_gate.store.halt_reason().is_none() {
         let request = OutgoingRequest {
@@ -351,11 +364,13 @@ async fn query_acked_position<T: Transport>(
             payload: &participation_gate.own_id,
             timeout: ACKED_POSITION_QUERY_TIMEOUT,
         };
-        if let Ok(reply) = participation_gate.send(&transport, request).await
-            && let Some(reply) = decode_acked_position_reply(&reply)
-        {
-            let _ = reply_sender.send((peer, reply));
-            return;
+        match participation_gate.send(&transport, request).await.map(|bytes| decode_acked_position_reply(&bytes)) {
+            Ok(Some(reply)) => {
+                let _ = reply_sender.send((peer, QueryResult::Replied(reply)));
+                return;
+            }
+            Err(TransportError::UnknownKey) => _ = reply_sender.send((peer.clone(), QueryResult::UnknownKey)),
+            Ok(None) | Err(_) => {}
         }
         tokio::time::sleep(ACKED_POSITION_RETRY_PAUSE).await;
     }

@@ -7,6 +7,9 @@
 //! An operator may have run `hafen recover` on one member, and only that member knows it. So a starting node asks all
 //! members, not only a majority, and waits for those that do not answer. It waits longer if no member had a quorum
 //! recently. The wait is limited, because a dead machine never answers and the others must be able to start without it.
+//!
+//! A machine with an unknown key is not dead. It may have continued the cluster and renewed its key since, and then it
+//! cannot say so. Unless another member had a quorum recently, the node waits for it without a limit.
 
 use hafen_model::NodeId;
 use std::collections::BTreeSet;
@@ -32,6 +35,8 @@ pub enum AwaitedMembers {
     /// A majority has replied, but these members have not. An operator may have run `hafen recover` on one of them. The
     /// node waits at most for the given time.
     Silent(Vec<NodeId>, Duration),
+    /// A machine with an unknown key has answered for these members. The node waits without a time limit.
+    UnknownKey(Vec<NodeId>),
 }
 
 /// Tracks which members have replied to a starting node, and decides how long the node waits for the rest.
@@ -41,6 +46,8 @@ pub(super) struct StartupQueryRound {
     voters: BTreeSet<NodeId>,
     /// The other voters and learners that have not replied yet.
     silent_members: BTreeSet<NodeId>,
+    /// Those of `silent_members` for which a machine with an unknown key has answered, even if only once.
+    members_with_unknown_key: BTreeSet<NodeId>,
     majority_reached_at: Option<Instant>,
     /// Whether any member that replied had contact with a quorum recently.
     had_recent_quorum: bool,
@@ -66,6 +73,7 @@ impl StartupQueryRound {
             started_at: now,
             voters,
             silent_members: other_members,
+            members_with_unknown_key: BTreeSet::new(),
             majority_reached_at: None,
             had_recent_quorum: false,
             silent_member_timeout,
@@ -77,8 +85,17 @@ impl StartupQueryRound {
     /// Records that a member has answered.
     pub(super) fn record_reply(&mut self, peer: &NodeId, had_recent_quorum: bool, now: Instant) {
         self.silent_members.remove(peer);
+        self.members_with_unknown_key.remove(peer);
         self.had_recent_quorum |= had_recent_quorum;
         self.record_if_majority_replied(now);
+    }
+
+    pub(super) fn record_unknown_key(&mut self, peer: NodeId) {
+        self.members_with_unknown_key.insert(peer);
+    }
+
+    fn may_be_excluded(&self) -> bool {
+        !self.members_with_unknown_key.is_empty() && !self.had_recent_quorum
     }
 
     fn record_if_majority_replied(&mut self, now: Instant) {
@@ -91,6 +108,9 @@ impl StartupQueryRound {
 
     pub(super) fn next_step(&self, now: Instant) -> StartupQueryStep {
         let Some(majority_reached_at) = self.majority_reached_at else { return StartupQueryStep::Wait(None) };
+        if self.may_be_excluded() {
+            return StartupQueryStep::Wait(None);
+        }
         let deadline = if self.had_recent_quorum {
             self.started_at + RUNNING_CLUSTER_REPLY_TIMEOUT
         } else {
@@ -106,6 +126,9 @@ impl StartupQueryRound {
     pub(super) fn awaited_members(&self) -> AwaitedMembers {
         if self.majority_reached_at.is_none() {
             return AwaitedMembers::Majority(self.voters.intersection(&self.silent_members).cloned().collect());
+        }
+        if self.may_be_excluded() {
+            return AwaitedMembers::UnknownKey(self.members_with_unknown_key.iter().cloned().collect());
         }
         if self.silent_members.is_empty() {
             return AwaitedMembers::Nobody;
@@ -159,6 +182,22 @@ mod tests {
             (round.next_step(majority_replied_at), round.awaited_members()),
             (StartupQueryStep::Participate, AwaitedMembers::Nobody)
         );
+    }
+
+    #[test]
+    fn a_member_with_an_unknown_key_holds_back_a_cold_start_but_not_a_running_cluster() {
+        let started_at = Instant::now();
+        for (had_recent_quorum, expected) in
+            [(false, StartupQueryStep::Wait(None)), (true, StartupQueryStep::Participate)]
+        {
+            let mut round =
+                StartupQueryRound::new(names(&["n2", "n3"]), names(&["n2", "n3"]), SILENT_MEMBER_TIMEOUT, started_at);
+            round.record_reply(&"n2".into(), had_recent_quorum, started_at);
+            round.record_unknown_key("n3".into());
+            assert_eq!(round.next_step(started_at + SILENT_MEMBER_TIMEOUT * 9), expected);
+            round.record_reply(&"n3".into(), false, started_at);
+            assert_eq!(round.next_step(started_at), StartupQueryStep::Participate, "its key is known now");
+        }
     }
 
     #[test]

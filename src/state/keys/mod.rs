@@ -216,11 +216,6 @@ impl State {
         self.admitted.keys().all(|node| !self.may_send_heartbeats(node) || self.keys.has_confirmed(node, index))
     }
 
-    /// A change of node keys also waits for a node that is off, which would otherwise trust nobody when it returns.
-    fn is_true_of_all_members(&self, condition: impl Fn(&NodeId) -> bool) -> bool {
-        self.admitted.keys().all(|node| !self.nodes.contains_key(node) || condition(node))
-    }
-
     pub(crate) fn apply_key_command(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -231,6 +226,12 @@ impl State {
         }
         match command {
             KeyCommand::Admit { token, node, addresses, port, key } => {
+                // A renewal waits for a replacement, but does not know a new node before its daemon has started.
+                if self.keys.is_renewing_node_keys() && !self.nodes.contains_key(node) {
+                    return Err(Refusal::not_allowed(
+                        "the keys are being renewed; repeat this command when `hafen keys` no longer says so",
+                    ));
+                }
                 self.apply_admit_node(ctx, *token, node, addresses, *port)?;
                 self.keys.pins.insert(node.clone(), *key);
             }
@@ -270,14 +271,31 @@ impl State {
             return Err(Refusal::NothingToDo);
         }
         // This includes the nodes that a recovery has excluded, which must still recognise the node that tells them so.
-        if let Some(node) = self.nodes.keys().find(|node| !self.is_online(node)) {
+        if let Some((name, node)) = self.nodes.iter().find(|(name, _)| !self.is_online(name)) {
+            let removal =
+                if node.listed { "remove it from git" } else { "push a Node document for it and remove that" };
             return Err(Refusal::not_allowed(format!(
-                "{node} is not online, and would not know the new keys; start it, or remove it from git"
+                "{name} is not online, and would not know the new keys; bring it back, or wipe it and {removal}"
             )));
         }
         self.keys.offers = Some(NodeKeys::new());
         ctx.emit_event(EventKind::Override, None, None, format!("{by} began to renew the keys of all nodes"));
+        let unstarted_nodes = self.admitted.keys().filter(|node| !self.nodes.contains_key(*node));
+        for node in Vec::from_iter(unstarted_nodes.cloned()) {
+            self.revoke_admission(ctx, &node);
+            let text = format!("{node} has never started, so its key was revoked; run `hafen join` there again");
+            ctx.emit_event(EventKind::Left, Some(&node), None, text);
+        }
         Ok(())
+    }
+
+    /// Gives up a renewal of node keys after a recovery, unless the new keys are in use. The excluded nodes must
+    /// recognise the surviving one, which tells them of their exclusion.
+    pub(crate) fn cancel_node_key_renewal(&mut self, ctx: &mut ApplyContext<'_>) {
+        let had_offers = self.keys.offers.take().is_some();
+        if self.keys.node_key_change.take_if(|change| !change.is_in_use).is_some() || had_offers {
+            ctx.emit_event(EventKind::Override, None, None, "the recovery has cancelled the renewal of keys".into());
+        }
     }
 
     /// Withdraws the admission of a node together with its key. Returns false if it was not admitted.
@@ -299,13 +317,14 @@ impl State {
 
     /// Begins the next step of each renewal that waits for nobody. Called after every accepted command.
     pub(crate) fn advance_key_renewals(&mut self, ctx: &mut ApplyContext<'_>) {
+        // A change of node keys also waits for a node that is off, which would otherwise trust nobody when it returns.
         if let Some(offers) = &self.keys.offers
-            && self.is_true_of_all_members(|node| offers.contains_key(node))
+            && self.admitted.keys().all(|node| offers.contains_key(node))
         {
             self.keys.node_key_change = self.keys.offers.take().map(|offers| KeyChange::begin(offers, ctx.index));
         }
         if let Some(change) = &self.keys.node_key_change
-            && self.is_true_of_all_members(|node| self.keys.has_confirmed(node, change.since))
+            && self.admitted.keys().all(|node| self.keys.has_confirmed(node, change.since))
             && let Some(new_keys) = KeyChange::advance(&mut self.keys.node_key_change, ctx.index)
         {
             self.keys.pins.extend(new_keys);

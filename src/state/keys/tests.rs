@@ -103,18 +103,22 @@ impl Model {
         self.machines.insert(node, machine);
     }
 
-    fn replace(&mut self, name: &str) {
-        let (node, old_machine) = self.machines.remove_entry(name).unwrap();
-        let boot_number = old_machine.boot_number + 1;
-        self.commit(Command::Leave { node: node.clone(), incarnation: incarnation(name, old_machine.boot_number, 1) });
-        self.stolen_disks.push((node.clone(), old_machine));
-        assert!(self.commit(Command::FreeNodeName { node: node.clone() }));
+    fn admit(&mut self, name: &str) -> bool {
         let role = StoredTokenRole::Node;
         let token =
             StoredToken { secret_hash: Digest::default(), role, expires_ms: u64::MAX, by: "ann".into(), used_by: None };
         self.commit(Command::PutToken { id: 1, token });
         let key = Digest(self.new_key());
-        assert!(self.propose(KeyCommand::Admit { token: 1, node, addresses: Vec::new(), port: 7443, key }));
+        self.propose(KeyCommand::Admit { token: 1, node: name.into(), addresses: Vec::new(), port: 7443, key })
+    }
+
+    fn replace(&mut self, name: &str) {
+        let (node, old_machine) = self.machines.remove_entry(name).unwrap();
+        let boot_number = old_machine.boot_number + 1;
+        self.commit(Command::Leave { node: node.clone(), incarnation: incarnation(name, old_machine.boot_number, 1) });
+        self.stolen_disks.push((node.clone(), old_machine));
+        assert!(self.commit(Command::FreeNodeName { node }));
+        assert!(self.admit(name));
         assert!(self.commit(StateFixture::latest_join_command(name, boot_number, 1)));
         self.start_machine(name, boot_number);
     }
@@ -228,6 +232,16 @@ fn a_node_that_is_off_delays_only_the_renewal_of_node_keys() {
 }
 
 #[test]
+fn no_machine_that_has_never_started_keeps_its_key_through_a_renewal() {
+    let mut model = Model::new();
+    assert!(model.admit("n4"));
+    model.take_step(Step::Renew);
+    assert!(!model.fixture.state.admitted.contains_key("n4") && !model.admit("n4"));
+    model.finish_renewals();
+    assert!(model.admit("n4"));
+}
+
+#[test]
 fn a_pinned_key_cannot_be_pinned_anew() {
     let mut model = Model::new();
     let boot = incarnation("n1", 1, 1).boot;
@@ -235,15 +249,18 @@ fn a_pinned_key_cannot_be_pinned_anew() {
 }
 
 #[test]
-fn a_recovery_revokes_the_keys_of_the_excluded_nodes() {
+fn a_recovery_revokes_the_keys_of_the_excluded_nodes_and_keeps_the_one_that_they_know() {
     let mut model = Model::new();
+    let known_key = model.machines["n1"].key;
+    model.take_step(Step::Renew);
+    model.follow_log("n1", usize::MAX);
     let (by, reason) = ("ann".to_owned(), "fire".to_owned());
     model.commit(Command::Recover { node: "n1".into(), generation: 1, nodes_off: vec!["n2".into()], by, reason });
     for _ in 0..5 {
         model.follow_log("n1", usize::MAX);
     }
     let keyring = &model.machines["n1"].keyring;
-    assert_eq!(keyring.members.len(), 1);
+    assert_eq!((keyring.members.len(), model.machines["n1"].key), (1, known_key));
     assert!(!keyring.heartbeat_keys.contains(&HeartbeatKey::Initial));
 }
 

@@ -179,6 +179,7 @@ impl State {
         self.generation = generation;
         let excluded_nodes: Vec<NodeId> =
             self.admitted.keys().filter(|node| *node != surviving_node).cloned().collect();
+        self.cancel_node_key_renewal(ctx);
         for node_name in &excluded_nodes {
             self.revoke_admission(ctx, node_name);
         }

@@ -2,7 +2,10 @@
 
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
-use crate::{AdmittedNode, EventKind, Leader, Membership, NodeJoinInfo, NodeState, OverrideKind, Refusal, State};
+use crate::{
+    AdmittedNode, EventKind, Leader, Membership, NodeJoinInfo, NodeState, OverrideKind, Refusal,
+    STRICT_CHECKS_FEATURE_LEVEL, State,
+};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, NodeId};
 
@@ -260,6 +263,9 @@ impl State {
         self.previously_distrusted.extend(self.distrusted_devices.remove(node_name).unwrap_or_default().into_keys());
         self.history.retain(|key, _| &key.node != node_name);
         self.forget_probes_on(node_name);
+        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
+            self.remove_node_overrides(node_name, |_| true);
+        }
         ctx.emit_event(EventKind::Left, Some(node_name), None, format!("{node_name} was removed from the cluster"));
         self.revoke_credentials_of(ctx, node_name);
         self.report_exposed_secrets(ctx, node_name);

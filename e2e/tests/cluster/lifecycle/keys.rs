@@ -87,6 +87,7 @@ fn the_disk_of_a_replaced_or_removed_node_gets_nothing() {
     remove_node(&mut manifests, "n3");
     cluster.push("n1", &manifests, "").ok();
     wait_for_heartbeat_keys(&cluster, 2);
+    assert!(!cluster.hafen("n1", "status").stdout.contains("n3"));
     boot_from_copy(&cluster, "n3", "successor");
     wait_for_command(&cluster, "n3", "hafen status | grep -q 'accept each other'");
     assert_eq!((cluster.target("n3"), cluster.main_commit("n3")), (old_target.clone(), old_target));
@@ -146,4 +147,37 @@ fn a_node_that_was_off_during_a_replacement_returns_by_itself() {
     cluster.lab.heal();
     wait_for_membership(&cluster, "n1", "n4", "Online");
     cluster.lab.wait_until(WAIT_TIMEOUT, "n4 is heard", || is_heard_by_n1(&cluster, "n4"));
+}
+
+#[test]
+fn an_excluded_majority_that_no_longer_knows_the_key_of_the_survivor_starts_nothing() {
+    let mut manifests = base_manifests();
+    let cluster = Cluster::with(3, &manifests);
+    let (lab, n1) = (&cluster.lab, cluster.lab.node("n1"));
+    lab.wait_until(WAIT_TIMEOUT, "all nodes vote", || cluster.status("n3").is_some_and(|s| s["voters"][2].is_string()));
+    for node in ["n2", "n3"] {
+        lab.node(node).off();
+        remove_node(&mut manifests, node);
+    }
+    n1.stop_daemon();
+    n1.sh("hafen recover --alone --off n2 --off n3 --reason fire --yes").ok();
+    n1.start_daemon();
+    wait_for_heartbeat_keys(&cluster, 1);
+    cluster.push("n1", &manifests, "").ok();
+    wait_for_command(&cluster, "n1", "hafen keys --renew");
+
+    ["n2", "n3"].iter().for_each(|node| lab.node(node).on());
+    wait_for_command(&cluster, "n2", "hafen status | grep -q 'n1 answers with an unknown key'");
+    // They would give up on a silent member after 10 s.
+    std::thread::sleep(Duration::from_secs(13));
+    assert_eq!((cluster.leader("n2"), cluster.leader("n3")), (None, None));
+}
+
+#[test]
+fn a_node_that_git_never_listed_is_removed_when_it_leaves() {
+    let cluster = Cluster::new(2);
+    cluster.hafen("n2", "leave").ok();
+    wait_for_heartbeat_keys(&cluster, 1);
+    assert!(!cluster.hafen("n1", "status").stdout.contains("n2"));
+    cluster.hafen("n1", "keys --renew").ok();
 }

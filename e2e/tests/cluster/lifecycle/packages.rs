@@ -10,8 +10,13 @@ fn needrestart_leaves_the_cluster_alone_and_the_status_names_the_service() {
     let cluster = Cluster::with_systemd(1, install_hafen_units);
     let n1 = cluster.lab.node("n1");
     write_file(n1, "/etc/needrestart/conf.d/hafen.conf", include_str!("../../../../dist/needrestart.conf"));
-    for unit in ["managed", "other"] {
-        write_file(n1, &format!("/etc/systemd/system/{unit}.service"), "[Service]\nExecStart=/usr/bin/nap infinity");
+    // As with Debian's PostgreSQL, the process belongs to a part of the unit that the manifest names.
+    for (unit, text) in [
+        ("managed", "[Unit]\nWants=part.service\n[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/true"),
+        ("part", "[Unit]\nPartOf=managed.service\n[Service]\nExecStart=/usr/bin/nap infinity"),
+        ("other", "[Service]\nExecStart=/usr/bin/nap infinity"),
+    ] {
+        write_file(n1, &format!("/etc/systemd/system/{unit}.service"), text);
     }
     n1.sh("cp /bin/sleep /usr/bin/nap && systemctl daemon-reload && systemctl start other").ok();
     let documents = [
@@ -21,8 +26,7 @@ fn needrestart_leaves_the_cluster_alone_and_the_status_names_the_service() {
     ];
     deploy(&cluster, "n1", &[("all.yaml".to_owned(), documents.concat())].into());
 
-    let main_pids =
-        || ["hafen", "managed", "other"].map(|unit| n1.sh(&format!("systemctl show -P MainPID {unit}")).ok());
+    let main_pids = || ["hafen", "part", "other"].map(|unit| n1.sh(&format!("systemctl show -P MainPID {unit}")).ok());
     let pids_before = main_pids();
     n1.sh("cp /bin/sleep /usr/bin/nap.new && mv /usr/bin/nap.new /usr/bin/nap").ok();
     let copy = cluster.lab.dir().join("new-hafen");

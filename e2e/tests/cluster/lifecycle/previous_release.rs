@@ -35,8 +35,9 @@ fn restart_into(cluster: &Cluster, node: &str, program: &Path) {
 /// Runs `hafen upgrade` on a node, and restarts the daemons for which it asks.
 fn upgrade_with_an_operator(cluster: &Cluster, node: &str) {
     let output_path = cluster.lab.shared().join("upgrade.txt");
+    std::fs::write(&output_path, "").unwrap();
     std::thread::scope(|scope| {
-        let command = "hafen upgrade >/srv/shared/upgrade.txt 2>&1";
+        let command = "hafen upgrade --settle 2s >/srv/shared/upgrade.txt 2>&1";
         let upgrade = scope.spawn(|| cluster.lab.node(node).sh_for(command, 3 * WAIT_TIMEOUT));
         let mut pending_nodes = NODES.to_vec();
         cluster.lab.wait_until(3 * WAIT_TIMEOUT, "the upgrade has ended", || {
@@ -71,9 +72,13 @@ fn check_previous_command_line(cluster: &Cluster) {
         let parse = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| panic!("{command}: {text}"));
         assert_has_fields(&parse(&old.stdout), &parse(&new.stdout), &command);
     }
-    for command in
-        ["events", "token --role viewer", "maintenance on d0 --reason test", "maintenance off d0", "cleanup d0"]
-    {
+    for command in [
+        "events",
+        "token --role viewer",
+        "maintenance on --resource d0 --reason test",
+        "maintenance off --resource d0",
+        "cleanup d0",
+    ] {
         run("/srv/shared/hafen", command).ok();
     }
 }
@@ -139,5 +144,6 @@ fn the_previous_release_is_upgraded_under_load_with_a_downgrade_and_a_power_cut(
     });
     assert!(gap < MAX_UNDISTURBED_GAP, "{gap:?}\n{}", cluster.events("n1"));
     assert!(!cluster.hafen("n1", "status").stdout.contains("upgrade"));
+    cluster.push_and_settle(&manifests(3));
     check_previous_command_line(&cluster);
 }

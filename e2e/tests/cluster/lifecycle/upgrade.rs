@@ -33,7 +33,7 @@ fn daemons_restart_in_turn_with_the_leader_last_and_a_failure_halts_the_upgrade(
     install_copy(&cluster, "second");
     let leader = cluster.leader("n1").expect("a leader");
     let mut output = String::new();
-    let gap = cluster.longest_outage_during(|_| output = cluster.hafen("n2", "upgrade 2>&1").ok());
+    let gap = cluster.longest_outage_during(|_| output = cluster.hafen("n2", "upgrade --settle 1s 2>&1").ok());
     let restarted_nodes: Vec<&str> =
         output.lines().filter_map(|line| line.strip_suffix(": restarting hafen")).collect();
     assert_eq!((restarted_nodes.len(), restarted_nodes[2]), (3, leader.as_str()), "{output}");
@@ -44,12 +44,16 @@ fn daemons_restart_in_turn_with_the_leader_last_and_a_failure_halts_the_upgrade(
     let first_node = cluster.other_running_node(&leader);
     let joins = || ["n1", "n2", "n3"].map(|node| join_count(&cluster, &leader, node));
     let joins_before = joins();
+    assert_eq!(cluster.hafen(&leader, "upgrade --finish").status, Some(107));
     install_script(&cluster, &first_node, "echo 'no such library' >&2; exit 127");
     let refusal = cluster.hafen(&leader, "upgrade 2>&1");
     assert_eq!(refusal.status, Some(107), "{refusal:?}");
     assert_contains(&refusal.stdout, "no such library");
 
-    install_script(&cluster, &first_node, "[ $1 = --version ] && echo hafen 9");
+    install_script(&cluster, &first_node, "[ $1 = --version ] && echo hafen 0.1");
+    assert_contains(&cluster.hafen(&leader, "upgrade 2>&1").stdout, "hafen 0.1 is too old");
+
+    install_script(&cluster, &first_node, "[ $1 != agent ] && echo 99");
     let halt = cluster.hafen(&leader, "upgrade --timeout 3s 2>&1");
     assert_eq!(halt.status, Some(124), "{halt:?}");
     assert_contains(&halt.stdout, &format!("halted at {first_node}"));

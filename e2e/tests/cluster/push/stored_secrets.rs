@@ -45,6 +45,7 @@ fn a_secret_reaches_a_node_with_a_new_key_without_a_restart() {
     n3.start_daemon();
     wait_for_command(&cluster, "n1", &format!("hafen status -o json | grep -q {recipient}"));
     wait_for_command(&cluster, "n3", &format!("hafen status -o json | grep -q {recipient}"));
+    wait_for_command(&cluster, "n1", "hafen status | grep -q 'n3 cannot decrypt a secret'");
     let start_count = event_count(&cluster, "n1", "Started");
     assert_contains(&on_workstation(&cluster, "hafen secret rekey").ok(), "wrote secrets/app.enc.yaml");
     let text = on_workstation(&cluster, "cat secrets/app.enc.yaml").ok();

@@ -32,6 +32,9 @@ impl ProblemDetector<'_> {
         if local_state.are_both_alone {
             return Some(NoLeaderCause::BothAlone);
         }
+        if let Some(peer) = &local_state.refusing_peer {
+            return Some(NoLeaderCause::KeysRefused { peer: peer.clone() });
+        }
         if let Some(cause) = self.lost_peer_cause() {
             return Some(cause);
         }
@@ -146,6 +149,13 @@ pub(super) fn describe_missing_leader(node: &str, cause: &NoLeaderCause) -> Caus
         NoLeaderCause::BothAlone => CauseAndStep {
             cause: "both nodes have continued alone, and have stopped their services".to_owned(),
             step: "choose the node whose data you keep, and see `hafen recover --help` there".to_owned(),
+        },
+        NoLeaderCause::KeysRefused { peer } => CauseAndStep {
+            cause: format!(
+                "{node} and {peer} do not accept each other's keys, so one of them was removed or replaced, or has a \
+                 data directory from before `hafen keys --renew`"
+            ),
+            step: "on that machine, run `systemctl stop hafen`, and then `hafen join` with a new token".to_owned(),
         },
         NoLeaderCause::PeerLost { peer, obstacle } => describe_lost_peer(node, peer, obstacle.as_ref()),
         NoLeaderCause::NotFollowing { port } => CauseAndStep {

@@ -47,6 +47,8 @@ pub struct UnreplicatedLocalState {
     pub is_excluded: bool,
     /// Whether this node has learnt that its peer has continued alone too.
     pub are_both_alone: bool,
+    /// A peer with which this node disagrees about the keys, while no other one answers.
+    pub refusing_peer: Option<NodeId>,
     /// Why this node of a pair does not continue without its lost peer.
     pub tie_obstacle: Option<TieObstacle>,
 }

@@ -44,6 +44,7 @@ pub(crate) const DEFAULT_CONTEXT: StatusContext = StatusContext {
     device_checks: BTreeMap::new(),
     unreplicated_state: UnreplicatedLocalState {
         are_both_alone: false,
+        refusing_peer: None,
         tie_obstacle: None,
         log_stalled_since_ms: None,
         uncommitted: BTreeMap::new(),

@@ -44,6 +44,13 @@ pub async fn restart<B: UpgradeBackend>(
 }
 
 pub async fn finish<B: UpgradeBackend>(State(backend): State<Arc<B>>) -> Result<Json<UpgradeView>, ApiError> {
+    // A node with the previous version on its disk would stop at its next restart.
+    for node in show(State(Arc::clone(&backend))).await.0.nodes {
+        if let InstalledProgram::Replaced { .. } | InstalledProgram::Broken { .. } = node.installed {
+            let message = format!("{} has another program installed than its daemon runs", node.name);
+            return Err(ApiError::new(ErrorCode::Unsafe, message).hint("`hafen upgrade --dry-run` shows both"));
+        }
+    }
     raise_feature_level(&*backend).await?;
     Ok(show(State(backend)).await)
 }

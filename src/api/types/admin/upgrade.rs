@@ -36,7 +36,7 @@ pub enum InstalledProgram {
     /// Another program is installed, and `version` is the output of its `--version`. `canRestart` is false if systemd
     /// does not run the daemon, so that nothing would start it again.
     Replaced { version: String, can_restart: bool },
-    /// Another program is installed, but it does not run.
+    /// Another program is installed, but it does not run, or is too old for the feature level.
     Broken { error: String },
     /// The daemon is too old to say what is installed, or to be restarted on request.
     NotSupported,

@@ -11,8 +11,9 @@ use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::Client;
 use hafen_api::client::{ClientError, escape};
 use hafen_api::types::{InstalledProgram, NodeProgramView, StatusView, UpgradeView};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use steps::Restart;
+use steps::{Recovery, RecoveryProgress, Restart};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -21,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Install the new package on every node first. The services keep running. The leader is restarted last, and the command
 /// halts at the first node that does not come back healthy. If it cannot restart a daemon, it asks you to, and waits.
 ///
-/// A downgrade works in the same way until `--finish`, which enables the features of the new version.
+/// You can downgrade until `--finish`, which enables the features of the new version.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen upgrade --dry-run
@@ -32,44 +33,60 @@ pub struct UpgradeArgs {
     #[arg(long)]
     dry_run: bool,
     /// Raise the feature level; a downgrade is impossible after that
-    #[arg(long, conflicts_with_all = ["dry_run", "timeout"])]
+    #[arg(long, conflicts_with_all = ["dry_run", "settle", "timeout"])]
     finish: bool,
+    /// How long a restarted daemon must run without a new problem before the next one follows
+    #[arg(long, default_value = "30s", value_parser = term::parse_duration, value_name = "TIME")]
+    settle: Duration,
     /// How long to wait for each node before halting with exit code 124
     #[arg(long, default_value = "5m", value_parser = term::parse_duration, value_name = "TIME")]
     timeout: Duration,
+    /// Print the highest feature level of this program. A daemon asks that before it restarts into it.
+    #[arg(long, hide = true)]
+    print_feature_level: bool,
     #[command(flatten)]
     format: OutputFormatArgs,
 }
 
 pub async fn run(args: &UpgradeArgs, context: &CliContext) -> Result<Exit, CliError> {
+    if args.print_feature_level {
+        term::print(&format!("{}\n", hafen_state::FEATURE_LEVEL))?;
+        return Ok(Exit::Ok);
+    }
     let client = context.client()?;
     let view = if args.finish {
         finish(&client).await?
     } else if args.dry_run {
         read_programs(&client, &context.version).await?
     } else {
-        restart_daemons(&client, &context.version, args.timeout).await?
+        restart_daemons(&client, &context.version, args).await?
     };
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => term::print(&format_programs(&view))?,
     }
-    Ok(Exit::Ok)
+    Ok(Exit::from_yes_or_no(!view.nodes.iter().any(|node| matches!(node.installed, InstalledProgram::Broken { .. }))))
 }
 
 async fn finish(client: &Client) -> Result<UpgradeView, CliError> {
-    let view: UpgradeView = client.post("/v1/upgrade/finish", &()).await?;
+    let view: UpgradeView = match client.post("/v1/upgrade/finish", &()).await {
+        Err(ClientError::BadAnswer(_)) => {
+            return Err(CliError::new(CliErrorKind::Unsafe, "the daemon of this node still runs the previous version")
+                .hint("run `hafen upgrade` first"));
+        }
+        result => result?,
+    };
     term::print_stderr(&format!("the upgrade is finished: the feature level is {}", view.feature_level));
     Ok(view)
 }
 
-async fn restart_daemons(client: &Client, version: &str, timeout: Duration) -> Result<UpgradeView, CliError> {
-    let mut restarted_nodes = Vec::new();
+async fn restart_daemons(client: &Client, version: &str, args: &UpgradeArgs) -> Result<UpgradeView, CliError> {
+    let mut previous_versions = BTreeMap::new();
     loop {
         let view = read_programs(client, version).await?;
         let status: StatusView = client.get("/v1/status", &[]).await?;
-        let Some(Restart { node, is_manual }) = steps::next_restart(&view, &status, &restarted_nodes)? else {
-            if restarted_nodes.is_empty() {
+        let Some(Restart { node, is_manual }) = steps::next_restart(&view, &status, &previous_versions)? else {
+            if previous_versions.is_empty() {
                 term::print_stderr("every daemon runs the program that is installed on its node");
             }
             return Ok(view);
@@ -80,9 +97,10 @@ async fn restart_daemons(client: &Client, version: &str, timeout: Duration) -> R
             term::print_stderr(&format!("{node}: restarting hafen"));
             client.post::<()>(&format!("/v1/upgrade/restart/{}", escape(&node)), &()).await?;
         }
-        wait_until_back(client, &node, &status, timeout).await?;
-        term::print_stderr(&format!("{node}: back online"));
-        restarted_nodes.push(node);
+        wait_until_back(client, &node, &status, args).await?;
+        term::print_stderr(&format!("{node}: healthy"));
+        let previous_program = view.nodes.into_iter().find(|program| program.name == node);
+        previous_versions.extend(previous_program.map(|program| (node, program.version)));
     }
 }
 
@@ -96,23 +114,24 @@ async fn read_programs(client: &Client, version: &str) -> Result<UpgradeView, Cl
     }
 }
 
-async fn wait_until_back(client: &Client, node: &str, before: &StatusView, timeout: Duration) -> Result<(), CliError> {
+async fn wait_until_back(client: &Client, node: &str, before: &StatusView, args: &UpgradeArgs) -> Result<(), CliError> {
     let started_at = Instant::now();
+    let mut recovery = Recovery::new(node, before, args.settle);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         // This node's own daemon does not answer while it restarts.
-        let obstacle = match client.get("/v1/status", &[]).await {
-            Ok(status) => steps::why_not_back(node, before, &status),
-            Err(error) => Some(error.to_string()),
+        let status = client.get::<StatusView>("/v1/status", &[]).await.ok();
+        let (kind, obstacle) = match recovery.observe(status.as_ref(), started_at.elapsed()) {
+            RecoveryProgress::Done => return Ok(()),
+            RecoveryProgress::Fenced => (CliErrorKind::Failed, "it was fenced, or has rebooted".to_owned()),
+            RecoveryProgress::Waiting(obstacle) if started_at.elapsed() >= args.timeout => {
+                (CliErrorKind::TimedOut, obstacle)
+            }
+            RecoveryProgress::Waiting(_) | RecoveryProgress::Settling => continue,
         };
-        let Some(obstacle) = obstacle else { return Ok(()) };
-        if started_at.elapsed() >= timeout {
-            return Err(CliError::new(CliErrorKind::TimedOut, format!("the upgrade has halted at {node}: {obstacle}"))
-                .hint(format!("`journalctl -u hafen` on {node} shows what its daemon does"))
-                .hint(format!(
-                    "to go back, install the previous version on {node}, and run `systemctl restart hafen`"
-                )));
-        }
+        return Err(CliError::new(kind, format!("the upgrade has halted at {node}: {obstacle}"))
+            .hint(format!("`journalctl -u hafen` on {node} shows what its daemon does"))
+            .hint(format!("to go back, install the previous version on {node}, and run `systemctl restart hafen`")));
     }
 }
 

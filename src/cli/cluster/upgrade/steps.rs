@@ -2,6 +2,8 @@
 
 use crate::error::{CliError, CliErrorKind};
 use hafen_api::types::{Health, InstalledProgram, MembershipView, NodeProgramView, NodeView, StatusView, UpgradeView};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Restart {
@@ -11,26 +13,33 @@ pub struct Restart {
 }
 
 /// The next daemon to restart. None if all run their installed program. Fails before the first restart if any node
-/// would stop the upgrade later.
+/// would stop the upgrade later. `previous_versions` has the nodes that were restarted already.
 pub fn next_restart(
     view: &UpgradeView,
     status: &StatusView,
-    restarted_nodes: &[String],
+    previous_versions: &BTreeMap<String, String>,
 ) -> Result<Option<Restart>, CliError> {
     if status.health == Health::NoQuorum {
         return Err(CliError::new(CliErrorKind::NoQuorum, status.summary.clone()));
     }
     // A restart takes a vote away for a moment, which a cluster with a missing node may not be able to spare.
     if let Some(node) = status.nodes.iter().find(|node| node.membership != MembershipView::Absent && !is_online(node)) {
+        let removal =
+            if node.role.is_some() { "remove it from git" } else { "push a Node document for it and remove that" };
         return Err(CliError::new(CliErrorKind::Unsafe, format!("{} is not online", node.name))
-            .hint("bring it back or remove it first; `hafen status` shows how"));
+            .hint(format!("bring it back, or {removal}")));
     }
     let mut restarts = Vec::new();
-    for NodeProgramView { name, installed, .. } in &view.nodes {
+    for NodeProgramView { name, version, installed } in &view.nodes {
         let is_manual = match installed {
             InstalledProgram::Running => continue,
-            // This was a downgrade, or the new package is missing there.
-            InstalledProgram::NotSupported | InstalledProgram::Other if restarted_nodes.contains(name) => continue,
+            InstalledProgram::NotSupported if previous_versions.get(name) == Some(version) => {
+                return Err(CliError::new(CliErrorKind::Failed, format!("{name} still runs hafen {version}"))
+                    .hint(format!("install the new package on {name}, and run `hafen upgrade` again")));
+            }
+            InstalledProgram::NotSupported | InstalledProgram::Other if previous_versions.contains_key(name) => {
+                continue;
+            }
             InstalledProgram::Replaced { can_restart, .. } => !can_restart,
             InstalledProgram::NotSupported | InstalledProgram::Other => true,
             InstalledProgram::Broken { error } => {
@@ -58,12 +67,68 @@ pub fn programs_by_version(status: &StatusView, new_version: &str) -> UpgradeVie
     view
 }
 
+/// Watches a cluster after the restart of one daemon.
+pub struct Recovery<'a> {
+    node: &'a str,
+    before: &'a StatusView,
+    settling_time: Duration,
+    /// Since when nothing has been worse than before, and when the daemon had joined at that time.
+    healthy_since: Option<(Duration, Option<u64>)>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum RecoveryProgress {
+    Waiting(String),
+    Settling,
+    Fenced,
+    Done,
+}
+
+impl<'a> Recovery<'a> {
+    pub fn new(node: &'a str, before: &'a StatusView, settling_time: Duration) -> Self {
+        Self { node, before, settling_time, healthy_since: None }
+    }
+
+    /// Takes the status at the time `now`, or None if the local daemon does not answer.
+    pub fn observe(&mut self, status: Option<&StatusView>, now: Duration) -> RecoveryProgress {
+        let healthy_since = self.healthy_since.take();
+        let Some(status) = status else { return RecoveryProgress::Waiting("the local daemon does not answer".into()) };
+        if let (Some(before), Some(node)) = (find_node(self.before, self.node), find_node(status, self.node))
+            && (node.membership == MembershipView::Fenced || node.boot != before.boot)
+        {
+            return RecoveryProgress::Fenced;
+        }
+        if let Some(obstacle) = why_not_back(self.node, self.before, status) {
+            return RecoveryProgress::Waiting(obstacle);
+        }
+        let (since, join_ms) = healthy_since.unwrap_or((now, joined_ms(status, self.node)));
+        if join_ms != joined_ms(status, self.node) {
+            return RecoveryProgress::Waiting("its daemon has restarted again".into());
+        }
+        self.healthy_since = Some((since, join_ms));
+        if now.saturating_sub(since) >= self.settling_time {
+            RecoveryProgress::Done
+        } else {
+            RecoveryProgress::Settling
+        }
+    }
+}
+
+fn joined_ms(status: &StatusView, name: &str) -> Option<u64> {
+    find_node(status, name)?.since_ms
+}
+
+fn find_node<'a>(status: &'a StatusView, name: &str) -> Option<&'a NodeView> {
+    status.nodes.iter().find(|node| node.name == name)
+}
+
 /// Why the cluster is not as well as `before` the restart of a daemon. None if the upgrade may continue.
-pub fn why_not_back(name: &str, before: &StatusView, now: &StatusView) -> Option<String> {
-    let joined_ms = |status: &StatusView| status.nodes.iter().find(|node| node.name == name)?.since_ms;
-    let is_back = now.nodes.iter().any(|node| node.name == name && is_online(node));
-    if !is_back || joined_ms(now) == joined_ms(before) {
+fn why_not_back(name: &str, before: &StatusView, now: &StatusView) -> Option<String> {
+    if !find_node(now, name).is_some_and(is_online) {
         return Some("its daemon has not joined again".to_owned());
+    }
+    if joined_ms(now, name) == joined_ms(before, name) {
+        return Some("its daemon was not restarted".to_owned());
     }
     if now.problems.len() > before.problems.len() {
         return now.problems.iter().find(|problem| !before.problems.contains(problem)).cloned();
@@ -100,7 +165,7 @@ mod tests {
         let status = StatusView { leader: Some("n1".into()), ..healthy_status() };
         let mut view = programs([replaced(), InstalledProgram::NotSupported, replaced()]);
         let mut order = Vec::new();
-        while let Some(restart) = next_restart(&view, &status, &[]).unwrap() {
+        while let Some(restart) = next_restart(&view, &status, &BTreeMap::new()).unwrap() {
             view.nodes.iter_mut().find(|node| node.name == restart.node).unwrap().installed = InstalledProgram::Running;
             order.push(format!("{} {}", restart.node, restart.is_manual));
         }
@@ -111,11 +176,26 @@ mod tests {
     fn nothing_is_restarted_while_any_node_is_away_or_has_a_broken_program() {
         let mut status = healthy_status();
         let broken = InstalledProgram::Broken { error: "no libc".into() };
-        let error = next_restart(&programs([replaced(), replaced(), broken]), &status, &[]).unwrap_err();
+        let error = next_restart(&programs([replaced(), replaced(), broken]), &status, &BTreeMap::new()).unwrap_err();
         assert_eq!(error.kind, CliErrorKind::Unsafe);
         status.nodes[1].membership = MembershipView::Left;
-        let error = next_restart(&programs([replaced(), replaced(), replaced()]), &status, &[]).unwrap_err();
+        let error =
+            next_restart(&programs([replaced(), replaced(), replaced()]), &status, &BTreeMap::new()).unwrap_err();
         assert_eq!(error.kind, CliErrorKind::Unsafe);
+    }
+
+    #[test]
+    fn a_daemon_that_keeps_crashing_never_counts_as_back() {
+        let before = healthy_status();
+        for (seconds_between_crashes, is_done) in [(6, false), (600, true)] {
+            let mut recovery = Recovery::new("n2", &before, Duration::from_secs(30));
+            let mut observe_at = |second: u64| {
+                let mut status = before.clone();
+                status.nodes[1].since_ms = Some(second / seconds_between_crashes);
+                recovery.observe(Some(&status), Duration::from_secs(second))
+            };
+            assert_eq!((0..100).any(|second| observe_at(second) == RecoveryProgress::Done), is_done);
+        }
     }
 
     #[test]

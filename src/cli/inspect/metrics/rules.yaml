@@ -40,7 +40,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.cluster }}: The next lost node causes an outage"
-          description: Run `hafen status`. If it is healthy, `hafen simulate --survive 1` shows what the manifests lack.
+          description: Run `hafen status`. If it is healthy, `hafen overview --losses` shows what the manifests lack.
 
       - alert: HafenNodeLost
         expr: max by (cluster, node) (hafen_node_lost and on (cluster, instance) instance:hafen_quorum:current) == 1
