@@ -26,6 +26,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
+/// How much later than this node another voter may have received the last request of the leader.
+const LEASE_END_MARGIN: Duration = Duration::from_millis(30);
+
 /// Controls when this voter may stand for election; the module comment has the conditions. All clones of this value
 /// share one state.
 #[derive(Clone)]
@@ -85,12 +88,28 @@ impl ElectionControl {
         let mut conditions = self.conditions.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut conditions);
         let Some(raft) = &conditions.raft else { return };
-        raft.runtime_config().elect(
-            self.has_passed_startup_check()
-                && conditions.has_joined
-                && conditions.is_allowed_by_daemon
-                && !conditions.is_backing_off,
-        );
+        raft.runtime_config().elect(self.may_stand(&conditions));
+    }
+
+    fn may_stand(&self, conditions: &ElectionConditions) -> bool {
+        self.has_passed_startup_check()
+            && conditions.has_joined
+            && conditions.is_allowed_by_daemon
+            && !conditions.is_backing_off
+    }
+
+    /// Stands for election when the leader has been silent for its lease, during which voters refuse every candidate.
+    pub(super) async fn stand_after_leader_lease(&self, raft: &Raft, config: LogConfig) {
+        let last_contact =
+            || raft.with_raft_state(|state| state.vote_last_modified().filter(|_| state.vote_ref().is_committed()));
+        let Ok(Some(heard_at)) = last_contact().await else { return };
+        tokio::time::sleep_until(heard_at + config.election_max + LEASE_END_MARGIN).await;
+        if last_contact().await.is_ok_and(|contact| contact == Some(heard_at))
+            && self.may_stand(&self.conditions.lock().unwrap_or_else(PoisonError::into_inner))
+        {
+            // This fails only if Raft has stopped.
+            let _ = raft.trigger().elect().await;
+        }
     }
 
     /// Waits until this node has applied the log entry at `joined_at`, which admitted it. Then allows it to stand for

@@ -65,7 +65,7 @@ impl LogConfig {
     /// The settings for a local network. They tolerate fsyncs of about 10 ms.
     ///
     /// A lost leader has a successor after at most 1.4 s (620 + 620 + 150 ms). That is before `suspectAfter` of the
-    /// default profile has passed, so the election does not delay a take-over. One heartbeat may be lost. The election
+    /// default profile has passed. A leader that reads "off" has one after 650 ms. One heartbeat may be lost. The election
     /// timeouts are spread widely enough that two candidates seldom stand at once. If they do, one of them stands again
     /// half a second later (`elections`).
     pub const DEFAULT: Self = Self {
@@ -264,6 +264,13 @@ impl<T: Transport> RaftLog<T> {
     /// election (openraft 0.9 has no pre-vote). This setting only affects availability.
     pub fn allow_elections(&self, candidacy: Candidacy) {
         self.inner.participation_gate.elections.set_allowed(matches!(candidacy, Candidacy::Allowed));
+    }
+
+    /// Stands for election when the lease of the leader ends, without the random wait that normally follows. Does
+    /// nothing if the leader is heard meanwhile. Like every timeout of Raft, this only affects availability.
+    pub async fn stand_for_election_early(&self) {
+        let Ok(raft) = self.inner.raft() else { return };
+        self.inner.participation_gate.elections.stand_after_leader_lease(&raft, self.inner.config).await;
     }
 
     /// Asks a majority of the voters whether this node leads at this moment. False: it does not lead, or too few voters

@@ -234,6 +234,8 @@ pub enum Effect {
     },
     /// Close the watchdog in such a way that it does not fire.
     DisarmWatchdog,
+    /// The leader is silent and reads "off". Stand for election as soon as the other voters would grant a vote.
+    StandForElection,
     /// Send the status of a commit to a forge. `number` identifies the status in the outbox, which is the state's queue
     /// of statuses to send.
     SendCommitStatus {

@@ -146,6 +146,10 @@ impl EffectExecutor {
                 });
             }
             Effect::PetWatchdog { until } => self.watchdog.pet_until(until),
+            Effect::StandForElection => {
+                let log = self.log.clone();
+                tokio::spawn(async move { log.stand_for_election_early().await });
+            }
             Effect::DisarmWatchdog => {
                 let events = self.events.clone();
                 self.watchdog.release(move |failure| {

@@ -352,3 +352,28 @@ async fn a_panic_in_raft_halts_the_log_and_a_shutdown_closes_it() {
     cluster.stop("n1").await;
     assert_eq!(*halt_receiver.borrow(), Some(LogError::Closed));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_early_election_replaces_a_lost_leader_but_not_one_that_is_heard() {
+    let config = LogConfig { election_max: Duration::from_secs(2), ..TEST_CONFIG };
+    let cluster = LogTestCluster::with_voters(&THREE_NODES, config).await;
+    cluster.node("n1").propose(marker_command("first")).await.expect("commits");
+    cluster.wait_for_same_state(&THREE_NODES).await;
+    // Without its timer, Raft holds no election of its own.
+    for name in THREE_NODES {
+        cluster.node(name).inner.raft().expect("it runs").runtime_config().tick(false);
+    }
+    let follower = cluster.node("n2");
+    let term = follower.leadership().term;
+    follower.stand_for_election_early().await;
+    follower.propose(marker_command("second")).await.expect("commits");
+    cluster.wait_for_same_state(&THREE_NODES).await;
+    assert_eq!(follower.leadership().term, term);
+
+    cluster.stop("n1").await;
+    // The first call may still see the last request of the leader arrive.
+    for _ in 0..2 {
+        follower.stand_for_election_early().await;
+    }
+    wait_until("an election", || follower.leadership().term > term).await;
+}

@@ -4,15 +4,18 @@
 //! When several heartbeats of a node are missing, the leader asks the node's fencing devices for its power state. An
 //! answer of "off" is not evidence. It only makes the node suspect sooner, and the node is then fenced as usual.
 //!
+//! One follower does the same for a silent leader, so that the check does not wait for the election. If the leader
+//! reads "off", that follower stands for election before its timeout.
+//!
 //! Invariants:
 //! - a device is asked once each time a node falls silent, and its answer counts only until the node is heard again;
 //! - a device that ever read "off" for a running node is not asked;
 //! - a device that fails to answer changes nothing.
 
 use super::device_checks::DeviceChecks;
-use crate::PowerReading;
 use crate::context::Context;
 use crate::output::Output;
+use crate::{Effect, PowerReading};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, DeviceId, NodeId};
 use hafen_state::{Membership, NodeState, STORAGE_FORMAT_3_FEATURE_LEVEL};
@@ -23,7 +26,7 @@ use std::time::Duration;
 /// in any network.
 const MISSED_HEARTBEATS_BEFORE_POWER_CHECK: u32 = 3;
 
-/// The nodes whose heartbeats the leader misses, with the results of their early power checks.
+/// The nodes whose heartbeats this node misses, with the results of their early power checks.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SilentNodes {
     silence_periods: BTreeMap<NodeId, SilencePeriod>,
@@ -37,6 +40,7 @@ struct SilencePeriod {
     duration: Duration,
     checked_devices: BTreeSet<DeviceId>,
     devices_reading_off: BTreeSet<DeviceId>,
+    has_requested_election: bool,
 }
 
 /// How long a node may send no heartbeats before the leader asks its fencing devices for its power state.
@@ -58,17 +62,14 @@ impl SilentNodes {
     pub fn check_power_of_silent_nodes(&mut self, cx: &Context, device_checks: &mut DeviceChecks, out: &mut Output) {
         let mut previous_silences = std::mem::take(&mut self.silence_periods);
         // Below this feature level the cluster does not remember which devices once reported "off" for a running node.
-        if !cx.leadership.is_self
-            || cx.has_recently_stalled()
-            || cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
-        {
+        if cx.has_recently_stalled() || cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return;
         }
         let check_delay = silence_before_power_check(cx);
         for (name, node) in &cx.state.nodes {
             let boot = &node.incarnation.boot;
             let Some(duration) = cx.contacts.age(name, boot) else { continue };
-            if node.restarting || duration <= check_delay {
+            if node.restarting || duration <= check_delay || !(cx.leadership.is_self || is_successor_of(cx, name)) {
                 continue;
             }
             let mut silence = match previous_silences.remove(name) {
@@ -80,6 +81,11 @@ impl SilentNodes {
             if node.membership == Membership::Online && duration < cx.suspect_after() {
                 silence.check_devices(cx, name, node, device_checks, out);
             }
+            if cx.leadership.leader.as_ref() == Some(name) && !silence.has_requested_election && silence.reads_off(node)
+            {
+                silence.has_requested_election = true;
+                out.emit(Effect::StandForElection);
+            }
             self.silence_periods.insert(name.clone(), silence);
         }
     }
@@ -87,16 +93,28 @@ impl SilentNodes {
     /// Whether a node is silent, and all devices of one of its fencing levels have read "off" since. One device of
     /// several is not enough, because a machine may have two power supplies.
     pub fn is_reported_powered_off(&self, name: &NodeId, node: &NodeState) -> bool {
-        let Some(silence) = self.silence_periods.get(name) else { return false };
-        let Some(document) = &node.document else { return false };
-        silence.boot == node.incarnation.boot
-            && document.node.fencing.iter().any(|fencing_level| silence.is_fencing_level_off(fencing_level))
+        self.silence_periods.get(name).is_some_and(|silence| silence.reads_off(node))
     }
+}
+
+/// Whether this follower is the one that checks the power of a silent leader: the first voter that it hears. Only one
+/// does, because a BMC takes few sessions, and because two candidates would split the votes.
+fn is_successor_of(cx: &Context, silent_node: &NodeId) -> bool {
+    // The log names the previous leader until the election is over.
+    let is_leader = cx.state.leader.as_ref().is_some_and(|leader| leader.node == *silent_node);
+    let heard_voters = cx.leadership.voters.iter().filter(|voter| *voter != silent_node && cx.hears(voter));
+    is_leader && cx.is_majority(heard_voters.clone().count()) && heard_voters.min() == Some(cx.node())
 }
 
 impl SilencePeriod {
     fn new(boot: BootId, duration: Duration) -> Self {
-        Self { boot, duration, checked_devices: BTreeSet::new(), devices_reading_off: BTreeSet::new() }
+        Self {
+            boot,
+            duration,
+            checked_devices: BTreeSet::new(),
+            devices_reading_off: BTreeSet::new(),
+            has_requested_election: false,
+        }
     }
 
     /// Asks each fencing device of the silent node for the power state, once per period of silence. Skips devices whose
@@ -118,6 +136,12 @@ impl SilencePeriod {
                 self.checked_devices.insert(device.clone());
             }
         }
+    }
+
+    fn reads_off(&self, node: &NodeState) -> bool {
+        let Some(document) = &node.document else { return false };
+        self.boot == node.incarnation.boot
+            && document.node.fencing.iter().any(|fencing_level| self.is_fencing_level_off(fencing_level))
     }
 
     fn is_fencing_level_off(&self, fencing_level: &[DeviceId]) -> bool {

@@ -507,6 +507,8 @@ impl Sim {
             }
             Effect::ArmWatchdog { timeout, .. } => self.arm_watchdog(host, daemon_id, timeout),
             Effect::PetWatchdog { until } => self.pet_watchdog(host, until),
+            // The simulated log holds its elections at random times, which include the earliest one.
+            Effect::StandForElection => {}
             Effect::DisarmWatchdog => self.hosts[host].watchdog = None,
             Effect::Pair(effect) => self.perform_pair_effect(host, daemon_id, effect),
             Effect::Log { key, text } => self.trace_detail(|| format!("n{host_number} notes {key:?}: {text}")),
