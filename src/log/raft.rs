@@ -65,9 +65,9 @@ impl LogConfig {
     /// The settings for a local network. They tolerate fsyncs of about 10 ms.
     ///
     /// A lost leader has a successor after at most 1.4 s (620 + 620 + 150 ms). That is before `suspectAfter` of the
-    /// default profile has passed. A leader that reads "off" has one after 650 ms. One heartbeat may be lost. The election
-    /// timeouts are spread widely enough that two candidates seldom stand at once. If they do, one of them stands again
-    /// half a second later (`elections`).
+    /// default profile has passed. A leader that reads "off" has one after 650 ms. One heartbeat may be lost. The
+    /// election timeouts are spread widely enough that two candidates seldom stand at once. If they do, one of them
+    /// stands again half a second later (`elections`).
     pub const DEFAULT: Self = Self {
         heartbeat_interval: Duration::from_millis(400),
         append_timeout: Duration::from_millis(100),

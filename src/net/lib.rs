@@ -6,10 +6,9 @@
 //!
 //! Invariants: this node sends nothing to a peer of another cluster, and accepts nothing from one. A certificate says
 //! *which node* a peer is, and the keyring says whether its key still counts. Clients check that in the handshake. On a
-//! server the routes check it, so that they can tell a former member why it is refused.
-//! Durations are measured with [`clock::time_since_boot`] (monotonic, counts sleep), never with the
-//! wall clock. Certificates are valid at any wall time. The caller passes the time that decides whether a token has
-//! expired.
+//! server the routes check it, so that they can tell a former member why it is refused. Durations are measured with
+//! [`clock::time_since_boot`] (monotonic, counts sleep), never with the wall clock. Certificates are valid at any wall
+//! time. The caller passes the time that decides whether a token has expired.
 //!
 //! This crate has no HTTP routes, stores no tokens, and does not decide whether a node is suspect. [`NetError`] is its
 //! general error type.

@@ -4,10 +4,9 @@
 //! [`server_config`] and [`client_config`] build the settings from a node's identity. A joining node has no identity
 //! yet, so its settings are built from the fingerprint of the CA.
 //!
-//! Invariants: a client accepts a server only if its certificate has the name of the intended node, and a key that
-//! the keyring lists for that node. A server accepts a
-//! client without a certificate (browsers, joining nodes; the routes decide what it may do), but never a client with a
-//! certificate of another CA.
+//! Invariants: a client accepts a server only if its certificate has the name of the intended node, and a key that the
+//! keyring lists for that node. A server accepts a client without a certificate (browsers, joining nodes; the routes
+//! decide what it may do), but never a client with a certificate of another CA.
 //!
 //! The validity period of a certificate is ignored ([`verify_ignoring_validity_period`]): machines boot with clocks
 //! that are days off, and their time server may be a service of this cluster.
