@@ -100,11 +100,9 @@ impl ElectionControl {
 
     /// Stands for election when the leader has been silent for its lease, during which voters refuse every candidate.
     pub(super) async fn stand_after_leader_lease(&self, raft: &Raft, config: LogConfig) {
-        let last_contact =
-            || raft.with_raft_state(|state| state.vote_last_modified().filter(|_| state.vote_ref().is_committed()));
-        let Ok(Some(heard_at)) = last_contact().await else { return };
+        let Some(heard_at) = last_leader_contact(raft).await else { return };
         tokio::time::sleep_until(heard_at + config.election_max + LEASE_END_MARGIN).await;
-        if last_contact().await.is_ok_and(|contact| contact == Some(heard_at))
+        if last_leader_contact(raft).await == Some(heard_at)
             && self.may_stand(&self.conditions.lock().unwrap_or_else(PoisonError::into_inner))
         {
             // This fails only if Raft has stopped.
@@ -139,6 +137,13 @@ impl ElectionControl {
             self.update(|conditions| conditions.is_backing_off = false);
         }
     }
+}
+
+/// When this node last heard the leader that it follows. None during an election, or if Raft has stopped.
+async fn last_leader_contact(raft: &Raft) -> Option<tokio::time::Instant> {
+    let vote = raft.with_raft_state(|state| (state.vote_ref().is_committed(), state.vote_last_modified()));
+    let (has_leader, modified_at) = vote.await.ok()?;
+    if has_leader { modified_at } else { None }
 }
 
 /// How long a voter that stood for election pauses before it may stand again. `random` is in 0..1.

@@ -130,7 +130,7 @@ impl ServerCertVerifier for MemberVerifier {
             self.ca_verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
         })?;
         let Some(keyring) = &self.keyring else { return Ok(verified) };
-        // Whoever has the CA's key can put several names into a certificate, so only the intended name counts.
+        // Anyone with the CA's key can put several names into a certificate, so only the intended name counts.
         let names = vec![server_name.to_str().into_owned()];
         match NodeCertificate::read(end_entity) {
             Some(NodeCertificate { key, .. }) if (NodeCertificate { names, key }).is_in(keyring) => Ok(verified),

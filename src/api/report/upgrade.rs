@@ -30,13 +30,15 @@ mod tests {
         let mut state = TestCluster::new(&["n1", "n2"]).state;
         state.feature_level = FEATURE_LEVEL - 1;
         for node in state.nodes.values_mut() {
-            (node.version, node.feature_level) = ("old".into(), FEATURE_LEVEL - 1);
+            node.version = "old".into();
+            node.feature_level = FEATURE_LEVEL - 1;
         }
         let notices = |state: &State| (do_versions_differ(state), unfinished_upgrade_warning(state).is_some());
         assert_eq!(notices(&state), (false, false));
         for (name, expected) in [("n1", (true, false)), ("n2", (false, true))] {
             let node = state.nodes.get_mut(name).unwrap();
-            (node.version, node.feature_level) = ("new".into(), FEATURE_LEVEL);
+            node.version = "new".into();
+            node.feature_level = FEATURE_LEVEL;
             assert_eq!(notices(&state), expected, "after {name}");
         }
         state.feature_level = FEATURE_LEVEL;

@@ -58,15 +58,26 @@ fn inode_of(path: &Path) -> Option<u64> {
     std::fs::metadata(path).ok().map(|metadata| metadata.ino())
 }
 
-/// The first line that a program prints, or why it has failed.
-async fn run_program(program: &Path, arguments: &[&str]) -> Result<String, String> {
+/// Why the installed program has not answered. Each message continues a sentence that begins with the command.
+#[derive(Debug, thiserror::Error)]
+enum ProgramError {
+    #[error("failed with {status}: {message}")]
+    Failed { status: std::process::ExitStatus, message: String },
+    #[error("cannot be run: {0}")]
+    NotRun(std::io::Error),
+    #[error("timed out")]
+    TimedOut,
+}
+
+/// The first line that a program prints.
+async fn run_program(program: &Path, arguments: &[&str]) -> Result<String, ProgramError> {
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
     match tokio::time::timeout(PROGRAM_TIMEOUT, command.output()).await {
         Ok(Ok(output)) if output.status.success() => Ok(first_line(&output.stdout)),
-        Ok(Ok(output)) => Err(format!("failed with {}: {}", output.status, first_line(&output.stderr))),
-        Ok(Err(error)) => Err(format!("cannot be run: {error}")),
-        Err(_) => Err("timed out".to_owned()),
+        Ok(Ok(output)) => Err(ProgramError::Failed { status: output.status, message: first_line(&output.stderr) }),
+        Ok(Err(error)) => Err(ProgramError::NotRun(error)),
+        Err(_) => Err(ProgramError::TimedOut),
     }
 }
 

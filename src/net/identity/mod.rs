@@ -5,7 +5,7 @@
 //!
 //! Invariants: the directory is complete or absent (written under another name, then renamed). Keys that group or
 //! others can read are refused. Every node receives the CA's key when it joins, so that any node can admit a new one
-//! while others are down. So whoever steals a node's disk can sign certificates, and only the keyring says which of
+//! while others are down. So anyone with a node's disk can sign certificates, and only the keyring says which of
 //! them belong to members.
 
 mod renewal;

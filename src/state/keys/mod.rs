@@ -11,7 +11,7 @@
 //! - Running members accept each other's keys at all times, however far one of them lags behind the log.
 //! - A new heartbeat key enters the log only after every running member has stopped accepting the revoked node keys.
 //!
-//! The heartbeat key is in the log in clear text. Whoever can read the log of a node can also read its identity.
+//! The heartbeat key is in the log in clear text. Anyone who can read a node's log can also read its identity.
 
 mod exposed_secrets;
 #[cfg(test)]
