@@ -1,113 +1,82 @@
-//! Decides when this voter may stand for election. openraft has one switch for that, and only this module sets it.
+//! Decides when this voter stands for election. openraft's own election timer is switched off.
 //!
-//! The voter may stand while all four conditions hold:
+//! The voter may stand while all three conditions hold:
 //! - it has applied the entry that admitted its machine. Before that it replays old memberships, which may name a
 //!   previous machine of the same name as the only voter;
 //! - the other members have reported what this node acknowledged before (`admission`);
-//! - the daemon allows it ([`RaftLog::allow_elections`](super::RaftLog::allow_elections));
-//! - the node is not in the pause after its last candidacy.
+//! - the daemon allows it ([`RaftLog::allow_elections`](super::RaftLog::allow_elections)).
 //!
-//! The random pause after a candidacy replaces the random election timeout of Raft (section 5.2), which must be drawn
-//! again for every election. openraft 0.9 draws the timeout only once, at the start, and checks it at fixed intervals.
-//! Two voters with similar timeouts would always stand at the same moment, and each would vote for itself. The cluster
-//! would then have no leader for as long as both run.
-//!
-//! The last two conditions only affect availability. The first two are needed for safety. Until the other members have
+//! The last condition only affects availability. The first two are needed for safety. Until the other members have
 //! confirmed that its disk lost nothing, this node also sends no requests and does not lead. The reason is that
 //! openraft 0.9 immediately makes a restarted leader the leader of the same term again. If its disk had lost the last
 //! entries, it would reuse their indexes for new entries. A follower that still has the lost entries would then mistake
 //! them for the new ones.
+//!
+//! The timeout is drawn again for every election, as Raft requires (section 5.2). openraft 0.9 draws it only once, so
+//! two voters with similar timeouts would always stand at the same moment, and neither would ever win. It also polls
+//! its timer several times a second, which was a large part of the processor time of an idle node.
 
 use super::instance::Raft;
 use super::raft::LogConfig;
 use hafen_model::LogIndex;
 use openraft::ServerState;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// How much later than this node another voter may have received the last request of the leader.
 const LEASE_END_MARGIN: Duration = Duration::from_millis(30);
 
-/// Controls when this voter may stand for election; the module comment has the conditions. All clones of this value
-/// share one state.
+/// Controls when this voter stands for election. All clones of this value share one state.
 #[derive(Clone)]
 pub(super) struct ElectionControl {
-    startup_check_passed: watch::Sender<bool>,
-    conditions: Arc<Mutex<ElectionConditions>>,
+    conditions: watch::Sender<ElectionConditions>,
 }
 
-struct ElectionConditions {
-    /// The newest Raft instance, whose switch follows these conditions.
-    raft: Option<Raft>,
+#[derive(Clone, Copy)]
+pub(super) struct ElectionConditions {
+    pub(super) has_passed_startup_check: bool,
     has_joined: bool,
     is_allowed_by_daemon: bool,
-    is_backing_off: bool,
+    /// Whether a voter with a newer log has refused the last candidacy of this node.
+    has_seen_newer_log: bool,
+}
+
+impl ElectionConditions {
+    fn may_stand(&self) -> bool {
+        self.has_passed_startup_check && self.has_joined && self.is_allowed_by_daemon
+    }
 }
 
 impl ElectionControl {
     pub(super) fn new() -> Self {
-        let conditions = Arc::new(Mutex::new(ElectionConditions {
-            raft: None,
+        let conditions = ElectionConditions {
+            has_passed_startup_check: false,
             has_joined: false,
             is_allowed_by_daemon: true,
-            is_backing_off: false,
-        }));
-        Self { startup_check_passed: watch::Sender::new(false), conditions }
-    }
-
-    /// Applies the conditions to a new Raft instance. The task that would end the pause of the previous one is gone.
-    pub(super) fn control(&self, raft: Raft) {
-        self.update(|conditions| {
-            conditions.raft = Some(raft);
-            conditions.is_backing_off = false;
-        });
+            has_seen_newer_log: false,
+        };
+        Self { conditions: watch::Sender::new(conditions) }
     }
 
     pub(super) fn has_passed_startup_check(&self) -> bool {
-        *self.startup_check_passed.borrow()
+        self.conditions.borrow().has_passed_startup_check
     }
 
-    /// A channel that becomes true once the startup check of this node's disk has passed. It never changes back.
-    pub(super) fn watch_startup_check_passed(&self) -> watch::Receiver<bool> {
-        self.startup_check_passed.subscribe()
+    pub(super) fn watch_conditions(&self) -> watch::Receiver<ElectionConditions> {
+        self.conditions.subscribe()
     }
 
     pub(super) fn pass_startup_check(&self) {
-        self.startup_check_passed.send_replace(true);
-        self.update(|_| {});
+        self.conditions.send_modify(|conditions| conditions.has_passed_startup_check = true);
     }
 
     pub(super) fn set_allowed(&self, allowed: bool) {
-        self.update(|conditions| conditions.is_allowed_by_daemon = allowed);
+        self.conditions.send_modify(|conditions| conditions.is_allowed_by_daemon = allowed);
     }
 
-    /// Changes a condition and sets openraft's switch under one lock. Otherwise two changes at once could leave the
-    /// switch in the older state.
-    fn update(&self, change: impl FnOnce(&mut ElectionConditions)) {
-        let mut conditions = self.conditions.lock().unwrap_or_else(PoisonError::into_inner);
-        change(&mut conditions);
-        let Some(raft) = &conditions.raft else { return };
-        raft.runtime_config().elect(self.may_stand(&conditions));
-    }
-
-    fn may_stand(&self, conditions: &ElectionConditions) -> bool {
-        self.has_passed_startup_check()
-            && conditions.has_joined
-            && conditions.is_allowed_by_daemon
-            && !conditions.is_backing_off
-    }
-
-    /// Stands for election when the leader has been silent for its lease, during which voters refuse every candidate.
-    pub(super) async fn stand_after_leader_lease(&self, raft: &Raft, config: LogConfig) {
-        let Some(heard_at) = last_leader_contact(raft).await else { return };
-        tokio::time::sleep_until(heard_at + config.election_max + LEASE_END_MARGIN).await;
-        if last_leader_contact(raft).await == Some(heard_at)
-            && self.may_stand(&self.conditions.lock().unwrap_or_else(PoisonError::into_inner))
-        {
-            // This fails only if Raft has stopped.
-            let _ = raft.trigger().elect().await;
-        }
+    pub(super) fn record_newer_log(&self) {
+        self.conditions.send_modify(|conditions| conditions.has_seen_newer_log = true);
     }
 
     /// Waits until this node has applied the log entry at `joined_at`, which admitted it. Then allows it to stand for
@@ -115,48 +84,117 @@ impl ElectionControl {
     pub(super) async fn allow_elections_after_join(self, raft: Raft, joined_at: LogIndex) {
         let mut metrics = raft.metrics();
         if metrics.wait_for(|metrics| metrics.last_applied.map_or(0, |id| id.index) >= joined_at.0).await.is_ok() {
-            self.update(|conditions| conditions.has_joined = true);
+            self.conditions.send_modify(|conditions| conditions.has_joined = true);
         }
     }
 
-    /// Starts a pause after every election in which this node stands, until the log is closed. `random` returns a
-    /// number that is uniform in 0..1.
-    pub(super) async fn back_off_after_elections(self, raft: Raft, config: LogConfig, random: impl Fn() -> f64) {
-        let mut metrics = raft.metrics();
-        let mut last_candidate_term = 0;
+    /// Stands for election whenever the timeout has passed without news from a leader or a candidate, until Raft ends.
+    pub(super) async fn stand_after_timeouts(self, raft: Raft, config: LogConfig) {
+        let mut conditions = self.watch_conditions();
+        let mut server_metrics = raft.server_metrics();
+        let mut allowed_since = Instant::now();
         loop {
-            let candidacy = metrics
-                .wait_for(|metrics| {
-                    metrics.state == ServerState::Candidate && metrics.current_term > last_candidate_term
-                })
-                .await;
-            let Ok(term) = candidacy.map(|metrics| metrics.current_term) else { return };
-            last_candidate_term = term;
-            self.update(|conditions| conditions.is_backing_off = true);
-            tokio::time::sleep(election_backoff(config, random())).await;
-            self.update(|conditions| conditions.is_backing_off = false);
+            let can_be_elected = |state: ServerState| matches!(state, ServerState::Follower | ServerState::Candidate);
+            if server_metrics.wait_for(|metrics| can_be_elected(metrics.state)).await.is_err() {
+                return;
+            }
+            if !conditions.borrow().may_stand() {
+                // The sender is part of `self`, so the channel cannot close.
+                let _ = conditions.wait_for(ElectionConditions::may_stand).await;
+                allowed_since = Instant::now();
+            }
+            let Some(vote) = self.read_vote(&raft).await else { return };
+            let deadline = election_deadline(config, vote, allowed_since, random_fraction());
+            if tokio::time::timeout_at(deadline, server_metrics.changed()).await.is_ok() {
+                // The vote or the voters have changed, and so has the timeout.
+                continue;
+            }
+            if self.stand_if_unchanged(&raft, vote).await {
+                // A sole voter has no timeout. It must not stand again while it still stores its vote.
+                tokio::time::sleep(config.election_min).await;
+            }
         }
+    }
+
+    /// Stands for election when the leader has been silent for its lease, during which voters refuse every candidate.
+    pub(super) async fn stand_after_leader_lease(&self, raft: &Raft, config: LogConfig) {
+        let Some(vote) = self.read_vote(raft).await else { return };
+        let (VotedFor::Leader, Some(heard_at)) = (vote.voted_for, vote.renewed_at) else { return };
+        tokio::time::sleep_until(heard_at + config.election_max + LEASE_END_MARGIN).await;
+        self.stand_if_unchanged(raft, vote).await;
+    }
+
+    /// Returns whether this node has stood for election.
+    async fn stand_if_unchanged(&self, raft: &Raft, vote: VoteStatus) -> bool {
+        if self.read_vote(raft).await != Some(vote) || !self.conditions.borrow().may_stand() {
+            return false;
+        }
+        self.conditions.send_modify(|conditions| conditions.has_seen_newer_log = false);
+        raft.trigger().elect().await.is_ok()
+    }
+
+    /// None if Raft has stopped.
+    async fn read_vote(&self, raft: &Raft) -> Option<VoteStatus> {
+        let own_id = raft.server_metrics().borrow().id;
+        let has_seen_newer_log = self.conditions.borrow().has_seen_newer_log;
+        let status = raft.with_raft_state(move |state| {
+            let vote = state.vote_ref();
+            let voted_for = if vote.is_committed() {
+                VotedFor::Leader
+            } else if vote.leader_id().voted_for() == Some(own_id) {
+                VotedFor::Itself
+            } else {
+                VotedFor::OtherCandidate
+            };
+            let is_sole_voter = state.membership_state.effective().voter_ids().eq([own_id]);
+            VoteStatus { voted_for, renewed_at: state.vote_last_modified(), is_sole_voter, has_seen_newer_log }
+        });
+        status.await.ok()
     }
 }
 
-/// When this node last heard the leader that it follows. None during an election, or if Raft has stopped.
-async fn last_leader_contact(raft: &Raft) -> Option<tokio::time::Instant> {
-    let vote = raft.with_raft_state(|state| (state.vote_ref().is_committed(), state.vote_last_modified()));
-    let (has_leader, modified_at) = vote.await.ok()?;
-    if has_leader { modified_at } else { None }
+/// What the election timeout depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct VoteStatus {
+    voted_for: VotedFor,
+    /// When this node last voted, or heard its leader. None if it has never done so.
+    renewed_at: Option<Instant>,
+    is_sole_voter: bool,
+    has_seen_newer_log: bool,
 }
 
-/// How long a voter that stood for election pauses before it may stand again. `random` is in 0..1.
-///
-/// If two voters stood at the same moment, the one with the shorter pause wins the next election. Its vote request must
-/// arrive before the other's pause ends. So the range of pauses is several times as wide as the interval at which
-/// openraft checks its timers.
-fn election_backoff(config: LogConfig, random: f64) -> Duration {
-    config.election_min + (config.election_max * 2).mul_f64(random.clamp(0.0, 1.0))
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum VotedFor {
+    Leader,
+    Itself,
+    OtherCandidate,
+}
+
+/// When a voter stands for election, unless its vote is renewed before. `random` is in 0..1.
+fn election_deadline(config: LogConfig, vote: VoteStatus, allowed_since: Instant, random: f64) -> Instant {
+    if vote.is_sole_voter {
+        return allowed_since;
+    }
+    let LogConfig { election_min, election_max, .. } = config;
+    let base_timeout = election_min + election_max.saturating_sub(election_min).mul_f64(random);
+    let mut timeout = match vote.voted_for {
+        VotedFor::Leader => election_max + base_timeout,
+        VotedFor::OtherCandidate => base_timeout,
+        // Two candidates may have stood at once. In this wider range, one of them probably wins before the other
+        // stands again, even if their disks are slow.
+        VotedFor::Itself => election_min + (election_max * 2).mul_f64(random),
+    };
+    if vote.has_seen_newer_log && vote.voted_for != VotedFor::Leader {
+        // The voter with the newer log may need the vote of this node, so it must get its turn first.
+        timeout += election_max * 2;
+    }
+    // A node that has just started first gives a running leader the time to reach it.
+    let earliest = allowed_since + base_timeout;
+    vote.renewed_at.map_or(earliest, |renewed_at| earliest.max(renewed_at + timeout))
 }
 
 /// A random number, uniform in 0..1, from the generator of the operating system. 0.5 if that fails.
-pub(super) fn random_fraction() -> f64 {
+fn random_fraction() -> f64 {
     let mut bytes = [0; 4];
     match ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes) {
         Ok(()) => f64::from(u32::from_be_bytes(bytes)) / f64::from(u32::MAX),
@@ -168,15 +206,45 @@ pub(super) fn random_fraction() -> f64 {
 mod tests {
     use super::*;
 
+    const LONG_AGO: Duration = Duration::from_secs(60);
+
+    /// The shortest and the longest wait in ms, for a vote that is renewed `renewed_after` the node may stand.
+    fn wait_range_ms(voted_for: VotedFor, has_seen_newer_log: bool, renewed_after: Duration) -> [u128; 2] {
+        let allowed_since = Instant::now();
+        let renewed_at = allowed_since + renewed_after;
+        let vote = VoteStatus { voted_for, renewed_at: Some(renewed_at), is_sole_voter: false, has_seen_newer_log };
+        [0.0, 1.0]
+            .map(|random| (election_deadline(LogConfig::DEFAULT, vote, allowed_since, random) - renewed_at).as_millis())
+    }
+
     #[test]
-    fn backoffs_spread_over_several_ticks_and_stay_below_two_seconds() {
+    fn a_follower_waits_for_the_lease_and_a_candidate_in_a_wide_range() {
+        assert_eq!(wait_range_ms(VotedFor::Leader, false, LONG_AGO), [920, 1240]);
+        assert_eq!(wait_range_ms(VotedFor::OtherCandidate, false, LONG_AGO), [300, 620]);
+        assert_eq!(wait_range_ms(VotedFor::Itself, false, LONG_AGO), [300, 1540]);
+    }
+
+    #[test]
+    fn a_candidate_with_an_old_log_stands_after_all_others_until_there_is_a_leader() {
+        let [shortest_with_old_log, _] = wait_range_ms(VotedFor::Itself, true, LONG_AGO);
+        let [_, longest_with_new_log] = wait_range_ms(VotedFor::Itself, false, LONG_AGO);
+        assert!(shortest_with_old_log >= longest_with_new_log);
+        assert_eq!(wait_range_ms(VotedFor::Leader, true, LONG_AGO), [920, 1240]);
+    }
+
+    #[test]
+    fn a_node_that_may_stand_again_waits_for_a_leader_unless_it_is_the_sole_voter() {
         let config = LogConfig::DEFAULT;
-        let shortest = election_backoff(config, 0.0);
-        let longest = election_backoff(config, 1.0);
-        let timer_interval = config.append_timeout * 3 / 2;
-        assert!(shortest >= config.election_min);
-        assert!(longest - shortest >= timer_interval * 8, "few draw the same look: {shortest:?} to {longest:?}");
-        assert!(longest <= Duration::from_secs(2), "{longest:?}");
-        assert_eq!((election_backoff(config, -1.0), election_backoff(config, 7.0)), (shortest, longest));
+        let renewed_at = Instant::now();
+        let allowed_since = renewed_at + LONG_AGO;
+        let vote = VoteStatus {
+            voted_for: VotedFor::Leader,
+            renewed_at: Some(renewed_at),
+            is_sole_voter: false,
+            has_seen_newer_log: false,
+        };
+        assert_eq!(election_deadline(config, vote, allowed_since, 0.0), allowed_since + config.election_min);
+        let sole_vote = VoteStatus { is_sole_voter: true, ..vote };
+        assert_eq!(election_deadline(config, sole_vote, allowed_since, 1.0), allowed_since);
     }
 }

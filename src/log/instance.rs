@@ -1,7 +1,7 @@
 //! One run of openraft over the open log, with the tasks that serve it. `pause` ends a run, and starts the next.
 
 use super::admission::RaftParticipationGate;
-use super::elections::{self, ElectionControl};
+use super::elections::ElectionControl;
 use super::error::LogError;
 use super::membership::finish_interrupted_voter_changes;
 use super::network::{RaftConnector, Transport};
@@ -60,7 +60,7 @@ impl<T: Transport> RaftLogInner<T> {
             transport: self.transport.clone(),
             request_codec: self.request_codec,
             participation_gate: self.participation_gate.clone(),
-            max_backoff: self.config.election_min / 2,
+            config: self.config,
         };
         let own_id = self.participation_gate.own_id;
         let start = Raft::new(own_id, self.openraft_config.clone(), network, self.store.clone(), state_machine);
@@ -72,7 +72,6 @@ impl<T: Transport> RaftLogInner<T> {
         if let Some(reason) = self.store.permanent_halt_reason() {
             self.halt.set(reason);
         }
-        self.participation_gate.elections.control(raft.clone());
         self.participation_gate.sole_voter.follow(raft.metrics());
         // Hold the lock while the tasks start, so that whoever sees the new view also finds the new instance.
         let mut instance = self.lock_instance();
@@ -102,9 +101,7 @@ impl<T: Transport> RaftLogInner<T> {
         let mut tasks = JoinSet::new();
         tasks.spawn_on(watcher.run(), runtime);
         tasks.spawn_on(send_heartbeats(raft.clone(), config.heartbeat_interval), runtime);
-        let back_off =
-            gate.elections.clone().back_off_after_elections(raft.clone(), *config, elections::random_fraction);
-        tasks.spawn_on(back_off, runtime);
+        tasks.spawn_on(gate.elections.clone().stand_after_timeouts(raft.clone(), *config), runtime);
         tasks.spawn_on(gate.elections.clone().allow_elections_after_join(raft.clone(), config.joined_at), runtime);
         let lock = self.membership_lock.clone();
         let finish = finish_interrupted_voter_changes(raft.clone(), gate.clone(), lock, config.heartbeat_interval);
@@ -124,7 +121,7 @@ impl<T: Transport> RaftLogInner<T> {
 
 /// Sends the heartbeats of a leader at `interval`. openraft itself would send one each time it checks its clock.
 async fn send_heartbeats(raft: Raft, interval: Duration) {
-    let mut metrics = raft.metrics();
+    let mut metrics = raft.server_metrics();
     loop {
         if metrics.wait_for(|metrics| metrics.current_leader == Some(metrics.id)).await.is_err() {
             return;
@@ -171,20 +168,20 @@ impl MetricsWatcher {
     }
 
     async fn follow_metrics(&mut self) {
-        let mut startup_check_receiver = self.elections.watch_startup_check_passed();
+        let mut election_conditions = self.elections.watch_conditions();
         let mut halt_receiver = self.halt.subscribe();
         self.metrics.mark_changed();
         loop {
             let changed = tokio::select! {
                 changed = self.metrics.changed() => changed,
-                changed = startup_check_receiver.changed() => changed,
+                changed = election_conditions.changed() => changed,
                 _ = halt_receiver.wait_for(Option::is_some) => return,
             };
             if changed.is_err() {
                 return;
             }
             let metrics = self.metrics.borrow_and_update().clone();
-            let view = view_from_metrics(&metrics, *startup_check_receiver.borrow_and_update());
+            let view = view_from_metrics(&metrics, election_conditions.borrow_and_update().has_passed_startup_check);
             let voters: std::collections::BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
             // Raft reports no voters until it has read its log. The previous view stays until then.
             if voters.is_empty() && metrics.running_state.is_ok() {

@@ -4,16 +4,17 @@
 //! `recover`), the log position that each voter has acknowledged as far as the sender knows (see `floors`), and the
 //! request itself. The last two are encoded with postcard. This node sends Raft's own requests only after the startup
 //! check of its disk has passed (`admission`). A frame of another cluster, generation or format is refused without
-//! decoding it. The sole voter of a pair uses another format byte (`sole_voter`). An answer is plain postcard. This module never retries: Raft does, after a short back-off.
+//! decoding it. The sole voter of a pair uses another format byte (`sole_voter`). An answer is plain postcard. This
+//! module never retries: Raft does, after a short back-off.
 
 use super::admission::RaftParticipationGate;
 use super::error::RaftRequestError;
-use super::raft::LogIdentity;
+use super::raft::{LogConfig, LogIdentity};
 use super::types::{LogId, RaftNode, SerdeBytes, Snapshot, SnapshotMeta, TypeConfig, Vote, short_digest};
 use crate::floors::{AckedLogPosition, AckedLogPositions};
 use crate::validate::check_one_leader_per_term;
 use hafen_model::NodeId;
-use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::error::{Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{OptionalSend, RaftLogId as _};
@@ -29,7 +30,7 @@ pub(super) const MAX_SNAPSHOT_BYTES: usize = 64 << 20;
 pub(super) const MAX_RPC_BYTES: usize = 4 << 20;
 /// Timeout for sending, fsyncing and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long Raft waits before it contacts an unreachable peer again. Doubles up to [`RaftConnector::max_backoff`].
+/// How long Raft waits before it contacts an unreachable peer again. It doubles with each failure.
 const FIRST_BACKOFF: Duration = Duration::from_millis(25);
 const FRAME_FORMAT: u8 = 2;
 /// The first byte of a frame from the sole voter of a pair. The rest of the frame is as in [`FRAME_FORMAT`].
@@ -216,9 +217,7 @@ pub(super) struct RaftConnector<T> {
     pub(super) transport: T,
     pub(super) request_codec: RaftRequestCodec,
     pub(super) participation_gate: RaftParticipationGate,
-    /// The longest pause before an unreachable peer is contacted again. It is shorter than an election timeout, so that
-    /// a returning peer hears from its leader before it stands for election.
-    pub(super) max_backoff: Duration,
+    pub(super) config: LogConfig,
 }
 
 impl<T: Transport> RaftNetworkFactory<TypeConfig> for RaftConnector<T> {
@@ -231,7 +230,7 @@ impl<T: Transport> RaftNetworkFactory<TypeConfig> for RaftConnector<T> {
             participation_gate: self.participation_gate.clone(),
             peer_id,
             peer: node.name.clone(),
-            max_backoff: self.max_backoff,
+            config: self.config,
         }
     }
 }
@@ -243,7 +242,7 @@ pub(super) struct RaftPeerConnection<T> {
     participation_gate: RaftParticipationGate,
     peer_id: u64,
     peer: NodeId,
-    max_backoff: Duration,
+    config: LogConfig,
 }
 
 impl<T: Transport> RaftPeerConnection<T> {
@@ -273,9 +272,12 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        let response = self.call(RpcKind::Append, &rpc, option.hard_ttl()).await?;
+        let timeout = self.config.append_timeout;
+        // After a `NetworkError`, openraft sends the request again without a pause.
+        let result = tokio::time::timeout(timeout, self.call(RpcKind::Append, &rpc, timeout)).await;
+        let response = result.map_err(|elapsed| NetworkError::new(&elapsed))??;
         if let AppendEntriesResponse::HigherVote(vote) = &response {
             check_one_leader_per_term(&rpc.vote, vote).map_err(|error| Unreachable::new(&error))?;
         }
@@ -294,8 +296,11 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
         Ok(response)
     }
 
-    async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, RpcError> {
-        let response: VoteResponse<u64> = self.call(RpcKind::Vote, &rpc, option.hard_ttl()).await?;
+    async fn vote(&mut self, rpc: VoteRequest<u64>, _: RPCOption) -> Result<VoteResponse<u64>, RpcError> {
+        let response: VoteResponse<u64> = self.call(RpcKind::Vote, &rpc, self.config.election_min).await?;
+        if response.last_log_id > rpc.last_log_id {
+            self.participation_gate.elections.record_newer_log();
+        }
         self.participation_gate.floors.raise(self.peer_id, &AckedLogPosition::of_voter(&response.vote));
         Ok(response)
     }
@@ -321,7 +326,8 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
     }
 
     fn backoff(&self) -> Backoff {
-        let max_backoff = self.max_backoff;
+        // A returning peer must hear from its leader before it stands for election.
+        let max_backoff = self.config.election_min / 2;
         Backoff::new(std::iter::successors(Some(FIRST_BACKOFF.min(max_backoff)), move |last| {
             Some(last.saturating_mul(2).min(max_backoff))
         }))

@@ -40,7 +40,7 @@ pub struct LogConfig {
     /// How often a leader with nothing to replicate sends a heartbeat. Each one is a request over TLS to every member,
     /// which is most of the cost of an idle log. Keep it well below `election_max` + `election_min`.
     pub heartbeat_interval: Duration,
-    /// Timeout of one append request, after which it is sent again. Raft checks its clock every 1.5 times this value.
+    /// Timeout of one append request, after which it is sent again.
     pub append_timeout: Duration,
     /// The minimum time that a voter without a leader waits before it stands for election. The wait begins when the
     /// lease of the old leader (`election_max`) has expired.
@@ -64,7 +64,7 @@ pub struct LogConfig {
 impl LogConfig {
     /// The settings for a local network. They tolerate fsyncs of about 10 ms.
     ///
-    /// A lost leader has a successor after at most 1.4 s (620 + 620 + 150 ms). That is before `suspectAfter` of the
+    /// A lost leader has a successor after at most 1,240 ms (620 + 620 ms). That is before `suspectAfter` of the
     /// default profile has passed. A leader that reads "off" has one after 650 ms. One heartbeat may be lost. The
     /// election timeouts are spread widely enough that two candidates seldom stand at once. If they do, one of them
     /// stands again half a second later (`elections`).
@@ -93,15 +93,17 @@ impl LogConfig {
     };
 
     fn to_openraft(self, cluster: &str) -> Result<openraft::Config, LogError> {
+        // hafen has its own timers for heartbeats (`instance`), elections (`elections`) and requests (`network`). Of
+        // openraft's times, only the largest matters: it is the lease of a leader. The others are as long as openraft
+        // allows, because it wakes up once in 1.5 heartbeat intervals.
+        let leader_lease_ms = saturating_ms(self.election_max);
         openraft::Config {
             cluster_name: cluster.to_owned(),
-            heartbeat_interval: saturating_ms(self.append_timeout),
-            // `instance` sends heartbeats at the interval of our configuration instead.
             enable_heartbeat: false,
-            // `admission` enables elections after it has asked the other members.
             enable_elect: false,
-            election_timeout_min: saturating_ms(self.election_min),
-            election_timeout_max: saturating_ms(self.election_max),
+            heartbeat_interval: leader_lease_ms.saturating_sub(2),
+            election_timeout_min: leader_lease_ms.saturating_sub(1),
+            election_timeout_max: leader_lease_ms,
             install_snapshot_timeout: UNUSED_SNAPSHOT_TIMEOUT_MS,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_after_entries),
             max_in_snapshot_log_to_keep: self.entries_kept_after_snapshot,

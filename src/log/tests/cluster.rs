@@ -263,8 +263,7 @@ async fn an_idle_leader_stays_the_leader() {
 #[test]
 fn default_timeouts_elect_a_leader_before_a_suspicion_and_tolerate_a_lost_heartbeat() {
     let LogConfig { heartbeat_interval, append_timeout, election_min, election_max, .. } = LogConfig::DEFAULT;
-    let timer_interval = append_timeout * 3 / 2;
-    assert!(election_max * 2 + timer_interval < hafen_model::FailureDetection::DEFAULT.suspect_after);
+    assert!(election_max * 2 + append_timeout < hafen_model::FailureDetection::DEFAULT.suspect_after);
     assert!(heartbeat_interval * 2 + append_timeout <= election_max + election_min);
 }
 
@@ -355,14 +354,12 @@ async fn a_panic_in_raft_halts_the_log_and_a_shutdown_closes_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_early_election_replaces_a_lost_leader_but_not_one_that_is_heard() {
-    let config = LogConfig { election_max: Duration::from_secs(2), ..TEST_CONFIG };
+    // The ordinary timeout ends almost two seconds after the lease.
+    let election_max = Duration::from_secs(2);
+    let config = LogConfig { election_min: election_max - Duration::from_millis(1), election_max, ..TEST_CONFIG };
     let cluster = LogTestCluster::with_voters(&THREE_NODES, config).await;
     cluster.node("n1").propose(marker_command("first")).await.expect("commits");
     cluster.wait_for_same_state(&THREE_NODES).await;
-    // Without its timer, Raft holds no election of its own.
-    for name in THREE_NODES {
-        cluster.node(name).inner.raft().expect("it runs").runtime_config().tick(false);
-    }
     let follower = cluster.node("n2");
     let term = follower.leadership().term;
     follower.stand_for_election_early().await;
@@ -375,5 +372,7 @@ async fn an_early_election_replaces_a_lost_leader_but_not_one_that_is_heard() {
     for _ in 0..2 {
         follower.stand_for_election_early().await;
     }
-    wait_until("an election", || follower.leadership().term > term).await;
+    let raft = follower.running();
+    let new_term = raft.with_raft_state(|state| state.vote_ref().leader_id().term).await.expect("it runs");
+    assert!(new_term > term);
 }
