@@ -8,6 +8,7 @@ mod quorum;
 mod send;
 pub(crate) mod test_message;
 
+use crate::run::polling::sleep_until_next_poll;
 use crate::shared::Daemon;
 use hafen_model::Spec;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ pub(crate) async fn send_notifications(daemon: Arc<Daemon>) {
 
 /// Waits for the next round in a cluster that sends anything, and returns its spec. None if the log has ended.
 async fn next_round(daemon: &Daemon) -> Option<Arc<Spec>> {
-    tokio::time::sleep(POLL_INTERVAL).await;
+    sleep_until_next_poll(POLL_INTERVAL).await;
     let mut states = daemon.log().watch_state();
     let state = states.wait_for(|state| state.spec().is_some_and(|spec| !spec.cluster.notify.is_empty())).await;
     state.ok()?.spec().cloned()

@@ -5,6 +5,7 @@
 //! update of the table. This detects failures as early as reading every update would, with a third of the CPU time.
 
 use super::effects::EffectExecutor;
+use super::polling::next_poll_time;
 use super::transport::PeerTransport;
 use hafen_agent::ProcessDeath;
 use hafen_log::{Candidacy, RaftLog};
@@ -113,7 +114,7 @@ pub(crate) async fn run(
     raft_status.mark_changed();
     let mut contact_update_times = inputs.heartbeats.contact_update_times();
     let mut failure_detection = FailureDetection::DEFAULT;
-    let mut idle_poll_timer = idle_heartbeat_poll_timer(&failure_detection);
+    let mut next_idle_poll_at = tokio::time::Instant::now();
     let mut is_idle_polling_enough = false;
     let mut was_fenced = false;
     let mut logged_target_revision = None;
@@ -145,7 +146,7 @@ pub(crate) async fn run(
                 }
                 heartbeat_contacts_event(&inputs.heartbeats)
             }
-            _ = idle_poll_timer.tick() => heartbeat_contacts_event(&inputs.heartbeats),
+            () = tokio::time::sleep_until(next_idle_poll_at) => heartbeat_contacts_event(&inputs.heartbeats),
             Ok(()) = contact_update_times.changed(), if !is_idle_polling_enough => heartbeat_contacts_event(&inputs.heartbeats),
             () = tokio::time::sleep(time_until_wake.unwrap_or(Duration::MAX)), if time_until_wake.is_some() => NodeEvent::Tick,
         };
@@ -153,18 +154,16 @@ pub(crate) async fn run(
             is_idle_polling_enough = !node.is_watchdog_armed()
                 && contacts.has_no_pending_suspicion(failure_detection.heartbeat, failure_detection.suspect_after);
             contact_update_times.mark_unchanged();
-            idle_poll_timer.reset();
+            next_idle_poll_at = next_poll_time(idle_poll_interval(&failure_detection));
         }
         let has_contacts_event = matches!(first_event, NodeEvent::Contacts(_));
         let mut events = drain_pending_events(first_event, &mut inputs.events, &mut states);
+        let contacts = inputs.heartbeats.contacts();
         if has_contacts_event {
             let quorum_ack_age = raft_status.borrow().quorum_ack_age;
-            events.push(NodeEvent::LogProgress(ProgressSnapshot::from_table(
-                &inputs.heartbeats.contacts(),
-                quorum_ack_age,
-            )));
+            events.push(NodeEvent::LogProgress(ProgressSnapshot::from_table(&contacts, quorum_ack_age)));
         }
-        if let Some(sent_at) = inputs.heartbeats.contacts().watchdog_lease_start
+        if let Some(sent_at) = contacts.watchdog_lease_start
             && watchdog_lease_start != Some(sent_at)
         {
             watchdog_lease_start = Some(sent_at);
@@ -191,7 +190,7 @@ pub(crate) async fn run(
             {
                 failure_detection = new_detection;
                 inputs.heartbeats.set_timing(new_detection.heartbeat, new_detection.suspect_after / 2);
-                idle_poll_timer = idle_heartbeat_poll_timer(&new_detection);
+                next_idle_poll_at = tokio::time::Instant::now();
                 is_idle_polling_enough = false;
             }
         }
@@ -284,13 +283,10 @@ fn keep_lag_start_times(previous_lags: &[LogLag], current_lags: Vec<LogLag>) -> 
         .collect()
 }
 
-/// The timer for polling the heartbeat table while no node is silent.
-fn idle_heartbeat_poll_timer(failure_detection: &FailureDetection) -> tokio::time::Interval {
-    let poll_interval = (failure_detection.suspect_after / POLLS_PER_SUSPECT_TIMEOUT)
-        .clamp(Duration::from_millis(1), MAX_HEARTBEAT_POLL_INTERVAL);
-    let mut timer = tokio::time::interval(poll_interval);
-    timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    timer
+/// How often the heartbeat table is polled while no node is silent.
+fn idle_poll_interval(failure_detection: &FailureDetection) -> Duration {
+    (failure_detection.suspect_after / POLLS_PER_SUSPECT_TIMEOUT)
+        .clamp(Duration::from_millis(1), MAX_HEARTBEAT_POLL_INTERVAL)
 }
 
 /// Returns `first_event` and the other queued events as one batch. A new committed state goes to the front, because the

@@ -6,10 +6,12 @@
 //! heartbeats, then the time, and only then ask the majority. This ensures that the confirmation is newer than every
 //! heartbeat that it covers.
 
+use super::polling::sleep_until_next_poll;
 use super::transport::PeerTransport;
 use hafen_log::RaftLog;
 use hafen_net::{HeartbeatService, clock};
 use hafen_reconcile::NodeEvent;
+use hafen_state::State;
 use hafen_state::port::Log;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,13 +28,14 @@ pub(crate) async fn confirm_leadership_periodically(
     heartbeats: Arc<HeartbeatService>,
     events: mpsc::UnboundedSender<NodeEvent>,
 ) {
-    let mut timer = tokio::time::interval(LEADERSHIP_CONFIRMATION_INTERVAL);
-    timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut states = log.watch_state();
     loop {
-        timer.tick().await;
+        if states.wait_for(|state| has_watchdog_fencing(state)).await.is_err() {
+            return;
+        }
+        sleep_until_next_poll(LEADERSHIP_CONFIRMATION_INTERVAL).await;
         let leadership = log.leadership();
-        let state = log.state();
-        if !leadership.is_self || !state.nodes.keys().any(|node| state.watchdog_device_of(node).is_some()) {
+        if !leadership.is_self {
             continue;
         }
         let newest_heartbeats = heartbeats.contacts().newest_heartbeats();
@@ -45,4 +48,8 @@ pub(crate) async fn confirm_leadership_periodically(
             return;
         }
     }
+}
+
+fn has_watchdog_fencing(state: &State) -> bool {
+    state.nodes.keys().any(|node| state.watchdog_device_of(node).is_some())
 }

@@ -7,6 +7,7 @@ pub(crate) mod event_loop;
 pub(crate) mod fencing;
 pub(crate) mod lease_rounds;
 pub(crate) mod pair;
+pub(crate) mod polling;
 pub(crate) mod port_probes;
 pub(crate) mod proxy_reports;
 pub(crate) mod secret_files;

@@ -2,6 +2,7 @@
 //!
 //! A healthy cluster sends no probes. No decision depends on the results.
 
+use crate::run::polling::sleep_until_next_poll;
 use crate::shared::{Daemon, lock};
 use futures_util::future::join_all;
 use hafen_api::transport::backend::{ClusterBackend, StatusBackend};
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause between two rounds of probes.
+/// How often a round of probes begins.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// A daemon that needs longer than this for a trivial request is too slow to take part in an election.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -49,7 +50,7 @@ pub(crate) async fn probe_ports_periodically(daemon: Arc<Daemon>) {
     loop {
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
-            () = tokio::time::sleep(PROBE_INTERVAL) => {}
+            () = sleep_until_next_poll(PROBE_INTERVAL) => {}
         }
         let links = links_to_probe(&daemon);
         let states = join_all(links.iter().map(|link| probe(&daemon, link))).await;

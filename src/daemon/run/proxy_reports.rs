@@ -2,6 +2,7 @@
 //!
 //! Invariant: the answer of a node is dropped as soon as it fails to answer again, so that no old figure looks current.
 
+use crate::run::polling::sleep_until_next_poll;
 use crate::shared::{Daemon, lock};
 use futures_util::future::join_all;
 use hafen_api::report::balancers::serving_node;
@@ -25,7 +26,7 @@ pub(crate) async fn collect_periodically(daemon: Arc<Daemon>) {
         collect(&daemon, poll == 0).await;
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = sleep_until_next_poll(POLL_INTERVAL) => {}
         }
     }
 }

@@ -3,6 +3,7 @@
 //! On an idle cluster the detection of changes costs one comparison per second, regardless of the number of
 //! subscribers.
 
+use crate::run::polling::sleep_until_next_poll;
 use crate::shared::Daemon;
 use hafen_api::transport::backend::{ClusterBackend, StatusBackend};
 use hafen_api::types::ProblemKind;
@@ -64,11 +65,10 @@ pub(crate) async fn invalidate_status_on_change(daemon: Arc<Daemon>) {
     loop {
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
-            Ok(()) = states.changed() => {}
-            Ok(()) = reconciler_status.changed() => {}
-            () = tokio::time::sleep(STATUS_POLL_INTERVAL) => {}
+            Ok(()) = states.changed() => tokio::time::sleep(STATUS_CHANGE_DEBOUNCE).await,
+            Ok(()) = reconciler_status.changed() => tokio::time::sleep(STATUS_CHANGE_DEBOUNCE).await,
+            () = sleep_until_next_poll(STATUS_POLL_INTERVAL) => {}
         }
-        tokio::time::sleep(STATUS_CHANGE_DEBOUNCE).await;
         if !daemon.api_cache.has_subscribers() {
             // Without subscribers, invalidating the cache is cheaper than checking whether the status has changed.
             daemon.api_cache.invalidate();
