@@ -63,6 +63,9 @@ install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
 	  $(INSTALL) -m 0644 schemas/*.json $(DESTDIR)$(SCHEMADIR)/; fi
 
 uninstall: ## remove what `install` installed; data in /var/lib/hafen stays
+	@if [ "$$(systemctl show --value -p FragmentPath hafen.service 2>/dev/null)" -ef $(DESTDIR)$(UNITDIR)/hafen.service ] && \
+	  systemctl -q is-active hafen.service; then \
+	  echo 'error: hafen still runs; move its services away with `hafen agent --stop`' >&2; exit 1; fi
 	rm -f $(DESTDIR)$(PREFIX)/bin/hafen $(DESTDIR)$(UNITDIR)/hafen.service $(DESTDIR)$(UNITDIR)/hafen-shutdown.service
 	rm -f $(DESTDIR)$(UNITDIR)/session-.scope.d/hafen.conf $(DESTDIR)$(SYSUSERSDIR)/hafen.conf
 	rm -f $(DESTDIR)$(NEEDRESTARTDIR)/hafen.conf

@@ -197,7 +197,8 @@ impl From<ClientError> for CliError {
         match error {
             ClientError::Refused(error) => error.into(),
             ClientError::Unreachable { .. } => Self::new(CliErrorKind::Unreachable, text)
-                .hint("start the daemon with `systemctl start hafen` or `hafen agent`"),
+                .hint("start the daemon with `systemctl start hafen` or `hafen agent`")
+                .hint("if this machine is not a node of a cluster, run `hafen init` or `hafen join` first"),
             ClientError::Denied { .. } => Self::new(CliErrorKind::Unreachable, text)
                 .hint("use sudo, or add your user to the group `hafen-view` or `hafen-operate`"),
             ClientError::TimedOut { .. } => Self::new(CliErrorKind::TimedOut, text)
@@ -260,6 +261,7 @@ mod tests {
             error: the daemon is not running on this node (/x/hafen.sock)
 
             hint: start the daemon with `systemctl start hafen` or `hafen agent`
+            hint: if this machine is not a node of a cluster, run `hafen init` or `hafen join` first
         "#]]
         .assert_eq(&error.plain_text());
     }

@@ -16,6 +16,7 @@ pub mod planned;
 pub(crate) mod problems;
 pub mod redaction;
 mod remedies;
+pub mod secrets;
 pub mod status;
 pub mod text;
 mod updates;

@@ -41,6 +41,9 @@ pub struct OverviewView {
 pub struct ProblemView {
     /// The description of the problem.
     pub what: String,
+    /// Identifies the problem while its description changes. Compare it, but do not parse it. Older daemons omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
     /// The lost node that causes the problem, if a node is the cause.
     pub node: Option<String>,
     /// The instance that causes the problem, if an instance is the cause.

@@ -99,6 +99,8 @@ pub enum ProblemKind {
     DeviceUnusable { device: String, nodes: Vec<String>, reason: String },
     /// Fencing is disabled in a cluster with several nodes that run resources.
     FencingDisabled,
+    /// These nodes may need a secret that is not encrypted for them.
+    CannotDecrypt { nodes: Vec<String> },
     /// These fencing levels, counted from 1, were neither tested nor declared to work. The one whose test disturbs the
     /// fewest services comes first.
     FencingUntested {

@@ -62,7 +62,6 @@ pub struct StatusView {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs_operator: Vec<OperatorTask>,
     /// Risks that do not degrade the cluster: secret files that differ between nodes or that all users can read,
-    /// secrets that a node cannot decrypt,
     /// certificates of Balancers that expire soon, services with deleted libraries, and an upgrade or a renewal of keys
     /// that is not finished.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

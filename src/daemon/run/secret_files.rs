@@ -1,5 +1,4 @@
-//! Warns when the file of a secret differs between the nodes that need it, or when all users can read it. Also warns
-//! when a secret in git is not encrypted for a node that needs it, as after the replacement of that node.
+//! Warns when the file of a secret differs between the nodes that need it, or when all users can read it.
 //!
 //! Each node asks the others regularly, and shows the result in its own `hafen status`. The answers have salted digests
 //! instead of secrets. They are compared and dropped, and never enter the log.
@@ -7,10 +6,10 @@
 use crate::shared::{Daemon, lock};
 use futures_util::future::join_all;
 use hafen_agent::secrets::inspect::{Salt, SecretFileState, inspect_file};
+use hafen_api::report::secrets::secrets_with_nodes;
 use hafen_api::report::text::join_names;
 use hafen_model::{NodeId, SecretRef, Spec};
 use hafen_net::RequestRetryPolicy;
-use hafen_state::State;
 use hafen_state::port::Log;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -38,8 +37,7 @@ struct SecretFileUse {
 
 pub(crate) async fn compare_periodically(daemon: Arc<Daemon>) {
     loop {
-        let mut warnings = compare(&daemon).await;
-        warnings.extend(missing_recipient_warning(&daemon.log().state()));
+        let warnings = compare(&daemon).await;
         *lock(&daemon.secret_file_warnings) = warnings;
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
@@ -104,52 +102,6 @@ fn secret_file_uses(spec: &Spec) -> BTreeSet<SecretFileUse> {
     for (secret, nodes) in secrets_with_nodes(spec, |secret| matches!(secret, SecretRef::File { .. })) {
         if let SecretRef::File { file } = secret {
             uses.insert(SecretFileUse { path: file.clone(), nodes });
-        }
-    }
-    uses
-}
-
-fn missing_recipient_warning(state: &State) -> Option<String> {
-    let cannot_decrypt = |node: &NodeId, secret: &SecretRef| {
-        let key = state.nodes.get(node).and_then(|node| node.recipient.as_deref());
-        matches!(secret, SecretRef::Sops(_)) && key.is_some_and(|key| !secret.sops_recipients().contains(&key))
-    };
-    let is_affected = |secret: &SecretRef| state.nodes.keys().any(|node| cannot_decrypt(node, secret));
-    let mut affected_nodes = BTreeSet::new();
-    for (secret, nodes) in secrets_with_nodes(state.spec()?, is_affected) {
-        affected_nodes.extend(nodes.into_iter().filter(|node| cannot_decrypt(node, secret)));
-    }
-    let names: Vec<&str> = affected_nodes.iter().map(NodeId::as_str).collect();
-    (!names.is_empty()).then(|| {
-        format!(
-            "{} cannot decrypt a secret that a takeover would need; run `hafen secret rekey` in your repository, \
-             commit and push",
-            join_names(&names)
-        )
-    })
-}
-
-/// The selected secrets, each with the nodes that may need it.
-fn secrets_with_nodes(spec: &Spec, is_selected: impl Fn(&SecretRef) -> bool) -> Vec<(&SecretRef, BTreeSet<NodeId>)> {
-    let mut uses = Vec::new();
-    for secret in spec.devices.values().flat_map(|device| device.secrets.values()).filter(|secret| is_selected(secret))
-    {
-        uses.push((secret, spec.nodes.keys().cloned().collect()));
-    }
-    for file_set in spec.files.sets.values() {
-        for secret in file_set.parts.iter().flat_map(|part| part.secrets.values()).filter(|secret| is_selected(secret))
-        {
-            uses.push((secret, file_set.eligible_nodes.keys().cloned().collect()));
-        }
-    }
-    // Finding the eligible nodes of all services is the costly part, and most clusters do not need it.
-    if !spec.resources.values().flat_map(|resource| resource.secrets.values()).any(&is_selected) {
-        return uses;
-    }
-    for (name, service) in hafen_files::template_nodes_and_services(spec, &BTreeMap::new()).services {
-        let Some(resource) = spec.resources.get(&name) else { continue };
-        for secret in resource.secrets.values().filter(|secret| is_selected(secret)) {
-            uses.push((secret, service.eligible_nodes.iter().cloned().collect()));
         }
     }
     uses

@@ -1,6 +1,7 @@
 //! Tokens, and the admission of machines under the name of a node.
 
 use crate::apply::ApplyContext;
+use crate::keys::KEY_PINNING_FEATURE_LEVEL;
 use crate::{EventKind, Membership, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use hafen_model::{Digest, NodeId};
 use serde::{Deserialize, Serialize};
@@ -83,6 +84,10 @@ impl State {
         self.admitted.insert(name.clone(), admitted_node);
         ctx.emit_event(EventKind::Joined, Some(name), None, format!("{name} was admitted to the cluster"));
         self.revoke_credentials_of(ctx, name);
+        if self.feature_level >= KEY_PINNING_FEATURE_LEVEL {
+            // The new machine may be on another outlet, while the devices still switch the previous one.
+            self.verified_fencing_levels.retain(|key, _| key.node != *name);
+        }
         if self.nodes.contains_key(name) {
             self.report_exposed_secrets(ctx, name);
         }

@@ -2,6 +2,7 @@
 
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
+use crate::keys::KEY_PINNING_FEATURE_LEVEL;
 use crate::{
     AdmittedNode, EventKind, Leader, Membership, NodeJoinInfo, NodeState, OverrideKind, Refusal,
     STRICT_CHECKS_FEATURE_LEVEL, State,
@@ -143,7 +144,11 @@ impl State {
         if had_left {
             self.mark_boot_ended(ctx, node_name, &previous_incarnation.boot, &BootEndEvidence::Rebooted);
         }
-        self.mark_fencing_levels_verified(ctx, node_name, &previous_incarnation.boot);
+        // The start of a replacement does not show that the devices have switched the previous machine.
+        let is_replacement = previous_incarnation.boot.machine_number() != incarnation.boot.machine_number();
+        if !is_replacement || self.feature_level < KEY_PINNING_FEATURE_LEVEL {
+            self.mark_fencing_levels_verified(ctx, node_name, &previous_incarnation.boot);
+        }
     }
 
     pub(crate) fn apply_leave(

@@ -318,6 +318,33 @@ fn the_reason_for_trusting_a_level_is_stored_and_truncated() {
     assert_eq!(fixture.state.verified_fencing_levels[&key].reason.len(), 300, "bounded");
 }
 
+#[test]
+fn a_replacement_neither_inherits_nor_gives_the_proof_that_fencing_works() {
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    let fence_n3 = |fixture: &mut StateFixture| {
+        fixture.suspect("n3");
+        let attempt = fixture.fence("n3", "n1");
+        fixture.report_fence_result(attempt, FenceOutcome::Off).unwrap();
+    };
+    fence_n3(&mut fixture);
+    fixture.apply_ok(StateFixture::latest_join_command("n3", 2, 1));
+    assert_eq!(fixture.state.verified_fencing_levels.len(), 1, "the same machine has returned");
+
+    fence_n3(&mut fixture);
+    fixture.apply_ok(Command::FreeNodeName { node: "n3".into() });
+    let role = StoredTokenRole::Node;
+    let token =
+        StoredToken { secret_hash: Digest::default(), role, expires_ms: u64::MAX, by: "ann".into(), used_by: None };
+    fixture.apply_ok(Command::PutToken { id: 1, token });
+    fixture.apply_ok(Command::Admit { token: 1, node: "n3".into(), addresses: Vec::new(), port: 7443 });
+    let mut replacement = incarnation("n3", 3, 1);
+    replacement.boot = replacement.boot.with_machine_number(fixture.state.index.0);
+    let join_info = NodeJoinInfo { feature_level: FEATURE_LEVEL, ..join_info() };
+    fixture.apply_ok(Command::Join { node: "n3".into(), incarnation: replacement, join_info });
+    assert!(fixture.state.verified_fencing_levels.is_empty(), "{:?}", fixture.state.verified_fencing_levels);
+}
+
 /// A cluster in which fencing level 0 reported n3 as off, but the same boot of n3 sends heartbeats again.
 fn cluster_with_fenced_boot_alive() -> StateFixture {
     let mut fixture = StateFixture::new();

@@ -46,6 +46,8 @@ fn a_secret_reaches_a_node_with_a_new_key_without_a_restart() {
     wait_for_command(&cluster, "n1", &format!("hafen status -o json | grep -q {recipient}"));
     wait_for_command(&cluster, "n3", &format!("hafen status -o json | grep -q {recipient}"));
     wait_for_command(&cluster, "n1", "hafen status | grep -q 'n3 cannot decrypt a secret'");
+    assert_contains(&cluster.lab.node("n1").sh("hafen status -o nagios").stdout, "WARNING");
+    assert_contains(&cluster.lab.node("n1").sh("hafen move app --to n3").stderr, "cannot decrypt one of its secrets");
     let start_count = event_count(&cluster, "n1", "Started");
     assert_contains(&on_workstation(&cluster, "hafen secret rekey").ok(), "wrote secrets/app.enc.yaml");
     let text = on_workstation(&cluster, "cat secrets/app.enc.yaml").ok();

@@ -16,7 +16,7 @@
 //! colocated with such a resource, or a resource that depends on a stopped one. This module does no I/O.
 
 mod at_least;
-mod files;
+mod destination;
 
 use super::{find_stopped_by_manifest, state_after_commands};
 use crate::error::{ApiError, ErrorCode};
@@ -55,7 +55,7 @@ pub fn preflight(
         commands.iter().any(|command| matches!(command, Command::SetOverride { expires_ms: Some(_), .. }));
     let predictor = OperationPredictor { current_state: state, next_state: &next_state, spec, force };
     if !force && matches!(operation, Operation::Move { .. } | Operation::Ban { .. } | Operation::Drain { .. }) {
-        files::ensure_destination_files_usable(&predictor.spec, state, &next_state)?;
+        destination::ensure_destinations_usable(&predictor.spec, state, &next_state)?;
     }
     match operation {
         Operation::Move { resource, to } => {

@@ -3,12 +3,13 @@
 //! The daemon adds its own warnings, which do not follow from the state. It then passes both kinds to the status.
 
 use super::replicas;
+use crate::report::secrets::nodes_that_cannot_decrypt;
 use crate::types::ProblemKind;
 use hafen_model::{NodeId, Spec};
 use hafen_state::{FencingLevelVerificationKey, Membership, OutOfDateFileSet, State};
 
-/// Everything that degrades the cluster although its services run: configuration files, replicas, fencing, and reports
-/// to the git server and to receivers. `now_ms` is the current time by the clock in the Raft log.
+/// Everything that degrades the cluster although its services run: configuration files, replicas, fencing, secrets,
+/// and reports to the git server and to receivers. `now_ms` is the current time by the clock in the Raft log.
 pub fn degrading_problems(state: &State, now_ms: u64) -> Vec<ProblemKind> {
     let mut problems = Vec::new();
     for file_set in state.out_of_date_file_sets().iter().filter(|file_set| !file_set.is_under_way()) {
@@ -17,6 +18,7 @@ pub fn degrading_problems(state: &State, now_ms: u64) -> Vec<ProblemKind> {
     if let Some(spec) = state.spec() {
         problems.extend(replicas::settled_replica_problems(spec, state, now_ms));
         problems.extend(disabled_or_untested_fencing(spec, state));
+        problems.extend(missing_recipients(spec, state));
         problems.extend(failing_receivers(spec, state));
     }
     problems.extend(unreachable_git_server_problem(state));
@@ -25,6 +27,11 @@ pub fn degrading_problems(state: &State, now_ms: u64) -> Vec<ProblemKind> {
 
 pub(super) fn config_files_problem(file_set: &OutOfDateFileSet<'_>) -> ProblemKind {
     ProblemKind::ConfigFiles { message: file_set.description(), suggestion: file_set.next_step() }
+}
+
+fn missing_recipients(spec: &Spec, state: &State) -> Option<ProblemKind> {
+    let nodes: Vec<String> = nodes_that_cannot_decrypt(spec, state).iter().map(ToString::to_string).collect();
+    (!nodes.is_empty()).then_some(ProblemKind::CannotDecrypt { nodes })
 }
 
 /// The problem that fencing is disabled although several nodes run services, or that some fencing levels were never

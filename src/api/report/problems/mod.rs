@@ -10,6 +10,7 @@ mod connections;
 mod operator_tasks;
 pub(crate) mod pair;
 mod replicas;
+pub(crate) mod subject;
 #[cfg(test)]
 mod tests;
 pub(crate) mod text;

@@ -4,8 +4,10 @@
 //! that it produces.
 
 use super::connections::{CauseAndStep, describe_missing_leader, describe_port, describe_unprobed_lag};
+use super::subject::subject;
 use crate::format::format_timestamp;
 use crate::report::remedies::{repair_nodes_hint, run_fix_hint};
+use crate::report::secrets::REKEY_ADVICE;
 use crate::report::text::{join_first_names, join_names};
 use crate::types::compat::{resource_of, without_details};
 use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, ProblemView};
@@ -36,6 +38,7 @@ pub fn view(problem: &Problem) -> ProblemView {
     }
     ProblemView {
         what: summary,
+        subject: Some(subject(kind)),
         node: kind.lost_node().map(str::to_owned),
         instance: kind.instance().map(str::to_owned),
         failed_on: kind.failed_on().map(ToString::to_string),
@@ -282,6 +285,11 @@ fn describe(kind: &ProblemKind) -> Description {
             Description::new(format!("fencing device {device} cannot be used from {}", nodes.join(", ")))
                 .detail(format!("its check has failed{} {reason}", compat::QUOTED_OUTPUT_SEPARATOR))
                 .next_step("fix the device, then run `hafen fence check` on those nodes")
+        }
+        ProblemKind::CannotDecrypt { nodes } => {
+            let names: Vec<&str> = nodes.iter().map(String::as_str).collect();
+            Description::new(format!("{} cannot decrypt a secret that a takeover would need", join_names(&names)))
+                .next_step(REKEY_ADVICE)
         }
         ProblemKind::FencingDisabled => Description::new("fencing is disabled")
             .detail("if a node is lost, its services cannot fail over automatically"),

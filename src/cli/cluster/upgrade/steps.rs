@@ -130,8 +130,8 @@ fn why_not_back(name: &str, before: &StatusView, now: &StatusView) -> Option<Str
     if joined_ms(now, name) == joined_ms(before, name) {
         return Some("its daemon was not restarted".to_owned());
     }
-    if now.problems.len() > before.problems.len() {
-        return now.problems.iter().find(|problem| !before.problems.contains(problem)).cloned();
+    if let Some(problem) = new_problem(before, now) {
+        return Some(problem.clone());
     }
     for instance in before.resources.iter().filter(|instance| instance.is_settled()) {
         let rows: Vec<_> = now.resources.iter().filter(|row| row.instance == instance.instance).collect();
@@ -142,6 +142,20 @@ fn why_not_back(name: &str, before: &StatusView, now: &StatusView) -> Option<Str
     (now.health > before.health).then(|| now.summary.clone())
 }
 
+fn new_problem<'a>(before: &StatusView, now: &'a StatusView) -> Option<&'a String> {
+    if let (Some(known_subjects), Some(subjects)) = (problem_subjects(before), problem_subjects(now)) {
+        return now.problems.get(subjects.iter().position(|subject| !known_subjects.contains(subject))?);
+    }
+    // An older daemon sends only texts, which change while a problem lasts. So only their number can be trusted.
+    let has_more_problems = now.problems.len() > before.problems.len();
+    now.problems.iter().find(|problem| has_more_problems && !before.problems.contains(problem))
+}
+
+/// The subject of each problem. None if the daemon is too old to send them.
+fn problem_subjects(status: &StatusView) -> Option<Vec<&str>> {
+    (0..status.problems.len()).map(|index| status.problem_details.get(index)?.subject.as_deref()).collect()
+}
+
 fn is_online(node: &NodeView) -> bool {
     node.membership == MembershipView::Online && node.last_known_ms.is_none()
 }
@@ -150,6 +164,7 @@ fn is_online(node: &NodeView) -> bool {
 mod tests {
     use super::*;
     use crate::inspect::status::tests::healthy_status;
+    use hafen_api::types::ProblemView;
 
     fn programs(installed: [InstalledProgram; 3]) -> UpgradeView {
         let node = |(name, installed): (&str, _)| NodeProgramView { name: name.into(), version: "1".into(), installed };
@@ -196,6 +211,18 @@ mod tests {
             };
             assert_eq!((0..100).any(|second| observe_at(second) == RecoveryProgress::Done), is_done);
         }
+    }
+
+    #[test]
+    fn a_problem_that_replaces_another_is_new_but_a_changed_text_is_not() {
+        let status_with = |subject: &str, text: &str| StatusView {
+            problems: vec![text.into()],
+            problem_details: vec![ProblemView { subject: Some(subject.into()), ..Default::default() }],
+            ..healthy_status()
+        };
+        let before = status_with("lag n3", "n3 is 4 entries behind");
+        assert_eq!(new_problem(&before, &status_with("lag n3", "n3 is 9 entries behind")), None);
+        assert!(new_problem(&before, &status_with("device pdu", "n2 cannot use pdu")).is_some());
     }
 
     #[test]

@@ -1,16 +1,16 @@
-//! Refuses to move a running service to a node on which it would fail because of its config files.
+//! Refuses to move a running service to a node on which it would fail because of its config files or secrets.
 
 use super::unsafe_operation_error;
 use crate::error::ApiError;
+use crate::report::secrets::{REKEY_ADVICE, cannot_decrypt};
 use hafen_model::{FileSetId, FileStatus, InstanceId, NodeId, Role, Spec};
 use hafen_plan as plan;
 use hafen_state::{AssignedPlacement, State};
 
+const FORCE_HINT: &str = "add `--force` to move it anyway";
+
 /// `next_state` is `state` after the commands of the operation.
-pub(super) fn ensure_destination_files_usable(spec: &Spec, state: &State, next_state: &State) -> Result<(), ApiError> {
-    if spec.files.is_empty() {
-        return Ok(());
-    }
+pub(super) fn ensure_destinations_usable(spec: &Spec, state: &State, next_state: &State) -> Result<(), ApiError> {
     for (InstanceId { resource, .. }, placement) in &plan::assign(spec, next_state).placements {
         let Some(AssignedPlacement { node, role, .. }) = placement else { continue };
         // The files of a primary may differ from those of a replica, so a promotion counts like an arrival.
@@ -20,6 +20,11 @@ pub(super) fn ensure_destination_files_usable(spec: &Spec, state: &State, next_s
         };
         if !is_arriving {
             continue;
+        }
+        let mut secrets = spec.resources.get(resource).into_iter().flat_map(|resource| resource.secrets.values());
+        if secrets.any(|secret| cannot_decrypt(state, node, secret)) {
+            let message = format!("{resource} would move to {node}, which cannot decrypt one of its secrets");
+            return Err(unsafe_operation_error(message).hint(REKEY_ADVICE).hint(FORCE_HINT));
         }
         for file_set in spec.files.read_by(resource) {
             let error = if let Some(reason) = state.file_error(spec, file_set, node) {
@@ -35,7 +40,7 @@ pub(super) fn ensure_destination_files_usable(spec: &Spec, state: &State, next_s
             } else {
                 continue;
             };
-            return Err(error.hint("add `--force` to move it anyway"));
+            return Err(error.hint(FORCE_HINT));
         }
     }
     Ok(())

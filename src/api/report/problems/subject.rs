@@ -1,0 +1,45 @@
+//! What a problem is about. Its text contains times and counts, and changes while it lasts; its subject does not.
+
+use crate::types::ProblemKind;
+use hafen_model::Digest;
+
+pub(crate) fn subject(problem: &ProblemKind) -> String {
+    use ProblemKind as Kind;
+    match problem {
+        Kind::NodeLost { node, .. } if problem.needs_fence_confirmation() => format!("fencing {node}"),
+        Kind::FencingFailed { node, .. } => format!("fencing {node}"),
+        Kind::NodeLost { node, .. } | Kind::NoLeader { node, .. } | Kind::NodeRebooted { node } => {
+            format!("node {node}")
+        }
+        Kind::NodeLagging(lag) => format!("lag {}", lag.node),
+        Kind::PairAlone { peer, .. } => format!("vote {peer}"),
+        Kind::LinksDown { node, .. } => format!("links {node}"),
+        Kind::InstanceFailed { instance, .. }
+        | Kind::InstanceBlocked { instance, .. }
+        | Kind::InstanceWaiting { instance, .. } => format!("instance {instance}"),
+        Kind::NotPromoted { resource, .. }
+        | Kind::NoFirstPrimary { resource }
+        | Kind::NoCurrentReplica { resource, .. } => format!("primary {resource}"),
+        Kind::AgentMissing { resource, node, .. } => format!("agent {resource} {node}"),
+        Kind::UpdateHalted { clone, .. } | Kind::UpdateStalled { clone, .. } => format!("update {clone}"),
+        Kind::BackendDown { balancer, node, .. } => format!("backend {balancer} {node}"),
+        Kind::AllBackendsDown { balancer, .. } => format!("backends {balancer}"),
+        Kind::CertificateExpired { balancer, .. } => format!("certificate {balancer}"),
+        Kind::ReplicaDiverged { resource, node } => format!("diverged {resource} {node}"),
+        Kind::ReplicaBehind { resource, node, .. } => format!("replica {resource} {node}"),
+        Kind::NoReplica { resource, .. } => format!("replicas {resource}"),
+        Kind::DeviceUnusable { device, .. } => format!("device {device}"),
+        Kind::RolledBack { revision, .. } => format!("rollback {revision}"),
+        Kind::ReceiverFailing { receiver, .. } => format!("receiver {receiver}"),
+        Kind::DiskFaulty { disk, .. } => format!("disk {disk}"),
+        Kind::Alarm { message, .. } => format!("alarm {}", Digest::of(message.as_bytes())),
+        Kind::CannotDecrypt { nodes } => format!("secrets {}", nodes.join(" ")),
+        Kind::FencingDisabled | Kind::FencingUntested { .. } => "fencing".to_owned(),
+        Kind::TargetUnconfirmed { .. } | Kind::NoGoodTarget { .. } => "target".to_owned(),
+        Kind::ForgeUnreachable { .. } => "forge".to_owned(),
+        // These exist only as messages, whose numbers change while the problem lasts.
+        Kind::ConfigFiles { message, .. } | Kind::Condition { message } => {
+            format!("message {}", Digest::of(message.replace(|c: char| !c.is_alphabetic(), "").as_bytes()))
+        }
+    }
+}
