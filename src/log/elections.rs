@@ -14,7 +14,10 @@
 //!
 //! The timeout is drawn again for every election, as Raft requires (section 5.2). openraft 0.9 draws it only once, so
 //! two voters with similar timeouts would always stand at the same moment, and neither would ever win. It also polls
-//! its timer several times a second, which was a large part of the processor time of an idle node.
+//! its timer several times a second, which would be a large part of the processor time of an idle node.
+//!
+//! Deliberately absent: pre-vote, which openraft 0.9 lacks. A voter that is cut off raises its term with each
+//! candidacy, and causes one election when it returns.
 
 use super::instance::Raft;
 use super::raft::LogConfig;
@@ -108,6 +111,10 @@ impl ElectionControl {
             if tokio::time::timeout_at(deadline, server_metrics.changed()).await.is_ok() {
                 // The vote or the voters have changed, and so has the timeout.
                 continue;
+            }
+            if deadline.elapsed() > config.append_timeout && vote.voted_for == VotedFor::Leader && !vote.is_sole_voter {
+                // This process was stalled, so the leader's requests may still wait to be read.
+                tokio::time::sleep(config.heartbeat_interval).await;
             }
             if self.stand_if_unchanged(&raft, vote).await {
                 // A sole voter has no timeout. It must not stand again while it still stores its vote.

@@ -261,9 +261,7 @@ impl<T: Transport> RaftLog<T> {
         self.inner.participation_gate.awaited_members.subscribe()
     }
 
-    /// Sets whether this voter may stand for election; the default is yes. A voter that cannot reach a quorum cannot
-    /// win, but every candidacy raises its term. When it returns, that higher term forces the cluster to hold an
-    /// election (openraft 0.9 has no pre-vote). This setting only affects availability.
+    /// Sets whether this voter may stand for election; the default is yes. This only affects availability.
     pub fn allow_elections(&self, candidacy: Candidacy) {
         self.inner.participation_gate.elections.set_allowed(matches!(candidacy, Candidacy::Allowed));
     }

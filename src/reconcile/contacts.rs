@@ -135,7 +135,7 @@ impl ContactSnapshot {
     }
 
     /// Whether `voter` reports that it has heard this boot of `peer` within `max_silence`. Returns `None` if the voter
-    /// has no recent report about the peer, or currently hears another boot of the peer.
+    /// has no recent report about the peer, currently hears another boot of it, or has only just begun to listen.
     pub fn voter_reports_hearing_boot(
         &self,
         voter: &NodeId,
@@ -148,7 +148,8 @@ impl ContactSnapshot {
         match heard_boot {
             Some(heard_boot) if heard_boot != boot && *age <= max_silence => None,
             Some(_) => Some(*age <= max_silence),
-            None => Some(false),
+            // The voter's daemon has never heard the peer, and `age` says how long it has listened.
+            None => (*age > max_silence).then_some(false),
         }
     }
 }

@@ -560,3 +560,24 @@ fn attempt_with_a_removed_device_fails_and_switches_nothing() {
     assert_eq!(run_attempt(&[]), (true, false));
     assert_eq!(run_attempt(&["removed-pdu"]), (false, true), "the missing device may feed a second power supply");
 }
+
+#[test]
+fn a_daemon_that_has_just_started_is_no_witness_against_a_node() {
+    let suspects_n2 = |listened_for: Duration| {
+        let mut leader = start_node("n1", "a", three_node_state());
+        let mut effects = Vec::new();
+        for poll in 1..=16 {
+            let now = START + MAX_HEARTBEAT_POLL_INTERVAL * poll;
+            let mut contacts = contacts_with_silent_n2(Duration::from_secs(10), 5, None);
+            contacts.peers.get_mut("n3").unwrap().reports.insert("n2".into(), (None, listened_for));
+            effects.extend(leader.step(now, 0, NodeEvent::Contacts(contacts)));
+            for id in (1..100).map(ProposalId) {
+                let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
+                effects.extend(leader.step(now, 0, NodeEvent::ProposalAnswered { id, result }));
+            }
+        }
+        proposed_commands(&effects).iter().any(|command| matches!(command, Command::Suspect { .. }))
+    };
+    assert!(!suspects_n2(Duration::from_millis(50)));
+    assert!(suspects_n2(Duration::from_secs(2)));
+}
