@@ -26,7 +26,11 @@ pub struct LeaveArgs {
 }
 
 pub async fn run(args: &LeaveArgs, context: &CliContext) -> Result<Exit, CliError> {
-    shut_down(context, ShutdownKind::Leave, args.timeout).await
+    let exit = shut_down(context, ShutdownKind::Leave, args.timeout).await?;
+    term::print_stderr(
+        "this node has left; next: `systemctl disable hafen` here, and `hafen secret rekey` in your repository",
+    );
+    Ok(exit)
 }
 
 /// Asks the daemon to end, and waits until it has ended.

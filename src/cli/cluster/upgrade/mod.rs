@@ -41,6 +41,9 @@ pub struct UpgradeArgs {
     /// How long to wait for each node before halting with exit code 124
     #[arg(long, default_value = "5m", value_parser = term::parse_duration, value_name = "TIME")]
     timeout: Duration,
+    /// Continue a partial upgrade although the cluster has problems
+    #[arg(long, conflicts_with_all = ["dry_run", "finish"])]
+    force: bool,
     /// Print the highest feature level of this program. A daemon asks that before it restarts into it.
     #[arg(long, hide = true)]
     print_feature_level: bool,
@@ -91,6 +94,13 @@ async fn restart_daemons(client: &Client, version: &str, args: &UpgradeArgs) -> 
             }
             return Ok(view);
         };
+        if previous_versions.is_empty() && !args.force {
+            // An earlier run may have halted at one of these nodes.
+            for upgraded_node in steps::nodes_to_verify(&view, &status)? {
+                term::print_stderr(&format!("{upgraded_node}: runs the new version already; checking its health"));
+                wait_until_back(client, upgraded_node, &steps::before_restart_of(upgraded_node, &status), args).await?;
+            }
+        }
         if is_manual {
             term::print_stderr(&format!("{node}: run `systemctl restart hafen` there; waiting for that"));
         } else {

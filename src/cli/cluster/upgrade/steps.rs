@@ -56,6 +56,35 @@ pub fn next_restart(
     Ok(restarts.into_iter().min_by_key(|restart| status.leader.as_ref() == Some(&restart.node)))
 }
 
+/// The nodes that already run the new version when the command begins. Fails if there are any and the cluster
+/// has a problem, because nothing says whether their new program has caused it.
+pub fn nodes_to_verify<'a>(view: &'a UpgradeView, status: &StatusView) -> Result<Vec<&'a str>, CliError> {
+    let may_be_new = |running_version: &str| {
+        view.nodes.iter().any(|node| match &node.installed {
+            InstalledProgram::Replaced { version, .. } => version == running_version,
+            installed => *installed == InstalledProgram::NotSupported,
+        })
+    };
+    let upgraded_nodes =
+        view.nodes.iter().filter(|node| node.installed == InstalledProgram::Running && may_be_new(&node.version));
+    let names: Vec<&str> = upgraded_nodes.map(|node| node.name.as_str()).collect();
+    if let (Some(name), Some(problem)) = (names.first(), status.problems.first()) {
+        let message = format!("{name} runs the new version already, and the cluster has a problem: {problem}");
+        return Err(CliError::new(CliErrorKind::Unsafe, message)
+            .hint("if the new version is not the cause, run `hafen upgrade --force`"));
+    }
+    Ok(names)
+}
+
+/// The status as if a node's daemon had not been restarted yet, so that a [`Recovery`] can watch that daemon.
+pub fn before_restart_of(name: &str, status: &StatusView) -> StatusView {
+    let mut before = status.clone();
+    for node in before.nodes.iter_mut().filter(|node| node.name == name) {
+        node.since_ms = None;
+    }
+    before
+}
+
 /// What the status of an older daemon says about the programs: a node is done if it runs `new_version`.
 pub fn programs_by_version(status: &StatusView, new_version: &str) -> UpgradeView {
     let mut view = UpgradeView::default();
@@ -125,7 +154,7 @@ fn find_node<'a>(status: &'a StatusView, name: &str) -> Option<&'a NodeView> {
 /// Why the cluster is not as well as `before` the restart of a daemon. None if the upgrade may continue.
 fn why_not_back(name: &str, before: &StatusView, now: &StatusView) -> Option<String> {
     if !find_node(now, name).is_some_and(is_online) {
-        return Some("its daemon has not joined again".to_owned());
+        return Some("its daemon is not online".to_owned());
     }
     if joined_ms(now, name) == joined_ms(before, name) {
         return Some("its daemon was not restarted".to_owned());
@@ -197,6 +226,21 @@ mod tests {
         let error =
             next_restart(&programs([replaced(), replaced(), replaced()]), &status, &BTreeMap::new()).unwrap_err();
         assert_eq!(error.kind, CliErrorKind::Unsafe);
+    }
+
+    #[test]
+    fn a_repeated_upgrade_does_not_take_the_damage_of_the_first_for_granted() {
+        let degraded = StatusView { problems: vec!["n2 cannot use pdu".into()], ..healthy_status() };
+        let untouched = programs([replaced(), replaced(), replaced()]);
+        assert_eq!(nodes_to_verify(&untouched, &degraded).unwrap(), [""; 0]);
+        let mut halted = programs([replaced(), InstalledProgram::Running, replaced()]);
+        assert_eq!(nodes_to_verify(&halted, &degraded).unwrap(), [""; 0], "n2 has not got the package yet");
+        halted.nodes[1].version = "2".into();
+        assert_eq!(nodes_to_verify(&halted, &degraded).unwrap_err().kind, CliErrorKind::Unsafe);
+        let mut status = healthy_status();
+        status.nodes[1].since_ms = Some(1);
+        assert_eq!(nodes_to_verify(&halted, &status).unwrap(), ["n2"]);
+        assert_eq!(why_not_back("n2", &before_restart_of("n2", &status), &status), None);
     }
 
     #[test]

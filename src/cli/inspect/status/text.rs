@@ -134,7 +134,7 @@ fn node_row(node: &NodeView, status: &StatusView) -> Row {
     let links: Vec<String> = node.links.iter().map(describe_link).collect();
     vec![
         node.name.clone(),
-        node.role.map_or_else(|| "not in the manifests yet".to_owned(), term::json_variant_name),
+        node.role.map_or_else(|| "not in the manifests".to_owned(), term::json_variant_name),
         membership,
         since_ms.map(|since_ms| format!("for {}", term::format_age(status.now_ms, since_ms))).unwrap_or_default(),
         links.join(", "),
