@@ -246,7 +246,8 @@ mod tests {
         assert_eq!(does_n2_hear_boot_b(Some("b"), 1501), Some(false));
         assert_eq!(does_n2_hear_boot_b(Some("c"), 1500), None, "the voter hears another boot");
         assert_eq!(does_n2_hear_boot_b(Some("c"), 1501), Some(false), "the other boot is silent too");
-        assert_eq!(does_n2_hear_boot_b(None, 0), Some(false));
+        assert_eq!(does_n2_hear_boot_b(None, 1500), None, "the voter has only just begun to listen");
+        assert_eq!(does_n2_hear_boot_b(None, 1501), Some(false));
     }
 
     #[test]
