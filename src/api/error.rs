@@ -106,6 +106,7 @@ impl From<hafen_state::port::ProposeError> for ApiError {
             ProposeError::Unknown(_) => Self::new(ErrorCode::Unknown, error.to_string())
                 .hint("the request may still take effect; check `hafen status` before you try again"),
             ProposeError::TooLarge { .. } => Self::new(ErrorCode::Usage, error.to_string()),
+            ProposeError::Unreadable(_) => Self::new(ErrorCode::Internal, error.to_string()),
         }
     }
 }

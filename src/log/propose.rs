@@ -199,5 +199,30 @@ pub(super) fn encode_entry_now(commands: Vec<Command>) -> Vec<u8> {
 
 fn encode_commands(commands: Vec<Command>) -> Result<Vec<u8>, ProposeError> {
     let bytes = encode_entry_now(commands);
-    if bytes.len() > MAX_ENTRY_BYTES { Err(ProposeError::TooLarge { limit: MAX_ENTRY_BYTES }) } else { Ok(bytes) }
+    check_entry(&bytes)?;
+    Ok(bytes)
+}
+
+/// A committed entry cannot be taken back, and a node that cannot read it stops for good.
+fn check_entry(bytes: &[u8]) -> Result<(), ProposeError> {
+    if bytes.len() > MAX_ENTRY_BYTES {
+        return Err(ProposeError::TooLarge { limit: MAX_ENTRY_BYTES });
+    }
+    match codec::decode_entry(bytes) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(ProposeError::Unreadable(error.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_that_cannot_be_read_back_is_not_proposed() {
+        let mut bytes = encode_entry_now(vec![Command::DiskWin { number: 1 }]);
+        assert_eq!(check_entry(&bytes), Ok(()));
+        bytes.pop();
+        assert!(matches!(check_entry(&bytes), Err(ProposeError::Unreadable(_))));
+    }
 }

@@ -25,6 +25,9 @@ pub enum ProposeError {
     Unknown(String),
     #[error("the log entry is larger than {limit} bytes")]
     TooLarge { limit: usize },
+    /// Nothing was proposed, because every node would stop at this entry.
+    #[error("the log entry cannot be read back, which is a bug in hafen: {0}")]
+    Unreadable(String),
 }
 
 /// What the log publishes after every applied entry.

@@ -209,7 +209,7 @@ async fn propose_target(daemon: &Daemon, revision: &Revision, commands: Vec<Comm
             Some(Err(refusal)) => PushOutcome::Refused(refusal.into()),
             Some(Ok(())) | None => PushOutcome::Accepted,
         },
-        Err(error @ (ProposeError::NoLeader | ProposeError::TooLarge { .. })) => {
+        Err(error @ (ProposeError::NoLeader | ProposeError::TooLarge { .. } | ProposeError::Unreadable(_))) => {
             PushOutcome::Refused(PushRefusal::NotProposed(error))
         }
         Err(ProposeError::Unknown(reason)) => {

@@ -97,7 +97,7 @@ impl PushRefusal {
             Self::CommitReplicationError(_) | Self::TargetMoved { .. } => true,
             Self::SpecUploadFailed(error) | Self::NotProposed(error) => match error {
                 ProposeError::NoLeader | ProposeError::Unknown(_) => true,
-                ProposeError::TooLarge { .. } => false,
+                ProposeError::TooLarge { .. } | ProposeError::Unreadable(_) => false,
             },
             Self::Target(refusal) => matches!(refusal, TargetRefusal::NoQuorum { .. }),
             Self::Command(refusal) => matches!(refusal, Refusal::IncompleteSpec { .. }),

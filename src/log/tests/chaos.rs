@@ -49,7 +49,7 @@ async fn run_client(
             Ok(applied) => ProposalOutcome::Committed(applied.index.0),
             Err(ProposeError::NoLeader) => ProposalOutcome::NotCommitted,
             Err(ProposeError::Unknown(_)) => ProposalOutcome::Unknown,
-            Err(ProposeError::TooLarge { .. }) => unreachable!("it is small"),
+            Err(ProposeError::TooLarge { .. } | ProposeError::Unreadable(_)) => unreachable!("it is small and simple"),
         };
         outcomes.push((text, outcome));
     }

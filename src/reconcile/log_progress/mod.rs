@@ -196,7 +196,7 @@ impl LogProgressTracker {
                 self.undelivered_proposals = Some(UndeliveredProposals { first_at, last_at: now });
             }
             // The proposal reached the leader, or may have.
-            Err(ProposeError::Unknown(_) | ProposeError::TooLarge { .. }) => {}
+            Err(ProposeError::Unknown(_) | ProposeError::TooLarge { .. } | ProposeError::Unreadable(_)) => {}
         }
     }
 
