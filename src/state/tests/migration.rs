@@ -165,6 +165,18 @@ fn an_instance_that_may_have_been_moved_by_hand_is_probed_everywhere() {
 }
 
 #[test]
+fn the_source_of_the_first_move_after_a_takeover_is_stopped_without_a_probe() {
+    let mut fixture = operator_move_cluster();
+    let source = claim_key("db@n1");
+    fixture.state.claims.get_mut(&source).unwrap().found_by_probe = true;
+    fixture.state.claims.get_mut(&claim_key("db@n2")).unwrap().granted_at = fixture.state.index;
+    fixture.report("db@n1", ActionKind::MigrateTo, 0).unwrap();
+    fixture.report("db@n2", ActionKind::MigrateFrom, 0).unwrap();
+    assert_eq!(fixture.claim_at("db@n1").phase, Phase::Stopping);
+    assert!(!fixture.state.may_have_been_moved_by_hand(&source, fixture.claim_at("db@n1")));
+}
+
+#[test]
 fn an_inconclusive_monitor_also_makes_all_nodes_probe_again() {
     for reading in [MonitorResult::Unknown, MonitorResult::Failed] {
         let mut fixture = operator_move_cluster();

@@ -102,6 +102,7 @@ impl State {
         if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
             || claim.phase != Phase::Stopping
             || claim.failure.is_some()
+            || self.has_migrated_away(key, claim)
         {
             return false;
         }
