@@ -47,7 +47,9 @@ db-test: deps-databases ## ten power cuts each for replicated PostgreSQL, MariaD
 recipe-test: deps-recipes ## each recipe of `hafen new service` with Debian's service, through a power cut (ONLY=redis; as root, minutes)
 	$(CARGO) test --locked --workspace --test cluster services::recipes::$(ONLY) -- --ignored --nocapture --test-threads=1
 
-guest-test: deps-test ## guests of libvirt: each step of a live move is cut, answers get lost, a drain is timed (as root, minutes)
+guest-test: deps-guests ## guests of libvirt: Debian from the browser to a restored backup, cut live moves, a timed drain (as root, half an hour)
+	./e2e/harness/guests/cloud-image.sh target/cloud-image/debian-12.qcow2
+	$(CARGO) test --locked --workspace --test cluster guests::debian -- --ignored --nocapture --test-threads=1
 	$(CARGO) test --locked --workspace --test cluster guests::faults -- --ignored --nocapture --test-threads=1
 	$(CARGO) test --locked --workspace --bench benchmarks guests:: -- --nocapture --test-threads=1
 

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Installs what a job needs on Debian or Ubuntu.
 #
-#   deps.sh JOB...    a JOB is build, demo, test, verify, databases, recipes, bench, machines or rpm
+#   deps.sh JOB...    a JOB is build, demo, test, verify, databases, recipes, bench, machines, guests or rpm
 #
 # It first says what is missing and roughly how long that takes. Without root it prints the command for the missing
 # packages and goes on, because building and most tests may still work. It starts no service. When nothing is missing
@@ -81,6 +81,17 @@ kmod:/sbin/modprobe
 socat:/usr/bin/socat
 e2fsprogs:/sbin/mkfs.ext4
 "
+GUEST_PACKAGES="
+mmdebstrap:/usr/bin/mmdebstrap
+e2fsprogs:/sbin/mkfs.ext4
+fdisk:/sbin/sfdisk
+mtools:/usr/bin/mformat
+syslinux:/usr/bin/syslinux
+syslinux-common:/usr/lib/syslinux/mbr/mbr.bin
+openssh-server:/usr/sbin/sshd
+swtpm-tools:/usr/bin/swtpm_setup
+ovmf:/usr/share/OVMF
+"
 
 # What is missing: packages of apt, and tools that go into target/. A tool NAME is installed by `install_NAME`.
 packages=()
@@ -147,12 +158,16 @@ need() {
     rpm)
         need_packages rpm:/usr/bin/rpmbuild
         ;;
+    guests)
+        need test
+        need_packages "$GUEST_PACKAGES"
+        ;;
     machines)
         need test
         need_packages "$MACHINE_PACKAGES"
         ;;
     *)
-        echo "usage: deps.sh build|demo|test|verify|databases|recipes|bench|machines|rpm..." >&2
+        echo "usage: deps.sh build|demo|test|verify|databases|recipes|bench|machines|guests|rpm..." >&2
         exit 64
         ;;
     esac

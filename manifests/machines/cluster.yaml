@@ -8,8 +8,9 @@ spec:
   hosts: { link: 1 }
   images:
     debian-12:
-      url: https://images.example.org/debian-12.qcow2
-      sha256: 5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f
+      # Take a dated image from cloud.debian.org, and its checksum from the file SHA512SUMS beside it.
+      url: https://images.example.org/debian-12-genericcloud-amd64.qcow2
+      sha512: 5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f5b0f
 ---
 apiVersion: hafen/v1alpha1
 kind: Node

@@ -139,6 +139,9 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
             | Operation::Rejoin { .. }
             | Operation::DestroyDisk { .. }
             | Operation::AcceptDisk { .. }
+            | Operation::RebootGuest { .. }
+            | Operation::PowerOffGuest { .. }
+            | Operation::BackUpGuest { .. }
             | Operation::AdoptDisk { .. } => vec![summary],
             Operation::Maintenance { .. } => {
                 vec!["Services that fail during maintenance are not restarted or moved.".into()]

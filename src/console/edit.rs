@@ -38,6 +38,12 @@ pub async fn open_file<B: ConsoleBackend>(
         form_fields.insert("text".into(), earlier_file.text);
         form_fields.insert("message".into(), format!("Restore {path} from {earlier_revision:.8}"));
     }
+    if query.removes_document == Some(true) {
+        form_fields.insert("text".into(), String::new());
+        form_fields.insert("message".into(), format!("Remove a document from {path}"));
+        // The page that the link was on shows what is removed.
+        form_fields.insert("back".into(), "/".into());
+    }
     console.process_edit(&session, console.backend.read_file(latest_commit, path).await?, query, form_fields).await
 }
 

@@ -1,7 +1,8 @@
 //! The guest routes that need an operator: creating a guest, and using its console.
 
 use super::pages::edit::EditQuery;
-use super::pages::guests::{self, NewGuestForm};
+use super::pages::guests;
+use super::pages::new_guest::{NewGuestForm, new_guest_page};
 use super::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, caller_of};
 use crate::auth;
 use axum::Extension;
@@ -15,6 +16,7 @@ use hafen_api::transport::backend::GuestConsoleKind;
 use hafen_api::types::TextView;
 use hafen_model::{Kind, Spec};
 use serde::Deserialize;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// xterm.js and noVNC need inline styles, and noVNC also needs `data:` images. So they run in a frame with this weaker
@@ -34,15 +36,19 @@ pub struct GuestConsoleQuery {
 pub async fn new_guest<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
-    Query(form): Query<NewGuestForm>,
+    Query(fields): Query<BTreeMap<String, String>>,
 ) -> PageResult {
+    let form = NewGuestForm(fields);
     let cached_status = console.current_status().await?;
     let spec = cached_status.state.spec().ok_or_else(ApiError::no_manifests)?;
     let latest_commit = cached_status.state.git_tip().ok_or_else(ApiError::no_manifests)?;
-    if form.name.is_empty() {
-        return console.respond_with_page(&session, &guests::new_guest_page(spec)).await;
+    if form.name().is_empty() {
+        return console.respond_with_page(&session, &new_guest_page(spec, &cached_status)).await;
     }
-    let path = format!("{}/{}.yaml", guest_manifest_dir(spec), form.name);
+    let mut path = format!("{}/{}.yaml", guest_manifest_dir(spec), form.name());
+    if spec.origins.values().any(|origin| origin.file == path.trim_start_matches('/')) {
+        path = format!("{}/{}-vm.yaml", guest_manifest_dir(spec), form.name());
+    }
     let file = TextView {
         path: path.trim_start_matches('/').to_owned(),
         revision: latest_commit.to_string(),
@@ -50,7 +56,7 @@ pub async fn new_guest<B: ConsoleBackend>(
     };
     let form_fields = [
         ("text".to_owned(), form.to_manifest()),
-        ("message".to_owned(), format!("Add virtual machine {}", form.name)),
+        ("message".to_owned(), format!("Add virtual machine {}", form.name())),
         ("back".to_owned(), guests::GUESTS_PATH.to_owned()),
     ];
     console

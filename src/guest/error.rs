@@ -36,6 +36,8 @@ pub enum GuestError {
     DisableDualPrimaryFailed(Box<GuestError>),
     #[error("virtual machines do not support the action `{0}`")]
     UnsupportedAction(ActionKind),
+    #[error("{path} is still locked by another host; NFS 3 keeps the locks of a lost host until it is back")]
+    DiskLocked { path: String },
     #[error("the QEMU process is not running")]
     ProcessGone,
     #[error("the QEMU process was killed, but has not exited")]

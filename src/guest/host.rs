@@ -1,9 +1,9 @@
 //! What a [`Work`](crate::Work) needs from its host and from the cluster. Every call has a time limit.
 
-use crate::{DiskReportError, GuestResult, PeerRefusal};
+use crate::{BackupHost, DiskReportError, GuestResult, PeerRefusal};
 use hafen_model::spec::guest::{DiskImage, Guest, SizeMib};
 use hafen_model::{DiskId, LogIndex, NodeId, ResourceId};
-use hafen_state::{DiskRecord, DiskReport, State};
+use hafen_state::{DiskRecord, DiskReport, GuestReport, State};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +28,14 @@ pub trait GuestHost {
     fn prepare_host(&self, guest: &Guest, start_kind: GuestStartKind) -> GuestResult;
     fn libvirt(&self, guest: &Guest, request: LibvirtRequest<'_>) -> GuestResult;
     fn is_paused(&self, guest: &Guest) -> GuestResult<bool>;
+    /// The path of a disk file on which a process of any host has a lock.
+    fn locked_disk(&self, _guest: &Guest) -> Option<String> {
+        None
+    }
+    /// None if this host makes no backups.
+    fn backups(&self) -> Option<&dyn BackupHost> {
+        None
+    }
 
     /// Starts `virsh migrate`, which outlives this daemon.
     fn begin_migration(&self, guest: &Guest, to: &NodeId, migration_id: LogIndex) -> GuestResult;
@@ -68,6 +76,10 @@ pub trait GuestClusterView {
     fn is_isolated(&self) -> bool;
     /// Proposes a report to the log, and returns when this node has applied it.
     fn report_disk(&self, disk: &DiskId, report: DiskReport) -> Result<(), DiskReportError>;
+    /// Like [`Self::report_disk`], for a report about a running guest.
+    fn report_guest(&self, _guest: &ResourceId, _report: GuestReport) -> Result<(), DiskReportError> {
+        Err(DiskReportError::NoAnswer)
+    }
     /// Sends a request to another node. An error means that no response arrived.
     fn ask_peer(&self, node: &NodeId, guest: &ResourceId, request: GuestPeerRequest) -> GuestResult<GuestPeerResponse>;
 }
@@ -100,13 +112,15 @@ pub enum LibvirtRequest<'a> {
     /// Starts the guest's QEMU process in the paused state.
     Create,
     Resume,
-    /// Presses the guest's ACPI power button.
+    /// Asks the guest's agent to shut it down, or else presses its ACPI power button.
     Shutdown,
     AbortMove,
     /// Removes the guest's persistent domain, from which libvirt could start the guest by itself. If there is none,
     /// this succeeds even while libvirt is down.
     Undefine,
     Resize(&'a GuestVolume, SizeMib),
+    /// Puts these CD-ROMs into the first drives, and empties the others.
+    ChangeMedia(&'a [DiskImage]),
 }
 
 #[derive(Debug, Clone)]

@@ -15,8 +15,9 @@
 //! The caller runs one operation on a guest at a time, apart from monitors and probes without a claim.
 //!
 //! Files: `host` (the traits), `error`, `lifecycle` (start, stop, probe), `migration`, `disks` (create, grow, destroy),
-//! `drbd` (replicated disks), `reconcile` (repairs between actions).
+//! `drbd` (replicated disks), `backup`, `reconcile` (repairs between actions).
 
+mod backup;
 mod disks;
 mod drbd;
 mod error;
@@ -25,6 +26,7 @@ mod lifecycle;
 mod migration;
 mod reconcile;
 
+pub use backup::{BackupError, BackupHost, BackupProgress};
 pub use drbd::DrbdFencePeerVerdict;
 pub use error::{DiskError, DiskReportError, GuestError, GuestResult, MigrationError, PeerRefusal};
 pub use host::{
@@ -34,7 +36,7 @@ pub use host::{
 
 use hafen_model::spec::guest::Guest;
 use hafen_model::{ActionKind, AgentRequest, DiskId, ExecStatus, NodeId, ResourceId};
-use hafen_state::DiskReport;
+use hafen_state::{DiskReport, GuestReport, InsertedImage};
 use lifecycle::GuestProbeResult;
 use std::sync::Arc;
 use std::time::Duration;
@@ -145,6 +147,22 @@ impl Work<'_> {
 
     fn report_disk(&self, disk: &DiskId, report: DiskReport) -> GuestResult {
         Ok(self.cluster.report_disk(disk, report)?)
+    }
+
+    fn report_guest(&self, report: GuestReport) -> GuestResult {
+        Ok(self.cluster.report_guest(self.name, report)?)
+    }
+
+    /// Puts the CD-ROMs of the target into the drives of the running guest. The caller has fetched them.
+    pub fn change_media(&self) -> GuestResult {
+        let state = self.cluster.state();
+        let (Some(cdroms), Some(guest)) =
+            (state.cdroms_to_insert(self.name, self.node), state.effective_guest_settings(self.name))
+        else {
+            return Ok(());
+        };
+        self.host.libvirt(guest, LibvirtRequest::ChangeMedia(cdroms))?;
+        self.report_guest(GuestReport::MediaChanged(cdroms.iter().map(InsertedImage::from).collect()))
     }
 
     /// Looks up a disk in the current cluster state.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 /// A guest ignores the power button while it boots, so the button is pressed again after this time.
 const SHUTDOWN_REQUEST_INTERVAL: Duration = Duration::from_secs(2);
+const LOCKED_DISK_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) enum GuestProbeResult {
     Running,
@@ -73,8 +74,26 @@ impl Work<'_> {
                 .map_err(|error| GuestError::PrepareDiskFailed { disk: id.clone(), cause: Box::new(error) })?;
         }
         self.host.set_never_resumed_marker(true)?;
-        self.host.libvirt(guest, LibvirtRequest::Create)?;
+        self.retry(timeout, LOCKED_DISK_RETRY_INTERVAL, || self.try_create(guest))?;
         self.resume(guest, GUEST_STATE_CHANGE_TIMEOUT)
+    }
+
+    /// NFS keeps the locks of a host that has lost its power, for 90 s with version 4. Failing at once would use up
+    /// the attempts of all nodes in that time.
+    fn try_create(&self, guest: &Guest) -> GuestResult<RetryLoopOutcome> {
+        let was_locked = self.host.locked_disk(guest).is_some();
+        let Err(error) = self.host.libvirt(guest, LibvirtRequest::Create) else {
+            return Ok(RetryLoopOutcome::Done(()));
+        };
+        if self.host.has_process(guest)? || self.may_run_elsewhere() {
+            return Err(error);
+        }
+        match self.host.locked_disk(guest) {
+            Some(path) => Ok(RetryLoopOutcome::Retry(GuestError::DiskLocked { path })),
+            // The lock may have ended just after QEMU has met it.
+            None if was_locked => Ok(RetryLoopOutcome::Retry(error)),
+            None => Err(error),
+        }
     }
 
     /// Resumes the paused process that a start or an incoming migration has created.
@@ -101,6 +120,9 @@ impl Work<'_> {
         if self.host.has_process(guest)? {
             // Leave time to kill the process, but give the guest at least half of the time-out.
             let time_for_shutdown = timeout.saturating_sub(GUEST_STATE_CHANGE_TIMEOUT).max(timeout / 2);
+            if !self.must_skip_clean_shutdown() {
+                self.try_to_thaw(guest);
+            }
             self.shut_down(guest, guest.shutdown_timeout.min(time_for_shutdown))?;
             self.kill_and_wait(guest)?;
         }
@@ -130,8 +152,12 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Whether the guest must be killed without a clean shutdown, because it also runs on another node or soon may.
     fn must_skip_clean_shutdown(&self) -> bool {
+        self.may_run_elsewhere() || self.cluster.state().must_power_off_guest(self.name)
+    }
+
+    /// Whether the guest also runs on another node, or soon may.
+    fn may_run_elsewhere(&self) -> bool {
         let state = self.cluster.state();
         self.cluster.is_isolated()
             || state.claim_on(self.name, self.node).is_none()

@@ -57,6 +57,7 @@ impl Work<'_> {
     }
 
     fn begin_migration(&self, guest: &Guest, migration: &ActiveMigration) -> GuestResult {
+        self.abort_backup(guest)?;
         for (id, disk) in &guest.disks {
             if matches!(disk.location, DiskLocation::Folder(_)) {
                 self.host.write_shared_dir_test_file(&self.volume(id)?, migration.id)?;

@@ -24,6 +24,7 @@ impl Work<'_> {
         let mut delays = Vec::new();
         if let Some(guest) = state.effective_guest_settings(self.name) {
             delays.push(self.reconcile_guest(&state, guest).unwrap_or(Some(FAST_RECONCILE_INTERVAL)));
+            delays.push(self.reconcile_backup(&state, guest).unwrap_or(Some(SLOW_RECONCILE_INTERVAL)));
         }
         for (id, disk_record) in state.disks_of(self.name) {
             delays.push(self.reconcile_disk(&state, &GuestVolume { id: id.clone(), record: disk_record.clone() }));

@@ -49,6 +49,7 @@ pub use canonical::{FormatFileError, format_file};
 pub use check::fencing::PLACEHOLDER_DOMAIN;
 pub use check::signatures::SignersFile;
 pub use findings::{codes, examples};
+pub use guests::FirstVersionGuests;
 pub use listing::listing;
 pub use overlay::{add_overlay_base_files, cluster_dirs};
 pub use rendered::{
@@ -133,12 +134,21 @@ pub fn load(files: &[SourceFile], catalogue: &AgentCatalogue) -> LoadedManifests
 
 /// Like [`load`], but `purpose` decides which findings are errors.
 pub fn load_for_purpose(purpose: Purpose, files: &[SourceFile], catalogue: &AgentCatalogue) -> LoadedManifests {
-    load_and_check(purpose, files, &[], catalogue)
+    load_and_check(purpose, files, &[], catalogue, &FirstVersionGuests::None)
 }
 
 /// Like [`load`], but also reports each file in [`SourceTree::skipped`].
 pub fn load_source_tree(tree: &SourceTree, catalogue: &AgentCatalogue) -> LoadedManifests {
-    load_and_check(Purpose::Run, &tree.files, &tree.skipped, catalogue)
+    load_for_cluster(tree, catalogue, &FirstVersionGuests::None)
+}
+
+/// Like [`load_source_tree`], for a cluster whose existing guests must keep their hardware.
+pub fn load_for_cluster(
+    tree: &SourceTree,
+    catalogue: &AgentCatalogue,
+    first_version_guests: &FirstVersionGuests,
+) -> LoadedManifests {
+    load_and_check(Purpose::Run, &tree.files, &tree.skipped, catalogue, first_version_guests)
 }
 
 /// Whether one of the files has a Cluster document, valid or not.
@@ -160,6 +170,7 @@ fn load_and_check(
     files: &[SourceFile],
     skipped: &[SkippedFile],
     catalogue: &AgentCatalogue,
+    first_version_guests: &FirstVersionGuests,
 ) -> LoadedManifests {
     let files = sorted_by_path(files);
     let mut report = FindingReport::new(purpose, &files);
@@ -167,7 +178,7 @@ fn load_and_check(
     let documents = parse_files(&files, &mut report);
     let waivers = findings::waivers::parse_waivers(&files, &documents, &mut report);
     report.set_waivers(waivers);
-    let documents = apply_overlays_and_expand(&files, documents, &mut report);
+    let documents = apply_overlays_and_expand(&files, documents, first_version_guests, &mut report);
     let tree = document::read_documents(documents, &mut report);
     if !resolve::constraints::check_constraint_set_sizes(&tree, &mut report) {
         let (diagnostics, waived) = report.finish();
@@ -191,14 +202,14 @@ fn load_and_check(
     check::fencing::machines::check(&tree, catalogue, &mut report);
     check::files::check(&tree, &topology, &files, &mut report);
     check::health::check(&tree, &topology, &mut report);
-    guests::check::check(&tree, &topology, &mut report);
+    guests::check::check(&tree, &topology, &files, first_version_guests, &mut report);
     balancers::check::check_documents(&tree, &mut report);
     let mut spec = if report.has_errors() { None } else { resolve::resolve(&tree, &topology, &files, catalogue) };
     if let Some(spec) = &mut spec {
         let files_document_secrets = secrets.insert_into(spec);
         let file_sets = resolve::file_sets::collect_file_sets(&tree, &files, spec, files_document_secrets);
         spec.files = check::file_sets::check(file_sets, spec, &files, &mut report).into();
-        spec.guests = guests::resolve(&tree, &spec.files);
+        spec.guests = guests::resolve(&tree, &spec.files, first_version_guests);
         balancers::resolve(&tree, spec);
         balancers::check::check_spec(&tree, spec, &mut report);
         check::node_needs::check(&tree, spec, &mut report);
@@ -242,7 +253,7 @@ pub fn referenced_agents(files: &[SourceFile]) -> BTreeSet<String> {
     let files = sorted_by_path(files);
     let mut report = FindingReport::new(Purpose::Run, &files);
     let documents = parse_files(&files, &mut report);
-    let documents = apply_overlays_and_expand(&files, documents, &mut report);
+    let documents = apply_overlays_and_expand(&files, documents, &FirstVersionGuests::None, &mut report);
     let agents = documents.iter().filter_map(|(_, document)| document.root.get_path(&["spec", "agent"]));
     agents.filter_map(YamlNode::as_str).filter(|name| agent_provides_metadata(name)).map(str::to_owned).collect()
 }
@@ -261,6 +272,7 @@ fn agent_provides_metadata(name: &str) -> bool {
 fn apply_overlays_and_expand(
     files: &[&SourceFile],
     documents: Vec<(usize, YamlDocument)>,
+    first_version_guests: &FirstVersionGuests,
     report: &mut FindingReport,
 ) -> Vec<(usize, YamlDocument)> {
     let mut documents = overlay::apply_overlays(files, documents, report);
@@ -268,7 +280,7 @@ fn apply_overlays_and_expand(
     documents.extend(nodes::expand(&documents));
     documents.extend(address::expand(&documents));
     balancers::gates::add(&mut documents);
-    documents.extend(guests::expand::expand(&documents));
+    documents.extend(guests::expand::expand(files, &documents, first_version_guests));
     documents
 }
 

@@ -98,7 +98,8 @@ pub fn render_manifests(files: &[SourceFile]) -> RenderedManifests {
     let files = sorted_by_path(files);
     let mut report = FindingReport::new(Purpose::Plan, &files);
     let documents = parse_files(&files, &mut report);
-    let mut documents = super::apply_overlays_and_expand(&files, documents, &mut report);
+    let mut documents =
+        super::apply_overlays_and_expand(&files, documents, &crate::FirstVersionGuests::None, &mut report);
     for (file, document) in &mut documents {
         make_template_paths_root_relative(&files, *file, &mut document.root);
     }

@@ -2,7 +2,7 @@
 
 use super::findings::FindingReport;
 use super::yaml::tree::YamlNode;
-use super::{Purpose, SourceFile, apply_overlays_and_expand, parse_files, sorted_by_path};
+use super::{FirstVersionGuests, Purpose, SourceFile, apply_overlays_and_expand, parse_files, sorted_by_path};
 use hafen_files::{MAX_TOTAL_TEMPLATE_BYTES, included_paths, resolve_relative_path};
 use hafen_model::Digest;
 use hafen_model::git::files::{SNIFF_BYTES, begins_like_manifest, is_manifest};
@@ -43,7 +43,8 @@ fn referenced_templates(files: &[SourceFile]) -> Vec<String> {
     }
     let files = sorted_by_path(files);
     let mut report = FindingReport::new(Purpose::Plan, &files);
-    let documents = apply_overlays_and_expand(&files, parse_files(&files, &mut report), &mut report);
+    let documents = parse_files(&files, &mut report);
+    let documents = apply_overlays_and_expand(&files, documents, &FirstVersionGuests::None, &mut report);
     let mut paths = Vec::new();
     for (file, document) in &documents {
         for entry in document.root.entries_at(&["spec", "files"]) {

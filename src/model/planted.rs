@@ -150,6 +150,10 @@ planted_faults! {
     /// An existing disk that hafen has adopted is created again, because an earlier, failed attempt to create it left
     /// the disk marked as unfinished.
     AdoptedDiskRemade,
+    /// A backup whose job has failed gets the name of a complete one.
+    FailedBackupPublished,
+    /// The log does not record that a guest is frozen for a backup, so nobody thaws it after a crash of the daemon.
+    FreezeNotRecorded,
     /// The failed stops of one resource fence one node after the other.
     FailedStopFencesAgain,
     /// A node is fenced after a failed stop, although the other nodes have no quorum without it.

@@ -80,8 +80,10 @@ impl GuestFingerprint {
     /// Computes a guest's fingerprint from its claims. `accepted_at` is the log index at which the target commit was
     /// accepted. The caller adds the changes of the guest's disks.
     fn new(cx: &Context, guest: &ResourceId, accepted_at: LogIndex) -> Self {
+        let record_changed_at = cx.state.guest_record(guest).map(|record| record.changed_at);
+        let claims_changed_at = cx.state.claims_of(guest).map(|(_, claim)| claim.changed_at);
         Self {
-            changed_at: cx.state.claims_of(guest).map(|(_, claim)| claim.changed_at).fold(accepted_at, Ord::max),
+            changed_at: claims_changed_at.chain(record_changed_at).fold(accepted_at, Ord::max),
             claim_count: cx.state.claims_of(guest).count(),
             is_unmanaged: cx.state.is_unmanaged_on(guest, cx.node()),
         }

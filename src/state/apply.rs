@@ -115,6 +115,7 @@ impl State {
         self.expire_post_maintenance_monitors();
         self.review_updates(ctx);
         self.advance_key_renewals(ctx);
+        self.update_guest_records(ctx);
     }
 
     /// The timestamp that events of a log entry show. It is the proposer's wall clock, unless that is obviously wrong.
@@ -302,6 +303,7 @@ impl State {
             }
             Command::Notification(command) => self.apply_notification_command(ctx, command),
             Command::Token(command) => self.apply_token_command(ctx, command),
+            Command::Guest(command) => self.apply_guest_command(ctx, command),
             Command::Keys(command) => self.apply_key_command(ctx, command),
             Command::Alone(alone) => self.apply_alone(ctx, alone),
             Command::DiskWin { number } => self.apply_disk_win(*number),

@@ -74,6 +74,11 @@ pub use data::file_reports::{
     FileReport, FileReportInvalidation, FileReportRecord, FileReports, NodeFileReport, OutOfDateFileSet,
     resource_placements_of,
 };
+pub use data::guest_hosts::{HostFacts, HostFault, HostReport};
+pub use data::guest_records::{
+    Backup, FailedBackup, GuestCommand, GuestRecord, GuestRecords, GuestReport, GuestStopKind, InsertedImage,
+    MAX_GUEST_ADDRESSES, RunningBackup,
+};
 pub use data::guests::DiskBusyReason;
 pub use data::primaries::{PrimaryRecord, PromoteIfTiming, ReplicaBehindReason};
 pub use deploy::outbox::{
@@ -247,6 +252,9 @@ pub struct State {
     /// The settings with which each guest was last started. Stored since format 3.
     #[serde(skip)]
     pub started_guests: BTreeMap<ResourceId, Arc<Guest>>,
+    /// The addresses and backups of guests, and the checks of their hosts. Stored since format 4.
+    #[serde(skip)]
+    pub guest_records: GuestRecords,
     /// For each resource whose stop failed, the node that was fenced because of that failure. Stored since format 4.
     #[serde(skip)]
     pub fenced_for_stop: BTreeMap<ResourceId, NodeId>,

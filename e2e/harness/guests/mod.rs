@@ -9,6 +9,7 @@ use crate::cluster::{Cluster, DAEMON_COMMAND, WAIT_TIMEOUT, deploy};
 use crate::lab::Lab;
 use crate::manifests::{Manifests, document, edit, example};
 use crate::paths::repository_path;
+use crate::units::install_hafen_units;
 use std::path::PathBuf;
 
 const BLOCK_BYTES: usize = 512;
@@ -42,16 +43,28 @@ impl Hosts {
     /// Three hosts without guests. `settings`: more fields of the Cluster.
     pub fn new(settings: &str) -> Self {
         let lab = Lab::new(3);
-        let scripts_dir = repository_path("e2e/harness/guests");
-        for file in ["host.sh", "virsh"] {
-            std::fs::copy(scripts_dir.join(file), lab.shared().join(file)).expect("it can be copied");
-        }
-        let image = lab.shared().join("writer.img");
-        let sha256 = lab
-            .client_sh(&format!("{:?} {image:?} && sha256sum <{image:?} | cut -c-64", scripts_dir.join("writer.sh")))
-            .ok();
+        copy_scripts(&lab, &["host.sh", "virsh"]);
         lab.set_daemon_command(&format!("sh -c '/srv/shared/host.sh; exec {DAEMON_COMMAND}'"));
-        let cluster = Cluster::in_lab(lab);
+        Self::of_cluster(Cluster::in_lab(lab), &format!("hosts: {{ link: 1, connect: Tcp }}{settings}"))
+    }
+
+    /// Three hosts with systemd, hafen's units and Debian's settings of libvirt. They have each other's SSH key, which
+    /// is also in `key` in the shared directory, but do not know each other's host keys.
+    pub fn with_debian_defaults() -> Self {
+        let cluster = Cluster::with_systemd(3, |lab| {
+            copy_scripts(lab, &["debian-host.sh"]);
+            lab.client_sh(&format!("cd {:?} && chmod 755 . && ssh-keygen -q -t ed25519 -N '' -f key", lab.shared()))
+                .ok();
+            install_hafen_units(lab);
+            lab.set_daemon_command("/srv/shared/debian-host.sh");
+        });
+        Self::of_cluster(cluster, "hosts: { link: 1 }, detection: { heartbeat: 500ms, suspectAfter: 10s }")
+    }
+
+    fn of_cluster(cluster: Cluster, settings: &str) -> Self {
+        let image = cluster.lab.shared().join("writer.img");
+        let script = repository_path("e2e/harness/guests/writer.sh");
+        let sha256 = cluster.lab.client_sh(&format!("{script:?} {image:?} && sha256sum <{image:?} | cut -c-64")).ok();
         let mut manifests = example("quickstart");
         manifests.remove("web.yaml");
         let image = |from: &str| format!("{{ {from}/writer.img, sha256: \"{sha256}\" }}");
@@ -60,8 +73,8 @@ impl Hosts {
             image("file: /srv/shared"),
             image("url: http://127.0.0.1:8080")
         );
-        let hosts = "hosts: { link: 1, connect: Tcp }, fencing: { maxFences: 100 }";
-        edit(&mut manifests, "cluster.yaml", "spec: {}", &format!("spec: {{ {images}, {hosts}{settings} }}"));
+        let spec = format!("spec: {{ {images}, fencing: {{ maxFences: 100 }}, {settings} }}");
+        edit(&mut manifests, "cluster.yaml", "spec: {}", &spec);
         edit(&mut manifests, "nodes.yaml", "  fencing:", "  capacity: { memory: 2048 }\n  fencing:");
         ["n1", "n2", "n3"].iter().for_each(|node| wait_for_command(&cluster, node, "virsh capabilities"));
         Self { cluster, manifests }
@@ -142,6 +155,13 @@ impl Hosts {
     pub fn start_libvirt(&self, node: &str) {
         self.sh(node, "/srv/shared/host.sh");
         wait_for_command(&self.cluster, node, "virsh list");
+    }
+}
+
+fn copy_scripts(lab: &Lab, names: &[&str]) {
+    for name in names {
+        std::fs::copy(repository_path("e2e/harness/guests").join(name), lab.shared().join(name))
+            .expect("it can be copied");
     }
 }
 

@@ -50,7 +50,8 @@ pub fn query_drbd_status(volume: &GuestVolume) -> HostResult<Option<DrbdStatus>>
         return Ok(None);
     }
     let name = drbd_resource_name(volume);
-    let events = run_read_only_command(&["drbdsetup", "events2", "--now", "all"])?;
+    // This asks for all resources, because versions of DRBD answer differently for a single one that is not up.
+    let events = super::run_for_stdout(&["drbdsetup", "events2", "--now", "all"])?;
     let Some(mut status) = (DrbdResourceEvents { text: &events, resource: &name }).status() else { return Ok(None) };
     let config = run_read_only_command(&["drbdsetup", "show", &name])?;
     status.allows_two_primaries =

@@ -22,6 +22,8 @@ pub enum HostError {
     ProgramFailed { program: String, failure: CommandFailure },
     #[error("{program}: {cause}")]
     InvalidJson { program: String, cause: serde_json::Error },
+    #[error("the output of {program} is too long")]
+    OutputTooLong { program: String },
     #[error("the output of {program} contains no size")]
     NoSizeInOutput { program: &'static str },
     #[error(transparent)]
@@ -49,6 +51,19 @@ pub enum HostError {
     DomainLacksDrive { path: String },
     #[error("libvirt already has a domain `{guest}`; to take it over, set `uuid: {uuid}` in the VirtualMachine")]
     DomainNameTaken { guest: String, uuid: String },
+    #[error(
+        "libvirt has saved the memory of {guest} here; resume it with `virsh start {guest}`, or discard that with \
+         `virsh managedsave-remove {guest}`"
+    )]
+    DomainHasSavedState { guest: String },
+
+    // Errors of backups.
+    #[error("the directory {0} does not exist; create it, or mount its storage")]
+    BackupDirectoryMissing(String),
+    #[error("the guest has no disk that it can write to")]
+    NothingToBackUp,
+    #[error("libvirt has not ended the aborted backup")]
+    BackupDoesNotEnd,
 
     // Errors of live migration.
     #[error(transparent)]
@@ -63,7 +78,7 @@ pub enum HostError {
     VirshMigrateKilled,
 
     // Errors of disk images.
-    #[error("the checksum of image {origin} does not match the Cluster document; its SHA-256 is {digest}")]
+    #[error("the checksum of image {origin} does not match the Cluster document; it is {digest}")]
     WrongImageChecksum { origin: String, digest: String },
     #[error(
         "the image format `{format}` is not supported; convert it to one of {}",
@@ -93,8 +108,8 @@ pub enum HostError {
 }
 
 impl HostError {
-    /// Whether this error is a failed program whose last lines of output contain `text`. Only the output distinguishes
-    /// the errors of `virsh`, which always exits with 1.
+    /// Whether this error is a failed program whose last lines of output contain `text`. libvirt's daemon translates its
+    /// messages, so this suits only those of `virsh` itself.
     pub(super) fn program_output_contains(&self, text: &str) -> bool {
         matches!(self, Self::ProgramFailed { failure: CommandFailure::Output(output), .. } if output.contains(text))
     }

@@ -6,13 +6,11 @@ use super::{
 };
 use crate::command::{self, block_on};
 use hafen_guest::GuestVolume;
-use hafen_model::spec::guest::{
-    DiskImage, DiskLocation, GUEST_MEDIA_DIR, Guest, SizeMib, cloud_init_seed_path, user_data_path,
-};
+use hafen_model::spec::guest::{Checksum, DiskImage, DiskLocation, GUEST_MEDIA_DIR, SizeMib};
 use nix::fcntl::{Flock, FlockArg};
 use serde_json::Value;
 use std::fs::{self, File};
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,8 +18,6 @@ use std::time::Duration;
 pub(super) const SUPPORTED_IMAGE_FORMATS: [&str; 6] = ["raw", "qcow2", "vmdk", "vhdx", "vpc", "vdi"];
 /// How often the progress of writing a disk image is reported. Each report is an entry in the Raft log.
 const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(3);
-/// The directory in which libvirt keeps the state of each guest's emulated TPM.
-const TPM_STATE_DIR: &str = "/var/lib/libvirt/swtpm";
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct ImageInfo {
@@ -32,8 +28,12 @@ pub struct ImageInfo {
 
 /// Reads the format and size of an image. Refuses one that refers to another file, because `qemu-img` would copy that
 /// file of the host into the disk.
-pub fn inspect(path: &str) -> HostResult<ImageInfo> {
-    let image_info = run_for_json_output(&["qemu-img", "info", "--output", "json", path])?;
+pub fn inspect(path: &str, declared_format: Option<&str>) -> HostResult<ImageInfo> {
+    let mut args = vec!["qemu-img", "info", "--output", "json", path];
+    if let Some(format) = declared_format {
+        args.extend(["-f", format]);
+    }
+    let image_info = run_for_json_output(&args)?;
     let format = image_info["format"].as_str().unwrap_or_default().to_owned();
     if !SUPPORTED_IMAGE_FORMATS.contains(&format.as_str()) {
         return Err(HostError::UnsupportedImageFormat { format });
@@ -56,13 +56,24 @@ fn referenced_files(image_info: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn verify_image_checksum(path: &str, image: &DiskImage) -> HostResult {
-    let stdout = block_on(run_for_output(command::program(&["sha256sum", path], IMAGE_OPERATION_TIMEOUT)))?;
-    // `sha256sum` starts the line with a backslash if it has escaped the file name.
+    let (program, expected_digest) = match image.checksum() {
+        Some(Checksum::Sha256(digits)) => ("sha256sum", digits),
+        Some(Checksum::Sha512(digits)) => ("sha512sum", digits),
+        // A backup has no checksum. Its name says that it is complete.
+        None => return Ok(()),
+    };
+    let stdout = block_on(run_for_output(command::program(&[program, path], IMAGE_OPERATION_TIMEOUT)))?;
+    // The program starts the line with a backslash if it has escaped the file name.
     let digest = stdout.trim_start_matches('\\').split(' ').next().unwrap_or_default();
-    if digest != image.sha256 {
+    if digest != expected_digest {
         return Err(HostError::WrongImageChecksum { origin: image.from.clone(), digest: digest.to_owned() });
     }
     Ok(())
+}
+
+/// A backup has no checksum that would vouch for its header, so its format is not guessed.
+pub fn declared_format(image: &DiskImage) -> Option<&'static str> {
+    image.is_backup().then_some("qcow2")
 }
 
 /// Whether an image is a file on the host, and not a URL.
@@ -144,7 +155,7 @@ impl LocalGuestHost {
         report_progress: &dyn Fn(u8),
     ) -> HostResult {
         let source_path = if is_local_file(image) { image.from.clone() } else { image.path() };
-        let format = inspect(&source_path)?.format;
+        let format = inspect(&source_path, declared_format(image))?.format;
         let disk_location = &volume.record.location;
         let progress_file = self.state_file("progress").to_string_lossy().into_owned();
         let destination = match disk_location {
@@ -175,62 +186,8 @@ impl LocalGuestHost {
         }
     }
 
-    /// Provides the files that a libvirt domain needs besides its disks: CD-ROMs, the cloud-init seed and the TPM's
-    /// state.
-    pub(super) fn prepare_cdroms_and_tpm(&self, guest: &Guest) -> HostResult {
-        for image in &guest.cdroms {
-            self.ensure_image_cached(image)?;
-        }
-        if guest.cloud_init {
-            self.create_cloud_init_seed(guest)?;
-        }
-        if let Some(dir) = &guest.tpm {
-            self.link_tpm_state(guest, dir)?;
-        }
-        Ok(())
-    }
-
-    /// Makes libvirt keep the state of the guest's TPM below `dir`.
-    fn link_tpm_state(&self, guest: &Guest, dir: &str) -> HostResult {
-        let state_dir = format!("{dir}/{}.tpm", self.guest_name());
-        let link_path = format!("{TPM_STATE_DIR}/{}", guest.uuid);
-        with_path_context(&state_dir, fs::create_dir_all(&state_dir))?;
-        create_world_readable_dir(TPM_STATE_DIR)?;
-        // If the guest existed before hafen managed it, its TPM state is in libvirt's own directory. Copy the state,
-        // and keep the original directory under another name.
-        if fs::symlink_metadata(&link_path).is_ok_and(|metadata| metadata.is_dir()) {
-            self.run_with_journal_entry(&[
-                "cp",
-                "--archive",
-                "--backup=numbered",
-                &format!("{link_path}/."),
-                &state_dir,
-            ])?;
-            with_path_context(&link_path, fs::rename(&link_path, format!("{link_path}.taken-over")))?;
-        }
-        remove_if_exists(&link_path)?;
-        with_path_context(&link_path, symlink(&state_dir, &link_path))
-    }
-
-    /// Creates the ISO image from which cloud-init reads its configuration.
-    fn create_cloud_init_seed(&self, guest: &Guest) -> HostResult {
-        let name = self.guest_name();
-        self.write_state_file("meta-data", &format!("instance-id: {}\nlocal-hostname: \"{name}\"\n", guest.uuid))?;
-        create_world_readable_dir(GUEST_MEDIA_DIR)?;
-        let seed_path = cloud_init_seed_path(name);
-        let meta_data_arg = format!("meta-data={}", self.state_file("meta-data").display());
-        let user_data_file = user_data_path(name);
-        let user_data_arg = format!("user-data={user_data_file}");
-        // The cloud-init ISO image can hold secrets, so only root may read it. libvirt opens it for the guest.
-        let mut args = vec!["sh", "-c", r#"umask 077; exec "$@""#, "sh", "xorrisofs", "-quiet", "-V", "cidata"];
-        args.extend(["-J", "-r", "-o", &seed_path, "-graft-points", &meta_data_arg]);
-        // The user data may be missing: the guest may have been started with a `cloudInit` that its manifest no longer
-        // has.
-        if Path::new(&user_data_file).exists() {
-            args.push(&user_data_arg);
-        }
-        remove_if_exists(&seed_path)?;
-        self.run_with_journal_entry(&args)
+    pub fn fetch_cdroms(&self, cdroms: &[DiskImage]) -> HostResult {
+        cdroms.iter().try_for_each(|image| self.ensure_image_cached(image))
     }
 }
 
@@ -252,7 +209,7 @@ mod tests {
                     .success()
             );
             let path = dir.path().join(name).display().to_string();
-            tokio::task::block_in_place(|| inspect(&path))
+            tokio::task::block_in_place(|| inspect(&path, None))
         };
         let image_info = |format: &str| ImageInfo { format: format.into(), size: SizeMib(3) };
         assert_eq!(create_and_inspect("secret", "-f raw").unwrap(), image_info("raw"));

@@ -1,32 +1,24 @@
 //! Controls libvirt through `virsh`.
 
 use super::{
-    HostError, HostResult, LocalGuestHost, MUTATING_COMMAND_TIMEOUT, READ_ONLY_COMMAND_TIMEOUT, processes,
-    read_if_exists, remove_if_exists, run_for_output, run_read_only_command, tpm, with_path_context,
+    HostError, HostResult, LocalGuestHost, MUTATING_COMMAND_TIMEOUT, READ_ONLY_COMMAND_TIMEOUT, drives, guest_agent,
+    processes, read_if_exists, remove_if_exists, run_for_output, run_read_only_command, tpm, with_path_context,
 };
 use crate::command::{self, block_on};
-use crate::files::none_if_missing;
 use crate::process::Program;
-use hafen_guest::{GuestStartKind, GuestVolume, LibvirtRequest, MigrationError, MigrationProgress};
-use hafen_model::spec::guest::{Connect, DiskLocation, GUEST_MEDIA_DIR, Guest, SizeMib, domain_path};
+use hafen_guest::{GuestStartKind, LibvirtRequest, MigrationError, MigrationProgress};
+use hafen_model::spec::guest::{Connect, DiskLocation, Guest, domain_path};
 use hafen_model::{LogIndex, NodeId};
 use nix::fcntl::{Flock, FlockArg};
-use roxmltree::{Document, Node};
+use roxmltree::Document;
 use std::fs::{self, File};
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-const VIRSH: [&str; 4] = ["virsh", "--quiet", "--connect", "qemu:///system"];
-/// Where libvirt stores the domains that were defined.
-const DEFINED_DOMAINS_DIR: &str = "/etc/libvirt/qemu";
+pub(super) const VIRSH: [&str; 4] = ["virsh", "--quiet", "--connect", "qemu:///system"];
 /// The state file with the domain XML after hafen has added `persistent_state` to its TPM. It is written only if the
 /// rendered XML lacks that attribute.
 const PERSISTENT_TPM_XML_FILE: &str = "domain.xml";
-
-/// What `virsh create` prints while libvirt believes that the domain runs.
-const DOMAIN_ALREADY_ACTIVE_MESSAGE: &str = "already active";
-/// What `virsh undefine` before 8.9 prints about the option `--keep-tpm`, which it does not know.
-const KEEP_TPM_UNSUPPORTED_MESSAGE: &str = "keep-tpm";
 
 /// The name of the file in the guest's run directory that holds the id of the last migration. This file is locked for
 /// as long as `virsh migrate` runs.
@@ -40,6 +32,23 @@ const RUN_IN_BACKGROUND_SCRIPT: &str =
 
 pub fn virsh_on_guest(guest: &Guest, subcommand: &str) -> HostResult<String> {
     run_read_only_command(&[&VIRSH[..], &[subcommand, &guest.uuid]].concat())
+}
+
+/// The URI of the libvirt daemon on another host.
+pub(super) fn remote_uri(transport: Connect, address: IpAddr) -> String {
+    let scheme = match transport {
+        Connect::Ssh => "ssh",
+        Connect::Tls => "tls",
+        Connect::Tcp => "tcp",
+    };
+    format!("qemu+{scheme}://{}/system", uri_host(address))
+}
+
+fn uri_host(address: IpAddr) -> String {
+    match address {
+        IpAddr::V4(address) => address.to_string(),
+        IpAddr::V6(address) => format!("[{address}]"),
+    }
 }
 
 /// A console of a running guest. Only root can open it.
@@ -72,12 +81,12 @@ fn device_path(domain: &Document<'_>, element: &str, kind: &str, attribute: &str
 }
 
 /// The text of an element right below `<domain>`.
-fn element_text(xml: &str, name: &str) -> Option<String> {
+pub(super) fn element_text(xml: &str, name: &str) -> Option<String> {
     let domain = Document::parse(xml).ok()?;
     Some(domain.root_element().children().find(|node| node.has_tag_name(name))?.text()?.trim().to_owned())
 }
 
-fn domain_xml_has_guest_uuid(xml: &str, guest: &Guest) -> bool {
+pub(super) fn domain_xml_has_guest_uuid(xml: &str, guest: &Guest) -> bool {
     element_text(xml, "uuid").is_some_and(|uuid| uuid.eq_ignore_ascii_case(&guest.uuid))
 }
 
@@ -107,6 +116,11 @@ pub(super) fn check_host_can_run_guest(guest: &Guest, start_kind: GuestStartKind
     Ok(())
 }
 
+fn is_listed_as_running(guest: &Guest) -> bool {
+    let uuids = run_read_only_command(&[&VIRSH[..], &["list", "--uuid"]].concat());
+    uuids.is_ok_and(|uuids| uuids.split_whitespace().any(|uuid| uuid == guest.uuid))
+}
+
 fn available_memory_mib(meminfo: &str) -> Option<u64> {
     let available_kib =
         meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next())?;
@@ -115,7 +129,7 @@ fn available_memory_mib(meminfo: &str) -> Option<u64> {
 
 impl LocalGuestHost {
     /// Runs a subcommand of `virsh` that changes something.
-    fn virsh(&self, args: &[&str]) -> HostResult {
+    pub(super) fn virsh(&self, args: &[&str]) -> HostResult {
         self.run_with_journal_entry(&[&VIRSH[..], args].concat())
     }
 
@@ -123,19 +137,12 @@ impl LocalGuestHost {
         match request {
             LibvirtRequest::Create => self.create(guest),
             LibvirtRequest::Resume => virsh_on_guest(guest, "resume").map(drop),
-            LibvirtRequest::Shutdown => virsh_on_guest(guest, "shutdown").map(drop),
+            LibvirtRequest::Shutdown => guest_agent::shut_down(guest),
             LibvirtRequest::AbortMove => virsh_on_guest(guest, "domjobabort").map(drop),
             LibvirtRequest::Undefine => self.undefine(guest),
             LibvirtRequest::Resize(volume, size) => self.resize_drive(guest, volume, size),
+            LibvirtRequest::ChangeMedia(cdroms) => self.change_media(guest, cdroms),
         }
-    }
-
-    fn resize_drive(&self, guest: &Guest, volume: &GuestVolume, size: SizeMib) -> HostResult {
-        let path = volume.record.location.source_path(&volume.id);
-        let Some(drive) = list_drives(guest)?.into_iter().find(|drive| drive.source == path) else {
-            return Err(HostError::DomainLacksDrive { path });
-        };
-        self.virsh(&["blockresize", &guest.uuid, &drive.target, &format!("{}B", size.bytes())])
     }
 
     /// Starts a paused, transient domain from the rendered XML.
@@ -152,71 +159,12 @@ impl LocalGuestHost {
         match self.virsh(&["create", "--paused", &path]) {
             // libvirt has not noticed yet that the guest's previous QEMU process is gone. Destroy the domain, and try
             // again.
-            Err(error) if error.program_output_contains(DOMAIN_ALREADY_ACTIVE_MESSAGE) => {
+            Err(_) if is_listed_as_running(guest) && processes::qemu_processes_with_uuid(&guest.uuid)?.is_empty() => {
                 virsh_on_guest(guest, "destroy").ok();
                 self.virsh(&["create", "--paused", &path])
             }
             result => result,
         }
-    }
-
-    /// Removes the guest's stored domain, if it has one. Fails if another domain has the guest's name, because that
-    /// domain probably uses the guest's disks.
-    fn undefine(&self, guest: &Guest) -> HostResult {
-        let name = self.guest_name();
-        for qemu in processes::list_qemu_processes()? {
-            if qemu.name == name && qemu.uuid != guest.uuid {
-                return Err(HostError::DomainNameTaken { guest: name.to_owned(), uuid: qemu.uuid });
-            }
-        }
-        let Some(entries) = with_path_context(DEFINED_DOMAINS_DIR, none_if_missing(fs::read_dir(DEFINED_DOMAINS_DIR)))?
-        else {
-            return Ok(());
-        };
-        for entry in entries {
-            let path = with_path_context(DEFINED_DOMAINS_DIR, entry)?.path();
-            if path.extension().is_none_or(|extension| extension != "xml") {
-                continue;
-            }
-            let Some(xml) = read_if_exists(&path)? else { continue };
-            if domain_xml_has_guest_uuid(&xml, guest) {
-                self.undefine_persistent_domain(guest, &path, &xml)?;
-            } else if element_text(&xml, "name").as_deref() == Some(name) {
-                let uuid = element_text(&xml, "uuid").unwrap_or_default();
-                return Err(HostError::DomainNameTaken { guest: name.to_owned(), uuid });
-            }
-        }
-        Ok(())
-    }
-
-    /// Backs up and undefines the guest's persistent domain, so that libvirt never starts the guest by itself. If
-    /// undefining would delete the TPM state, this only disables the domain's autostart.
-    fn undefine_persistent_domain(&self, guest: &Guest, path: &Path, xml: &str) -> HostResult {
-        let backup_path = format!("{GUEST_MEDIA_DIR}/{}.undefined.xml", self.guest_name());
-        with_path_context(&backup_path, fs::create_dir_all(GUEST_MEDIA_DIR))?;
-        with_path_context(&backup_path, fs::copy(path, &backup_path))?;
-        if tpm::lacks_persistent_tpm_state(xml) && !processes::qemu_processes_with_uuid(&guest.uuid)?.is_empty() {
-            return self.disable_autostart(guest);
-        }
-        if let Err(error) = self.virsh(&["undefine", "--keep-nvram", "--keep-tpm", &guest.uuid]) {
-            if !error.program_output_contains(KEEP_TPM_UNSUPPORTED_MESSAGE) {
-                return Err(error);
-            }
-            if tpm::lacks_persistent_tpm_state(xml) {
-                return self.disable_autostart(guest);
-            }
-            self.virsh(&["undefine", "--keep-nvram", &guest.uuid])?;
-        }
-        tracing::info!(
-            guest = self.guest_name(),
-            kept = backup_path,
-            "backed up and undefined the guest's persistent libvirt domain"
-        );
-        Ok(())
-    }
-
-    fn disable_autostart(&self, guest: &Guest) -> HostResult {
-        self.virsh(&["autostart", "--disable", &guest.uuid])
     }
 
     /// Starts `virsh migrate` in the background. [`Self::read_last_migration`] returns the result later.
@@ -227,18 +175,10 @@ impl LocalGuestHost {
         if guest.has_custom_domain && tpm::lacks_persistent_tpm_state(&virsh_on_guest(guest, "dumpxml")?) {
             return Err(HostError::MigrationWouldDeleteTpmState { guest: self.guest_name().to_owned() });
         }
-        let destination_host = match self.address_of(destination)? {
-            IpAddr::V4(address) => address.to_string(),
-            IpAddr::V6(address) => format!("[{address}]"),
-        };
+        let address = self.address_of(destination)?;
         let transport = self.network().connect;
-        let scheme = match transport {
-            Connect::Ssh => "ssh",
-            Connect::Tls => "tls",
-            Connect::Tcp => "tcp",
-        };
-        let libvirt_uri = format!("qemu+{scheme}://{destination_host}/system");
-        let migration_data_uri = format!("tcp://{destination_host}");
+        let libvirt_uri = remote_uri(transport, address);
+        let migration_data_uri = format!("tcp://{}", uri_host(address));
         let lock_file = self.state_file(MIGRATION_ID_FILE).to_string_lossy().into_owned();
 
         let mut args = [&["sh", "-c", RUN_IN_BACKGROUND_SCRIPT, &lock_file][..], &VIRSH].concat();
@@ -256,7 +196,7 @@ impl LocalGuestHost {
         }
         // libvirt recognizes only some kinds of shared storage, and refuses to migrate with others. Skipping its check
         // is safe here, because the destination host has checked all disks of the manifest.
-        if has_only_manifest_disks(guest)? {
+        if drives::has_only_manifest_disks(guest)? {
             args.push("--unsafe");
         }
         args.extend([guest.uuid.as_str(), &libvirt_uri]);
@@ -290,43 +230,4 @@ impl LocalGuestHost {
         };
         Ok(Some((migration_id, MigrationProgress::Ended(result))))
     }
-}
-
-/// Whether all drives of a running guest are disks of its manifest. A custom domain can add others.
-fn has_only_manifest_disks(guest: &Guest) -> HostResult<bool> {
-    if !guest.has_custom_domain {
-        return Ok(true);
-    }
-    let declared_paths: Vec<String> = guest.disks.iter().map(|(id, disk)| disk.location.source_path(id)).collect();
-    Ok(list_drives(guest)?.iter().all(|drive| declared_paths.contains(&drive.source)))
-}
-
-/// A `<disk>` of a domain.
-struct Drive {
-    /// The device name in the guest, such as `vda`.
-    target: String,
-    /// The file, block device or Ceph image on the host that backs the drive.
-    source: String,
-}
-
-/// The drives of a running guest, without its CD-ROMs.
-fn list_drives(guest: &Guest) -> HostResult<Vec<Drive>> {
-    let xml = virsh_on_guest(guest, "dumpxml")?;
-    let domain = Document::parse(&xml).map_err(HostError::InvalidDomainXml)?;
-    let mut drives = Vec::new();
-    for node in domain.descendants() {
-        if node.has_tag_name("disk") && node.attribute("device") != Some("cdrom") {
-            drives.push(Drive {
-                target: child_attribute(node, "target", &["dev"]),
-                source: child_attribute(node, "source", &["file", "dev", "name"]),
-            });
-        }
-    }
-    Ok(drives)
-}
-
-/// The value of the first of `attributes` that the child `element` has. Empty if there is no such child or attribute.
-fn child_attribute(parent: Node<'_, '_>, element: &str, attributes: &[&str]) -> String {
-    let Some(child) = parent.children().find(|node| node.has_tag_name(element)) else { return String::new() };
-    attributes.iter().find_map(|name| child.attribute(*name)).unwrap_or_default().to_owned()
 }

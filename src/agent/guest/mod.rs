@@ -3,8 +3,14 @@
 //!
 //! libvirt, LVM, Ceph and DRBD are used through their command-line tools, so that hafen links none of them.
 
+mod backup;
+mod cloud_init;
+mod definitions;
 mod drbd;
+mod drives;
 mod error;
+pub mod guest_agent;
+pub mod host_check;
 mod images;
 mod libvirt;
 pub mod processes;
@@ -21,15 +27,15 @@ use super::cgroup::ActionCgroupHandle;
 use super::command::{self, CommandFailure, block_on};
 use super::files::none_if_missing;
 use super::journal::{JournalledOperation, OperationJournal};
-use super::process::{OutputCapture, Program};
+use super::process::{MAX_METADATA_BYTES, OutputCapture, Program};
 use error::HostResult;
 use hafen_fs::FileMode;
 use hafen_guest::{
-    DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestResult, GuestStartKind, GuestVolume, LibvirtRequest,
-    MigrationProgress, VolumeCreationStage, VolumeInfo,
+    BackupHost, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestResult, GuestStartKind, GuestVolume,
+    LibvirtRequest, MigrationProgress, VolumeCreationStage, VolumeInfo,
 };
-use hafen_model::spec::guest::{DiskImage, Guest, GuestNetwork, SizeMib};
-use hafen_model::{ActionKind, ExecStatus, InstanceId, LogIndex, NodeId};
+use hafen_model::spec::guest::{DiskImage, DiskLocation, Guest, GuestNetwork, SizeMib};
+use hafen_model::{ActionKind, ExecStatus, InstanceId, LogIndex, NodeId, Spec};
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -101,16 +107,22 @@ fn run_read_only_command(args: &[&str]) -> HostResult<String> {
     block_on(run_for_output(command::program(args, READ_ONLY_COMMAND_TIMEOUT)))
 }
 
-/// Runs a program that only reads, and parses its standard output as JSON.
-fn run_for_json_output(args: &[&str]) -> HostResult<serde_json::Value> {
+/// Runs a program that only reads, and returns its standard output, which may be long. It is never cut short.
+fn run_for_stdout(args: &[&str]) -> HostResult<String> {
     let program = Program { capture: OutputCapture::StdoutOnly, ..command::program(args, READ_ONLY_COMMAND_TIMEOUT) };
     match block_on(run_for_output(program)) {
-        Ok(text) => {
-            serde_json::from_str(&text).map_err(|cause| HostError::InvalidJson { program: args[0].to_owned(), cause })
-        }
+        Ok(text) if text.len() >= MAX_METADATA_BYTES => Err(HostError::OutputTooLong { program: args[0].to_owned() }),
+        Ok(text) => Ok(text),
+        Err(error @ HostError::ProgramFailed { failure: CommandFailure::TimedOut, .. }) => Err(error),
         // The program's standard error was discarded. Run the program again to get its error message.
         Err(error) => Err(run_read_only_command(args).err().unwrap_or(error)),
     }
+}
+
+/// Runs a program that only reads, and parses its standard output as JSON.
+fn run_for_json_output(args: &[&str]) -> HostResult<serde_json::Value> {
+    serde_json::from_str(&run_for_stdout(args)?)
+        .map_err(|cause| HostError::InvalidJson { program: args[0].to_owned(), cause })
 }
 
 impl LocalGuestHost {
@@ -170,10 +182,13 @@ impl LocalGuestHost {
     /// The address of a node on the link that carries migrations and replication.
     fn address_of(&self, node: &NodeId) -> HostResult<IpAddr> {
         let state = self.cluster.state();
-        let link_index = self.network().link;
-        let address = state.spec().and_then(|spec| spec.nodes.get(node)?.addresses.get(link_index).copied());
-        address.ok_or_else(|| HostError::NoAddressOnLink { node: node.clone(), link: link_index })
+        let address = state.spec().and_then(|spec| host_address(spec, node));
+        address.ok_or_else(|| HostError::NoAddressOnLink { node: node.clone(), link: self.network().link })
     }
+}
+
+fn host_address(spec: &Spec, node: &NodeId) -> Option<IpAddr> {
+    spec.nodes.get(node)?.addresses.get(spec.guests.network.link).copied()
 }
 
 impl GuestHost for LocalGuestHost {
@@ -226,7 +241,14 @@ impl GuestHost for LocalGuestHost {
 
     fn prepare_host(&self, guest: &Guest, start_kind: GuestStartKind) -> GuestResult {
         libvirt::check_host_can_run_guest(guest, start_kind)?;
-        Ok(self.prepare_cdroms_and_tpm(guest)?)
+        self.fetch_cdroms(&guest.cdroms)?;
+        if guest.cloud_init {
+            self.create_cloud_init_seed(guest)?;
+        }
+        if let Some(dir) = &guest.tpm {
+            self.link_tpm_state(guest, dir)?;
+        }
+        Ok(())
     }
 
     fn libvirt(&self, guest: &Guest, request: LibvirtRequest<'_>) -> GuestResult {
@@ -235,6 +257,21 @@ impl GuestHost for LocalGuestHost {
 
     fn is_paused(&self, guest: &Guest) -> GuestResult<bool> {
         Ok(libvirt::virsh_on_guest(guest, "domstate")?.trim() != "running")
+    }
+
+    fn locked_disk(&self, guest: &Guest) -> Option<String> {
+        for (id, disk) in &guest.disks {
+            let path = disk.location.source_path(id);
+            if matches!(disk.location, DiskLocation::Folder(_) | DiskLocation::Device(_)) && processes::is_locked(&path)
+            {
+                return Some(path);
+            }
+        }
+        None
+    }
+
+    fn backups(&self) -> Option<&dyn BackupHost> {
+        Some(self)
     }
 
     fn begin_migration(&self, guest: &Guest, to: &NodeId, migration_id: LogIndex) -> GuestResult {
@@ -290,7 +327,7 @@ impl GuestHost for LocalGuestHost {
     }
 
     fn fetch_image(&self, image: &DiskImage) -> GuestResult<SizeMib> {
-        Ok(images::inspect(&self.fetch_and_verify_image(image)?)?.size)
+        Ok(images::inspect(&self.fetch_and_verify_image(image)?, images::declared_format(image))?.size)
     }
 
     fn write_image(&self, volume: &GuestVolume, image: &DiskImage, report_progress: &dyn Fn(u8)) -> GuestResult {

@@ -89,8 +89,7 @@ pub fn check_file_not_in_use(path: &str) -> HostResult {
             return Err(HostError::InUse { path: path.to_owned(), program: program.trim().to_owned(), pid });
         }
     }
-    // Check the lock only for a regular file: opening a DRBD device could promote it automatically.
-    if file_metadata.is_file() && is_locked(&with_path_context(path, fs::File::open(path))?) {
+    if is_locked(path) {
         return Err(HostError::Locked { path: path.to_owned() });
     }
     Ok(())
@@ -104,7 +103,12 @@ fn has_file_open(process_dir: &Path, file_metadata: &fs::Metadata) -> bool {
 }
 
 /// Whether any process holds a lock on a file. On a file system without locks, the answer is no.
-fn is_locked(file: &fs::File) -> bool {
+pub fn is_locked(path: &str) -> bool {
+    // Look only at a regular file: opening a DRBD device could promote it automatically.
+    if !Path::new(path).is_file() {
+        return false;
+    }
+    let Ok(file) = fs::File::open(path) else { return false };
     let mut lock =
         libc::flock { l_type: libc::F_WRLCK as i16, l_whence: libc::SEEK_SET as i16, l_start: 0, l_len: 0, l_pid: 0 };
     fcntl(file, FcntlArg::F_OFD_GETLK(&mut lock)).is_ok() && lock.l_type != libc::F_UNLCK as i16

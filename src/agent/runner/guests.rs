@@ -6,6 +6,7 @@ use crate::exit_watcher::ProcessDeath;
 use crate::guest::{FENCE_PEER_HANDLER, IMAGE_OPERATION_TIMEOUT, LocalGuestHost, processes};
 use crate::process::pidfd_open;
 use hafen_guest::{GuestClusterView, GuestError, GuestPeerRequest, GuestPeerResponse, GuestResult, Work};
+use hafen_model::spec::guest::DiskImage;
 use hafen_model::{ActionKind, AgentRequest, ExecStatus, InstanceId, ResourceId};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -68,6 +69,15 @@ impl AgentRunner {
             .run_guest_operation(guest, None, move |work| work.answer(&peer_request))
             .await
             .map_err(GuestError::from)?
+    }
+
+    /// Fetches these CD-ROMs, and puts those of the target into the drives of a running guest.
+    pub async fn change_guest_media(&self, guest: &ResourceId, cdroms: Vec<DiskImage>) -> GuestResult {
+        let cluster = self.inner.guests.cluster.get().ok_or(GuestRunError::ClusterViewNotSet)?;
+        let host = self.inner.local_guest_host(cluster, guest);
+        // A download may take an hour, so it must not hold the lock that a stop or a migration needs.
+        tokio::task::spawn_blocking(move || host.fetch_cdroms(&cdroms)).await.map_err(GuestRunError::from)??;
+        self.inner.run_guest_operation(guest, None, |work| work.change_media()).await?
     }
 
     /// Takes down this node's DRBD resources for the disks of a guest.

@@ -12,6 +12,7 @@ mod disks;
 pub mod drain_return;
 pub mod fence_check;
 pub mod fencing;
+mod guests;
 pub mod last_backend;
 mod names;
 mod overrides;
@@ -108,6 +109,10 @@ fn build_commands(state: &State, request: &OperateRequest, operator: &str) -> Re
         Operation::Rejoin { resource, node } => {
             Ok(ReplicasOnNode::resolve(state, resource, node)?.rejoin(request, operator))
         }
+        Operation::RebootGuest { resource } => guests::reboot(&override_request, resource),
+        Operation::PowerOffGuest { resource } => guests::power_off(&override_request, resource),
+        Operation::BackUpGuest { resource } => guests::back_up(state, resource, operator),
+        Operation::CheckHosts => guests::check_hosts(state),
         Operation::DestroyDisk { disk } => {
             disks::prepare_disk_decision(state, request, disk, OperatorDiskDecision::Destroy, operator)
         }

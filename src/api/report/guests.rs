@@ -1,11 +1,11 @@
 //! Builds the API views of guests and their disks, and describes how a commit would affect them.
 
 use super::problems;
-use crate::types::{DiskView, GuestState, GuestView, Problem, ResourceView};
+use crate::types::{BackupView, DiskView, GuestBackupView, GuestState, GuestView, Problem, ProblemKind, ResourceView};
 use crate::{ApiError, ErrorCode};
-use hafen_model::spec::guest::DiskLocation;
+use hafen_model::spec::guest::{DiskLocation, Guest};
 use hafen_model::{DiskId, NodeId, ResourceId, Spec};
-use hafen_state::{Claim, DiskRecord, Phase, State};
+use hafen_state::{Claim, DiskRecord, GuestRecord, Phase, State};
 
 /// The node on which a guest runs.
 pub fn node_running_guest(state: &State, name: &ResourceId) -> Result<NodeId, ApiError> {
@@ -55,6 +55,8 @@ fn guest_view(spec: &Spec, state: &State, name: &ResourceId) -> Option<GuestView
     let guest = state.effective_guest_settings(name)?;
     let node = node_running_guest(state, name).ok();
     let claim = node.as_ref().and_then(|node| state.claim_on(name, node));
+    let no_record = GuestRecord::default();
+    let record = state.guest_record(name).unwrap_or(&no_record);
     let disks = guest.disks.iter().map(|(id, disk)| match &disk.location {
         DiskLocation::Device(path) => path.clone(),
         DiskLocation::Folder(_) | DiskLocation::Volume { .. } | DiskLocation::Rbd(_) => id.to_string(),
@@ -69,7 +71,53 @@ fn guest_view(spec: &Spec, state: &State, name: &ResourceId) -> Option<GuestView
         awaits: state.pending_guest_changes(spec, name),
         problem: None,
         reason: None,
+        addresses: record.addresses.iter().map(ToString::to_string).collect(),
+        hardware_version: Some(guest.hardware_version.number()),
+        backup: spec.guests.all.get(name)?.backup.as_ref().map(|_| backup_view(record)),
     })
+}
+
+fn backup_view(record: &GuestRecord) -> GuestBackupView {
+    let last = record.last_backup.clone();
+    let failure = record.failed_backup.as_ref().map(|failed| failed.error.as_deref());
+    GuestBackupView {
+        last: last.map(|last| BackupView { path: last.path, started_ms: last.started_ms, frozen: last.was_frozen }),
+        in_progress: record.is_backup_requested || record.running_backup.is_some(),
+        failure: failure.map(|error| error.unwrap_or("it was aborted, because the guest moved or stopped").to_owned()),
+    }
+}
+
+/// The backups that have failed, and the CD-ROMs that could not be changed. An aborted backup is only repeated.
+pub(crate) fn guest_problems(spec: &Spec, state: &State) -> Vec<ProblemKind> {
+    let mut problems = Vec::new();
+    for (name, guest) in &spec.guests.all {
+        let Some(record) = state.guest_record(name) else { continue };
+        if let Some(error) = record.failed_backup.as_ref().and_then(|failed| failed.error.clone())
+            && guest.backup.is_some()
+        {
+            problems.push(ProblemKind::BackupFailed { guest: name.clone(), error });
+        }
+        if let Some(error) = record.media_error.clone()
+            && state.started_guests.get(name).is_some_and(|started| guest.cdroms_to_insert(started).is_some())
+        {
+            problems.push(ProblemKind::MediaChangeFailed { guest: name.clone(), error });
+        }
+    }
+    problems
+}
+
+/// Warns of guests that a backup has frozen, and whose agent has not confirmed the thaw.
+pub(crate) fn frozen_guest_warnings(state: &State) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, record) in &state.guest_records.guests {
+        if record.may_be_frozen && record.running_backup.is_none() {
+            warnings.push(format!(
+                "{name} may still be frozen for a backup, because its agent does not answer; if it cannot write, run \
+                 `hafen vm reboot {name}`"
+            ));
+        }
+    }
+    warnings
 }
 
 fn guest_state(claim: Option<&Claim>) -> GuestState {
@@ -125,7 +173,7 @@ fn disk_faults(disk_record: &DiskRecord) -> Vec<String> {
 /// Starts and stops are not included.
 pub fn describe_guest_changes(next_spec: &Spec, state: &State) -> Vec<String> {
     let mut notes = Vec::new();
-    for name in next_spec.guests.all.keys() {
+    for (name, guest) in &next_spec.guests.all {
         // A guest whose start is being retried does not keep running, and gets the changes with the next attempt.
         let is_running = state.claims_of(name).any(|(_, claim)| claim.is_running() || claim.phase.is_migrating());
         if is_running && let Some(changes) = state.pending_guest_changes(next_spec, name) {
@@ -133,9 +181,37 @@ pub fn describe_guest_changes(next_spec: &Spec, state: &State) -> Vec<String> {
                 "{name} keeps running and gets {changes} at its next start; run `hafen vm reboot {name}` to apply this"
             ));
         }
+        if is_running && state.started_guests.get(name).is_some_and(|started| guest.cdroms_to_insert(started).is_some())
+        {
+            notes.push(format!("the CD-ROMs of {name} are changed while it runs"));
+        }
+        notes.extend(initial_content_notes(state, name, guest));
     }
     for (id, disk_record) in &state.disks {
         notes.extend(disk_change_note(next_spec, id, disk_record));
+    }
+    notes
+}
+
+/// Names the disks that a commit creates, and the changes that have no effect because they apply only to a new disk.
+fn initial_content_notes(state: &State, name: &ResourceId, guest: &Guest) -> Vec<String> {
+    let current_guest = state.spec().and_then(|spec| spec.guests.all.get(name));
+    let is_created = |id: &DiskId| state.disks.get(id).is_some_and(|record| record.created);
+    let mut notes = Vec::new();
+    for (id, disk) in guest.disks.iter().filter(|(_, disk)| !matches!(disk.location, DiskLocation::Device(_))) {
+        let current_disk = current_guest.and_then(|guest| guest.disks.get(id));
+        let backup = disk.image.as_ref().filter(|image| image.is_backup());
+        if !state.disks.contains_key(id) {
+            let size = disk.size.map(|size| format!(" with {size}")).unwrap_or_default();
+            let origin = backup.map(|backup| format!(", from {}", backup.from)).unwrap_or_default();
+            notes.push(format!("disk {id} is created {}{size}{origin}", disk.location));
+        } else if is_created(id) && backup.is_some() && backup != current_disk.and_then(|disk| disk.image.as_ref()) {
+            notes.push(format!("disk {id} exists and keeps its data; `restore` needs a disk with a new name"));
+        }
+    }
+    let has_booted = state.started_guests.get(name).is_some_and(|started| started.cloud_init);
+    if has_booted && current_guest.is_some_and(|current| current.login_digest != guest.login_digest) {
+        notes.push(format!("cloud-init reads `login` only at the first boot, so change the keys inside {name} too"));
     }
     notes
 }

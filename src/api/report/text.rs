@@ -222,6 +222,10 @@ pub fn button_label_and_cli_command(operation: &Operation) -> (String, String) {
         Operation::AcceptDisk { disk, node } => {
             (format!("Accept the copy of {disk} on {node}"), format!("vm disk accept {disk} --on {node}"))
         }
+        Operation::RebootGuest { resource } => (format!("Reboot {resource}"), format!("vm reboot {resource}")),
+        Operation::PowerOffGuest { resource } => (format!("Force {resource} off"), format!("vm power-off {resource}")),
+        Operation::BackUpGuest { resource } => (format!("Back up {resource}"), format!("vm backup {resource}")),
+        Operation::CheckHosts => ("Check the hosts".into(), "vm check".into()),
         Operation::AdoptDisk { disk } => (format!("Adopt {disk}"), format!("vm disk adopt {disk}")),
         Operation::Promote { resource, node, accept_loss } => {
             let option = if *accept_loss { " --accept-loss" } else { "" };

@@ -26,6 +26,67 @@ pub struct GuestView {
     /// Why a guest without a problem is not running, such as the operator who stopped it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The IP addresses that the guest's agent has last reported. The guest can put any address here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<String>,
+    /// The guest's `hardwareVersion`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hardware_version: Option<u8>,
+    /// Absent if the guest's document has no `backup`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<GuestBackupView>,
+}
+
+/// The backups of a virtual machine. Times are in ms since 1970.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct GuestBackupView {
+    /// The last complete backup.
+    pub last: Option<BackupView>,
+    /// Whether a backup is requested or running.
+    pub in_progress: bool,
+    /// Why the last attempt has not succeeded. Null if it has.
+    pub failure: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupView {
+    /// The directory with one qcow2 file for each disk.
+    pub path: String,
+    /// The moment that the backup shows.
+    pub started_ms: u64,
+    /// Whether the guest's agent had frozen its file systems. Otherwise they are as after a power cut.
+    pub frozen: bool,
+}
+
+impl GuestBackupView {
+    /// The state of the backups in one line. `format_age` says how long ago a time was.
+    pub fn words(&self, format_age: impl Fn(u64) -> String) -> String {
+        let mut text = match &self.last {
+            Some(last) => format!("backed up {} ago", format_age(last.started_ms)),
+            None => "no backup yet".to_owned(),
+        };
+        if self.in_progress {
+            text += ", a backup is in progress";
+        } else if self.failure.is_some() {
+            text += ", the last attempt did not succeed";
+        }
+        text
+    }
+}
+
+/// What a node has found when it checked itself as a host of virtual machines.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct HostView {
+    pub node: String,
+    /// Whether the node is online, and has checked itself since the last `hafen vm check`.
+    pub checked: bool,
+    /// What would keep a guest from starting or from moving live, each with its next step.
+    pub findings: Vec<String>,
+    /// The free space of each directory and volume group that holds disks or backups.
+    pub free_space_mib: std::collections::BTreeMap<String, u64>,
 }
 
 impl GuestView {
@@ -80,7 +141,7 @@ impl DiskView {
     }
 }
 
-/// The answer of `hafen vm list` and `hafen vm disk list`.
+/// The answer of `hafen vm list`, `hafen vm disk list` and `hafen vm check`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GuestsView {
@@ -90,4 +151,6 @@ pub struct GuestsView {
     pub kind: super::GuestsKind,
     pub guests: Vec<GuestView>,
     pub disks: Vec<DiskView>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<HostView>,
 }

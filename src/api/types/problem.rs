@@ -30,17 +30,32 @@ impl From<ProblemKind> for Problem {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProblemKind {
     /// A node that should be online is not, or is about to be fenced.
-    NodeLost { node: String, loss: NodeLoss },
+    NodeLost {
+        node: String,
+        loss: NodeLoss,
+    },
     /// `node`, which builds the status, has no leader, and silent voters are not the reason.
-    NoLeader { node: String, cause: NoLeaderCause },
+    NoLeader {
+        node: String,
+        cause: NoLeaderCause,
+    },
     /// A node sends heartbeats, but does not keep up with the log.
     NodeLagging(NodeLag),
     /// A node has a new boot, and the log still counts the previous one as online.
-    NodeRebooted { node: String },
+    NodeRebooted {
+        node: String,
+    },
     /// `node` is the only voter of a pair, although its peer is not lost.
-    PairAlone { node: NodeId, peer: NodeId, next_step: Option<String> },
+    PairAlone {
+        node: NodeId,
+        peer: NodeId,
+        next_step: Option<String>,
+    },
     /// Some links to an online node are down.
-    LinksDown { node: String, links: Vec<u32> },
+    LinksDown {
+        node: String,
+        links: Vec<u32>,
+    },
 
     /// Recorded failures keep an instance from running.
     InstanceFailed {
@@ -58,49 +73,125 @@ pub enum ProblemKind {
         fix_command: Option<String>,
     },
     /// An instance cannot continue without an operator, and has no recorded failure.
-    InstanceBlocked { instance: String, reason: String, suggestion: Option<String> },
+    InstanceBlocked {
+        instance: String,
+        reason: String,
+        suggestion: Option<String>,
+    },
     /// An instance does not run. What it waits for is not reported as a separate problem.
-    InstanceWaiting { instance: String, reason: String, suggestion: Option<String> },
+    InstanceWaiting {
+        instance: String,
+        reason: String,
+        suggestion: Option<String>,
+    },
     /// Instances of a promotable clone run, but none is promoted. `suggestion` says how the last primary can return.
-    NotPromoted { resource: ResourceId, reason: String, suggestion: Option<String> },
+    NotPromoted {
+        resource: ResourceId,
+        reason: String,
+        suggestion: Option<String>,
+    },
     /// hafen chooses the primary of a resource, there has never been one, and no Location says where it should be.
-    NoFirstPrimary { resource: ResourceId },
+    NoFirstPrimary {
+        resource: ResourceId,
+    },
     /// The config files of a resource or of a Files document are not in effect on a node.
-    ConfigFiles { message: String, suggestion: Option<String> },
+    ConfigFiles {
+        message: String,
+        suggestion: Option<String>,
+    },
     /// A node lacks the agent of a resource, or something that the agent needs, so it could not take the resource over.
     /// `probe_text` is the agent's explanation, and may be empty.
-    AgentMissing { resource: ResourceId, node: NodeId, probe_text: String },
+    AgentMissing {
+        resource: ResourceId,
+        node: NodeId,
+        probe_text: String,
+    },
 
     /// An instance has failed with the new version, so the other instances of its clone keep the previous one.
-    UpdateHalted { clone: ResourceId, halt: hafen_state::UpdateHalt, can_roll_back: bool },
+    UpdateHalted {
+        clone: ResourceId,
+        halt: hafen_state::UpdateHalt,
+        can_roll_back: bool,
+    },
     /// Too few instances of a clone run for one of them to be updated.
-    UpdateStalled { clone: ResourceId, at_least: u32 },
+    UpdateStalled {
+        clone: ResourceId,
+        at_least: u32,
+    },
     /// An instance runs, but fails the check of its Balancer.
-    BackendDown { balancer: ResourceId, resource: ResourceId, node: NodeId, port: u16, last_check: String },
+    BackendDown {
+        balancer: ResourceId,
+        resource: ResourceId,
+        node: NodeId,
+        port: u16,
+        last_check: String,
+    },
     /// Backends of a Balancer run, but none of them passes its check.
-    AllBackendsDown { balancer: ResourceId, resource: ResourceId, last_check: String },
+    AllBackendsDown {
+        balancer: ResourceId,
+        resource: ResourceId,
+        last_check: String,
+    },
     /// These nodes serve a certificate that has expired.
-    CertificateExpired { balancer: ResourceId, nodes: Vec<String>, expires_ms: u64 },
+    CertificateExpired {
+        balancer: ResourceId,
+        nodes: Vec<String>,
+        expires_ms: u64,
+    },
 
     /// A previous primary may have writes that the current one lacks.
-    ReplicaDiverged { resource: ResourceId, node: NodeId },
+    ReplicaDiverged {
+        resource: ResourceId,
+        node: NodeId,
+    },
     /// A running replica could not take over from the primary.
-    ReplicaBehind { resource: ResourceId, node: NodeId, reason: ReplicaBehindReason },
+    ReplicaBehind {
+        resource: ResourceId,
+        node: NodeId,
+        reason: ReplicaBehindReason,
+    },
     /// The primary is the only running replica, so nothing could take over from it. `suggestion` says how to let
     /// another node run one.
-    NoReplica { resource: ResourceId, primary: NodeId, suggestion: Option<String> },
+    NoReplica {
+        resource: ResourceId,
+        primary: NodeId,
+        suggestion: Option<String>,
+    },
     /// No online node is known to have all writes, so no replica is promoted. Promoting the node `candidate` would lose
     /// the fewest writes.
-    NoCurrentReplica { resource: ResourceId, newest_data_on: Option<NodeId>, candidate: NodeId },
+    NoCurrentReplica {
+        resource: ResourceId,
+        newest_data_on: Option<NodeId>,
+        candidate: NodeId,
+    },
 
     /// The latest fencing attempt failed, or its outcome is unknown. The node is not lost. `level` counts from 1.
-    FencingFailed { node: String, level: u32, error: Option<String> },
+    FencingFailed {
+        node: String,
+        level: u32,
+        error: Option<String>,
+    },
     /// The listed nodes cannot use a fencing device. `reason` is the error that the first of them reported.
-    DeviceUnusable { device: String, nodes: Vec<String>, reason: String },
+    DeviceUnusable {
+        device: String,
+        nodes: Vec<String>,
+        reason: String,
+    },
     /// Fencing is disabled in a cluster with several nodes that run resources.
     FencingDisabled,
+    BackupFailed {
+        guest: ResourceId,
+        error: String,
+    },
+    /// The CD-ROMs of the target could not be put into a running guest.
+    MediaChangeFailed {
+        guest: ResourceId,
+        error: String,
+    },
     /// These nodes may need a secret that is not encrypted for them.
-    CannotDecrypt { nodes: Vec<String> },
+    CannotDecrypt {
+        nodes: Vec<String>,
+    },
     /// These fencing levels, counted from 1, were neither tested nor declared to work. The one whose test disturbs the
     /// fewest services comes first.
     FencingUntested {
@@ -110,22 +201,44 @@ pub enum ProblemKind {
     },
 
     /// The target was not confirmed in time. There is an earlier good commit to roll back to.
-    TargetUnconfirmed { reason: String },
+    TargetUnconfirmed {
+        reason: String,
+    },
     /// The target was not confirmed in time, and no earlier target was good.
-    NoGoodTarget { reason: String },
+    NoGoodTarget {
+        reason: String,
+    },
     /// The cluster rolled back from the revision that `main` still points to.
-    RolledBack { revision: Revision, reason: String },
+    RolledBack {
+        revision: Revision,
+        reason: String,
+    },
     /// The git server (such as GitHub or GitLab) does not accept the commit statuses that hafen reports.
-    ForgeUnreachable { provider: Provider, since_ms: u64, reason: String },
+    ForgeUnreachable {
+        provider: Provider,
+        since_ms: u64,
+        reason: String,
+    },
     /// Several attempts to send notifications to this receiver have failed.
-    ReceiverFailing { receiver: String, error: String },
+    ReceiverFailing {
+        receiver: String,
+        error: String,
+    },
 
     /// A disk of a guest has replicas that are unusable or have errors.
-    DiskFaulty { disk: String, faults: Vec<String> },
+    DiskFaulty {
+        disk: String,
+        faults: Vec<String>,
+    },
     /// An open alarm. `needs_ack` is true if it ends only when an operator acknowledges it.
-    Alarm { message: String, needs_ack: bool },
+    Alarm {
+        message: String,
+        needs_ack: bool,
+    },
     /// A warning of the local daemon that exists only as a message, such as a clock that is off.
-    Condition { message: String },
+    Condition {
+        message: String,
+    },
 }
 
 /// Why a node has no leader, if silent voters are not the reason.

@@ -155,6 +155,20 @@ pub enum Operation {
     AdoptDisk {
         disk: String,
     },
+    /// Shuts a virtual machine down and starts it again, which applies its pending changes.
+    RebootGuest {
+        resource: String,
+    },
+    /// Like `stop`, but ends a virtual machine without a shutdown.
+    PowerOffGuest {
+        resource: String,
+    },
+    /// Backs up a running virtual machine into the directory that its document names.
+    BackUpGuest {
+        resource: String,
+    },
+    /// Makes all nodes check whether they could run and take over virtual machines.
+    CheckHosts,
     /// Promotes the replica on this node. The clone must have `promoteIf`.
     #[serde(rename_all = "camelCase")]
     Promote {

@@ -62,8 +62,8 @@ pub struct StatusView {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs_operator: Vec<OperatorTask>,
     /// Risks that do not degrade the cluster: secret files that differ between nodes or that all users can read,
-    /// certificates of Balancers that expire soon, services with deleted libraries, and an upgrade or a renewal of keys
-    /// that is not finished.
+    /// certificates of Balancers that expire soon, services with deleted libraries, the findings of `hafen vm check`,
+    /// and an upgrade or a renewal of keys that is not finished.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The Balancers, sorted by name.
@@ -78,6 +78,9 @@ pub struct StatusView {
     /// The disks of the virtual machines, including disks that no manifest refers to any more.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<super::DiskView>,
+    /// The nodes as hosts of virtual machines. Empty until the cluster has one, or `hafen vm check` has run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<super::HostView>,
     /// The fencing devices and the results of their periodic checks, sorted by name.
     #[serde(default)]
     pub devices: Vec<DeviceView>,

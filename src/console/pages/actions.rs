@@ -108,7 +108,7 @@ impl ConsoleAction {
                 }
             }
             Operation::Ban { resource, .. } => Operation::Unmove { resource },
-            Operation::Stop { resource } => Operation::Start { resource },
+            Operation::Stop { resource } | Operation::PowerOffGuest { resource } => Operation::Start { resource },
             Operation::Start { resource } if has_stop_override(cached_status, &resource) => {
                 Operation::Stop { resource }
             }
@@ -127,6 +127,9 @@ impl ConsoleAction {
             | Operation::DestroyDisk { .. }
             | Operation::AcceptDisk { .. }
             | Operation::AdoptDisk { .. }
+            | Operation::RebootGuest { .. }
+            | Operation::BackUpGuest { .. }
+            | Operation::CheckHosts
             | Operation::Promote { .. }
             | Operation::Rejoin { .. }
             | Operation::RollingRestart { .. }

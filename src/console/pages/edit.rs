@@ -37,6 +37,9 @@ pub struct EditQuery {
     /// An earlier commit from which the editor takes the file's initial text.
     #[serde(rename = "from")]
     pub earlier_revision: Option<String>,
+    /// Whether the editor opens with the selected document removed.
+    #[serde(rename = "remove")]
+    pub removes_document: Option<bool>,
     /// Whether the file is new, and not in git yet.
     #[serde(rename = "new")]
     pub is_new_file: Option<bool>,

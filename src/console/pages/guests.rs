@@ -1,17 +1,18 @@
-//! The pages about guests: their list, one guest with its screen, and the form for a new one.
+//! The pages about guests: their list, and one guest with its screen.
 
 use super::actions::{has_stop_override, move_form_url};
 use super::cluster::suggested_steps_list;
+use super::edit::EditQuery;
 use super::layout::Page;
-use super::widgets::{PageContext, icon, operation_button, page_header_with_icon, render_backticks_as_code, section};
-use hafen_api::report::text::button_label_and_cli_command;
+use super::widgets::{
+    PageContext, icon, operation_button, page_header_with_icon, render_backticks_as_code, section, time_element,
+};
+use hafen_api::report::text::{button_label_and_cli_command, parse_file_and_line};
 use hafen_api::transport::backend::GuestConsoleKind;
 use hafen_api::types::{DiskView, GuestState, GuestView, Operation, OverviewView};
-use hafen_model::spec::guest::{DiskLocation, SizeMib};
-use hafen_model::{Kind, Spec};
+use hafen_model::Kind;
+use hafen_model::spec::guest::SizeMib;
 use maud::{DOCTYPE, Markup, html};
-use serde::Deserialize;
-use std::collections::BTreeSet;
 
 pub const GUESTS_PATH: &str = "/machines";
 
@@ -69,6 +70,7 @@ fn has_suggested_steps(overview: &OverviewView, guest: &GuestView) -> bool {
 pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
     let status = &ctx.cached_status.status;
     let orphaned_disks: Vec<&DiskView> = status.disks.iter().filter(|disk| disk.kept_since_ms.is_some()).collect();
+    let host_findings: Vec<&String> = status.hosts.iter().flat_map(|host| &host.findings).collect();
     let orphaned_disk_table = html! {
         table.facts.guests { @for disk in &orphaned_disks { tr {
             th scope="row" { (disk.name) }
@@ -86,7 +88,7 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
             @else { table.facts.guests {
                 thead {
                     tr {
-                        @for title in ["Name", "Node", "Size", "Disks"] { th scope="col" { (title) } }
+                        @for title in ["Name", "Node", "Addresses", "Size", "Disks"] { th scope="col" { (title) } }
                         th scope="col" { span.vh { "Actions" } }
                     }
                 }
@@ -100,6 +102,7 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
                         }
                         (cause_paragraph(guest))
                     }
+                    td { @for address in &guest.addresses { p { (address) } } }
                     td { (guest.cpus) " CPU, " (SizeMib(guest.memory_mib)) }
                     td {
                         @for (name, disk) in guest_disks(ctx, guest) {
@@ -114,6 +117,11 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
                     } } }
                 } } }
             } }
+            @if !host_findings.is_empty() {
+                (section("Hosts", html! { code.cmd { "hafen vm check" } }, html! {
+                    @for finding in &host_findings { p.cause { (render_backticks_as_code(finding)) } }
+                }))
+            }
             @if !orphaned_disks.is_empty() {
                 (section("Unused disks", html! { "kept after their VM was removed" }, orphaned_disk_table))
             }
@@ -138,10 +146,17 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
         (Some(node), _) => format!("{name} is {} on {node}", guest.state),
         (None, _) => format!("{name} is not running"),
     };
+    let manifest_location = ctx
+        .cached_status
+        .state
+        .spec()
+        .and_then(|spec| spec.origin(Kind::VirtualMachine, name))
+        .map(ToString::to_string);
     let details = html! {
         (cause_paragraph(guest))
         p {
             (guest.cpus) " CPU, " (SizeMib(guest.memory_mib)) ". "
+            @if !guest.addresses.is_empty() { "Addresses: " (guest.addresses.join(", ")) ". " }
             @if let Some(pending_changes) = &guest.awaits { "Pending until the next start: " (pending_changes) ". " }
             a href={ "/s/" (name) } { "Placement and events" }
         }
@@ -150,6 +165,8 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
                 a.b href=(href) { "Move…" }
             }
             (main_operation_button(ctx, guest))
+            (further_operation_buttons(guest))
+            @if let Some(href) = manifest_location.as_deref().and_then(removal_url) { a.b href=(href) { "Delete…" } }
         } }
     };
     let disk_table = html! {
@@ -158,12 +175,6 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
             td { (render_backticks_as_code(&disk.map_or("used as is".into(), DiskView::words))) }
         } } }
     };
-    let manifest_location = ctx
-        .cached_status
-        .state
-        .spec()
-        .and_then(|spec| spec.origin(Kind::VirtualMachine, name))
-        .map(ToString::to_string);
     let content = html! {
         (page_header_with_icon(state_icon(guest), &title, details))
         @if has_suggested_steps(&ctx.cached_status.overview, guest) { (suggested_steps_list(ctx)) }
@@ -171,11 +182,45 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
             (console_section(ctx, guest))
             .stack {
                 (section("Disks", html! {}, disk_table))
+                (backup_section(ctx, guest))
                 (section("Manifest", html! {}, ctx.manifest_line_link(manifest_location.as_deref())))
             }
         }
     };
     Page::new(&title, GUESTS_PATH, content)
+}
+
+fn further_operation_buttons(guest: &GuestView) -> Markup {
+    let resource = || guest.name.clone();
+    let is_running = guest.parsed_state() == Some(GuestState::Running);
+    html! {
+        @if is_running { (operation_button("Reboot…", Operation::RebootGuest { resource: resource() })) }
+        @if guest.node.is_some() { (operation_button("Force stop…", Operation::PowerOffGuest { resource: resource() })) }
+        @if is_running && guest.backup.is_some() {
+            (operation_button("Back up…", Operation::BackUpGuest { resource: resource() }))
+        }
+    }
+}
+
+/// The URL of the editor, with the document at this `file:line:column` removed.
+fn removal_url(location: &str) -> Option<String> {
+    let (file, line) = parse_file_and_line(location)?;
+    Some(EditQuery { document_line: Some(line), removes_document: Some(true), ..EditQuery::default() }.link(file))
+}
+
+fn backup_section(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
+    let body = html! {
+        @if let Some(backup) = &guest.backup {
+            @if let Some(last) = &backup.last {
+                p { "Last backup: " (time_element(last.started_ms, ctx.cached_status.status.now_ms)) " " code { (last.path) } }
+            } @else { p { "There is no backup yet." } }
+            @if backup.in_progress { p { "A backup is in progress." } }
+            @else if let Some(failure) = &backup.failure { p.cause { "The last attempt did not succeed: " (failure) } }
+        } @else {
+            p.soft { "To back it up, add " code { "backup: { directory: /srv/backups }" } " to its manifest." }
+        }
+    };
+    section("Backups", html! {}, body)
 }
 
 /// The console of a guest. The URL of the iframe contains the guest's node, so the iframe reconnects after a move.
@@ -226,110 +271,6 @@ pub fn guest_console_document(guest: &str, kind: GuestConsoleKind) -> Markup {
                 }
                 #screen {}
             }
-        }
-    }
-}
-
-/// The fields of the form for a new guest.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub struct NewGuestForm {
-    pub name: String,
-    image: String,
-    bridge: String,
-    cpus: String,
-    memory: String,
-    #[serde(rename = "size")]
-    disk_size: String,
-    /// Where the disk is stored: the path of a shared directory, or the name of an LVM volume group.
-    #[serde(rename = "place")]
-    disk_storage: String,
-    /// The nodes that have the volume group, separated by commas or spaces.
-    #[serde(rename = "nodes")]
-    volume_nodes: String,
-}
-
-impl NewGuestForm {
-    /// The VirtualMachine document that the form describes.
-    pub fn to_manifest(&self) -> String {
-        let image_field =
-            if self.image.is_empty() { String::new() } else { format!("image: {}, ", yaml_scalar(&self.image)) };
-        let mut manifest = format!(
-            "apiVersion: {}\nkind: VirtualMachine\nmetadata: {{ name: {} }}\nspec:\n",
-            hafen_manifest::API_VERSION,
-            yaml_scalar(&self.name)
-        );
-        manifest += &format!("  cpus: {}\n", yaml_scalar(&self.cpus));
-        manifest += &format!("  memory: {}\n", yaml_scalar(&self.memory));
-        manifest += &format!(
-            "  disks:\n    root: {{ {image_field}size: {}, {} }}\n",
-            yaml_scalar(&self.disk_size),
-            self.disk_storage_yaml_fields()
-        );
-        if !self.bridge.is_empty() {
-            manifest += &format!("  networks: [{{ bridge: {} }}]\n", yaml_scalar(&self.bridge));
-        }
-        manifest
-    }
-
-    /// The fields that say where the disk is stored.
-    fn disk_storage_yaml_fields(&self) -> String {
-        if self.disk_storage.starts_with('/') {
-            return format!("folder: {}", yaml_scalar(&self.disk_storage));
-        }
-        let nodes: Vec<String> =
-            self.volume_nodes.split([',', ' ']).filter(|node| !node.is_empty()).map(yaml_scalar).collect();
-        format!("volume: {}, nodes: [{}]", yaml_scalar(&self.disk_storage), nodes.join(", "))
-    }
-}
-
-/// Quotes a string if necessary, so that any user input stays a single YAML scalar.
-fn yaml_scalar(text: &str) -> String {
-    let is_plain = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || "/_.-".contains(c));
-    if is_plain { text.to_owned() } else { serde_json::Value::from(text).to_string() }
-}
-
-/// The form for a new guest. It suggests the storage and the bridges that the other guests use.
-pub fn new_guest_page(spec: &Spec) -> Page {
-    let disk_locations = spec.guests.all.values().flat_map(|guest| guest.disks.values()).map(|disk| &disk.location);
-    let storage_names = disk_locations.filter_map(|location| match location {
-        DiskLocation::Folder(name) | DiskLocation::Volume { group: name, .. } => Some(name.as_str()),
-        DiskLocation::Rbd(_) | DiskLocation::Device(_) => None,
-    });
-    let bridges = spec.guests.all.values().flat_map(|guest| &guest.bridges).map(String::as_str).collect();
-    let suggested_nodes = spec.resource_nodes().take(2).map(|node| node.as_str()).collect::<Vec<_>>().join(", ");
-
-    let size_pattern = "[0-9]+(MiB|GiB|TiB)";
-    let content = html! {
-        header.title { h1 { "New VM" } small { "You see the manifest and the plan before you apply them" } }
-        form.stack action="/new-machine" {
-            .form {
-                label { "Name" input name="name" required pattern="[A-Za-z0-9_][A-Za-z0-9_.\\-]*" autofocus; }
-                label { "Image" select name="image" {
-                    @for image in &spec.guests.images { option { (image) } }
-                    option value="" { "none (empty disk)" }
-                } }
-                label { "CPUs" input name="cpus" type="number" min="1" max="255" value="1" required; }
-                label { "Memory" input name="memory" value="2GiB" pattern=(size_pattern) required; }
-                label { "Disk size" input name="size" value="20GiB" pattern=(size_pattern) required; }
-                (input_with_suggestions("Shared directory or volume group", "place", storage_names.collect(), true))
-                label { "Nodes with the volume group" input name="nodes" value=(suggested_nodes); }
-                (input_with_suggestions("Bridge", "bridge", bridges, false))
-            }
-            p { button.b.main { "Show the plan" } }
-        }
-    };
-    Page::new("New VM", GUESTS_PATH, content)
-}
-
-/// A text field with suggestions. The first one is its initial value.
-fn input_with_suggestions(label: &str, name: &str, suggestions: BTreeSet<&str>, required: bool) -> Markup {
-    html! {
-        label {
-            (label)
-            input name=(name) list=(name) value=[suggestions.first()] required[required];
-            datalist id=(name) { @for suggestion in &suggestions { option { (suggestion) } } }
         }
     }
 }

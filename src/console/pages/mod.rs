@@ -15,6 +15,7 @@ pub mod group;
 pub mod guests;
 pub mod layout;
 mod map;
+pub mod new_guest;
 pub mod node;
 pub mod search;
 pub mod service;

@@ -12,6 +12,7 @@ use hafen_api::report::planned::{plan_id, plan_view, spec_for_cluster};
 use hafen_api::transport::backend::ClusterBackend;
 use hafen_api::types::{CheckView, PlanView, PushRequest};
 use hafen_api::{ApiError, ErrorCode};
+use hafen_manifest::FirstVersionGuests;
 use hafen_manifest::codes::Code;
 use hafen_manifest::{self as manifest, LoadedManifests, SourceTree};
 use hafen_model::{Diagnostic, Kind, Revision, Spec};
@@ -71,7 +72,8 @@ pub(crate) async fn check_manifest_tree(
 ) -> CheckedManifests {
     let agent_names = manifest::referenced_agents(&tree.files);
     let catalogue = daemon.runner().catalogue().read(&agent_names).await;
-    let loaded_manifests = check_availability_requirements(manifest::load_source_tree(&tree, &catalogue)).await;
+    let loaded_manifests = manifest::load_for_cluster(&tree, &catalogue, &first_version_guests(&backend.state()));
+    let loaded_manifests = check_availability_requirements(loaded_manifests).await;
     let Some(spec) = loaded_manifests.spec else {
         return CheckedManifests { diagnostics: loaded_manifests.diagnostics, ..CheckedManifests::default() };
     };
@@ -85,6 +87,14 @@ pub(crate) async fn check_manifest_tree(
     let refusal =
         changed_plan_refusal(&spec, &state, options).or_else(|| planner_refusal(daemon, &spec, &state, options));
     CheckedManifests { diagnostics: loaded_manifests.diagnostics, plan: Some(plan), spec: Some(spec), refusal }
+}
+
+/// The guests that keep the first hardware version, so that no upgrade changes them.
+fn first_version_guests(state: &State) -> FirstVersionGuests {
+    if state.feature_level < hafen_state::STRICT_CHECKS_FEATURE_LEVEL {
+        return FirstVersionGuests::All;
+    }
+    FirstVersionGuests::Named(state.guests_with_first_hardware_version())
 }
 
 /// Reads the manifests of a pushed revision from git, and checks them.

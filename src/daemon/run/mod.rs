@@ -5,6 +5,7 @@ pub(crate) mod disk;
 pub(crate) mod effects;
 pub(crate) mod event_loop;
 pub(crate) mod fencing;
+mod guests;
 pub(crate) mod lease_rounds;
 pub(crate) mod pair;
 pub(crate) mod polling;
@@ -16,9 +17,10 @@ pub(crate) mod transport;
 use crate::deploy::{history, source_poller, sync};
 use crate::membership::setup::{LocalNodeConfig, log_identity};
 use crate::membership::{addresses, keys, members, recover, retired, setup};
+use crate::serve::guests::{DaemonClusterHandle, take_down_disk_replicas};
 use crate::serve::outputs::AgentOutputs;
 use crate::serve::upgrade::RunningProgram;
-use crate::serve::{certificates, changes, guests, history_file, routes, sockets};
+use crate::serve::{certificates, changes, history_file, routes, sockets};
 use crate::shared::{self, Daemon, DaemonParts};
 use crate::{DaemonError, DaemonExit, RunOptions};
 use crate::{notify, permissions};
@@ -130,10 +132,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
         events: event_sender.clone(),
         shutdown: shutdown.clone(),
     }));
-    runner.set_cluster_view(
-        Arc::new(guests::DaemonClusterHandle::new(&daemon)),
-        daemon.parts.identity.cluster_id.clone(),
-    );
+    runner.set_cluster_view(Arc::new(DaemonClusterHandle::new(&daemon)), daemon.parts.identity.cluster_id.clone());
 
     serve_network(&daemon, &data_dir, listeners)?;
     sockets::serve_sockets(&daemon, &data_dir)?;
@@ -238,6 +237,7 @@ fn spawn_background_tasks(
     tokio::spawn(proxy_reports::collect_periodically(daemon.clone()));
     tokio::spawn(secret_files::compare_periodically(daemon.clone()));
     tokio::spawn(deleted_libraries::collect_periodically(daemon.clone()));
+    tokio::spawn(guests::look_after_guests(daemon.clone()));
     tokio::spawn(disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
 
     let (local_revision_sender, local_revision) = watch::channel(None);
@@ -291,7 +291,7 @@ async fn shut_down(
     if are_services_stopped {
         // The node has left and runs nothing, so its watchdog must not reset it.
         watchdog.disarm();
-        guests::take_down_disk_replicas(daemon).await;
+        take_down_disk_replicas(daemon).await;
     }
     let needs_operator = retired::is_excluded_by_recovery(daemon) || retired::are_both_alone(daemon);
     if are_services_stopped && needs_operator {

@@ -8,7 +8,7 @@ use hafen_log::RaftLog;
 use hafen_model::{BootId, DiskId, NodeId, ResourceId};
 use hafen_net::{PeerClients, RequestRetryPolicy};
 use hafen_state::port::Log;
-use hafen_state::{Command, DiskCommand, DiskReport, State};
+use hafen_state::{Command, DiskCommand, DiskReport, GuestCommand, GuestReport, State};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,6 +51,21 @@ impl DaemonClusterHandle {
             boot: parts.boot.clone(),
         }
     }
+
+    /// Proposes a command, and returns when this node has applied it.
+    fn commit(&self, command: Command) -> Result<(), DiskReportError> {
+        Handle::current().block_on(async {
+            let mut committed_entries = self.log.subscribe_committed();
+            let applied_entry = self.log.propose(vec![command]).await.map_err(|_| DiskReportError::NoAnswer)?;
+            while self.log.state().index < applied_entry.index {
+                tokio::time::timeout(LOCAL_LOG_APPLY_TIMEOUT, committed_entries.recv())
+                    .await
+                    .map(drop)
+                    .map_err(|_| DiskReportError::NoAnswer)?;
+            }
+            applied_entry.answers.into_iter().try_for_each(|result| result.map_err(DiskReportError::Refused))
+        })
+    }
 }
 
 impl GuestClusterView for DaemonClusterHandle {
@@ -65,18 +80,13 @@ impl GuestClusterView for DaemonClusterHandle {
     fn report_disk(&self, disk: &DiskId, report: DiskReport) -> Result<(), DiskReportError> {
         let report =
             DiskCommand::Report { disk: disk.clone(), node: self.node.clone(), boot: self.boot.clone(), report };
-        Handle::current().block_on(async {
-            let mut committed_entries = self.log.subscribe_committed();
-            let applied_entry =
-                self.log.propose(vec![Command::Disk(report)]).await.map_err(|_| DiskReportError::NoAnswer)?;
-            while self.log.state().index < applied_entry.index {
-                tokio::time::timeout(LOCAL_LOG_APPLY_TIMEOUT, committed_entries.recv())
-                    .await
-                    .map(drop)
-                    .map_err(|_| DiskReportError::NoAnswer)?;
-            }
-            applied_entry.answers.into_iter().try_for_each(|result| result.map_err(DiskReportError::Refused))
-        })
+        self.commit(Command::Disk(report))
+    }
+
+    fn report_guest(&self, guest: &ResourceId, report: GuestReport) -> Result<(), DiskReportError> {
+        let report =
+            GuestCommand::Report { guest: guest.clone(), node: self.node.clone(), boot: self.boot.clone(), report };
+        self.commit(Command::Guest(report))
     }
 
     fn ask_peer(

@@ -351,6 +351,10 @@ codes! {
         "Two guests with the same MAC disrupt each other's network, two with the same UUID are mistaken for each other, and two with the same disk corrupt it."
     DrbdWithoutFencing = 1007 Error "a disk on two nodes without fencing"
         "A copy of the disk is promoted without its peer only after the peer's node is confirmed off, and a live migration briefly has two primaries. Both need fencing."
+    UndeclaredDiskFormat = 1008 Warning "an image file without its `format`"
+        "hafen never guesses the format of a `device`, because a guest could write a header that makes QEMU open other files of the host. Without `format` the file is a raw disk, and the guest would see the image's own structure instead of its data."
+    DomainDiffersFromDocument = 1009 Warning "a `domain` that differs from its document"
+        "libvirt runs the guest as its `domain` says, but the cluster places, moves and protects it as its document says. If they differ, a failover can exhaust a host's memory, or two guests can open one disk."
 }
 
 impl fmt::Display for Code {

@@ -1,32 +1,43 @@
 //! Checks VirtualMachine documents, and the disk images that they use.
 
 use super::domain::MAX_DISKS;
-use super::{GuestDocument, disk_storage};
+use super::{FirstVersionGuests, GuestDocument, custom_domain, disk_storage};
+use crate::SourceFile;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::resolve::topology::ResourceTopology;
-use crate::schema::guest::RawDisk;
+use crate::schema::guest::{DiskFormat, Firmware, RawDisk, RawImage, RawNetwork};
 use crate::schema::raw::{RawCluster, RawName, has_key};
 use crate::yaml::tree::SourceSpan;
+use hafen_model::spec::backup::INCOMPLETE_BACKUP_SUFFIX;
 use hafen_model::spec::guest::{DiskLocation, GUEST_AGENT};
-
 use hafen_model::{DiskId, Kind};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
+use std::time::Duration;
 
 /// The maximum length of a disk's name. The name becomes the disk's serial number, which has at most 20 characters.
 const MAX_DISK_NAME_LEN: usize = 20;
 /// The maximum length of a guest's name. The name is part of LVM volume names and of libvirt's socket paths, and both
 /// have length limits.
 const MAX_GUEST_NAME_LEN: usize = 63;
+const MIN_BACKUP_INTERVAL: Duration = Duration::from_secs(60);
 
-pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
+pub fn check(
+    tree: &DocumentTree,
+    topology: &ResourceTopology,
+    files: &[&SourceFile],
+    first_version_guests: &FirstVersionGuests,
+    report: &mut FindingReport,
+) {
     for (doc, raw) in tree.clusters() {
         check_images(doc, raw, report);
     }
     let mut first_use_locations = BTreeMap::new();
     for (doc, raw) in tree.guests() {
-        let guest = GuestDocument::from_tree(tree, &doc.name, raw);
+        let guest = GuestDocument::from_tree(tree, &doc.name, raw, first_version_guests);
+        custom_domain::check(doc, &guest, files, report);
         GuestChecker { tree, doc, guest, first_use_locations: &mut first_use_locations, report }.check_guest(topology);
     }
     for (doc, _) in tree.resources().filter(|(_, raw)| raw.agent == GUEST_AGENT) {
@@ -65,11 +76,24 @@ fn check_images(doc: &ManifestDoc, raw: &RawCluster, report: &mut FindingReport)
             let help = "begin it with `https://`, or write `file`".to_owned();
             report.add(Code::BadUrl, doc.file, span, "this is not a valid URL", Some(help));
         }
-        if !is_grouped_hex(&image.sha256.0, ' ', &[64]) {
-            let span = doc.span(&["images", name, "sha256"]);
-            let help = "write the 64 digits that `sha256sum` prints".to_owned();
-            report.add(Code::WrongType, doc.file, span, "this is not a SHA-256 checksum", Some(help));
+        check_image_checksum(doc, name, image, report);
+    }
+}
+
+fn check_image_checksum(doc: &ManifestDoc, name: &str, image: &RawImage, report: &mut FindingReport) {
+    let (digits, bits) = match (&image.sha256, &image.sha512) {
+        (Some(digits), None) => (digits, 256),
+        (None, Some(digits)) => (digits, 512),
+        (sha256, _) => {
+            let code = if sha256.is_some() { Code::ContradictingFields } else { Code::MissingField };
+            let help = "write one of `sha256` and `sha512`".to_owned();
+            return report.add(code, doc.file, doc.span(&["images", name]), "an image needs one checksum", Some(help));
         }
+    };
+    if !is_grouped_hex(&digits.0, ' ', &[bits / 4]) {
+        let span = doc.span(&["images", name, &format!("sha{bits}")]);
+        let help = format!("write the {} digits that `sha{bits}sum` prints", bits / 4);
+        report.add(Code::WrongType, doc.file, span, format!("this is not a SHA-{bits} checksum"), Some(help));
     }
 }
 
@@ -80,6 +104,7 @@ enum UniqueGuestIdentifier {
     Mac(String),
     Device(String),
     Disk(DiskId),
+    Address { address: IpAddr, bridge: String, vlan: Option<u16> },
 }
 
 impl fmt::Display for UniqueGuestIdentifier {
@@ -89,21 +114,22 @@ impl fmt::Display for UniqueGuestIdentifier {
             Self::Mac(mac) => write!(f, "the MAC {mac}"),
             Self::Device(path) => write!(f, "the device {path}"),
             Self::Disk(disk) => write!(f, "the disk {disk}"),
+            Self::Address { address, bridge, .. } => write!(f, "the address {address} on {bridge}"),
         }
     }
 }
 
-struct GuestChecker<'a, 'r> {
+pub(super) struct GuestChecker<'a, 'r> {
     tree: &'a DocumentTree,
-    doc: &'a ManifestDoc,
-    guest: GuestDocument<'a>,
+    pub doc: &'a ManifestDoc,
+    pub guest: GuestDocument<'a>,
     /// The source location (`PATH:LINE:COLUMN`) at which each UUID, MAC address and disk was first used.
     first_use_locations: &'a mut BTreeMap<UniqueGuestIdentifier, String>,
     report: &'a mut FindingReport<'r>,
 }
 
 impl GuestChecker<'_, '_> {
-    fn add(&mut self, code: Code, span: SourceSpan, message: impl Into<String>, help: impl Into<String>) {
+    pub fn add(&mut self, code: Code, span: SourceSpan, message: impl Into<String>, help: impl Into<String>) {
         self.report.add(code, self.doc.file, span, message, Some(help.into()));
     }
 
@@ -126,7 +152,8 @@ impl GuestChecker<'_, '_> {
             );
         }
         self.check_identifier_unique(UniqueGuestIdentifier::Uuid(guest.uuid()), doc.span(&["uuid"]));
-        for (index, (_, mac)) in guest.networks().enumerate() {
+        for (index, (card, mac)) in guest.networks().enumerate() {
+            self.check_addresses(index, card);
             let span = doc.span(&["networks", &index.to_string(), "mac"]);
             if !is_grouped_hex(&mac, ':', &[2; 6])
                 || u8::from_str_radix(&mac[..2], 16).is_ok_and(|first_octet| first_octet & 1 == 1)
@@ -147,13 +174,84 @@ impl GuestChecker<'_, '_> {
             let message = "the TPM state needs shared storage, or it would be lost when the guest moves";
             self.add(Code::TpmWithoutSharedDir, doc.span(&["tpm"]), message, "give the guest a disk with `folder`");
         }
+        if guest.raw.secure_boot == Some(true) && guest.raw.firmware != Some(Firmware::Uefi) {
+            self.add(
+                Code::ContradictingFields,
+                doc.span(&["secureBoot"]),
+                "Secure Boot needs UEFI",
+                "add `firmware: Uefi`",
+            );
+        }
+        self.check_login();
+        self.check_backup();
         self.check_disks();
+    }
+
+    fn check_backup(&mut self) {
+        let Some(backup) = &self.guest.raw.backup else { return };
+        match backup.every {
+            Some(every) if every.0 < MIN_BACKUP_INTERVAL => {
+                self.add(
+                    Code::OutOfRange,
+                    self.doc.span(&["backup", "every"]),
+                    "this is too often",
+                    "write `1m` or more",
+                );
+            }
+            None if backup.at.is_some() || backup.time_zone.is_some() => {
+                let message = "this backup has a time, but no interval";
+                self.add(Code::MissingField, self.doc.key_span(&["backup"]), message, "add `every: 24h`");
+            }
+            Some(_) | None => {}
+        }
+    }
+
+    pub fn check_address_unique(&mut self, card: &RawNetwork, address: IpAddr, span: SourceSpan) {
+        let id = UniqueGuestIdentifier::Address { address, bridge: card.bridge.0.clone(), vlan: card.vlan };
+        self.check_identifier_unique(id, span);
+    }
+
+    /// Checks `restore` and `format`.
+    fn check_disk_content(&mut self, name: &str, raw: &RawDisk) {
+        let doc = self.doc;
+        if let Some(path) = &raw.restore {
+            let span = doc.span(&["disks", name, "restore"]);
+            if raw.image.is_some() || raw.from.is_some() || raw.device.is_some() {
+                let message = "a backup is restored only into a new, empty disk";
+                self.add(Code::ContradictingFields, span, message, "remove `image`, `from` and `device`");
+            } else if path.split('/').any(|part| part.ends_with(INCOMPLETE_BACKUP_SUFFIX)) {
+                let help = "`hafen vm list -o json` shows the last complete backup";
+                self.add(Code::BadDiskStorage, span, "this backup is incomplete", help);
+            }
+        }
+        match (&raw.device, raw.format) {
+            (None, Some(DiskFormat::Qcow2 | DiskFormat::Vmdk)) => {
+                let help = "write `device: PATH` for an existing image, or remove `format`";
+                self.add(
+                    Code::ContradictingFields,
+                    doc.span(&["disks", name, "format"]),
+                    "hafen creates only raw disks",
+                    help,
+                );
+            }
+            (Some(path), None) if self.guest.raw.domain.is_none() => {
+                for format in [DiskFormat::Qcow2, DiskFormat::Vmdk] {
+                    if path.ends_with(&format!(".{}", format.driver_type())) {
+                        let message = format!("this {} file would be opened as a raw disk", format.driver_type());
+                        let span = doc.span(&["disks", name, "device"]);
+                        self.add(Code::UndeclaredDiskFormat, span, message, format!("add `format: {format:?}`"));
+                    }
+                }
+            }
+            _ => {}
+        }
     }
 
     fn check_disks(&mut self) {
         let Self { doc, guest, .. } = *self;
         for (name, raw) in guest.raw.disks.iter().flatten() {
             self.check_disk(name, raw);
+            self.check_disk_content(name, raw);
         }
         let disks = guest.disks();
         if disks.len() > MAX_DISKS {
@@ -243,7 +341,7 @@ impl GuestChecker<'_, '_> {
                 );
             }
             Some(DiskLocation::Device(_)) => {}
-            Some(_) if raw.size.is_none() && raw.image.is_none() && raw.from.is_none() => {
+            Some(_) if raw.size.is_none() && raw.image.is_none() && raw.from.is_none() && raw.restore.is_none() => {
                 self.add(
                     Code::MissingField,
                     key_span,

@@ -3,20 +3,22 @@
 //! Fields that are copied from the VirtualMachine keep their source spans. Generated fields get the span of the
 //! VirtualMachine's name. All findings therefore point into the VirtualMachine document.
 
-use super::{GuestDocument, domain};
+use super::{FirstVersionGuests, GuestDocument, cloud_init, domain, hardware_version, read_template};
+use crate::SourceFile;
 use crate::generated::{copy_fields, document_roots_of_kind, new_document, parse_spec};
 use crate::schema::guest::RawVirtualMachine;
 use crate::schema::raw::RawCluster;
 use crate::yaml::tree::{SourceSpan, YamlDocument, YamlNode};
-use hafen_model::spec::guest::{GUEST_AGENT, domain_path, user_data_path};
+use hafen_model::spec::guest::{GUEST_AGENT, domain_path, network_config_path, user_data_path, vendor_data_path};
 use hafen_model::watchdog::WATCHDOG_AGENT;
 use hafen_model::{Kind, duration};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The fields of a VirtualMachine that are copied unchanged into the generated Resource.
-const FIELDS_COPIED_TO_RESOURCE: [&str; 14] = [
+const FIELDS_COPIED_TO_RESOURCE: [&str; 15] = [
+    "health",
     "operations",
     "failure",
     "stickiness",
@@ -37,6 +39,11 @@ const QEMU_OVERHEAD_MIB: u64 = 128;
 /// The time for a forced power-off. It is added to the guest's `shutdownTimeout` to get the timeout of the stop
 /// operation.
 const POWER_OFF_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A guest with a health check has started only when the check passes, and its first boot can take minutes.
+const START_TIMEOUT_WITH_HEALTH_CHECK: &str = "10m";
+/// With a monitor every 10 s, a guest that reboots by itself has three minutes to pass its health check again.
+const DEFAULT_HEALTH_CHECK_FAILURES: u32 = 18;
 
 /// Facts from the Cluster, Node and FencingDevice documents that affect how every VirtualMachine is expanded.
 struct GuestExpansionContext {
@@ -66,7 +73,11 @@ fn has_quorum_loss_setting(cluster: &RawCluster) -> bool {
 
 /// Generates the Resource, and the Location if one is needed, for each VirtualMachine. Documents that already exist, as
 /// in the output of `hafen render`, are not generated again.
-pub fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)> {
+pub fn expand(
+    files: &[&SourceFile],
+    documents: &[(usize, YamlDocument)],
+    first_version_guests: &FirstVersionGuests,
+) -> Vec<(usize, YamlDocument)> {
     let guests = document_roots_of_kind(documents, Kind::VirtualMachine);
     if guests.is_empty() {
         return Vec::new();
@@ -86,8 +97,10 @@ pub fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)>
         }
         let mut new_documents = Vec::new();
         if let Some(raw) = parse_spec::<RawVirtualMachine>(root) {
-            let guest = GuestDocument { name, raw: &raw, cluster_name, cluster: cluster.as_ref() };
-            new_documents.push(resource_document(root, &guest, &context));
+            let hardware_version = hardware_version(name, &raw, first_version_guests);
+            let guest = GuestDocument { name, raw: &raw, cluster_name, cluster: cluster.as_ref(), hardware_version };
+            let generated_files = files_field(&guest, read_user_data(files, file, root).as_deref());
+            new_documents.push(resource_document(root, &guest, generated_files, &context));
             new_documents.extend(location_document(root.name_span(), &guest, &context));
         } else {
             // The VirtualMachine is malformed, which the schema check reports. Generate a placeholder Resource, so that
@@ -110,18 +123,52 @@ fn document_dedup_key(root: &YamlNode) -> [Option<&str>; 4] {
     [root.str_at(&["kind"]), root.name(), root.str_at(&["spec", "agent"]), root.str_at(&["spec", "resource"])]
 }
 
+/// The text of the template that `cloudInit` names.
+fn read_user_data(files: &[&SourceFile], file: usize, root: &YamlNode) -> Option<String> {
+    let path = root.get_path(&["spec", "cloudInit"])?;
+    read_template(files, path.span.file_index_or(file), path.as_str()?).map(|(_, text)| text)
+}
+
+/// The `files` of a guest's Resource.
+fn files_field(guest: &GuestDocument<'_>, user_data: Option<&str>) -> Value {
+    let literal_file = |text: String| json!({ "text": text, "delimiters": "None", "mode": "0600" });
+    let mut files = json!({});
+    files[domain_path(guest.name)] = match &guest.raw.domain {
+        Some(template) => json!({ "template": template, "mode": "0600" }),
+        None => literal_file(domain::domain_xml(guest)),
+    };
+    if let Some(template) = &guest.raw.cloud_init {
+        let mut file = json!({ "template": template, "mode": "0600" });
+        if !guest.hardware_version.is_first() && user_data.is_some_and(cloud_init::is_template_for_cloud_init) {
+            file["delimiters"] = "None".into();
+        }
+        files[user_data_path(guest.name)] = file;
+    }
+    if let Some(text) = cloud_init::vendor_data(guest) {
+        files[vendor_data_path(guest.name)] = literal_file(text);
+    }
+    if let Some(text) = cloud_init::network_config(guest) {
+        files[network_config_path(guest.name)] = literal_file(text);
+    }
+    files
+}
+
 /// Generates the Resource that runs a guest. `root` is the root node of the guest's VirtualMachine document.
-fn resource_document(root: &YamlNode, guest: &GuestDocument<'_>, context: &GuestExpansionContext) -> YamlDocument {
+fn resource_document(
+    root: &YamlNode,
+    guest: &GuestDocument<'_>,
+    files: Value,
+    context: &GuestExpansionContext,
+) -> YamlDocument {
     let raw = guest.raw;
     let domain_file = domain_path(guest.name);
     let user_data_file = user_data_path(guest.name);
-    let is_migratable = raw.tpm != Some(true) && guest.eligible_nodes().is_none_or(|nodes| nodes.len() > 1);
     let mut spec = json!({
         "agent": GUEST_AGENT,
         "params": { "uuid": guest.uuid() },
         "check": ["virt-xml-validate", domain_file, "domain"],
         "onChange": "Ignore",
-        "migratable": is_migratable,
+        "migratable": guest.is_migratable_by_default(),
         "multipleActive": "StopUnexpected",
         "operations": {
             "start": { "timeout": "2m" },
@@ -130,12 +177,10 @@ fn resource_document(root: &YamlNode, guest: &GuestDocument<'_>, context: &Guest
             "migrateFrom": { "timeout": "2m" },
         },
     });
-    spec["files"][&domain_file] = match &raw.domain {
-        Some(template) => json!({ "template": template, "mode": "0600" }),
-        None => json!({ "text": domain::domain_xml(guest), "delimiters": "None", "mode": "0600" }),
-    };
-    if let Some(template) = &raw.cloud_init {
-        spec["files"][&user_data_file] = json!({ "template": template, "mode": "0600" });
+    spec["files"] = files;
+    if raw.health.is_some() {
+        spec["health"]["failures"] = DEFAULT_HEALTH_CHECK_FAILURES.into();
+        spec["operations"]["start"]["timeout"] = START_TIMEOUT_WITH_HEALTH_CHECK.into();
     }
     if context.defaults_to_quorum_loss_freeze && raw.inherited().quorum_loss.is_none() {
         spec["quorumLoss"] = "Freeze".into();

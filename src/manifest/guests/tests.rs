@@ -1,7 +1,8 @@
 //! Tests the expansion of VirtualMachine documents, and that libvirt's schema accepts the generated domain XML.
 
-use crate::{LoadedManifests, SourceFile, load, render_manifests};
-use hafen_model::spec::guest::domain_path;
+use crate::{FirstVersionGuests, LoadedManifests, SourceFile, SourceTree, load, load_for_cluster, render_manifests};
+use expect_test::expect;
+use hafen_model::spec::guest::{domain_path, network_config_path, user_data_path, vendor_data_path};
 use hafen_model::{AgentCatalogue, OpName, QuorumLoss, Spec};
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ fn manifest_files(guests: &[(&str, &str)]) -> Vec<SourceFile> {
         ("cluster.yaml", include_str!("../../../manifests/machines/cluster.yaml").to_owned()),
         ("guests.yaml", guests.iter().map(guest_manifest).collect()),
         ("init.j2", "#cloud-config\n".to_owned()),
+        ("own-jinja.j2", "## template: jinja\n#cloud-config\nhostname: {{ v1.local_hostname }}\n".to_owned()),
+        ("shop.xml.j2", CUSTOM_DOMAIN.to_owned()),
     ];
     texts.map(|(path, text)| SourceFile { path: path.into(), bytes: text.into_bytes() }).into()
 }
@@ -24,6 +27,24 @@ fn load_spec(files: &[SourceFile]) -> Spec {
     spec.unwrap_or_else(|| panic!("{diagnostics:#?}"))
 }
 
+/// The template of one of the files of the guest `shop`.
+#[track_caller]
+fn template<'a>(spec: &'a Spec, path: &str) -> &'a str {
+    let (_, source) = spec.files.of_resource(&"shop".into()).unwrap().files().find(|(file, _)| *file == path).unwrap();
+    &spec.files.templates[&source.template]
+}
+
+const SSH_KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g";
+const CUSTOM_DOMAIN: &str = "<domain type='kvm'>
+  <uuid>11111111-2222-3333-4444-555555555555</uuid>
+  <memory>16777216</memory>
+  <devices>
+    <disk><driver type='raw'/><source file='/srv/root.qcow2'/></disk>
+    <disk><source file='/srv/forgotten.raw'/></disk>
+    <disk device='cdrom'><source file='/srv/install.iso'/></disk>
+    <hostdev type='pci'/>
+  </devices>
+</domain>";
 const DRBD_GUEST_SPEC: &str = "memory: 2GiB, disks: { root: { image: debian-12, volume: vg0, nodes: [n2, n1] } }";
 
 #[test]
@@ -104,6 +125,17 @@ fn each_mistake_has_one_finding_in_the_document() {
         ("memory: 2GiB, disks: { root: { size: 1GiB, volume: vg0, nodes: [n1, n1] } }", "HA1002"),
         ("memory: 2GiB, disks: { root: { size: 1GiB, volume: vg0, nodes: [n1, n9] } }", "HA0402"),
         ("memory: 2GiB, cdrom: [debian12]", "HA1001"),
+        ("memory: 2GiB, login: { user: admin, sshKeys: [ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAEC] }", "HA0206"),
+        (&format!("memory: 2GiB, login: {{ user: My Name, sshKeys: [{SSH_KEY}] }}"), "HA0303"),
+        ("memory: 2GiB, networks: [{ bridge: br0, address: 192.0.2.5 }]", "HA0206"),
+        ("memory: 2GiB, networks: [{ bridge: br0, address: 192.0.2.5/24, gateway: \"::1\" }]", "HA0206"),
+        ("memory: 2GiB, networks: [{ bridge: br0, gateway: 192.0.2.1 }]", "HA0205"),
+        (
+            "memory: 2GiB, networks: [{ bridge: a, address: 192.0.2.5/24 }, { bridge: a, address: 192.0.2.5/8 }]",
+            "HA1006",
+        ),
+        ("memory: 2GiB, disks: { root: { folder: /srv, restore: /b/shop/1.part/root.qcow2 } }", "HA1002"),
+        ("memory: 2GiB, backup: { directory: /b, at: \"02:00\" }", "HA0205"),
     ] {
         let diagnostics = load(&manifest_files(&[("shop", fields)]), &AgentCatalogue::default()).diagnostics;
         let errors = diagnostics.iter().filter(|diagnostic| diagnostic.severity == hafen_model::Severity::Error);
@@ -122,17 +154,12 @@ fn the_libvirt_schema_accepts_every_kind_of_guest() {
         "memory: 8GiB, firmware: Uefi, tpm: true, hardware: Standard, cdrom: [debian-12], cloudInit: init.j2, \
          disks: { root: { size: 100GiB, folder: \"/srv/it's <here> & {{ there }}\" } }, networks: [{ bridge: br0 }]",
         "memory: 1GiB, driver: Emulated, disks: { root: { device: /dev/sdb }, data: { device: /srv/data.raw } }",
+        "memory: 1GiB, cpu: x86-64-v4, cpus: 4, cloudInit: init.j2, disks: { a: { device: /a.vmdk, format: Vmdk } }",
+        "memory: 4GiB, os: Windows, cpu: host-passthrough, firmware: Uefi, secureBoot: false, cdrom: [debian-12]",
     ] {
         let spec = load_spec(&manifest_files(&[("shop", fields)]));
-        let (_, source) = spec
-            .files
-            .sets
-            .values()
-            .flat_map(|set| set.files())
-            .find(|(path, _)| **path == domain_path("shop"))
-            .unwrap();
         let path = dir.path().join("domain.xml");
-        std::fs::write(&path, &spec.files.templates[&source.template]).unwrap();
+        std::fs::write(&path, template(&spec, &domain_path("shop"))).unwrap();
         let output = std::process::Command::new("virt-xml-validate")
             .arg(&path)
             .arg("domain")
@@ -140,4 +167,101 @@ fn the_libvirt_schema_accepts_every_kind_of_guest() {
             .expect("`make deps` installs it");
         assert!(output.status.success(), "{fields}: {}", String::from_utf8_lossy(&output.stderr));
     }
+}
+
+/// The first text is what release 344c330 generates.
+#[test]
+fn an_existing_guest_keeps_its_hardware_and_a_new_one_gets_the_current_defaults() {
+    let fields = "memory: 2GiB, cpus: 8, cloudInit: init.j2, disks: { system: { size: 1GiB, folder: /srv } }";
+    let tree = SourceTree { files: manifest_files(&[("shop", fields)]), skipped: Vec::new() };
+    let [existing, new] = [FirstVersionGuests::Named(["shop".into()].into()), FirstVersionGuests::None]
+        .map(|guests| load_for_cluster(&tree, &AgentCatalogue::default(), &guests).spec.unwrap());
+    assert_eq!(existing.guests.feature_of_level_4(), None);
+    let [existing_xml, new_xml] = [&existing, &new].map(|spec| template(spec, &domain_path("shop")));
+    expect![[r#"
+        <domain type='kvm'>
+          <name>shop</name>
+          <uuid>7c6d3f18-5444-864c-896e-dab1034a5f71</uuid>
+          <memory unit='MiB'>2048</memory>
+          <vcpu>8</vcpu>
+          <os>
+            <type arch='x86_64' machine='q35'>hvm</type>
+          </os>
+          <features><acpi/><apic/></features>
+          <cpu mode='custom' match='exact'><model fallback='forbid'>Westmere</model></cpu>
+          <on_poweroff>destroy</on_poweroff><on_reboot>restart</on_reboot><on_crash>destroy</on_crash>
+          <pm><suspend-to-mem enabled='no'/><suspend-to-disk enabled='no'/></pm>
+          <devices>
+            <disk type='file' device='disk'><driver name='qemu' type='raw' cache='none' error_policy='report'/><source file='/srv/shop-system.raw'/><target dev='vda' bus='virtio'/><serial>system</serial></disk>
+            <disk type='file' device='cdrom'><driver name='qemu' type='raw'/><source file='/var/lib/libvirt/images/hafen/shop.seed.iso'/><target dev='sdu' bus='sata'/><readonly/><boot order='2'/></disk>
+            <serial type='pty'/>
+            <graphics type='vnc'><listen type='socket'/></graphics>
+            <video><model type='vga'/></video>
+            <input type='tablet' bus='usb'/>
+            <channel type='unix'><target type='virtio' name='org.qemu.guest_agent.0'/></channel>
+            <rng model='virtio'><backend model='random'>/dev/urandom</backend></rng>
+            <panic model='isa'/>
+            <memballoon model='none'/>
+          </devices>
+        </domain>
+    "#]].assert_eq(existing_xml);
+    let changed_lines: Vec<&str> = new_xml.lines().filter(|line| !existing_xml.contains(line)).collect();
+    expect![[r#"
+          <cpu mode='host-model'><topology sockets='1' cores='8' threads='1'/></cpu>
+            <disk type='file' device='disk'><driver name='qemu' type='raw' cache='none' error_policy='report'/><source file='/srv/shop-system.raw'/><target dev='vda' bus='virtio'/><serial>system</serial><boot order='1'/></disk>
+            <disk type='file' device='disk'><driver name='qemu' type='raw'/><source file='/var/lib/libvirt/images/hafen/shop.seed.iso'/><target dev='vdz' bus='virtio'/><readonly/></disk>
+            <disk type='file' device='cdrom'><driver name='qemu' type='raw'/><target dev='sdu' bus='sata'/><readonly/><boot order='2'/></disk>"#]].assert_eq(&changed_lines.join("\n"));
+}
+
+#[test]
+fn a_login_and_an_address_become_files_for_cloud_init_beside_its_own_template() {
+    let fields = format!(
+        "memory: 1GiB, cloudInit: own-jinja.j2, login: {{ user: admin, sshKeys: ['{SSH_KEY} \"{{{{ x }}}}\"'] }}, \
+         networks: [{{ bridge: a, address: '2001:db8::5/64', gateway: 'fe80::1', dns: [192.0.2.53] }}, {{ bridge: b }}]"
+    );
+    let spec = load_spec(&manifest_files(&[("shop", &fields)]));
+    assert!(template(&spec, &user_data_path("shop")).contains("{{ v1.local_hostname }}"));
+    let compact = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap().to_string();
+    expect![[r#"{"updates":{"network":{"when":["boot-new-instance","boot"]}},"users":[{"name":"admin","primary_group":"users","shell":"/bin/bash","ssh_authorized_keys":["ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8g \"{{ x }}\""],"sudo":"ALL=(ALL) NOPASSWD:ALL"}]}"#]]
+        .assert_eq(&compact(template(&spec, &vendor_data_path("shop")).strip_prefix("#cloud-config\n").unwrap()));
+    expect![[r#"{"config":[{"mac_address":"52:54:14:37:b9:e5","name":"eth0","subnets":[{"address":"2001:db8::5/64","dns_nameservers":["192.0.2.53"],"gateway":"fe80::1","type":"static6"}],"type":"physical"},{"mac_address":"52:54:4d:65:0c:26","name":"eth1","subnets":[{"type":"dhcp4"}],"type":"physical"}],"version":1}"#]].assert_eq(&compact(template(&spec, &network_config_path("shop"))));
+}
+
+#[test]
+fn media_change_at_once_only_if_they_fit_into_the_drives() {
+    let guest = |fields: &str| {
+        load_spec(&manifest_files(&[("shop", &format!("{DRBD_GUEST_SPEC}{fields}"))])).guests.all["shop"].clone()
+    };
+    let running_guest = guest("");
+    for (fields, is_inserted, is_pending) in [
+        (", cdrom: [debian-12]", true, false),
+        (", cdrom: [debian-12, debian-12]", false, true),
+        (", cdrom: [debian-12], cpus: 2", true, true),
+    ] {
+        let guest = guest(fields);
+        let changes =
+            (guest.cdroms_to_insert(&running_guest).is_some(), guest.pending_changes(&running_guest).is_some());
+        assert_eq!(changes, (is_inserted, is_pending), "{fields}");
+    }
+}
+
+#[test]
+fn a_custom_domain_is_compared_with_its_document() {
+    let fields = "memory: 2GiB, domain: shop.xml.j2, \
+                  disks: { root: { device: /srv/root.qcow2, format: Qcow2 }, data: { device: /dev/sdb } }";
+    let mut text = String::new();
+    for finding in load(&manifest_files(&[("shop", fields)]), &AgentCatalogue::default()).diagnostics {
+        if finding.code == "HA1009" {
+            text += &format!("{}:{}:{}: {}\n", finding.file, finding.line, finding.column, finding.message);
+        }
+    }
+    expect![[r#"
+        shop.xml.j2:2:3: the domain has another UUID than its document, so shop cannot start
+        shop.xml.j2:3:3: the domain has 16GiB of memory, but shop is planned with 2GiB
+        shop.xml.j2:4:3: the domain does not use the disk `data` of shop
+        shop.xml.j2:5:5: the disk `root` is qcow2, but is opened as raw
+        shop.xml.j2:6:5: the disk /srv/forgotten.raw is not in the document, so no other guest is kept from using it
+        shop.xml.j2:8:5: shop is migratable, but a guest with a host device cannot move live
+    "#]]
+    .assert_eq(&text);
 }

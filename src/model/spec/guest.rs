@@ -2,8 +2,9 @@
 //! Resource has no field for.
 //!
 //! These types are stored as JSON (`state::sections`), so a new field needs only a default value for old data to stay
-//! readable.
+//! readable. It must be omitted while it has that default, so that older nodes store the same bytes.
 
+use super::backup::BackupPolicy;
 use crate::{AgentRef, Digest, DiskId, NodeId, ParseError, ParseErrorKind, ResourceId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -34,6 +35,13 @@ pub struct GuestSpecs {
     /// The names of the disk images that the Cluster document defines.
     pub images: Vec<String>,
     pub network: GuestNetwork,
+}
+
+impl GuestSpecs {
+    /// A feature of these guests that nodes below feature level 4 do not have.
+    pub fn feature_of_level_4(&self) -> Option<&'static str> {
+        self.all.values().find_map(|guest| guest.feature_of_level_4())
+    }
 }
 
 /// How hosts reach each other for replication and live migration.
@@ -84,9 +92,85 @@ pub struct Guest {
     /// The digest of the libvirt domain XML. A running guest keeps the XML that it was started with.
     #[serde(rename = "domain")]
     pub domain_digest: Digest,
+    #[serde(skip_serializing_if = "HardwareVersion::is_first")]
+    pub hardware_version: HardwareVersion,
+    /// None if the guest's CD-ROMs change only at its next start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cd_drives: Option<CdDrives>,
+    /// The digest of the vendor data with which cloud-init creates the user of `login`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub login_digest: Option<Digest>,
+    /// The digest of the network configuration with which cloud-init sets fixed addresses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub addresses_digest: Option<Digest>,
+    /// Read this from the target, because a change applies to a running guest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupPolicy>,
 }
 
+/// The set of defaults for a guest's virtual hardware. A guest keeps its version when hafen is upgraded.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HardwareVersion {
+    #[default]
+    V1,
+    V2,
+}
+
+impl HardwareVersion {
+    pub fn is_first(&self) -> bool {
+        *self == Self::V1
+    }
+
+    pub fn number(self) -> u8 {
+        match self {
+            Self::V1 => 1,
+            Self::V2 => 2,
+        }
+    }
+}
+
+/// The CD drives of a guest whose media can be changed while it runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CdDrives {
+    pub count: usize,
+    /// The digest of the domain XML without its CD drives.
+    pub other_hardware: Digest,
+}
+
+/// The names of the CD drives in a generated domain, in the order of [`Guest::cdroms`].
+pub const CD_DRIVE_NAMES: [&str; 5] = ["sdu", "sdv", "sdw", "sdx", "sdy"];
+
 impl Guest {
+    fn feature_of_level_4(&self) -> Option<&'static str> {
+        let mut images = self.disks.values().filter_map(|disk| disk.image.as_ref()).chain(&self.cdroms);
+        if images.any(|image| image.sha256.is_empty()) {
+            return Some("`sha512` or `restore`");
+        }
+        if self.login_digest.is_some() || self.addresses_digest.is_some() {
+            return Some("`login` or `address` in a VirtualMachine");
+        }
+        if self.backup.is_some() {
+            return Some("`backup`");
+        }
+        (!self.hardware_version.is_first()).then_some("`hardwareVersion: 2`")
+    }
+
+    /// The CD-ROMs of these settings, if they differ from those of `running_guest` and fit into its drives.
+    pub fn cdroms_to_insert(&self, running_guest: &Self) -> Option<&[DiskImage]> {
+        let do_fit = self.cd_drives.is_some() && self.cdroms.len() <= running_guest.cd_drives?.count;
+        (do_fit && self.cdroms != running_guest.cdroms).then_some(&self.cdroms)
+    }
+
+    /// Whether the domain differs from that of `running_guest` in more than media that fit into its drives.
+    fn has_other_hardware_than(&self, running_guest: &Self) -> bool {
+        match (self.cd_drives, running_guest.cd_drives) {
+            (Some(drives), Some(running_drives)) => {
+                drives.other_hardware != running_drives.other_hardware || drives.count > running_drives.count
+            }
+            _ => self.domain_digest != running_guest.domain_digest,
+        }
+    }
+
     /// Whether the guest has a disk at this path, whatever the disk's name is.
     pub fn has_disk_at(&self, path: &str) -> bool {
         self.disks.iter().any(|(id, disk)| disk.location.source_path(id) == path)
@@ -105,7 +189,10 @@ impl Guest {
         if !self.disks.keys().eq(running_guest.disks.keys()) {
             changes.push("a changed list of disks".into());
         }
-        if changes.is_empty() && self.domain_digest != running_guest.domain_digest {
+        if self.addresses_digest != running_guest.addresses_digest {
+            changes.push("changed addresses".into());
+        }
+        if changes.is_empty() && self.has_other_hardware_than(running_guest) {
             changes.push("a changed libvirt domain definition".into());
         }
         if changes.is_empty() { None } else { Some(changes.join(", ")) }
@@ -136,7 +223,17 @@ pub fn user_data_path(guest: &str) -> String {
     format!("{GUEST_FILES_DIR}/{guest}.user-data")
 }
 
-/// The path of the CD-ROM image from which a guest's cloud-init reads its data.
+/// The path of the cloud-init vendor data that `login` gives.
+pub fn vendor_data_path(guest: &str) -> String {
+    format!("{GUEST_FILES_DIR}/{guest}.vendor-data")
+}
+
+/// The path of the cloud-init network configuration that the addresses in `networks` give.
+pub fn network_config_path(guest: &str) -> String {
+    format!("{GUEST_FILES_DIR}/{guest}.network-config")
+}
+
+/// The path of the ISO image from which a guest's cloud-init reads its data.
 pub fn cloud_init_seed_path(guest: &str) -> String {
     format!("{GUEST_MEDIA_DIR}/{guest}.seed.iso")
 }
@@ -215,17 +312,42 @@ impl fmt::Display for DiskLocation {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskImage {
     /// A URL, or an absolute path on the hosts.
     pub from: String,
+    /// Empty if the image has no checksum of this kind. Use [`Self::checksum`].
     pub sha256: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sha512: Option<String>,
+}
+
+/// The checksum of an image, in lowercase hex digits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Checksum<'a> {
+    Sha256(&'a str),
+    Sha512(&'a str),
 }
 
 impl DiskImage {
-    /// The path at which a host stores the image after it has verified the checksum.
+    /// None for a backup that is restored.
+    pub fn checksum(&self) -> Option<Checksum<'_>> {
+        match &self.sha512 {
+            Some(digits) => Some(Checksum::Sha512(digits)),
+            None => (!self.sha256.is_empty()).then_some(Checksum::Sha256(&self.sha256)),
+        }
+    }
+
+    pub fn is_backup(&self) -> bool {
+        self.checksum().is_none()
+    }
+
+    /// The path at which a host stores the image after it has verified the checksum. A backup is read where it is.
     pub fn path(&self) -> String {
-        format!("{GUEST_MEDIA_DIR}/{}", self.sha256)
+        match self.checksum() {
+            Some(Checksum::Sha256(digits) | Checksum::Sha512(digits)) => format!("{GUEST_MEDIA_DIR}/{digits}"),
+            None => self.from.clone(),
+        }
     }
 }
 
@@ -241,6 +363,21 @@ impl SizeMib {
     /// Converts bytes to MiB, rounding up.
     pub fn from_bytes_ceil(bytes: u64) -> Self {
         Self(bytes.div_ceil(1 << 20))
+    }
+
+    /// Reads the text and the `unit` of an element such as libvirt's `<memory>`. The default unit is KiB.
+    pub fn from_libvirt(number: &str, unit: Option<&str>) -> Option<Self> {
+        let unit = unit.unwrap_or("k").to_ascii_lowercase();
+        let exponent = "bkmgt".find(unit.chars().next()?)? as u32;
+        // `KB` is decimal; `K` and `KiB` are binary.
+        let unit_base: u64 = if unit.len() == 2 { 1_000 } else { 1_024 };
+        number.trim().parse::<u64>().ok()?.checked_mul(unit_base.pow(exponent)).map(Self::from_bytes_ceil)
+    }
+
+    /// This size in whole GiB if it is large, for display.
+    pub fn rounded_down(self) -> Self {
+        const GIB: u64 = 1 << 10;
+        if self.0 >= 10 * GIB { Self(self.0 / GIB * GIB) } else { self }
     }
 
     pub fn bytes(self) -> u64 {

@@ -1,5 +1,6 @@
 //! The complete desired state: the resolved manifests of one commit.
 
+pub mod backup;
 pub(crate) mod balancer;
 pub mod bundle;
 pub mod constraint;
@@ -179,7 +180,10 @@ impl Spec {
         if !self.cluster.notify.is_empty() {
             return Some("`notify` or `deadMansSwitch`");
         }
-        self.cluster.tls.is_some().then_some("`tls` in the Cluster")
+        if self.cluster.tls.is_some() {
+            return Some("`tls` in the Cluster");
+        }
+        self.guests.feature_of_level_4()
     }
 
     /// Maps each cloned resource to its clone. For many look-ups this is faster than [`Self::clone_of`], which searches

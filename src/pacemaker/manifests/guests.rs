@@ -188,7 +188,7 @@ fn parse_transport(text: &str) -> Option<MigrationTransport> {
 /// What to write instead of a parameter of `VirtualDomain`.
 fn advice_for_dropped_param(name: &str) -> &'static str {
     match name {
-        "monitor_scripts" => "monitor the service in the guest with a separate Resource",
+        "monitor_scripts" => "`health` checks a service in the guest",
         "migration_network_suffix" | "migrateuri" => "`hosts.link` in the Cluster selects the migration network",
         "migration_transport" => "`hosts.connect` in the Cluster selects one transport for all guests",
         "force_stop" => "`shutdownTimeout` sets when a guest is powered off",
@@ -200,11 +200,6 @@ fn find_child<'a, 'input>(parent: Node<'a, 'input>, tag: &str) -> Option<Node<'a
     parent.children().find(|node| node.has_tag_name(tag))
 }
 
-/// Parses libvirt's `<memory>` element. The value is in KiB unless the attribute `unit` says otherwise.
 fn parse_memory(node: Node<'_, '_>) -> Option<SizeMib> {
-    let unit = node.attribute("unit").unwrap_or("k").to_ascii_lowercase();
-    let exponent = "bkmgt".find(unit.chars().next()?)? as u32;
-    // `KB` is decimal; `K` and `KiB` are binary.
-    let unit_base: u64 = if unit.len() == 2 { 1_000 } else { 1_024 };
-    node.text()?.trim().parse::<u64>().ok()?.checked_mul(unit_base.pow(exponent)).map(SizeMib::from_bytes_ceil)
+    SizeMib::from_libvirt(node.text()?, node.attribute("unit"))
 }

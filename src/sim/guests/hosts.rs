@@ -7,12 +7,13 @@ use super::tasks::{GUEST_TASK_REPLY_TIMEOUT_MS, GuestTaskKind, GuestTaskReplay, 
 use crate::check::Invariant;
 use crate::world::Sim;
 use hafen_guest::{
-    DiskReportError, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest, GuestPeerResponse,
-    GuestResult, GuestStartKind, GuestVolume, LibvirtRequest, MigrationProgress, VolumeCreationStage, VolumeInfo,
+    BackupHost, DiskReportError, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest,
+    GuestPeerResponse, GuestResult, GuestStartKind, GuestVolume, LibvirtRequest, MigrationProgress,
+    VolumeCreationStage, VolumeInfo,
 };
 use hafen_model::spec::guest::{DiskImage, Guest, SizeMib};
-use hafen_model::{DiskId, LogIndex, NodeId, ResourceId};
-use hafen_state::{Command, DiskCommand, DiskReport, State};
+use hafen_model::{BootId, DiskId, LogIndex, NodeId, ResourceId};
+use hafen_state::{Command, DiskCommand, DiskReport, GuestCommand, GuestReport, State};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,7 +58,7 @@ impl GuestTaskReplay<'_> {
         received_reply.flatten()
     }
 
-    fn call_libvirt(&self, request: SimLibvirtRequest) -> GuestResult {
+    pub(super) fn call_libvirt(&self, request: SimLibvirtRequest) -> GuestResult {
         let (result, is_libvirt_hanging) = self.perform(|sim| {
             (
                 sim.run_libvirt_request(self.host, request),
@@ -68,6 +69,21 @@ impl GuestTaskReplay<'_> {
             self.sleep(700)?;
         }
         result
+    }
+
+    /// Proposes a command of this host's current boot, and waits for the answer.
+    fn commit(&self, command: impl FnOnce(NodeId, BootId) -> Command) -> Result<(), DiskReportError> {
+        let send_result = self.perform(|sim| {
+            let command = command(sim.hosts[self.host].name.clone(), sim.boot_id(self.host));
+            let proposal_id = sim.register_awaited_proposal(self.task_id);
+            sim.propose(self.host, 0, proposal_id, vec![command], None);
+        });
+        match send_result.ok().and_then(|()| self.await_reply()) {
+            Some(GuestTaskReply::Log(Ok(applied))) => {
+                applied.answers.into_iter().try_for_each(|answer| answer.map_err(DiskReportError::Refused))
+            }
+            Some(GuestTaskReply::Log(Err(_)) | GuestTaskReply::Node(_)) | None => Err(DiskReportError::NoAnswer),
+        }
     }
 
     fn update_volume(&self, volume: &GuestVolume, update: impl FnOnce(&mut SimVolume)) -> GuestResult {
@@ -87,19 +103,11 @@ impl GuestClusterView for GuestTaskReplay<'_> {
     }
 
     fn report_disk(&self, disk: &DiskId, report: DiskReport) -> Result<(), DiskReportError> {
-        let send_result = self.perform(|sim| {
-            let node = sim.hosts[self.host].name.clone();
-            let boot = sim.boot_id(self.host);
-            let proposal_id = sim.register_awaited_proposal(self.task_id);
-            let command = Command::Disk(DiskCommand::Report { disk: disk.clone(), node, boot, report });
-            sim.propose(self.host, 0, proposal_id, vec![command], None);
-        });
-        match send_result.ok().and_then(|()| self.await_reply()) {
-            Some(GuestTaskReply::Log(Ok(applied))) => {
-                applied.answers.into_iter().try_for_each(|answer| answer.map_err(DiskReportError::Refused))
-            }
-            Some(GuestTaskReply::Log(Err(_)) | GuestTaskReply::Node(_)) | None => Err(DiskReportError::NoAnswer),
-        }
+        self.commit(|node, boot| Command::Disk(DiskCommand::Report { disk: disk.clone(), node, boot, report }))
+    }
+
+    fn report_guest(&self, guest: &ResourceId, report: GuestReport) -> Result<(), DiskReportError> {
+        self.commit(|node, boot| Command::Guest(GuestCommand::Report { guest: guest.clone(), node, boot, report }))
     }
 
     fn ask_peer(
@@ -159,7 +167,7 @@ impl GuestHost for GuestTaskReplay<'_> {
             LibvirtRequest::Resume => self.call_libvirt(SimLibvirtRequest::Resume),
             LibvirtRequest::Shutdown => self.call_libvirt(SimLibvirtRequest::Shutdown),
             LibvirtRequest::AbortMove => self.call_libvirt(SimLibvirtRequest::AbortMove),
-            LibvirtRequest::Resize(..) => self.call_libvirt(SimLibvirtRequest::Query),
+            LibvirtRequest::Resize(..) | LibvirtRequest::ChangeMedia(_) => self.call_libvirt(SimLibvirtRequest::Query),
             LibvirtRequest::Undefine => Ok(()),
         }
     }
@@ -168,6 +176,14 @@ impl GuestHost for GuestTaskReplay<'_> {
         self.call_libvirt(SimLibvirtRequest::Query)?;
         self.query(|sim| sim.hypervisor_mut(self.host).qemu_process.map(|process| process.is_paused))?
             .ok_or(SimHostError::NoDomain.into())
+    }
+
+    fn locked_disk(&self, _: &Guest) -> Option<String> {
+        self.query(|sim| sim.guests.stale_lock_until_ms > sim.now_ms).ok()?.then(|| "/srv/disk".to_owned())
+    }
+
+    fn backups(&self) -> Option<&dyn BackupHost> {
+        Some(self)
     }
 
     fn begin_migration(&self, _: &Guest, to: &NodeId, migration_id: LogIndex) -> GuestResult {

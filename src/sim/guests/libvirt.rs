@@ -2,6 +2,7 @@
 //! different outcomes.
 
 use super::SimHostError;
+use crate::check::Invariant;
 use crate::world::Sim;
 use hafen_guest::{GuestResult, MigrationError, MigrationProgress};
 use hafen_model::LogIndex;
@@ -18,6 +19,8 @@ pub(super) struct SimulatedQemu {
     pub is_incoming_migration: bool,
     /// The time at which the process exits, if the guest is shutting down.
     pub ends_at_ms: Option<u64>,
+    /// When its last backup job ends. None if it has had none, or that was aborted.
+    pub backup_ends_at_ms: Option<u64>,
 }
 
 const NEW_QEMU_PROCESS: SimulatedQemu = SimulatedQemu {
@@ -26,6 +29,7 @@ const NEW_QEMU_PROCESS: SimulatedQemu = SimulatedQemu {
     last_write_known_to_guest: None,
     is_incoming_migration: false,
     ends_at_ms: None,
+    backup_ends_at_ms: None,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +60,10 @@ impl Sim {
         let process = self.hypervisor_mut(host).qemu_process;
         match (request, process) {
             (SimLibvirtRequest::Query, _) => {}
-            (SimLibvirtRequest::Create, None) if self.newest_readable_write(host).is_some() => {
+            (SimLibvirtRequest::Create, None)
+                if self.newest_readable_write(host).is_some() && self.guests.stale_lock_until_ms <= self.now_ms =>
+            {
+                self.guests.backups.is_guest_frozen = false;
                 self.set_qemu_process(host, Some(NEW_QEMU_PROCESS))
             }
             (SimLibvirtRequest::Resume, Some(qemu)) if qemu.is_paused && !qemu.is_incoming_migration => {
@@ -83,6 +90,9 @@ impl Sim {
     ) -> GuestResult {
         if self.hypervisor_mut(host).memory_transfer.is_some() {
             return Err(MigrationError::PreviousMigrationStillRuns.into());
+        }
+        if self.is_backup_job_running(host) {
+            self.report_violation(Invariant::Guests, format!("n{} migrates the guest during a backup", host + 1));
         }
         let transfer = MemoryTransfer {
             destination_host,

@@ -4,6 +4,7 @@
 //! observed behaviour of the real programs. `schedule` generates the cluster and its faults. This file has the state of
 //! a host, and the checks.
 
+mod backups;
 mod drbd;
 mod hosts;
 mod libvirt;
@@ -84,6 +85,9 @@ pub struct SharedGuestState {
     pub boot_count: u64,
     /// If set, the next migration succeeds at its destination, but the acknowledgement does not reach the source.
     loses_next_migration_ack: bool,
+    backups: backups::SharedBackups,
+    /// Until when the disk file is locked by a host that has lost its power.
+    stale_lock_until_ms: u64,
 }
 
 /// The state of libvirt and DRBD on one host.
@@ -103,6 +107,7 @@ pub struct Hypervisor {
     /// The host's disk replica. It is the only field that survives a reboot.
     volume: Option<drbd::SimVolume>,
     drbd: Option<drbd::SimDrbdDevice>,
+    backup: Option<backups::HostBackup>,
 }
 
 impl Sim {

@@ -63,7 +63,7 @@ pub(super) fn guest_cluster(host_count: usize, is_replicated: bool, freezes_on_q
     } else {
         DiskLocation::Folder("/srv".into())
     };
-    let image = Some(DiskImage { from: "/image".into(), sha256: String::new() });
+    let image = Some(DiskImage { from: "/image".into(), sha256: "0".into(), sha512: None });
     let disks = [(disk_id(), GuestDisk { location: disk_location, size: Some(SizeMib(8)), image })].into();
     let guest_spec = Guest { uuid: "1".into(), disks, shutdown_timeout: Duration::from_secs(2), ..Guest::default() };
     builder.spec.guests.all.insert(guest_id(), Arc::new(guest_spec));

@@ -4,12 +4,21 @@ use super::schedule::guest_cluster;
 use super::*;
 use crate::faults::Fault;
 use crate::{Schedule, run};
+use hafen_model::Spec;
+use hafen_model::spec::backup::BackupPolicy;
 use hafen_model::spec::guest::SizeMib;
-use hafen_state::{Command, DiskCommand, OperatorDiskDecision, OverrideKind, OverrideScope};
+use hafen_state::{
+    Command, DiskCommand, GuestCommand, GuestStopKind, OperatorDiskDecision, OverrideKind, OverrideScope,
+};
+use std::sync::Arc;
 
 /// A cluster whose guest runs on n1. If `is_replicated`, both replicas of its disk are in sync.
 fn sim_with_running_guest(is_replicated: bool) -> Sim {
-    let mut sim = Sim::new(&Schedule::without_faults(1, guest_cluster(3, is_replicated, true)));
+    run_until_guest_is_on_n1(guest_cluster(3, is_replicated, true))
+}
+
+fn run_until_guest_is_on_n1(spec: Spec) -> Sim {
+    let mut sim = Sim::new(&Schedule::without_faults(1, spec));
     run_until_condition(&mut sim, |sim| guest_host(sim).is_some() && sim.convergence_problem().is_none());
     sim.inject_fault(Fault::Move { resource: guest_id(), host: 0 });
     run_until_condition(&mut sim, |sim| guest_host(sim) == Some(0) && sim.convergence_problem().is_none());
@@ -162,3 +171,104 @@ fn disk_grown_by_hand_is_not_shrunk() {
     run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].size > Some(SizeMib(8)));
     assert_eq!(sim.newest_state().disks[DISK_NAME].size, Some(SizeMib(999)));
 }
+
+#[test]
+fn a_start_waits_for_the_lock_of_a_lost_host_without_a_failure() {
+    let mut sim = sim_with_running_guest(false);
+    sim.guests.stale_lock_until_ms = sim.now_ms + 4_000;
+    power_off_for_good(&mut sim, 0);
+    run_until_condition(&mut sim, |sim| guest_host(sim).is_some());
+    assert!(sim.now_ms >= sim.guests.stale_lock_until_ms);
+    assert!(sim.newest_state().history.values().all(|history| history.last_failure.is_empty()));
+}
+
+#[test]
+fn a_reboot_ends_its_own_override_and_a_power_off_does_not_wait_for_the_guest() {
+    for (kind, runs_afterwards) in [(GuestStopKind::Reboot, true), (GuestStopKind::PowerOff, false)] {
+        let mut sim = sim_with_running_guest(false);
+        let (scope, by, reason) = (OverrideScope::Resource(guest_id()), "ann".to_owned(), String::new());
+        let stop = Command::SetOverride { scope, kind: OverrideKind::Stop, by, reason, expires_ms: None };
+        assert!(sim.submit_as_operator(vec![stop, Command::Guest(GuestCommand::Stop { guest: guest_id(), kind })]));
+        let mut was_asked_to_shut_down = false;
+        run_until_condition(&mut sim, |sim| {
+            let process = sim.hosts[0].hypervisor.qemu_process;
+            was_asked_to_shut_down |= process.is_some_and(|process| process.ends_at_ms.is_some());
+            process.is_none()
+        });
+        sim.run_until(sim.now_ms + 5_000).unwrap();
+        assert_eq!((was_asked_to_shut_down, guest_host(&sim).is_some()), (runs_afterwards, runs_afterwards));
+    }
+}
+
+/// Asks for a backup, and waits until the log has recorded the request.
+fn request_backup(sim: &mut Sim) {
+    let request = Command::Guest(GuestCommand::RequestBackup { guest: guest_id(), by: "ann".into() });
+    run_until_condition(sim, |sim| sim.submit_as_operator(vec![request.clone()]));
+    run_until_condition(sim, |sim| is_backup_in_progress(sim));
+}
+
+fn is_backup_in_progress(sim: &Sim) -> bool {
+    let state = sim.newest_state();
+    state.guest_record(&guest_id()).is_some_and(|record| record.is_backup_requested || record.running_backup.is_some())
+}
+
+/// Waits for the end of a backup, and checks that the log's last backup is whole and that the guest can write.
+fn finish_backup(sim: &mut Sim, context: &str) {
+    sim.run_until(sim.now_ms + 3_000).unwrap();
+    run_until_condition(sim, |sim| !is_backup_in_progress(sim) && sim.convergence_problem().is_none());
+    sim.run_until(sim.now_ms + 2_500).unwrap();
+    let last_backup = sim.newest_state().guest_record(&guest_id()).and_then(|record| record.last_backup.clone());
+    assert_eq!(sim.guests.backups.directories.get(&last_backup.unwrap().path), Some(&true), "{context}");
+    assert!(!sim.guests.backups.is_guest_frozen, "{context}");
+}
+
+#[test]
+fn no_fault_during_a_backup_loses_the_previous_one_or_leaves_the_guest_frozen() {
+    let mut spec = guest_cluster(3, false, true);
+    let policy = BackupPolicy { directory: "/backups".into(), keep: 1, schedule: None };
+    Arc::make_mut(spec.guests.all.get_mut(&guest_id()).unwrap()).backup = Some(policy);
+    let mut backed_up_sim = run_until_guest_is_on_n1(spec);
+    request_backup(&mut backed_up_sim);
+    finish_backup(&mut backed_up_sim, "the first backup");
+    let faults = [
+        Fault::Move { resource: guest_id(), host: 1 },
+        Fault::DaemonKilled { host: 0, duration_ms: 300 },
+        Fault::Guest(GuestFault::LibvirtHangs { host: 0, duration_ms: 1_500 }),
+        Fault::Guest(GuestFault::QemuCrashes),
+        Fault::LostReplies { count: 2 },
+    ];
+    for delay_ms in [0, 100, 250, 500, 1_500, 3_000, 4_400] {
+        for fault in faults.iter().map(Some).chain([None]) {
+            let mut sim = backed_up_sim.clone();
+            request_backup(&mut sim);
+            sim.run_until(sim.now_ms + delay_ms).unwrap();
+            match fault {
+                Some(fault) => sim.inject_fault(fault.clone()),
+                None => sim.power_off(0),
+            }
+            if !sim.hosts[0].is_up {
+                bring_back(&mut sim, 0);
+            }
+            let context = format!("{fault:?} after {delay_ms} ms");
+            finish_backup(&mut sim, &context);
+            request_backup(&mut sim);
+            finish_backup(&mut sim, &context);
+            assert_eq!(sim.guests.backups.directories.len(), 1, "{context}: {:?}", sim.guests.backups.directories);
+        }
+    }
+    backed_up_sim.guests.backups.fails_next_job = true;
+    request_backup(&mut backed_up_sim);
+    finish_backup(&mut backed_up_sim, "a failed job");
+    assert!(backed_up_sim.newest_state().guest_record(&guest_id()).unwrap().failed_backup.is_some());
+}
+
+hafen_model::found_by!(
+    planted_failed_backup_published,
+    FailedBackupPublished,
+    no_fault_during_a_backup_loses_the_previous_one_or_leaves_the_guest_frozen
+);
+hafen_model::found_by!(
+    planted_freeze_not_recorded,
+    FreezeNotRecorded,
+    no_fault_during_a_backup_loses_the_previous_one_or_leaves_the_guest_frozen
+);

@@ -482,6 +482,8 @@ pub enum Command {
     Token(super::TokenCommand),
     /// Pins or renews the keys of members.
     Keys(super::keys::KeyCommand),
+    /// A node reports on a guest or on itself as a host, or an operator asks for something of either.
+    Guest(super::GuestCommand),
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -568,6 +570,7 @@ impl Command {
             | Self::Notification(_)
             | Self::Token(_)
             | Self::Keys(_)
+            | Self::Guest(_)
             | Self::ReplicationLost { .. }
             | Self::ReplicationRestored { .. } => 4,
             Self::Advance { to, .. } => match to {

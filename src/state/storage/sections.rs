@@ -226,6 +226,7 @@ impl JsonSections {
         sections.insert_unless_default("pair", PAIR_FEATURE_LEVEL, &PairSection { last_disk_win: state.last_disk_win });
         sections.insert_unless_default("updates", STRICT_CHECKS_FEATURE_LEVEL, &state.updates);
         sections.insert_unless_default("tokens", STRICT_CHECKS_FEATURE_LEVEL, &state.token_details);
+        sections.insert_unless_default("guest_records", STRICT_CHECKS_FEATURE_LEVEL, &state.guest_records);
         sections.insert_unless_default("keys", KEY_PINNING_FEATURE_LEVEL, &state.keys);
         sections.insert_unless_default("notifications", STRICT_CHECKS_FEATURE_LEVEL, &state.notifications);
         let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::from_spec(spec)));
@@ -264,6 +265,7 @@ impl JsonSections {
         state.last_disk_win = self.take::<PairSection>("pair")?.last_disk_win;
         state.updates = self.take("updates")?;
         state.token_details = self.take("tokens")?;
+        state.guest_records = self.take("guest_records")?;
         state.keys = self.take("keys")?;
         state.notifications = self.take("notifications")?;
         let specs: SpecsSection = self.take("specs")?;
@@ -293,7 +295,11 @@ impl JsonSections {
             None => STORAGE_FORMAT_3_FEATURE_LEVEL,
         };
         sections.insert_unless_default("files", files_level, &spec.files);
-        sections.insert_unless_default("guests", STORAGE_FORMAT_3_FEATURE_LEVEL, &spec.guests);
+        let guests_level = match spec.guests.feature_of_level_4() {
+            Some(_) => STRICT_CHECKS_FEATURE_LEVEL,
+            None => STORAGE_FORMAT_3_FEATURE_LEVEL,
+        };
+        sections.insert_unless_default("guests", guests_level, &spec.guests);
         sections.insert_unless_default("pair", PAIR_FEATURE_LEVEL, &spec.cluster.pair);
         sections.insert_unless_default("updates", STRICT_CHECKS_FEATURE_LEVEL, &spec.updates);
         sections.insert_unless_default("balancing", STRICT_CHECKS_FEATURE_LEVEL, &spec.balancing);

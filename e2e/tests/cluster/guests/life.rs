@@ -1,6 +1,6 @@
 //! Tests the life cycle of a guest, from pushing its document to destroying its disk.
 
-use hafen_harness::checks::{assert_contains, wait_for_command};
+use hafen_harness::checks::{assert_contains, event_count, wait_for_command};
 use hafen_harness::cluster::WAIT_TIMEOUT;
 use hafen_harness::console::browser::Browser;
 use hafen_harness::console::{create_login_link, sign_in, signed_in_curl_command, submit_form_with_reason};
@@ -156,7 +156,7 @@ fn a_running_domain_is_taken_over_and_a_browser_has_its_screen() {
     browser.open("/machines");
     browser.click("a[href='/new-machine']");
     browser.press("main [name=name]", "wiki");
-    browser.run("for (const [name, value] of Object.entries({ memory: '32MiB', size: '2MiB', place: '/srv/shared' })) document.querySelector(`[name=${name}]`).value = value");
+    browser.run("for (const [name, value] of Object.entries({ memory: '32MiB', size: '2MiB', place: '/srv/shared', backups: '/srv/shared' })) document.querySelector(`[name=${name}]`).value = value");
     browser.check_accessibility("new-machine");
     browser.click("button.main");
     browser.wait_for_text("#edit .sum", "wiki");
@@ -216,6 +216,31 @@ fn a_running_domain_is_taken_over_and_a_browser_has_its_screen() {
     wait_for_script("frame.hasSentDelete && frame.querySelector('#again:not([hidden])')");
     browser.click_in_frame("#again");
     wait_for_script("frame?.querySelector('#again[hidden]') && frame.querySelector('canvas')");
+    is_backed_up_rebooted_and_deleted_in_the_browser(&hosts, &browser);
+}
+
+fn is_backed_up_rebooted_and_deleted_in_the_browser(hosts: &Hosts, browser: &Browser<'_>) {
+    let operate = |operation: &str, title: &str| {
+        browser.open("/machines/wiki");
+        browser.click(&format!("main a[href*='operation={operation}']"));
+        submit_form_with_reason(browser, title);
+    };
+    operate("backUpGuest", "Back up wiki");
+    browser.wait_for_text("main", "Last backup");
+    let boot = hosts.wait_for_boot_id("wiki");
+    operate("rebootGuest", "Reboot wiki");
+    wait_for_command(&hosts.cluster, "n1", "hafen events | grep 'wiki has shut down for its reboot'");
+    hosts.wait_for_host("wiki");
+    assert_ne!(hosts.wait_for_boot_id("wiki"), boot);
+    operate("powerOffGuest", "Force wiki off");
+    wait_for_command(&hosts.cluster, "n1", "hafen vm list | grep 'wiki *stopped'");
+
+    browser.open("/machines/wiki");
+    browser.click("main a[href*='remove=true']");
+    browser.wait_for_text("#edit", "wiki-root is no longer used, but is kept");
+    browser.click("#apply");
+    browser.wait_for_text(".said", "is applied");
+    wait_for_command(&hosts.cluster, "n1", "hafen vm disk list | grep 'unused, last used by wiki'");
 }
 
 /// The domain is defined on two hosts and runs on one, as under `VirtualDomain`.
@@ -227,6 +252,11 @@ fn takes_over_from_pacemaker(hosts: &mut Hosts) {
     std::fs::write(hosts.cluster.lab.shared().join("cib.xml"), include_str!("cib.xml")).expect("it can be written");
     hosts.sh("n3", "virsh define /srv/shared/erp.xml");
     hosts.sh("n2", "virsh define /srv/shared/erp.xml && virsh start erp");
+    let snapshot = "virsh snapshot-create-as erp 'before update' --disk-only --print-xml | \
+                    sed 's,</domainsnapshot>,<state>disk-snapshot</state><creationTime>1</creationTime>,' >/tmp/snapshot.xml; \
+                    (virsh dumpxml erp; echo '</domainsnapshot>') >>/tmp/snapshot.xml; \
+                    virsh snapshot-create erp /tmp/snapshot.xml --redefine --disk-only";
+    hosts.sh("n2", snapshot);
     let boot = hosts.wait_for_boot_id("erp");
 
     hosts.sh("n1", "hafen import pacemaker /srv/shared/cib.xml --out /tmp/imported || test $? = 1");
@@ -238,5 +268,7 @@ fn takes_over_from_pacemaker(hosts: &mut Hosts) {
     assert_eq!(hosts.wait_for_host("erp"), "n2");
     ["n2", "n3"].iter().for_each(|node| wait_for_command(&hosts.cluster, node, "test ! -e /etc/libvirt/qemu/erp.xml"));
     hosts.sh("n1", "hafen move erp --to n3");
-    assert_eq!(hosts.wait_for_boot_id("erp"), boot);
+    assert_eq!((hosts.wait_for_host("erp"), hosts.wait_for_boot_id("erp")), ("n3".into(), boot));
+    assert_eq!(event_count(&hosts.cluster, "n1", "Failed"), 0, "{}", hosts.cluster.events("n1"));
+    hosts.sh("n2", "test -e '/var/lib/libvirt/images/hafen/erp.snapshots/before update.xml'");
 }

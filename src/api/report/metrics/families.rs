@@ -69,6 +69,10 @@ families! {
         "1 if the replica of a resource with promoteIf has all writes of its primary."
     DISK_IN_SYNC: Gauge "hafen_disk_in_sync" ["disk", "node"]
         "1 if this replica of a guest's disk has all writes."
+    BACKUP_AGE: Gauge "hafen_guest_backup_age_seconds" ["guest"]
+        "The time since the last complete backup of a guest began. There is no sample before the first one."
+    BACKUP_FAILED: Gauge "hafen_guest_backup_failed" ["guest"]
+        "1 if the last backup of a guest has failed or was aborted."
     BALANCER_BACKENDS: Gauge "hafen_balancer_backends" ["balancer", "health"]
         "The number of backends that are up, out, down or unknown."
 

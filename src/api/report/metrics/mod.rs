@@ -49,6 +49,7 @@ pub fn render(input: &MetricsInput, survivable_losses: Option<u32>) -> String {
         add_replicas(&mut samples, spec, state);
     }
     add_failures_and_durations(&mut samples, state);
+    add_backups(&mut samples, status);
     add_balancers(&mut samples, status);
     add_fencing(&mut samples, state, status);
     samples.into_text()
@@ -127,6 +128,16 @@ fn add_replicas(samples: &mut Samples, spec: &Spec, state: &State) {
         for (node, replica) in &disk.replicas {
             let is_in_sync = replica.state == DiskReplicaState::Current && !disk.outdated_replicas.contains_key(node);
             samples.add(metric::DISK_IN_SYNC, [name.as_str(), node.as_str()], is_in_sync);
+        }
+    }
+}
+
+fn add_backups(samples: &mut Samples, status: &StatusView) {
+    for guest in &status.guests {
+        let Some(backup) = &guest.backup else { continue };
+        samples.add(metric::BACKUP_FAILED, [&guest.name], backup.failure.is_some());
+        if let Some(last) = &backup.last {
+            samples.add(metric::BACKUP_AGE, [&guest.name], status.now_ms.saturating_sub(last.started_ms) as f64 / 1e3);
         }
     }
 }

@@ -19,6 +19,7 @@ pub fn degrading_problems(state: &State, now_ms: u64) -> Vec<ProblemKind> {
         problems.extend(replicas::settled_replica_problems(spec, state, now_ms));
         problems.extend(disabled_or_untested_fencing(spec, state));
         problems.extend(missing_recipients(spec, state));
+        problems.extend(crate::report::guests::guest_problems(spec, state));
         problems.extend(failing_receivers(spec, state));
     }
     problems.extend(unreachable_git_server_problem(state));

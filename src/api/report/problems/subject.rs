@@ -33,6 +33,8 @@ pub(crate) fn subject(problem: &ProblemKind) -> String {
         Kind::ReceiverFailing { receiver, .. } => format!("receiver {receiver}"),
         Kind::DiskFaulty { disk, .. } => format!("disk {disk}"),
         Kind::Alarm { message, .. } => format!("alarm {}", Digest::of(message.as_bytes())),
+        Kind::BackupFailed { guest, .. } => format!("backup {guest}"),
+        Kind::MediaChangeFailed { guest, .. } => format!("media {guest}"),
         Kind::CannotDecrypt { nodes } => format!("secrets {}", nodes.join(" ")),
         Kind::FencingDisabled | Kind::FencingUntested { .. } => "fencing".to_owned(),
         Kind::TargetUnconfirmed { .. } | Kind::NoGoodTarget { .. } => "target".to_owned(),

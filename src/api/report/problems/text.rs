@@ -286,6 +286,14 @@ fn describe(kind: &ProblemKind) -> Description {
                 .detail(format!("its check has failed{} {reason}", compat::QUOTED_OUTPUT_SEPARATOR))
                 .next_step("fix the device, then run `hafen fence check` on those nodes")
         }
+        ProblemKind::BackupFailed { guest, error } => Description::new(format!("the last backup of {guest} failed"))
+            .detail(error)
+            .next_step(format!("fix the cause, then run `hafen vm backup {guest}`")),
+        ProblemKind::MediaChangeFailed { guest, error } => {
+            Description::new(format!("the CD-ROMs of {guest} were not changed"))
+                .detail(error)
+                .next_step("push a fix, or fix the cause and wait up to 5 minutes")
+        }
         ProblemKind::CannotDecrypt { nodes } => {
             let names: Vec<&str> = nodes.iter().map(String::as_str).collect();
             Description::new(format!("{} cannot decrypt a secret that a takeover would need", join_names(&names)))

@@ -23,6 +23,7 @@ pub fn redacted_state(original: &State) -> State {
         distrusted_devices,
         file_reports,
         disks,
+        guest_records,
         // The other fields hold no output of a program.
         feature_level: _,
         generation: _,
@@ -85,6 +86,13 @@ pub fn redacted_state(original: &State) -> State {
     }
     for replica in disks.values_mut().flat_map(|disk| disk.replicas.values_mut()) {
         redact_output(&mut replica.error);
+    }
+    for record in guest_records.guests.values_mut() {
+        record.media_error.iter_mut().for_each(redact_output);
+        record.failed_backup.iter_mut().filter_map(|failed| failed.error.as_mut()).for_each(redact_output);
+    }
+    for host in guest_records.hosts.values_mut() {
+        host.faults.iter_mut().filter_map(hafen_state::HostFault::error_mut).for_each(redact_output);
     }
     nodes.values_mut().for_each(redact_node);
     attempts.values_mut().for_each(redact_fence_attempt);

@@ -120,6 +120,11 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
     let problems = detector.detect();
     let needs_operator = detector.operator_tasks(&problems);
     let guests = guests::guest_views(state, &problems, &resources);
+    let hosts = super::hosts::host_views(state);
+    let mut warnings = guests::frozen_guest_warnings(state);
+    if !guests.is_empty() {
+        warnings.extend(hosts.iter().flat_map(|host| host.findings.iter().cloned()));
+    }
     // The summary line already says why there is no quorum.
     let listed_problems = problems.iter().filter(|problem| !problem.kind.explains_lost_quorum());
     let mut outdated_file_sets = state.out_of_date_file_sets();
@@ -150,11 +155,12 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         pending_files: outdated_file_sets.iter().map(ToString::to_string).collect(),
         blocked_files: blocked_file_sets.map(ToString::to_string).collect(),
         needs_operator,
-        warnings: Vec::new(),
+        warnings,
         balancers: Vec::new(),
         updates: updates.iter().map(|update| update_view(state, update)).collect(),
         guests,
         disks,
+        hosts,
         devices,
         groups: input.spec().map(group_views).unwrap_or_default(),
         overrides: override_views(input),

@@ -199,7 +199,8 @@ pub fn current_status_view<B: StatusBackend>(backend: &B) -> StatusView {
         signature: signature.as_ref(),
     });
     let balancers = crate::report::balancers::balancer_views(&state, &backend.proxy_reports());
-    StatusView { webhook: backend.webhooks().view(), warnings: backend.warnings(), balancers, ..status }
+    let warnings = [backend.warnings(), status.warnings].concat();
+    StatusView { webhook: backend.webhooks().view(), warnings, balancers, ..status }
 }
 
 async fn status<B: StatusBackend>(State(backend): State<Arc<B>>) -> Json<StatusView> {

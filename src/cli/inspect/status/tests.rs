@@ -70,6 +70,7 @@ fn resource(instance: &str, node: Option<&str>, phase: Option<&str>, verdict: Ve
 
 pub fn healthy_status() -> StatusView {
     StatusView {
+        hosts: Vec::new(),
         balancers: Vec::new(),
         updates: Vec::new(),
         pair: None,

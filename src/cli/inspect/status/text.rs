@@ -312,7 +312,7 @@ fn device_rows(status: &StatusView) -> Vec<Row> {
     rows
 }
 
-/// The disks whose image is being written, and the guests with changes that need a restart.
+/// The disks whose image is being written, the guests with changes that need a restart, and the age of backups.
 fn guest_rows(status: &StatusView) -> Vec<Row> {
     let mut rows = Vec::new();
     for disk in status.disks.iter().filter(|disk| disk.filled.is_some()) {
@@ -321,6 +321,13 @@ fn guest_rows(status: &StatusView) -> Vec<Row> {
     for guest in &status.guests {
         if let Some(changes) = &guest.awaits {
             rows.push(vec![format!("{} gets {changes} at its next start", guest.name)]);
+        }
+        if let Some(backup) = &guest.backup {
+            rows.push(vec![format!(
+                "{}: {}",
+                guest.name,
+                backup.words(|time_ms| term::format_age(status.now_ms, time_ms))
+            )]);
         }
     }
     rows

@@ -1,26 +1,30 @@
 //! `hafen vm`: lists guests and their disks, and has the commands that only guests need.
 
+mod backup;
+mod check;
 mod console;
 
 use super::effect::STATUS_POLL_INTERVAL;
-use super::request::{OperationOptions, WaitForEffectArgs, run_operation};
+use super::request::{OperationOptions, WaitForEffectArgs, basic_request, run_operation};
 use super::{restart, stop};
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::progress::ProgressLine;
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::types::{DiskView, GuestView, GuestsView, Operation, StatusView};
+use hafen_api::types::{DiskView, GuestView, GuestsView, Operation, OperationView, StatusView};
 use hafen_model::spec::guest::SizeMib;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-/// List, start and stop virtual machines, open their consoles, and manage their disks
+/// List, start, stop and back up virtual machines, open their consoles, and manage their disks
 ///
 /// `hafen move`, `drain`, `status` and `why` treat guests like any other resource.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen vm list
+  hafen vm check
   hafen vm console shop
+  hafen vm backup shop
   hafen vm stop wiki --until 18:00
   hafen vm disk destroy old-root --dry-run")]
 pub struct VmArgs {
@@ -30,7 +34,7 @@ pub struct VmArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum VmSubcommand {
-    /// List virtual machines with their nodes, their disks, and the changes that take effect at their next start
+    /// List virtual machines with their nodes, addresses, disks and backups, and the changes that take effect at their next start
     #[command(after_help = "Examples:\n  hafen vm list\n  hafen vm list -o json")]
     List(OutputFormatArgs),
     /// Start a virtual machine that was stopped with `hafen vm stop`
@@ -42,7 +46,20 @@ enum VmSubcommand {
     /// Shut down a virtual machine and start it again, which applies pending changes
     #[command(long_about = None, after_help = "Examples:\n  hafen vm reboot wiki --dry-run")]
     Reboot(restart::RestartArgs),
+    /// Stop a virtual machine without a shutdown; it loses all data that it has not written yet
+    #[command(after_help = "Examples:\n  hafen vm power-off wiki --reason 'it hangs'")]
+    PowerOff {
+        /// The virtual machine
+        resource: String,
+        /// Your reason, shown in the status and with the events
+        #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
+        reason: String,
+        #[command(flatten)]
+        wait: WaitForEffectArgs,
+    },
     Console(console::VmConsoleArgs),
+    Backup(backup::BackupArgs),
+    Check(check::CheckArgs),
     /// List disks, destroy those of removed guests, and choose between the copies of a replicated disk
     #[command(subcommand, after_help = "Examples:\n  hafen vm disk list")]
     Disk(DiskSubcommand),
@@ -96,6 +113,12 @@ pub async fn run(args: &VmArgs, context: &CliContext) -> Result<Exit, CliError> 
         VmSubcommand::Start(args) => stop::start(args, context).await,
         VmSubcommand::Stop(args) => stop::stop(args, context).await,
         VmSubcommand::Reboot(args) => restart::run(args, context).await,
+        VmSubcommand::PowerOff { resource, reason, wait } => {
+            let options = OperationOptions { reason, wait_timeout: wait.timeout(), ..Default::default() };
+            run_operation(context, Operation::PowerOffGuest { resource: resource.clone() }, options).await
+        }
+        VmSubcommand::Backup(args) => backup::run(args, context).await,
+        VmSubcommand::Check(args) => check::run(args, context).await,
         VmSubcommand::Console(args) => console::run(args, context).await,
         VmSubcommand::Disk(command) => run_disk_command(command, context).await,
     }
@@ -176,18 +199,39 @@ async fn wait_until_disk_destroyed(context: &CliContext, name: &str, timeout: Du
     }
 }
 
+/// Proposes an operation, and returns the first status after it that `is_done` accepts, or else the last one before
+/// the timeout.
+async fn operate_and_watch(
+    context: &CliContext,
+    operation: Operation,
+    timeout: Duration,
+    is_done: impl Fn(&StatusView) -> bool,
+) -> Result<StatusView, CliError> {
+    let client = context.client()?;
+    let deadline = Instant::now() + timeout;
+    let response: OperationView = client.post("/v1/operate", &basic_request(operation, "")).await?;
+    term::print_stderr(&response.summary);
+    loop {
+        let status: StatusView = client.get("/v1/status", &[]).await?;
+        if Some(status.index) >= response.index && (is_done(&status) || Instant::now() >= deadline) {
+            return Ok(status);
+        }
+        tokio::time::sleep(STATUS_POLL_INTERVAL).await;
+    }
+}
+
 /// Prints the guests and disks as JSON, or as the text that `format_text` makes of them.
 async fn print_guests_or_disks(
     context: &CliContext,
     format: &OutputFormatArgs,
-    format_text: impl Fn(&GuestsView) -> String,
+    format_text: impl Fn(&GuestsView, u64) -> String,
 ) -> Result<Exit, CliError> {
-    let StatusView { guests, disks, .. } = context.client()?.get("/v1/status", &[]).await?;
+    let StatusView { guests, disks, now_ms, .. } = context.client()?.get("/v1/status", &[]).await?;
     let view = GuestsView { guests, disks, ..GuestsView::default() };
     match format.output {
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => {
-            let text = format_text(&view);
+            let text = format_text(&view, now_ms);
             if text.is_empty() {
                 term::print_stderr("none found; define a virtual machine with a manifest of `kind: VirtualMachine`");
             } else {
@@ -198,8 +242,8 @@ async fn print_guests_or_disks(
     Ok(Exit::Ok)
 }
 
-fn format_guests(view: &GuestsView) -> String {
-    let rows: Vec<Vec<String>> = view.guests.iter().map(|guest| guest_row(guest, &view.disks)).collect();
+fn format_guests(view: &GuestsView, now_ms: u64) -> String {
+    let rows: Vec<Vec<String>> = view.guests.iter().map(|guest| guest_row(guest, &view.disks, now_ms)).collect();
     let mut text = term::format_table(&rows);
     let causes: Vec<Vec<String>> =
         view.guests.iter().filter_map(|guest| Some(vec![guest.name.clone(), guest.cause()?])).collect();
@@ -209,14 +253,15 @@ fn format_guests(view: &GuestsView) -> String {
     text
 }
 
-fn guest_row(guest: &GuestView, disks: &[DiskView]) -> Vec<String> {
-    let mut details = Vec::new();
+fn guest_row(guest: &GuestView, disks: &[DiskView], now_ms: u64) -> Vec<String> {
+    let mut details = guest.addresses.clone();
     for name in &guest.disks {
         details.push(match disks.iter().find(|disk| disk.name == *name) {
             Some(disk) => format!("{name}: {}", disk.words()),
             None => name.clone(),
         });
     }
+    details.extend(guest.backup.as_ref().map(|backup| backup.words(|time_ms| term::format_age(now_ms, time_ms))));
     if let Some(changes) = &guest.awaits {
         details.push(format!("at its next start: {changes}"));
     }
@@ -230,7 +275,7 @@ fn guest_row(guest: &GuestView, disks: &[DiskView]) -> Vec<String> {
     ]
 }
 
-fn format_disks(view: &GuestsView) -> String {
+fn format_disks(view: &GuestsView, _now_ms: u64) -> String {
     let rows: Vec<Vec<String>> = view.disks.iter().map(|disk| vec![disk.name.clone(), disk.words()]).collect();
     term::format_table(&rows)
 }
@@ -260,7 +305,7 @@ mod tests {
             GuestView { problem: Some(problem), ..guest("shop", "failed") },
             GuestView { node: Some("n2".into()), ..guest("wiki", "running") },
         ];
-        let text = format_guests(&GuestsView { guests, ..GuestsView::default() });
+        let text = format_guests(&GuestsView { guests, ..GuestsView::default() }, 0);
         expect![[r#"
               lab   stopped  -   1 CPU  1GiB
               shop  failed   -   1 CPU  1GiB

@@ -1,0 +1,81 @@
+//! The drives of a running guest: lists them, resizes them, and changes their media.
+
+use super::libvirt::virsh_on_guest;
+use super::{HostError, HostResult, LocalGuestHost};
+use hafen_guest::GuestVolume;
+use hafen_model::spec::guest::{CD_DRIVE_NAMES, DiskImage, Guest, SizeMib};
+use roxmltree::{Document, Node};
+
+/// A `<disk>` of a domain.
+pub(super) struct Drive {
+    /// The device name in the guest, such as `vda`.
+    pub target: String,
+    /// The file, block device or Ceph image on the host that backs the drive. Empty if a CD drive has no medium.
+    pub source: String,
+    /// The name of the disk, if hafen has generated the domain.
+    pub serial: Option<String>,
+    pub is_cdrom: bool,
+    pub is_read_only: bool,
+}
+
+pub(super) fn list_drives(guest: &Guest) -> HostResult<Vec<Drive>> {
+    let xml = virsh_on_guest(guest, "dumpxml")?;
+    let domain = Document::parse(&xml).map_err(HostError::InvalidDomainXml)?;
+    let mut drives = Vec::new();
+    for node in domain.descendants().filter(|node| node.has_tag_name("disk")) {
+        drives.push(Drive {
+            target: child_attribute(node, "target", &["dev"]),
+            source: child_attribute(node, "source", &["file", "dev", "name"]),
+            serial: child(node, "serial").and_then(|serial| serial.text()).map(str::to_owned),
+            is_cdrom: node.attribute("device") == Some("cdrom"),
+            is_read_only: child(node, "readonly").is_some(),
+        });
+    }
+    Ok(drives)
+}
+
+fn child<'a, 'input>(parent: Node<'a, 'input>, element: &str) -> Option<Node<'a, 'input>> {
+    parent.children().find(|node| node.has_tag_name(element))
+}
+
+/// The value of the first of `attributes` that the child `element` has. Empty if there is no such child or attribute.
+fn child_attribute(parent: Node<'_, '_>, element: &str, attributes: &[&str]) -> String {
+    let Some(child) = child(parent, element) else { return String::new() };
+    attributes.iter().find_map(|name| child.attribute(*name)).unwrap_or_default().to_owned()
+}
+
+/// Whether all drives of a running guest are disks of its manifest. A custom domain can add others.
+pub(super) fn has_only_manifest_disks(guest: &Guest) -> HostResult<bool> {
+    if !guest.has_custom_domain {
+        return Ok(true);
+    }
+    let declared_paths: Vec<String> = guest.disks.iter().map(|(id, disk)| disk.location.source_path(id)).collect();
+    Ok(list_drives(guest)?
+        .iter()
+        .all(|drive| drive.is_cdrom || drive.is_read_only || declared_paths.contains(&drive.source)))
+}
+
+impl LocalGuestHost {
+    pub(super) fn resize_drive(&self, guest: &Guest, volume: &GuestVolume, size: SizeMib) -> HostResult {
+        let path = volume.record.location.source_path(&volume.id);
+        let Some(drive) = list_drives(guest)?.into_iter().find(|drive| drive.source == path) else {
+            return Err(HostError::DomainLacksDrive { path });
+        };
+        self.virsh(&["blockresize", &guest.uuid, &drive.target, &format!("{}B", size.bytes())])
+    }
+
+    pub(super) fn change_media(&self, guest: &Guest, cdroms: &[DiskImage]) -> HostResult {
+        let drives = list_drives(guest)?;
+        let drive_count = guest.cd_drives.map_or(0, |drives| drives.count);
+        for (index, name) in CD_DRIVE_NAMES.into_iter().enumerate().take(drive_count) {
+            let path = cdroms.get(index).map(DiskImage::path).unwrap_or_default();
+            if drives.iter().any(|drive| drive.target == name && drive.source == path) {
+                continue;
+            }
+            // An installer locks the tray, and `--force` opens it anyway.
+            let change: &[&str] = if path.is_empty() { &["--eject"] } else { &["--update", "--source", &path] };
+            self.virsh(&[&["change-media", &guest.uuid, name, "--live", "--force"], change].concat())?;
+        }
+        Ok(())
+    }
+}

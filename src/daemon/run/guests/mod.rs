@@ -1,0 +1,39 @@
+//! The tasks that look after guests and their host beside the reconciler. They may wait for a download or for a guest
+//! that hangs, so they hold no lock that an action needs. In a cluster without guests they have no timer.
+
+mod addresses;
+mod host_check;
+mod media;
+
+use crate::shared::Daemon;
+use hafen_model::ResourceId;
+use hafen_state::port::Log;
+use hafen_state::{Command, GuestCommand, GuestReport, STRICT_CHECKS_FEATURE_LEVEL};
+use std::sync::Arc;
+
+pub(crate) async fn look_after_guests(daemon: Arc<Daemon>) {
+    let tasks = async {
+        let mut states = daemon.log().watch_state();
+        if states.wait_for(|state| state.feature_level >= STRICT_CHECKS_FEATURE_LEVEL).await.is_err() {
+            return;
+        }
+        tokio::join!(
+            addresses::report_addresses(&daemon),
+            host_check::check_host_periodically(&daemon),
+            media::change_media(&daemon),
+        );
+    };
+    daemon.shutdown_token().run_until_cancelled(tasks).await;
+}
+
+/// Each task compares the log with what it sees in its next round, so a lost report is repeated then.
+async fn propose(daemon: &Daemon, command: GuestCommand) {
+    if let Err(error) = daemon.log().propose(vec![Command::Guest(command)]).await {
+        tracing::info!(%error, "cannot record a report about guests yet");
+    }
+}
+
+async fn report_guest(daemon: &Daemon, guest: &ResourceId, report: GuestReport) {
+    let (node, boot) = (daemon.node_config().name.clone(), daemon.parts.boot.clone());
+    propose(daemon, GuestCommand::Report { guest: guest.clone(), node, boot, report }).await;
+}
