@@ -21,6 +21,10 @@ pub(super) struct Drive {
 pub(super) fn list_drives(guest: &Guest) -> HostResult<Vec<Drive>> {
     let xml = virsh_on_guest(guest, "dumpxml")?;
     let domain = Document::parse(&xml).map_err(HostError::InvalidDomainXml)?;
+    Ok(drives_of(&domain))
+}
+
+pub(super) fn drives_of(domain: &Document<'_>) -> Vec<Drive> {
     let mut drives = Vec::new();
     for node in domain.descendants().filter(|node| node.has_tag_name("disk")) {
         drives.push(Drive {
@@ -31,7 +35,7 @@ pub(super) fn list_drives(guest: &Guest) -> HostResult<Vec<Drive>> {
             is_read_only: child(node, "readonly").is_some(),
         });
     }
-    Ok(drives)
+    drives
 }
 
 fn child<'a, 'input>(parent: Node<'a, 'input>, element: &str) -> Option<Node<'a, 'input>> {

@@ -2,7 +2,8 @@
 
 use super::{
     HostError, HostResult, LocalGuestHost, MUTATING_COMMAND_TIMEOUT, READ_ONLY_COMMAND_TIMEOUT, drives, guest_agent,
-    processes, read_if_exists, remove_if_exists, run_for_output, run_read_only_command, tpm, with_path_context,
+    ownership, processes, read_if_exists, remove_if_exists, run_for_output, run_read_only_command, tpm,
+    with_path_context,
 };
 use crate::command::{self, block_on};
 use crate::process::Program;
@@ -116,6 +117,14 @@ pub(super) fn check_host_can_run_guest(guest: &Guest, start_kind: GuestStartKind
     Ok(())
 }
 
+fn resume(guest: &Guest) -> HostResult {
+    if virsh_on_guest(guest, "resume").is_ok() {
+        return Ok(());
+    }
+    ownership::give_files_to_qemu(guest)?;
+    virsh_on_guest(guest, "resume").map(drop)
+}
+
 fn is_listed_as_running(guest: &Guest) -> bool {
     let uuids = run_read_only_command(&[&VIRSH[..], &["list", "--uuid"]].concat());
     uuids.is_ok_and(|uuids| uuids.split_whitespace().any(|uuid| uuid == guest.uuid))
@@ -136,7 +145,7 @@ impl LocalGuestHost {
     pub(super) fn run_libvirt_request(&self, guest: &Guest, request: LibvirtRequest<'_>) -> HostResult {
         match request {
             LibvirtRequest::Create => self.create(guest),
-            LibvirtRequest::Resume => virsh_on_guest(guest, "resume").map(drop),
+            LibvirtRequest::Resume => resume(guest),
             LibvirtRequest::Shutdown => guest_agent::shut_down(guest),
             LibvirtRequest::AbortMove => virsh_on_guest(guest, "domjobabort").map(drop),
             LibvirtRequest::Undefine => self.undefine(guest),

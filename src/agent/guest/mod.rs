@@ -13,6 +13,7 @@ pub mod guest_agent;
 pub mod host_check;
 mod images;
 mod libvirt;
+mod ownership;
 pub mod processes;
 mod tpm;
 mod volumes;

@@ -15,6 +15,12 @@ pub struct QemuProcess {
 }
 
 impl QemuProcess {
+    pub(super) fn user_and_group(&self) -> HostResult<(u32, u32)> {
+        let path = format!("/proc/{}", self.pid);
+        let directory = with_path_context(&path, fs::metadata(&path))?;
+        Ok((directory.uid(), directory.gid()))
+    }
+
     /// Identifies the process for [`process_has_live_threads`], also after its command line is gone.
     pub fn pid_and_start_time(&self) -> String {
         let start_time = ProcessInfo::read(self.pid).map(|process| process.start_time_ticks.to_string());
