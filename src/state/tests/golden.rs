@@ -279,6 +279,36 @@ fn format4_keys_sample() -> (Entry, State) {
     (Entry { at_ms: 83, commands }, fixture.state)
 }
 
+/// An entry and a state that use what media, backups and host checks added to feature level 4.
+fn format4_guests_sample() -> (Entry, State) {
+    use hafen_model::spec::guest::DiskImage;
+
+    let mut fixture = super::guests::running_guest_cluster();
+    fixture.state.feature_level = 4;
+    let (guest, node, boot) = (ResourceId::from("vm"), NodeId::from("n1"), incarnation("n1", 1, 1).boot);
+    let report = |report| GuestCommand::Report { guest: guest.clone(), node: node.clone(), boot: boot.clone(), report };
+    let image = DiskImage { from: "/a.iso".into(), sha256: "0".into(), sha512: None };
+    let faults = vec![HostFault::NoBridge { bridge: "br0".into() }];
+    let host_report = HostReport { facts: Some(HostFacts::default()), faults, ..HostReport::default() };
+    let mut commands = vec![
+        report(GuestReport::Addresses(vec![[192, 0, 2, 50].into()])),
+        report(GuestReport::MediaChanged(vec![InsertedImage::from(&image)])),
+        GuestCommand::RequestHostCheck,
+        GuestCommand::ReportHost { node: node.clone(), boot: boot.clone(), report: host_report },
+    ];
+    for command in &commands {
+        fixture.apply_ok(Command::Guest(command.clone()));
+    }
+    commands.extend([
+        GuestCommand::RequestBackup { guest: guest.clone(), by: "ann".into() },
+        report(GuestReport::BackupBegins { started_ms: 5, will_freeze: true }),
+        report(GuestReport::BackupCompleted { started_ms: 5, was_frozen: true }),
+        report(GuestReport::BackupFailed { started_ms: 6, error: "full".into() }),
+        GuestCommand::Stop { guest: guest.clone(), kind: GuestStopKind::PowerOff },
+    ]);
+    (Entry { at_ms: 84, commands: commands.into_iter().map(Command::Guest).collect() }, fixture.state)
+}
+
 #[test]
 fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
     check_stored_format(1, format1_sample(), include_str!("format1.hex"));
@@ -289,6 +319,7 @@ fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
     check_stored_format(4, format4_balancer_sample(), include_str!("format4-balancer.hex"));
     check_stored_format(4, format4_clients_sample(), include_str!("format4-clients.hex"));
     check_stored_format(4, format4_keys_sample(), include_str!("format4-keys.hex"));
+    check_stored_format(4, format4_guests_sample(), include_str!("format4-guests.hex"));
 }
 
 #[test]
