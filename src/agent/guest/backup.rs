@@ -57,7 +57,10 @@ impl JobStatistics {
     fn outcome(&self) -> Result<(), BackupError> {
         match self.field("Job type").filter(|_| self.is_backup()) {
             Some(JOB_TYPE_COMPLETED) => Ok(()),
-            Some(JOB_TYPE_FAILED) => Err(BackupError::JobFailed),
+            Some(JOB_TYPE_FAILED) => {
+                tracing::warn!(error = self.field("errmsg"), "libvirt's backup job has failed");
+                Err(BackupError::JobFailed)
+            }
             Some(_) | None => Err(BackupError::OutcomeUnknown),
         }
     }

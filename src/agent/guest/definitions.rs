@@ -10,6 +10,8 @@ use hafen_model::spec::guest::{GUEST_MEDIA_DIR, Guest};
 use std::fs;
 use std::path::Path;
 
+/// libvirt keeps a stopped domain that has checkpoints, which tools for incremental backups leave behind.
+const UNDEFINE: [&str; 3] = ["undefine", "--keep-nvram", "--checkpoints-metadata"];
 /// Where libvirt stores the domains that were defined.
 const DEFINED_DOMAINS_DIR: &str = "/etc/libvirt/qemu";
 /// Where libvirt stores the records of snapshots and the memory of suspended domains.
@@ -61,14 +63,14 @@ impl LocalGuestHost {
         if tpm::lacks_persistent_tpm_state(xml) && !processes::qemu_processes_with_uuid(&guest.uuid)?.is_empty() {
             return self.disable_autostart(guest);
         }
-        if let Err(error) = self.virsh(&["undefine", "--keep-nvram", "--keep-tpm", &guest.uuid]) {
+        if let Err(error) = self.virsh(&[&UNDEFINE[..], &["--keep-tpm", &guest.uuid]].concat()) {
             if !error.program_output_contains(KEEP_TPM_UNSUPPORTED_MESSAGE) {
                 return Err(error);
             }
             if tpm::lacks_persistent_tpm_state(xml) {
                 return self.disable_autostart(guest);
             }
-            self.virsh(&["undefine", "--keep-nvram", &guest.uuid])?;
+            self.virsh(&[&UNDEFINE[..], &[&guest.uuid]].concat())?;
         }
         tracing::info!(
             guest = self.guest_name(),

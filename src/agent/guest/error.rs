@@ -85,6 +85,8 @@ pub enum HostError {
         super::images::SUPPORTED_IMAGE_FORMATS.join(", ")
     )]
     UnsupportedImageFormat { format: String },
+    #[error("the image is a {kind} archive; unpack it, and name the result and its checksum in the Cluster's `images`")]
+    ImageIsArchive { kind: &'static str },
     #[error("the image depends on another file, {file}; merge them into one file with `qemu-img convert`")]
     ImageReferencesOtherFile { file: serde_json::Value },
 

@@ -10,12 +10,23 @@ use hafen_model::spec::guest::{Checksum, DiskImage, DiskLocation, GUEST_MEDIA_DI
 use nix::fcntl::{Flock, FlockArg};
 use serde_json::Value;
 use std::fs::{self, File};
+use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
 /// The formats for which `qemu-img info` lists all other files that an image refers to.
 pub(super) const SUPPORTED_IMAGE_FORMATS: [&str; 6] = ["raw", "qcow2", "vmdk", "vhdx", "vpc", "vdi"];
+/// How archives and compressed files begin. `qemu-img` takes them for raw disks.
+const ARCHIVE_SIGNATURES: [(&str, &[u8]); 5] = [
+    ("xz", b"\xFD7zXZ\0"),
+    ("gzip", b"\x1F\x8B\x08"),
+    ("zstd", b"\x28\xB5\x2F\xFD"),
+    ("bzip2", b"BZh"),
+    ("zip", b"PK\x03\x04"),
+];
+/// A tar file, such as an OVA, has its signature after the name and the attributes of its first member.
+const TAR_SIGNATURE: (usize, &[u8]) = (257, b"ustar");
 /// How often the progress of writing a disk image is reported. Each report is an entry in the Raft log.
 const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -38,11 +49,29 @@ pub fn inspect(path: &str, declared_format: Option<&str>) -> HostResult<ImageInf
     if !SUPPORTED_IMAGE_FORMATS.contains(&format.as_str()) {
         return Err(HostError::UnsupportedImageFormat { format });
     }
+    if format == "raw"
+        && let Some(kind) = archive_kind(path)?
+    {
+        return Err(HostError::ImageIsArchive { kind });
+    }
     if let Some(file) = referenced_files(&image_info).find(|name| *name != path) {
         return Err(HostError::ImageReferencesOtherFile { file: file.clone() });
     }
     let bytes = image_info["virtual-size"].as_u64().ok_or(HostError::NoSizeInOutput { program: "qemu-img" })?;
     Ok(ImageInfo { format, size: SizeMib::from_bytes_ceil(bytes) })
+}
+
+fn archive_kind(path: &str) -> HostResult<Option<&'static str>> {
+    let (tar_offset, tar_signature) = TAR_SIGNATURE;
+    let mut header = Vec::new();
+    let mut reader = with_path_context(path, File::open(path))?.take((tar_offset + tar_signature.len()) as u64);
+    with_path_context(path, reader.read_to_end(&mut header))?;
+    for (kind, signature) in ARCHIVE_SIGNATURES {
+        if header.starts_with(signature) {
+            return Ok(Some(kind));
+        }
+    }
+    Ok((header.get(tar_offset..) == Some(tar_signature)).then_some("tar"))
 }
 
 /// The backing file, the data file and the extents in the output of `qemu-img info`.
@@ -196,7 +225,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn an_image_that_reads_another_file_is_refused() {
+    async fn an_archive_or_an_image_that_reads_another_file_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let create_and_inspect = |name: &str, options: &str| {
             let command_line = format!("qemu-img create -q {options} {name} 3M");
@@ -223,5 +252,12 @@ mod tests {
             );
         }
         assert!(matches!(create_and_inspect("old", "-f qed"), Err(HostError::UnsupportedImageFormat { .. })));
+        for (options, expected_kind) in [("-cf", "tar"), ("-czf", "gzip")] {
+            let path = dir.path().join("archive").display().to_string();
+            let mut tar = std::process::Command::new("tar");
+            assert!(tar.args([options, &path, "plain.qcow2"]).current_dir(&dir).status().unwrap().success());
+            let result = tokio::task::block_in_place(|| inspect(&path, None));
+            assert!(matches!(result, Err(HostError::ImageIsArchive { kind }) if kind == expected_kind), "{result:?}");
+        }
     }
 }

@@ -47,6 +47,10 @@ fn describe_fault(node: &NodeId, fault: &HostFault) -> String {
             format!("{node} does not support the CPU model {model}"),
             "set `cpu` to a model that `virsh domcapabilities` lists as usable there".to_owned(),
         ),
+        HostFault::MissingCpuFeature { feature } => (
+            format!("the CPU of {node} lacks {feature}"),
+            format!("set a lower level in `cpu`, or keep the guest away from {node} with `nodes`"),
+        ),
         HostFault::UnsupportedMachineType { machine } => (
             format!("{node} does not support the machine type {machine}"),
             "upgrade its QEMU, or choose a type that `virsh capabilities` lists there".to_owned(),

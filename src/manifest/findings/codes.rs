@@ -355,6 +355,8 @@ codes! {
         "hafen never guesses the format of a `device`, because a guest could write a header that makes QEMU open other files of the host. Without `format` the file is a raw disk, and the guest would see the image's own structure instead of its data."
     DomainDiffersFromDocument = 1009 Warning "a `domain` that differs from its document"
         "libvirt runs the guest as its `domain` says, but the cluster places, moves and protects it as its document says. If they differ, a failover can exhaust a host's memory, or two guests can open one disk."
+    IgnoredUserData = 1010 Warning "user data that cloud-init ignores"
+        "cloud-init recognises user data by their first line, and gives `password` only to the image's default user. It skips anything else with a line in the guest's log, and nobody may be able to log in and read that."
 }
 
 impl fmt::Display for Code {

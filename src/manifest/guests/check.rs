@@ -38,6 +38,7 @@ pub fn check(
     for (doc, raw) in tree.guests() {
         let guest = GuestDocument::from_tree(tree, &doc.name, raw, first_version_guests);
         custom_domain::check(doc, &guest, files, report);
+        super::user_data::check(doc, &guest, files, report);
         GuestChecker { tree, doc, guest, first_use_locations: &mut first_use_locations, report }.check_guest(topology);
     }
     for (doc, _) in tree.resources().filter(|(_, raw)| raw.agent == GUEST_AGENT) {

@@ -29,6 +29,7 @@ pub(super) fn check(doc: &ManifestDoc, guest: &GuestDocument<'_>, files: &[&Sour
     mismatches.extend(uuid_mismatch(guest, domain));
     mismatches.extend(disk_mismatches(guest, domain));
     mismatches.extend(host_device_mismatch(guest, domain));
+    mismatches.extend(tpm_mismatch(guest, domain));
     for Mismatch { element, message, help } in mismatches {
         let position = xml.text_pos_at(element.range().start);
         let column = position.col as usize;
@@ -73,8 +74,15 @@ fn disk_mismatches<'a, 'input>(guest: &GuestDocument<'_>, domain: Node<'a, 'inpu
     let disks = guest.disks();
     let mut mismatches = Vec::new();
     let mut sources = Vec::new();
+    let mut has_pool_disk = false;
     for element in domain.descendants().filter(|node| node.has_tag_name("disk")) {
         let Some(source) = child(element, "source") else { continue };
+        if source.has_attribute("pool") && is_exclusive_disk(element) {
+            has_pool_disk = true;
+            let message = "this disk is named by its pool, so it cannot be compared with the document".to_owned();
+            let help = "write it with `type='file'` or `type='block'`, and the path from `virsh vol-path`".to_owned();
+            mismatches.push(Mismatch { element, message, help });
+        }
         let Some(path) = ["file", "dev", "name"].iter().find_map(|name| source.attribute(*name)) else { continue };
         sources.push(path);
         let driver_type = child(element, "driver").and_then(|driver| driver.attribute("type")).unwrap_or("raw");
@@ -96,7 +104,7 @@ fn disk_mismatches<'a, 'input>(guest: &GuestDocument<'_>, domain: Node<'a, 'inpu
             }),
         }
     }
-    if sources.iter().any(|path| has_jinja(path)) {
+    if has_pool_disk || sources.iter().any(|path| has_jinja(path)) {
         return mismatches;
     }
     let element = child(domain, "devices").unwrap_or(domain);
@@ -134,5 +142,16 @@ fn host_device_mismatch<'a, 'input>(
         element,
         message: format!("{} is migratable, but a guest with a host device cannot move live", guest.name),
         help: "write `migratable: false` in the VirtualMachine, and list the hosts with the device in `nodes`".into(),
+    })
+}
+
+fn tpm_mismatch<'a, 'input>(guest: &GuestDocument<'_>, domain: Node<'a, 'input>) -> Option<Mismatch<'a, 'input>> {
+    let element = domain.descendants().find(|node| node.has_tag_name("tpm"))?;
+    let is_emulated = child(element, "backend")?.attribute("type") == Some("emulator");
+    let can_fail_over = guest.eligible_nodes().is_none_or(|nodes| nodes.len() > 1);
+    (is_emulated && can_fail_over && guest.raw.tpm != Some(true)).then(|| Mismatch {
+        element,
+        message: format!("the state of this TPM stays on one host, so {} gets an empty one on another", guest.name),
+        help: "write `tpm: true` in the VirtualMachine, and give it a disk with `folder`, however small".into(),
     })
 }

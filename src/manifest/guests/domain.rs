@@ -113,7 +113,21 @@ fn cpu_element(guest: &GuestDocument<'_>) -> String {
     )
 }
 
+/// How many of the disks the firmware tries before the CD-ROM. `root` is always the first disk.
+fn boot_disk_count(guest: &GuestDocument<'_>) -> usize {
+    let disks = guest.disks();
+    if disks.iter().any(|(name, ..)| *name == "root") {
+        return 1;
+    }
+    if guest.hardware_version.is_first() { 0 } else { disks.len() }
+}
+
+fn boot_order(order: usize) -> String {
+    format!("<boot order='{order}'/>")
+}
+
 fn disk_elements(guest: &GuestDocument<'_>) -> Vec<String> {
+    let boot_disk_count = boot_disk_count(guest);
     let (device_prefix, bus) =
         if guest.raw.hardware == Some(Hardware::Standard) { ("sd", "sata") } else { ("vd", "virtio") };
     let mut drives = Vec::new();
@@ -127,12 +141,11 @@ fn disk_elements(guest: &GuestDocument<'_>) -> Vec<String> {
         // Always declare the disk format. Otherwise a guest could write a qcow2 header that names a host file as its
         // backing file, and so read that file.
         let format = guest.declared_format(name).unwrap_or(DiskFormat::Raw).driver_type();
-        let is_boot_disk = name == "root" || (drives.is_empty() && !guest.hardware_version.is_first());
+        let boot_element = if drives.len() < boot_disk_count { boot_order(drives.len() + 1) } else { String::new() };
         drives.push(format!(
             "<disk type='{kind}' device='disk'><driver name='qemu' type='{format}' cache='none' error_policy='report'/>\
-             {source}<target dev='{device_prefix}{drive_letter}' bus='{bus}'/><serial>{}</serial>{}</disk>",
+             {source}<target dev='{device_prefix}{drive_letter}' bus='{bus}'/><serial>{}</serial>{boot_element}</disk>",
             escape(name),
-            if is_boot_disk { "<boot order='1'/>" } else { "" },
         ));
     }
     if guest.has_seed() && !has_seed_in_cd_drive(guest) {
@@ -181,7 +194,7 @@ fn cd_drive_elements(guest: &GuestDocument<'_>) -> Vec<String> {
             "<disk type='file' device='cdrom'><driver name='qemu' type='raw'/>{}\
              <target dev='{drive_name}' bus='sata'/><readonly/>{}</disk>",
             path.map(|path| format!("<source file='{}'/>", escape(path))).unwrap_or_default(),
-            if drives.is_empty() { "<boot order='2'/>" } else { "" },
+            if drives.is_empty() { boot_order(boot_disk_count(guest).max(1) + 1) } else { String::new() },
         ));
     }
     drives

@@ -8,6 +8,7 @@ mod domain;
 pub mod expand;
 #[cfg(test)]
 mod tests;
+mod user_data;
 
 use super::document::DocumentTree;
 use super::schema::guest::{

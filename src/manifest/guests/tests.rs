@@ -16,6 +16,8 @@ fn manifest_files(guests: &[(&str, &str)]) -> Vec<SourceFile> {
         ("guests.yaml", guests.iter().map(guest_manifest).collect()),
         ("init.j2", "#cloud-config\n".to_owned()),
         ("own-jinja.j2", "## template: jinja\n#cloud-config\nhostname: {{ v1.local_hostname }}\n".to_owned()),
+        ("password.j2", "#cloud-config\npassword: x\n".to_owned()),
+        ("pool.xml.j2", "<domain><disk><source pool='default' volume='root'/></disk></domain>".to_owned()),
         ("shop.xml.j2", CUSTOM_DOMAIN.to_owned()),
     ];
     texts.map(|(path, text)| SourceFile { path: path.into(), bytes: text.into_bytes() }).into()
@@ -43,6 +45,7 @@ const CUSTOM_DOMAIN: &str = "<domain type='kvm'>
     <disk><source file='/srv/forgotten.raw'/></disk>
     <disk device='cdrom'><source file='/srv/install.iso'/></disk>
     <hostdev type='pci'/>
+    <tpm><backend type='emulator'/></tpm>
   </devices>
 </domain>";
 const DRBD_GUEST_SPEC: &str = "memory: 2GiB, disks: { root: { image: debian-12, volume: vg0, nodes: [n2, n1] } }";
@@ -262,6 +265,30 @@ fn a_custom_domain_is_compared_with_its_document() {
         shop.xml.j2:5:5: the disk `root` is qcow2, but is opened as raw
         shop.xml.j2:6:5: the disk /srv/forgotten.raw is not in the document, so no other guest is kept from using it
         shop.xml.j2:8:5: shop is migratable, but a guest with a host device cannot move live
+        shop.xml.j2:9:5: the state of this TPM stays on one host, so shop gets an empty one on another
     "#]]
     .assert_eq(&text);
+}
+
+#[test]
+fn what_a_template_would_hide_gets_a_warning() {
+    let with_login = format!("cloudInit: password.j2, login: {{ user: admin, sshKeys: [{SSH_KEY}] }}");
+    for (fields, expected_message, is_expected) in [
+        (with_login.as_str(), "which `login` replaces", true),
+        ("cloudInit: password.j2", "which `login` replaces", false),
+        ("domain: pool.xml.j2", "named by its pool", true),
+        ("domain: pool.xml.j2, disks: { root: { device: /srv/root } }", "does not use the disk", false),
+    ] {
+        let files = manifest_files(&[("shop", &format!("memory: 1GiB, {fields}"))]);
+        let findings = load(&files, &AgentCatalogue::default()).diagnostics;
+        assert_eq!(findings.iter().any(|finding| finding.message.contains(expected_message)), is_expected, "{fields}");
+    }
+}
+
+#[test]
+fn without_a_root_disk_the_firmware_tries_all_disks_before_the_cdrom() {
+    let fields = "memory: 1GiB, disks: { data: { device: /dev/sdb }, system: { device: /dev/sdc } }";
+    let spec = load_spec(&manifest_files(&[("shop", fields)]));
+    let xml = template(&spec, &domain_path("shop"));
+    assert!(xml.contains("system</serial><boot order='2'/>") && xml.contains("<readonly/><boot order='3'/>"), "{xml}");
 }

@@ -24,7 +24,7 @@ inheritable! {
         #[schemars(range(min = 1, max = 255))]
         cpus: Option<u32>,
         /// The disks, by name (lowercase letters and digits). The guest boots from the disk named `root`, or else from
-        /// the first in alphabetical order.
+        /// the first bootable one in alphabetical order.
         disks: Option<BTreeMap<String, RawDisk>>,
         /// The network cards.
         #[schemars(length(max = 16))]
@@ -116,7 +116,7 @@ documents! {
         /// The MAC address, in quotes. By default it is derived from the names of the cluster, the guest and the
         /// bridge.
         mac: Option<RawString>,
-        /// The VLAN ID of the card's bridge port. Needs Open vSwitch, or libvirt 11.
+        /// The VLAN ID of the card's bridge port. Needs libvirt 11; with an older one, use a bridge for each VLAN.
         #[schemars(range(min = 1, max = 4094))]
         vlan: Option<u16>,
         /// The fixed address that cloud-init gives the card, such as `192.0.2.50/24`. By default the card uses DHCP.

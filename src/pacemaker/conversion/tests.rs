@@ -72,7 +72,7 @@ fn parameters_that_a_virtual_machine_lacks_are_reported_with_their_lines() {
     assert_runnable(&conversion);
     assert!(conversion.unconverted_guests.is_empty());
     expect![[r#"
-        [harmless] line 7: nvpair monitor_scripts: `monitor_scripts` is not imported into the VirtualMachine `wiki`: monitor the service in the guest with a separate Resource
+        [harmless] line 7: nvpair monitor_scripts: `monitor_scripts` is not imported into the VirtualMachine `wiki`: `health` checks a service in the guest
         [harmless] line 8: nvpair migration_network_suffix: `migration_network_suffix` is not imported into the VirtualMachine `wiki`: `hosts.link` in the Cluster selects the migration network
         [harmless] line 9: nvpair migration_downtime: `migration_downtime` is not imported into the VirtualMachine `wiki`: hafen has no equivalent
         [harmless] line 12: nvpair migration_transport: `migration_transport` is not imported into the VirtualMachine `mail`: `hosts.connect` in the Cluster selects one transport for all guests

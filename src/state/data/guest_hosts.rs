@@ -79,6 +79,9 @@ pub enum HostFault {
         uri: String,
         error: String,
     },
+    MissingCpuFeature {
+        feature: String,
+    },
 }
 
 impl HostFault {
@@ -92,6 +95,7 @@ impl HostFault {
             | Self::ProgramMissing { .. }
             | Self::NoUefiFirmware
             | Self::UnsupportedCpuModel { .. }
+            | Self::MissingCpuFeature { .. }
             | Self::UnsupportedMachineType { .. }
             | Self::NoBridge { .. }
             | Self::PathMissing { .. }

@@ -40,6 +40,13 @@ pub fn check_host(spec: &Spec, needs: &HostNeeds, online_nodes: &[NodeId]) -> Ho
     for bridge in needs.bridges.iter().filter(|bridge| nix::net::if_::if_nametoindex(bridge.as_str()).is_err()) {
         report.faults.push(HostFault::NoBridge { bridge: bridge.clone() });
     }
+    if needs.kvm
+        && let Ok(cpuinfo) = std::fs::read_to_string("/proc/cpuinfo")
+    {
+        for feature in needs.cpu_features.iter().filter(|name| !cpuinfo.split_whitespace().any(|word| word == *name)) {
+            report.faults.push(HostFault::MissingCpuFeature { feature: feature.clone() });
+        }
+    }
     check_storage(needs, qemu_user, &mut report);
     report
 }

@@ -17,6 +17,8 @@ pub struct HostNeeds {
     /// Whether a guest gets the host's newest machine type.
     pub newest_machine_type: bool,
     pub cpu_models: BTreeSet<String>,
+    /// The features that `x86-64-v3` and `x86-64-v4` add. Linux and libvirt have the same names for these.
+    pub cpu_features: BTreeSet<String>,
     pub machine_types: BTreeSet<String>,
     pub programs: BTreeSet<&'static str>,
     pub bridges: BTreeSet<String>,
@@ -46,7 +48,7 @@ impl HostNeeds {
                 continue;
             }
             needs.add_guest(guest);
-            needs.add_domain(spec, name);
+            needs.add_domain(spec, name, guest);
             if spec.resources.get(name).is_some_and(|resource| resource.migratable) {
                 needs.peers.extend(file_set.eligible_nodes.keys().cloned());
             }
@@ -81,13 +83,16 @@ impl HostNeeds {
     }
 
     /// Reads the template of a guest's domain as it is. A value that contains Jinja is skipped.
-    fn add_domain(&mut self, spec: &Spec, name: &ResourceId) {
+    fn add_domain(&mut self, spec: &Spec, name: &ResourceId, guest: &Guest) {
         let path = domain_path(name.as_str());
         let source = spec.files.of_resource(name).and_then(|set| set.files().find(|(file, _)| **file == path));
         let Some(template) = source.and_then(|(_, source)| spec.files.templates.get(&source.template)) else { return };
         let Ok(domain) = Document::parse(template) else { return };
         for element in domain.descendants() {
             self.add_element(element);
+            if !guest.has_custom_domain && element.attribute("policy") == Some("require") {
+                self.cpu_features.extend(element.attribute("name").map(str::to_owned));
+            }
         }
         self.machine_types.retain(|machine| !machine.contains('{'));
         self.cpu_models.retain(|model| !model.contains('{'));
