@@ -9,8 +9,8 @@
 
 use crate::{GuestResult, Work};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::spec::backup::{INCOMPLETE_BACKUP_SUFFIX, is_backup_name};
 use hafen_model::spec::guest::Guest;
+use hafen_model::spec::guest::backup::{INCOMPLETE_BACKUP_SUFFIX, is_backup_name};
 use hafen_state::{Backup, GuestReport, State};
 use std::time::Duration;
 
@@ -79,14 +79,15 @@ impl Work<'_> {
             host.end_job(guest, &path).and(deletion_result)?;
         }
         let has_policy = state.spec().and_then(|spec| spec.guests.all.get(self.name)?.backup.as_ref()).is_some();
-        if is_idle_here && state.is_backup_due(self.name, host.wall_ms()) && !state.is_backup_limit_reached(self.node) {
+        let may_begin = is_idle_here && !state.is_unmanaged_on(self.name, self.node);
+        if may_begin && state.is_backup_due(self.name, host.wall_ms()) && !state.is_backup_limit_reached(self.node) {
             self.begin_backup(host, guest)?;
             return Ok(Some(BACKUP_POLL_INTERVAL));
         }
         if is_still_frozen {
             return Ok(Some(BACKUP_POLL_INTERVAL));
         }
-        Ok((is_idle_here && has_policy).then_some(SCHEDULE_POLL_INTERVAL))
+        Ok((may_begin && has_policy).then_some(SCHEDULE_POLL_INTERVAL))
     }
 
     fn begin_backup(&self, host: &dyn BackupHost, guest: &Guest) -> GuestResult {
@@ -153,10 +154,15 @@ impl Work<'_> {
         let Some(policy) = spec.guests.all.get(self.name).and_then(|guest| guest.backup.as_ref()) else {
             return Ok(());
         };
-        let disks = spec.guests.all.values().flat_map(|guest| guest.disks.values());
-        let restored_files: Vec<&str> = disks.filter_map(|disk| Some(disk.image.as_ref()?.from.as_str())).collect();
+        let mut used_files = Vec::new();
+        for guest in spec.guests.all.values().chain(state.started_guests.values()) {
+            for (id, disk) in &guest.disks {
+                used_files.push(disk.location.source_path(id));
+                used_files.extend(disk.image.as_ref().map(|image| image.from.clone()));
+            }
+        }
         let names = host.list(parent_directory(newest_path))?;
-        for path in expired_backups(newest_path, names, policy.keep, &restored_files) {
+        for path in expired_backups(newest_path, names, policy.keep, &used_files) {
             host.delete(&path)?;
         }
         Ok(())
@@ -184,8 +190,8 @@ fn parent_directory(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(directory, _)| directory)
 }
 
-/// The paths of the backups beyond the newest `keep`. One that a manifest names in `restore` is kept too.
-fn expired_backups(newest_path: &str, mut names: Vec<String>, keep: usize, restored_files: &[&str]) -> Vec<String> {
+/// The paths of the backups beyond the newest `keep`. One from which a guest is restored or runs is kept too.
+fn expired_backups(newest_path: &str, mut names: Vec<String>, keep: usize, used_files: &[String]) -> Vec<String> {
     names.retain(|name| is_backup_name(name));
     names.sort();
     let directory = parent_directory(newest_path);
@@ -193,7 +199,9 @@ fn expired_backups(newest_path: &str, mut names: Vec<String>, keep: usize, resto
     // After a clock was set back, the newest backup does not have the last name.
     paths.retain(|path| path != newest_path);
     paths.truncate(paths.len().saturating_sub(keep.saturating_sub(1)));
-    paths.retain(|path| !restored_files.iter().any(|file| parent_directory(file) == path));
+    // Only the backup's own name is compared, because a link or a second mount gives its directory other paths.
+    let used_names: Vec<&str> = used_files.iter().flat_map(|file| file.split('/')).collect();
+    paths.retain(|path| !path.rsplit('/').next().is_some_and(|name| used_names.contains(&name)));
     paths
 }
 
@@ -202,13 +210,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_oldest_complete_backups_that_nothing_restores_expire() {
+    fn only_the_oldest_complete_backups_that_no_guest_uses_expire() {
         let name = |day: u32| format!("202701{day:02}T000000Z");
         let path = |day: u32| format!("/b/shop/{}", name(day));
         let names = || [name(4), name(1), name(3), name(2), name(5) + ".part", "notes".into()].to_vec();
         assert_eq!(expired_backups(&path(4), names(), 2, &[]), [path(1), path(2)]);
         assert_eq!(expired_backups(&path(4), names(), 4, &[]), [""; 0]);
-        assert_eq!(expired_backups(&path(4), names(), 1, &[&(path(2) + "/root.qcow2")]), [path(1), path(3)]);
+        for used_file in [path(2) + "/root.qcow2", format!("/link//{}/./root.qcow2", name(2))] {
+            assert_eq!(expired_backups(&path(4), names(), 1, &[used_file]), [path(1), path(3)]);
+        }
         assert_eq!(expired_backups(&path(1), names(), 1, &[]), [path(2), path(3), path(4)]);
     }
 }

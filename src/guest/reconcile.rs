@@ -19,7 +19,9 @@ impl Work<'_> {
     pub fn reconcile(&self) -> Option<Duration> {
         let state = self.cluster.state();
         if state.is_unmanaged_on(self.name, self.node) {
-            return None;
+            // hafen has begun a backup or a freeze itself, so it ends them in maintenance too.
+            let guest = state.effective_guest_settings(self.name)?;
+            return self.reconcile_backup(&state, guest).unwrap_or(Some(SLOW_RECONCILE_INTERVAL));
         }
         let mut delays = Vec::new();
         if let Some(guest) = state.effective_guest_settings(self.name) {

@@ -11,8 +11,8 @@ use super::{
 };
 use crate::command::CommandFailure;
 use hafen_guest::{BackupError, BackupHost, BackupProgress, GuestHost, GuestResult};
-use hafen_model::spec::backup::INCOMPLETE_BACKUP_SUFFIX;
 use hafen_model::spec::guest::Guest;
+use hafen_model::spec::guest::backup::INCOMPLETE_BACKUP_SUFFIX;
 use quick_xml::escape::escape;
 use std::path::Path;
 use std::time::{Duration, SystemTime};

@@ -91,6 +91,10 @@ impl AgentRunner {
 }
 
 impl RunnerInner {
+    pub(super) fn must_guest_leave(&self, guest: &ResourceId) -> bool {
+        self.guests.cluster.get().is_some_and(|cluster| cluster.view.state().must_guest_leave(guest, &self.config.node))
+    }
+
     /// Runs `work` for a guest on a blocking thread. `request` is the action that the work carries out. It is None for
     /// other work, such as reconciliation.
     async fn run_guest_operation<T: Send + 'static>(

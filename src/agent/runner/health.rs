@@ -164,6 +164,11 @@ impl RunnerInner {
                 let timeout = duration::format(request.timeout);
                 return Some(format!("the health check {} did not pass within {timeout}: {reason}", check.method));
             }
+            // A guest may take ten minutes to boot, and one that hangs in its boot must not resist a power-off or a
+            // drain for that long.
+            if self.must_guest_leave(&request.instance.resource) {
+                return None;
+            }
             if let Some(output) = self.output_if_service_ended(request, deadline).await {
                 return Some(format!("the service ended before its health check passed\n{output}"));
             }

@@ -9,7 +9,7 @@ use crate::resolve::topology::ResourceTopology;
 use crate::schema::guest::{DiskFormat, Firmware, RawDisk, RawImage, RawNetwork};
 use crate::schema::raw::{RawCluster, RawName, has_key};
 use crate::yaml::tree::SourceSpan;
-use hafen_model::spec::backup::INCOMPLETE_BACKUP_SUFFIX;
+use hafen_model::spec::guest::backup::{INCOMPLETE_BACKUP_SUFFIX, is_backup_name};
 use hafen_model::spec::guest::{DiskLocation, GUEST_AGENT};
 use hafen_model::{DiskId, Kind};
 use std::collections::BTreeMap;
@@ -223,6 +223,9 @@ impl GuestChecker<'_, '_> {
             } else if path.split('/').any(|part| part.ends_with(INCOMPLETE_BACKUP_SUFFIX)) {
                 let help = "`hafen vm list -o json` shows the last complete backup";
                 self.add(Code::BadDiskStorage, span, "this backup is incomplete", help);
+            } else if path.trim_end_matches('/').rsplit('/').next().is_some_and(is_backup_name) {
+                let help = format!("name one file in it, such as `{}/{name}.qcow2`", path.trim_end_matches('/'));
+                self.add(Code::BadDiskStorage, span, "this is the directory of a backup", help);
             }
         }
         match (&raw.device, raw.format) {

@@ -18,7 +18,7 @@ use super::schema::raw::{RawCluster, RawName};
 use crate::SourceFile;
 use crate::templates::file_index_of;
 use hafen_files::resolve_relative_path;
-use hafen_model::spec::backup::{BackupPolicy, BackupSchedule};
+use hafen_model::spec::guest::backup::{BackupPolicy, BackupSchedule};
 use hafen_model::spec::guest::{
     DiskImage, DiskLocation, Guest, GuestDisk, GuestNetwork, GuestSpecs, HardwareVersion, domain_path,
 };

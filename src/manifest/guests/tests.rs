@@ -138,6 +138,7 @@ fn each_mistake_has_one_finding_in_the_document() {
             "HA1006",
         ),
         ("memory: 2GiB, disks: { root: { folder: /srv, restore: /b/shop/1.part/root.qcow2 } }", "HA1002"),
+        ("memory: 2GiB, disks: { root: { folder: /srv, restore: /b/shop/20270102T010000Z } }", "HA1002"),
         ("memory: 2GiB, backup: { directory: /b, at: \"02:00\" }", "HA0205"),
     ] {
         let diagnostics = load(&manifest_files(&[("shop", fields)]), &AgentCatalogue::default()).diagnostics;
@@ -208,12 +209,12 @@ fn an_existing_guest_keeps_its_hardware_and_a_new_one_gets_the_current_defaults(
           </devices>
         </domain>
     "#]].assert_eq(existing_xml);
-    let changed_lines: Vec<&str> = new_xml.lines().filter(|line| !existing_xml.contains(line)).collect();
+    let changed_lines: Vec<&str> = new_xml.lines().filter(|line| !existing_xml.contains(line)).map(str::trim).collect();
     expect![[r#"
-          <cpu mode='host-model'><topology sockets='1' cores='8' threads='1'/></cpu>
-            <disk type='file' device='disk'><driver name='qemu' type='raw' cache='none' error_policy='report'/><source file='/srv/shop-system.raw'/><target dev='vda' bus='virtio'/><serial>system</serial><boot order='1'/></disk>
-            <disk type='file' device='disk'><driver name='qemu' type='raw'/><source file='/var/lib/libvirt/images/hafen/shop.seed.iso'/><target dev='vdz' bus='virtio'/><readonly/></disk>
-            <disk type='file' device='cdrom'><driver name='qemu' type='raw'/><target dev='sdu' bus='sata'/><readonly/><boot order='2'/></disk>"#]].assert_eq(&changed_lines.join("\n"));
+        <cpu mode='host-model'><topology sockets='1' cores='8' threads='1'/></cpu>
+        <disk type='file' device='disk'><driver name='qemu' type='raw' cache='none' error_policy='report'/><source file='/srv/shop-system.raw'/><target dev='vda' bus='virtio'/><serial>system</serial><boot order='1'/></disk>
+        <disk type='file' device='disk'><driver name='qemu' type='raw'/><source file='/var/lib/libvirt/images/hafen/shop.seed.iso'/><target dev='vdz' bus='virtio'/><readonly/></disk>
+        <disk type='file' device='cdrom'><driver name='qemu' type='raw'/><target dev='sdu' bus='sata'/><readonly/><boot order='2'/></disk>"#]].assert_eq(&changed_lines.join("\n"));
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! The complete desired state: the resolved manifests of one commit.
 
-pub mod backup;
 pub(crate) mod balancer;
 pub mod bundle;
 pub mod constraint;

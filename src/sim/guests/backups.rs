@@ -6,8 +6,8 @@ use super::tasks::GuestTaskReplay;
 use crate::check::Invariant;
 use crate::world::Sim;
 use hafen_guest::{BackupError, BackupHost, BackupProgress, GuestResult};
-use hafen_model::spec::backup::INCOMPLETE_BACKUP_SUFFIX;
 use hafen_model::spec::guest::Guest;
+use hafen_model::spec::guest::backup::INCOMPLETE_BACKUP_SUFFIX;
 use std::collections::BTreeMap;
 
 const JOB_DURATION_MS: u64 = 2_500;

@@ -5,8 +5,8 @@ use super::*;
 use crate::faults::Fault;
 use crate::{Schedule, run};
 use hafen_model::Spec;
-use hafen_model::spec::backup::BackupPolicy;
 use hafen_model::spec::guest::SizeMib;
+use hafen_model::spec::guest::backup::BackupPolicy;
 use hafen_state::{
     Command, DiskCommand, GuestCommand, GuestStopKind, OperatorDiskDecision, OverrideKind, OverrideScope,
 };
@@ -222,12 +222,50 @@ fn finish_backup(sim: &mut Sim, context: &str) {
     assert!(!sim.guests.backups.is_guest_frozen, "{context}");
 }
 
-#[test]
-fn no_fault_during_a_backup_loses_the_previous_one_or_leaves_the_guest_frozen() {
+fn sim_with_backup_policy() -> Sim {
     let mut spec = guest_cluster(3, false, true);
     let policy = BackupPolicy { directory: "/backups".into(), keep: 1, schedule: None };
     Arc::make_mut(spec.guests.all.get_mut(&guest_id()).unwrap()).backup = Some(policy);
-    let mut backed_up_sim = run_until_guest_is_on_n1(spec);
+    run_until_guest_is_on_n1(spec)
+}
+
+fn has_backup_begun(sim: &Sim) -> bool {
+    sim.newest_state().guest_record(&guest_id()).is_some_and(|record| record.running_backup.is_some())
+}
+
+#[test]
+fn a_backup_is_finished_in_maintenance() {
+    let mut sim = sim_with_backup_policy();
+    request_backup(&mut sim);
+    run_until_condition(&mut sim, |sim| has_backup_begun(sim));
+    let (scope, by, reason) = (OverrideScope::Resource(guest_id()), "ann".to_owned(), String::new());
+    let kind = OverrideKind::Maintenance;
+    assert!(sim.submit_as_operator(vec![Command::SetOverride { scope, kind, by, reason, expires_ms: None }]));
+    run_until_condition(&mut sim, |sim| !is_backup_in_progress(sim));
+    assert!(sim.newest_state().guest_record(&guest_id()).unwrap().last_backup.is_some());
+    assert!(!sim.guests.backups.is_guest_frozen);
+}
+
+#[test]
+fn an_aborted_backup_does_not_hide_a_failed_one() {
+    let mut sim = sim_with_backup_policy();
+    sim.guests.backups.fails_next_job = true;
+    request_backup(&mut sim);
+    run_until_condition(&mut sim, |sim| !is_backup_in_progress(sim));
+    sim.guests.backups.fails_next_job = false;
+    request_backup(&mut sim);
+    run_until_condition(&mut sim, |sim| has_backup_begun(sim));
+    let (scope, by, reason) = (OverrideScope::Resource(guest_id()), "ann".to_owned(), String::new());
+    let kind = OverrideKind::Stop;
+    assert!(sim.submit_as_operator(vec![Command::SetOverride { scope, kind, by, reason, expires_ms: None }]));
+    run_until_condition(&mut sim, |sim| !is_backup_in_progress(sim));
+    let failed_backup = sim.newest_state().guest_record(&guest_id()).unwrap().failed_backup.clone();
+    assert!(failed_backup.unwrap().error.is_some());
+}
+
+#[test]
+fn no_fault_during_a_backup_loses_the_previous_one_or_leaves_the_guest_frozen() {
+    let mut backed_up_sim = sim_with_backup_policy();
     request_backup(&mut backed_up_sim);
     finish_backup(&mut backed_up_sim, "the first backup");
     let faults = [

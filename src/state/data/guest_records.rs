@@ -72,7 +72,7 @@ pub struct Backup {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedBackup {
     pub started_ms: u64,
-    /// None if a move, a stop or the loss of its node has aborted the backup.
+    /// The last error. None if moves, stops or lost nodes have only aborted backups since the last complete one.
     pub error: Option<String>,
 }
 
@@ -177,6 +177,12 @@ impl State {
     /// Whether an operator wants the guest off without a shutdown.
     pub fn must_power_off_guest(&self, name: &ResourceId) -> bool {
         self.guest_record(name).is_some_and(|record| matches!(record.stop, Some((_, GuestStopKind::PowerOff))))
+    }
+
+    /// Whether a guest that starts on this node is to be stopped or moved as soon as it has started.
+    pub fn must_guest_leave(&self, name: &ResourceId, node: &NodeId) -> bool {
+        let assignment = self.assignment.get(&InstanceId::plain(name.clone()));
+        self.effective_guest_settings(name).is_some() && assignment.is_none_or(|assigned| assigned.to.node != *node)
     }
 
     /// The CD-ROMs that must be put into the drives of a guest that runs on this node.
@@ -302,6 +308,10 @@ impl State {
                 }
                 let backup =
                     Backup { path: self.backup_path(guest, *started_ms)?, started_ms: *started_ms, was_frozen: false };
+                // The name of a backup is the second in which it starts.
+                if record.last_backup.as_ref().is_some_and(|last| last.path == backup.path) {
+                    return Err(Refusal::NothingToDo);
+                }
                 record.running_backup = Some(RunningBackup { node: node.clone(), backup });
                 record.is_backup_requested = false;
                 record.may_be_frozen |= *will_freeze && !planted(Planted::FreezeNotRecorded);
@@ -332,7 +342,9 @@ impl State {
         for (name, record) in &mut records.guests {
             if let Some(aborted) = record.running_backup.take_if(|running| !self.is_guest_idle_on(name, &running.node))
             {
-                record.failed_backup = Some(FailedBackup { started_ms: aborted.backup.started_ms, error: None });
+                // Only a backup that succeeds ends an earlier failure.
+                let error = record.failed_backup.take().and_then(|failed| failed.error);
+                record.failed_backup = Some(FailedBackup { started_ms: aborted.backup.started_ms, error });
                 record.changed_at = ctx.index;
                 emit_guest_event(ctx, name, Some(&aborted.node), format!("the backup of {name} was aborted"));
             }

@@ -19,6 +19,7 @@ fn a_running_guest_gets_media_and_backups() {
     a_start_waits_for_a_locked_disk(&hosts);
     assert_eq!(event_count(&hosts.cluster, "n1", "Failed"), 0, "{}", hosts.cluster.events("n1"));
     an_unhealthy_guest_is_restarted(&mut hosts);
+    a_guest_that_hangs_in_its_boot_can_be_powered_off(&hosts);
 }
 
 fn a_missing_directory_is_found_before_and_by_a_backup(hosts: &Hosts) {
@@ -76,6 +77,9 @@ fn a_backup_runs_restored_or_as_it_is(hosts: &mut Hosts, backup: &str) {
     hosts.wait_for_boot_id("copy");
     let old_host = hosts.wait_for_host("old");
     wait_for_command(&hosts.cluster, &old_host, "virsh domblkstat old vda | grep 'wr_req [1-9]'");
+    // The second backup begins only after the first has deleted those that have expired.
+    hosts.deploy("copies.yaml", &guest_with_disk("look", &format!("device: {backup}/root.qcow2, format: Qcow2")));
+    hosts.sh("n1", &format!("hafen vm backup shop && hafen vm backup shop && test -s {backup}/root.qcow2"));
     hosts.deploy("copies.yaml", "");
 }
 
@@ -87,7 +91,7 @@ fn a_start_waits_for_a_locked_disk(hosts: &Hosts) {
 }
 
 fn an_unhealthy_guest_is_restarted(hosts: &mut Hosts) {
-    let fields = ", health: { command: [sh, -c, '! rm /srv/shared/hung'], failures: 1 }, \
+    let fields = ", health: { command: [sh, -c, '! rm /srv/shared/hung && test ! -e /srv/shared/hangs'], failures: 1 }, \
                   operations: { monitor: { interval: 1s } }";
     hosts.deploy("shop.yaml", &guest("shop", fields));
     let boot = hosts.wait_for_boot_id("shop");
@@ -95,4 +99,11 @@ fn an_unhealthy_guest_is_restarted(hosts: &mut Hosts) {
     wait_for_command(&hosts.cluster, "n1", "hafen events | grep 'health check'");
     hosts.wait_for_host("shop");
     assert_ne!(hosts.wait_for_boot_id("shop"), boot);
+}
+
+fn a_guest_that_hangs_in_its_boot_can_be_powered_off(hosts: &Hosts) {
+    hosts.sh("n1", "hafen vm power-off shop && touch /srv/shared/hangs && hafen vm start shop --no-wait");
+    hosts.wait_for_boot_id("shop");
+    hosts.sh("n1", "hafen vm power-off shop --timeout 30s");
+    assert_eq!(hosts.hosts_running("shop"), [""; 0]);
 }

@@ -157,6 +157,11 @@ fn check_storage(needs: &HostNeeds, qemu_user: Option<QemuUser>, report: &mut Ho
     for path in needs.devices.iter().filter(|path| !succeeds(&["test", "-e", path])) {
         report.faults.push(HostFault::PathMissing { path: path.clone() });
     }
+    for (path, copy) in &needs.cdrom_files {
+        if !Path::new(copy).exists() && !succeeds(&["test", "-e", path]) {
+            report.faults.push(HostFault::PathMissing { path: path.clone() });
+        }
+    }
     for group in &needs.volume_groups {
         match free_space_of_volume_group(group) {
             Some(size) => report.free_space.extend([(group.clone(), size)]),

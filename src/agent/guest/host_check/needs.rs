@@ -25,6 +25,8 @@ pub struct HostNeeds {
     /// The directories in which hafen creates disks or backups.
     pub directories: BTreeSet<String>,
     pub devices: BTreeSet<String>,
+    /// The CD-ROMs that are copied from a file: its path, and the path of the copy.
+    pub cdrom_files: BTreeSet<(String, String)>,
     pub volume_groups: BTreeSet<String>,
     pub pools: BTreeSet<String>,
     /// None stands for a disk that names no user.
@@ -70,6 +72,9 @@ impl HostNeeds {
         self.programs.extend(guest.tpm.is_some().then_some("swtpm_setup"));
         let mut images = guest.disks.values().filter_map(|disk| disk.image.as_ref()).chain(&guest.cdroms);
         self.programs.extend(images.any(|image| !image.from.starts_with('/')).then_some("curl"));
+        for image in guest.cdroms.iter().filter(|image| image.from.starts_with('/')) {
+            self.cdrom_files.insert((image.from.clone(), image.path()));
+        }
         for disk in guest.disks.values() {
             match &disk.location {
                 DiskLocation::Folder(directory) => self.directories.insert(directory.clone()),

@@ -4,8 +4,10 @@
 //! These types are stored as JSON (`state::sections`), so a new field needs only a default value for old data to stay
 //! readable. It must be omitted while it has that default, so that older nodes store the same bytes.
 
-use super::backup::BackupPolicy;
+pub mod backup;
+
 use crate::{AgentRef, Digest, DiskId, NodeId, ParseError, ParseErrorKind, ResourceId};
+use backup::BackupPolicy;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
