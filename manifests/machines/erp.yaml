@@ -48,6 +48,12 @@ kind: Clone
 metadata: { name: erp-disk }
 spec: { resource: erp-drbd, max: 2, notify: true, promotable: {} }
 ---
+# Chooses the first primary.
+apiVersion: hafen/v1alpha1
+kind: Location
+metadata: { name: erp-first-on-n1 }
+spec: { resource: erp-disk, nodes: [n1], role: Promoted, strength: Preferred, weight: 10 }
+---
 apiVersion: hafen/v1alpha1
 kind: Order
 metadata: { name: erp-disk-first }

@@ -44,6 +44,17 @@ fn files(folder: &str, wanted_extension: &str) -> Vec<PathBuf> {
 }
 
 #[test]
+fn no_example_has_an_error() {
+    for entry in std::fs::read_dir(repository_path("manifests")).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            let output = validate(&path, &[]);
+            assert!(output.status.success(), "{}: {}{}", path.display(), text(&output.stdout), text(&output.stderr));
+        }
+    }
+}
+
+#[test]
 fn typical_mistakes_are_told_as_the_golden_files_say() {
     let case_files = files("e2e/tests/local/validate/mistakes", "txt");
     assert!(case_files.len() > 20);
