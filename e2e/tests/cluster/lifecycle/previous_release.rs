@@ -37,7 +37,8 @@ fn upgrade_with_an_operator(cluster: &Cluster, node: &str) {
     let output_path = cluster.lab.shared().join("upgrade.txt");
     std::fs::write(&output_path, "").unwrap();
     std::thread::scope(|scope| {
-        let command = "hafen upgrade --settle 2s >/srv/shared/upgrade.txt 2>&1";
+        // One node is upgraded already, and the lab's untested fencing counts as a problem.
+        let command = "hafen upgrade --force --settle 2s >/srv/shared/upgrade.txt 2>&1";
         let upgrade = scope.spawn(|| cluster.lab.node(node).sh_for(command, 3 * WAIT_TIMEOUT));
         let mut pending_nodes = NODES.to_vec();
         cluster.lab.wait_until(3 * WAIT_TIMEOUT, "the upgrade has ended", || {
