@@ -55,7 +55,10 @@ impl JobStatistics {
     }
 
     fn outcome(&self) -> Result<(), BackupError> {
-        match self.field("Job type").filter(|_| self.is_backup()) {
+        if !self.is_backup() {
+            return Err(BackupError::OutcomeUnknown);
+        }
+        match self.field("Job type") {
             Some(JOB_TYPE_COMPLETED) => Ok(()),
             Some(JOB_TYPE_FAILED) => {
                 tracing::warn!(error = self.field("errmsg"), "libvirt's backup job has failed");
@@ -82,7 +85,10 @@ pub(super) fn is_directory(path: &str) -> HostResult<bool> {
 fn job_xml(guest: &Guest, drives: &[Drive], directory: &str) -> HostResult<String> {
     let mut disks = String::new();
     for drive in drives.iter().filter(|drive| !drive.is_cdrom && !drive.is_read_only) {
-        let name = drive.serial.as_ref().filter(|_| !guest.has_custom_domain).unwrap_or(&drive.target);
+        let name = match &drive.serial {
+            Some(serial) if !guest.has_custom_domain => serial,
+            Some(_) | None => &drive.target,
+        };
         disks += &format!(
             "<disk name='{}' type='file'><target file='{}'/><driver type='qcow2'/></disk>",
             escape(&drive.target),

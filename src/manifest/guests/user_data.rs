@@ -13,7 +13,10 @@ const PASSWORD_KEY: &str = "password:";
 
 pub(super) fn check(doc: &ManifestDoc, guest: &GuestDocument<'_>, files: &[&SourceFile], report: &mut FindingReport) {
     // Windows uses cloudbase-init, which has other formats.
-    let Some(path) = guest.raw.cloud_init.as_ref().filter(|_| !guest.is_windows()) else { return };
+    if guest.is_windows() {
+        return;
+    }
+    let Some(path) = &guest.raw.cloud_init else { return };
     let Some((file, text)) = super::read_template(files, doc.span(&["cloudInit"]).file_index_or(doc.file), path) else {
         return;
     };
