@@ -82,6 +82,22 @@ fn no_failed_move_reboots_the_guest_or_fences_its_source() {
 }
 
 #[test]
+fn a_guest_is_not_sent_before_its_destination_has_applied_its_claim() {
+    let mut sim = sim_with_running_guest(false);
+    sim.inject_fault(Fault::DiskStalls { host: 1, duration_ms: 6_000 });
+    let stall_end_ms = sim.now_ms + 6_000;
+    sim.inject_fault(Fault::Move { resource: guest_id(), host: 1 });
+    run_until_condition(&mut sim, |sim| sim.newest_state().is_migrating(&guest_id()));
+    assert!(sim.now_ms + 2_000 < stall_end_ms, "the other two nodes grant the migration");
+    while sim.now_ms + 10 < stall_end_ms {
+        assert!(sim.hosts[1].hypervisor.qemu_process.is_none());
+        sim.run_until(sim.now_ms + 10).unwrap();
+    }
+    run_until_condition(&mut sim, |sim| guest_host(sim).is_some() && sim.convergence_problem().is_none());
+    assert_eq!(sim.guests.boot_count, 1);
+}
+
+#[test]
 fn outdated_replica_waits_for_its_peer_or_for_an_operator() {
     let mut sim = sim_with_running_guest(true);
     power_off_for_good(&mut sim, 1);

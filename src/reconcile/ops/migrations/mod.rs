@@ -72,7 +72,7 @@ impl Migrations {
         }
         let Some(assignment) = cx.state.assignment.get(&key.instance) else { return MigrationAction::Wait };
         let destination = &assignment.to.node;
-        let is_destination_ready = can_destination_receive(cx, destination, claim, log_progress);
+        let is_destination_ready = can_destination_receive(cx, destination, key, claim, log_progress);
         if is_destination_ready {
             self.waiting_or_probed_at.remove(key);
         } else {
@@ -122,13 +122,17 @@ pub(super) fn needs_probe_before_stop(cx: &Context, key: &ClaimKey, claim: &Clai
 fn can_destination_receive(
     cx: &Context,
     destination: &NodeId,
+    key: &ClaimKey,
     claim: &Claim,
     log_progress: &LogProgressTracker,
 ) -> bool {
     let Some(node) = cx.state.nodes.get(destination) else { return false };
     // The destination node must have applied the log entry with its new claim. A node without a quorum stops only the
-    // instances whose claims it knows, so it would otherwise leave this instance running.
+    // instances whose claims it knows, so it would otherwise leave this instance running. A guest need not wait for the
+    // heartbeat that says so: its source asks the destination to prepare, which answers only after applying that entry.
+    let is_guest = cx.state.started_guests.contains_key(&key.instance.resource);
     if claim.phase == Phase::MigratingTo
+        && !is_guest
         && !log_progress.has_applied(cx, destination, claim.changed_at)
         && !planted(Planted::MigratesBeforeClaimIsApplied)
     {
