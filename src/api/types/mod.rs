@@ -17,9 +17,11 @@ mod balancers;
 pub mod compat;
 mod diff;
 mod edit;
+mod events;
 mod guests;
 mod history;
 mod logs;
+mod nodes;
 mod notifications;
 mod overview;
 mod plan;
@@ -44,9 +46,11 @@ pub use balancers::{BackendHealth, BackendView, BalancerAddressView, BalancerVie
 pub use compat::{ClusterComponent, GuestState, InstancePhase};
 pub use diff::{Change, ChangeKind, DiffView, FieldChange};
 pub use edit::{EditRequest, EditView, RevertRequest, TextView};
+pub use events::{EventView, EventsView};
 pub use guests::{BackupView, DiskView, GuestBackupView, GuestView, GuestsView, HostView};
 pub use history::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
 pub use logs::{LogLine, LogsView, ResourceLog};
+pub use nodes::{LevelView, LinkView, MembershipView, NodeView, PortView, TrustView};
 pub use notifications::{NotificationView, NotificationsView, NotifyTestResult, NotifyTestView};
 pub use overview::{
     CapacityView, LossAnswer, LossesView, MapNode, MapRow, MapView, Mark, Marks, OverviewView, ProblemView, StepAction,
@@ -65,10 +69,9 @@ pub use request::{
 };
 pub use sessions::{LoginRequest, LoginView, SessionView, SessionsView};
 pub use status::{
-    AlarmView, AttemptOutcome, DeviceFault, DeviceView, EventView, EventsView, FencingView, GroupView, Health, HeldUp,
-    HeldView, LevelView, LinkView, MembershipView, NodeView, OperatorTask, OverrideView, PairView, PortView,
-    ResourceView, RolloutView, StatusView, TargetView, TrialView, TrustView, Verdict, VerdictView, WebhookRefusalView,
-    WebhookView,
+    AlarmView, AttemptOutcome, DeviceFault, DeviceView, FencingView, GroupView, Health, HeldUp, HeldView, OperatorTask,
+    OverrideView, PairView, ResourceView, RolloutView, StatusView, TargetView, TrialView, Verdict, VerdictView,
+    WebhookRefusalView, WebhookView,
 };
 pub use whatif::{
     BarView, HomeView, HomelessView, LackView, LossView, OutagesView, QuorumView, ScenarioView, SimulationView,
