@@ -8,6 +8,9 @@ use hafen_model::ConfirmedBy;
 use hafen_state::{OverrideKind, OverrideScope, Phase};
 pub use hafen_whatif::ClusterComponent;
 
+/// The subject of the problem that fencing is disabled or was never tested.
+pub const FENCING_SETUP_SUBJECT: &str = "fencing";
+
 /// The resource name within an instance name: `web` for `web:1`.
 pub fn resource_of(instance: &str) -> &str {
     instance.split(':').next().unwrap_or_default()

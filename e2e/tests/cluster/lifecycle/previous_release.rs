@@ -37,7 +37,7 @@ fn upgrade_with_an_operator(cluster: &Cluster, node: &str) {
     let output_path = cluster.lab.shared().join("upgrade.txt");
     std::fs::write(&output_path, "").unwrap();
     std::thread::scope(|scope| {
-        // One node is upgraded already, and the lab's untested fencing counts as a problem.
+        // One node is upgraded already, and an old daemon does not say that its problem is only untested fencing.
         let command = "hafen upgrade --force --settle 2s >/srv/shared/upgrade.txt 2>&1";
         let upgrade = scope.spawn(|| cluster.lab.node(node).sh_for(command, 3 * WAIT_TIMEOUT));
         let mut pending_nodes = NODES.to_vec();

@@ -1,6 +1,7 @@
 //! What a problem is about. Its text contains times and counts, and changes while it lasts; its subject does not.
 
 use crate::types::ProblemKind;
+use crate::types::compat::FENCING_SETUP_SUBJECT;
 use hafen_model::Digest;
 
 pub(crate) fn subject(problem: &ProblemKind) -> String {
@@ -36,7 +37,7 @@ pub(crate) fn subject(problem: &ProblemKind) -> String {
         Kind::BackupFailed { guest, .. } => format!("backup {guest}"),
         Kind::MediaChangeFailed { guest, .. } => format!("media {guest}"),
         Kind::CannotDecrypt { nodes } => format!("secrets {}", nodes.join(" ")),
-        Kind::FencingDisabled | Kind::FencingUntested { .. } => "fencing".to_owned(),
+        Kind::FencingDisabled | Kind::FencingUntested { .. } => FENCING_SETUP_SUBJECT.to_owned(),
         Kind::TargetUnconfirmed { .. } | Kind::NoGoodTarget { .. } => "target".to_owned(),
         Kind::ForgeUnreachable { .. } => "forge".to_owned(),
         // These exist only as messages, whose numbers change while the problem lasts.

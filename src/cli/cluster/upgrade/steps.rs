@@ -1,6 +1,7 @@
 //! Decides which daemon `hafen upgrade` restarts next, and whether it has come back healthy.
 
 use crate::error::{CliError, CliErrorKind};
+use hafen_api::types::compat::FENCING_SETUP_SUBJECT;
 use hafen_api::types::{Health, InstalledProgram, MembershipView, NodeProgramView, NodeView, StatusView, UpgradeView};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -68,12 +69,17 @@ pub fn nodes_to_verify<'a>(view: &'a UpgradeView, status: &StatusView) -> Result
     let upgraded_nodes =
         view.nodes.iter().filter(|node| node.installed == InstalledProgram::Running && may_be_new(&node.version));
     let names: Vec<&str> = upgraded_nodes.map(|node| node.name.as_str()).collect();
-    if let (Some(name), Some(problem)) = (names.first(), status.problems.first()) {
+    if let (Some(name), Some(problem)) = (names.first(), problem_that_an_upgrade_may_cause(status)) {
         let message = format!("{name} runs the new version already, and the cluster has a problem: {problem}");
         return Err(CliError::new(CliErrorKind::Unsafe, message)
             .hint("if the new version is not the cause, run `hafen upgrade --force`"));
     }
     Ok(names)
+}
+
+fn problem_that_an_upgrade_may_cause(status: &StatusView) -> Option<&String> {
+    let Some(subjects) = problem_subjects(status) else { return status.problems.first() };
+    status.problems.get(subjects.iter().position(|subject| *subject != FENCING_SETUP_SUBJECT)?)
 }
 
 /// The status as if a node's daemon had not been restarted yet, so that a [`Recovery`] can watch that daemon.
@@ -200,6 +206,14 @@ mod tests {
         UpgradeView { nodes: ["n1", "n2", "n3"].into_iter().zip(installed).map(node).collect(), ..Default::default() }
     }
 
+    fn status_with(subject: &str, text: &str) -> StatusView {
+        StatusView {
+            problems: vec![text.into()],
+            problem_details: vec![ProblemView { subject: Some(subject.into()), ..Default::default() }],
+            ..healthy_status()
+        }
+    }
+
     fn replaced() -> InstalledProgram {
         InstalledProgram::Replaced { version: "2".into(), can_restart: true }
     }
@@ -237,7 +251,7 @@ mod tests {
         assert_eq!(nodes_to_verify(&halted, &degraded).unwrap(), [""; 0], "n2 has not got the package yet");
         halted.nodes[1].version = "2".into();
         assert_eq!(nodes_to_verify(&halted, &degraded).unwrap_err().kind, CliErrorKind::Unsafe);
-        let mut status = healthy_status();
+        let mut status = status_with(FENCING_SETUP_SUBJECT, "fencing was never tested");
         status.nodes[1].since_ms = Some(1);
         assert_eq!(nodes_to_verify(&halted, &status).unwrap(), ["n2"]);
         assert_eq!(why_not_back("n2", &before_restart_of("n2", &status), &status), None);
@@ -259,11 +273,6 @@ mod tests {
 
     #[test]
     fn a_problem_that_replaces_another_is_new_but_a_changed_text_is_not() {
-        let status_with = |subject: &str, text: &str| StatusView {
-            problems: vec![text.into()],
-            problem_details: vec![ProblemView { subject: Some(subject.into()), ..Default::default() }],
-            ..healthy_status()
-        };
         let before = status_with("lag n3", "n3 is 4 entries behind");
         assert_eq!(new_problem(&before, &status_with("lag n3", "n3 is 9 entries behind")), None);
         assert!(new_problem(&before, &status_with("device pdu", "n2 cannot use pdu")).is_some());
