@@ -208,6 +208,13 @@ impl GuestChecker<'_, '_> {
     }
 
     pub fn check_address_unique(&mut self, card: &RawNetwork, address: IpAddr, span: SourceSpan) {
+        for (node_doc, node) in self.tree.nodes() {
+            // A VLAN is a network of its own, in which an address may be used again.
+            if card.vlan.is_none() && node.addresses.iter().flatten().any(|node_address| node_address.0 == address) {
+                let message = format!("{address} is an address of the node `{}`", node_doc.name);
+                return self.add(Code::DuplicateGuestId, span, message, "give the guest an address of its own");
+            }
+        }
         let id = UniqueGuestIdentifier::Address { address, bridge: card.bridge.0.clone(), vlan: card.vlan };
         self.check_identifier_unique(id, span);
     }
