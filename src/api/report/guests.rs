@@ -120,6 +120,20 @@ pub(crate) fn frozen_guest_warnings(state: &State) -> Vec<String> {
     warnings
 }
 
+/// Warns of running guests whose scheduled backups are aborted again and again, or never end.
+pub(crate) fn overdue_backup_warnings(state: &State, now_ms: u64) -> Vec<String> {
+    let Some(spec) = state.spec() else { return Vec::new() };
+    let mut warnings = Vec::new();
+    for (name, guest) in &spec.guests.all {
+        let Some(schedule) = guest.backup.as_ref().and_then(|policy| policy.schedule.as_ref()) else { continue };
+        let Some(last) = state.guest_record(name).and_then(|record| record.last_backup.as_ref()) else { continue };
+        if schedule.is_overdue(last.started_ms, now_ms) && state.claims_of(name).any(|(_, claim)| claim.is_running()) {
+            warnings.push(format!("a scheduled backup of {name} is missing. Next: run `hafen vm backup {name}`"));
+        }
+    }
+    warnings
+}
+
 fn guest_state(claim: Option<&Claim>) -> GuestState {
     match claim {
         None => GuestState::Stopped,

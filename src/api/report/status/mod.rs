@@ -122,6 +122,7 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
     let guests = guests::guest_views(state, &problems, &resources);
     let hosts = super::hosts::host_views(state);
     let mut warnings = guests::frozen_guest_warnings(state);
+    warnings.extend(guests::overdue_backup_warnings(state, input.now_ms()));
     if !guests.is_empty() {
         warnings.extend(hosts.iter().flat_map(|host| host.findings.iter().cloned()));
     }

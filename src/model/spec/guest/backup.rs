@@ -51,6 +51,11 @@ impl BackupSchedule {
         is_from_future || self.period_number(now_ms) > self.period_number(previous_ms)
     }
 
+    /// Whether a whole period has passed without a backup, so that it is not merely being written.
+    pub fn is_overdue(&self, previous_ms: u64, now_ms: u64) -> bool {
+        self.period_number(now_ms) > self.period_number(previous_ms) + 1
+    }
+
     /// Periods are counted on the local clock, so that a nightly backup keeps its hour in summer and in winter.
     fn period_number(&self, time_ms: u64) -> i64 {
         let time = timestamp(time_ms);
@@ -84,6 +89,14 @@ mod tests {
         ] {
             assert_eq!(schedule.is_due(ms(previous), ms(now)), is_due, "{previous} {now}");
         }
+    }
+
+    #[test]
+    fn a_backup_is_overdue_when_the_next_one_is_due_too() {
+        let schedule = BackupSchedule { every: Duration::from_secs(86_400), at: 4 * 60, zone: "UTC".into() };
+        let previous = ms("2027-01-01T04:00:05Z");
+        assert!(!schedule.is_overdue(previous, ms("2027-01-03T03:59:59Z")));
+        assert!(schedule.is_overdue(previous, ms("2027-01-03T04:00:00Z")));
     }
 
     #[test]
