@@ -2,7 +2,7 @@
 
 use super::{
     HostError, HostResult, IMAGE_OPERATION_TIMEOUT, LocalGuestHost, create_world_readable_dir, read_if_exists,
-    remove_if_exists, run_for_json_output, run_for_output, with_path_context,
+    remove_if_exists, run_for_json_output, run_for_output, run_read_only_command, with_path_context,
 };
 use crate::command::{self, block_on};
 use hafen_guest::GuestVolume;
@@ -27,6 +27,7 @@ const ARCHIVE_SIGNATURES: [(&str, &[u8]); 5] = [
 ];
 /// A tar file, such as an OVA, has its signature after the name and the attributes of its first member.
 const TAR_SIGNATURE: (usize, &[u8]) = (257, b"ustar");
+const CURL: [&str; 4] = ["curl", "-fsSL", "--proto", "=https,http"];
 /// How often the progress of writing a disk image is reported. Each report is an entry in the Raft log.
 const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -106,8 +107,19 @@ pub fn declared_format(image: &DiskImage) -> Option<&'static str> {
 }
 
 /// Whether an image is a file on the host, and not a URL.
-fn is_local_file(image: &DiskImage) -> bool {
+pub(super) fn is_local_file(image: &DiskImage) -> bool {
     image.from.starts_with('/')
+}
+
+/// Checks that this host has a copy of an image, or could probably get one. It downloads nothing.
+pub(super) fn check_image_available(image: &DiskImage) -> HostResult {
+    if Path::new(&image.path()).exists() {
+        return Ok(());
+    }
+    if is_local_file(image) {
+        return run_read_only_command(&["stat", "--dereference", &image.from]).map(drop);
+    }
+    run_read_only_command(&[&CURL[..], &["--head", "--output", "/dev/null", "--url", &image.from]].concat()).map(drop)
 }
 
 /// The last percentage in the output of `qemu-img -p`.
@@ -152,18 +164,7 @@ impl LocalGuestHost {
         let args: &[&str] = if is_local_file(image) {
             &["cp", "--reflink=auto", &image.from, incomplete_file_path]
         } else {
-            &[
-                "curl",
-                "-fsSL",
-                "--proto",
-                "=https,http",
-                "--speed-time",
-                "60",
-                "--output",
-                incomplete_file_path,
-                "--url",
-                &image.from,
-            ]
+            &[&CURL[..], &["--speed-time", "60", "--output", incomplete_file_path, "--url", &image.from]].concat()
         };
         block_on(self.spawn_with_journal_entry(args, IMAGE_OPERATION_TIMEOUT))?;
         verify_image_checksum(incomplete_file_path, image)?;

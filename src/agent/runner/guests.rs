@@ -73,11 +73,17 @@ impl AgentRunner {
 
     /// Fetches these CD-ROMs, and puts those of the target into the drives of a running guest.
     pub async fn change_guest_media(&self, guest: &ResourceId, cdroms: Vec<DiskImage>) -> GuestResult {
+        self.fetch_guest_media(guest, cdroms).await?;
+        self.inner.run_guest_operation(guest, None, |work| work.change_media()).await?
+    }
+
+    /// Puts checked copies of a guest's CD-ROMs on this node, unless it has them.
+    pub async fn fetch_guest_media(&self, guest: &ResourceId, cdroms: Vec<DiskImage>) -> GuestResult {
         let cluster = self.inner.guests.cluster.get().ok_or(GuestRunError::ClusterViewNotSet)?;
         let host = self.inner.local_guest_host(cluster, guest);
         // A download may take an hour, so it must not hold the lock that a stop or a migration needs.
-        tokio::task::spawn_blocking(move || host.fetch_cdroms(&cdroms)).await.map_err(GuestRunError::from)??;
-        self.inner.run_guest_operation(guest, None, |work| work.change_media()).await?
+        let fetch_task = tokio::task::spawn_blocking(move || host.fetch_cdroms(&cdroms));
+        Ok(fetch_task.await.map_err(GuestRunError::from)??)
     }
 
     /// Takes down this node's DRBD resources for the disks of a guest.

@@ -15,7 +15,9 @@ pub fn host_views(state: &State) -> Vec<HostView> {
     let mut views = Vec::new();
     for node in spec.resource_nodes() {
         let mut view = HostView { node: node.to_string(), ..HostView::default() };
-        if let Some(report) = records.hosts.get(node).filter(|_| state.is_online(node)) {
+        if state.is_online(node)
+            && let Some(report) = records.hosts.get(node)
+        {
             view.checked = report.requested_at >= records.host_check_requested_at;
             view.findings = report.faults.iter().map(|fault| describe_fault(node, fault)).collect();
             view.findings.extend(report.facts.iter().flat_map(|facts| differences_to_other_hosts(state, node, facts)));
@@ -61,6 +63,10 @@ fn describe_fault(node: &NodeId, fault: &HostFault) -> String {
         HostFault::PathMissing { path } => {
             (format!("{node} cannot find {path}"), "create it there, or mount its storage".to_owned())
         }
+        HostFault::CdromUnavailable { guest, error } => (
+            format!("{node} cannot fetch a CD-ROM of {guest}, and so cannot run that guest: {error}"),
+            format!("fix the source of the image, or remove it from `cdrom` of {guest}"),
+        ),
         HostFault::NotWritableByRoot { directory } => (
             format!("root cannot write to {directory} on {node}"),
             "mount it read-write, and export it with `no_root_squash` if it is on NFS".to_owned(),

@@ -3,7 +3,7 @@
 use super::guest_records::MAX_ERROR_CHARS;
 use crate::apply::truncate;
 use hafen_model::spec::guest::SizeMib;
-use hafen_model::{Digest, LogIndex, NodeId};
+use hafen_model::{Digest, LogIndex, NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -82,6 +82,10 @@ pub enum HostFault {
     MissingCpuFeature {
         feature: String,
     },
+    CdromUnavailable {
+        guest: ResourceId,
+        error: String,
+    },
 }
 
 impl HostFault {
@@ -90,6 +94,7 @@ impl HostFault {
         match self {
             Self::LibvirtUnavailable { error }
             | Self::PoolUnreachable { error, .. }
+            | Self::CdromUnavailable { error, .. }
             | Self::PeerUnreachable { error, .. } => Some(error),
             Self::NoKvm
             | Self::ProgramMissing { .. }

@@ -12,6 +12,7 @@ fn a_running_guest_gets_media_and_backups() {
     hosts.deploy("shop.yaml", &guest("shop", BACKUP_FIELD));
     let boot = hosts.wait_for_boot_id("shop");
     a_missing_directory_is_found_before_and_by_a_backup(&hosts);
+    a_medium_that_cannot_be_fetched_is_found(&mut hosts);
     media_change_and_follow_a_migration(&mut hosts);
     let backup = a_backup_replaces_the_previous_one_only_when_it_is_complete(&hosts);
     assert_eq!(hosts.wait_for_boot_id("shop"), boot);
@@ -31,11 +32,18 @@ fn a_missing_directory_is_found_before_and_by_a_backup(hosts: &Hosts) {
     assert_contains(&hosts.sh("n2", "mkdir /srv/shared/backups && hafen vm check"), "n3  ready  /srv/shared: ");
 }
 
+fn a_medium_that_cannot_be_fetched_is_found(hosts: &mut Hosts) {
+    hosts.manifests.insert("shop.yaml".into(), guest("shop", &format!("{BACKUP_FIELD}, cdrom: [www]")));
+    hosts.cluster.push("n1", &hosts.manifests, "").ok();
+    assert_contains(&hosts.sh("n1", "! hafen vm check"), "n3 cannot fetch a CD-ROM of shop");
+}
+
 fn media_change_and_follow_a_migration(hosts: &mut Hosts) {
     let medium_in_drive = "virsh domblklist shop | grep 'sdu.*/var/lib/libvirt/images/hafen/'";
     let plan = hosts.deploy("shop.yaml", &guest("shop", &format!("{BACKUP_FIELD}, cdrom: [writer]")));
     assert_contains(&plan, "the CD-ROMs of shop are changed while it runs");
     wait_for_command(&hosts.cluster, "n1", "hafen events | grep 'the CD-ROMs of shop were changed'");
+    wait_for_command(&hosts.cluster, "n3", "cmp /srv/shared/writer.img /var/lib/libvirt/images/hafen/*[0-9a-f]");
     hosts.sh("n1", "hafen move shop --to n2 && ! hafen vm list | grep 'next start'");
     hosts.sh("n2", medium_in_drive);
     hosts.deploy("shop.yaml", &guest("shop", BACKUP_FIELD));

@@ -5,6 +5,7 @@ mod needs;
 pub use needs::HostNeeds;
 
 use super::backup::is_directory;
+use super::images::check_image_available;
 use super::libvirt::{VIRSH, remote_uri};
 use super::{HostError, HostResult, host_address, run_for_json_output, run_for_stdout, run_read_only_command};
 use crate::ocf::SEARCH_PATH;
@@ -43,12 +44,20 @@ pub fn check_host(spec: &Spec, needs: &HostNeeds, online_nodes: &[NodeId]) -> Ho
     if needs.kvm
         && let Ok(cpuinfo) = std::fs::read_to_string("/proc/cpuinfo")
     {
-        for feature in needs.cpu_features.iter().filter(|name| !cpuinfo.split_whitespace().any(|word| word == *name)) {
-            report.faults.push(HostFault::MissingCpuFeature { feature: feature.clone() });
-        }
+        report.faults.extend(missing_cpu_features(needs, &cpuinfo));
     }
     check_storage(needs, qemu_user, &mut report);
     report
+}
+
+fn missing_cpu_features(needs: &HostNeeds, cpuinfo: &str) -> Vec<HostFault> {
+    let mut faults = Vec::new();
+    for feature in &needs.cpu_features {
+        if !cpuinfo.split_whitespace().any(|word| word == feature) {
+            faults.push(HostFault::MissingCpuFeature { feature: feature.clone() });
+        }
+    }
+    faults
 }
 
 fn virsh(args: &[&str]) -> HostResult<String> {
@@ -93,12 +102,21 @@ fn check_libvirt(needs: &HostNeeds, faults: &mut Vec<HostFault>) -> HostResult<(
     }
     let cpu = check_cpu_and_firmware(needs, if needs.kvm && has_kvm { "kvm" } else { "qemu" }, faults)?;
     let qemu_user = elements(root, "baselabel").find_map(|label| parse_qemu_user(label.text()?));
-    let facts = HostFacts {
-        uuid: elements(root, "uuid").find_map(|uuid| uuid.text()).unwrap_or_default().to_owned(),
-        qemu_uid: qemu_user.map(|user| user.uid).filter(|_| !needs.directories.is_empty() && !needs.peers.is_empty()),
-        machine_types: (needs.newest_machine_type && !needs.peers.is_empty()).then(|| sorted_q35_types(&machine_types)),
-        cpu: cpu.filter(|_| needs.host_cpu && !needs.peers.is_empty()),
-    };
+    let uuid = elements(root, "uuid").find_map(|uuid| uuid.text()).unwrap_or_default().to_owned();
+    let mut facts = HostFacts { uuid, qemu_uid: None, machine_types: None, cpu: None };
+    // The other facts are compared between hosts, which matters only if a guest may migrate.
+    if needs.peers.is_empty() {
+        return Ok((facts, qemu_user));
+    }
+    if !needs.directories.is_empty() {
+        facts.qemu_uid = qemu_user.map(|user| user.uid);
+    }
+    if needs.newest_machine_type {
+        facts.machine_types = Some(sorted_q35_types(&machine_types));
+    }
+    if needs.host_cpu {
+        facts.cpu = cpu;
+    }
     Ok((facts, qemu_user))
 }
 
@@ -157,9 +175,9 @@ fn check_storage(needs: &HostNeeds, qemu_user: Option<QemuUser>, report: &mut Ho
     for path in needs.devices.iter().filter(|path| !succeeds(&["test", "-e", path])) {
         report.faults.push(HostFault::PathMissing { path: path.clone() });
     }
-    for (path, copy) in &needs.cdrom_files {
-        if !Path::new(copy).exists() && !succeeds(&["test", "-e", path]) {
-            report.faults.push(HostFault::PathMissing { path: path.clone() });
+    for (guest, image) in &needs.cdroms {
+        if let Err(error) = check_image_available(image) {
+            report.faults.push(HostFault::CdromUnavailable { guest: guest.clone(), error: error.to_string() });
         }
     }
     for group in &needs.volume_groups {
@@ -212,6 +230,14 @@ fn does_selinux_confine_drbd() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cpu_feature_must_be_a_whole_word_of_the_flags() {
+        let needs =
+            HostNeeds { cpu_features: ["avx", "avx512f", "fma"].map(String::from).into(), ..HostNeeds::default() };
+        let faults = missing_cpu_features(&needs, "model name\t: Some CPU\nflags\t\t: avx avx512fp16 fma\n");
+        assert_eq!(faults, [HostFault::MissingCpuFeature { feature: "avx512f".into() }]);
+    }
 
     #[test]
     fn machine_types_are_sorted_by_their_version() {

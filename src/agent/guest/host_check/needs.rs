@@ -1,6 +1,7 @@
 //! What the guests of a spec need from one host. This module does no I/O.
 
-use hafen_model::spec::guest::{DiskLocation, Guest, domain_path};
+use crate::guest::images::is_local_file;
+use hafen_model::spec::guest::{DiskImage, DiskLocation, Guest, domain_path};
 use hafen_model::{NodeId, ResourceId, Spec};
 use roxmltree::{Document, Node};
 use std::collections::BTreeSet;
@@ -25,8 +26,7 @@ pub struct HostNeeds {
     /// The directories in which hafen creates disks or backups.
     pub directories: BTreeSet<String>,
     pub devices: BTreeSet<String>,
-    /// The CD-ROMs that are copied from a file: its path, and the path of the copy.
-    pub cdrom_files: BTreeSet<(String, String)>,
+    pub cdroms: Vec<(ResourceId, DiskImage)>,
     pub volume_groups: BTreeSet<String>,
     pub pools: BTreeSet<String>,
     /// None stands for a disk that names no user.
@@ -49,7 +49,7 @@ impl HostNeeds {
             if !file_set.eligible_nodes.contains_key(node) {
                 continue;
             }
-            needs.add_guest(guest);
+            needs.add_guest(name, guest);
             needs.add_domain(spec, name, guest);
             if spec.resources.get(name).is_some_and(|resource| resource.migratable) {
                 needs.peers.extend(file_set.eligible_nodes.keys().cloned());
@@ -64,17 +64,15 @@ impl HostNeeds {
         needs
     }
 
-    fn add_guest(&mut self, guest: &Guest) {
+    fn add_guest(&mut self, name: &ResourceId, guest: &Guest) {
         self.has_guests = true;
         self.bridges.extend(guest.bridges.iter().cloned());
         self.directories.extend(guest.backup.as_ref().map(|policy| policy.directory.clone()));
         self.programs.extend(guest.cloud_init.then_some("xorrisofs"));
         self.programs.extend(guest.tpm.is_some().then_some("swtpm_setup"));
         let mut images = guest.disks.values().filter_map(|disk| disk.image.as_ref()).chain(&guest.cdroms);
-        self.programs.extend(images.any(|image| !image.from.starts_with('/')).then_some("curl"));
-        for image in guest.cdroms.iter().filter(|image| image.from.starts_with('/')) {
-            self.cdrom_files.insert((image.from.clone(), image.path()));
-        }
+        self.programs.extend(images.any(|image| !is_local_file(image)).then_some("curl"));
+        self.cdroms.extend(guest.cdroms.iter().map(|image| (name.clone(), image.clone())));
         for disk in guest.disks.values() {
             match &disk.location {
                 DiskLocation::Folder(directory) => self.directories.insert(directory.clone()),

@@ -20,6 +20,7 @@ pub(crate) async fn look_after_guests(daemon: Arc<Daemon>) {
         tokio::join!(
             addresses::report_addresses(&daemon),
             host_check::check_host_periodically(&daemon),
+            media::fetch_media(&daemon),
             media::change_media(&daemon),
         );
     };
