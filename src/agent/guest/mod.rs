@@ -96,10 +96,11 @@ async fn run_for_output(program: Program) -> HostResult<String> {
     match program_result.status {
         ExecStatus::Exited(0) => Ok(program_result.output),
         ExecStatus::NotInstalled => Err(HostError::NotInstalled { program: program_name }),
-        status => Err(HostError::ProgramFailed {
-            program: program_name,
-            failure: CommandFailure::new(status, &program_result.output),
-        }),
+        status => {
+            // The error names the program, and most programs begin their message with their name too.
+            let output = program_result.output.trim_start_matches(&format!("{program_name}: "));
+            Err(HostError::ProgramFailed { program: program_name, failure: CommandFailure::new(status, output) })
+        }
     }
 }
 
