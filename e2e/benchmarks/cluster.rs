@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::measure::{RUNS, TIME_AT_REST, cpu_time, cpu_time_of_children, measure_outage, print_row};
+use crate::measure::{Memory, RUNS, TIME_AT_REST, cpu_time, cpu_time_of_children, measure_outage, print_row};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{quickstart, with_high_fence_limit};
 
@@ -202,7 +202,7 @@ fn usage_by_thread(pid: i32) -> std::collections::BTreeMap<String, (u64, u64)> {
 #[test]
 fn bench_at_rest() {
     let cluster = Cluster::quickstart();
-    println!("\n| at rest | % of a core | RSS | by thread: %, wake-ups a second |\n|---|---|---|---|");
+    println!("\n| at rest | % of a core | memory | by thread: %, wake-ups a second |\n|---|---|---|---|");
     // The quickstart has two resources.
     for resource_count in [3, 103] {
         let mut manifests = quickstart();
@@ -217,8 +217,7 @@ fn bench_at_rest() {
         std::thread::sleep(TIME_AT_REST);
         for ((name, pid), (cpu_before, usage_before)) in pids.into_iter().zip(usage_before) {
             let cpu_percent = (cpu_time(pid) - cpu_before).as_secs_f64() / TIME_AT_REST.as_secs_f64() * 100.0;
-            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it lives");
-            let rss = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default().trim();
+            let memory = Memory::of_processes(&[pid]);
             let format_thread = |(thread, (ns, wakeups)): (String, (u64, u64))| {
                 let (ns_before, wakeups_before) = usage_before.get(&thread).copied().unwrap_or_default();
                 let cpu_percent = ns.saturating_sub(ns_before) as f64 / TIME_AT_REST.as_nanos() as f64 * 100.0;
@@ -230,7 +229,7 @@ fn bench_at_rest() {
             let thread_texts: Vec<String> = usage_by_thread(pid).into_iter().map(format_thread).collect();
             let leader_note = if leader == name { ", leads" } else { "" };
             println!(
-                "| {resource_count} resources, {name}{leader_note} | {cpu_percent:.2} | {rss} | {} |",
+                "| {resource_count} resources, {name}{leader_note} | {cpu_percent:.2} | {memory} | {} |",
                 thread_texts.join(" · ")
             );
         }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::measure::RUNS;
 use hafen_harness::checks::wait_for_command;
 use hafen_harness::cluster::WAIT_TIMEOUT;
 use hafen_harness::guests::{Hosts, guest, virsh_migrate_command};
@@ -21,31 +22,45 @@ fn bench_ten_guests_are_drained() {
     hosts.deploy("guests.yaml", &guest_documents);
     names.iter().for_each(|name| _ = hosts.wait_for_boot_id(name));
     hosts.sh("n1", "hafen undrain n2");
-    let time_command = |node: &str, command: &str| {
-        let started_at = Instant::now();
-        hosts.sh(node, command);
-        started_at.elapsed()
-    };
-    let mut drain_times = Vec::new();
-    let mut virsh_times = [Vec::new(), Vec::new()];
-    for _ in 0..3 {
-        drain_times.push(time_command("n1", "hafen drain n1"));
-        hosts.sh("n1", "hafen undrain n1; hafen maintenance on");
-        for (parallel_migrations, from, to) in [(2, "n2", "n1"), (1, "n1", "n2")] {
-            let command = format!(
-                "printf '%s\\n' {} | xargs -P{parallel_migrations} -I@ {}",
-                names.join(" "),
-                virsh_migrate_command("@", to)
-            );
-            virsh_times[parallel_migrations - 1].push(time_command(from, &command));
-        }
-        hosts.sh("n1", "hafen maintenance off; hafen wait --for synced; hafen drain n2; hafen undrain n2");
+    // The first migration of a guest takes about twice as long as later ones, with either tool.
+    time_drain(&hosts, "n1");
+    time_drain(&hosts, "n2");
+    let (mut drain_times, mut virsh_times, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    // The guests keep both cores busy, so times vary by 20 %. Each round runs both tools in both directions.
+    for _ in 0..RUNS {
+        let drain_there = time_drain(&hosts, "n1");
+        let virsh_time = (time_virsh(&hosts, &names, "n2", "n1") + time_virsh(&hosts, &names, "n1", "n2")) / 2;
+        let drain_time = (drain_there + time_drain(&hosts, "n2")) / 2;
+        ratios.push(drain_time.div_duration_f64(virsh_time));
+        drain_times.push(drain_time);
+        virsh_times.push(virsh_time);
     }
-    let [serial_median, parallel_median] = virsh_times.map(median);
+    ratios.sort_by(f64::total_cmp);
     eprintln!(
-        "ten guests: hafen drain {:?}; virsh migrate {serial_median:?} one by one, {parallel_median:?} two at a time",
-        median(drain_times)
+        "ten guests: hafen drain {:.1?}; virsh migrate two at a time {:.1?}; ratios within a round {ratios:.2?}",
+        median(drain_times),
+        median(virsh_times)
     );
+}
+
+fn time_command(hosts: &Hosts, node: &str, command: &str) -> Duration {
+    let started_at = Instant::now();
+    hosts.sh(node, command);
+    started_at.elapsed()
+}
+
+fn time_drain(hosts: &Hosts, node: &str) -> Duration {
+    let time = time_command(hosts, node, &format!("hafen drain {node}"));
+    hosts.sh(node, &format!("hafen undrain {node}"));
+    time
+}
+
+fn time_virsh(hosts: &Hosts, guests: &[String], from: &str, to: &str) -> Duration {
+    hosts.sh(from, "hafen maintenance on");
+    let command = format!("printf '%s\\n' {} | xargs -P2 -I@ {}", guests.join(" "), virsh_migrate_command("@", to));
+    let time = time_command(hosts, from, &command);
+    hosts.sh(from, "hafen maintenance off; hafen wait --for synced");
+    time
 }
 
 #[test]

@@ -54,3 +54,33 @@ pub fn cpu_time_of_children(pid: i32) -> Duration {
         .map(|ticks| ticks.parse::<u32>().expect("a number"))
         .sum::<u32>()
 }
+
+/// Resident memory in KiB. The part that is not private is pages of files, which the kernel shares and can drop.
+#[derive(Default)]
+pub struct Memory {
+    resident: u64,
+    private: u64,
+}
+
+impl Memory {
+    pub fn of_processes(pids: &[i32]) -> Self {
+        let mut memory = Self::default();
+        for pid in pids {
+            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it lives");
+            memory.resident += kib_in_status(&status, "VmRSS:");
+            memory.private += kib_in_status(&status, "RssAnon:");
+        }
+        memory
+    }
+}
+
+impl std::fmt::Display for Memory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} MiB resident, {} MiB private", self.resident >> 10, self.private >> 10)
+    }
+}
+
+fn kib_in_status(status: &str, field: &str) -> u64 {
+    let value = status.lines().find_map(|line| line.strip_prefix(field)).expect("the kernel has this field");
+    value.trim().trim_end_matches(" kB").parse().expect("a number")
+}

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::measure::{RUNS, TIME_AT_REST, cpu_time, measure_outage, print_row};
+use crate::measure::{Memory, RUNS, TIME_AT_REST, cpu_time, measure_outage, print_row};
 use hafen_harness::cluster::Cluster;
 use hafen_harness::lab::{Lab, Node, services};
 
@@ -48,7 +48,7 @@ fn measure_power_cuts(node_count: usize) -> Vec<Duration> {
     gaps
 }
 
-/// Prints the processor time of all daemons of each node, without their agents, as `bench_at_rest` does.
+/// Prints the processor time and memory of all daemons of each node, without their agents, as `bench_at_rest` does.
 fn print_cost_at_rest(lab: &Lab) {
     let pids: Vec<Vec<i32>> = lab.nodes().into_iter().map(daemon_pids).collect();
     let total_cpu_time = |pids: &Vec<i32>| pids.iter().map(|pid| cpu_time(*pid)).sum::<Duration>();
@@ -56,7 +56,8 @@ fn print_cost_at_rest(lab: &Lab) {
     std::thread::sleep(TIME_AT_REST);
     for (node_pids, time_before) in pids.iter().zip(times_before) {
         let percent = (total_cpu_time(node_pids) - time_before).as_secs_f64() / TIME_AT_REST.as_secs_f64() * 100.0;
-        println!("| Pacemaker and Corosync at rest, {} daemons | {percent:.2} % of a core |", node_pids.len());
+        let (count, memory) = (node_pids.len(), Memory::of_processes(node_pids));
+        println!("| Pacemaker and Corosync at rest, {count} daemons | {percent:.2} % of a core | {memory} |");
     }
 }
 
