@@ -199,6 +199,13 @@ pub fn describe_guest_changes(next_spec: &Spec, state: &State) -> Vec<String> {
         {
             notes.push(format!("the CD-ROMs of {name} are changed while it runs"));
         }
+        let next_check = next_spec.files.health_check(name);
+        if is_running
+            && next_check.is_some()
+            && state.spec().and_then(|spec| spec.files.health_check(name)) != next_check
+        {
+            notes.push(format!("the new health check of {name} applies at once, and restarts the guest if it fails"));
+        }
         notes.extend(initial_content_notes(state, name, guest));
     }
     for (id, disk_record) in &state.disks {

@@ -75,16 +75,21 @@ fn a_backup_replaces_the_previous_one_only_when_it_is_complete(hosts: &Hosts) ->
 
 fn a_backup_runs_restored_or_as_it_is(hosts: &mut Hosts, backup: &str) {
     hosts.sh("n1", &format!("cp {backup}/root.qcow2 /srv/shared/old.qcow2"));
+    hosts.sh("n1", "qemu-img convert -O vmdk /srv/shared/old.qcow2 /srv/shared/esx.vmdk");
     let guest_with_disk = |name: &str, disk: &str| {
         let fields = format!("memory: 32MiB, driver: Emulated, shutdownTimeout: 1s, disks: {{ root: {{ {disk} }} }}");
         document("VirtualMachine", name, &fields)
     };
     let documents = guest_with_disk("copy", &format!("restore: {backup}/root.qcow2, folder: /srv/shared"))
-        + &guest_with_disk("old", "device: /srv/shared/old.qcow2, format: Qcow2");
+        + &guest_with_disk("old", "device: /srv/shared/old.qcow2, format: Qcow2")
+        + &guest_with_disk("esx", "device: /srv/shared/esx.vmdk, format: Vmdk")
+            .replace("memory", "os: Windows, memory");
     hosts.deploy("copies.yaml", &documents);
     hosts.wait_for_boot_id("copy");
-    let old_host = hosts.wait_for_host("old");
-    wait_for_command(&hosts.cluster, &old_host, "virsh domblkstat old vda | grep 'wr_req [1-9]'");
+    for name in ["old", "esx"] {
+        let has_written = format!("virsh domblkstat {name} | grep 'wr_req [1-9]'");
+        wait_for_command(&hosts.cluster, &hosts.wait_for_host(name), &has_written);
+    }
     // The second backup begins only after the first has deleted those that have expired.
     hosts.deploy("copies.yaml", &guest_with_disk("look", &format!("device: {backup}/root.qcow2, format: Qcow2")));
     hosts.sh("n1", &format!("hafen vm backup shop && hafen vm backup shop && test -s {backup}/root.qcow2"));
@@ -101,7 +106,7 @@ fn a_start_waits_for_a_locked_disk(hosts: &Hosts) {
 fn an_unhealthy_guest_is_restarted(hosts: &mut Hosts) {
     let fields = ", health: { command: [sh, -c, '! rm /srv/shared/hung && test ! -e /srv/shared/hangs'], failures: 1 }, \
                   operations: { monitor: { interval: 1s } }";
-    hosts.deploy("shop.yaml", &guest("shop", fields));
+    assert_contains(&hosts.deploy("shop.yaml", &guest("shop", fields)), "the new health check of shop applies at once");
     let boot = hosts.wait_for_boot_id("shop");
     hosts.sh("n1", "touch /srv/shared/hung");
     wait_for_command(&hosts.cluster, "n1", "hafen events | grep 'health check'");
