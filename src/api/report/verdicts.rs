@@ -120,7 +120,7 @@ fn stopped_by_operator_view(stop: &OperatorStop<'_>) -> VerdictView {
 }
 
 /// Like [`verdict_view`], but hides two harmless cases. An instance that waits for a dependency in progress is shown as
-/// in progress. An unmanaged instance that runs is shown as settled.
+/// in progress. An unmanaged instance that is known to run is shown as settled.
 fn view_hiding_harmless_waits(
     state: &State,
     instance: &InstanceId,
@@ -130,6 +130,10 @@ fn view_hiding_harmless_waits(
     match verdict {
         InstanceVerdict::Wait(reason) if instances_in_progress.contains(instance) => {
             VerdictView::new(Verdict::Act, reason.to_string())
+        }
+        // People may have stopped the service during the maintenance, and only the awaited monitor will show that.
+        InstanceVerdict::Blocked(Reason::Unmanaged) if state.awaited_monitors.contains_key(&instance.resource) => {
+            VerdictView::new(Verdict::Act, "being checked after maintenance")
         }
         InstanceVerdict::Blocked(reason @ Reason::Unmanaged) if state.is_instance_running_and_idle(instance) => {
             VerdictView::new(Verdict::Keep, format!("running; {reason}"))

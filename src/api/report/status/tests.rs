@@ -289,6 +289,15 @@ fn a_blocked_claim_takes_precedence_over_the_planner_verdict() {
 }
 
 #[test]
+fn a_service_is_not_settled_until_it_was_monitored_after_a_maintenance() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["db"]).probe_all().add_running(&["db@n1"]);
+    assert!(planned_status(&cluster, DEFAULT_CONTEXT).resources[0].is_settled());
+    cluster.state.awaited_monitors.insert("db".into(), [("n1".into(), LogIndex(1))].into());
+    assert_eq!(planned_status(&cluster, DEFAULT_CONTEXT).resources[0].verdict.verdict, Verdict::Act);
+}
+
+#[test]
 fn a_pending_action_is_converging_and_not_degraded() {
     let mut state = healthy_state();
     state.claims.insert(claim_key("db@n1"), claim(Phase::Stopping));
