@@ -20,7 +20,8 @@ fn bench_ten_guests_are_drained() {
     hosts.deploy("empty.yaml", "");
     hosts.sh("n1", "hafen drain n2 && hafen drain n3");
     hosts.deploy("guests.yaml", &guest_documents);
-    names.iter().for_each(|name| _ = hosts.wait_for_boot_id(name));
+    let boot_ids = || Vec::from_iter(names.iter().map(|name| hosts.wait_for_boot_id(name)));
+    let first_boot_ids = boot_ids();
     hosts.sh("n1", "hafen undrain n2");
     // The first migration of a guest takes about twice as long as later ones, with either tool.
     time_drain(&hosts, "n1");
@@ -35,6 +36,7 @@ fn bench_ten_guests_are_drained() {
         drain_times.push(drain_time);
         virsh_times.push(virsh_time);
     }
+    assert_eq!(boot_ids(), first_boot_ids, "a guest has rebooted");
     ratios.sort_by(f64::total_cmp);
     eprintln!(
         "ten guests: hafen drain {:.1?}; virsh migrate two at a time {:.1?}; ratios within a round {ratios:.2?}",

@@ -14,6 +14,7 @@ use crate::context::Context;
 use crate::log_progress::LogProgressTracker;
 use crate::proposals::Proposals;
 use hafen_model::planted::{Planted, planted};
+use hafen_model::spec::guest::SizeMib;
 use hafen_model::{ActionKind, InstanceId, NodeId};
 use hafen_plan::{Step, StepKind};
 use hafen_state::{Claim, ClaimKey, Command, Phase};
@@ -25,9 +26,13 @@ use std::time::Duration;
 const DESTINATION_READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which the source node probes an instance after its migration has failed.
 const SOURCE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum number of guests that migrate away from a node at the same time. They share one network link, and the
+/// How many guests of any size migrate away from a node at the same time. They share one network link, and the
 /// migration of a busy guest never finishes if it gets too little bandwidth.
 const MAX_CONCURRENT_MIGRATIONS: usize = 2;
+/// The same for small guests. Much of their migration is the start of QEMU, during which the link is idle.
+const MAX_CONCURRENT_SMALL_MIGRATIONS: usize = 4;
+/// Guests count as small while they have at most this much memory together. A link of 10 Gbit/s carries it in 4 s.
+const MAX_MEMORY_OF_SMALL_MIGRATIONS: SizeMib = SizeMib(4096);
 
 /// The instances that must migrate away from this node.
 #[derive(Debug, Clone, Default)]
@@ -141,23 +146,26 @@ fn can_destination_receive(
     cx.contacts.is_boot_heard(destination, &node.incarnation.boot, cx.suspect_after())
 }
 
-/// Whether a guest's migration must wait, because [`MAX_CONCURRENT_MIGRATIONS`] other guests are already leaving this
-/// node.
+/// Whether a guest's migration must wait, because too many other guests are already leaving this node.
 fn is_migration_limit_reached(cx: &Context, key: &ClaimKey, proposals: &Proposals) -> bool {
-    if !cx.state.started_guests.contains_key(&key.instance.resource) {
-        return false;
-    }
-    let mut leaving_guest_count = 0;
-    for guest in cx.state.started_guests.keys() {
-        let guest_key = ClaimKey { instance: InstanceId::plain(guest.clone()), node: key.node.clone() };
+    let Some(waiting_guest) = cx.state.started_guests.get(&key.instance.resource) else { return false };
+    let mut memory_sizes = vec![waiting_guest.memory];
+    for (name, guest) in &cx.state.started_guests {
+        let guest_key = ClaimKey { instance: InstanceId::plain(name.clone()), node: key.node.clone() };
         let Some(claim) = cx.state.claims.get(&guest_key) else { continue };
         let is_about_to_leave = claim.phase == Phase::Running && proposals.has_pending_claim_command(&guest_key);
         let is_leaving = claim.phase == Phase::MigratingTo && claim.failure.is_none();
         if is_about_to_leave || is_leaving {
-            leaving_guest_count += 1;
+            memory_sizes.push(guest.memory);
         }
     }
-    leaving_guest_count >= MAX_CONCURRENT_MIGRATIONS
+    !may_migrate_together(&memory_sizes)
+}
+
+fn may_migrate_together(memory_sizes: &[SizeMib]) -> bool {
+    let total_memory = SizeMib(memory_sizes.iter().map(|size| size.0).sum());
+    let are_small = total_memory <= MAX_MEMORY_OF_SMALL_MIGRATIONS;
+    memory_sizes.len() <= if are_small { MAX_CONCURRENT_SMALL_MIGRATIONS } else { MAX_CONCURRENT_MIGRATIONS }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 use crate::tests::support::{fresh_contact, node_config, op_finished_event, state_with_target};
 use crate::{ContactSnapshot, Effect, Node, NodeEvent};
+use hafen_model::spec::guest::SizeMib;
 use hafen_model::{ActionKind, ExecStatus, LogIndex, NodeId, OverrideId};
 use hafen_state::port::{Applied, Leadership};
 use hafen_state::testing::{TestCluster, claim_key, incarnation};
@@ -175,4 +176,14 @@ fn instance_lost_in_a_failed_migration_is_started_again() {
         fixture.agent_requests
     );
     assert!(NODES.iter().any(|node| fixture.runs_on(node)), "{:?}", fixture.state.claims);
+}
+
+#[test]
+fn two_guests_of_any_size_or_four_small_ones_migrate_together() {
+    let may_migrate = |sizes: &[u64]| super::may_migrate_together(&Vec::from_iter(sizes.iter().copied().map(SizeMib)));
+    assert!(may_migrate(&[65_536, 65_536]));
+    assert!(!may_migrate(&[65_536, 32, 32]));
+    assert!(may_migrate(&[1024; 4]));
+    assert!(!may_migrate(&[1024, 1024, 1024, 1025]));
+    assert!(!may_migrate(&[32; 5]));
 }
