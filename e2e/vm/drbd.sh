@@ -8,12 +8,12 @@
 set -euo pipefail
 cd "$(dirname "$0")"
 export VM_DIR=${VM_DIR:-/var/tmp/hafen-drbd} VM_NS=${VM_NS:-hafen-drbd} VM_KIND=
-export VM_PACKAGES=lvm2,libvirt-daemon-system,libvirt-clients,libxml2-utils,qemu-system-x86,qemu-utils
+export VM_PACKAGES=lvm2,libvirt-daemon-system,libvirt-clients,libxml2-utils,qemu-system-x86,qemu-utils,resource-agents
 # shellcheck source=e2e/vm/lib.sh
 . ./lib.sh
 # shellcheck source=e2e/vm/steps.sh
 . ./steps.sh
-[ $# -gt 0 ] || set -- install moves grow cut_links power_cuts behind destroy
+[ $# -gt 0 ] || set -- install moves grow cut_links power_cuts behind destroy existing_image
 VM_TIMEOUT=300 ROUNDS=${ROUNDS:-10} SAID=$RUN/said HELPERS=()
 export HAFEN_AGE_KEY=$RUN/witness.key
 
@@ -96,7 +96,7 @@ case_install() {
     rm -rf "$RUN/m" "$RUN/witness" "$RUN/witness.log"
     strip -o "$RUN/hafen" "${HAFEN:-../../target/debug/hafen}"
     ../harness/guests/writer.sh "$RUN/writer.img"
-    vm_payload "$RUN/hafen" "$RUN/writer.img" drbd/at-boot
+    vm_payload "$RUN/hafen" "$RUN/writer.img" drbd/{at-boot,erp.res}
     for i in 1 2; do vm_start $i '' fresh; done
     for i in 1 2; do
         vm_wait $i
@@ -158,17 +158,17 @@ case_cut_links() {
     [ -n "${PAIR:-}" ] || [ ! -s "$RUN/fenced" ] || fail "a cut link has fenced $(cat "$RUN/fenced")"
 }
 
-case_power_cuts() {
-    local was
-    for _ in $(seq "$ROUNDS"); do
-        was=$ACTIVE SURVIVOR=$OTHER
-        vm_off "$ACTIVE"
-        sleep 1
-        writes
-        settle
-        [ "$ACTIVE" != "$was" ] || fail "the guest has not left n$was"
-    done
+cut_power() {
+    local was=$ACTIVE
+    SURVIVOR=$OTHER
+    vm_off "$ACTIVE"
+    sleep 1
+    writes
+    settle
+    [ "$ACTIVE" != "$was" ] || fail "the guest has not left n$was"
 }
+
+case_power_cuts() { for _ in $(seq "$ROUNDS"); do cut_power; done; }
 
 # The host with the newer copy is lost too, and only the other one returns.
 case_behind() {
@@ -197,6 +197,28 @@ case_destroy() {
     on_each "1 2" '! lvs vg0/hafen-shop-root'
 }
 
+# Another guest runs from a qcow2 file, on a file system on the admin's own DRBD resource. This case must follow `destroy`.
+case_existing_image() {
+    local destination
+    on_each "1 2" 'cp /opt/hafen/erp.res /etc/drbd.d/; mkdir /srv/erp; lvcreate --yes --size 32m --name erp vg0
+        drbdadm create-md --force erp; drbdadm up erp; drbdadm wait-connect erp'
+    on 1 'drbdadm new-current-uuid --clear-bitmap erp/0; drbdadm primary erp; mkfs.ext4 -q -F /dev/drbd1; mount /dev/drbd1 /srv/erp
+        qemu-img convert -f raw -O qcow2 /opt/hafen/writer.img /srv/erp/erp.qcow2; umount /srv/erp; drbdadm secondary erp' >/dev/null
+    on_each "1 2" 'drbdadm down erp; sync'
+    : >"$SAID"
+    cp drbd/erp.yaml "$RUN/m"
+    sed "s/>shop</>erp</; s/'block'/'file'/; s/'raw'/'qcow2'/; s,dev='/dev/hafen/shop-root',file='/srv/erp/erp.qcow2'," \
+        drbd/shop.xml.j2 >"$RUN/m/erp.xml.j2"
+    push "Add a guest with an existing image"
+    settle
+    destination=$OTHER
+    hafen move erp --to "n$destination" 2>/dev/null
+    settle
+    [ "$ACTIVE" = "$destination" ] || fail "the guest has not moved to n$destination"
+    on_each "1 2" sync
+    cut_power
+}
+
 if [ "$1" = install ]; then vm_down; ./image.sh; vm_net; : >"$SAID"; fi
 trap finish EXIT
 trap 'exit 130' INT TERM
@@ -208,7 +230,7 @@ for case in "$@"; do
     began=$SECONDS
     : >"$RUN/fenced"
     "case_$case"
-    [ "$case" = destroy ] || { settle; compare; }
+    [[ $case = destroy || $case = existing_image ]] || { settle; compare; }
     say "$case: passed in $((SECONDS - began)) s; $(grep -c '^W' "$SAID") writes and $(grep -c 'B [0-9A-F]\{8\} [0-9A-F]\{8\}' "$SAID") boots so far"
 done
 say "all passed in $SECONDS s"
