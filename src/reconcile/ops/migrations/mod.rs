@@ -29,8 +29,9 @@ const SOURCE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How many guests of any size migrate away from a node at the same time. They share one network link, and the
 /// migration of a busy guest never finishes if it gets too little bandwidth.
 const MAX_CONCURRENT_MIGRATIONS: usize = 2;
-/// The same for small guests. Much of their migration is the start of QEMU, during which the link is idle.
-const MAX_CONCURRENT_SMALL_MIGRATIONS: usize = 4;
+/// The same for small guests. Much of their migration is the start of QEMU, during which the link is idle. By default
+/// sshd accepts ten logins at once, which is then enough for a host that takes the guests of two others.
+const MAX_CONCURRENT_SMALL_MIGRATIONS: usize = 5;
 /// Guests count as small while they have at most this much memory together. A link of 10 Gbit/s carries it in 4 s.
 const MAX_MEMORY_OF_SMALL_MIGRATIONS: SizeMib = SizeMib(4096);
 

@@ -179,11 +179,12 @@ fn instance_lost_in_a_failed_migration_is_started_again() {
 }
 
 #[test]
-fn two_guests_of_any_size_or_four_small_ones_migrate_together() {
+fn two_guests_of_any_size_or_five_small_ones_migrate_together() {
     let may_migrate = |sizes: &[u64]| super::may_migrate_together(&Vec::from_iter(sizes.iter().copied().map(SizeMib)));
     assert!(may_migrate(&[65_536, 65_536]));
     assert!(!may_migrate(&[65_536, 32, 32]));
     assert!(may_migrate(&[1024; 4]));
     assert!(!may_migrate(&[1024, 1024, 1024, 1025]));
-    assert!(!may_migrate(&[32; 5]));
+    assert!(may_migrate(&[32; 5]));
+    assert!(!may_migrate(&[32; 6]));
 }
