@@ -44,6 +44,8 @@ const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest time that the heartbeat thread sleeps, even if the heartbeat interval is longer. A peer's first
 /// heartbeat is then noticed quickly.
 const MAX_HEARTBEAT_THREAD_SLEEP: Duration = Duration::from_millis(100);
+/// The same while a peer is late. A takeover after a power cut waits for these readings.
+const SLEEP_WHILE_PEER_IS_LATE: Duration = Duration::from_millis(20);
 /// The maximum number of network links of a node. A link's number is sent in one byte, and no cluster needs more
 /// networks than this.
 const MAX_LINKS: usize = 8;
@@ -121,8 +123,8 @@ impl HeartbeatService {
         self.shared.lock().table.contacts().clone()
     }
 
-    /// A receiver that is notified when a peer's boot is heard for the first time, when a link goes up or down, and
-    /// after the heartbeat thread has stalled. Mere silence does not notify it, so use a timer to wait for a time-out.
+    /// A receiver that is notified when a peer's boot is heard for the first time, when a link goes up or down, when
+    /// a peer becomes late, and after the heartbeat thread has stalled. Use a timer to wait for a longer silence.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.clone()
     }
@@ -225,6 +227,7 @@ struct HeartbeatWorker {
 impl HeartbeatWorker {
     fn run(mut self) {
         let mut next_send_time = clock::time_since_boot();
+        let mut was_any_peer_late = false;
         while !self.shared.should_stop.load(Ordering::Relaxed) {
             self.adopt_new_link_sockets();
             let (interval, change_count) = self.receive_pending_heartbeats();
@@ -233,10 +236,13 @@ impl HeartbeatWorker {
                 self.send();
                 next_send_time = (next_send_time + interval).max(now);
             }
-            self.changes.send_if_modified(|published| std::mem::replace(published, change_count) != change_count);
-            std::thread::sleep(
-                next_send_time.saturating_sub(clock::time_since_boot()).min(interval).min(MAX_HEARTBEAT_THREAD_SLEEP),
-            );
+            let is_any_peer_late = self.shared.lock().table.contacts().is_any_peer_late();
+            if change_count != *self.changes.borrow() || (is_any_peer_late && !was_any_peer_late) {
+                self.changes.send_replace(change_count);
+            }
+            was_any_peer_late = is_any_peer_late;
+            let max_sleep = if is_any_peer_late { SLEEP_WHILE_PEER_IS_LATE } else { MAX_HEARTBEAT_THREAD_SLEEP };
+            std::thread::sleep(next_send_time.saturating_sub(clock::time_since_boot()).min(interval).min(max_sleep));
         }
     }
 

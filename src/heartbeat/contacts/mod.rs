@@ -27,6 +27,9 @@ mod tests;
 const MAX_MISSED_HEARTBEATS: u32 = 3;
 /// Extra time that a heartbeat may be late, because a busy machine can delay the sending or the receiving thread.
 const SCHEDULING_TOLERANCE: Duration = Duration::from_millis(50);
+/// A peer is late between these numbers of missed heartbeats. By the second, the other nodes have reported it too.
+const LATE_AFTER_HEARTBEATS: u32 = 2;
+const LATE_UNTIL_HEARTBEATS: u32 = 5;
 /// How many boots are tracked per node name: the current one, the previous one, and a few for cloned machines and
 /// replayed heartbeats.
 const MAX_BOOTS_PER_PEER: usize = 4;
@@ -158,6 +161,13 @@ impl HeartbeatContacts {
     pub fn has_echoed(&self, node: &NodeId, boot: &BootId, seq: u64) -> bool {
         let echoed_seq = self.peers.get(node).and_then(|contact| contact.boot(boot)).and_then(|boot| boot.echoed_seq);
         echoed_seq.is_some_and(|echoed_seq| echoed_seq >= seq)
+    }
+
+    /// Whether a peer has just fallen silent. Its power is about to be read, so the contacts should be kept current.
+    pub fn is_any_peer_late(&self) -> bool {
+        let late_range = self.interval * LATE_AFTER_HEARTBEATS..self.interval * LATE_UNTIL_HEARTBEATS;
+        let mut boots = self.peers.values().filter_map(HeartbeatContact::current_boot);
+        boots.any(|boot| late_range.contains(&self.silence_since(boot.last_heard)))
     }
 
     /// How long a link may be silent before it counts as down.
