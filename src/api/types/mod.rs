@@ -17,11 +17,9 @@ mod balancers;
 pub mod compat;
 mod diff;
 mod edit;
-mod events;
 mod guests;
 mod history;
 mod logs;
-mod nodes;
 mod notifications;
 mod overview;
 mod plan;
@@ -46,11 +44,9 @@ pub use balancers::{BackendHealth, BackendView, BalancerAddressView, BalancerVie
 pub use compat::{ClusterComponent, GuestState, InstancePhase};
 pub use diff::{Change, ChangeKind, DiffView, FieldChange};
 pub use edit::{EditRequest, EditView, RevertRequest, TextView};
-pub use events::{EventView, EventsView};
 pub use guests::{BackupView, DiskView, GuestBackupView, GuestView, GuestsView, HostView};
 pub use history::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
 pub use logs::{LogLine, LogsView, ResourceLog};
-pub use nodes::{LevelView, LinkView, MembershipView, NodeView, PortView, TrustView};
 pub use notifications::{NotificationView, NotificationsView, NotifyTestResult, NotifyTestView};
 pub use overview::{
     CapacityView, LossAnswer, LossesView, MapNode, MapRow, MapView, Mark, Marks, OverviewView, ProblemView, StepAction,
@@ -68,6 +64,8 @@ pub use request::{
     PushView, ShimCall, ShimView, ShutdownKind, ShutdownRequest, WaitFor,
 };
 pub use sessions::{LoginRequest, LoginView, SessionView, SessionsView};
+pub use status::events::{EventView, EventsView};
+pub use status::nodes::{LevelView, LinkView, MembershipView, NodeView, PortView, TrustView};
 pub use status::{
     AlarmView, AttemptOutcome, DeviceFault, DeviceView, FencingView, GroupView, Health, HeldUp, HeldView, OperatorTask,
     OverrideView, PairView, ResourceView, RolloutView, StatusView, TargetView, TrialView, Verdict, VerdictView,

@@ -27,8 +27,9 @@ mod tests;
 const MAX_MISSED_HEARTBEATS: u32 = 3;
 /// Extra time that a heartbeat may be late, because a busy machine can delay the sending or the receiving thread.
 const SCHEDULING_TOLERANCE: Duration = Duration::from_millis(50);
-/// A peer is late between these numbers of missed heartbeats. By the second, the other nodes have reported it too.
+/// A peer is late after this many missed heartbeats, which is one before its power is read.
 const LATE_AFTER_HEARTBEATS: u32 = 2;
+/// After this many, the other nodes have reported the silence too, and frequent readings gain nothing.
 const LATE_UNTIL_HEARTBEATS: u32 = 5;
 /// How many boots are tracked per node name: the current one, the previous one, and a few for cloned machines and
 /// replayed heartbeats.

@@ -1,5 +1,8 @@
 //! The present state of the cluster: `hafen status`.
 
+pub(super) mod events;
+pub(super) mod nodes;
+
 use super::{ApiVersion, NodeView, SignatureView, StatusKind};
 use hafen_model::open_enum::allow_other_values;
 use hafen_model::{FencingAction, Role};

@@ -1,6 +1,6 @@
 //! The document of `hafen events`.
 
-use super::{ApiVersion, EventsKind};
+use crate::types::{ApiVersion, EventsKind};
 use hafen_state::{Event, EventKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
