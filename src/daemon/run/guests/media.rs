@@ -13,23 +13,46 @@ const RETRY_PAUSE: Duration = Duration::from_secs(300);
 /// The same for a guest that does not run here. It is long, because every host may download gigabytes in each attempt.
 const FETCH_RETRY_PAUSE: Duration = Duration::from_secs(3600);
 
+type MediaByGuest = Vec<(ResourceId, Vec<DiskImage>)>;
+
+/// Watches the log for media that need work.
+struct MediaWatch {
+    find_media: fn(&Daemon, &State) -> MediaByGuest,
+    retry_pause: Duration,
+    previous: MediaByGuest,
+}
+
+impl MediaWatch {
+    fn new(find_media: fn(&Daemon, &State) -> MediaByGuest, retry_pause: Duration) -> Self {
+        Self { find_media, retry_pause, previous: Vec::new() }
+    }
+
+    /// Waits for media, and returns the same ones again only after the pause. None if the log has ended.
+    async fn next(&mut self, daemon: &Daemon) -> Option<MediaByGuest> {
+        let find_media = self.find_media;
+        let mut states = daemon.log().watch_state();
+        // Both a timeout and a change end the pause. The next wait notices a closed channel.
+        let has_changed = states.wait_for(|state| find_media(daemon, state) != self.previous);
+        let _ = tokio::time::timeout(self.retry_pause, has_changed).await;
+        let state = states.wait_for(|state| !find_media(daemon, state).is_empty()).await.ok()?.clone();
+        self.previous = find_media(daemon, &state);
+        Some(self.previous.clone())
+    }
+}
+
 /// Fetches media early, so that a takeover neither waits for a download nor fails because the server is gone.
 pub(super) async fn fetch_media(daemon: &Daemon) {
-    let mut states = daemon.log().watch_state();
-    while states.wait_for(|state| !needed_media(daemon, state).is_empty()).await.is_ok() {
-        let media = needed_media(daemon, &daemon.log().state());
+    let mut watch = MediaWatch::new(needed_media, FETCH_RETRY_PAUSE);
+    while let Some(media) = watch.next(daemon).await {
         for (guest, cdroms) in &media {
             if let Err(error) = daemon.runner().fetch_guest_media(guest, cdroms.clone()).await {
                 tracing::warn!(%guest, %error, "cannot fetch the CD-ROMs");
             }
         }
-        // The time limit ends the pause, and a closed channel ends the loop.
-        let has_changed = states.wait_for(|state| needed_media(daemon, state) != media);
-        let _ = tokio::time::timeout(FETCH_RETRY_PAUSE, has_changed).await;
     }
 }
 
-fn needed_media(daemon: &Daemon, state: &State) -> Vec<(ResourceId, Vec<DiskImage>)> {
+fn needed_media(daemon: &Daemon, state: &State) -> MediaByGuest {
     let Some(spec) = state.spec() else { return Vec::new() };
     let mut media = Vec::new();
     for (name, guest) in &spec.guests.all {
@@ -42,17 +65,13 @@ fn needed_media(daemon: &Daemon, state: &State) -> Vec<(ResourceId, Vec<DiskImag
 }
 
 pub(super) async fn change_media(daemon: &Daemon) {
-    let mut states = daemon.log().watch_state();
-    while states.wait_for(|state| !pending_changes(daemon, state).is_empty()).await.is_ok() {
-        let changes = pending_changes(daemon, &daemon.log().state());
+    let mut watch = MediaWatch::new(pending_changes, RETRY_PAUSE);
+    while let Some(changes) = watch.next(daemon).await {
         join_all(changes.iter().map(|(guest, cdroms)| change(daemon, guest, cdroms))).await;
-        // The time limit ends the pause, and a closed channel ends the loop.
-        let has_changed = states.wait_for(|state| pending_changes(daemon, state) != changes);
-        let _ = tokio::time::timeout(RETRY_PAUSE, has_changed).await;
     }
 }
 
-fn pending_changes(daemon: &Daemon, state: &State) -> Vec<(ResourceId, Vec<DiskImage>)> {
+fn pending_changes(daemon: &Daemon, state: &State) -> MediaByGuest {
     let node = &daemon.node_config().name;
     let guests = state.started_guests.keys();
     guests.filter_map(|name| Some((name.clone(), state.cdroms_to_insert(name, node)?.to_vec()))).collect()
