@@ -6,6 +6,9 @@ use crate::measure::{Memory, RUNS, TIME_AT_REST, cpu_time, cpu_time_of_children,
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{quickstart, with_high_fence_limit};
 
+/// An outage depends on the phases of several timers, so a median of few power cuts varies by a fifth.
+const POWER_CUTS: usize = 15;
+
 fn wait_until_all_nodes_are_back(cluster: &Cluster) {
     cluster.lab.wait_until(WAIT_TIMEOUT, "every node is back", || {
         cluster.lab.nodes().iter().all(|node| node.is_up()) && cluster.online_nodes("n1").len() == 3
@@ -20,7 +23,7 @@ fn bench_outages() {
     println!("\n| what | runs | ms: median (least–most) |\n|---|---|---|");
     for cuts_leader in [false, true] {
         let mut gaps = Vec::new();
-        while gaps.len() < RUNS {
+        while gaps.len() < POWER_CUTS {
             let victim = cluster.serving_node().expect("served");
             let leader = cluster.leader("n1").expect("a leader");
             if (leader == victim) != cuts_leader {

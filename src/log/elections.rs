@@ -19,10 +19,13 @@
 //! Deliberately absent: pre-vote, which openraft 0.9 lacks. A voter that is cut off raises its term with each
 //! candidacy, and causes one election when it returns.
 
+use super::heartbeats::HeartbeatControl;
 use super::instance::Raft;
 use super::raft::LogConfig;
-use hafen_model::LogIndex;
+use super::types::RaftNode;
+use hafen_model::{LogIndex, NodeId};
 use openraft::ServerState;
+use openraft::metrics::RaftServerMetrics;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -92,7 +95,7 @@ impl ElectionControl {
     }
 
     /// Stands for election whenever the timeout has passed without news from a leader or a candidate, until Raft ends.
-    pub(super) async fn stand_after_timeouts(self, raft: Raft, config: LogConfig) {
+    pub(super) async fn stand_after_timeouts(self, raft: Raft, config: LogConfig, heartbeats: HeartbeatControl) {
         let mut conditions = self.watch_conditions();
         let mut server_metrics = raft.server_metrics();
         let mut allowed_since = Instant::now();
@@ -108,10 +111,13 @@ impl ElectionControl {
             }
             let Some(vote) = self.read_vote(&raft).await else { return };
             let deadline = election_deadline(config, vote, allowed_since, random_fraction());
-            if tokio::time::timeout_at(deadline, server_metrics.changed()).await.is_ok() {
+            let leader = leader_name(&server_metrics.borrow());
+            let deadline = tokio::select! {
+                biased;
                 // The vote or the voters have changed, and so has the timeout.
-                continue;
-            }
+                _ = server_metrics.changed() => continue,
+                deadline = sleep_until_extended_deadline(config, deadline, vote, leader, &heartbeats) => deadline,
+            };
             if deadline.elapsed() > config.append_timeout && vote.voted_for == VotedFor::Leader && !vote.is_sole_voter {
                 // This process was stalled, so the leader's requests may still wait to be read.
                 tokio::time::sleep(config.heartbeat_interval).await;
@@ -157,6 +163,30 @@ impl ElectionControl {
             VoteStatus { voted_for, renewed_at: state.vote_last_modified(), is_sole_voter, has_seen_newer_log }
         });
         status.await.ok()
+    }
+}
+
+fn leader_name(metrics: &RaftServerMetrics<u64, RaftNode>) -> Option<NodeId> {
+    let leader = metrics.membership_config.membership().get_node(&metrics.current_leader?)?;
+    Some(leader.name.clone())
+}
+
+/// Sleeps until `deadline`, plus the time for which UDP heartbeats replace the leader's requests. Returns that sum.
+async fn sleep_until_extended_deadline(
+    config: LogConfig,
+    deadline: Instant,
+    vote: VoteStatus,
+    leader: Option<NodeId>,
+    heartbeats: &HeartbeatControl,
+) -> Instant {
+    tokio::time::sleep_until(deadline).await;
+    let (Some(leader), Some(request_at)) = (leader, vote.renewed_at) else { return deadline };
+    loop {
+        let extended_deadline = deadline + heartbeats.timeout_extension(config, &leader, request_at);
+        if extended_deadline <= Instant::now() {
+            return extended_deadline;
+        }
+        tokio::time::sleep_until(extended_deadline).await;
     }
 }
 

@@ -60,6 +60,7 @@ impl<T: Transport> RaftLogInner<T> {
             transport: self.transport.clone(),
             request_codec: self.request_codec,
             participation_gate: self.participation_gate.clone(),
+            heartbeats: self.heartbeats.clone(),
             config: self.config,
         };
         let own_id = self.participation_gate.own_id;
@@ -86,7 +87,7 @@ impl<T: Transport> RaftLogInner<T> {
     }
 
     fn spawn_tasks(&self, raft: &Raft) -> JoinSet<()> {
-        let Self { config, participation_gate: gate, runtime, .. } = self;
+        let Self { config, participation_gate: gate, heartbeats, runtime, .. } = self;
         let watcher = MetricsWatcher {
             metrics: raft.metrics(),
             elections: gate.elections.clone(),
@@ -100,8 +101,9 @@ impl<T: Transport> RaftLogInner<T> {
         };
         let mut tasks = JoinSet::new();
         tasks.spawn_on(watcher.run(), runtime);
-        tasks.spawn_on(send_heartbeats(raft.clone(), config.heartbeat_interval), runtime);
-        tasks.spawn_on(gate.elections.clone().stand_after_timeouts(raft.clone(), *config), runtime);
+        let state = self.publisher.state.subscribe();
+        tasks.spawn_on(heartbeats.clone().send_heartbeats(raft.clone(), *config, state), runtime);
+        tasks.spawn_on(gate.elections.clone().stand_after_timeouts(raft.clone(), *config, heartbeats.clone()), runtime);
         tasks.spawn_on(gate.elections.clone().allow_elections_after_join(raft.clone(), config.joined_at), runtime);
         let lock = self.membership_lock.clone();
         let finish = finish_interrupted_voter_changes(raft.clone(), gate.clone(), lock, config.heartbeat_interval);
@@ -116,21 +118,6 @@ impl<T: Transport> RaftLogInner<T> {
             tasks.spawn_on(disk_check, runtime);
         }
         tasks
-    }
-}
-
-/// Sends the heartbeats of a leader at `interval`. openraft itself would send one each time it checks its clock.
-async fn send_heartbeats(raft: Raft, interval: Duration) {
-    let mut metrics = raft.server_metrics();
-    loop {
-        if metrics.wait_for(|metrics| metrics.current_leader == Some(metrics.id)).await.is_err() {
-            return;
-        }
-        // Sleep first: the leader has just sent a heartbeat, or has just announced its election.
-        tokio::time::sleep(interval).await;
-        if raft.trigger().heartbeat().await.is_err() {
-            return;
-        }
     }
 }
 

@@ -5,6 +5,7 @@ mod cluster;
 mod crash;
 mod disk;
 mod generations;
+mod heartbeats;
 mod measure;
 mod pairs;
 mod recover;
