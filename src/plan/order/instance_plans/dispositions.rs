@@ -4,7 +4,7 @@
 use crate::index::ResourceIdx;
 use crate::order::instance_plans::future_placements::LazyFuturePlacements;
 use crate::order::instance_plans::migration::{
-    awaits_migration_source_probe, cancel_migrations_forbidden_by_orders, may_migrate_live, waits_for_migration_cleanup,
+    awaits_migration_source_probe, cancel_migrations_forbidden_by_orders, may_migrate_live, waits_for_live_migration,
 };
 use crate::order::instance_plans::{ClaimDisposition, InstancePlan, InstancePlans};
 use crate::order::updates::queued_instances;
@@ -105,7 +105,7 @@ fn disposition_of<'a>(
         {
             return ClaimDisposition::AdoptWhereFound;
         }
-        if waits_for_migration_cleanup(ctx, instance_plan, resource, live_claim) {
+        if waits_for_live_migration(ctx, instance_plan, resource, live_claim) {
             return ClaimDisposition::Stay;
         }
         return ClaimDisposition::Stop(stop_reason(ctx, instance_plan, resource, live_claim, future_placements));

@@ -1,5 +1,4 @@
-//! Decides whether an instance that moves can migrate live, and whether it must wait for an earlier migration to be
-//! cleaned up.
+//! Decides whether an instance that moves can migrate live, and whether it must wait until it can.
 
 use crate::index::ResourceIdx;
 use crate::order::instance_plans::{ClaimDisposition, InstancePlan, InstancePlans};
@@ -107,18 +106,29 @@ pub(super) fn awaits_migration_source_probe(ctx: &PlanContext<'_>, instance_plan
         })
 }
 
-/// Whether a running instance must wait before it moves, because its last migration is still being cleaned up on the
-/// other node. Without the wait it could not migrate live and would have to be stopped.
-pub(super) fn waits_for_migration_cleanup(
+/// Whether a running instance must wait before it moves, because it could not migrate live yet and would have to be
+/// stopped. Either an earlier migration is still being cleaned up, or the leader is about to choose another destination.
+pub(super) fn waits_for_live_migration(
     ctx: &PlanContext<'_>,
     instance_plan: &InstancePlan<'_>,
     resource: ResourceIdx,
     live_claim: &LiveClaim<'_>,
 ) -> bool {
-    let mut other_claims =
-        instance_plan.claims.iter().map(|(other, _)| other).filter(|other| other.node != live_claim.node);
-    ctx.resources[resource].can_migrate_live(ctx)
-        && live_claim.claim.is_running()
-        && other_claims.clone().next().is_some()
-        && other_claims.all(LiveClaim::is_ending)
+    if !ctx.resources[resource].can_migrate_live(ctx) || !live_claim.claim.is_running() {
+        return false;
+    }
+    let destination = instance_plan.assigned.map(|(node, _)| node);
+    let mut has_other_claims = false;
+    for (other, _) in instance_plan.claims.iter().filter(|(other, _)| other.node != live_claim.node) {
+        // A probe may find what a failed migration has left behind, and that is stopped next.
+        let is_unexpected = other.claim.found_by_probe
+            && !live_claim.claim.found_by_probe
+            && destination.is_some_and(|destination| destination != other.node)
+            && !ctx.nodes[other.node].is_in_maintenance;
+        if !other.is_ending() && !is_unexpected {
+            return false;
+        }
+        has_other_claims = true;
+    }
+    has_other_claims || destination.is_some_and(|destination| !ctx.nodes[destination].is_online_and_clean())
 }
