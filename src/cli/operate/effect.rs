@@ -123,6 +123,13 @@ impl<'a> OperationEffectWaiter<'a> {
             return Ok(Progress::Missing("this node has not processed the request yet".to_owned()));
         }
         let progress = self.condition.progress(status);
+        if progress != Progress::Reached
+            && let WaitFor::NodeEmpty { node } = self.condition
+            && !has_override(status, &OverrideScope::Node(node.as_str().into()), &OverrideKind::Drain)
+        {
+            let message = format!("the drain of {node} was undone or has expired, and services still run there");
+            return Err(CliError::new(CliErrorKind::Failed, message).hint(STATUS_HINT));
+        }
         // Report a failed move only after all instances of the resource run again, so that the error can say where they
         // run.
         if progress != Progress::Reached
@@ -136,6 +143,10 @@ impl<'a> OperationEffectWaiter<'a> {
         }
         Ok(progress)
     }
+}
+
+fn has_override(status: &StatusView, scope: &OverrideScope, kind: &OverrideKind) -> bool {
+    status.overrides.iter().any(|override_| override_.has_scope(scope) && override_.has_kind(kind))
 }
 
 /// The error that ends a wait because only an operator can solve `problem`.
@@ -201,8 +212,7 @@ impl<'a> PendingMoveOverride<'a> {
     }
 
     fn has_ended(&self, status: &StatusView) -> bool {
-        let scope = OverrideScope::Resource(self.resource.into());
-        !status.overrides.iter().any(|override_| override_.has_scope(&scope) && override_.has_kind(&self.kind))
+        !has_override(status, &OverrideScope::Resource(self.resource.into()), &self.kind)
     }
 
     /// The error for a move that failed: why, and where the resource runs instead.

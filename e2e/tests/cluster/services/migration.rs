@@ -118,6 +118,7 @@ fn what_moves_while_it_runs_is_not_stopped_and_is_settled_where_a_node_dies_mean
     it_is_moved_without_a_stop(&cluster);
     a_failed_move_leaves_it_where_it_runs(&cluster);
     a_drain_sends_it_away_live(&cluster);
+    a_drain_that_is_undone_fails(&cluster);
     its_source_dies(&cluster);
     its_target_dies(&cluster);
 }
@@ -183,6 +184,20 @@ fn a_drain_sends_it_away_live(cluster: &Cluster) {
     assert!(actions.iter().all(|line| !line.starts_with("start")), "{actions:?}");
     assert!(actions.contains(&format!("migrate_to {source_node}")), "{actions:?}");
     cluster.hafen(&cluster.other_running_node(&source_node), &format!("undrain {source_node}")).ok();
+    cluster.settle();
+}
+
+fn a_drain_that_is_undone_fails(cluster: &Cluster) {
+    clear_agent_actions(cluster);
+    let source_node = cluster.node_running("n1", "vm").expect("it runs");
+    let output = cluster.lab.node("n1").sh(&format!(
+        "touch /srv/shared/slow
+         {{ until grep -q migrate_to /srv/shared/guest; do sleep 0.1; done; hafen undrain {source_node}; }} &
+         hafen drain {source_node} --timeout 30s"
+    ));
+    assert_eq!(output.status, Some(1), "{output:#?}");
+    assert!(output.stderr.contains(&format!("the drain of {source_node} was undone")), "{output:#?}");
+    cluster.lab.node("n1").sh("rm /srv/shared/slow").ok();
     cluster.settle();
 }
 
