@@ -120,16 +120,22 @@ pub(crate) fn frozen_guest_warnings(state: &State) -> Vec<String> {
     warnings
 }
 
-/// Warns of running guests whose scheduled backups are aborted again and again, or never end.
+/// Warns of running guests whose scheduled backups do not begin, are aborted again and again, or never end.
 pub(crate) fn overdue_backup_warnings(state: &State, now_ms: u64) -> Vec<String> {
     let Some(spec) = state.spec() else { return Vec::new() };
     let mut warnings = Vec::new();
     for (name, guest) in &spec.guests.all {
         let Some(schedule) = guest.backup.as_ref().and_then(|policy| policy.schedule.as_ref()) else { continue };
-        let Some(last) = state.guest_record(name).and_then(|record| record.last_backup.as_ref()) else { continue };
-        if schedule.is_overdue(last.started_ms, now_ms) && state.claims_of(name).any(|(_, claim)| claim.is_running()) {
-            warnings.push(format!("a scheduled backup of {name} is missing. Next: run `hafen vm backup {name}`"));
+        let Some((key, _)) = state.claims_of(name).find(|(_, claim)| claim.is_running()) else { continue };
+        if !state.backup_schedule_start_ms(name).is_some_and(|start_ms| schedule.is_overdue(start_ms, now_ms)) {
+            continue;
         }
+        let problem = format!("a scheduled backup of {name} is missing");
+        warnings.push(if state.is_unmanaged_on(name, &key.node) {
+            format!("{problem}, because it is in maintenance or not managed. Next: run `hafen why {name}`")
+        } else {
+            format!("{problem}. Next: run `hafen vm backup {name}`")
+        });
     }
     warnings
 }
@@ -258,9 +264,37 @@ fn disk_change_note(next_spec: &Spec, id: &DiskId, disk_record: &DiskRecord) -> 
 mod tests {
     use super::*;
     use crate::report::status::tests::{DEFAULT_CONTEXT, planned_status};
+    use crate::testing::state_with_target;
     use expect_test::expect;
+    use hafen_model::spec::guest::Guest;
+    use hafen_model::spec::guest::backup::{BackupPolicy, BackupSchedule};
     use hafen_state::testing::TestCluster;
     use hafen_state::{OverrideKind, OverrideScope};
+    use std::time::Duration;
+
+    #[test]
+    fn a_running_guest_is_named_when_its_first_backup_is_a_whole_interval_late() {
+        const HOUR_MS: u64 = 3_600_000;
+        let mut cluster = TestCluster::new(&["n1"]);
+        cluster.add_resources(&["shop", "stopped"]).add_running(&["shop@n1"]);
+        let schedule = BackupSchedule { every: Duration::from_millis(HOUR_MS), at: 0, zone: "UTC".into() };
+        let backup = Some(BackupPolicy { directory: "/backups".into(), keep: 1, schedule: Some(schedule) });
+        for name in ["shop", "stopped"] {
+            cluster.spec.guests.all.insert(name.into(), Guest { backup: backup.clone(), ..Guest::default() }.into());
+        }
+        let warnings_after = |cluster: &TestCluster, hours: u64| {
+            let state = state_with_target(cluster);
+            overdue_backup_warnings(&state, state.target.as_ref().unwrap().accepted_ms + hours * HOUR_MS).join("\n")
+        };
+        assert_eq!(warnings_after(&cluster, 1), "");
+        expect!["a scheduled backup of shop is missing. Next: run `hafen vm backup shop`"]
+            .assert_eq(&warnings_after(&cluster, 2));
+        cluster.add_override(OverrideScope::Node("n1".into()), OverrideKind::Maintenance);
+        expect![
+            "a scheduled backup of shop is missing, because it is in maintenance or not managed. Next: run `hafen why shop`"
+        ]
+        .assert_eq(&warnings_after(&cluster, 2));
+    }
 
     #[test]
     fn a_guest_that_is_down_has_the_cause_that_the_status_names() {

@@ -195,7 +195,7 @@ impl State {
 
     /// Whether an operator or the schedule wants a backup of the guest at this time, in ms since 1970.
     pub fn is_backup_due(&self, name: &ResourceId, now_ms: u64) -> bool {
-        let (Some(spec), Some(target)) = (self.spec(), &self.target) else { return false };
+        let Some(spec) = self.spec() else { return false };
         let Some(policy) = spec.guests.all.get(name).and_then(|guest| guest.backup.as_ref()) else { return false };
         let no_record = GuestRecord::default();
         let record = self.guest_record(name).unwrap_or(&no_record);
@@ -210,7 +210,15 @@ impl State {
             return now_ms.abs_diff(failed.started_ms) >= BACKUP_RETRY_PAUSE_MS
                 || schedule.is_due(failed.started_ms, now_ms);
         }
-        schedule.is_due(record.last_backup.as_ref().map_or(target.accepted_ms, |backup| backup.started_ms), now_ms)
+        self.backup_schedule_start_ms(name).is_some_and(|start_ms| schedule.is_due(start_ms, now_ms))
+    }
+
+    /// The time from which a guest's schedule counts: its last complete backup, or else the last push.
+    pub fn backup_schedule_start_ms(&self, name: &ResourceId) -> Option<u64> {
+        match self.guest_record(name).and_then(|record| record.last_backup.as_ref()) {
+            Some(backup) => Some(backup.started_ms),
+            None => Some(self.target.as_ref()?.accepted_ms),
+        }
     }
 
     /// Whether the node runs as many backups as it may.
