@@ -87,12 +87,17 @@ fn address_owners(spec: &Spec) -> BTreeMap<IpAddr, String> {
     owner_by_address
 }
 
+/// The parameter with the address that an OCF agent of this name adds to its node. None if it adds none.
+pub fn ip_address_param(agent: &str) -> Option<&'static str> {
+    IP_ADDRESS_AGENTS.into_iter().find(|(name, _)| *name == agent).map(|(_, param)| param)
+}
+
 fn node_address_conflict(
     agent: &str,
     resource: &Resource,
     owner_by_address: &BTreeMap<IpAddr, String>,
 ) -> Option<NodeDisruptionFinding> {
-    let (_, param) = IP_ADDRESS_AGENTS.into_iter().find(|(name, _)| *name == agent)?;
+    let param = ip_address_param(agent)?;
     let address = parse_host_address(resource.params.get(param)?)?;
     let owner = owner_by_address.get(&address)?;
     if planted(Planted::NodeAddressAccepted) {

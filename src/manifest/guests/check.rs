@@ -3,6 +3,7 @@
 use super::domain::MAX_DISKS;
 use super::{FirstVersionGuests, GuestDocument, custom_domain, disk_storage};
 use crate::SourceFile;
+use crate::check::node_needs::ip_address_param;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::resolve::topology::ResourceTopology;
@@ -11,7 +12,7 @@ use crate::schema::raw::{RawCluster, RawName, has_key};
 use crate::yaml::tree::SourceSpan;
 use hafen_model::spec::guest::backup::{INCOMPLETE_BACKUP_SUFFIX, is_backup_name};
 use hafen_model::spec::guest::{DiskLocation, GUEST_AGENT};
-use hafen_model::{DiskId, Kind};
+use hafen_model::{DiskId, Kind, parse_host_address};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -35,11 +36,13 @@ pub fn check(
         check_images(doc, raw, report);
     }
     let mut first_use_locations = BTreeMap::new();
+    let host_address_owners = &host_address_owners(tree);
     for (doc, raw) in tree.guests() {
         let guest = GuestDocument::from_tree(tree, &doc.name, raw, first_version_guests);
         custom_domain::check(doc, &guest, files, report);
         super::user_data::check(doc, &guest, files, report);
-        GuestChecker { tree, doc, guest, first_use_locations: &mut first_use_locations, report }.check_guest(topology);
+        let first_use_locations = &mut first_use_locations;
+        GuestChecker { tree, doc, guest, host_address_owners, first_use_locations, report }.check_guest(topology);
     }
     for (doc, _) in tree.resources().filter(|(_, raw)| raw.agent == GUEST_AGENT) {
         if tree.find(Kind::VirtualMachine, &doc.name).is_none() {
@@ -63,6 +66,25 @@ pub fn check(
 fn is_grouped_hex(text: &str, separator: char, group_lengths: &[usize]) -> bool {
     text.split(separator).map(str::len).eq(group_lengths.iter().copied())
         && text.chars().all(|c| c == separator || c.is_ascii_hexdigit())
+}
+
+/// The fixed and the floating addresses of the nodes, each with a description of its owner.
+fn host_address_owners(tree: &DocumentTree) -> BTreeMap<IpAddr, String> {
+    let mut owners = BTreeMap::new();
+    for (doc, resource) in tree.resources() {
+        let agent_name = resource.agent.rsplit(':').next().unwrap_or_default();
+        let Some(param) = ip_address_param(agent_name) else { continue };
+        let text = resource.params.as_ref().and_then(|params| params.get(param));
+        if let Some(address) = text.and_then(|text| parse_host_address(&text.0)) {
+            owners.insert(address, format!("the resource `{}`", doc.name));
+        }
+    }
+    for (doc, node) in tree.nodes() {
+        for address in node.addresses.iter().flatten() {
+            owners.insert(address.0, format!("the node `{}`", doc.name));
+        }
+    }
+    owners
 }
 
 fn check_images(doc: &ManifestDoc, raw: &RawCluster, report: &mut FindingReport) {
@@ -125,6 +147,7 @@ pub(super) struct GuestChecker<'a, 'r> {
     pub doc: &'a ManifestDoc,
     pub guest: GuestDocument<'a>,
     /// The source location (`PATH:LINE:COLUMN`) at which each UUID, MAC address and disk was first used.
+    host_address_owners: &'a BTreeMap<IpAddr, String>,
     first_use_locations: &'a mut BTreeMap<UniqueGuestIdentifier, String>,
     report: &'a mut FindingReport<'r>,
 }
@@ -208,12 +231,12 @@ impl GuestChecker<'_, '_> {
     }
 
     pub fn check_address_unique(&mut self, card: &RawNetwork, address: IpAddr, span: SourceSpan) {
-        for (node_doc, node) in self.tree.nodes() {
-            // A VLAN is a network of its own, in which an address may be used again.
-            if card.vlan.is_none() && node.addresses.iter().flatten().any(|node_address| node_address.0 == address) {
-                let message = format!("{address} is an address of the node `{}`", node_doc.name);
-                return self.add(Code::DuplicateGuestId, span, message, "give the guest an address of its own");
-            }
+        // A VLAN is a network of its own, in which an address may be used again.
+        if card.vlan.is_none()
+            && let Some(owner) = self.host_address_owners.get(&address)
+        {
+            let message = format!("{address} is an address of {owner}");
+            return self.add(Code::DuplicateGuestId, span, message, "give the guest an address of its own");
         }
         let id = UniqueGuestIdentifier::Address { address, bridge: card.bridge.0.clone(), vlan: card.vlan };
         self.check_identifier_unique(id, span);

@@ -116,6 +116,19 @@ fn rendered_output_loads_as_the_same_spec() {
 }
 
 #[test]
+fn a_guest_may_have_the_floating_address_of_a_service_only_in_a_vlan() {
+    let service = "{ apiVersion: hafen/v1alpha1, kind: Resource, metadata: { name: web }, \
+                   spec: { agent: 'systemd:nginx', address: 192.0.2.80/24 } }";
+    for (vlan, is_refused) in [("", true), (", vlan: 7", false)] {
+        let fields = format!("memory: 2GiB, networks: [{{ bridge: br0, address: 192.0.2.80/24{vlan} }}]");
+        let mut files = manifest_files(&[("shop", &fields)]);
+        files.push(SourceFile { path: "web.yaml".into(), bytes: service.into() });
+        let diagnostics = load(&files, &AgentCatalogue::default()).diagnostics;
+        assert_eq!(diagnostics.iter().any(|diagnostic| diagnostic.code == "HA1006"), is_refused, "{diagnostics:#?}");
+    }
+}
+
+#[test]
 fn each_mistake_has_one_finding_in_the_document() {
     for (fields, code) in [
         ("memory: 2", "HA0206"),
