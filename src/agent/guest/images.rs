@@ -111,11 +111,8 @@ pub(super) fn is_local_file(image: &DiskImage) -> bool {
     image.from.starts_with('/')
 }
 
-/// Checks that this host has a copy of an image, or could probably get one. It downloads nothing.
-pub(super) fn check_image_available(image: &DiskImage) -> HostResult {
-    if Path::new(&image.path()).exists() {
-        return Ok(());
-    }
+/// Checks that the file or URL of an image exists. It downloads nothing.
+pub(super) fn check_image_source(image: &DiskImage) -> HostResult {
     if is_local_file(image) {
         return run_read_only_command(&["stat", "--dereference", &image.from]).map(drop);
     }

@@ -65,7 +65,7 @@ fn describe_fault(node: &NodeId, fault: &HostFault) -> String {
         }
         HostFault::CdromUnavailable { guest, error } => (
             format!("{node} cannot fetch a CD-ROM of {guest}, and so cannot run that guest: {error}"),
-            format!("fix the source of the image, or remove it from `cdrom` of {guest}"),
+            format!("fix the source of the image and run `hafen vm check`, or remove it from `cdrom` of {guest}"),
         ),
         HostFault::NotWritableByRoot { directory } => (
             format!("root cannot write to {directory} on {node}"),

@@ -40,8 +40,12 @@ fn a_medium_that_cannot_be_fetched_is_found(hosts: &mut Hosts) {
 
 fn media_change_and_follow_a_migration(hosts: &mut Hosts) {
     let medium_in_drive = "virsh domblklist shop | grep 'sdu.*/var/lib/libvirt/images/hafen/'";
-    let plan = hosts.deploy("shop.yaml", &guest("shop", &format!("{BACKUP_FIELD}, cdrom: [writer]")));
+    hosts.sh("n1", "cd /srv/shared && mv writer.img intact.img && echo truncated >writer.img");
+    hosts.manifests.insert("shop.yaml".into(), guest("shop", &format!("{BACKUP_FIELD}, cdrom: [writer]")));
+    let plan = hosts.cluster.push("n1", &hosts.manifests, "").ok();
     assert_contains(&plan, "the CD-ROMs of shop are changed while it runs");
+    assert_contains(&hosts.sh("n1", "! hafen vm check"), "n3 cannot fetch a CD-ROM of shop");
+    hosts.sh("n1", "cd /srv/shared && mv intact.img writer.img && hafen vm check");
     wait_for_command(&hosts.cluster, "n1", "hafen events | grep 'the CD-ROMs of shop were changed'");
     wait_for_command(&hosts.cluster, "n3", "cmp /srv/shared/writer.img /var/lib/libvirt/images/hafen/*[0-9a-f]");
     hosts.sh("n1", "hafen move shop --to n2 && ! hafen vm list | grep 'next start'");

@@ -5,18 +5,30 @@ mod needs;
 pub use needs::HostNeeds;
 
 use super::backup::is_directory;
-use super::images::check_image_available;
+use super::images::check_image_source;
 use super::libvirt::{VIRSH, remote_uri};
 use super::{HostError, HostResult, host_address, run_for_json_output, run_for_stdout, run_read_only_command};
 use crate::ocf::SEARCH_PATH;
-use hafen_model::spec::guest::SizeMib;
+use hafen_model::spec::guest::{DiskImage, SizeMib};
 use hafen_model::{Digest, NodeId, Spec};
 use hafen_state::{HostFacts, HostFault, HostReport};
 use roxmltree::{Document, Node};
 use std::path::Path;
 
+/// A CD-ROM that this host could not fetch in its last attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailedFetch {
+    pub image: DiskImage,
+    pub error: String,
+}
+
 /// `online_nodes` are those to which the connection is tested.
-pub fn check_host(spec: &Spec, needs: &HostNeeds, online_nodes: &[NodeId]) -> HostReport {
+pub fn check_host(
+    spec: &Spec,
+    needs: &HostNeeds,
+    online_nodes: &[NodeId],
+    failed_fetches: &[FailedFetch],
+) -> HostReport {
     let mut report = HostReport::default();
     if !needs.has_guests {
         return report;
@@ -46,7 +58,7 @@ pub fn check_host(spec: &Spec, needs: &HostNeeds, online_nodes: &[NodeId]) -> Ho
     {
         report.faults.extend(missing_cpu_features(needs, &cpuinfo));
     }
-    check_storage(needs, qemu_user, &mut report);
+    check_storage(needs, failed_fetches, qemu_user, &mut report);
     report
 }
 
@@ -167,7 +179,12 @@ fn check_peer(spec: &Spec, peer: &NodeId) -> Option<HostFault> {
     Some(HostFault::PeerUnreachable { node: peer.clone(), uri, error: error.to_string() })
 }
 
-fn check_storage(needs: &HostNeeds, qemu_user: Option<QemuUser>, report: &mut HostReport) {
+fn check_storage(
+    needs: &HostNeeds,
+    failed_fetches: &[FailedFetch],
+    qemu_user: Option<QemuUser>,
+    report: &mut HostReport,
+) {
     for directory in &needs.directories {
         report.faults.extend(check_directory(directory, qemu_user));
         report.free_space.extend(free_space_of_directory(directory).map(|size| (directory.clone(), size)));
@@ -176,8 +193,8 @@ fn check_storage(needs: &HostNeeds, qemu_user: Option<QemuUser>, report: &mut Ho
         report.faults.push(HostFault::PathMissing { path: path.clone() });
     }
     for (guest, image) in &needs.cdroms {
-        if let Err(error) = check_image_available(image) {
-            report.faults.push(HostFault::CdromUnavailable { guest: guest.clone(), error: error.to_string() });
+        if let Some(error) = cdrom_error(image, failed_fetches) {
+            report.faults.push(HostFault::CdromUnavailable { guest: guest.clone(), error });
         }
     }
     for group in &needs.volume_groups {
@@ -193,6 +210,17 @@ fn check_storage(needs: &HostNeeds, qemu_user: Option<QemuUser>, report: &mut Ho
     }
     if needs.drbd && does_selinux_confine_drbd() {
         report.faults.push(HostFault::SelinuxConfinesDrbd);
+    }
+}
+
+/// Why this host has no copy of a CD-ROM, and probably cannot get one. Only a fetch finds a wrong checksum.
+fn cdrom_error(image: &DiskImage, failed_fetches: &[FailedFetch]) -> Option<String> {
+    if Path::new(&image.path()).exists() {
+        return None;
+    }
+    match check_image_source(image) {
+        Err(error) => Some(error.to_string()),
+        Ok(()) => failed_fetches.iter().find(|fetch| fetch.image == *image).map(|fetch| fetch.error.clone()),
     }
 }
 

@@ -2,29 +2,39 @@
 
 use crate::shared::Daemon;
 use futures_util::future::join_all;
-use hafen_model::ResourceId;
+use hafen_agent::guest::host_check::FailedFetch;
 use hafen_model::spec::guest::DiskImage;
-use hafen_state::port::Log;
+use hafen_model::{LogIndex, ResourceId};
 use hafen_state::{GuestReport, State};
 use std::time::Duration;
+use tokio::sync::watch;
 
-/// The pause after a failure, unless a commit changes the wanted CD-ROMs before.
+/// The pause after a failure, unless a commit changes the wanted CD-ROMs or an operator checks the hosts before.
 const RETRY_PAUSE: Duration = Duration::from_secs(300);
 /// The same for a guest that does not run here. It is long, because every host may download gigabytes in each attempt.
 const FETCH_RETRY_PAUSE: Duration = Duration::from_secs(3600);
 
 type MediaByGuest = Vec<(ResourceId, Vec<DiskImage>)>;
 
+/// The outcome of the last attempt to fetch all CD-ROMs.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct FetchOutcome {
+    /// The last `hafen vm check` before the attempt began.
+    pub check_requested_at: LogIndex,
+    pub failures: Vec<FailedFetch>,
+}
+
 /// Watches the log for media that need work.
 struct MediaWatch {
     find_media: fn(&Daemon, &State) -> MediaByGuest,
     retry_pause: Duration,
     previous: MediaByGuest,
+    check_requested_at: LogIndex,
 }
 
 impl MediaWatch {
     fn new(find_media: fn(&Daemon, &State) -> MediaByGuest, retry_pause: Duration) -> Self {
-        Self { find_media, retry_pause, previous: Vec::new() }
+        Self { find_media, retry_pause, previous: Vec::new(), check_requested_at: LogIndex::default() }
     }
 
     /// Waits for media, and returns the same ones again only after the pause. None if the log has ended.
@@ -32,23 +42,32 @@ impl MediaWatch {
         let find_media = self.find_media;
         let mut states = daemon.log().watch_state();
         // Both a timeout and a change end the pause. The next wait notices a closed channel.
-        let has_changed = states.wait_for(|state| find_media(daemon, state) != self.previous);
+        let has_changed = states.wait_for(|state| {
+            state.guest_records.host_check_requested_at != self.check_requested_at
+                || find_media(daemon, state) != self.previous
+        });
         let _ = tokio::time::timeout(self.retry_pause, has_changed).await;
         let state = states.wait_for(|state| !find_media(daemon, state).is_empty()).await.ok()?.clone();
         self.previous = find_media(daemon, &state);
+        self.check_requested_at = state.guest_records.host_check_requested_at;
         Some(self.previous.clone())
     }
 }
 
 /// Fetches media early, so that a takeover neither waits for a download nor fails because the server is gone.
-pub(super) async fn fetch_media(daemon: &Daemon) {
+pub(super) async fn fetch_media(daemon: &Daemon, outcomes: watch::Sender<FetchOutcome>) {
     let mut watch = MediaWatch::new(needed_media, FETCH_RETRY_PAUSE);
     while let Some(media) = watch.next(daemon).await {
-        for (guest, cdroms) in &media {
-            if let Err(error) = daemon.runner().fetch_guest_media(guest, cdroms.clone()).await {
-                tracing::warn!(%guest, %error, "cannot fetch the CD-ROMs");
+        let mut failures = Vec::new();
+        for (guest, cdroms) in media {
+            for image in cdroms {
+                if let Err(error) = daemon.runner().fetch_guest_media(&guest, vec![image.clone()]).await {
+                    tracing::warn!(%guest, %error, "cannot fetch a CD-ROM");
+                    failures.push(FailedFetch { image, error: error.to_string() });
+                }
             }
         }
+        outcomes.send_replace(FetchOutcome { check_requested_at: watch.check_requested_at, failures });
     }
 }
 

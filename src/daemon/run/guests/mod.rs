@@ -10,6 +10,7 @@ use hafen_model::ResourceId;
 use hafen_state::port::Log;
 use hafen_state::{Command, GuestCommand, GuestReport, STRICT_CHECKS_FEATURE_LEVEL};
 use std::sync::Arc;
+use tokio::sync::watch;
 
 pub(crate) async fn look_after_guests(daemon: Arc<Daemon>) {
     let tasks = async {
@@ -17,10 +18,11 @@ pub(crate) async fn look_after_guests(daemon: Arc<Daemon>) {
         if states.wait_for(|state| state.feature_level >= STRICT_CHECKS_FEATURE_LEVEL).await.is_err() {
             return;
         }
+        let (fetch_sender, fetch_outcomes) = watch::channel(media::FetchOutcome::default());
         tokio::join!(
             addresses::report_addresses(&daemon),
-            host_check::check_host_periodically(&daemon),
-            media::fetch_media(&daemon),
+            host_check::check_host_periodically(&daemon, fetch_outcomes),
+            media::fetch_media(&daemon, fetch_sender),
             media::change_media(&daemon),
         );
     };
