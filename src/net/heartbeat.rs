@@ -190,7 +190,7 @@ impl HeartbeatService {
         self.shared.lock().table.set_log_progress(log_progress);
     }
 
-    /// Changes the heartbeat interval and [`HeartbeatConfig::thread_stall_threshold`], from the next heartbeat on.
+    /// Changes the heartbeat interval and [`HeartbeatConfig::thread_stall_threshold`].
     pub fn set_timing(&self, interval: Duration, thread_stall_threshold: Duration) {
         self.shared.lock().table.set_timing(interval.max(MIN_HEARTBEAT_INTERVAL), thread_stall_threshold);
     }
@@ -242,6 +242,8 @@ impl HeartbeatWorker {
             self.adopt_new_link_sockets();
             let (interval, change_count) = self.receive_pending_heartbeats();
             let now = clock::time_since_boot();
+            // The interval may just have become shorter.
+            next_send_time = next_send_time.min(now + interval);
             if now >= next_send_time {
                 self.send();
                 next_send_time = (next_send_time + interval).max(now);

@@ -1,5 +1,6 @@
 //! What a node knows during one step. Every component of the node reads it, and only [`crate::Node`] writes it.
 
+use crate::detection::DetectionChange;
 use crate::joins::JoinTracker;
 use crate::pair::quorum_loss::QuorumLossScope;
 use crate::{ContactSnapshot, MAX_HEARTBEAT_POLL_INTERVAL, ReconcilerConfig};
@@ -41,6 +42,8 @@ pub(crate) struct Context {
     /// The sequence number of a heartbeat that this daemon sends after its last stall. A node that echoes this number
     /// was alive after the stall. None: the daemon has never stalled.
     pub heartbeat_seq_after_stall: Option<u64>,
+    /// Set for a while after a commit has changed the times of failure detection.
+    detection_change: Option<DetectionChange>,
     /// When the list of voters last changed.
     pub voters_changed_at: Duration,
     /// Since when this node has had no quorum: it hears no majority of the voters, or its watchdog lease is about to
@@ -68,6 +71,7 @@ impl Context {
             started_at: now,
             suspicions_paused_until: now,
             heartbeat_seq_after_stall: None,
+            detection_change: None,
             voters_changed_at: now,
             quorum_lost_at: None,
             quorum_loss_scope: QuorumLossScope::All,
@@ -84,6 +88,17 @@ impl Context {
         }
         self.now = self.now.max(now);
         self.wall_ms = wall_ms;
+        self.detection_change.take_if(|change| change.has_ended(now));
+    }
+
+    pub fn set_state(&mut self, state: Arc<State>) {
+        let is_first_state = self.state.nodes.is_empty();
+        let previous = self.configured_detection();
+        self.state = state;
+        let next = self.configured_detection();
+        if next != previous && !is_first_state {
+            self.detection_change = Some(DetectionChange::begin(previous, next, self.detection_change, self.now));
+        }
     }
 
     pub fn set_leadership(&mut self, leadership: Leadership) {
@@ -113,8 +128,19 @@ impl Context {
         self.now.saturating_sub(since)
     }
 
-    pub fn failure_detection(&self) -> FailureDetection {
+    fn configured_detection(&self) -> FailureDetection {
         self.state.spec().map_or(FailureDetection::DEFAULT, |spec| spec.cluster.detection)
+    }
+
+    /// The times by which this node judges the silence of the others.
+    pub fn failure_detection(&self) -> FailureDetection {
+        self.detection_change.map_or_else(|| self.configured_detection(), |change| change.tolerated())
+    }
+
+    /// The interval at which this node sends its own heartbeats.
+    pub fn heartbeat_interval(&self) -> Duration {
+        self.detection_change
+            .map_or_else(|| self.configured_detection().heartbeat, |change| change.heartbeat_interval())
     }
 
     pub fn suspect_after(&self) -> Duration {

@@ -30,6 +30,7 @@
 mod agent_call;
 mod contacts;
 mod context;
+mod detection;
 mod fencing;
 mod file_sets;
 mod gates;

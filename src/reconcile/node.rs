@@ -33,7 +33,7 @@ use crate::{
 };
 use hafen_heartbeat::contacts::LocalLogProgress;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{AgentOutcome, DeviceId, NodeId};
+use hafen_model::{AgentOutcome, DeviceId, FailureDetection, NodeId};
 use hafen_plan::{self as plan, Graph};
 use hafen_state::pair::TieObstacle;
 use hafen_state::port::{Applied, ProposeError};
@@ -347,7 +347,7 @@ impl Node {
             return;
         }
         self.fenced_boot.detect_fencing(&self.cx, &state);
-        self.cx.state = state;
+        self.cx.set_state(state);
         self.cx.graph = graph;
         self.cx.joins.record_joins(&self.cx.state, self.cx.now);
         self.ops.on_committed(&self.cx, &mut self.out);
@@ -479,6 +479,11 @@ impl Node {
     /// Whether this node is without a quorum.
     pub fn is_isolated(&self) -> bool {
         self.cx.is_isolated()
+    }
+
+    /// How often this node must send heartbeats now, and after which silence it suspects another node.
+    pub fn heartbeat_timing(&self) -> FailureDetection {
+        FailureDetection { heartbeat: self.cx.heartbeat_interval(), suspect_after: self.cx.suspect_after() }
     }
 
     /// Whether the cluster has evidence that the current boot of this node has ended, for example from fencing.

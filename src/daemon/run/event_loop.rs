@@ -184,15 +184,6 @@ pub(crate) async fn run(
                 executor.runner.set_deployed_health_checks(spec.files.clone());
             }
             executor.runner.set_served_elsewhere(gated_resources_served_elsewhere(&state, node.name()));
-            let configured_detection = state.spec().map(|spec| spec.cluster.detection);
-            if let Some(new_detection) = configured_detection
-                && new_detection != failure_detection
-            {
-                failure_detection = new_detection;
-                inputs.heartbeats.set_timing(new_detection.heartbeat, new_detection.suspect_after / 2);
-                next_idle_poll_at = tokio::time::Instant::now();
-                is_idle_polling_enough = false;
-            }
         }
         let started_at = clock::time_since_boot();
         let event_count = events.len();
@@ -205,6 +196,12 @@ pub(crate) async fn run(
                 effects = effects.len(),
                 "slow event loop step"
             );
+        }
+        if failure_detection != node.heartbeat_timing() {
+            failure_detection = node.heartbeat_timing();
+            inputs.heartbeats.set_timing(failure_detection.heartbeat, failure_detection.suspect_after / 2);
+            next_idle_poll_at = tokio::time::Instant::now();
+            is_idle_polling_enough = false;
         }
         let own_progress = node.own_log_progress();
         if published_log_progress != own_progress {

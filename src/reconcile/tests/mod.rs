@@ -1,5 +1,6 @@
 //! Tests that drive a whole `Node` over several steps.
 
+mod detection;
 mod exec_retries;
 mod isolation;
 mod lease;

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use hafen_harness::checks::{holds_vip, membership, running_node_except, was_fenced};
+use hafen_harness::checks::{event_count, holds_vip, membership, running_node_except, was_fenced};
 use hafen_harness::cluster::{Cluster, MAX_UNDISTURBED_GAP, VIP, WAIT_TIMEOUT};
 use hafen_harness::lab::{PduMode, ProbeKind};
-use hafen_harness::manifests::{Manifests, quickstart};
+use hafen_harness::manifests::{Manifests, edit, quickstart};
 
 /// The quickstart manifests, with one more line in its resources.
 fn quickstart_with(line: &str) -> Manifests {
@@ -199,4 +199,19 @@ fn a_boot_that_was_declared_off_and_lives_raises_an_alarm_and_runs_nothing() {
         membership(&cluster, &other_node, &active_node).as_deref() == Some("Online")
     });
     cluster.settle();
+}
+
+#[test]
+fn a_commit_that_shortens_the_detection_times_disturbs_nothing() {
+    let cluster = Cluster::quickstart();
+    let mut slow_manifests = quickstart();
+    edit(&mut slow_manifests, "cluster.yaml", "spec: {}", "spec: { detection: { heartbeat: 2s, suspectAfter: 8s } }");
+    cluster.push_and_settle(&slow_manifests);
+    // The heartbeats slow down after one `suspectAfter`, and the next commit comes late in one of their intervals.
+    std::thread::sleep(Duration::from_millis(11_300));
+    cluster.push_and_settle(&quickstart());
+    std::thread::sleep(Duration::from_secs(2));
+    for kind in ["Suspected", "Stopped", "Failed"] {
+        assert_eq!(event_count(&cluster, "n1", kind), 0, "{}", cluster.events("n1"));
+    }
 }
