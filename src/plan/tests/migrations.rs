@@ -38,6 +38,26 @@ fn an_instance_whose_last_destination_is_lost_stops() {
 }
 
 #[test]
+fn only_a_shutdown_stops_an_instance_whose_failed_destination_cannot_be_fenced() {
+    for (kind, has_fencing_failed, stops) in [
+        (OverrideKind::Shutdown, true, true),
+        (OverrideKind::Shutdown, false, false),
+        (OverrideKind::Drain, true, false),
+    ] {
+        let mut cluster = cluster_with_pending_migration();
+        cluster.state.overrides.clear();
+        cluster.add_override(OverrideScope::Node("n1".into()), kind.clone());
+        cluster.add_claim("vm@n2", Phase::MigratingFrom, Role::Started);
+        cluster.add_failure("vm@n2", FailureKind::Failed);
+        cluster.suspect("n2").commit();
+        if has_fencing_failed {
+            cluster.add_fence_attempt("n2", 0, "n3").outcome = Some(FenceOutcome::Failed("no answer".into()));
+        }
+        assert_eq!(stops_on(&mut cluster, "n1"), stops, "{kind:?}, {has_fencing_failed}: {}", cluster.steps_text());
+    }
+}
+
+#[test]
 fn an_instance_waits_while_an_unexpected_copy_is_stopped() {
     let mut cluster = cluster_with_pending_migration();
     cluster.add_claim("vm@n3", Phase::Running, Role::Started).found_by_probe = true;

@@ -1,11 +1,14 @@
 //! Decides whether an instance that moves can migrate live, and whether it must wait until it can.
 
+use crate::InstanceVerdict;
 use crate::index::ResourceIdx;
 use crate::order::instance_plans::{ClaimDisposition, InstancePlan, InstancePlans};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
+use crate::place::fencing::unclean_node_verdict;
 use crate::place::order_edges::OrderEdge;
 use hafen_model::OrderStrength;
+use hafen_state::OverrideKind;
 use hafen_state::claims::migration::LIVE_MIGRATION_FEATURE_LEVEL;
 
 /// Whether an instance can migrate live. Order constraints are not checked here.
@@ -118,6 +121,7 @@ pub(super) fn waits_for_live_migration(
         return false;
     }
     let destination = instance_plan.assigned.map(|(node, _)| node);
+    let is_shutting_down = ctx.nodes[live_claim.node].evacuating_override_kind() == Some(&OverrideKind::Shutdown);
     let mut has_other_claims = false;
     for (other, _) in instance_plan.claims.iter().filter(|(other, _)| other.node != live_claim.node) {
         // A probe may find what a failed migration has left behind, and that is stopped next.
@@ -126,6 +130,13 @@ pub(super) fn waits_for_live_migration(
             && destination.is_some_and(|destination| destination != other.node)
             && !ctx.nodes[other.node].is_in_maintenance;
         if !other.is_ending() && !is_unexpected {
+            return false;
+        }
+        // A node that shuts down cannot wait for an operator.
+        if is_shutting_down
+            && ctx.nodes[other.node].is_unclean()
+            && matches!(unclean_node_verdict(ctx, other.node), InstanceVerdict::Blocked(_))
+        {
             return false;
         }
         has_other_claims = true;
