@@ -109,8 +109,8 @@ impl HeartbeatControl {
     }
 }
 
-/// Whether a follower will still wait for its leader when the next heartbeat is due. It waits for `election_max` and
-/// `election_min` after it has heard the leader, and the heartbeat interval is less than the first of them.
+/// Whether a follower will still wait for its leader when the next heartbeat is due. After it has heard the leader,
+/// it waits for at least `election_min` + `election_max`. The second term alone is longer than a heartbeat interval.
 fn can_follower_wait(config: LogConfig, time_since_request: Duration, time_since_heard: Duration) -> bool {
     time_since_request <= config.max_skip_time && time_since_heard <= config.election_min
 }

@@ -146,8 +146,8 @@ pub(super) struct GuestChecker<'a, 'r> {
     tree: &'a DocumentTree,
     pub doc: &'a ManifestDoc,
     pub guest: GuestDocument<'a>,
-    /// The source location (`PATH:LINE:COLUMN`) at which each UUID, MAC address and disk was first used.
     host_address_owners: &'a BTreeMap<IpAddr, String>,
+    /// The source location (`PATH:LINE:COLUMN`) at which each UUID, MAC address and disk was first used.
     first_use_locations: &'a mut BTreeMap<UniqueGuestIdentifier, String>,
     report: &'a mut FindingReport<'r>,
 }

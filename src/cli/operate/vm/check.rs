@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Check that each node could run and take over the virtual machines
 ///
 /// Each node checks KVM, libvirt, bridges, storage and its permissions, and connects to the other hosts as a live
-/// migration would. CPUs and machine types are compared. Missing CD-ROMs are fetched again, and nothing else is changed.
+/// migration would. CPUs and machine types are compared. It changes nothing, except that it retries CD-ROMs that failed.
 /// The command exits with 1 if it finds anything or a node was not checked. In a cluster without guests it checks what a
 /// guest with the default settings needs.
 #[derive(Debug, clap::Args)]
