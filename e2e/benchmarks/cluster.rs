@@ -1,5 +1,7 @@
 //! Outages, cold starts, pushes, and the cost of a cluster at rest.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::time::{Duration, Instant};
 
 use crate::measure::{Memory, RUNS, TIME_AT_REST, cpu_time, cpu_time_of_children, measure_outage, print_row};
@@ -184,10 +186,16 @@ fn bench_push_cost_over_time() {
     println!("\nCPU of a push: {early_cost:.1?} around push 10, {late_cost:.1?} around push 1,000: {ratio:.2} times");
 }
 
-/// The processor time in nanoseconds and the number of wake-ups of a daemon so far, by thread name. A thread whose
-/// files cannot be read any more counts as zero.
-fn usage_by_thread(pid: i32) -> std::collections::BTreeMap<String, (u64, u64)> {
-    let mut usage = std::collections::BTreeMap::new();
+#[derive(Clone, Default)]
+struct ThreadUsage {
+    name: String,
+    cpu_ns: u64,
+    wakeups: u64,
+}
+
+/// What each thread of a daemon has used so far, by thread id. A file that cannot be read any more counts as zero.
+fn usage_by_thread(pid: i32) -> BTreeMap<OsString, ThreadUsage> {
+    let mut usage = BTreeMap::new();
     for task in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
         let read_task_file = |file: &str| std::fs::read_to_string(task.path().join(file)).unwrap_or_default();
         let first_number =
@@ -195,11 +203,31 @@ fn usage_by_thread(pid: i32) -> std::collections::BTreeMap<String, (u64, u64)> {
         let status = read_task_file("status");
         let context_switches =
             status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")).unwrap_or_default();
-        let entry: &mut (u64, u64) = usage.entry(read_task_file("comm").trim().to_owned()).or_default();
-        entry.0 += first_number(&read_task_file("schedstat"));
-        entry.1 += first_number(context_switches);
+        let thread = ThreadUsage {
+            name: read_task_file("comm").trim().to_owned(),
+            cpu_ns: first_number(&read_task_file("schedstat")),
+            wakeups: first_number(context_switches),
+        };
+        usage.insert(task.file_name(), thread);
     }
     usage
+}
+
+/// Formats what the threads of each name have used since `usage_before`. Threads that have ended are left out.
+fn format_usage_at_rest(pid: i32, usage_before: &BTreeMap<OsString, ThreadUsage>) -> String {
+    let mut usage_by_name: BTreeMap<String, (u64, u64)> = BTreeMap::new();
+    for (id, thread) in usage_by_thread(pid) {
+        let before = usage_before.get(&id).cloned().unwrap_or_default();
+        let (cpu_ns, wakeups) = usage_by_name.entry(thread.name).or_default();
+        *cpu_ns += thread.cpu_ns.saturating_sub(before.cpu_ns);
+        *wakeups += thread.wakeups.saturating_sub(before.wakeups);
+    }
+    let mut texts = Vec::new();
+    for (name, (cpu_ns, wakeups)) in usage_by_name {
+        let cpu_percent = cpu_ns as f64 / TIME_AT_REST.as_nanos() as f64 * 100.0;
+        texts.push(format!("{name} {cpu_percent:.2} {:.0}", wakeups as f64 / TIME_AT_REST.as_secs_f64()));
+    }
+    texts.join(" · ")
 }
 
 #[test]
@@ -221,19 +249,10 @@ fn bench_at_rest() {
         for ((name, pid), (cpu_before, usage_before)) in pids.into_iter().zip(usage_before) {
             let cpu_percent = (cpu_time(pid) - cpu_before).as_secs_f64() / TIME_AT_REST.as_secs_f64() * 100.0;
             let memory = Memory::of_processes(&[pid]);
-            let format_thread = |(thread, (ns, wakeups)): (String, (u64, u64))| {
-                let (ns_before, wakeups_before) = usage_before.get(&thread).copied().unwrap_or_default();
-                let cpu_percent = ns.saturating_sub(ns_before) as f64 / TIME_AT_REST.as_nanos() as f64 * 100.0;
-                format!(
-                    "{thread} {cpu_percent:.2} {:.0}",
-                    wakeups.saturating_sub(wakeups_before) as f64 / TIME_AT_REST.as_secs_f64()
-                )
-            };
-            let thread_texts: Vec<String> = usage_by_thread(pid).into_iter().map(format_thread).collect();
             let leader_note = if leader == name { ", leads" } else { "" };
             println!(
                 "| {resource_count} resources, {name}{leader_note} | {cpu_percent:.2} | {memory} | {} |",
-                thread_texts.join(" · ")
+                format_usage_at_rest(pid, &usage_before)
             );
         }
     }
