@@ -1,8 +1,8 @@
 //! Raft's heartbeats, which are append requests without entries. openraft's own timer for them is switched off.
 //!
 //! Each heartbeat is a request over TLS to every member, which is most of the cost of an idle log. The daemon's
-//! [`UdpHeartbeats`] are much cheaper, and also tell the followers that their leader lives. So both sides count them for
-//! up to [`LogConfig::max_skip_time`] after a request:
+//! [`UdpHeartbeats`] are much cheaper, and also tell the followers that their leader lives. So both sides count them
+//! for up to [`LogConfig::max_skip_time`] after a request:
 //! - the leader skips a heartbeat if every other member has answered within that time, and hears its UDP heartbeats;
 //! - a follower counts its election timeout from the last UDP heartbeat of its leader within that time.
 //!

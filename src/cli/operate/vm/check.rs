@@ -11,8 +11,8 @@ use std::time::Duration;
 /// Check that each node could run and take over the virtual machines
 ///
 /// Each node checks KVM, libvirt, bridges, storage and its permissions, and connects to the other hosts as a live
-/// migration would. CPUs and machine types are compared. It changes nothing, except that it retries CD-ROMs that failed.
-/// The command exits with 1 if it finds anything or a node was not checked. In a cluster without guests it checks what a
+/// migration would. CPUs and machine types are compared. The command retries CD-ROMs that failed, and changes nothing
+/// else. It exits with 1 if it finds anything or a node was not checked. In a cluster without guests it checks what a
 /// guest with the default settings needs.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:

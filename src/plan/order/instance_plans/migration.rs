@@ -110,7 +110,7 @@ pub(super) fn awaits_migration_source_probe(ctx: &PlanContext<'_>, instance_plan
 }
 
 /// Whether a running instance must wait before it moves, because it could not migrate live yet and would have to be
-/// stopped. Either an earlier migration is still being cleaned up, or the leader is about to choose another destination.
+/// stopped. Either an earlier migration is being cleaned up, or the leader is about to choose another destination.
 pub(super) fn waits_for_live_migration(
     ctx: &PlanContext<'_>,
     instance_plan: &InstancePlan<'_>,
