@@ -92,6 +92,7 @@ impl Context {
     }
 
     pub fn set_state(&mut self, state: Arc<State>) {
+        // The first state of a new daemon is no change, because the other nodes already use its times.
         let is_first_state = self.state.nodes.is_empty();
         let previous = self.configured_detection();
         self.state = state;
