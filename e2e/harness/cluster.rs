@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::checks::join_count;
 use crate::lab::{Lab, Node, Output, Probe, ProbeKind, services};
 use crate::manifests::{Manifests, quickstart};
 
@@ -109,6 +110,29 @@ impl Cluster {
             node.sh(&format!("mkdir -p /root/manifests/{folder}\n{write_command}")).ok();
         }
         node.sh("cd /root/manifests && git add -A && git commit -q --allow-empty -m change").ok();
+    }
+
+    /// Stops a node's daemon, runs a script there, starts the daemon again, and waits until it has joined. A node counts
+    /// as online while its daemon restarts, so its membership does not show that the new daemon runs.
+    pub fn restart_daemon_after(&self, name: &str, script: &str) {
+        let node = self.lab.node(name);
+        self.lab.wait_until(WAIT_TIMEOUT, "the daemon knows of its join", || join_count(self, name, name) > 0);
+        let previous_join_count = join_count(self, name, name);
+        node.stop_daemon();
+        node.sh(script).ok();
+        node.start_daemon();
+        self.lab.wait_until(WAIT_TIMEOUT, "the new daemon has joined", || {
+            join_count(self, name, name) > previous_join_count
+        });
+    }
+
+    /// Moves a node's data directory to a file system of its own, which lasts until the next power cut.
+    pub fn move_data_to_small_disk(&self, name: &str, size_mib: u32) {
+        let script = format!(
+            "set -e; cp -a /var/lib/hafen /tmp/data; mount -t tmpfs -o size={size_mib}m,mode=711 small /var/lib/hafen; \
+             cp -a /tmp/data/. /var/lib/hafen/"
+        );
+        self.restart_daemon_after(name, &script);
     }
 
     /// The output of `hafen status -o json` on a node; `None` if it does not answer.

@@ -6,16 +6,6 @@ use hafen_harness::lab::Node;
 
 const DATA_DIR: &str = "/var/lib/hafen";
 
-/// Moves a node's data directory to a small file system of its own. It lasts until the next power cut.
-fn move_data_to_small_disk(node: &Node<'_>) {
-    node.stop_daemon();
-    node.sh(&format!(
-        "set -e; cp -a {DATA_DIR} /tmp/kept; mount -t tmpfs -o size=40m,mode=711 small {DATA_DIR}; cp -a /tmp/kept/. {DATA_DIR}/"
-    ))
-    .ok();
-    node.start_daemon();
-}
-
 /// Waits until another node lists this node as a voter. Before that, the node has acknowledged nothing that it could
 /// lose.
 fn wait_until_voter(cluster: &Cluster, queried_node: &str, name: &str) {
@@ -43,8 +33,7 @@ fn disk_that_is_full_or_read_only_stops_its_node_with_words_and_loses_nothing() 
     let queried_node = running_node_except(&cluster, &[&victim]);
     let node = lab.node(&victim);
     wait_until_voter(&cluster, &queried_node, &victim);
-    move_data_to_small_disk(&node);
-    lab.wait_until(WAIT_TIMEOUT, "it is back", || join_count(&cluster, &queried_node, &victim) >= 2);
+    cluster.move_data_to_small_disk(&victim, 40);
     lab.wait_until(WAIT_TIMEOUT, "it says that there is little room", || {
         cluster.status(&victim).is_some_and(|status| status["problems"].to_string().contains("nearly full"))
     });

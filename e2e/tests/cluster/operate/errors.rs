@@ -132,14 +132,7 @@ fn a_node_whose_disk_is_full_stops_acknowledging_and_says_so_while_the_others_go
     let leader = cluster.leader("n1").expect("a leader");
     let victim = leader.as_str();
     let node = cluster.lab.node(victim);
-    node.stop_daemon();
-    node.sh("set -e; cp -a /var/lib/hafen /tmp/copy; mount -t tmpfs -o size=60m,mode=711 small /var/lib/hafen; \
-             cp -a /tmp/copy/. /var/lib/hafen/")
-        .ok();
-    node.start_daemon();
-    cluster.lab.wait_until(WAIT_TIMEOUT, "it is back", || {
-        cluster.online_nodes(&cluster.other_running_node(victim)).len() == 3
-    });
+    cluster.move_data_to_small_disk(victim, 60);
     node.sh("dd if=/dev/zero of=/var/lib/hafen/filler bs=64k 2>/dev/null; true");
     let other_node = cluster.other_running_node(victim);
     // Push until the disk is full.

@@ -155,10 +155,8 @@ fn no_log_output_or_file_has_a_secret() {
         .ok();
         // Log as much as possible.
         node.set_daemon_command("env HAFEN_LOG=trace hafen agent");
-        node.stop_daemon();
-        node.start_daemon();
+        cluster.restart_daemon_after(node.name(), "true");
     }
-    lab.wait_until(WAIT_TIMEOUT, "all nodes are back", || cluster.online_nodes("n1").len() == 3);
     let mut manifests = quickstart();
     let recipient_args: Vec<&str> = recipients.iter().flat_map(|recipient| ["-r", recipient.as_str()]).collect();
     let armor = run_with_input(age, &[&["--armor"], recipient_args.as_slice()].concat(), AGE_TOKEN);
