@@ -212,6 +212,7 @@ fn load_and_check(
         spec.guests = guests::resolve(&tree, &spec.files, first_version_guests);
         balancers::resolve(&tree, spec);
         balancers::check::check_spec(&tree, spec, &mut report);
+        guests::check::check_spec(&tree, spec, &mut report);
         check::node_needs::check(&tree, spec, &mut report);
         check::cluster::pair::check(&tree, spec, &mut report);
     }

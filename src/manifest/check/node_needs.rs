@@ -60,7 +60,7 @@ pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
             AgentRef::Systemd { unit } => essential_unit_conflict(unit),
             AgentRef::Ocf { name, .. } if name == "Filesystem" => mount_point_conflict(resource),
             AgentRef::Ocf { name, .. } if name == "portblock" => cluster_port_conflict(resource, &owner_by_address),
-            AgentRef::Ocf { name, .. } => node_address_conflict(name, resource, &owner_by_address),
+            AgentRef::Ocf { .. } => node_address_conflict(resource, &owner_by_address),
             AgentRef::Foreign { .. } => None,
         };
         if let Some(NodeDisruptionFinding { field_path, message, help }) = conflict {
@@ -70,7 +70,7 @@ pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
 }
 
 /// The addresses of nodes and fencing devices, each with a description of its owner.
-fn address_owners(spec: &Spec) -> BTreeMap<IpAddr, String> {
+pub fn address_owners(spec: &Spec) -> BTreeMap<IpAddr, String> {
     let localhost: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
     let mut owner_by_address: BTreeMap<IpAddr, String> =
         localhost.map(|address| (address, "every node".to_owned())).into();
@@ -87,18 +87,18 @@ fn address_owners(spec: &Spec) -> BTreeMap<IpAddr, String> {
     owner_by_address
 }
 
-/// The parameter with the address that an OCF agent of this name adds to its node. None if it adds none.
-pub fn ip_address_param(agent: &str) -> Option<&'static str> {
-    IP_ADDRESS_AGENTS.into_iter().find(|(name, _)| *name == agent).map(|(_, param)| param)
+/// The address that a resource adds to its node, after the name of the parameter that holds it.
+pub fn floating_address(resource: &Resource) -> Option<(&'static str, IpAddr)> {
+    let AgentRef::Ocf { name, .. } = &resource.agent else { return None };
+    let (_, param) = IP_ADDRESS_AGENTS.into_iter().find(|(agent, _)| agent == name)?;
+    Some((param, parse_host_address(resource.params.get(param)?)?))
 }
 
 fn node_address_conflict(
-    agent: &str,
     resource: &Resource,
     owner_by_address: &BTreeMap<IpAddr, String>,
 ) -> Option<NodeDisruptionFinding> {
-    let param = ip_address_param(agent)?;
-    let address = parse_host_address(resource.params.get(param)?)?;
+    let (param, address) = floating_address(resource)?;
     let owner = owner_by_address.get(&address)?;
     if planted(Planted::NodeAddressAccepted) {
         return None;

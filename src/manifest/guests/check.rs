@@ -1,9 +1,10 @@
 //! Checks VirtualMachine documents, and the disk images that they use.
 
+use super::cloud_init::parse_address_with_prefix;
 use super::domain::MAX_DISKS;
 use super::{FirstVersionGuests, GuestDocument, custom_domain, disk_storage};
 use crate::SourceFile;
-use crate::check::node_needs::ip_address_param;
+use crate::check::node_needs::{address_owners, floating_address};
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::resolve::topology::ResourceTopology;
@@ -12,7 +13,7 @@ use crate::schema::raw::{RawCluster, RawName, has_key};
 use crate::yaml::tree::SourceSpan;
 use hafen_model::spec::guest::backup::{INCOMPLETE_BACKUP_SUFFIX, is_backup_name};
 use hafen_model::spec::guest::{DiskLocation, GUEST_AGENT};
-use hafen_model::{DiskId, Kind, parse_host_address};
+use hafen_model::{DiskId, Kind, Spec};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -36,13 +37,12 @@ pub fn check(
         check_images(doc, raw, report);
     }
     let mut first_use_locations = BTreeMap::new();
-    let host_address_owners = &host_address_owners(tree);
     for (doc, raw) in tree.guests() {
         let guest = GuestDocument::from_tree(tree, &doc.name, raw, first_version_guests);
         custom_domain::check(doc, &guest, files, report);
         super::user_data::check(doc, &guest, files, report);
         let first_use_locations = &mut first_use_locations;
-        GuestChecker { tree, doc, guest, host_address_owners, first_use_locations, report }.check_guest(topology);
+        GuestChecker { tree, doc, guest, first_use_locations, report }.check_guest(topology);
     }
     for (doc, _) in tree.resources().filter(|(_, raw)| raw.agent == GUEST_AGENT) {
         if tree.find(Kind::VirtualMachine, &doc.name).is_none() {
@@ -68,23 +68,28 @@ fn is_grouped_hex(text: &str, separator: char, group_lengths: &[usize]) -> bool 
         && text.chars().all(|c| c == separator || c.is_ascii_hexdigit())
 }
 
-/// The fixed and the floating addresses of the nodes, each with a description of its owner.
-fn host_address_owners(tree: &DocumentTree) -> BTreeMap<IpAddr, String> {
-    let mut owners = BTreeMap::new();
-    for (doc, resource) in tree.resources() {
-        let agent_name = resource.agent.rsplit(':').next().unwrap_or_default();
-        let Some(param) = ip_address_param(agent_name) else { continue };
-        let text = resource.params.as_ref().and_then(|params| params.get(param));
-        if let Some(address) = text.and_then(|text| parse_host_address(&text.0)) {
-            owners.insert(address, format!("the resource `{}`", doc.name));
+/// Refuses a guest that has the address of a node, of a fencing device or of a service.
+pub fn check_spec(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
+    let mut owner_by_address = address_owners(spec);
+    for (name, resource) in &spec.resources {
+        if let Some((_, address)) = floating_address(resource) {
+            owner_by_address.insert(address, format!("the resource `{name}`"));
         }
     }
-    for (doc, node) in tree.nodes() {
-        for address in node.addresses.iter().flatten() {
-            owners.insert(address.0, format!("the node `{}`", doc.name));
+    for (doc, raw) in tree.guests() {
+        for (index, card) in raw.networks.iter().flatten().enumerate() {
+            // A VLAN is a network of its own, in which an address may be used again.
+            if card.vlan.is_none()
+                && let Some(address) = card.address.as_ref().and_then(|text| parse_address_with_prefix(&text.0))
+                && let Some(owner) = owner_by_address.get(&address)
+            {
+                let span = doc.span(&["networks", &index.to_string(), "address"]);
+                let message = format!("{address} is an address of {owner}");
+                let help = "give the guest an address of its own".to_owned();
+                report.add(Code::DuplicateGuestId, doc.file, span, message, Some(help));
+            }
         }
     }
-    owners
 }
 
 fn check_images(doc: &ManifestDoc, raw: &RawCluster, report: &mut FindingReport) {
@@ -146,7 +151,6 @@ pub(super) struct GuestChecker<'a, 'r> {
     tree: &'a DocumentTree,
     pub doc: &'a ManifestDoc,
     pub guest: GuestDocument<'a>,
-    host_address_owners: &'a BTreeMap<IpAddr, String>,
     /// The source location (`PATH:LINE:COLUMN`) at which each UUID, MAC address and disk was first used.
     first_use_locations: &'a mut BTreeMap<UniqueGuestIdentifier, String>,
     report: &'a mut FindingReport<'r>,
@@ -231,13 +235,6 @@ impl GuestChecker<'_, '_> {
     }
 
     pub fn check_address_unique(&mut self, card: &RawNetwork, address: IpAddr, span: SourceSpan) {
-        // A VLAN is a network of its own, in which an address may be used again.
-        if card.vlan.is_none()
-            && let Some(owner) = self.host_address_owners.get(&address)
-        {
-            let message = format!("{address} is an address of {owner}");
-            return self.add(Code::DuplicateGuestId, span, message, "give the guest an address of its own");
-        }
         let id = UniqueGuestIdentifier::Address { address, bridge: card.bridge.0.clone(), vlan: card.vlan };
         self.check_identifier_unique(id, span);
     }

@@ -151,6 +151,7 @@ fn each_mistake_has_one_finding_in_the_document() {
             "HA1006",
         ),
         ("memory: 2GiB, networks: [{ bridge: br0, address: 192.0.2.2/24 }]", "HA1006"),
+        ("memory: 2GiB, networks: [{ bridge: br0, address: 203.0.113.1/24 }]", "HA1006"),
         ("memory: 2GiB, disks: { root: { folder: /srv, restore: /b/shop/1.part/root.qcow2 } }", "HA1002"),
         ("memory: 2GiB, disks: { root: { folder: /srv, restore: /b/shop/20270102T010000Z } }", "HA1002"),
         ("memory: 2GiB, backup: { directory: /b, at: \"02:00\" }", "HA0205"),
