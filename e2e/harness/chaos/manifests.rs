@@ -50,16 +50,18 @@ pub fn locks(node_count: usize) -> Vec<String> {
     SERVICES.iter().flat_map(locks_of_service).collect()
 }
 
-/// The manifests of push `number`. `random_number` decides what the push changes: a parameter of one service, or only
-/// an annotation.
+/// The manifests of push `number`. `random_number` decides what the push changes: a parameter of one service, the
+/// times of failure detection, or only an annotation.
 pub fn tree(node_count: usize, number: u64, random_number: u64) -> Manifests {
     let mut tree = quickstart();
     tree.retain(|_, text| text.contains("kind: Group"));
     let defaults = "defaults: { failure: { threshold: 3, timeout: 5s } }";
     let pair = if node_count == 2 { "  pair: { delay: 5s }\n" } else { "" };
+    // While such a push spreads, and while a node is cut off, the nodes judge each other by different times.
+    let detection = if random_number % 4 == 1 { "  detection: { heartbeat: 1s, suspectAfter: 4s }\n" } else { "" };
     let cluster = format!(
         "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: {{ name: chaos, annotations: {{ push: \"{number}\" }} }}\n\
-         spec:\n  fencing: {{ timeout: 20s, maxFences: 1000000 }}\n  joinGrace: 20s\n  maxRemovals: 50\n  {defaults}\n{pair}"
+         spec:\n  fencing: {{ timeout: 20s, maxFences: 1000000 }}\n  joinGrace: 20s\n  maxRemovals: 50\n  {defaults}\n{pair}{detection}"
     );
     let device_documents = ["pdu-a", "pdu-b"].map(|pdu| {
         format!(
