@@ -5,6 +5,17 @@ use hafen_model::{BootId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// The heartbeat thread reports a late peer by itself. So idle polls need only notice what the peers report about each
+/// other, and do so before a node must become suspect.
+const IDLE_POLLS_PER_SUSPECT_TIMEOUT: u32 = 3;
+const MAX_IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often the daemon must pass a [`ContactSnapshot`] to the node while no peer is silent. After a much longer gap,
+/// the node assumes that its own daemon was stalled.
+pub fn idle_poll_interval(suspect_after: Duration) -> Duration {
+    (suspect_after / IDLE_POLLS_PER_SUSPECT_TIMEOUT).clamp(Duration::from_millis(1), MAX_IDLE_POLL_INTERVAL)
+}
+
 /// What this node knows from received heartbeats at one moment. The daemon takes this snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ContactSnapshot {

@@ -3,7 +3,7 @@
 use crate::detection::DetectionChange;
 use crate::joins::JoinTracker;
 use crate::pair::quorum_loss::QuorumLossScope;
-use crate::{ContactSnapshot, MAX_HEARTBEAT_POLL_INTERVAL, ReconcilerConfig};
+use crate::{ContactSnapshot, ReconcilerConfig, idle_poll_interval};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Epoch, FailureDetection, Incarnation, InstanceId, NodeId, ResourceId};
 use hafen_plan::Graph;
@@ -12,10 +12,9 @@ use hafen_state::{Claim, ClaimKey, Command, Membership, NodeState, Phase, STALE_
 use std::sync::Arc;
 use std::time::Duration;
 
-/// If the daemon's loop stalled for longer than this, it has missed heartbeats. The node then listens for a while
-/// before it suspects other nodes. This threshold is [`MAX_HEARTBEAT_POLL_INTERVAL`] plus the delay that is normal on a
-/// busy machine.
-const DAEMON_STALL_THRESHOLD: Duration = Duration::from_millis(MAX_HEARTBEAT_POLL_INTERVAL.as_millis() as u64 + 400);
+/// The delay of a poll that is normal on a busy machine. After a longer one, the daemon has stalled and may have missed
+/// heartbeats. The node then listens for a while before it suspects other nodes.
+const MAX_NORMAL_POLL_DELAY: Duration = Duration::from_millis(400);
 /// How long a new leader waits for the first heartbeat of a node before it suspects the node, if no `Cluster` document
 /// sets `joinGrace`.
 const DEFAULT_JOIN_GRACE: Duration = Duration::from_secs(120);
@@ -82,7 +81,7 @@ impl Context {
 
     /// Sets the time of a new step, and detects whether the daemon stalled since the last one.
     pub fn advance_time(&mut self, now: Duration, wall_ms: u64) {
-        if now.saturating_sub(self.now) > DAEMON_STALL_THRESHOLD {
+        if now.saturating_sub(self.now) > idle_poll_interval(self.suspect_after()) + MAX_NORMAL_POLL_DELAY {
             self.suspicions_paused_until = now + self.suspect_after();
             self.heartbeat_seq_after_stall = Some(self.contacts.unsent_heartbeat_seq());
         }

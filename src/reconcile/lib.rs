@@ -51,7 +51,7 @@ mod proposals;
 mod retired;
 mod sync_checks;
 
-pub use contacts::{ContactSnapshot, PeerContact};
+pub use contacts::{ContactSnapshot, PeerContact, idle_poll_interval};
 pub use gates::gated_resources_served_elsewhere;
 pub use hafen_state::node_local::{
     DeviceCheckResult, PowerQueryResult, PowerQueryResults, PowerReading, UncommittedInstancePhase,
@@ -72,10 +72,6 @@ use hafen_state::{ClaimKey, Command, FenceOutcome, NodeJoinInfo, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The daemon must pass a snapshot of the received heartbeats to the node at least this often. After a much longer gap,
-/// the node assumes that its own daemon was stalled.
-pub const MAX_HEARTBEAT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The identity and properties of this node. They do not change while the daemon runs.
 #[derive(Debug, Clone)]

@@ -13,8 +13,8 @@ use hafen_model::{DeviceId, FailureDetection};
 use hafen_net::{HeartbeatService, PeerClients, clock};
 use hafen_plan::Graph;
 use hafen_reconcile::{
-    ContactSnapshot, DeviceCheckResult, Effect, LogLag, MAX_HEARTBEAT_POLL_INTERVAL, Node, NodeEvent,
-    PowerQueryResults, ProgressSnapshot, ReconcilerConfig, UncommittedInstancePhase, gated_resources_served_elsewhere,
+    ContactSnapshot, DeviceCheckResult, Effect, LogLag, Node, NodeEvent, PowerQueryResults, ProgressSnapshot,
+    ReconcilerConfig, UncommittedInstancePhase, gated_resources_served_elsewhere, idle_poll_interval,
 };
 use hafen_state::ClaimKey;
 use hafen_state::pair::TieObstacle;
@@ -29,9 +29,6 @@ use tokio_util::sync::CancellationToken;
 const MAX_EVENTS_PER_STEP: usize = 256;
 /// A step of the reconciler that takes longer than this is logged, because it delays all other events.
 const SLOW_STEP_THRESHOLD: Duration = Duration::from_millis(100);
-/// How often the heartbeat table is polled per `suspectAfter` while no node is silent. This is often enough to notice a
-/// silent node long before it must become suspect.
-const POLLS_PER_SUSPECT_TIMEOUT: u32 = 6;
 
 /// The state of the reconciler that the event loop publishes after every step, for `hafen status`.
 #[derive(Debug, Clone, Default)]
@@ -154,7 +151,7 @@ pub(crate) async fn run(
             is_idle_polling_enough = !node.is_watchdog_armed()
                 && contacts.has_no_pending_suspicion(failure_detection.heartbeat, failure_detection.suspect_after);
             contact_update_times.mark_unchanged();
-            next_idle_poll_at = next_poll_time(idle_poll_interval(&failure_detection));
+            next_idle_poll_at = next_poll_time(idle_poll_interval(failure_detection.suspect_after));
         }
         let has_contacts_event = matches!(first_event, NodeEvent::Contacts(_));
         let mut events = drain_pending_events(first_event, &mut inputs.events, &mut states);
@@ -278,12 +275,6 @@ fn keep_lag_start_times(previous_lags: &[LogLag], current_lags: Vec<LogLag>) -> 
         .into_iter()
         .map(|lag| previous_lags.iter().find(|previous| previous.eq_ignoring_time(&lag)).cloned().unwrap_or(lag))
         .collect()
-}
-
-/// How often the heartbeat table is polled while no node is silent.
-fn idle_poll_interval(failure_detection: &FailureDetection) -> Duration {
-    (failure_detection.suspect_after / POLLS_PER_SUSPECT_TIMEOUT)
-        .clamp(Duration::from_millis(1), MAX_HEARTBEAT_POLL_INTERVAL)
 }
 
 /// Returns `first_event` and the other queued events as one batch. A new committed state goes to the front, because the

@@ -72,3 +72,22 @@ fn heartbeats_slow_down_only_after_the_peers_had_time_to_apply_the_commit() {
     fixture.advance(STEP, Duration::ZERO);
     assert_eq!(fixture.node.heartbeat_timing(), SLOW);
 }
+
+#[test]
+fn the_pause_that_counts_as_a_stall_follows_the_detection_times() {
+    for (detection, pause_ms, is_stall) in [
+        (FailureDetection::FAST, 500, false),
+        (FailureDetection::FAST, 600, true),
+        (FailureDetection::DEFAULT, 900, false),
+        (FailureDetection::DEFAULT, 950, true),
+        (SLOW, 950, true),
+    ] {
+        let mut fixture = DetectionFixture::new(detection);
+        fixture.node.step(fixture.now + Duration::from_millis(pause_ms), 0, NodeEvent::Tick);
+        assert_eq!(
+            fixture.node.context().heartbeat_seq_after_stall.is_some(),
+            is_stall,
+            "{detection:?}, {pause_ms} ms"
+        );
+    }
+}

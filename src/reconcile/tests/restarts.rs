@@ -287,12 +287,16 @@ fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_n
     assert!(is_switching_requested, "{effects:?}");
 }
 
+fn default_poll_interval() -> Duration {
+    idle_poll_interval(hafen_model::FailureDetection::DEFAULT.suspect_after)
+}
+
 /// How long after a stall of its own daemon the leader suspects the silent n2. `None` if it does not within 3 s.
 fn suspicion_delay_after_stall(stall_duration: Duration) -> Option<Duration> {
     let mut leader = start_node("n1", "a", three_node_state());
     let mut now = START;
     let mut silent_for = Duration::from_secs(3);
-    for pause in std::iter::once(stall_duration).chain(std::iter::repeat_n(MAX_HEARTBEAT_POLL_INTERVAL, 12)) {
+    for pause in std::iter::once(stall_duration).chain(std::iter::repeat_n(default_poll_interval(), 6)) {
         now += pause;
         silent_for += pause;
         // The leader's earlier proposals are answered, so it can make further ones.
@@ -314,16 +318,16 @@ fn suspicion_delay_after_stall(stall_duration: Duration) -> Option<Duration> {
 #[test]
 fn stalled_leader_suspects_nobody_until_it_has_listened_again() {
     assert_eq!(
-        suspicion_delay_after_stall(MAX_HEARTBEAT_POLL_INTERVAL),
+        suspicion_delay_after_stall(default_poll_interval()),
         Some(Duration::ZERO),
         "the normal pause between two snapshots is no stall"
     );
     assert_eq!(
-        suspicion_delay_after_stall(MAX_HEARTBEAT_POLL_INTERVAL + Duration::from_millis(300)),
+        suspicion_delay_after_stall(default_poll_interval() + Duration::from_millis(300)),
         Some(Duration::ZERO),
         "the delay of a busy machine is no stall"
     );
-    for stall_ms in [700, 1000, 5000] {
+    for stall_ms in [950, 1500, 5000] {
         let suspicion_delay =
             suspicion_delay_after_stall(Duration::from_millis(stall_ms)).expect("the leader suspects n2 in the end");
         assert!(
@@ -566,8 +570,8 @@ fn a_daemon_that_has_just_started_is_no_witness_against_a_node() {
     let suspects_n2 = |listened_for: Duration| {
         let mut leader = start_node("n1", "a", three_node_state());
         let mut effects = Vec::new();
-        for poll in 1..=16 {
-            let now = START + MAX_HEARTBEAT_POLL_INTERVAL * poll;
+        for poll in 1..=8 {
+            let now = START + default_poll_interval() * poll;
             let mut contacts = contacts_with_silent_n2(Duration::from_secs(10), 5, None);
             contacts.peers.get_mut("n3").unwrap().reports.insert("n2".into(), (None, listened_for));
             effects.extend(leader.step(now, 0, NodeEvent::Contacts(contacts)));
