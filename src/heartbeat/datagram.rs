@@ -14,6 +14,7 @@
 use hafen_model::{BootId, Incarnation, NodeId};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 /// The maximum size of a heartbeat datagram. It fits into an Ethernet frame together with the headers of IPv6 and a
 /// tunnel. A larger datagram would be fragmented, and one lost fragment would lose the whole heartbeat.
@@ -254,8 +255,7 @@ fn append_encoded(bytes: &mut Vec<u8>, value: &impl Serialize) {
 
 fn to_wire(incarnation: &Incarnation) -> WireIncarnation {
     let (text, machine_number) = incarnation.boot.split_machine_number();
-    let uuid = u128::from_str_radix(&text.replace('-', ""), 16).ok().filter(|uuid| uuid_text(*uuid) == text);
-    let boot = match uuid {
+    let boot = match parse_uuid(text) {
         Some(uuid) if incarnation.boot.as_str() == text => WireBootId::Uuid(uuid),
         Some(uuid) if BootId::new(text).with_machine_number(machine_number) == incarnation.boot => {
             WireBootId::Numbered(uuid, machine_number)
@@ -274,9 +274,14 @@ fn from_wire(incarnation: WireIncarnation) -> Incarnation {
     Incarnation { boot, counter: incarnation.counter }
 }
 
+/// Reads only the spelling that [`uuid_text`] writes, so that the receiver gets the same boot id.
+fn parse_uuid(text: &str) -> Option<u128> {
+    let uuid = Uuid::try_parse(text).ok()?.as_u128();
+    (uuid_text(uuid) == text).then_some(uuid)
+}
+
 fn uuid_text(uuid: u128) -> String {
-    let hex = format!("{uuid:032x}");
-    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+    Uuid::from_u128(uuid).hyphenated().encode_lower(&mut Uuid::encode_buffer()).to_owned()
 }
 
 #[cfg(test)]
