@@ -9,8 +9,8 @@
 
 use crate::{GuestResult, Work};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::spec::guest::Guest;
 use hafen_model::spec::guest::backup::{INCOMPLETE_BACKUP_SUFFIX, is_backup_name};
+use hafen_model::spec::guest::{Guest, SizeMib};
 use hafen_state::{Backup, GuestReport, State};
 use std::time::Duration;
 
@@ -27,13 +27,16 @@ pub trait BackupHost {
     /// After an error the guest may still be frozen, or freeze later.
     fn freeze(&self, guest: &Guest) -> GuestResult;
     /// Succeeds only if the guest is certainly not frozen.
-    fn thaw(&self, guest: &Guest) -> GuestResult;
-    /// Creates the directory of an incomplete backup, and remembers it as this host's job.
-    fn prepare_job(&self, path: &str) -> GuestResult;
-    fn begin_job(&self, guest: &Guest, path: &str, is_frozen: bool) -> GuestResult;
+    fn thaw(&self, guest: &Guest) -> GuestResult<ThawOutcome>;
+    /// Creates the directory of an incomplete backup, and remembers it as this host's job. Fails if space is short.
+    fn prepare_job(&self, guest: &Guest, path: &str) -> GuestResult;
+    fn begin_job(&self, guest: &Guest, path: &str) -> GuestResult;
+    /// Remembers that the guest was frozen when the job began.
+    fn mark_job_as_frozen(&self) -> GuestResult;
     /// The path of this host's job, from [`Self::prepare_job`] until [`Self::end_job`].
     fn job_path(&self) -> GuestResult<Option<String>>;
-    fn job_progress(&self, guest: &Guest) -> GuestResult<BackupProgress>;
+    /// Aborts a job that is about to fill its storage.
+    fn job_progress(&self, guest: &Guest, path: &str) -> GuestResult<BackupProgress>;
     /// Syncs a completed backup, and gives it its final name. This may be repeated.
     fn publish(&self, path: &str) -> GuestResult;
     /// Aborts the job if it still runs, deletes its files unless they were published, and forgets it.
@@ -41,6 +44,13 @@ pub trait BackupHost {
     /// The names of the complete and incomplete backups that this cluster has made in a guest's directory.
     fn list(&self, directory: &str) -> GuestResult<Vec<String>>;
     fn delete(&self, path: &str) -> GuestResult;
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ThawOutcome {
+    Thawed,
+    /// The thaw failed, but the guest is not frozen. Windows ends a freeze by itself after 10 s, and says so only now.
+    FoundNotFrozen,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +64,8 @@ pub enum BackupProgress {
 pub enum BackupError {
     #[error("libvirt's job has failed; check the free space in the directory")]
     JobFailed,
+    #[error("its directory has {free} free, but must have {needed}; delete older backups, or add space")]
+    NotEnoughSpace { free: SizeMib, needed: SizeMib },
     #[error("it was interrupted, or its result was lost in a restart of hafen or libvirt")]
     OutcomeUnknown,
 }
@@ -111,26 +123,29 @@ impl Work<'_> {
         for name in host.list(directory)?.iter().filter(|name| name.ends_with(INCOMPLETE_BACKUP_SUFFIX)) {
             host.delete(&format!("{directory}/{name}"))?;
         }
-        host.prepare_job(path)?;
+        host.prepare_job(guest, path)?;
         // A guest that does not freeze is backed up anyway, as one without an agent is.
         let is_frozen = will_freeze && host.freeze(guest).is_ok();
-        let result = host.begin_job(guest, path, is_frozen);
-        if will_freeze {
-            // The next reconciliation thaws the guest until that succeeds.
-            self.thaw(host, guest).ok();
+        let result = host.begin_job(guest, path);
+        // The next reconciliation thaws the guest until that succeeds.
+        let thaw_outcome = if will_freeze { self.thaw(host, guest).ok() } else { None };
+        result?;
+        if is_frozen && thaw_outcome == Some(ThawOutcome::Thawed) {
+            host.mark_job_as_frozen()?;
         }
-        result
+        Ok(())
     }
 
-    fn thaw(&self, host: &dyn BackupHost, guest: &Guest) -> GuestResult {
-        host.thaw(guest)?;
-        self.report_guest(GuestReport::Thawed)
+    fn thaw(&self, host: &dyn BackupHost, guest: &Guest) -> GuestResult<ThawOutcome> {
+        let outcome = host.thaw(guest)?;
+        self.report_guest(GuestReport::Thawed)?;
+        Ok(outcome)
     }
 
     fn watch_backup(&self, host: &dyn BackupHost, guest: &Guest, backup: &Backup) -> GuestResult {
         let Backup { path, started_ms, .. } = backup.clone();
         let progress = if host.job_path()?.as_ref() == Some(&path) {
-            host.job_progress(guest)?
+            host.job_progress(guest, &path)?
         } else {
             BackupProgress::Failed(BackupError::OutcomeUnknown)
         };

@@ -26,7 +26,7 @@ mod lifecycle;
 mod migration;
 mod reconcile;
 
-pub use backup::{BackupError, BackupHost, BackupProgress};
+pub use backup::{BackupError, BackupHost, BackupProgress, ThawOutcome};
 pub use drbd::DrbdFencePeerVerdict;
 pub use error::{DiskError, DiskReportError, GuestError, GuestResult, MigrationError, PeerRefusal};
 pub use host::{

@@ -3,14 +3,14 @@
 //! The directory of backups is often on NFS. It is touched only by programs, because those can be given up when its
 //! server hangs, while a thread would hold the guest's lock for ever.
 
-use super::drives::{Drive, list_drives};
+use super::drives::{Drive, capacity_in_bytes, list_drives};
 use super::libvirt::VIRSH;
 use super::{
-    HostError, HostResult, LocalGuestHost, guest_agent, processes, read_if_exists, remove_if_exists, run_for_stdout,
-    run_read_only_command,
+    HostError, HostResult, LocalGuestHost, free_space, guest_agent, processes, read_if_exists, remove_if_exists,
+    run_for_stdout, run_read_only_command,
 };
 use crate::command::CommandFailure;
-use hafen_guest::{BackupError, BackupHost, BackupProgress, GuestHost, GuestResult};
+use hafen_guest::{BackupError, BackupHost, BackupProgress, GuestHost, GuestResult, ThawOutcome};
 use hafen_model::spec::guest::Guest;
 use hafen_model::spec::guest::backup::INCOMPLETE_BACKUP_SUFFIX;
 use quick_xml::escape::escape;
@@ -21,7 +21,7 @@ use std::time::{Duration, SystemTime};
 const JOB_FILE: &str = "backup";
 /// This state file exists once libvirt has begun the job. Before that, libvirt's last result is that of another job.
 const BEGUN_FILE: &str = "backup.begun";
-/// The content of [`BEGUN_FILE`] if the guest was frozen.
+/// The content of [`BEGUN_FILE`] if the guest was frozen when the job began.
 const FROZEN_TEXT: &str = "frozen";
 const JOB_XML_FILE: &str = "backup.xml";
 
@@ -54,6 +54,11 @@ impl JobStatistics {
         self.field("operation") == Some(JOB_OPERATION_BACKUP)
     }
 
+    /// libvirt leaves this out until it knows the size of the job.
+    fn bytes_to_copy(&self) -> Option<u64> {
+        self.field("disk_remaining")?.parse().ok()
+    }
+
     fn outcome(&self) -> Result<(), BackupError> {
         if !self.is_backup() {
             return Err(BackupError::OutcomeUnknown);
@@ -81,10 +86,19 @@ pub(super) fn is_directory(path: &str) -> HostResult<bool> {
     }
 }
 
+/// Storage that does not answer passes, because the job may still complete.
+fn check_free_space(directory: &str, bytes_to_copy: u64) -> Result<(), BackupError> {
+    let needed = free_space::needed_by_backup(bytes_to_copy);
+    match free_space::of_directory(directory) {
+        Some(free) if free < needed => Err(BackupError::NotEnoughSpace { free, needed }),
+        Some(_) | None => Ok(()),
+    }
+}
+
 /// The description of a job that writes each writable disk to a qcow2 file in `directory`.
 fn job_xml(guest: &Guest, drives: &[Drive], directory: &str) -> HostResult<String> {
     let mut disks = String::new();
-    for drive in drives.iter().filter(|drive| !drive.is_cdrom && !drive.is_read_only) {
+    for drive in drives.iter().filter(|drive| drive.is_writable) {
         let name = match &drive.serial {
             Some(serial) if !guest.has_custom_domain => serial,
             Some(_) | None => &drive.target,
@@ -156,41 +170,57 @@ impl BackupHost for LocalGuestHost {
         Ok(guest_agent::freeze(guest)?)
     }
 
-    fn thaw(&self, guest: &Guest) -> GuestResult {
+    fn thaw(&self, guest: &Guest) -> GuestResult<ThawOutcome> {
         Ok(guest_agent::thaw(guest)?)
     }
 
-    fn prepare_job(&self, path: &str) -> GuestResult {
+    fn prepare_job(&self, guest: &Guest, path: &str) -> GuestResult {
         let guest_dir = Path::new(path).parent().unwrap_or(Path::new("/"));
         let backups_dir = guest_dir.parent().unwrap_or(Path::new("/")).to_string_lossy();
         // If hafen created this directory, backups would fill the root file system while their storage is not mounted.
         if !is_directory(&backups_dir)? {
             return Err(HostError::BackupDirectoryMissing(backups_dir.into_owned()).into());
         }
+        let mut bytes_to_copy = 0;
+        for drive in list_drives(guest)?.iter().filter(|drive| drive.is_writable) {
+            bytes_to_copy += capacity_in_bytes(guest, drive)?;
+        }
         remove_if_exists(self.state_file(BEGUN_FILE))?;
         self.write_state_file(JOB_FILE, path)?;
         // QEMU must be able to enter both directories. libvirt lets nobody else read the files.
         let directory = incomplete_path(path);
         self.run_with_journal_entry(&["mkdir", "--parents", "--mode", "711", &guest_dir.to_string_lossy()])?;
+        check_free_space(&guest_dir.to_string_lossy(), bytes_to_copy).map_err(HostError::Backup)?;
         self.run_with_journal_entry(&["mkdir", "--mode", "711", &directory])?;
         Ok(self.run_with_journal_entry(&["touch", &format!("{directory}/{}", self.backup_marker_name())])?)
     }
 
-    fn begin_job(&self, guest: &Guest, path: &str, is_frozen: bool) -> GuestResult {
+    fn begin_job(&self, guest: &Guest, path: &str) -> GuestResult {
         self.write_state_file(JOB_XML_FILE, &job_xml(guest, &list_drives(guest)?, &incomplete_path(path))?)?;
         self.virsh(&["backup-begin", &guest.uuid, &self.state_file(JOB_XML_FILE).to_string_lossy()])?;
-        Ok(self.write_state_file(BEGUN_FILE, if is_frozen { FROZEN_TEXT } else { "" })?)
+        Ok(self.write_state_file(BEGUN_FILE, "")?)
+    }
+
+    fn mark_job_as_frozen(&self) -> GuestResult {
+        Ok(self.write_state_file(BEGUN_FILE, FROZEN_TEXT)?)
     }
 
     fn job_path(&self) -> GuestResult<Option<String>> {
         Ok(read_if_exists(self.state_file(JOB_FILE))?)
     }
 
-    fn job_progress(&self, guest: &Guest) -> GuestResult<BackupProgress> {
+    fn job_progress(&self, guest: &Guest, path: &str) -> GuestResult<BackupProgress> {
         let Some(begun_text) = read_if_exists(self.state_file(BEGUN_FILE))? else {
             return Ok(BackupProgress::Failed(BackupError::OutcomeUnknown));
         };
-        if JobStatistics::of_running_job(guest)?.is_backup() {
+        let running_job = JobStatistics::of_running_job(guest)?;
+        if running_job.is_backup() {
+            if let Some(bytes_to_copy) = running_job.bytes_to_copy()
+                && let Err(error) = check_free_space(&incomplete_path(path), bytes_to_copy)
+            {
+                self.abort_running_backup(guest)?;
+                return Ok(BackupProgress::Failed(error));
+            }
             return Ok(BackupProgress::Running);
         }
         Ok(match JobStatistics::of_last_job(guest)?.outcome() {

@@ -1,7 +1,7 @@
 //! The drives of a running guest: lists them, resizes them, and changes their media.
 
-use super::libvirt::virsh_on_guest;
-use super::{HostError, HostResult, LocalGuestHost};
+use super::libvirt::{VIRSH, virsh_on_guest};
+use super::{HostError, HostResult, LocalGuestHost, run_read_only_command};
 use hafen_guest::GuestVolume;
 use hafen_model::spec::guest::{CD_DRIVE_NAMES, DiskImage, Guest, SizeMib};
 use roxmltree::{Document, Node};
@@ -14,8 +14,8 @@ pub(super) struct Drive {
     pub source: String,
     /// The name of the disk, if hafen has generated the domain.
     pub serial: Option<String>,
-    pub is_cdrom: bool,
-    pub is_read_only: bool,
+    /// Whether the guest can store data in it.
+    pub is_writable: bool,
 }
 
 pub(super) fn list_drives(guest: &Guest) -> HostResult<Vec<Drive>> {
@@ -24,15 +24,29 @@ pub(super) fn list_drives(guest: &Guest) -> HostResult<Vec<Drive>> {
     Ok(drives_of(&domain))
 }
 
+/// The size of a drive as the guest sees it.
+pub(super) fn capacity_in_bytes(guest: &Guest, drive: &Drive) -> HostResult<u64> {
+    let text = run_read_only_command(&[&VIRSH[..], &["domblkinfo", &guest.uuid, &drive.target]].concat())?;
+    let capacity = text.lines().find_map(|line| line.strip_prefix("Capacity:")?.trim().parse().ok());
+    capacity.ok_or(HostError::NoSizeInOutput { program: "virsh domblkinfo" })
+}
+
 pub(super) fn drives_of(domain: &Document<'_>) -> Vec<Drive> {
     let mut drives = Vec::new();
-    for node in domain.descendants().filter(|node| node.has_tag_name("disk")) {
+    // The `<metadata>` of other tools may contain elements with the same name.
+    let Some(devices) = child(domain.root_element(), "devices") else { return drives };
+    for node in devices.children().filter(|node| node.has_tag_name("disk")) {
+        let source = child_attribute(node, "source", &["file", "dev", "name"]);
+        let has_writable_medium = match node.attribute("device") {
+            Some("cdrom") => false,
+            Some("floppy") => !source.is_empty(),
+            Some(_) | None => true,
+        };
         drives.push(Drive {
             target: child_attribute(node, "target", &["dev"]),
-            source: child_attribute(node, "source", &["file", "dev", "name"]),
+            source,
             serial: child(node, "serial").and_then(|serial| serial.text()).map(str::to_owned),
-            is_cdrom: node.attribute("device") == Some("cdrom"),
-            is_read_only: child(node, "readonly").is_some(),
+            is_writable: has_writable_medium && child(node, "readonly").is_none(),
         });
     }
     drives
@@ -54,9 +68,7 @@ pub(super) fn has_only_manifest_disks(guest: &Guest) -> HostResult<bool> {
         return Ok(true);
     }
     let declared_paths: Vec<String> = guest.disks.iter().map(|(id, disk)| disk.location.source_path(id)).collect();
-    Ok(list_drives(guest)?
-        .iter()
-        .all(|drive| drive.is_cdrom || drive.is_read_only || declared_paths.contains(&drive.source)))
+    Ok(list_drives(guest)?.iter().all(|drive| !drive.is_writable || declared_paths.contains(&drive.source)))
 }
 
 impl LocalGuestHost {
@@ -81,5 +93,24 @@ impl LocalGuestHost {
             self.virsh(&[&["change-media", &guest.uuid, name, "--live", "--force"], change].concat())?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_devices_with_a_writable_medium_are_writable_drives() {
+        let xml = "<domain><metadata><nova:disk xmlns:nova='urn:nova'>20</nova:disk></metadata><devices>\
+                   <disk device='disk'><source file='/a'/><target dev='vda'/></disk>\
+                   <disk device='disk'><source pool='p' volume='v'/><target dev='vdb'/></disk>\
+                   <disk device='disk'><source file='/seed'/><target dev='vdc'/><readonly/></disk>\
+                   <disk device='cdrom'><source file='/a.iso'/><target dev='sda'/></disk>\
+                   <disk device='floppy'><target dev='fda'/></disk>\
+                   <disk device='floppy'><source file='/b'/><target dev='fdb'/></disk></devices></domain>";
+        let mut drives = drives_of(&Document::parse(xml).unwrap());
+        drives.retain(|drive| drive.is_writable);
+        assert_eq!(drives.iter().map(|drive| drive.target.as_str()).collect::<Vec<_>>(), ["vda", "vdb", "fdb"]);
     }
 }

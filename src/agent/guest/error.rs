@@ -1,7 +1,7 @@
 //! Why an operation of this host on a guest failed. A message includes its cause, because it is stored as one line.
 
 use crate::command::CommandFailure;
-use hafen_guest::{GuestError, MigrationError};
+use hafen_guest::{BackupError, GuestError, MigrationError};
 use hafen_model::NodeId;
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use std::io;
@@ -58,6 +58,8 @@ pub enum HostError {
     DomainHasSavedState { guest: String },
 
     // Errors of backups.
+    #[error(transparent)]
+    Backup(BackupError),
     #[error("the directory {0} does not exist; create it, or mount its storage")]
     BackupDirectoryMissing(String),
     #[error("the guest has no disk that it can write to")]

@@ -4,6 +4,7 @@
 use super::libvirt::{VIRSH, virsh_on_guest};
 use super::{HostError, HostResult, run_for_output};
 use crate::command::{self, block_on};
+use hafen_guest::ThawOutcome;
 use hafen_model::spec::guest::Guest;
 use hafen_state::MAX_GUEST_ADDRESSES;
 use roxmltree::Document;
@@ -45,9 +46,13 @@ pub(super) fn freeze(guest: &Guest) -> HostResult {
     call(guest, &["domfsfreeze"], FREEZE_TIMEOUT).map(drop)
 }
 
-pub(super) fn thaw(guest: &Guest) -> HostResult {
+pub(super) fn thaw(guest: &Guest) -> HostResult<ThawOutcome> {
+    if call(guest, &["domfsthaw"], QUERY_TIMEOUT).is_ok() {
+        return Ok(ThawOutcome::Thawed);
+    }
     // An agent may be forbidden to freeze and to thaw. It tells the time only while the guest is not frozen.
-    call(guest, &["domfsthaw"], QUERY_TIMEOUT).or_else(|_| call(guest, &["domtime"], QUERY_TIMEOUT)).map(drop)
+    call(guest, &["domtime"], QUERY_TIMEOUT)?;
+    Ok(ThawOutcome::FoundNotFrozen)
 }
 
 /// The addresses of the guest's network cards. Fails if it has no agent.

@@ -9,6 +9,7 @@ mod definitions;
 mod drbd;
 mod drives;
 mod error;
+mod free_space;
 pub mod guest_agent;
 pub mod host_check;
 mod images;

@@ -29,7 +29,7 @@ fn writable_paths(guest: &Guest) -> HostResult<Vec<String>> {
     let domain = Document::parse(&xml).map_err(HostError::InvalidDomainXml)?;
     let mut paths = Vec::new();
     for drive in drives::drives_of(&domain) {
-        if !drive.is_read_only {
+        if drive.is_writable {
             paths.push(drive.source);
         }
     }

@@ -5,7 +5,7 @@ use super::libvirt::SimLibvirtRequest;
 use super::tasks::GuestTaskReplay;
 use crate::check::Invariant;
 use crate::world::Sim;
-use hafen_guest::{BackupError, BackupHost, BackupProgress, GuestResult};
+use hafen_guest::{BackupError, BackupHost, BackupProgress, GuestResult, ThawOutcome};
 use hafen_model::spec::guest::Guest;
 use hafen_model::spec::guest::backup::INCOMPLETE_BACKUP_SUFFIX;
 use std::collections::BTreeMap;
@@ -17,6 +17,7 @@ const JOB_DURATION_MS: u64 = 2_500;
 pub(super) struct HostBackup {
     path: String,
     has_begun: bool,
+    was_frozen: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -24,6 +25,8 @@ pub(super) struct SharedBackups {
     /// For the path of each directory, whether its files have all data.
     pub directories: BTreeMap<String, bool>,
     pub is_guest_frozen: bool,
+    /// Whether a freeze ends by itself before the job begins, as a slow one does on Windows.
+    pub does_freeze_lapse: bool,
     /// Whether the next job fails, as on a full disk.
     pub fails_next_job: bool,
 }
@@ -61,7 +64,7 @@ impl Sim {
             .directories
             .entry(incomplete_path(&backup.path))
             .and_modify(|has_all_data| *has_all_data = true);
-        BackupProgress::Completed { was_frozen: true }
+        BackupProgress::Completed { was_frozen: backup.was_frozen }
     }
 
     fn publish_backup(&mut self, host: usize, path: &str) {
@@ -99,22 +102,34 @@ impl BackupHost for GuestTaskReplay<'_> {
         self.sleep(300)
     }
 
-    fn thaw(&self, _: &Guest) -> GuestResult {
-        self.set_frozen(false)
+    fn thaw(&self, _: &Guest) -> GuestResult<ThawOutcome> {
+        self.set_frozen(false)?;
+        let does_freeze_lapse = self.query(|sim| sim.guests.backups.does_freeze_lapse)?;
+        Ok(if does_freeze_lapse { ThawOutcome::FoundNotFrozen } else { ThawOutcome::Thawed })
     }
 
-    fn prepare_job(&self, path: &str) -> GuestResult {
+    fn prepare_job(&self, _: &Guest, path: &str) -> GuestResult {
         self.perform(|sim| {
-            sim.hypervisor_mut(self.host).backup = Some(HostBackup { path: path.to_owned(), has_begun: false });
+            sim.hypervisor_mut(self.host).backup =
+                Some(HostBackup { path: path.to_owned(), has_begun: false, was_frozen: false });
             sim.guests.backups.directories.insert(incomplete_path(path), false);
         })
     }
 
-    fn begin_job(&self, _: &Guest, path: &str, _: bool) -> GuestResult {
+    fn begin_job(&self, _: &Guest, path: &str) -> GuestResult {
         self.call_libvirt(SimLibvirtRequest::Query)?;
         self.perform(|sim| {
             sim.set_backup_job_end(self.host, Some(sim.now_ms + JOB_DURATION_MS));
-            sim.hypervisor_mut(self.host).backup = Some(HostBackup { path: path.to_owned(), has_begun: true });
+            sim.hypervisor_mut(self.host).backup =
+                Some(HostBackup { path: path.to_owned(), has_begun: true, was_frozen: false });
+        })
+    }
+
+    fn mark_job_as_frozen(&self) -> GuestResult {
+        self.perform(|sim| {
+            if let Some(backup) = &mut sim.hypervisor_mut(self.host).backup {
+                backup.was_frozen = true;
+            }
         })
     }
 
@@ -122,7 +137,7 @@ impl BackupHost for GuestTaskReplay<'_> {
         self.query(|sim| sim.hypervisor_mut(self.host).backup.as_ref().map(|backup| backup.path.clone()))
     }
 
-    fn job_progress(&self, _: &Guest) -> GuestResult<BackupProgress> {
+    fn job_progress(&self, _: &Guest, _: &str) -> GuestResult<BackupProgress> {
         self.call_libvirt(SimLibvirtRequest::Query)?;
         self.perform(|sim| sim.backup_progress(self.host))
     }

@@ -263,6 +263,18 @@ fn a_backup_is_finished_in_maintenance() {
 }
 
 #[test]
+fn a_backup_counts_as_frozen_only_if_the_freeze_has_lasted() {
+    for does_freeze_lapse in [false, true] {
+        let mut sim = sim_with_backup_policy();
+        sim.guests.backups.does_freeze_lapse = does_freeze_lapse;
+        request_backup(&mut sim);
+        finish_backup(&mut sim, "a backup without faults");
+        let last_backup = sim.newest_state().guest_record(&guest_id()).unwrap().last_backup.clone();
+        assert_eq!(last_backup.unwrap().was_frozen, !does_freeze_lapse);
+    }
+}
+
+#[test]
 fn an_aborted_backup_does_not_hide_a_failed_one() {
     let mut sim = sim_with_backup_policy();
     sim.guests.backups.fails_next_job = true;
