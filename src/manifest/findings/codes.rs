@@ -357,6 +357,8 @@ codes! {
         "libvirt runs the guest as its `domain` says, but the cluster places, moves and protects it as its document says. If they differ, a failover can exhaust a host's memory, or two guests can open one disk."
     IgnoredUserData = 1010 Warning "user data that cloud-init ignores"
         "cloud-init recognises user data by their first line, and gives `password` only to the image's default user. It skips anything else with a line in the guest's log, and nobody may be able to log in and read that."
+    GatewayOutsideNetwork = 1011 Warning "a gateway outside of the guest's network"
+        "A guest reaches its gateway directly. If that is outside of its network, the cloud-init of Debian 12 sets no default route. Newer versions assume that the gateway is on the same link, as some hosting providers have it."
 }
 
 impl fmt::Display for Code {

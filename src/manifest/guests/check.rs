@@ -80,11 +80,11 @@ pub fn check_spec(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) 
         for (index, card) in raw.networks.iter().flatten().enumerate() {
             // A VLAN is a network of its own, in which an address may be used again.
             if card.vlan.is_none()
-                && let Some(address) = card.address.as_ref().and_then(|text| parse_address_with_prefix(&text.0))
-                && let Some(owner) = owner_by_address.get(&address)
+                && let Some(network) = card.address.as_ref().and_then(|text| parse_address_with_prefix(&text.0))
+                && let Some(owner) = owner_by_address.get(&network.addr())
             {
                 let span = doc.span(&["networks", &index.to_string(), "address"]);
-                let message = format!("{address} is an address of {owner}");
+                let message = format!("{} is an address of {owner}", network.addr());
                 let help = "give the guest an address of its own".to_owned();
                 report.add(Code::DuplicateGuestId, doc.file, span, message, Some(help));
             }

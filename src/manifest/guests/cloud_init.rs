@@ -7,7 +7,9 @@ use super::GuestDocument;
 use super::check::GuestChecker;
 use crate::findings::Code;
 use crate::schema::guest::{RawLogin, RawNetwork};
+use crate::yaml::tree::SourceSpan;
 use base64::Engine;
+use ipnet::IpNet;
 use serde_json::{Value, json};
 use std::net::IpAddr;
 
@@ -58,7 +60,7 @@ pub(super) fn network_config(guest: &GuestDocument<'_>) -> Option<String> {
 
 fn subnet(card: &RawNetwork) -> Value {
     let Some(address) = &card.address else { return json!({ "type": "dhcp4" }) };
-    let is_ipv6 = parse_address_with_prefix(&address.0).is_some_and(|address| address.is_ipv6());
+    let is_ipv6 = parse_address_with_prefix(&address.0).is_some_and(|network| network.addr().is_ipv6());
     let mut subnet = json!({ "type": if is_ipv6 { "static6" } else { "static" }, "address": address.0 });
     if let Some(gateway) = &card.gateway {
         subnet["gateway"] = gateway.0.as_str().into();
@@ -76,10 +78,10 @@ pub(super) fn is_template_for_cloud_init(user_data: &str) -> bool {
     user_data.starts_with(JINJA_HEADER) && !has_raw_block
 }
 
-/// The address in a text such as `192.0.2.50/24`.
-pub(super) fn parse_address_with_prefix(text: &str) -> Option<IpAddr> {
+/// Reads a text such as `192.0.2.50/24`.
+pub(super) fn parse_address_with_prefix(text: &str) -> Option<IpNet> {
     let (address, prefix) = crate::address::parse_cidr(text)?;
-    prefix.map(|_| address)
+    IpNet::new(address, prefix?).ok()
 }
 
 fn is_user_name(text: &str) -> bool {
@@ -122,6 +124,19 @@ impl GuestChecker<'_, '_> {
         }
     }
 
+    fn check_gateway(&mut self, text: &str, network: IpNet, span: SourceSpan) {
+        let is_ipv4 = network.addr().is_ipv4();
+        let Some(gateway) = text.parse::<IpAddr>().ok().filter(|gateway| gateway.is_ipv4() == is_ipv4) else {
+            let message = format!("this is not an {} address", if is_ipv4 { "IPv4" } else { "IPv6" });
+            return self.add(Code::WrongType, span, message, "write the router's address without a prefix");
+        };
+        let is_link_local = matches!(gateway, IpAddr::V6(gateway) if gateway.is_unicast_link_local());
+        if !network.contains(&gateway) && !is_link_local {
+            let message = format!("{gateway} is not in the guest's network {}", network.trunc());
+            self.add(Code::GatewayOutsideNetwork, span, message, "check the gateway, and the prefix of `address`");
+        }
+    }
+
     pub(super) fn check_addresses(&mut self, index: usize, card: &RawNetwork) {
         let doc = self.doc;
         let index = index.to_string();
@@ -134,16 +149,13 @@ impl GuestChecker<'_, '_> {
             }
             return;
         };
-        let Some(address) = parse_address_with_prefix(&address_text.0) else {
+        let Some(network) = parse_address_with_prefix(&address_text.0) else {
             let message = "this is not an IP address with the length of its prefix";
             return self.add(Code::WrongType, span_of("address"), message, "write it like `192.0.2.50/24`");
         };
-        self.check_address_unique(card, address, span_of("address"));
-        if let Some(gateway) = &card.gateway
-            && !gateway.0.parse::<IpAddr>().is_ok_and(|gateway| gateway.is_ipv4() == address.is_ipv4())
-        {
-            let message = format!("this is not an {} address", if address.is_ipv4() { "IPv4" } else { "IPv6" });
-            self.add(Code::WrongType, span_of("gateway"), message, "write the router's address without a prefix");
+        self.check_address_unique(card, network.addr(), span_of("address"));
+        if let Some(gateway) = &card.gateway {
+            self.check_gateway(&gateway.0, network, span_of("gateway"));
         }
         for (server_index, server) in card.dns.iter().flatten().enumerate() {
             if server.0.parse::<IpAddr>().is_err() {

@@ -22,7 +22,18 @@ pub(super) fn check(doc: &ManifestDoc, guest: &GuestDocument<'_>, files: &[&Sour
     let Some((file, text)) = super::read_template(files, doc.span(&["domain"]).file_index_or(doc.file), path) else {
         return;
     };
-    let Ok(xml) = Document::parse(&text) else { return };
+    let xml = match Document::parse(&text) {
+        Ok(xml) => xml,
+        // libvirt's parser reads a DTD.
+        Err(error) if has_jinja(&text) || error == roxmltree::Error::DtdDetected => return,
+        Err(error) => {
+            let column = error.pos().col as usize;
+            let span = SourceSpan::in_line(error.pos().row as usize, column..column + 1);
+            let message = format!("this is not well-formed XML, so {} cannot start: {error}", guest.name);
+            let help = "write one `<domain>`, as `virsh dumpxml` prints it".to_owned();
+            return report.add(Code::DomainDiffersFromDocument, file, span, message, Some(help));
+        }
+    };
     let domain = xml.root_element();
     let mut mismatches = Vec::new();
     mismatches.extend(memory_mismatch(guest, domain));
@@ -39,7 +50,7 @@ pub(super) fn check(doc: &ManifestDoc, guest: &GuestDocument<'_>, files: &[&Sour
 }
 
 fn has_jinja(text: &str) -> bool {
-    text.contains("{{") || text.contains("{%")
+    text.contains("{{") || text.contains("{%") || text.contains("{#")
 }
 
 fn child<'a, 'input>(parent: Node<'a, 'input>, name: &str) -> Option<Node<'a, 'input>> {

@@ -18,6 +18,8 @@ fn manifest_files(guests: &[(&str, &str)]) -> Vec<SourceFile> {
         ("own-jinja.j2", "## template: jinja\n#cloud-config\nhostname: {{ v1.local_hostname }}\n".to_owned()),
         ("password.j2", "#cloud-config\npassword: x\n".to_owned()),
         ("pool.xml.j2", "<domain><disk><source pool='default' volume='root'/></disk></domain>".to_owned()),
+        ("unclosed.xml", "<domain><name>shop</domain>".to_owned()),
+        ("unclosed.xml.j2", "{% if true %}<domain>{% else %}<domain>{% endif %}</domain>".to_owned()),
         ("shop.xml.j2", CUSTOM_DOMAIN.to_owned()),
     ];
     texts.map(|(path, text)| SourceFile { path: path.into(), bytes: text.into_bytes() }).into()
@@ -287,13 +289,17 @@ fn a_custom_domain_is_compared_with_its_document() {
 }
 
 #[test]
-fn what_a_template_would_hide_gets_a_warning() {
+fn what_only_a_start_would_show_gets_a_warning() {
     let with_login = format!("cloudInit: password.j2, login: {{ user: admin, sshKeys: [{SSH_KEY}] }}");
     for (fields, expected_message, is_expected) in [
         (with_login.as_str(), "which `login` replaces", true),
         ("cloudInit: password.j2", "which `login` replaces", false),
         ("domain: pool.xml.j2", "named by its pool", true),
         ("domain: pool.xml.j2, disks: { root: { device: /srv/root } }", "does not use the disk", false),
+        ("domain: unclosed.xml", "not well-formed", true),
+        ("domain: unclosed.xml.j2", "not well-formed", false),
+        ("networks: [{ bridge: a, address: '2001:db8::5/64', gateway: '2001:db9::1' }]", "not in the guest's", true),
+        ("networks: [{ bridge: a, address: '2001:db8::5/64', gateway: 'fe80::1' }]", "not in the guest's", false),
     ] {
         let files = manifest_files(&[("shop", &format!("memory: 1GiB, {fields}"))]);
         let findings = load(&files, &AgentCatalogue::default()).diagnostics;

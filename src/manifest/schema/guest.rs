@@ -116,7 +116,8 @@ documents! {
         /// The MAC address, in quotes. By default it is derived from the names of the cluster, the guest and the
         /// bridge.
         mac: Option<RawString>,
-        /// The VLAN ID of the card's bridge port. Needs libvirt 11; with an older one, use a bridge for each VLAN.
+        /// The VLAN ID of the card's bridge port. Needs libvirt 11 and a bridge with VLAN filtering; otherwise use a bridge
+        /// for each VLAN.
         #[schemars(range(min = 1, max = 4094))]
         vlan: Option<u16>,
         /// The fixed address that cloud-init gives the card, such as `192.0.2.50/24`. By default the card uses DHCP.
