@@ -60,6 +60,10 @@ fn describe_fault(node: &NodeId, fault: &HostFault) -> String {
         HostFault::NoBridge { bridge } => {
             (format!("{node} has no bridge {bridge}"), "create it in the network configuration of that host".to_owned())
         }
+        HostFault::BridgeIgnoresVlans { bridge } => (
+            format!("the bridge {bridge} of {node} ignores VLANs, so a guest with `vlan` is in the untagged network"),
+            "enable VLAN filtering for it and its uplink, or use a bridge for each VLAN".to_owned(),
+        ),
         HostFault::PathMissing { path } => {
             (format!("{node} cannot find {path}"), "create it there, or mount its storage".to_owned())
         }

@@ -86,6 +86,9 @@ pub enum HostFault {
         guest: ResourceId,
         error: String,
     },
+    BridgeIgnoresVlans {
+        bridge: String,
+    },
 }
 
 impl HostFault {
@@ -103,6 +106,7 @@ impl HostFault {
             | Self::MissingCpuFeature { .. }
             | Self::UnsupportedMachineType { .. }
             | Self::NoBridge { .. }
+            | Self::BridgeIgnoresVlans { .. }
             | Self::PathMissing { .. }
             | Self::NotWritableByRoot { .. }
             | Self::ClosedToQemu { .. }

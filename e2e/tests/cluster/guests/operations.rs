@@ -12,6 +12,8 @@ fn a_running_guest_gets_media_and_backups() {
     hosts.deploy("shop.yaml", &guest("shop", BACKUP_FIELD));
     let boot = hosts.wait_for_boot_id("shop");
     a_missing_directory_is_found_before_and_by_a_backup(&hosts);
+    no_backup_begins_that_would_fill_its_directory(&hosts);
+    a_bridge_that_ignores_vlans_is_found(&mut hosts);
     a_medium_that_cannot_be_fetched_is_found(&mut hosts);
     media_change_and_follow_a_migration(&mut hosts);
     let backup = a_backup_replaces_the_previous_one_only_when_it_is_complete(&hosts);
@@ -30,6 +32,21 @@ fn a_missing_directory_is_found_before_and_by_a_backup(hosts: &Hosts) {
     assert_contains(&status, "the last backup of shop failed");
     assert_contains(&status, "n3 cannot find /srv/shared/backups");
     assert_contains(&hosts.sh("n2", "mkdir /srv/shared/backups && hafen vm check"), "n3  ready  /srv/shared: ");
+}
+
+fn no_backup_begins_that_would_fill_its_directory(hosts: &Hosts) {
+    let host = hosts.wait_for_host("shop");
+    hosts.sh(&host, "mount -t tmpfs -o size=2m small /srv/shared/backups");
+    assert_contains(&hosts.sh(&host, "! hafen vm backup shop"), "its directory has 2MiB free, but must have 6MiB");
+    wait_for_command(&hosts.cluster, &host, "umount /srv/shared/backups");
+}
+
+fn a_bridge_that_ignores_vlans_is_found(hosts: &mut Hosts) {
+    hosts.sh("n3", "ip link add br7 type bridge");
+    let fields = format!("{BACKUP_FIELD}, networks: [{{ bridge: br7, vlan: 7 }}]");
+    hosts.manifests.insert("shop.yaml".into(), guest("shop", &fields));
+    hosts.cluster.push("n1", &hosts.manifests, "").ok();
+    assert_contains(&hosts.sh("n1", "! hafen vm check"), "the bridge br7 of n3 ignores VLANs");
 }
 
 fn a_medium_that_cannot_be_fetched_is_found(hosts: &mut Hosts) {

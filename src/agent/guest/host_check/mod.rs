@@ -7,7 +7,9 @@ pub use needs::HostNeeds;
 use super::backup::is_directory;
 use super::images::check_image_source;
 use super::libvirt::{VIRSH, remote_uri};
-use super::{HostError, HostResult, host_address, run_for_json_output, run_for_stdout, run_read_only_command};
+use super::{
+    HostError, HostResult, free_space, host_address, run_for_json_output, run_for_stdout, run_read_only_command,
+};
 use crate::ocf::SEARCH_PATH;
 use hafen_model::spec::guest::{DiskImage, SizeMib};
 use hafen_model::{Digest, NodeId, Spec};
@@ -53,6 +55,12 @@ pub fn check_host(
     for bridge in needs.bridges.iter().filter(|bridge| nix::net::if_::if_nametoindex(bridge.as_str()).is_err()) {
         report.faults.push(HostFault::NoBridge { bridge: bridge.clone() });
     }
+    for bridge in &needs.vlan_bridges {
+        let link = run_for_json_output(&["ip", "-json", "-details", "link", "show", "dev", bridge]);
+        if link.is_ok_and(|link| ignores_vlans(&link)) {
+            report.faults.push(HostFault::BridgeIgnoresVlans { bridge: bridge.clone() });
+        }
+    }
     if needs.kvm
         && let Ok(cpuinfo) = std::fs::read_to_string("/proc/cpuinfo")
     {
@@ -60,6 +68,13 @@ pub fn check_host(
     }
     check_storage(needs, failed_fetches, qemu_user, &mut report);
     report
+}
+
+/// Reads the output of `ip link`. libvirt gives a port its VLAN also on a Linux bridge that does not filter by VLAN,
+/// which leaves the guest in the untagged network.
+fn ignores_vlans(link: &serde_json::Value) -> bool {
+    let details = &link[0]["linkinfo"];
+    details["info_kind"] == "bridge" && details["info_data"]["vlan_filtering"] != 1
 }
 
 fn missing_cpu_features(needs: &HostNeeds, cpuinfo: &str) -> Vec<HostFault> {
@@ -187,7 +202,7 @@ fn check_storage(
 ) {
     for directory in &needs.directories {
         report.faults.extend(check_directory(directory, qemu_user));
-        report.free_space.extend(free_space_of_directory(directory).map(|size| (directory.clone(), size)));
+        report.free_space.extend(free_space::of_directory(directory).map(|size| (directory.clone(), size)));
     }
     for path in needs.devices.iter().filter(|path| !succeeds(&["test", "-e", path])) {
         report.faults.push(HostFault::PathMissing { path: path.clone() });
@@ -238,11 +253,6 @@ fn check_directory(directory: &str, qemu_user: Option<QemuUser>) -> Option<HostF
     (!may_enter).then_some(HostFault::ClosedToQemu { directory })
 }
 
-fn free_space_of_directory(directory: &str) -> Option<SizeMib> {
-    let output = run_for_stdout(&["df", "--block-size=1M", "--output=avail", directory]).ok()?;
-    output.split_whitespace().last()?.parse().ok().map(SizeMib)
-}
-
 fn free_space_of_volume_group(group: &str) -> Option<SizeMib> {
     let args = ["vgs", "--reportformat", "json", "--units", "b", "--nosuffix", "--options", "vg_free", group];
     let bytes: u64 = run_for_json_output(&args).ok()?["report"][0]["vg"][0]["vg_free"].as_str()?.parse().ok()?;
@@ -265,6 +275,19 @@ mod tests {
             HostNeeds { cpu_features: ["avx", "avx512f", "fma"].map(String::from).into(), ..HostNeeds::default() };
         let faults = missing_cpu_features(&needs, "model name\t: Some CPU\nflags\t\t: avx avx512fp16 fma\n");
         assert_eq!(faults, [HostFault::MissingCpuFeature { feature: "avx512f".into() }]);
+    }
+
+    #[test]
+    fn only_a_linux_bridge_without_filtering_ignores_vlans() {
+        for (details, is_ignoring) in [
+            (r#"{ "info_kind": "bridge", "info_data": { "vlan_filtering": 1 } }"#, false),
+            (r#"{ "info_kind": "bridge", "info_data": { "vlan_filtering": 0 } }"#, true),
+            (r#"{ "info_kind": "bridge", "info_data": {} }"#, true),
+            (r#"{ "info_kind": "openvswitch" }"#, false),
+        ] {
+            let link = serde_json::from_str(&format!(r#"[{{ "linkinfo": {details} }}]"#)).unwrap();
+            assert_eq!(ignores_vlans(&link), is_ignoring, "{details}");
+        }
     }
 
     #[test]

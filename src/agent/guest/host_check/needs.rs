@@ -23,6 +23,8 @@ pub struct HostNeeds {
     pub machine_types: BTreeSet<String>,
     pub programs: BTreeSet<&'static str>,
     pub bridges: BTreeSet<String>,
+    /// The bridges on which a guest has a port with a VLAN.
+    pub vlan_bridges: BTreeSet<String>,
     /// The directories in which hafen creates disks or backups.
     pub directories: BTreeSet<String>,
     pub devices: BTreeSet<String>,
@@ -110,12 +112,20 @@ impl HostNeeds {
             ("domain", "cpu") => {
                 self.host_cpu |= element.attribute("mode").is_some_and(|mode| mode.starts_with("host-"))
             }
+            // A model that the host lacks features for may be usable without them.
+            ("cpu", "model") if has_sibling(element, |node| node.attribute("policy") == Some("disable")) => {}
             ("cpu", "model") => self.cpu_models.extend(element.text().map(str::to_owned)),
             ("os", "type") => {
                 self.newest_machine_type |= element.attribute("machine") == Some("q35");
                 self.machine_types.extend(element.attribute("machine").map(str::to_owned));
             }
-            ("interface", "source") => self.bridges.extend(element.attribute("bridge").map(str::to_owned)),
+            ("interface", "source") => {
+                let bridge = element.attribute("bridge").map(str::to_owned);
+                if has_sibling(element, |node| node.has_tag_name("vlan")) {
+                    self.vlan_bridges.extend(bridge.clone());
+                }
+                self.bridges.extend(bridge);
+            }
             ("disk", "source") if element.attribute("protocol") == Some("rbd") => {
                 let disk = element.parent_element().unwrap_or(element);
                 let auth = disk.descendants().find(|node| node.has_tag_name("auth"));
@@ -130,10 +140,31 @@ impl HostNeeds {
     }
 }
 
+fn has_sibling(element: Node<'_, '_>, is_wanted: fn(Node<'_, '_>) -> bool) -> bool {
+    element.parent().is_some_and(|parent| parent.children().any(is_wanted))
+}
+
 /// Whether a path is on a file system that a resource mounts. It then exists only where that resource runs.
 fn is_mounted_by_cluster(spec: &Spec, path: &str) -> bool {
     spec.resources.values().any(|resource| {
         resource.agent.to_string().ends_with(":Filesystem")
             && resource.params.get("directory").is_some_and(|directory| Path::new(path).starts_with(directory))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cpu_model_with_disabled_features_is_not_needed_whole() {
+        for (feature, is_needed) in [("", true), ("<feature policy='disable' name='hle'/>", false)] {
+            let xml = format!("<domain><cpu><model>Skylake-Client</model>{feature}</cpu></domain>");
+            let mut needs = HostNeeds::default();
+            for element in Document::parse(&xml).unwrap().descendants() {
+                needs.add_element(element);
+            }
+            assert_eq!(needs.cpu_models.contains("Skylake-Client"), is_needed, "{xml}");
+        }
+    }
 }
