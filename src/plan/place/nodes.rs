@@ -210,7 +210,7 @@ fn classify_node<'a>(
     };
     let is_in_maintenance = is_whole_cluster_in_maintenance
         || overrides.iter().any(|override_entry| matches!(override_entry.kind, OverrideKind::Maintenance));
-    let drain_override = overrides.iter().copied().find(|override_entry| evacuates_node(&override_entry.kind));
+    let drain_override = most_urgent_evacuation(overrides);
     let spec_document = spec.nodes.get(id);
     let unavailability = match (spec_document, availability, drain_override) {
         (None, _, _) => Some(UnavailableReason::NoNodeDocument),
@@ -265,9 +265,15 @@ fn current_fence_method(
     fence_method
 }
 
-/// Whether an override removes all instances from a node.
-fn evacuates_node(kind: &OverrideKind) -> bool {
-    matches!(kind, OverrideKind::Drain | OverrideKind::Shutdown | OverrideKind::Disarm)
+/// The override that removes all instances from a node. A drain may wait for an operator, but the shutdown that often
+/// follows it may not.
+fn most_urgent_evacuation<'a>(overrides: &[&'a Override]) -> Option<&'a Override> {
+    for kind in [OverrideKind::Shutdown, OverrideKind::Disarm, OverrideKind::Drain] {
+        if let Some(override_entry) = overrides.iter().find(|override_entry| override_entry.kind == kind) {
+            return Some(override_entry);
+        }
+    }
+    None
 }
 
 /// How the manifests allow a node to be proven off.

@@ -45,7 +45,6 @@ fn only_a_shutdown_stops_an_instance_whose_failed_destination_cannot_be_fenced()
         (OverrideKind::Drain, true, false),
     ] {
         let mut cluster = cluster_with_pending_migration();
-        cluster.state.overrides.clear();
         cluster.add_override(OverrideScope::Node("n1".into()), kind.clone());
         cluster.add_claim("vm@n2", Phase::MigratingFrom, Role::Started);
         cluster.add_failure("vm@n2", FailureKind::Failed);

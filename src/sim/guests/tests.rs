@@ -82,6 +82,26 @@ fn no_failed_move_reboots_the_guest_or_fences_its_source() {
 }
 
 #[test]
+fn a_guest_that_gets_another_destination_during_its_migration_is_not_rebooted() {
+    let drain = |node: &str| Fault::Override {
+        scope: OverrideScope::Node(node.into()),
+        kind: OverrideKind::Drain,
+        duration_ms: 9_000,
+    };
+    let converged_sim = sim_with_running_guest(false);
+    for fault in [drain("n2"), Fault::Move { resource: guest_id(), host: 2 }] {
+        for delay_ms in (0..12).map(|step| step * 170) {
+            let mut sim = converged_sim.clone();
+            sim.inject_fault(drain("n1"));
+            sim.run_until(sim.now_ms + delay_ms).unwrap();
+            sim.inject_fault(fault.clone());
+            sim.run_until(sim.now_ms + 8_000).unwrap();
+            assert_eq!((sim.guests.boot_count, guest_host(&sim)), (1, Some(2)), "{fault} after {delay_ms} ms");
+        }
+    }
+}
+
+#[test]
 fn a_guest_is_not_sent_before_its_destination_has_applied_its_claim() {
     let mut sim = sim_with_running_guest(false);
     sim.inject_fault(Fault::DiskStalls { host: 1, duration_ms: 6_000 });
