@@ -47,10 +47,6 @@ pub struct PeerContact {
 /// one heartbeat interval old when it is sent and another interval older when it is read, and a datagram may be lost.
 const MAX_NORMAL_MISSED_HEARTBEATS: u32 = 4;
 
-/// Adding this to the last sequence number in a snapshot gives a heartbeat that is certainly not sent yet. Snapshots
-/// are taken four times a second, and a node sends ten heartbeats a second.
-const UNSENT_HEARTBEAT_SEQ_OFFSET: u64 = 10;
-
 impl ContactSnapshot {
     /// Builds a snapshot from the daemon's table of received heartbeats, as of the time when that table was read.
     pub fn from_table(table: &contacts::HeartbeatContacts) -> Self {
@@ -103,12 +99,6 @@ impl ContactSnapshot {
                 .peers
                 .keys()
                 .any(|other| self.voter_reports_hearing_boot(other, peer, boot, max_silence) == Some(true))
-    }
-
-    /// The sequence number of a heartbeat that this node has not sent yet. A peer that echoes it was alive after this
-    /// moment.
-    pub fn unsent_heartbeat_seq(&self) -> u64 {
-        self.last_sent_seq + UNSENT_HEARTBEAT_SEQ_OFFSET
     }
 
     /// Whether a boot of a peer has echoed this node's heartbeat with the sequence number `seq`, or a later one.

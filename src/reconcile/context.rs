@@ -3,7 +3,7 @@
 use crate::detection::DetectionChange;
 use crate::joins::JoinTracker;
 use crate::pair::quorum_loss::QuorumLossScope;
-use crate::{ContactSnapshot, ReconcilerConfig, idle_poll_interval};
+use crate::{ContactSnapshot, ProgressSnapshot, ReconcilerConfig, idle_poll_interval};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Epoch, FailureDetection, Incarnation, InstanceId, NodeId, ResourceId};
 use hafen_plan::Graph;
@@ -81,13 +81,28 @@ impl Context {
 
     /// Sets the time of a new step, and detects whether the daemon stalled since the last one.
     pub fn advance_time(&mut self, now: Duration, wall_ms: u64) {
-        if now.saturating_sub(self.now) > idle_poll_interval(self.suspect_after()) + MAX_NORMAL_POLL_DELAY {
+        if now.saturating_sub(self.now) > self.max_time_between_polls() {
             self.suspicions_paused_until = now + self.suspect_after();
-            self.heartbeat_seq_after_stall = Some(self.contacts.unsent_heartbeat_seq());
+            self.heartbeat_seq_after_stall = Some(self.unsent_heartbeat_seq());
         }
         self.now = self.now.max(now);
         self.wall_ms = wall_ms;
-        self.detection_change.take_if(|change| change.has_ended(now));
+    }
+
+    fn max_time_between_polls(&self) -> Duration {
+        idle_poll_interval(self.suspect_after()) + MAX_NORMAL_POLL_DELAY
+    }
+
+    /// The sequence number of a heartbeat that this node has not sent yet, although it may have sent some since the last
+    /// poll. A peer that echoes it was alive after this moment.
+    pub fn unsent_heartbeat_seq(&self) -> u64 {
+        let max_sent_since_poll = self.max_time_between_polls().div_duration_f64(self.heartbeat_interval()).ceil();
+        self.contacts.last_sent_seq.saturating_add(max_sent_since_poll as u64).saturating_add(1)
+    }
+
+    /// Ends a change of the detection times, unless a peer may still use the previous ones.
+    pub fn finish_detection_change(&mut self, progress: &ProgressSnapshot) {
+        self.detection_change.take_if(|change| change.has_ended(self.now, &self.state, progress));
     }
 
     pub fn set_state(&mut self, state: Arc<State>) {
@@ -97,7 +112,8 @@ impl Context {
         self.state = state;
         let next = self.configured_detection();
         if next != previous && !is_first_state {
-            self.detection_change = Some(DetectionChange::begin(previous, next, self.detection_change, self.now));
+            self.detection_change =
+                Some(DetectionChange::begin(previous, next, self.detection_change, self.now, self.state.index));
         }
     }
 

@@ -130,6 +130,7 @@ impl Node {
             self.handle_event(event);
             self.out.proposals.expire_delays();
         }
+        self.cx.finish_detection_change(self.log_progress.snapshot());
         if !self.lifecycle.has_exited() {
             self.decide();
         }

@@ -214,6 +214,10 @@ impl LogProgressTracker {
         self.snapshot_read_at = now;
     }
 
+    pub fn snapshot(&self) -> &ProgressSnapshot {
+        &self.snapshot
+    }
+
     /// Updates which nodes keep up with the log, and whether this node has lagged for so long that it counts as lost.
     pub fn update(&mut self, cx: &Context, out: &mut Output) {
         // A daemon that was stalled does not know what happened in the meantime, so all timers start again.

@@ -1,7 +1,9 @@
 //! Tests a node while a commit changes the times of failure detection.
 
+use crate::log_progress::PeerProgress;
 use crate::tests::support::{fresh_contact, node_config, state_with_target};
 use crate::*;
+use hafen_heartbeat::datagram::ReportedLogProgress;
 use hafen_model::FailureDetection;
 use hafen_state::testing::{self, TestCluster};
 
@@ -33,6 +35,13 @@ impl DetectionFixture {
         self.cluster.spec.cluster.detection = detection;
         self.cluster.state.index.0 += 1;
         self.node.step(self.now, 0, NodeEvent::Committed(Arc::new(state_with_target(&self.cluster))));
+    }
+
+    fn hear_that_n3_has_applied(&mut self, applied_index: u64) {
+        let progress = Some(ReportedLogProgress { applied_index, ..ReportedLogProgress::default() });
+        let peer = PeerProgress { boot: testing::incarnation("n3").boot, age: Duration::ZERO, progress };
+        let snapshot = ProgressSnapshot { peers: [("n3".into(), peer)].into(), majority_ack_age: None };
+        self.node.step(self.now, 0, NodeEvent::LogProgress(snapshot));
     }
 
     /// Lets time pass, in which the last heartbeat of each peer is always `age` old.
@@ -89,5 +98,31 @@ fn the_pause_that_counts_as_a_stall_follows_the_detection_times() {
             is_stall,
             "{detection:?}, {pause_ms} ms"
         );
+    }
+}
+
+#[test]
+fn both_settings_apply_for_as_long_as_an_online_peer_lacks_the_commit() {
+    let both = FailureDetection { heartbeat: FailureDetection::FAST.heartbeat, suspect_after: SLOW.suspect_after };
+    for (previous, next) in [(SLOW, FailureDetection::FAST), (FailureDetection::FAST, SLOW)] {
+        let mut fixture = DetectionFixture::new(previous);
+        fixture.commit(next);
+        let index = fixture.node.context().state.index.0;
+        fixture.hear_that_n3_has_applied(index - 1);
+        fixture.advance(SLOW.suspect_after * 3, Duration::ZERO);
+        assert_eq!(fixture.node.heartbeat_timing(), both);
+        fixture.hear_that_n3_has_applied(index);
+        assert_eq!(fixture.node.heartbeat_timing(), next);
+    }
+}
+
+#[test]
+fn an_unsent_heartbeat_is_later_than_all_that_fit_between_two_polls() {
+    for (heartbeat_ms, offset) in [(20, 46), (100, 10), (500, 3)] {
+        let detection =
+            FailureDetection { heartbeat: Duration::from_millis(heartbeat_ms), ..FailureDetection::DEFAULT };
+        let fixture = DetectionFixture::new(detection);
+        let context = fixture.node.context();
+        assert_eq!(context.unsent_heartbeat_seq() - context.contacts.last_sent_seq, offset, "{heartbeat_ms} ms");
     }
 }

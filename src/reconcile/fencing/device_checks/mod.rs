@@ -452,8 +452,7 @@ impl DeviceSchedule {
     /// distrusted if the node's boot is still alive. Returns whether a decision was made.
     fn verify_off_reading(&mut self, cx: &Context) -> bool {
         let Some(unconfirmed_off_reading) = &mut self.unconfirmed_off_reading else { return false };
-        let heartbeat_nonce =
-            *unconfirmed_off_reading.heartbeat_nonce.get_or_insert(cx.contacts.unsent_heartbeat_seq());
+        let heartbeat_nonce = *unconfirmed_off_reading.heartbeat_nonce.get_or_insert(cx.unsent_heartbeat_seq());
         let check = unconfirmed_off_reading.check.clone();
         let Some(boot) = &check.boot else { return false };
         if online_boot(&cx.state, &check.target) != Some(boot) {
