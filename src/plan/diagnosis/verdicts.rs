@@ -154,7 +154,7 @@ fn correct_retries_on_banned_nodes(ctx: &PlanContext<'_>, verdicts: &mut Verdict
         let mut retry_times_ms = BTreeMap::new();
         let mut banned_nodes = BTreeSet::new();
         visit_score_parts(ctx, resource, &mut |node, delta, source| {
-            if let ScoreSource::StartFailed { retry_ms } = source {
+            if let ScoreSource::StartFailed { retry_ms, .. } = source {
                 retry_times_ms.insert(node, retry_ms);
             } else if delta.is_never() {
                 banned_nodes.insert(node);

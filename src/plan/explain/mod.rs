@@ -105,6 +105,7 @@ pub fn explain(spec: &Spec, state: &State, resource: &ResourceId) -> Option<Expl
     let mut score_parts: Vec<(NodeIdx, Score, ScoreSource<'_>)> = Vec::new();
     visit_score_parts(&ctx, first_member, &mut |node, score, source| score_parts.push((node, score, source)));
     score_parts.extend(recorded_parts.cloned());
+    remove_cancelled_stickiness(&mut score_parts);
     let mut nodes: BTreeMap<NodeId, NodeExplanation> = BTreeMap::new();
     for node_info in &ctx.nodes {
         let empty_explanation = NodeExplanation { score: Score::ZERO, chosen: false, contributions: Vec::new() };
@@ -294,6 +295,19 @@ fn explain_instances(
         .collect()
 }
 
+/// After a failed move, the placer takes the stickiness back from the destination. Both parts would only confuse.
+fn remove_cancelled_stickiness(score_parts: &mut Vec<(NodeIdx, Score, ScoreSource<'_>)>) {
+    let mut stickiness_by_node = BTreeMap::new();
+    for (node, score, source) in score_parts.iter() {
+        if matches!(source, ScoreSource::Stickiness) {
+            *stickiness_by_node.entry(*node).or_insert(Score::ZERO) += *score;
+        }
+    }
+    score_parts.retain(|(node, _, source)| {
+        !matches!(source, ScoreSource::Stickiness) || stickiness_by_node[node] != Score::ZERO
+    });
+}
+
 /// Describes one part of a node's score for the operator. The text is shown beside the node's name, sometimes without
 /// the score.
 fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, score: Score) -> String {
@@ -311,7 +325,8 @@ fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, score: Score) 
         ScoreSource::FailureThreshold(fail_count) => {
             format!("{} (failure threshold reached)", describe_failures(*fail_count))
         }
-        ScoreSource::StartFailed { .. } => "start failed".into(),
+        ScoreSource::StartFailed { was_migration: true, .. } => "a live migration to this node failed".into(),
+        ScoreSource::StartFailed { was_migration: false, .. } => "start failed".into(),
         ScoreSource::MovedAfterFailure => "failed here (onFail: Move)".into(),
         ScoreSource::NotInstalled("") => "the agent or its software is not installed".into(),
         ScoreSource::NotInstalled(probe_text) => format!("cannot run here: {}", describe_probe(probe_text, node)),

@@ -297,7 +297,12 @@ fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &ScoreSource<
             format!("{resource} is banned from {node} by {}", describe_override(override_entry))
         }
         ScoreSource::FailureThreshold(fail_count) => format!("{resource} {} on {node}", describe_failures(*fail_count)),
-        ScoreSource::StartFailed { .. } => format!("an earlier start of {resource} on {node} has failed"),
+        ScoreSource::StartFailed { was_migration: true, .. } => {
+            format!("a live migration of {resource} to {node} has failed")
+        }
+        ScoreSource::StartFailed { was_migration: false, .. } => {
+            format!("an earlier start of {resource} on {node} has failed")
+        }
         ScoreSource::MovedAfterFailure => format!("{resource} failed on {node} (onFail: Move)"),
         ScoreSource::NotInstalled("") => format!("the agent of {resource} or its software is not installed on {node}"),
         ScoreSource::NotInstalled(text) => format!("{node} cannot run {resource}: {}", describe_probe(text, node)),

@@ -303,7 +303,7 @@ impl StepGraphBuilder<'_, '_> {
         let mut is_banned = !self.ctx.nodes[node].is_available();
         visit_score_parts(self.ctx, resource, &mut |scored_node, delta, source| {
             let is_retry_due =
-                matches!(source, ScoreSource::StartFailed { retry_ms } if retry_ms <= self.ctx.state.now_ms);
+                matches!(source, ScoreSource::StartFailed { retry_ms, .. } if retry_ms <= self.ctx.state.now_ms);
             is_banned |= scored_node == node
                 && delta.is_never()
                 && !is_retry_due

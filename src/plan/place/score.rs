@@ -28,6 +28,7 @@ pub enum ScoreSource<'a> {
     FailureThreshold(u32),
     StartFailed {
         retry_ms: u64,
+        was_migration: bool,
     },
     MovedAfterFailure,
     /// A probe found that the resource's agent is not installed on the node. Holds the probe's message.
@@ -103,7 +104,7 @@ pub fn base_scores(ctx: &PlanContext<'_>, resource: ResourceIdx) -> BaseScores {
     let mut next_start_retry: Option<(NodeIdx, u64)> = None;
     visit_score_parts(ctx, resource, &mut |node, delta, source| {
         scores[node] += delta;
-        if let ScoreSource::StartFailed { retry_ms } = source {
+        if let ScoreSource::StartFailed { retry_ms, .. } = source {
             if retry_ms <= ctx.state.now_ms {
                 is_retry_due = true;
                 return;
@@ -297,7 +298,9 @@ fn visit_failure_bans<'a>(
             sink(*node, Score::NEVER, ScoreSource::MovedAfterFailure);
         }
         if record.start_failed {
-            sink(*node, Score::NEVER, ScoreSource::StartFailed { retry_ms: record.retry_ms });
+            let source =
+                ScoreSource::StartFailed { retry_ms: record.retry_ms, was_migration: record.is_migration_ban() };
+            sink(*node, Score::NEVER, source);
         }
     }
     for (node, &fail_count) in fail_counts.iter_enumerated() {

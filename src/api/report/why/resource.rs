@@ -67,12 +67,13 @@ pub fn why_view(
         for candidate in explanation.promotion.iter().filter(|candidate| candidate.instance == *id) {
             promotion_scores.extend(score_contribution_rows(&candidate.node, &candidate.contributions));
         }
+        let nodes = nodes_running(state, id);
         view.instances.push(WhyInstance {
             instance: id.to_string(),
-            runs_on: state.claims.keys().filter(|key| key.instance == *id).map(|key| key.node.to_string()).collect(),
+            runs_on: nodes.iter().map(ToString::to_string).collect(),
             assigned_to: instance.node.as_ref().map(ToString::to_string),
             role: instance.role,
-            state_unknown: state.claims.keys().any(|key| key.instance == *id && !state.is_online(&key.node)),
+            state_unknown: nodes.iter().any(|node| !state.is_online(node)),
             verdict: verdicts.get(id).cloned().unwrap_or_else(|| verdict_view(id, &instance.verdict)),
             last_failures: last_failures(state, &id.resource),
             story: Vec::new(),
@@ -126,6 +127,17 @@ fn last_failures(state: &State, resource: &ResourceId) -> BTreeMap<String, Strin
         }
     }
     failures
+}
+
+/// The nodes on which an instance runs or was last seen. The other end of a failed migration is none of them.
+fn nodes_running<'a>(state: &'a State, instance: &InstanceId) -> Vec<&'a NodeId> {
+    let mut nodes = Vec::new();
+    for (key, claim) in &state.claims {
+        if key.instance == *instance && !claim.is_migration_cleanup() {
+            nodes.push(&key.node);
+        }
+    }
+    nodes
 }
 
 /// Corrects an answer of a node that has no leader, because its state may be outdated.
@@ -190,5 +202,40 @@ fn score_contribution_row(node: &NodeId, contribution: &ScoreContribution, inden
         score: contribution.score.value(),
         reason: format!("{indent}{}", contribution.description),
         at: contribution.origin.as_ref().map(ToString::to_string),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::expect;
+    use hafen_model::{ActionKind, Role};
+    use hafen_state::testing::TestCluster;
+    use hafen_state::{FailureKind, Phase};
+
+    #[test]
+    fn an_instance_runs_only_on_the_source_of_a_migration_to_a_lost_node() {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.state.feature_level = hafen_state::FEATURE_LEVEL;
+        cluster.add_resources(&["vm"]).resource_mut("vm").migratable = true;
+        cluster.add_running(&["vm@n3"]).add_claim("vm@n1", Phase::Stopping, Role::Started);
+        cluster.add_failure("vm@n1", FailureKind::Failed).action = ActionKind::MigrateTo;
+        let history = cluster.add_history("vm@n1", 1);
+        (history.start_failed, history.last_action) = (true, ActionKind::MigrateTo);
+        cluster.drain("n3").suspect("n1");
+        cluster.state.assignment.get_mut(&InstanceId::plain("vm")).unwrap().to.node = "n2".into();
+        let graph = plan::order(&cluster.spec, &cluster.state);
+        let view = why_view(&cluster.spec, &cluster.state, &graph, &"vm".into(), None, &|| true).unwrap();
+        let instance = &view.instances[0];
+        assert_eq!((instance.runs_on.join(", ").as_str(), instance.state_unknown), ("n3", false));
+        let rows: String = instance.contributions.iter().map(|row| format!("{}: {}\n", row.node, row.reason)).collect();
+        expect![[r#"
+            n2: eligible; no constraint or preference applies
+            n1: the node does not respond
+            n1: a live migration to this node failed
+            n3: the node is drained by root, reason "a test"
+            n3: already placed here (stickiness)
+        "#]]
+        .assert_eq(&rows);
     }
 }
