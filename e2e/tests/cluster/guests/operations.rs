@@ -17,6 +17,7 @@ fn a_running_guest_gets_media_and_backups() {
     a_medium_that_cannot_be_fetched_is_found(&mut hosts);
     media_change_and_follow_a_migration(&mut hosts);
     let backup = a_backup_replaces_the_previous_one_only_when_it_is_complete(&hosts);
+    a_guest_whose_destination_is_drained_migrates_twice(&hosts);
     assert_eq!(hosts.wait_for_boot_id("shop"), boot);
     a_backup_runs_restored_or_as_it_is(&mut hosts, &backup);
     a_start_waits_for_a_locked_disk(&hosts);
@@ -92,6 +93,14 @@ fn a_backup_replaces_the_previous_one_only_when_it_is_complete(hosts: &Hosts) ->
     let second_backup = back_up();
     wait_for_only(&second_backup);
     second_backup
+}
+
+fn a_guest_whose_destination_is_drained_migrates_twice(hosts: &Hosts) {
+    hosts.sh("n1", "cp /srv/shared/virsh /usr/local/bin/ && echo 'before migrate' >/run/hold");
+    hosts.sh("n1", "hafen move shop --to n2 --no-wait");
+    wait_for_command(&hosts.cluster, "n1", "test -e /run/held");
+    hosts.sh("n1", "hafen drain n2 --no-wait && rm /run/hold && hafen drain n2 && hafen undrain n2");
+    assert_ne!(hosts.wait_for_host("shop"), "n2");
 }
 
 fn a_backup_runs_restored_or_as_it_is(hosts: &mut Hosts, backup: &str) {
