@@ -195,19 +195,6 @@ impl Placer<'_, '_> {
         has_waived_ban.then_some(scores)
     }
 
-    /// The destination of a running live migration, also if it was drained meanwhile or another node has become better.
-    /// Any other placement would stop the resource at both ends. It can migrate again when it has arrived.
-    pub fn destination_of_migration_to_finish(&self, resource: ResourceIdx, scores: &NodeScores) -> Option<NodeIdx> {
-        if !self.ctx.resources[resource].can_migrate_live(self.ctx) {
-            return None;
-        }
-        let destination = self.ctx.migration_destination(resource)?;
-        // A drained node gets no other resource, so none can conflict with this one there.
-        let is_drained = self.ctx.nodes[destination].evacuating_override_kind().is_some();
-        let is_allowed = self.allowed_nodes(scores).any(|node| node == destination);
-        (is_drained || is_allowed).then_some(destination)
-    }
-
     /// Keeps a resource on its current node until its failed live migration is retried. The placer calls this if no
     /// other node can take the resource now. None: no retry is pending, or the current node is shutting down.
     pub fn keep_in_place_until_migration_retry(&self, resource: ResourceIdx) -> Option<PlacedInstance> {

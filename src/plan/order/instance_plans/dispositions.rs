@@ -74,7 +74,8 @@ fn disposition_of<'a>(
         return ClaimDisposition::Stop(reason.clone());
     }
     if let Some(target) = ctx.migration_destination(resource) {
-        if instance_plan.assigned.is_some_and(|(node, _)| node == target) {
+        // An instance that was assigned elsewhere meanwhile arrives first, and then migrates again.
+        if instance_plan.assigned.is_some_and(|(node, _)| node == target || resource_info.can_migrate_live(ctx)) {
             return ClaimDisposition::Stay;
         }
         return ClaimDisposition::Stop(Reason::BetterNode { from: node_info.id.clone() });

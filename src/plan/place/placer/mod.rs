@@ -283,9 +283,7 @@ impl<'ctx, 'a> Placer<'ctx, 'a> {
             self.scores_without_migration_bans(resource).unwrap_or_else(|| self.base_scores[resource].scores.clone());
         let (own_scores, current_node) = self.move_stickiness_to_current_node(unit, resource, own_scores);
         let mut scores = self.combined_scores(unit, own_scores);
-        let mut chosen_node = self
-            .destination_of_migration_to_finish(resource, &scores)
-            .or_else(|| self.choose_node(&scores, current_node));
+        let mut chosen_node = self.choose_node(&scores, current_node);
         if chosen_node.is_none()
             && let Some(scores_allowing_start_retry) = self.base_scores[resource].scores_allowing_start_retry.clone()
         {
