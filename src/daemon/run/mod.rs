@@ -6,6 +6,8 @@ pub(crate) mod effects;
 pub(crate) mod event_loop;
 pub(crate) mod fencing;
 mod guests;
+#[cfg(target_env = "gnu")]
+mod heap;
 pub(crate) mod lease_rounds;
 pub(crate) mod pair;
 pub(crate) mod polling;
@@ -240,6 +242,8 @@ fn spawn_background_tasks(
     tokio::spawn(deleted_libraries::collect_periodically(daemon.clone()));
     tokio::spawn(guests::look_after_guests(daemon.clone()));
     tokio::spawn(disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
+    #[cfg(target_env = "gnu")]
+    tokio::spawn(heap::trim_after_changes(log.watch_state()));
 
     let (local_revision_sender, local_revision) = watch::channel(None);
     tokio::spawn(sync::sync_local_repo(daemon.clone(), local_revision_sender));
