@@ -9,6 +9,7 @@ mod cluster;
 mod console;
 mod files;
 mod guests;
+mod link_order;
 mod measure;
 mod pacemaker;
 mod pair;

@@ -182,12 +182,14 @@ impl Lab {
         }
     }
 
-    /// Like `set_daemon_command`, for a daemon whose disks a test can let hang. `stall.c` says how.
-    pub fn set_daemon_command_with_stalls(&self, command: &str) {
+    /// Like `set_daemon_command`, with a library preloaded into the daemon. `stall` lets its disks hang, and `trace`
+    /// records its calls. The C file of that name says how.
+    pub fn set_daemon_command_with_library(&self, name: &str, command: &str) {
         let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-o"]).arg(self.shared().join("stall.so")).arg(script("stall.c"));
+        compiler.args(["-shared", "-fPIC", "-o"]).arg(self.shared().join(format!("{name}.so")));
+        compiler.arg(script(&format!("{name}.c")));
         node::run(compiler, &self.lab_state.dir, node::SH_TIMEOUT).ok();
-        self.set_daemon_command(&format!("env LD_PRELOAD=/srv/shared/stall.so {command}"));
+        self.set_daemon_command(&format!("env LD_PRELOAD=/srv/shared/{name}.so {command}"));
     }
 
     /// Puts `binary` at `/opt/hafen/hafen` of every node; running processes keep the old one.

@@ -42,7 +42,7 @@ impl Pair {
     }
 
     pub fn start_in(lab: Lab, manifests: &Manifests) -> Self {
-        lab.set_daemon_command_with_stalls(DAEMON_COMMAND);
+        lab.set_daemon_command_with_library("stall", DAEMON_COMMAND);
         let cluster = Cluster::in_lab(lab);
         let vip_observer = cluster.lab.watch_vip(VIP);
         let pair = Self { cluster, vip_observer, acknowledged_commits: Mutex::default() };

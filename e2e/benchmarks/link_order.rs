@@ -1,0 +1,92 @@
+//! `make link-order`: writes which functions real daemons call to `dist/link-order.txt`, for `src/build.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use hafen_harness::cluster::{Cluster, DAEMON_COMMAND, WAIT_TIMEOUT};
+use hafen_harness::lab::Lab;
+use hafen_harness::manifests::{dummy, quickstart};
+use hafen_harness::paths::repository_path;
+
+/// The linker lists the address of each function's section here.
+const LINK_MAP: &str = concat!(env!("OUT_DIR"), "/hafen.map");
+/// The name of a Rust function ends in this, 16 hexadecimal digits and `E`.
+const HASH_PREFIX: &str = "17h";
+/// Long enough for the monitors and the other periodic tasks.
+const IDLE_TIME: Duration = Duration::from_secs(65);
+
+/// The name of each function's section, by its offset in the program. A line of the map begins with the offset, and
+/// ends in `FILE:(SECTION)`.
+fn sections_by_offset() -> BTreeMap<u64, String> {
+    let map = std::fs::read_to_string(LINK_MAP).expect("a release build with the default linker writes the map");
+    let mut sections = BTreeMap::new();
+    for line in map.lines() {
+        if let Some((columns, section)) = line.strip_suffix(')').and_then(|line| line.rsplit_once(":("))
+            && section.starts_with(".text.")
+            && let [offset, _, size, ..] = columns.split_whitespace().collect::<Vec<_>>()[..]
+            && size != "0"
+        {
+            sections.insert(u64::from_str_radix(offset, 16).expect("it is hexadecimal"), section.to_owned());
+        }
+    }
+    sections
+}
+
+/// A pattern for a section's name without its hash, which changes with the version of any dependency.
+fn pattern_of(section: &str) -> String {
+    match section.rsplit_once(HASH_PREFIX) {
+        Some((name, hash)) if hash.find('E') == Some(16) => format!("{name}{HASH_PREFIX}*"),
+        Some(_) | None => section.to_owned(),
+    }
+}
+
+fn patterns_called_so_far(lab: &Lab, sections: &BTreeMap<u64, String>) -> BTreeSet<String> {
+    let bytes = std::fs::read(lab.shared().join("called")).expect("the daemons have run");
+    let (offsets, _) = bytes.as_chunks();
+    offsets.iter().map(|offset| pattern_of(&sections[&u64::from_ne_bytes(*offset)])).collect()
+}
+
+fn deploy_and_idle(cluster: &Cluster) {
+    cluster.push_and_settle(&quickstart());
+    let mut manifests = quickstart();
+    manifests.insert("dummy.yaml".into(), dummy("dummy", "/run/dummy", ""));
+    cluster.push_and_settle(&manifests);
+    std::thread::sleep(IDLE_TIME);
+}
+
+fn monitor_restart_and_fail_over(cluster: &Cluster) {
+    for command in ["events", "metrics", "why web"] {
+        cluster.hafen("n1", command).ok();
+    }
+    for node in cluster.lab.nodes() {
+        cluster.restart_daemon_after(node.name(), "true");
+    }
+    cluster.settle();
+    let victim = cluster.serving_node().expect("served");
+    cluster.lab.node(&victim).off();
+    cluster
+        .lab
+        .wait_until(WAIT_TIMEOUT, "another node serves", || cluster.serving_node().is_some_and(|node| node != victim));
+}
+
+#[test]
+#[ignore = "it writes a file of the repository; `make link-order` runs it"]
+fn write_the_link_order() {
+    let sections = sections_by_offset();
+    let lab = Lab::new(3);
+    let offsets: Vec<u8> = sections.keys().flat_map(|offset| offset.to_ne_bytes()).collect();
+    std::fs::write(lab.shared().join("functions"), offsets).expect("the shared directory is writable");
+    lab.set_daemon_command_with_library("trace", DAEMON_COMMAND);
+    let cluster = Cluster::in_lab(lab);
+
+    deploy_and_idle(&cluster);
+    let common_patterns = patterns_called_so_far(&cluster.lab, &sections);
+    monitor_restart_and_fail_over(&cluster);
+    let all_patterns = patterns_called_so_far(&cluster.lab, &sections);
+
+    let mut text = String::new();
+    for pattern in common_patterns.iter().chain(all_patterns.difference(&common_patterns)) {
+        text += &format!("{pattern}\n");
+    }
+    std::fs::write(repository_path("dist/link-order.txt"), text).expect("the repository is writable");
+}
