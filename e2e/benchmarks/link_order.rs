@@ -12,6 +12,7 @@ use hafen_harness::paths::repository_path;
 const LINK_MAP: &str = concat!(env!("OUT_DIR"), "/hafen.map");
 /// The name of a Rust function ends in this, 16 hexadecimal digits and `E`.
 const HASH_PREFIX: &str = "17h";
+const STANDARD_LIBRARY_PREFIX: &str = "._R";
 /// Long enough for the monitors and the other periodic tasks.
 const IDLE_TIME: Duration = Duration::from_secs(65);
 
@@ -32,12 +33,19 @@ fn sections_by_offset() -> BTreeMap<u64, String> {
     sections
 }
 
-/// A pattern for a section's name without its hash, which changes with the version of any dependency.
+/// A pattern for a section's name without the parts that change from one build to the next.
 fn pattern_of(section: &str) -> String {
-    match section.rsplit_once(HASH_PREFIX) {
-        Some((name, hash)) if hash.find('E') == Some(16) => format!("{name}{HASH_PREFIX}*"),
-        Some(_) | None => section.to_owned(),
+    if let Some((name, hash)) = section.rsplit_once(HASH_PREFIX)
+        && hash.find('E') == Some(16)
+    {
+        return format!("{name}{HASH_PREFIX}*");
     }
+    // The names of the standard library have no such hash, but copies of a function are numbered.
+    if section.contains(STANDARD_LIBRARY_PREFIX) {
+        let numbered = section.rsplit_once('.').filter(|(_, number)| number.parse::<u32>().is_ok());
+        return format!("{}*", numbered.map_or(section, |(name, _)| name));
+    }
+    section.to_owned()
 }
 
 fn patterns_called_so_far(lab: &Lab, sections: &BTreeMap<u64, String>) -> BTreeSet<String> {
