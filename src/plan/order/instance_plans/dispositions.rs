@@ -75,7 +75,8 @@ fn disposition_of<'a>(
     }
     if let Some(target) = ctx.migration_destination(resource) {
         // An instance that was assigned elsewhere meanwhile arrives first, and then migrates again.
-        if instance_plan.assigned.is_some_and(|(node, _)| node == target || resource_info.can_migrate_live(ctx)) {
+        let can_arrive = resource_info.can_migrate_live(ctx) && ctx.nodes[target].is_online_and_clean();
+        if instance_plan.assigned.is_some_and(|(node, _)| node == target || can_arrive) {
             return ClaimDisposition::Stay;
         }
         return ClaimDisposition::Stop(Reason::BetterNode { from: node_info.id.clone() });
