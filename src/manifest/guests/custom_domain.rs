@@ -1,7 +1,7 @@
 //! Compares a guest's own `domain` with its document. libvirt follows the first, and the cluster plans with the second.
 //!
 //! The template is read as XML without rendering it, so that findings can name its lines. Values that contain Jinja are
-//! not compared, and neither is a template that is not well-formed XML before it is rendered.
+//! not compared. A file that is not well-formed XML gets a warning, unless it contains Jinja, which may repair it.
 
 use super::GuestDocument;
 use crate::SourceFile;

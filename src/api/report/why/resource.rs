@@ -221,7 +221,8 @@ mod tests {
         cluster.add_running(&["vm@n3"]).add_claim("vm@n1", Phase::Stopping, Role::Started);
         cluster.add_failure("vm@n1", FailureKind::Failed).action = ActionKind::MigrateTo;
         let history = cluster.add_history("vm@n1", 1);
-        (history.start_failed, history.last_action) = (true, ActionKind::MigrateTo);
+        history.start_failed = true;
+        history.last_action = ActionKind::MigrateTo;
         cluster.drain("n3").suspect("n1");
         cluster.state.assignment.get_mut(&InstanceId::plain("vm")).unwrap().to.node = "n2".into();
         let graph = plan::order(&cluster.spec, &cluster.state);
