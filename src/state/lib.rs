@@ -127,8 +127,8 @@ use std::sync::Arc;
 pub const FEATURE_LEVEL: u32 = 4;
 
 /// From this feature level on, the state machine applies stricter rules. They concern replicated data (modules
-/// `primaries`, `accept_loss`, `disks`), new commits (`renames`, `rollout`) and fencing after failed stops
-/// (`failure_fencing`).
+/// `primaries`, `accept_loss`, `disks`), new commits (`renames`, `rollout`), fencing after failed stops
+/// (`failure_fencing`) and the end of the ban after a failed start.
 pub const STRICT_CHECKS_FEATURE_LEVEL: u32 = 4;
 
 /// Everything that the cluster has agreed on. All nodes that applied the same log entries have equal states.

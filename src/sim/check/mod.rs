@@ -392,6 +392,7 @@ impl Sim {
         for command in accepted_commands(entry, answers) {
             self.check_commit_trial_decision(&state_before, command);
             self.check_fencing_for_failed_stops(&state_before, command);
+            self.check_start_ends_ban(state, command);
             self.apply_data_loss_decision(command);
         }
     }

@@ -20,7 +20,7 @@ pub struct OperationHistory {
     pub last_failure_ms: u64,
     pub last_failure: String,
     /// True if a start failed on this node. The instance is then banned from the node until the failure expires. If no
-    /// other node is left, the ban ends at `retry_ms`.
+    /// other node is left, the start is tried again at `retry_ms`, and its success ends the ban.
     pub start_failed: bool,
     /// When a failed start may be tried again on this node, by the cluster's shared clock.
     pub retry_ms: u64,

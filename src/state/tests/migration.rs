@@ -106,6 +106,22 @@ fn a_failed_migration_resumes_on_the_source_once_a_probe_finds_it_running() {
 }
 
 #[test]
+fn a_successful_retry_ends_the_ban_from_feature_level_4_on() {
+    for (feature_level, stays_banned) in [(3, true), (4, false)] {
+        let mut fixture = StateFixture::new();
+        fixture.state.feature_level = feature_level;
+        fixture.add_assignment("db@n1", Role::Unpromoted);
+        fixture.claim("db@n1").unwrap();
+        fixture.report("db@n1", ActionKind::Start, 1).unwrap();
+        fixture.stop("db@n1");
+        fixture.tick(10_000);
+        fixture.run("db@n1");
+        let history = &fixture.state.history[&claim_key("db@n1")];
+        assert_eq!((history.start_failed, history.fail_count), (stays_banned, 1));
+    }
+}
+
+#[test]
 fn all_nodes_probe_again_if_the_instance_is_gone_from_its_source() {
     let mut fixture = operator_move_cluster();
     fixture.report("db@n1", ActionKind::MigrateTo, 1).unwrap();

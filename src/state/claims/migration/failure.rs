@@ -19,7 +19,7 @@ use crate::apply::ApplyContext;
 use crate::storage::sections::STORAGE_FORMAT_3_FEATURE_LEVEL;
 use crate::{
     Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, OperationHistory, OperationReport, Override, OverrideKind,
-    OverrideScope, Phase, State,
+    OverrideScope, Phase, STRICT_CHECKS_FEATURE_LEVEL, State,
 };
 use hafen_model::compat::FailureText;
 use hafen_model::planted::{Planted, planted};
@@ -69,7 +69,7 @@ impl State {
         }
         let key = &report.key;
         match (report.action, failure_kind) {
-            (ActionKind::Start | ActionKind::MigrateFrom, None) => self.clear_migration_ban(key),
+            (ActionKind::Start | ActionKind::MigrateFrom, None) => self.lift_start_ban(key),
             (ActionKind::MigrateTo, Some(kind)) => self.handle_migrate_to_failure(ctx, key, kind),
             (ActionKind::Start | ActionKind::MigrateFrom, Some(_)) => self.handle_failure_on_destination(ctx, key),
             (ActionKind::Stop, Some(_)) if previous_claim.is_migration_cleanup() => {
@@ -283,15 +283,18 @@ impl State {
         history.ban_after_failed_migration(self.now_ms, text);
     }
 
-    /// Lifts the ban of a node on which the instance has just started or arrived. If the node is still banned at that
-    /// point, the ban came from a failed move.
-    fn clear_migration_ban(&mut self, key: &ClaimKey) {
-        if let Some(history) = self.history.get_mut(key)
-            && history.start_failed
-            && history.retry_ms > self.now_ms
-        {
+    /// Lifts the ban of a node on which the instance has just started or arrived. Otherwise the instance would leave
+    /// that node again as soon as another one is available.
+    fn lift_start_ban(&mut self, key: &ClaimKey) {
+        // The failed start of a replica stays on record, because a halted update of its clone depends on it.
+        let lifts_after_retry = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && key.instance.number.is_none();
+        let Some(history) = self.history.get_mut(key).filter(|history| history.start_failed) else { return };
+        // Only the ban after a failed move lets the instance start before its retry is due.
+        if history.retry_ms > self.now_ms {
             history.start_failed = false;
             history.fail_count = 0;
+        } else if lifts_after_retry {
+            history.start_failed = false;
         }
     }
 
