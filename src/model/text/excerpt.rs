@@ -100,14 +100,19 @@ pub fn shorten(text: &str, max_chars: usize) -> String {
         return text.to_owned();
     }
     let parts: Vec<&str> = text.split(LINE_SEPARATOR).collect();
-    let available_chars = max_chars.saturating_sub((parts.len() - 1) * LINE_SEPARATOR.len());
+    shorten_parts(&parts, max_chars).unwrap_or_else(|| remove_middle(text, max_chars))
+}
+
+/// Joins the parts, of which the longest lose their middles. None if too little of each would remain.
+fn shorten_parts(parts: &[&str], max_chars: usize) -> Option<String> {
+    let available_chars = max_chars.saturating_sub(parts.len().saturating_sub(1) * LINE_SEPARATOR.len());
     for part_chars in (MIN_PART_CHARS..=available_chars).rev() {
         if parts.iter().map(|part| char_count(part).min(part_chars)).sum::<usize>() <= available_chars {
             let parts: Vec<String> = parts.iter().map(|part| remove_middle(part, part_chars)).collect();
-            return parts.join(LINE_SEPARATOR);
+            return Some(parts.join(LINE_SEPARATOR));
         }
     }
-    remove_middle(text, max_chars)
+    None
 }
 
 fn summarize_lines(lines: &[&str], max_chars: usize) -> String {
@@ -129,7 +134,16 @@ fn summarize_lines(lines: &[&str], max_chars: usize) -> String {
     {
         positions.pop();
     }
-    shorten(&join_lines(lines, &positions), max_chars)
+    let text = join_lines(lines, &positions);
+    if char_count(&text) <= max_chars {
+        return text;
+    }
+    // A line may itself consist of joined lines. If there is no room for all those parts, one cut across the lines
+    // would show the start of one as if it belonged to the end of another.
+    let parts: Vec<&str> = text.split(LINE_SEPARATOR).collect();
+    shorten_parts(&parts, max_chars)
+        .or_else(|| shorten_parts(&lines_at(lines, &positions), max_chars))
+        .unwrap_or_else(|| remove_middle(&text, max_chars))
 }
 
 /// The positions of the lines that are likely to name the cause, the most likely first.
@@ -187,11 +201,14 @@ fn is_harmless(line: &str) -> bool {
     is_stack_frame || HARMLESS_LEVELS.iter().chain(&HELP_HINTS).any(|marker| line.contains(marker))
 }
 
-/// Joins the chosen lines in the order in which the program has printed them.
-fn join_lines(lines: &[&str], positions: &[usize]) -> String {
+/// The chosen lines, in the order in which the program has printed them.
+fn lines_at<'a>(lines: &[&'a str], positions: &[usize]) -> Vec<&'a str> {
     let positions: BTreeSet<&usize> = positions.iter().collect();
-    let texts: Vec<&str> = positions.into_iter().map(|position| lines[*position]).collect();
-    join(&texts)
+    positions.into_iter().map(|position| without_exit_reason_prefix(lines[*position])).collect()
+}
+
+fn join_lines(lines: &[&str], positions: &[usize]) -> String {
+    join(&lines_at(lines, positions))
 }
 
 fn without_exit_reason_prefix(line: &str) -> &str {
@@ -285,6 +302,16 @@ mod tests {
             no error message; last output: INFO: two
 
         "#]].assert_eq(&summaries.concat());
+    }
+
+    #[test]
+    fn each_of_two_long_lines_keeps_its_subject_and_its_cause() {
+        let failure = "virsh: error: Failed to create domain from /run/hafen-vm/shop.xml; error:";
+        let output = format!(
+            "with the new config: {failure} Could not open '/srv/images/shop-root.raw': Permission denied\n\
+             with the previous config: {failure} Cannot get interface MTU on 'br1': No such device"
+        );
+        expect!["with the new config: virsh: … not open '/srv/images/shop-root.raw': Permission denied; with the previous config: … error: Cannot get interface MTU on 'br1': No such device"].assert_eq(&summarize(&output, 190));
     }
 
     #[test]
