@@ -130,6 +130,9 @@ impl GuestChecker<'_, '_> {
             let message = format!("this is not an {} address", if is_ipv4 { "IPv4" } else { "IPv6" });
             return self.add(Code::WrongType, span, message, "write the router's address without a prefix");
         };
+        if gateway == network.addr() {
+            return self.add(Code::WrongType, span, "this is the guest's own address", "write the router's address");
+        }
         let is_link_local = matches!(gateway, IpAddr::V6(gateway) if gateway.is_unicast_link_local());
         if !network.contains(&gateway) && !is_link_local {
             let message = format!("{gateway} is not in the guest's network {}", network.trunc());
@@ -153,6 +156,10 @@ impl GuestChecker<'_, '_> {
             let message = "this is not an IP address with the length of its prefix";
             return self.add(Code::WrongType, span_of("address"), message, "write it like `192.0.2.50/24`");
         };
+        if is_network_or_broadcast_address(network) {
+            let message = format!("no host of the network {} can have this address", network.trunc());
+            self.add(Code::WrongType, span_of("address"), message, "check the address, and its prefix");
+        }
         self.check_address_unique(card, network.addr(), span_of("address"));
         if let Some(gateway) = &card.gateway {
             self.check_gateway(&gateway.0, network, span_of("gateway"));
@@ -164,4 +171,10 @@ impl GuestChecker<'_, '_> {
             }
         }
     }
+}
+
+/// An IPv4 network of one or two addresses has neither (RFC 3021).
+fn is_network_or_broadcast_address(network: IpNet) -> bool {
+    let IpNet::V4(network) = network else { return false };
+    network.prefix_len() < 31 && [network.network(), network.broadcast()].contains(&network.addr())
 }

@@ -147,6 +147,9 @@ fn each_mistake_has_one_finding_in_the_document() {
         (&format!("memory: 2GiB, login: {{ user: My Name, sshKeys: [{SSH_KEY}] }}"), "HA0303"),
         ("memory: 2GiB, networks: [{ bridge: br0, address: 192.0.2.5 }]", "HA0206"),
         ("memory: 2GiB, networks: [{ bridge: br0, address: 192.0.2.5/24, gateway: \"::1\" }]", "HA0206"),
+        ("memory: 2GiB, networks: [{ bridge: br0, address: 192.0.2.255/24 }]", "HA0206"),
+        ("memory: 2GiB, networks: [{ bridge: br0, address: 192.0.2.64/26 }]", "HA0206"),
+        ("memory: 2GiB, networks: [{ bridge: br0, address: 192.0.2.5/24, gateway: 192.0.2.5 }]", "HA0206"),
         ("memory: 2GiB, networks: [{ bridge: br0, gateway: 192.0.2.1 }]", "HA0205"),
         (
             "memory: 2GiB, networks: [{ bridge: a, address: 192.0.2.5/24 }, { bridge: a, address: 192.0.2.5/8 }]",
