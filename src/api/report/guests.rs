@@ -1,6 +1,7 @@
 //! Builds the API views of guests and their disks, and describes how a commit would affect them.
 
 use super::problems;
+use crate::report::status::describe_start_after_failure;
 use crate::types::{BackupView, DiskView, GuestBackupView, GuestState, GuestView, Problem, ProblemKind, ResourceView};
 use crate::{ApiError, ErrorCode};
 use hafen_model::spec::guest::{DiskLocation, Guest};
@@ -45,10 +46,14 @@ fn add_cause(guest: &mut GuestView, problems: &[Problem], rows: &[ResourceView])
     {
         guest.state = GuestState::Failed.as_str().to_owned();
     }
-    if problem.is_none() && guest.node.is_none() {
-        let row = rows.iter().find(|row| row.instance == guest.name && !row.verdict.is_as_desired());
-        guest.reason = row.map(|row| row.verdict.reason.clone());
+    if problem.is_some() {
+        return;
     }
+    let mut own_rows = rows.iter().filter(|row| row.instance == guest.name);
+    guest.reason = match guest.node {
+        Some(_) => own_rows.find_map(describe_start_after_failure),
+        None => own_rows.find(|row| !row.verdict.is_as_desired()).map(|row| row.verdict.reason.clone()),
+    };
 }
 
 fn guest_view(spec: &Spec, state: &State, name: &ResourceId) -> Option<GuestView> {
@@ -294,6 +299,19 @@ mod tests {
             "a scheduled backup of shop is missing, because it is in maintenance or not managed. Next: run `hafen why shop`"
         ]
         .assert_eq(&warnings_after(&cluster, 2));
+    }
+
+    #[test]
+    fn a_guest_that_starts_after_a_failure_has_the_next_step_of_the_status() {
+        let mut cluster = TestCluster::new(&["n1"]);
+        cluster.add_resources(&["shop"]).probe_all().add_running(&["shop@n1"]);
+        cluster.state.claims.values_mut().for_each(|claim| claim.phase = hafen_state::Phase::Starting);
+        cluster.add_history("shop@n1", 1);
+        let status = planned_status(&cluster, DEFAULT_CONTEXT);
+        expect!["converging: shop has failed, and is starting. Next: run `hafen logs shop`"].assert_eq(&status.summary);
+        let mut guest = GuestView { name: "shop".into(), node: Some("n1".into()), ..GuestView::default() };
+        add_cause(&mut guest, &status.detected_problems, &status.resources);
+        assert_eq!(guest.cause().as_deref(), status.summary.strip_prefix("converging: "));
     }
 
     #[test]

@@ -3,10 +3,10 @@
 //! Problems are compared by their subjects. Their texts would cause a notification at each retry.
 
 use crate::report::problems::subject::subject;
+use crate::report::status::describe_start_after_failure;
 use crate::single_line;
 use crate::types::{Health, StatusView};
 use hafen_model::text::excerpt::shorten;
-use hafen_state::Phase;
 use hafen_state::notifications::NotificationCommand;
 use std::collections::BTreeSet;
 
@@ -20,14 +20,11 @@ const MAX_SUBJECTS: usize = 200;
 pub fn health_change(status: &StatusView, reported_problems: &BTreeSet<String>) -> Option<NotificationCommand> {
     let mut subjects: Vec<String> = status.detected_problems.iter().map(|problem| subject(&problem.kind)).collect();
     let mut descriptions = status.problems.clone();
-    // A restart after a failure is no problem of the status, but it may take minutes.
-    for row in status.resources.iter().filter(|row| row.fail_count > 0 && row.has_phase(Phase::Starting)) {
-        subjects.push(format!("instance {}", row.instance));
-        descriptions.push(format!(
-            "{} has failed, and is starting. Next: run `hafen logs {}`",
-            row.instance,
-            row.resource()
-        ));
+    for row in &status.resources {
+        if let Some(description) = describe_start_after_failure(row) {
+            subjects.push(format!("instance {}", row.instance));
+            descriptions.push(description);
+        }
     }
     let text = match status.health {
         Health::Unconfigured | Health::NoQuorum | Health::Other => return None,
@@ -55,6 +52,7 @@ mod tests {
     use super::*;
     use crate::report::status::tests::{DEFAULT_CONTEXT, StatusContext, healthy_state, status_of};
     use crate::types::ProblemKind;
+    use hafen_state::Phase;
 
     fn unusable(device: &str, reason: &str) -> ProblemKind {
         ProblemKind::DeviceUnusable { device: device.into(), nodes: vec!["n1".into()], reason: reason.into() }

@@ -14,6 +14,7 @@ mod resources;
 mod rollout;
 mod summary;
 
+pub(crate) use summary::describe_start_after_failure;
 pub use summary::summary_details;
 
 use super::guests;

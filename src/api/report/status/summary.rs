@@ -5,6 +5,7 @@ use crate::report::problems;
 use crate::report::problems::causes::{are_all_links_down, is_lost};
 use crate::report::text::join_names;
 use crate::types::{AttemptOutcome, FencingView, Health, MembershipView, NodeView, Problem, ResourceView, StatusView};
+use hafen_state::Phase;
 
 /// How many overrides the summary names. Further ones are only counted.
 const MAX_OVERRIDES_NAMED: usize = 3;
@@ -49,10 +50,10 @@ pub fn summary_details(status: &StatusView) -> String {
             let running_count = status.resources.iter().filter(|row| row.is_running()).count();
             format!("{} online, {} running", pluralize(online_count, "node"), pluralize(running_count, "resource"))
         }
-        Health::Converging => {
+        Health::Converging => status.resources.iter().find_map(describe_start_after_failure).unwrap_or_else(|| {
             let unsettled_count = status.resources.iter().filter(|row| !row.is_settled()).count();
             format!("actions in progress for {}", pluralize(unsettled_count, "resource"))
-        }
+        }),
         Health::Unconfigured => {
             "push them to a node, by default with `git push NODE:/var/lib/hafen/repo.git main`".to_owned()
         }
@@ -76,6 +77,14 @@ pub fn summary_details(status: &StatusView) -> String {
         details += &format!(" (also: {})", remarks.join(", "));
     }
     details
+}
+
+/// A start after a failure is no problem of the status, but it may take minutes. None for any other row.
+pub(crate) fn describe_start_after_failure(row: &ResourceView) -> Option<String> {
+    if row.fail_count == 0 || !row.has_phase(Phase::Starting) {
+        return None;
+    }
+    Some(format!("{} has failed, and is starting. Next: run `hafen logs {}`", row.instance, row.resource()))
 }
 
 /// Names the nodes whose silence may explain the loss of the quorum.

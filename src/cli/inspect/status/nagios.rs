@@ -13,22 +13,23 @@ const CRITICAL: Exit = Exit::ResultUnknown;
 pub async fn run(context: &CliContext) -> Result<Exit, CliError> {
     // Monitoring systems read only stdout, so an error goes there too.
     let (exit, text) = match read_status(context).await {
-        Ok((status, down_count)) => check(&status, down_count),
+        Ok((status, down_resources)) => check(&status, &down_resources),
         Err(error) => (Exit::NagiosUnknown, format!("HAFEN UNKNOWN - {}\n", plain_line(&error.message))),
     };
     term::print(&text)?;
     Ok(exit)
 }
 
-/// Returns the status, and the number of resources that are down.
-async fn read_status(context: &CliContext) -> Result<(StatusView, usize), CliError> {
+/// Returns the status, and the names of the resources that are down.
+async fn read_status(context: &CliContext) -> Result<(StatusView, Vec<String>), CliError> {
     let client = context.client()?;
     let status = client.get("/v1/status", &[]).await?;
     let overview: OverviewView = client.get("/v1/overview", &[]).await?;
-    Ok((status, overview.map.rows.iter().filter(|row| row.is_down()).count()))
+    Ok((status, overview.map.rows.into_iter().filter(|row| row.is_down()).map(|row| row.name).collect()))
 }
 
-fn check(status: &StatusView, down_count: usize) -> (Exit, String) {
+fn check(status: &StatusView, down_resources: &[String]) -> (Exit, String) {
+    let down_count = down_resources.len();
     let (exit, label) = match status.health {
         _ if down_count > 0 => (CRITICAL, "CRITICAL"),
         Health::Healthy | Health::Converging | Health::Unconfigured => (Exit::Ok, "OK"),
@@ -38,9 +39,15 @@ fn check(status: &StatusView, down_count: usize) -> (Exit, String) {
     };
     let online_nodes =
         status.nodes.iter().filter(|node| node.membership == MembershipView::Online && node.last_known_ms.is_none());
+    // The summary names the worst problem, which need not be about these resources.
+    let summary = match down_resources {
+        [] => status.summary.clone(),
+        [name] => format!("{name} is down; {}", status.summary),
+        [name, others @ ..] => format!("{name} and {} more are down; {}", others.len(), status.summary),
+    };
     let mut text = format!(
         "HAFEN {label} - {} | nodes_online={};;;0;{} resources_down={down_count} problems={}\n",
-        plain_line(&status.summary),
+        plain_line(&summary),
         online_nodes.count(),
         status.nodes.len(),
         status.problems.len()
@@ -64,7 +71,8 @@ mod tests {
 
     #[test]
     fn a_degraded_cluster_is_critical_only_if_a_resource_is_down() {
-        let exit = |health, down_count| check(&StatusView { health, ..healthy_status() }, down_count).0;
+        let names = ["db".to_owned()];
+        let exit = |health, down_count| check(&StatusView { health, ..healthy_status() }, &names[..down_count]).0;
         assert_eq!(exit(Health::Converging, 0), Exit::Ok);
         assert_eq!(exit(Health::Converging, 1), CRITICAL);
         assert_eq!(exit(Health::Degraded, 0), WARNING);
@@ -82,9 +90,9 @@ mod tests {
             ..healthy_status()
         };
         expect![[r#"
-            HAFEN CRITICAL - db failed: a ¦ b=1 c | nodes_online=2;;;0;2 resources_down=1 problems=1
+            HAFEN CRITICAL - db is down; db failed: a ¦ b=1 c | nodes_online=2;;;0;2 resources_down=1 problems=1
             db failed: a ¦ b=1 c
         "#]]
-        .assert_eq(&check(&status, 1).1);
+        .assert_eq(&check(&status, &["db".into()]).1);
     }
 }
