@@ -12,7 +12,7 @@ use super::{
 use crate::command::CommandFailure;
 use hafen_guest::{BackupError, BackupHost, BackupProgress, GuestHost, GuestResult, ThawOutcome};
 use hafen_model::spec::guest::Guest;
-use hafen_model::spec::guest::backup::INCOMPLETE_BACKUP_SUFFIX;
+use hafen_model::spec::guest::backup::{INCOMPLETE_BACKUP_SUFFIX, free_space_needed};
 use quick_xml::escape::escape;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -88,7 +88,7 @@ pub(super) fn is_directory(path: &str) -> HostResult<bool> {
 
 /// Storage that does not answer passes, because the job may still complete.
 fn check_free_space(directory: &str, bytes_to_copy: u64) -> Result<(), BackupError> {
-    let needed = free_space::needed_by_backup(bytes_to_copy);
+    let needed = free_space_needed(bytes_to_copy);
     match free_space::of_directory(directory) {
         Some(free) if free < needed => Err(BackupError::NotEnoughSpace { free, needed }),
         Some(_) | None => Ok(()),
@@ -179,7 +179,7 @@ impl BackupHost for LocalGuestHost {
         let backups_dir = guest_dir.parent().unwrap_or(Path::new("/")).to_string_lossy();
         // If hafen created this directory, backups would fill the root file system while their storage is not mounted.
         if !is_directory(&backups_dir)? {
-            return Err(HostError::BackupDirectoryMissing(backups_dir.into_owned()).into());
+            return Err(HostError::DirectoryMissing(backups_dir.into_owned()).into());
         }
         let mut bytes_to_copy = 0;
         for drive in list_drives(guest)?.iter().filter(|drive| drive.is_writable) {

@@ -61,7 +61,7 @@ pub enum HostError {
     #[error(transparent)]
     Backup(BackupError),
     #[error("the directory {0} does not exist; create it, or mount its storage")]
-    BackupDirectoryMissing(String),
+    DirectoryMissing(String),
     #[error("the guest has no disk that it can write to")]
     NothingToBackUp,
     #[error("libvirt has not ended the aborted backup")]

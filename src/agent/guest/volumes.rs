@@ -1,6 +1,7 @@
 //! The storage of guest disks: files, logical volumes and Ceph images. hafen stores a marker with each volume. The
 //! marker holds the cluster's id and says how far the volume's creation has got.
 
+use super::backup::is_directory;
 use super::{
     HostError, HostResult, LocalGuestHost, processes, read_if_exists, remove_if_exists, run_for_json_output,
     run_read_only_command, with_path_context,
@@ -29,7 +30,9 @@ impl LocalGuestHost {
     pub(super) fn volume_storage<'a>(&'a self, volume: &'a GuestVolume) -> HostResult<Box<dyn VolumeStorage + 'a>> {
         let source_path = volume.record.location.source_path(&volume.id);
         Ok(match &volume.record.location {
-            DiskLocation::Folder(_) => Box::new(FileStorage { host: self, volume, path: source_path }),
+            DiskLocation::Folder(directory) => {
+                Box::new(FileStorage { host: self, volume, directory, path: source_path })
+            }
             DiskLocation::Volume { group, .. } => Box::new(LvmStorage { host: self, volume, volume_group: group }),
             DiskLocation::Rbd(_) => Box::new(RbdStorage { host: self, image: source_path }),
             DiskLocation::Device(path) => return Err(HostError::DeviceNotManagedByHafen(path.clone())),
@@ -74,6 +77,7 @@ pub(super) fn is_same_file(a: &str, b: &str) -> bool {
 struct FileStorage<'a> {
     host: &'a LocalGuestHost,
     volume: &'a GuestVolume,
+    directory: &'a str,
     path: String,
 }
 
@@ -108,6 +112,9 @@ impl VolumeStorage for FileStorage<'_> {
     }
 
     fn create(&self, size: SizeMib) -> HostResult {
+        if !is_directory(self.directory)? {
+            return Err(HostError::DirectoryMissing(self.directory.to_owned()));
+        }
         self.set_volume_creation_stage(VolumeCreationStage::Allocated)?;
         set_len(&incomplete_file_path(self.volume), OpenOptions::new().create_new(true), size)
     }

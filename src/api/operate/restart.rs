@@ -4,6 +4,7 @@
 //! which it was started, although its manifest now asks for more than any host has.
 
 use super::state_after_commands;
+use crate::report::hosts::missing_cdrom_finding;
 use crate::report::verdicts::{verdict_views, why_command_hint};
 use crate::types::Verdict;
 use hafen_model::ResourceId;
@@ -14,6 +15,12 @@ use hafen_state::{Command, OverrideKind, OverrideScope, State};
 /// would run again.
 pub fn restart_obstacle(state: &State, resource: &ResourceId, stop_commands: &[Command]) -> Option<String> {
     let spec = state.spec()?;
+    let members = spec.primitives_of(resource);
+    // The planner does not know what hosts have found about themselves.
+    if let Some(finding) = members.iter().find_map(|member| missing_cdrom_finding(state, member)) {
+        return Some(finding);
+    }
+
     let mut dry_run = DryRun::new(spec, &state_after_commands(state, stop_commands).ok()?);
     dry_run.finish();
     let mut restarted_state = dry_run.state;
@@ -21,7 +28,6 @@ pub fn restart_obstacle(state: &State, resource: &ResourceId, stop_commands: &[C
     restarted_state.overrides.retain(|_, entry| !(entry.scope == scope && entry.kind == OverrideKind::Stop));
     plan::assign(spec, &restarted_state).commit(&mut restarted_state);
 
-    let members = spec.primitives_of(resource);
     let mut blocked_members = verdict_views(spec, &restarted_state, &plan::order(spec, &restarted_state));
     blocked_members.retain(|instance, view| {
         let has_node = restarted_state.assignment.keys().any(|assigned| assigned.resource == instance.resource);
@@ -46,6 +52,7 @@ mod tests {
     use expect_test::expect;
     use hafen_model::{Strength, TargetRole};
     use hafen_state::testing::TestCluster;
+    use hafen_state::{HostFault, HostReport};
 
     fn obstacle_for(cluster: &TestCluster, name: &str) -> Option<String> {
         let stop = prepare_operation(cluster, Operation::Stop { resource: name.into() }).expect("it can be stopped");
@@ -59,6 +66,19 @@ mod tests {
         assert_eq!(obstacle_for(&cluster, "g"), None);
         cluster.drain("n1");
         expect![[r#"ip would not start again: no eligible node: n1 is drained by root, reason "a test"; Location g-n1-0 excludes n2, n3. Next: `hafen undrain n1`"#]].assert_eq(&obstacle_for(&cluster, "g").expect("no node is left"));
+    }
+
+    #[test]
+    fn a_guest_is_not_restarted_on_a_host_that_lacks_its_cdrom() {
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.add_resources(&["shop", "wiki"]).add_running(&["shop@n1", "wiki@n1"]);
+        let faults = vec![HostFault::CdromUnavailable { guest: "shop".into(), error: "wrong checksum".into() }];
+        let report = HostReport { faults, ..HostReport::default() };
+        cluster.state.guest_records.hosts.insert("n2".into(), report.clone());
+        assert_eq!(obstacle_for(&cluster, "shop"), None);
+        cluster.state.guest_records.hosts.insert("n1".into(), report);
+        assert_eq!(obstacle_for(&cluster, "wiki"), None);
+        expect!["n1 cannot fetch a CD-ROM of shop, and so cannot run that guest: wrong checksum. Next: fix the source of the image and run `hafen vm check`, or remove it from `cdrom` of shop"].assert_eq(&obstacle_for(&cluster, "shop").expect("its start would fail"));
     }
 
     #[test]

@@ -1,9 +1,12 @@
 //! Describes what the hosts of guests have found about themselves, and compares them with each other.
 
 use crate::types::HostView;
-use hafen_model::NodeId;
+use hafen_model::spec::guest::SizeMib;
+use hafen_model::spec::guest::backup::{BackupPolicy, free_space_needed};
 use hafen_model::text::shell_word;
-use hafen_state::{HostFacts, HostFault, State};
+use hafen_model::{NodeId, ResourceId, Spec};
+use hafen_state::{HostFacts, HostFault, HostReport, State};
+use std::collections::BTreeMap;
 
 /// Empty if the cluster has no guests, and nobody has asked for a check.
 pub fn host_views(state: &State) -> Vec<HostView> {
@@ -21,11 +24,40 @@ pub fn host_views(state: &State) -> Vec<HostView> {
             view.checked = report.requested_at >= records.host_check_requested_at;
             view.findings = report.faults.iter().map(|fault| describe_fault(node, fault)).collect();
             view.findings.extend(report.facts.iter().flat_map(|facts| differences_to_other_hosts(state, node, facts)));
+            view.findings.extend(full_backup_directories(spec, node, report));
             view.free_space_mib = report.free_space.iter().map(|(name, size)| (name.clone(), size.0)).collect();
         }
         views.push(view);
     }
     views
+}
+
+/// The finding that the host of a running guest lacks one of its CD-ROMs, without which it cannot start again.
+pub fn missing_cdrom_finding(state: &State, guest: &ResourceId) -> Option<String> {
+    for (key, _) in state.claims_of(guest) {
+        let Some(report) = state.guest_records.hosts.get(&key.node) else { continue };
+        for fault in &report.faults {
+            if matches!(fault, HostFault::CdromUnavailable { guest: name, .. } if name == guest) {
+                return Some(describe_fault(&key.node, fault));
+            }
+        }
+    }
+    None
+}
+
+/// The directories in which a backup would be refused. A disk without a `size` is not counted.
+fn full_backup_directories(spec: &Spec, node: &NodeId, report: &HostReport) -> Vec<String> {
+    let mut finding_by_directory = BTreeMap::new();
+    for (name, guest) in &spec.guests.all {
+        let Some(BackupPolicy { directory, .. }) = &guest.backup else { continue };
+        let disk_bytes = guest.disks.values().filter_map(|disk| disk.size).map(SizeMib::bytes);
+        let needed = free_space_needed(disk_bytes.fold(0, u64::saturating_add));
+        if report.free_space.get(directory).is_some_and(|free| *free < needed) {
+            let problem = format!("{directory} on {node} lacks the {needed} that a backup of {name} needs");
+            finding_by_directory.insert(directory, format!("{problem}. Next: make room there"));
+        }
+    }
+    finding_by_directory.into_values().collect()
 }
 
 fn describe_fault(node: &NodeId, fault: &HostFault) -> String {
@@ -176,8 +208,24 @@ mod tests {
     use super::*;
     use expect_test::expect;
     use hafen_model::Digest;
-    use hafen_state::HostReport;
+    use hafen_model::spec::guest::{DiskLocation, Guest, GuestDisk};
     use hafen_state::testing::TestCluster;
+
+    #[test]
+    fn a_directory_without_room_for_a_backup_is_a_finding() {
+        let mut spec = TestCluster::new(&["n1"]).spec;
+        let disk = GuestDisk { location: DiskLocation::Folder("/images".into()), size: Some(SizeMib(20)), image: None };
+        let backup = Some(BackupPolicy { directory: "/backups".into(), keep: 1, schedule: None });
+        let guest = Guest { disks: [("shop-root".into(), disk)].into(), backup, ..Guest::default() };
+        spec.guests.all.insert("shop".into(), guest.into());
+        let findings_with = |free_mib: u64| {
+            let free_space = [("/backups".to_owned(), SizeMib(free_mib))].into();
+            full_backup_directories(&spec, &"n1".into(), &HostReport { free_space, ..HostReport::default() }).concat()
+        };
+        assert_eq!(findings_with(24), "");
+        expect!["/backups on n1 lacks the 24MiB that a backup of shop needs. Next: make room there"]
+            .assert_eq(&findings_with(23));
+    }
 
     #[test]
     fn hosts_that_differ_are_named_with_what_they_have_in_common() {

@@ -6,7 +6,7 @@ pub mod balancers;
 pub mod events;
 pub mod guests;
 pub mod history;
-mod hosts;
+pub(crate) mod hosts;
 pub mod keys;
 pub mod libraries;
 pub mod logs;

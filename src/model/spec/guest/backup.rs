@@ -3,6 +3,7 @@
 //! A backup is the directory `DIRECTORY/GUEST/TIME` with one qcow2 file for each disk. While it is written or deleted,
 //! its name ends in [`INCOMPLETE_BACKUP_SUFFIX`].
 
+use super::SizeMib;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -12,6 +13,10 @@ use std::time::Duration;
 pub const INCOMPLETE_BACKUP_SUFFIX: &str = ".part";
 /// The start of a backup in UTC, in the basic format of ISO 8601. Such names sort by time.
 const NAME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+/// More than fast storage takes between two polls of a backup.
+const BACKUP_RESERVE: SizeMib = SizeMib(8 << 10);
+/// The tables of a qcow2 file that is smaller than the reserve need less than this.
+const QCOW2_METADATA_MIB: u64 = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPolicy {
@@ -36,6 +41,13 @@ impl BackupPolicy {
     pub fn backup_path(&self, guest: &str, started_ms: u64) -> String {
         format!("{}/{guest}/{}", self.directory, timestamp(started_ms).strftime(NAME_FORMAT))
     }
+}
+
+/// The free space without which a backup must not go on. QEMU copies each block before the guest overwrites it, and
+/// fails the guest's write if that copy fails. Unused parts of a disk take no space, so a large backup may go on for as
+/// long as a reserve is left.
+pub fn free_space_needed(bytes_to_copy: u64) -> SizeMib {
+    SizeMib((SizeMib::from_bytes_ceil(bytes_to_copy).0 + QCOW2_METADATA_MIB).min(BACKUP_RESERVE.0))
 }
 
 /// Whether hafen gives a complete backup such a name.
@@ -75,6 +87,13 @@ mod tests {
 
     fn ms(time: &str) -> u64 {
         time.parse::<Timestamp>().unwrap().as_millisecond() as u64
+    }
+
+    #[test]
+    fn a_backup_needs_room_for_what_is_left_or_else_the_reserve() {
+        assert_eq!(free_space_needed(100 << 20), SizeMib(104));
+        assert_eq!(free_space_needed(2 << 40), BACKUP_RESERVE);
+        assert_eq!(free_space_needed(u64::MAX), BACKUP_RESERVE);
     }
 
     #[test]
