@@ -4,7 +4,7 @@
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;
 use hafen_model::ActionKind;
-use hafen_state::{Command, OperationReport, Phase, STRICT_CHECKS_FEATURE_LEVEL, State};
+use hafen_state::{Claim, Command, OperationReport, Phase, STRICT_CHECKS_FEATURE_LEVEL, State};
 
 impl Sim {
     pub(super) fn check_action_has_claim(&mut self, action: &CheckedAction<'_>) {
@@ -134,7 +134,7 @@ impl Sim {
     pub(super) fn check_start_ends_ban(&mut self, state: &State, command: &Command) {
         let Command::Report(OperationReport { key, action, .. }) = command else { return };
         let has_started = matches!(action, ActionKind::Start | ActionKind::MigrateFrom)
-            && state.claims.get(key).is_some_and(|claim| claim.is_running() && claim.failure.is_none());
+            && state.claims.get(key).is_some_and(Claim::is_running);
         let is_banned = state.history.get(key).is_some_and(|history| history.start_failed);
         let is_replica = key.instance.number.is_some();
         if has_started && is_banned && !is_replica && state.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
