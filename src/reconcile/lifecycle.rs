@@ -14,6 +14,8 @@ use std::time::Duration;
 /// How long the log may refuse this daemon's `Join` command before that is shown as a problem. A short refusal is
 /// normal after a fast reboot, until the cluster knows that the previous boot has ended.
 const SHOW_REFUSED_JOIN_AFTER: Duration = Duration::from_secs(10);
+/// How long a daemon that is asked to leave waits for the `Join` command that it has already proposed.
+const PROPOSED_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that is leaving without a quorum exits after this time, although its claims cannot be released.
 const LEAVE_TIMEOUT_WITHOUT_QUORUM: Duration = Duration::from_secs(30);
 /// A node that is leaving with a quorum exits anyway when it has run no operation for this long. Its remaining claims
@@ -31,6 +33,7 @@ const RESTART_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Lifecycle {
+    has_proposed_join: bool,
     refused_join: Option<RefusedJoin>,
     /// When an operation under a claim was last under way. Only updated while the node is leaving the cluster.
     last_busy_at: Duration,
@@ -66,10 +69,14 @@ impl Lifecycle {
         self.pending_restart.is_some()
     }
 
-    /// Proposes the `Join` command for this run of the daemon. A node that is asked to leave before it has joined exits
-    /// at once.
+    /// Proposes the `Join` command for this run of the daemon. A node that is asked to leave before it has joined exits,
+    /// unless that command may still be applied.
     pub fn join(&mut self, cx: &Context, out: &mut Output) {
-        if cx.is_leaving() {
+        if let Some(leaving_since) = cx.leaving_since {
+            // The other nodes may already count this daemon as online. They would fence it if it ended without `Leave`.
+            if self.is_join_under_way(cx) && cx.elapsed(leaving_since) < PROPOSED_JOIN_TIMEOUT {
+                return;
+            }
             if cx.local_claims().next().is_none() {
                 self.exit_after_leave(cx, out);
             } else {
@@ -83,6 +90,12 @@ impl Lifecycle {
             join_info: cx.config.facts.clone(),
         };
         out.propose_unless_pending(ProposalTag::Join, command);
+        self.has_proposed_join = true;
+    }
+
+    fn is_join_under_way(&self, cx: &Context) -> bool {
+        let is_applied = cx.own_node_state().is_some_and(|node| node.incarnation == *cx.incarnation());
+        self.has_proposed_join && !is_applied && self.refused_join.is_none() && cx.leadership.leader.is_some()
     }
 
     pub fn on_join_answered(&mut self, answer: &Result<(), Refusal>, now: Duration) {

@@ -220,6 +220,25 @@ fn daemon_clears_a_late_shutdown_override_of_its_predecessor() {
 }
 
 #[test]
+fn a_daemon_that_is_stopped_while_its_join_is_under_way_leaves_through_the_log() {
+    let exits = |effects: &[Effect]| effects.iter().any(|effect| matches!(effect, Effect::Exit { .. }));
+    let joined_state = Arc::new(three_node_state());
+    let mut earlier_state = State::clone(&joined_state);
+    earlier_state.nodes.remove("n2");
+    let mut node = Node::new(node_config("n2", first_incarnation_of_boot("b")), START);
+    let leadership = hafen_state::port::Leadership { leader: Some("n1".into()), ..Default::default() };
+    node.step(START, 0, NodeEvent::Committed(Arc::new(earlier_state)));
+    node.step(START, 0, NodeEvent::Leadership(leadership));
+    assert!(!exits(&node.step(START, 0, NodeEvent::Stop)));
+    assert!(exits(&node.clone().step(START + Duration::from_secs(3), 0, NodeEvent::Tick)), "the wait has a limit");
+
+    let commands = proposed_commands(&node.step(START, 0, NodeEvent::Committed(joined_state)));
+    assert!(
+        commands.iter().any(|command| matches!(command, Command::SetOverride { kind: OverrideKind::Shutdown, .. }))
+    );
+}
+
+#[test]
 fn fenced_boot_proposes_nothing() {
     let mut state = three_node_state();
     let node = state.nodes.get_mut(&NodeId::new("n2")).unwrap();
