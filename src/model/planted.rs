@@ -206,6 +206,8 @@ planted_faults! {
     PairTrustsCopyOfDisk,
     /// A node whose peer has died during a bid for the shared disk says that it is about to continue.
     PairLostBidIsNotShown,
+    /// The turns of a pair pass while its shared disk is away, so both nodes bid as soon as it returns.
+    PairTurnsPassWithoutDisk,
     /// A replica that has not noticed a cut link counts as in sync although its primary writes without it.
     ReplicaInSyncWithoutReplication,
     /// A `promoteIf` from before the loss of replication counts as proof that replication works again.

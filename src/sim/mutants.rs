@@ -94,6 +94,7 @@ const EXPECTED_VIOLATIONS_BY_PAIR_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::PairDiskRenewsLeaseOfLoser, &[I::Evidence]),
     (Planted::PairDiskRenewsLeaseWithoutVote, &[I::Evidence]),
     (Planted::PairLostBidIsNotShown, &[I::PairOutcome]),
+    (Planted::PairTurnsPassWithoutDisk, &[I::PairOutcome]),
     (Planted::PairTrustsCopyOfDisk, &[I::OneNodeAlone, I::CommittedEntriesKept, I::Evidence]),
     (Planted::WatchdogNodeIgnoresFenceRequest, &[I::Convergence]),
 ];

@@ -120,6 +120,8 @@ pub(crate) struct TieBreaker {
     failed_levels: BTreeSet<u32>,
     last_fencing_error: Option<String>,
     has_lost_bid: bool,
+    /// When this node last found that it could not use the shared disk for a bid.
+    disk_unusable_at: Duration,
     next_try_at: Duration,
     /// Whether fence agents run. They may outlast their attempt, and their result must not count for the next one.
     are_agents_running: bool,
@@ -331,6 +333,9 @@ impl TieBreaker {
         lost_since: Option<Duration>,
     ) -> Option<AloneProof> {
         if let Err(obstacle) = self.disk.check_may_bid(cx, tail.applied()) {
+            if obstacle == TieObstacle::DiskUnusable && !planted(Planted::PairTurnsPassWithoutDisk) {
+                self.disk_unusable_at = cx.now;
+            }
             self.obstacle = lost_since.map(|_| obstacle);
             return None;
         }
@@ -354,7 +359,9 @@ impl TieBreaker {
             return None;
         }
         let has_reached_any = self.pings.result_since(cx, self.preparing_since?)?;
-        if cx.elapsed(lost_since) < turn_delay(cx, has_reached_any) { None } else { Some(AloneProof::WonDisk) }
+        // A disk that was away may have returned to both nodes at once, so the turns begin again.
+        let turns_began_at = lost_since.max(self.disk_unusable_at);
+        if cx.elapsed(turns_began_at) < turn_delay(cx, has_reached_any) { None } else { Some(AloneProof::WonDisk) }
     }
 
     /// The tail from the last pause, or else the applied state without a tail.

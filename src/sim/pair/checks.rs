@@ -41,7 +41,7 @@ impl Sim {
 
     /// A schedule with one fault has one right outcome.
     fn check_only_fault_has_its_outcome(&mut self) {
-        let [planned_fault] = self.faults.as_slice() else { return };
+        let Some(planned_fault) = super::schedule::decisive_fault(&self.faults) else { return };
         let (at_ms, fault) = (planned_fault.at_ms, planned_fault.fault.clone());
         let state = self.newest_state();
         if at_ms < super::schedule::SETTLED_BY_MS || self.have_faults_ended {

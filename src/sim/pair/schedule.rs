@@ -16,6 +16,8 @@ use std::time::Duration;
 pub(super) const SETTLED_BY_MS: u64 = 13_000;
 /// A turn. It outlasts a reading of the power and a power-off, which take up to 1.7 s here.
 const DELAY: Duration = Duration::from_secs(3);
+/// After this time, both daemons have noticed that the shared disk hangs, in ms.
+const MIN_DISK_OUTAGE_MS: u64 = 5_000;
 /// The ids of pairs begin above those of all other clusters.
 const FIRST_CLUSTER_ID: u64 = 4 * DISTINCT_CLUSTER_COUNT;
 
@@ -36,6 +38,9 @@ pub fn pair_schedule(seed: u64) -> Schedule {
     if rng.one_in(8) {
         schedule.has_faults_during_startup = false;
         schedule.faults = vec![PlannedFault::new(SETTLED_BY_MS + rng.range(0, 3_000), only_fault(&mut rng))];
+        if has_disk && rng.one_in(3) {
+            schedule.faults = link_cut_with_disk_outage(&mut rng);
+        }
         return schedule;
     }
     if has_disk && rng.one_in(20) {
@@ -109,6 +114,40 @@ fn link_cut_with_copy_of_disk(rng: &mut Rng) -> Vec<PlannedFault> {
         PlannedFault::new(SETTLED_BY_MS, copy),
         PlannedFault::new(SETTLED_BY_MS + rng.range(0, 8_000), link_cut(20_000)),
     ]
+}
+
+/// The link and the shared disk fail together, as if they used one switch, and the disk returns first.
+fn link_cut_with_disk_outage(rng: &mut Rng) -> Vec<PlannedFault> {
+    let at_ms = SETTLED_BY_MS + rng.range(0, 3_000);
+    let behavior = *rng.pick(&[DiskBehavior::Fails, DiskBehavior::Hangs]);
+    let duration_ms = rng.range(MIN_DISK_OUTAGE_MS, 12_000);
+    vec![
+        PlannedFault::new(at_ms, link_cut(duration_ms + 10_000)),
+        PlannedFault::new(at_ms, Fault::SharedDiskMisbehaves { host: 0, behavior, duration_ms }),
+        PlannedFault::new(at_ms, Fault::SharedDiskMisbehaves { host: 1, behavior, duration_ms }),
+    ]
+}
+
+/// The only fault of a schedule. An outage of the shared disk that lasts equally long for both hosts, and longer than
+/// it takes to notice, does not count: it must not change which host wins.
+pub(super) fn decisive_fault(faults: &[PlannedFault]) -> Option<&PlannedFault> {
+    match faults {
+        [fault] => Some(fault),
+        [fault, first, second] if is_link_cut_with_disk_outage(fault, first, second) => Some(fault),
+        _ => None,
+    }
+}
+
+fn is_link_cut_with_disk_outage(cut: &PlannedFault, first: &PlannedFault, second: &PlannedFault) -> bool {
+    let (Fault::LinkCut { .. }, Fault::SharedDiskMisbehaves { host: 0, behavior, duration_ms }) =
+        (&cut.fault, &first.fault)
+    else {
+        return false;
+    };
+    matches!(behavior, DiskBehavior::Fails | DiskBehavior::Hangs)
+        && *duration_ms >= MIN_DISK_OUTAGE_MS
+        && second.fault == Fault::SharedDiskMisbehaves { host: 1, behavior: *behavior, duration_ms: *duration_ms }
+        && [first.at_ms, second.at_ms] == [cut.at_ms; 2]
 }
 
 /// Related faults of the shared disk and the link, each with its delay in ms from the first.
