@@ -24,6 +24,7 @@ use super::instance::Raft;
 use super::raft::LogConfig;
 use super::types::RaftNode;
 use hafen_model::{LogIndex, NodeId};
+use hafen_timer::Timer;
 use openraft::ServerState;
 use openraft::metrics::RaftServerMetrics;
 use std::time::Duration;
@@ -98,7 +99,10 @@ impl ElectionControl {
     pub(super) async fn stand_after_timeouts(self, raft: Raft, config: LogConfig, heartbeats: HeartbeatControl) {
         let mut conditions = self.watch_conditions();
         let mut server_metrics = raft.server_metrics();
+        let mut timer = Timer::default();
         let mut allowed_since = Instant::now();
+        let mut previous_vote = None;
+        let mut random = 0.0;
         loop {
             let can_be_elected = |state: ServerState| matches!(state, ServerState::Follower | ServerState::Candidate);
             if server_metrics.wait_for(|metrics| can_be_elected(metrics.state)).await.is_err() {
@@ -110,14 +114,23 @@ impl ElectionControl {
                 allowed_since = Instant::now();
             }
             let Some(vote) = self.read_vote(&raft).await else { return };
-            let deadline = election_deadline(config, vote, allowed_since, random_fraction());
+            if previous_vote.replace(vote) != Some(vote) {
+                random = random_fraction();
+            }
+            let mut deadline = election_deadline(config, vote, allowed_since, random);
             let leader = leader_name(&server_metrics.borrow());
-            let deadline = tokio::select! {
-                biased;
-                // The vote or the voters have changed, and so has the timeout.
-                _ = server_metrics.changed() => continue,
-                deadline = sleep_until_extended_deadline(config, deadline, vote, leader, &heartbeats) => deadline,
-            };
+            if let (Some(leader), Some(request_at)) = (leader, vote.renewed_at) {
+                deadline += heartbeats.timeout_extension(config, &leader, request_at);
+            }
+            if Instant::now() < deadline {
+                tokio::select! {
+                    // The vote or the voters have changed, and so has the timeout.
+                    _ = server_metrics.changed() => {}
+                    // Requests or UDP heartbeats may have moved the deadline meanwhile.
+                    () = timer.sleep_until(deadline) => {}
+                }
+                continue;
+            }
             if deadline.elapsed() > config.append_timeout && vote.voted_for == VotedFor::Leader && !vote.is_sole_voter {
                 // This process was stalled, so the leader's requests may still wait to be read.
                 tokio::time::sleep(config.heartbeat_interval).await;
@@ -169,25 +182,6 @@ impl ElectionControl {
 fn leader_name(metrics: &RaftServerMetrics<u64, RaftNode>) -> Option<NodeId> {
     let leader = metrics.membership_config.membership().get_node(&metrics.current_leader?)?;
     Some(leader.name.clone())
-}
-
-/// Sleeps until `deadline`, plus the time for which UDP heartbeats replace the leader's requests. Returns that sum.
-async fn sleep_until_extended_deadline(
-    config: LogConfig,
-    deadline: Instant,
-    vote: VoteStatus,
-    leader: Option<NodeId>,
-    heartbeats: &HeartbeatControl,
-) -> Instant {
-    tokio::time::sleep_until(deadline).await;
-    let (Some(leader), Some(request_at)) = (leader, vote.renewed_at) else { return deadline };
-    loop {
-        let extended_deadline = deadline + heartbeats.timeout_extension(config, &leader, request_at);
-        if extended_deadline <= Instant::now() {
-            return extended_deadline;
-        }
-        tokio::time::sleep_until(extended_deadline).await;
-    }
 }
 
 /// What the election timeout depends on.

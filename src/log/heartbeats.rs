@@ -13,6 +13,7 @@ use super::instance::Raft;
 use super::raft::LogConfig;
 use hafen_model::NodeId;
 use hafen_state::State;
+use hafen_timer::Timer;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -57,12 +58,13 @@ impl HeartbeatControl {
     /// Sends heartbeats whenever this node leads, until Raft ends.
     pub(super) async fn send_heartbeats(self, raft: Raft, config: LogConfig, state: watch::Receiver<Arc<State>>) {
         let mut metrics = raft.server_metrics();
+        let mut timer = Timer::default();
         loop {
             if metrics.wait_for(|metrics| metrics.current_leader == Some(metrics.id)).await.is_err() {
                 return;
             }
             // Sleep first: the leader has just sent a heartbeat, or has just announced its election.
-            tokio::time::sleep(config.heartbeat_interval).await;
+            timer.sleep_until(Instant::now() + config.heartbeat_interval).await;
             let do_voters_allow_skipping = state.borrow().feature_level >= SKIPPED_HEARTBEATS_FEATURE_LEVEL;
             if do_voters_allow_skipping && self.can_all_followers_wait(&raft, config) {
                 continue;

@@ -19,6 +19,7 @@ use hafen_reconcile::{
 use hafen_state::ClaimKey;
 use hafen_state::pair::TieObstacle;
 use hafen_state::port::Log;
+use hafen_timer::Timer;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,6 +112,7 @@ pub(crate) async fn run(
     raft_status.mark_changed();
     let mut contact_update_times = inputs.heartbeats.contact_update_times();
     let mut failure_detection = FailureDetection::DEFAULT;
+    let mut idle_poll_timer = Timer::default();
     let mut next_idle_poll_at = tokio::time::Instant::now();
     let mut is_idle_polling_enough = false;
     let mut was_fenced = false;
@@ -143,7 +145,7 @@ pub(crate) async fn run(
                 }
                 heartbeat_contacts_event(&inputs.heartbeats)
             }
-            () = tokio::time::sleep_until(next_idle_poll_at) => heartbeat_contacts_event(&inputs.heartbeats),
+            () = idle_poll_timer.sleep_until(next_idle_poll_at) => heartbeat_contacts_event(&inputs.heartbeats),
             Ok(()) = contact_update_times.changed(), if !is_idle_polling_enough => heartbeat_contacts_event(&inputs.heartbeats),
             () = tokio::time::sleep(time_until_wake.unwrap_or(Duration::MAX)), if time_until_wake.is_some() => NodeEvent::Tick,
         };
