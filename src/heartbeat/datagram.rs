@@ -11,10 +11,10 @@
 //! is decoded before its HMAC is verified. [`super::contacts`] detects replays, because it knows the earlier
 //! heartbeats.
 
-use hafen_model::{BootId, Incarnation, NodeId};
+use crate::wire_ids::{IdCache, WireIncarnation};
+use hafen_model::{Incarnation, NodeId};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
-use uuid::Uuid;
 
 /// The maximum size of a heartbeat datagram. It fits into an Ethernet frame together with the headers of IPv6 and a
 /// tunnel. A larger datagram would be fragmented, and one lost fragment would lose the whole heartbeat.
@@ -24,6 +24,8 @@ pub const MAX_DATAGRAM_BYTES: usize = 1400;
 const VERSION_WITHOUT_LOG_PROGRESS: u8 = 2;
 const VERSION_WITH_LOG_PROGRESS: u8 = 3;
 const MAC_BYTES: usize = 32;
+/// The datagram of a cluster of up to five nodes fits into this many bytes.
+const USUAL_DATAGRAM_BYTES: usize = 384;
 
 /// One heartbeat. It says that the sender's daemon is alive, and from which other nodes the sender receives heartbeats.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,47 +107,31 @@ pub struct HeartbeatCodec {
     signing_key: hmac::Key,
     /// The keys that are accepted too, during a renewal.
     other_keys: Vec<hmac::Key>,
+    ids: IdCache,
 }
 
 #[derive(Serialize, Deserialize)]
-struct WireHeader {
-    cluster_id: String,
-    from: NodeId,
+struct WireHeader<'a> {
+    cluster_id: &'a str,
+    from: &'a str,
     incarnation: WireIncarnation,
     seq: u64,
     link: u8,
 }
 
 #[derive(Serialize, Deserialize)]
-struct WireLastHeardEntry {
-    node: NodeId,
+struct WireLastHeardEntry<'a> {
+    node: &'a str,
     incarnation: Option<WireIncarnation>,
     seq: u64,
     age_ms: u32,
     acknowledged: Option<u64>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-struct WireIncarnation {
-    boot: WireBootId,
-    counter: u64,
-}
-
-/// A boot id as it is sent in a heartbeat. A kernel's boot id is a UUID, which is sent in binary form to save space.
-/// Any other boot id is sent as a string.
-#[derive(Clone, Serialize, Deserialize)]
-enum WireBootId {
-    Uuid(u128),
-    Text(String),
-    /// A UUID, plus the number that distinguishes machines which joined under the same node name. Used from feature
-    /// level 3 on.
-    Numbered(u128, u64),
-}
-
 impl HeartbeatCodec {
     pub fn new(cluster_id: &str, key: &[u8; 32]) -> Self {
         let signing_key = hmac::Key::new(hmac::HMAC_SHA256, key);
-        Self { cluster_id: cluster_id.to_owned(), signing_key, other_keys: Vec::new() }
+        Self { cluster_id: cluster_id.to_owned(), signing_key, other_keys: Vec::new(), ids: IdCache::default() }
     }
 
     pub fn accept_key(&mut self, key: &[u8; 32]) {
@@ -154,19 +140,18 @@ impl HeartbeatCodec {
 
     /// Encodes and signs a heartbeat. Truncates the list `heard` when the datagram is full. Returns the datagram and
     /// the number of list entries in it.
-    pub fn encode(&self, heartbeat: &Heartbeat) -> (Vec<u8>, usize) {
+    pub fn encode(&mut self, heartbeat: &Heartbeat) -> (Vec<u8>, usize) {
         let header = WireHeader {
-            cluster_id: self.cluster_id.clone(),
-            from: heartbeat.from.clone(),
-            incarnation: to_wire(&heartbeat.incarnation),
+            cluster_id: &self.cluster_id,
+            from: heartbeat.from.as_str(),
+            incarnation: self.ids.encode_incarnation(&heartbeat.incarnation),
             seq: heartbeat.seq,
             link: heartbeat.link,
         };
-        let mut bytes = vec![if heartbeat.log_progress.is_some() {
-            VERSION_WITH_LOG_PROGRESS
-        } else {
-            VERSION_WITHOUT_LOG_PROGRESS
-        }];
+        let version =
+            if heartbeat.log_progress.is_some() { VERSION_WITH_LOG_PROGRESS } else { VERSION_WITHOUT_LOG_PROGRESS };
+        let mut bytes = Vec::with_capacity(USUAL_DATAGRAM_BYTES);
+        bytes.push(version);
         append_encoded(&mut bytes, &header);
         if let Some(log_progress) = &heartbeat.log_progress {
             append_encoded(&mut bytes, log_progress);
@@ -175,8 +160,8 @@ impl HeartbeatCodec {
         for last_heard_entry in &heartbeat.heard {
             let previous_len = bytes.len();
             let wire_entry = WireLastHeardEntry {
-                node: last_heard_entry.node.clone(),
-                incarnation: last_heard_entry.incarnation.as_ref().map(to_wire),
+                node: last_heard_entry.node.as_str(),
+                incarnation: last_heard_entry.incarnation.as_ref().map(|heard| self.ids.encode_incarnation(heard)),
                 seq: last_heard_entry.seq,
                 age_ms: last_heard_entry.age_ms,
                 acknowledged: last_heard_entry.acknowledged,
@@ -196,7 +181,7 @@ impl HeartbeatCodec {
     /// Signs any payload and decodes it. This lets fuzz tests reach the decoder, because they cannot guess a valid
     /// signature. A payload of even length is decoded as datagram version 3, and one of odd length as version 2.
     #[doc(hidden)]
-    pub fn sign_and_decode(&self, payload: &[u8]) -> Result<Heartbeat, HeartbeatRefusal> {
+    pub fn sign_and_decode(&mut self, payload: &[u8]) -> Result<Heartbeat, HeartbeatRefusal> {
         let version =
             if payload.len().is_multiple_of(2) { VERSION_WITH_LOG_PROGRESS } else { VERSION_WITHOUT_LOG_PROGRESS };
         let mut bytes = vec![version];
@@ -207,7 +192,7 @@ impl HeartbeatCodec {
     }
 
     /// Verifies and decodes a datagram. Accepts any bytes as input.
-    pub fn decode(&self, datagram: &[u8]) -> Result<Heartbeat, HeartbeatRefusal> {
+    pub fn decode(&mut self, datagram: &[u8]) -> Result<Heartbeat, HeartbeatRefusal> {
         let (signed_bytes, signature) = datagram.split_last_chunk::<MAC_BYTES>().ok_or(HeartbeatRefusal::TooShort)?;
         let (version, payload) = signed_bytes.split_first().ok_or(HeartbeatRefusal::TooShort)?;
         let has_progress = match *version {
@@ -220,7 +205,7 @@ impl HeartbeatCodec {
             return Err(HeartbeatRefusal::BadSignature);
         }
         let mut remaining_bytes = payload;
-        let header: WireHeader = decode_next(&mut remaining_bytes)?;
+        let header: WireHeader<'_> = decode_next(&mut remaining_bytes)?;
         if header.cluster_id != self.cluster_id {
             return Err(HeartbeatRefusal::OtherCluster);
         }
@@ -229,10 +214,13 @@ impl HeartbeatCodec {
         while !remaining_bytes.is_empty() {
             let WireLastHeardEntry { node, incarnation, seq, age_ms, acknowledged } =
                 decode_next(&mut remaining_bytes)?;
-            heard.push(LastHeardEntry { node, incarnation: incarnation.map(from_wire), seq, age_ms, acknowledged });
+            let node = self.ids.decode_node(node);
+            let incarnation = incarnation.map(|incarnation| self.ids.decode_incarnation(&incarnation));
+            heard.push(LastHeardEntry { node, incarnation, seq, age_ms, acknowledged });
         }
-        let incarnation = from_wire(header.incarnation);
-        Ok(Heartbeat { from: header.from, incarnation, seq: header.seq, link: header.link, log_progress, heard })
+        let from = self.ids.decode_node(header.from);
+        let incarnation = self.ids.decode_incarnation(&header.incarnation);
+        Ok(Heartbeat { from, incarnation, seq: header.seq, link: header.link, log_progress, heard })
     }
 }
 
@@ -253,40 +241,10 @@ fn append_encoded(bytes: &mut Vec<u8>, value: &impl Serialize) {
     }
 }
 
-fn to_wire(incarnation: &Incarnation) -> WireIncarnation {
-    let (text, machine_number) = incarnation.boot.split_machine_number();
-    let boot = match parse_uuid(text) {
-        Some(uuid) if incarnation.boot.as_str() == text => WireBootId::Uuid(uuid),
-        Some(uuid) if BootId::new(text).with_machine_number(machine_number) == incarnation.boot => {
-            WireBootId::Numbered(uuid, machine_number)
-        }
-        Some(_) | None => WireBootId::Text(incarnation.boot.as_str().to_owned()),
-    };
-    WireIncarnation { boot, counter: incarnation.counter }
-}
-
-fn from_wire(incarnation: WireIncarnation) -> Incarnation {
-    let boot = match incarnation.boot {
-        WireBootId::Uuid(uuid) => BootId::new(uuid_text(uuid)),
-        WireBootId::Text(text) => BootId::new(text),
-        WireBootId::Numbered(uuid, machine_number) => BootId::new(uuid_text(uuid)).with_machine_number(machine_number),
-    };
-    Incarnation { boot, counter: incarnation.counter }
-}
-
-/// Reads only the spelling that [`uuid_text`] writes, so that the receiver gets the same boot id.
-fn parse_uuid(text: &str) -> Option<u128> {
-    let uuid = Uuid::try_parse(text).ok()?.as_u128();
-    (uuid_text(uuid) == text).then_some(uuid)
-}
-
-fn uuid_text(uuid: u128) -> String {
-    Uuid::from_u128(uuid).hyphenated().encode_lower(&mut Uuid::encode_buffer()).to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hafen_model::BootId;
 
     fn incarnation(boot: &str) -> Incarnation {
         Incarnation { boot: BootId::new(boot), counter: 3 }
@@ -320,7 +278,7 @@ mod tests {
 
     #[test]
     fn a_heartbeat_round_trips_through_a_datagram() {
-        let codec = HeartbeatCodec::new("c", &[1; 32]);
+        let mut codec = HeartbeatCodec::new("c", &[1; 32]);
         for heartbeat in [sample_heartbeat(), heartbeat_with_progress()] {
             let (bytes, entries_written) = codec.encode(&heartbeat);
             assert_eq!(entries_written, 2);
@@ -330,7 +288,7 @@ mod tests {
 
     #[test]
     fn forged_foreign_and_damaged_datagrams_are_refused() {
-        let codec = HeartbeatCodec::new("c", &[1; 32]);
+        let mut codec = HeartbeatCodec::new("c", &[1; 32]);
         let (bytes, _) = codec.encode(&sample_heartbeat());
         assert_eq!(HeartbeatCodec::new("c", &[2; 32]).decode(&bytes), Err(HeartbeatRefusal::BadSignature));
         assert_eq!(HeartbeatCodec::new("d", &[1; 32]).decode(&bytes), Err(HeartbeatRefusal::OtherCluster));
@@ -377,7 +335,7 @@ mod tests {
         heartbeat.heard = (0..64)
             .map(|number| LastHeardEntry { node: format!("node-{number}").into(), ..sample_entry.clone() })
             .collect();
-        let codec = HeartbeatCodec::new(&"0".repeat(32), &[1; 32]);
+        let mut codec = HeartbeatCodec::new(&"0".repeat(32), &[1; 32]);
         let (bytes, entries_written) = codec.encode(&heartbeat);
         assert!(
             bytes.len() <= MAX_DATAGRAM_BYTES && (30..64).contains(&entries_written),
@@ -390,7 +348,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn no_payload_causes_a_panic_even_with_a_valid_signature(payload: Vec<u8>) {
-            let codec = HeartbeatCodec::new("c", &[1; 32]);
+            let mut codec = HeartbeatCodec::new("c", &[1; 32]);
             let mut bytes = vec![VERSION_WITH_LOG_PROGRESS];
             // Half of the payloads begin with a valid heartbeat.
             if payload.len() % 2 == 0 {
@@ -405,12 +363,6 @@ mod tests {
                 Ok(_) | Err(HeartbeatRefusal::Malformed | HeartbeatRefusal::OtherCluster) => {}
                 Err(other) => proptest::prop_assert!(false, "{other}"),
             }
-        }
-
-        #[test]
-        fn any_boot_id_arrives_as_it_was_sent(boot: String) {
-            let incarnation = Incarnation { boot: BootId::new(boot), counter: 1 };
-            proptest::prop_assert_eq!(from_wire(to_wire(&incarnation)), incarnation);
         }
     }
 }

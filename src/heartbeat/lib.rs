@@ -8,3 +8,4 @@
 pub mod contacts;
 pub mod datagram;
 pub mod slot;
+mod wire_ids;

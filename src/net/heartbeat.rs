@@ -82,8 +82,10 @@ struct HeartbeatThreadShared {
 struct HeartbeatState {
     table: HeartbeatTable,
     codec: HeartbeatCodec,
-    /// The addresses of the peers. They are in an `Arc`, so that the thread can send to them without holding the lock.
-    peers: Arc<BTreeMap<NodeId, PeerAddr>>,
+    peers: BTreeMap<NodeId, PeerAddr>,
+    /// Each address of the peers, with the number of its link. They are in an `Arc`, so that the thread can send to
+    /// them without holding the lock.
+    destinations: Arc<[(usize, SocketAddr)]>,
     /// This node's addresses, link 0 first.
     links: Vec<SocketAddr>,
     /// The sockets of newly added links, which the thread has yet to take over.
@@ -101,7 +103,14 @@ impl HeartbeatService {
         let table =
             HeartbeatTable::new(identity.node.clone(), incarnation.clone(), interval, thread_stall_threshold, now);
         let codec = identity.heartbeat_codec();
-        let state = Mutex::new(HeartbeatState { table, codec, peers: Arc::default(), links, new_sockets: None });
+        let state = Mutex::new(HeartbeatState {
+            table,
+            codec,
+            peers: BTreeMap::new(),
+            destinations: Arc::default(),
+            links,
+            new_sockets: None,
+        });
         let shared = Arc::new(HeartbeatThreadShared { should_stop: AtomicBool::new(false), state });
         shared.set_peers(peers);
         let (change_sender, changes) = watch::channel(0);
@@ -178,7 +187,7 @@ impl HeartbeatService {
             let added_sockets = added_sockets.collect::<Result<Vec<_>, _>>()?;
             state.new_sockets.get_or_insert_default().extend(added_sockets);
             state.links = links;
-            BTreeMap::clone(&state.peers)
+            state.peers.clone()
         };
         self.shared.set_peers(peers);
         Ok(())
@@ -214,7 +223,14 @@ impl HeartbeatThreadShared {
         let link_counts =
             peers.iter().map(|(node, peer)| (node.clone(), peer.addresses.len().min(state.links.len()))).collect();
         state.table.set_peers(&link_counts, clock::time_since_boot());
-        state.peers = Arc::new(peers);
+        let mut destinations = Vec::new();
+        for peer in peers.values() {
+            for (link, address) in peer.link_addresses() {
+                destinations.push((link, SocketAddr::new(address, peer.port)));
+            }
+        }
+        state.destinations = destinations.into();
+        state.peers = peers;
     }
 
     /// Locks the shared state; hold the lock only briefly. A poisoned lock is ignored, because no call leaves the
@@ -238,9 +254,12 @@ impl HeartbeatWorker {
     fn run(mut self) {
         let mut next_send_time = clock::time_since_boot();
         let mut was_any_peer_late = false;
+        // One byte longer than a valid datagram, so that a longer one is detected instead of cut to a valid length.
+        let mut buffer = [0; MAX_DATAGRAM_BYTES + 1];
+        let mut control_buffer = nix::cmsg_space!(TimeSpec);
         while !self.shared.should_stop.load(Ordering::Relaxed) {
             self.adopt_new_link_sockets();
-            let (interval, change_count) = self.receive_pending_heartbeats();
+            let (interval, change_count) = self.receive_pending_heartbeats(&mut buffer, &mut control_buffer);
             let now = clock::time_since_boot();
             // The interval may just have become shorter.
             next_send_time = next_send_time.min(now + interval);
@@ -276,20 +295,17 @@ impl HeartbeatWorker {
 
     /// Processes all datagrams that have arrived, then publishes the time at which the heartbeat contacts were updated.
     /// Returns the heartbeat interval and the change count of the table.
-    fn receive_pending_heartbeats(&self) -> (Duration, u64) {
+    fn receive_pending_heartbeats(&self, buffer: &mut [u8], control_buffer: &mut [u8]) -> (Duration, u64) {
         let previous_read_time = {
             let mut state = self.shared.lock();
             state.table.begin_receive_batch(clock::time_since_boot());
             state.table.contacts().as_of
         };
-        // One byte longer than a valid datagram, so that a longer one is detected instead of cut to a valid length.
-        let mut buffer = [0; MAX_DATAGRAM_BYTES + 1];
-        let mut control_buffer = nix::cmsg_space!(TimeSpec);
         for socket in &self.sockets {
             for _ in 0..MAX_DATAGRAMS_PER_READ {
                 // Stop at any error. An error other than "no data" is about a datagram that this socket sent earlier,
                 // and does not affect the next read.
-                let Ok((length, age)) = receive(socket, &mut buffer, &mut control_buffer) else { break };
+                let Ok((length, age)) = receive(socket, buffer, control_buffer) else { break };
                 let mut state = self.shared.lock();
                 let heartbeat = state.codec.decode(&buffer[..length]);
                 // `age` comes from the wall clock, and is wrong if that clock was set meanwhile. The heartbeat cannot
@@ -309,11 +325,11 @@ impl HeartbeatWorker {
     }
 
     fn send(&self) {
-        let (seq, log_progress, heard, peers) = {
+        let (seq, log_progress, heard, destinations) = {
             let mut state = self.shared.lock();
             let now = clock::time_since_boot();
             let log_progress = state.table.log_progress_at(now, clock::wall_ms());
-            (state.table.next_seq(now), log_progress, state.table.last_heard_entries(), state.peers.clone())
+            (state.table.next_seq(now), log_progress, state.table.last_heard_entries(), state.destinations.clone())
         };
         let mut heartbeat = Heartbeat {
             from: self.local_node.clone(),
@@ -328,12 +344,10 @@ impl HeartbeatWorker {
             heartbeat.link = link;
             let (datagram, count) = self.shared.lock().codec.encode(&heartbeat);
             entries_written = count;
-            for peer in peers.values() {
-                for (_, address) in
-                    peer.link_addresses().into_iter().filter(|(address_link, _)| *address_link == usize::from(link))
-                {
+            for (destination_link, address) in destinations.iter() {
+                if *destination_link == usize::from(link) {
                     // Ignore send errors. The peer misses the heartbeat, and so detects the broken link by itself.
-                    let _send_result = socket.send_to(&datagram, SocketAddr::new(address, peer.port));
+                    let _send_result = socket.send_to(&datagram, address);
                 }
             }
         }
