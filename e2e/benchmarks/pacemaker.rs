@@ -31,6 +31,7 @@ fn bench_at_rest_beside_pacemaker() {
     let hafen = Cluster::quickstart();
     push_resources(&hafen, 3);
     let pacemaker = start_cluster(hafen.lab.start_another());
+    pacemaker.lab.node("n1").sh("/opt/lab/pacemaker.sh add-dummy").ok();
     wait_until_idle_and_serving(&pacemaker, "n1");
     let hafen_pids: Vec<i32> = hafen.lab.nodes().iter().map(|node| node.daemon_pid().expect("it runs")).collect();
     let pacemaker_pids: Vec<Vec<i32>> = pacemaker.lab.nodes().into_iter().map(daemon_pids).collect();

@@ -4,15 +4,18 @@
 #   pacemaker.sh run               both daemons, in the foreground
 #   pacemaker.sh rests             succeeds if all nodes are online and nothing is left to do
 #   pacemaker.sh configure CONF    the quickstart, with this configuration of nginx
+#   pacemaker.sh add-dummy         a third resource
+#
+# Resources are monitored as often as in hafen, and the fencing device as often as `pcs stonith create` sets it up.
 set -eu
 [ -e /.hafen-lab-root ] || { echo "refused: this is no lab node" >&2; exit 1; }
 
-# primitive NAME AGENT PARAMETER=VALUE...
+# primitive NAME AGENT MONITOR_INTERVAL PARAMETER=VALUE...
 primitive() {
-    local name=$1 agent=$2 pair
+    local name=$1 agent=$2 interval=$3 pair
     echo "<primitive id='$name' $agent><instance_attributes id='$name-params'>"
-    for pair in "${@:3}"; do echo "<nvpair id='$name-${pair%%=*}' name='${pair%%=*}' value='${pair#*=}'/>"; done
-    echo "</instance_attributes><operations><op id='$name-monitor' name='monitor' interval='10s'/></operations></primitive>"
+    for pair in "${@:4}"; do echo "<nvpair id='$name-${pair%%=*}' name='${pair%%=*}' value='${pair#*=}'/>"; done
+    echo "</instance_attributes><operations><op id='$name-monitor' name='monitor' interval='$interval'/></operations></primitive>"
 }
 
 nodes=$(awk '$2 ~ /^n[0-9]$/ && !seen[$2]++ { printf "%s ", $2 }' /etc/hosts)
@@ -35,9 +38,11 @@ rests)
 configure)
     crm_attribute --type rsc_defaults --name resource-stickiness --update 1
     cibadmin --replace --scope resources --xml-text "<resources>
-        $(primitive pdu "class='stonith' type='fence_lab'" "pcmk_host_list=${nodes% }")
+        $(primitive pdu "class='stonith' type='fence_lab'" 60s "pcmk_host_list=${nodes% }")
         <group id='web'>
-        $(primitive web-ip "class='ocf' provider='heartbeat' type='IPaddr2'" ip=10.77.0.100 cidr_netmask=24 nic=eth0)
-        $(primitive web-server "class='ocf' provider='heartbeat' type='nginx'" "configfile=$2")
+        $(primitive web-ip "class='ocf' provider='heartbeat' type='IPaddr2'" 10s ip=10.77.0.100 cidr_netmask=24 nic=eth0)
+        $(primitive web-server "class='ocf' provider='heartbeat' type='nginx'" 10s "configfile=$2")
         </group></resources>" ;;
+add-dummy)
+    cibadmin --create --scope resources --xml-text "$(primitive d0 "class='ocf' provider='heartbeat' type='Dummy'" 10s)" ;;
 esac
