@@ -39,11 +39,13 @@ fn check(status: &StatusView, down_resources: &[String]) -> (Exit, String) {
     };
     let online_nodes =
         status.nodes.iter().filter(|node| node.membership == MembershipView::Online && node.last_known_ms.is_none());
+    // Without a leader, this node does not learn what runs on the others.
+    let condition = if status.leader.is_some() { "down" } else { "not known to be up" };
     // The summary names the worst problem, which need not be about these resources.
     let summary = match down_resources {
         [] => status.summary.clone(),
-        [name] => format!("{name} is down; {}", status.summary),
-        [name, others @ ..] => format!("{name} and {} more are down; {}", others.len(), status.summary),
+        [name] => format!("{name} is {condition}; {}", status.summary),
+        [name, others @ ..] => format!("{name} and {} more are {condition}; {}", others.len(), status.summary),
     };
     let mut text = format!(
         "HAFEN {label} - {} | nodes_online={};;;0;{} resources_down={down_count} problems={}\n",
@@ -78,6 +80,13 @@ mod tests {
         assert_eq!(exit(Health::Degraded, 0), WARNING);
         assert_eq!(exit(Health::Degraded, 1), CRITICAL);
         assert_eq!(exit(Health::NoQuorum, 0), CRITICAL);
+    }
+
+    #[test]
+    fn a_node_without_a_leader_does_not_claim_that_a_resource_is_down() {
+        let status = StatusView { health: Health::NoQuorum, leader: None, ..healthy_status() };
+        let (_, text) = check(&status, &["db".to_owned()]);
+        assert!(text.starts_with("HAFEN CRITICAL - db is not known to be up; "), "{text}");
     }
 
     #[test]
