@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::measure::{Memory, RUNS, TIME_AT_REST, cpu_time, measure_outage, percent_of_core, print_row};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
-use hafen_harness::manifests::{quickstart, with_high_fence_limit};
+use hafen_harness::manifests::{edit, quickstart, with_high_fence_limit};
 
 /// An outage depends on the phases of several timers, so a median of few power cuts varies by a fifth.
 const POWER_CUTS: usize = 15;
@@ -18,11 +18,7 @@ fn wait_until_all_nodes_are_back(cluster: &Cluster) {
     cluster.settle();
 }
 
-#[test]
-fn bench_outages() {
-    let cluster = Cluster::quickstart();
-    cluster.push("n1", &with_high_fence_limit(quickstart()), "").ok();
-    println!("\n| what | runs | ms: median (least–most) |\n|---|---|---|");
+fn print_power_cuts(cluster: &Cluster, fencing: &str) {
     for cuts_leader in [false, true] {
         let mut gaps = Vec::new();
         while gaps.len() < POWER_CUTS {
@@ -31,7 +27,7 @@ fn bench_outages() {
             if (leader == victim) != cuts_leader {
                 let destination_node = if cuts_leader { leader } else { cluster.other_running_node(&victim) };
                 cluster.lab.node("n1").sh(&format!("hafen move web --to {destination_node} --reason bench")).ok();
-                wait_until_all_nodes_are_back(&cluster);
+                wait_until_all_nodes_are_back(cluster);
                 continue;
             }
             // hafen notices a power cut sooner if a fencing device has read "on" during this boot of the node. Run the
@@ -40,17 +36,35 @@ fn bench_outages() {
                 node.sh("hafen fence check").ok();
             }
             // A lab node boots so fast that the service may return to it.
-            gaps.push(measure_outage(
-                &cluster,
-                || cluster.lab.node(&victim).off(),
-                || cluster.serving_node().is_some(),
-            ));
-            wait_until_all_nodes_are_back(&cluster);
+            gaps.push(measure_outage(cluster, || cluster.lab.node(&victim).off(), || cluster.serving_node().is_some()));
+            wait_until_all_nodes_are_back(cluster);
         }
-        let label =
-            if cuts_leader { "power cut of the active node, which leads" } else { "power cut of the active node" };
-        print_row(label, gaps);
+        let victim = if cuts_leader { "the active node, which leads" } else { "the active node" };
+        print_row(&format!("power cut of {victim}, with {fencing}"), gaps);
     }
+}
+
+/// hafen does not know `fence_lab`, so it first starts a node that reads "off", as it must for a hypervisor. Here the
+/// same script has the name of a power switch's agent.
+#[test]
+fn bench_outages_with_power_switch() {
+    let cluster = Cluster::quickstart();
+    for node in cluster.lab.nodes() {
+        node.sh("ln -sfn fence_lab /usr/sbin/fence_apc").ok();
+    }
+    let mut manifests = with_high_fence_limit(quickstart());
+    edit(&mut manifests, "cluster.yaml", "agent: fence_lab", "agent: fence_apc");
+    cluster.push_and_settle(&manifests);
+    println!("\n| what | runs | ms: median (least–most) |\n|---|---|---|");
+    print_power_cuts(&cluster, "a power switch");
+}
+
+#[test]
+fn bench_outages() {
+    let cluster = Cluster::quickstart();
+    cluster.push("n1", &with_high_fence_limit(quickstart()), "").ok();
+    println!("\n| what | runs | ms: median (least–most) |\n|---|---|---|");
+    print_power_cuts(&cluster, "an unknown fence agent");
     let mut gaps = Vec::new();
     for _ in 0..RUNS {
         let node = cluster.serving_node().expect("served");
