@@ -5,16 +5,17 @@
 //! before the agent runs. `status` exits with 0 for on and with 2 for off.
 //!
 //! Invariants: `PoweredOff` means that `off` returned 0 in this run *and* that the device read off afterwards. A
-//! time-out is always `TimedOut`, whatever the device did. Nothing is kept between two requests. After `off` no memory
-//! of the machine may be left, neither in RAM nor saved to disk. A machine that already reads off may be hibernated,
-//! and could resume its services later. Such a machine is switched on first, which uses up its saved memory image, and
-//! is then switched off.
+//! time-out is always `TimedOut`, whatever the device did. After `off` no memory of the machine may be left, neither in
+//! RAM nor saved to disk. A machine that already reads off may be hibernated, and could resume its services later. Such
+//! a machine is switched on first, which uses up its saved memory image, and is then switched off. Only
+//! [`OffReadings`] are kept between two requests.
 //!
 //! Fencing levels, fencing attempts, and the question of what a power reading proves belong to other crates. Requests
 //! for the agent `redfish` go to the module `redfish`; `watchdog` is not a fence agent. Agents that isolate a node
 //! without cutting its power, such as `fence_scsi`, are never run.
 
 mod error;
+mod off_readings;
 mod session;
 
 use super::catalogue::Catalogue;
@@ -22,6 +23,7 @@ use super::journal::OperationJournal;
 use super::{redfish, secrets};
 use error::FenceError;
 use hafen_model::{DeviceId, FencingDevice, NodeId};
+pub(crate) use off_readings::OffReadings;
 use session::FenceAgentSession;
 use std::path::Path;
 use std::sync::Arc;
@@ -89,6 +91,7 @@ pub(super) async fn run(
     catalogue: &Catalogue,
     journal: &Arc<OperationJournal>,
     key_file: &Path,
+    off_readings: &OffReadings,
 ) -> FenceReport {
     let started_at = Instant::now();
     if request.device.agent == redfish::AGENT_NAME {
@@ -107,11 +110,12 @@ pub(super) async fn run(
     }
     session.deadline = Instant::now() + request.timeout;
     let reading = match request.action {
-        FenceAgentAction::Off => session.power_off().await,
+        FenceAgentAction::Off => session.power_off(off_readings.has_recent_reading(&request, Instant::now())).await,
         FenceAgentAction::On => session.power_on().await,
         FenceAgentAction::Status => session.read_power().await,
         FenceAgentAction::Monitor => session.monitor().await,
     };
+    off_readings.record(&request, &reading, Instant::now());
     log_result(&request, &reading, started_at);
     FenceReport { reading, output: session.output, duration: started_at.elapsed() }
 }

@@ -87,10 +87,11 @@ impl<'a> FenceAgentSession<'a> {
         })
     }
 
-    pub(super) async fn power_off(&mut self) -> FenceDeviceResult {
+    /// `was_just_read_off` saves the first query of the power state. Retries always query it.
+    pub(super) async fn power_off(&mut self, was_just_read_off: bool) -> FenceDeviceResult {
         let mut reading = FenceDeviceResult::TimedOut;
-        for _ in 0..=self.request.device.retries {
-            reading = match self.power_on_if_hibernated().await {
+        for retry in 0..=self.request.device.retries {
+            reading = match self.power_on_if_hibernated(was_just_read_off && retry == 0).await {
                 Ok(()) => self.try_power_off().await,
                 Err(failure) => failure,
             };
@@ -125,9 +126,11 @@ impl<'a> FenceAgentSession<'a> {
     /// Switches on a machine that is off but may be hibernated, so that the following `off` destroys its memory.
     /// Otherwise the machine could later resume its services, after they were started elsewhere. Fails if the device
     /// never reports the power as on.
-    async fn power_on_if_hibernated(&mut self) -> Result<(), FenceDeviceResult> {
-        if !self.request.device.may_preserve_ram_when_off() || self.read_power().await != FenceDeviceResult::PoweredOff
-        {
+    async fn power_on_if_hibernated(&mut self, was_just_read_off: bool) -> Result<(), FenceDeviceResult> {
+        if !self.request.device.may_preserve_ram_when_off() {
+            return Ok(());
+        }
+        if !was_just_read_off && self.read_power().await != FenceDeviceResult::PoweredOff {
             return Ok(());
         }
         match self.run_agent_once(FenceAgentAction::On).await {

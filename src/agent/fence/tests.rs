@@ -1,6 +1,7 @@
 //! Tests fencing requests with a script as the fence agent, and a file as its device.
 
 use super::error::AgentFailure;
+use super::off_readings::MAX_READING_AGE;
 use super::session::{MAX_OUTPUT_BYTES, build_stdin};
 use super::*;
 use crate::secrets::DecryptedSecrets;
@@ -51,17 +52,24 @@ async fn run_fence(
     timeout_ms: u64,
     configure: impl FnOnce(&mut FencingDevice),
 ) -> FenceReport {
-    let mut device = FencingDevice {
+    let mut request = FenceAgentRequest { timeout: Duration::from_millis(timeout_ms), ..request_for_n2(action) };
+    configure(&mut request.device);
+    run_request(dir, request, &OffReadings::default()).await
+}
+
+fn request_for_n2(action: FenceAgentAction) -> FenceAgentRequest {
+    let device = FencingDevice {
         params: BTreeMap::from([("action".into(), "reboot".into()), ("ip".into(), "192.0.2.1".into())]),
         retries: 1,
         ..FencingDevice::new("fence_test")
     };
-    configure(&mut device);
-    let timeout = Duration::from_millis(timeout_ms);
-    let request = FenceAgentRequest { device_id: "pdu".into(), device, target: "n2".into(), action, timeout };
+    FenceAgentRequest { device_id: "pdu".into(), device, target: "n2".into(), action, timeout: Duration::from_secs(20) }
+}
+
+async fn run_request(dir: &Path, request: FenceAgentRequest, off_readings: &OffReadings) -> FenceReport {
     let catalogue = Catalogue::new("/usr/lib/ocf".into(), vec![dir.into(), "/usr/sbin".into()]);
     let journal = Arc::new(OperationJournal::open(dir.join("journal")).unwrap());
-    run(request, &catalogue, &journal, Path::new("/nowhere/age.key")).await
+    run(request, &catalogue, &journal, Path::new("/nowhere/age.key"), off_readings).await
 }
 
 /// A run of the agent that has exited with 1, and has printed `message` as its error.
@@ -115,6 +123,58 @@ async fn a_possibly_hibernated_machine_is_powered_on_before_it_is_fenced() {
         FenceDeviceResult::PoweredOff
     );
     assert_eq!(logged_calls(dir.path()), ["status n2", "on n2", "status n2", "off n2", "status n2"]);
+}
+
+/// The readings of a runner whose device has just read n2 as off. They do not expire during a test, however slow.
+fn readings_with_n2_off() -> OffReadings {
+    let off_readings = OffReadings::default();
+    let read_at = Instant::now() + Duration::from_secs(3600);
+    off_readings.record(&request_for_n2(FenceAgentAction::Status), &FenceDeviceResult::PoweredOff, read_at);
+    off_readings
+}
+
+#[tokio::test]
+async fn a_recent_off_reading_saves_one_query_but_proves_nothing() {
+    // If the file is missing, the machine was switched on after the reading.
+    for is_still_off in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        write_agent(dir.path(), "touch $D/isoff", ALL_ACTIONS);
+        if is_still_off {
+            fs::write(dir.path().join("isoff"), "").unwrap();
+        }
+        let report = run_request(dir.path(), request_for_n2(FenceAgentAction::Off), &readings_with_n2_off()).await;
+        assert_eq!(report.reading, FenceDeviceResult::PoweredOff);
+        assert_eq!(logged_calls(dir.path()), ["on n2", "status n2", "off n2", "status n2"]);
+    }
+}
+
+#[tokio::test]
+async fn an_outdated_off_reading_is_not_used_for_the_retry() {
+    let dir = tempfile::tempdir().unwrap();
+    // The machine runs again, and this agent refuses to switch on a running machine.
+    write_agent(dir.path(), "touch $D/isoff ;; on) exit 1", ALL_ACTIONS);
+    let report = run_request(dir.path(), request_for_n2(FenceAgentAction::Off), &readings_with_n2_off()).await;
+    assert_eq!(report.reading, FenceDeviceResult::PoweredOff);
+    assert_eq!(logged_calls(dir.path()), ["on n2", "status n2", "off n2", "status n2"]);
+}
+
+#[tokio::test]
+async fn an_off_reading_counts_briefly_and_only_for_its_device_and_node() {
+    let dir = tempfile::tempdir().unwrap();
+    write_agent(dir.path(), "touch $D/isoff", ALL_ACTIONS);
+    fs::write(dir.path().join("isoff"), "").unwrap();
+    let off_readings = OffReadings::default();
+    let request = request_for_n2(FenceAgentAction::Status);
+    let started_at = Instant::now();
+    run_request(dir.path(), request.clone(), &off_readings).await;
+    assert!(off_readings.has_recent_reading(&request, started_at + MAX_READING_AGE));
+    assert!(!off_readings.has_recent_reading(&request, Instant::now() + MAX_READING_AGE * 2));
+    let other_node = FenceAgentRequest { target: "n3".into(), ..request.clone() };
+    let other_device = FenceAgentRequest { device_id: "bmc".into(), ..request.clone() };
+    assert!(!off_readings.has_recent_reading(&other_node, started_at));
+    assert!(!off_readings.has_recent_reading(&other_device, started_at));
+    run_request(dir.path(), request_for_n2(FenceAgentAction::On), &off_readings).await;
+    assert!(!off_readings.has_recent_reading(&request, started_at));
 }
 
 #[tokio::test]

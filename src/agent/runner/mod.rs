@@ -19,7 +19,7 @@ use super::AgentError;
 use super::catalogue::Catalogue;
 use super::cgroup::Cgroups;
 use super::command;
-use super::fence::{self, FenceAgentRequest, FenceReport};
+use super::fence::{self, FenceAgentRequest, FenceReport, OffReadings};
 use super::files::{FileSetStore, LocalFileHost};
 use super::journal::{
     InterruptedOperation, InterruptedOperationOutcome, JournalPolicy, JournalledOperation, OperationJournal,
@@ -118,6 +118,7 @@ struct RunnerInner {
     leftovers: LeftoverProcesses,
     agent_run_tracker: AgentRunTracker,
     file_host: LocalFileHost,
+    off_readings: OffReadings,
     gates: gates::Gates,
     guests: guests::GuestRunnerState,
     health_records: health::HealthRecords,
@@ -182,6 +183,7 @@ impl AgentRunner {
             gates: gates::Gates::new(config.run_dir.join("gates")),
             guests: Default::default(),
             health_records: Default::default(),
+            off_readings: Default::default(),
             deployed_file_sets: Default::default(),
             leftovers,
             agent_run_tracker,
@@ -235,10 +237,9 @@ impl AgentRunner {
     /// Sends a request to a fencing device. Like [`Self::run`], it goes on if the caller stops waiting.
     pub async fn fence(&self, request: FenceAgentRequest) -> FenceReport {
         let inner = self.inner.clone();
-        let task =
-            tokio::spawn(
-                async move { fence::run(request, &inner.catalogue, &inner.journal, &inner.config.key_file).await },
-            );
+        let task = tokio::spawn(async move {
+            fence::run(request, &inner.catalogue, &inner.journal, &inner.config.key_file, &inner.off_readings).await
+        });
         task.await.unwrap_or_else(|error| FenceReport {
             reading: fence::FenceDeviceResult::Failed(format!("internal error while running the agent: {error}")),
             output: String::new(),
