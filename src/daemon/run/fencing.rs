@@ -12,6 +12,10 @@ use hafen_state::FenceOutcome;
 use std::future::Future;
 use std::time::Duration;
 
+/// How long a fenced node stays off before it is switched on again. A power supply bridges a short interruption, and
+/// the machine would then keep running. IPMI's power cycle waits as long.
+const MIN_POWER_OFF_TIME: Duration = Duration::from_secs(1);
+
 /// Sends requests to fencing devices. Tests implement this trait with simulated devices.
 pub(crate) trait FenceDriver {
     fn fence(&self, request: FenceAgentRequest) -> impl Future<Output = FenceReport> + Send;
@@ -135,6 +139,7 @@ pub(crate) async fn switch_on(
     devices: &[(DeviceId, FencingDevice)],
     timeout: Duration,
 ) -> Result<(), SwitchOnError> {
+    tokio::time::sleep(MIN_POWER_OFF_TIME).await;
     let mut failures = Vec::new();
     for (device_id, reading) in send_to_all_devices(driver, target, devices, FenceAgentAction::On, timeout).await {
         let failure = match reading {
@@ -308,6 +313,14 @@ mod tests {
         assert_eq!(check(|_, _| FenceDeviceResult::PoweredOn).await, (PowerReading::On, 1));
         assert_eq!(check(working_device).await, (PowerReading::Off, 1), "`monitor` would have called it fine");
         assert_eq!(check(|_, _| FenceDeviceResult::Failed("no".into())).await, (PowerReading::Failed("no".into()), 2));
+    }
+
+    #[tokio::test]
+    async fn a_fenced_node_stays_off_long_enough_to_lose_its_power() {
+        let devices = fake_devices(working_device);
+        let started_at = std::time::Instant::now();
+        assert_eq!(switch_on(&devices, &"n2".into(), &level(&["b"]), Duration::from_secs(60)).await, Ok(()));
+        assert!(started_at.elapsed() >= MIN_POWER_OFF_TIME);
     }
 
     #[tokio::test]
