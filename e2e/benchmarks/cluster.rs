@@ -35,7 +35,6 @@ fn print_power_cuts(cluster: &Cluster, fencing: &str) {
             for node in cluster.lab.nodes() {
                 node.sh("hafen fence check").ok();
             }
-            // A lab node boots so fast that the service may return to it.
             gaps.push(measure_outage(cluster, || cluster.lab.node(&victim).off(), || cluster.serving_node().is_some()));
             wait_until_all_nodes_are_back(cluster);
         }

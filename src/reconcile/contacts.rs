@@ -63,7 +63,7 @@ impl ContactSnapshot {
     /// that the leader has already decided about it. The daemon may then take snapshots less often.
     pub fn has_no_pending_suspicion(&self, heartbeat_interval: Duration, suspect_after: Duration) -> bool {
         for contact in self.peers.values() {
-            // Allow only one and a half intervals here. After three missing heartbeats the leader must ask the node's
+            // Allow only one and a half intervals here. After two missing heartbeats the leader must ask the node's
             // fencing devices for its power state, and it needs frequent snapshots to do that in time.
             if may_lead_to_suspicion(contact.age, heartbeat_interval * 3 / 2, suspect_after) {
                 return false;

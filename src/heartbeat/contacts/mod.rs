@@ -27,10 +27,10 @@ mod tests;
 const MAX_MISSED_HEARTBEATS: u32 = 3;
 /// Extra time that a heartbeat may be late, because a busy machine can delay the sending or the receiving thread.
 const SCHEDULING_TOLERANCE: Duration = Duration::from_millis(50);
-/// A peer is late after this many missed heartbeats, which is one before its power is read.
-const LATE_AFTER_HEARTBEATS: u32 = 2;
+/// A peer is late after this many heartbeat intervals of silence, which is one interval before its power is read.
+const LATE_AFTER_INTERVALS: f64 = 1.5;
 /// After this many, the other nodes have reported the silence too, and frequent readings gain nothing.
-const LATE_UNTIL_HEARTBEATS: u32 = 5;
+const LATE_UNTIL_INTERVALS: u32 = 5;
 /// How many boots are tracked per node name: the current one, the previous one, and a few for cloned machines and
 /// replayed heartbeats.
 const MAX_BOOTS_PER_PEER: usize = 4;
@@ -166,7 +166,7 @@ impl HeartbeatContacts {
 
     /// Whether a peer has just fallen silent. Its power is about to be read, so the contacts should be kept current.
     pub fn is_any_peer_late(&self) -> bool {
-        let late_range = self.interval * LATE_AFTER_HEARTBEATS..self.interval * LATE_UNTIL_HEARTBEATS;
+        let late_range = self.interval.mul_f64(LATE_AFTER_INTERVALS)..self.interval * LATE_UNTIL_INTERVALS;
         let mut boots = self.peers.values().filter_map(HeartbeatContact::current_boot);
         boots.any(|boot| late_range.contains(&self.silence_since(boot.last_heard)))
     }

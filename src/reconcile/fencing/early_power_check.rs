@@ -1,7 +1,7 @@
 //! The early power check: the leader reads the power of a node that has just fallen silent. If it is off, the leader
 //! need not wait for `suspectAfter`.
 //!
-//! When several heartbeats of a node are missing, the leader asks the node's fencing devices for its power state. An
+//! When two heartbeats of a node are missing, the leader asks the node's fencing devices for its power state. An
 //! answer of "off" is not evidence. It only makes the node suspect sooner, and the node is then fenced as usual.
 //!
 //! One follower does the same for a silent leader, so that the check does not wait for the election. If the leader
@@ -22,10 +22,6 @@ use hafen_state::{Membership, NodeState, STORAGE_FORMAT_3_FEATURE_LEVEL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The leader asks a node's fencing devices for its power state after this many missing heartbeats. One or two get lost
-/// in any network.
-const MISSED_HEARTBEATS_BEFORE_POWER_CHECK: u32 = 3;
-
 /// The nodes whose heartbeats this node misses, with the results of their early power checks.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SilentNodes {
@@ -43,9 +39,10 @@ struct SilencePeriod {
     has_requested_election: bool,
 }
 
-/// How long a node may send no heartbeats before the leader asks its fencing devices for its power state.
+/// How long a node may send no heartbeats before the leader asks its fencing devices for its power state. Two
+/// heartbeats are then missing, and the second is half an interval late. A single one gets lost in any network.
 pub(crate) fn silence_before_power_check(cx: &Context) -> Duration {
-    cx.failure_detection().heartbeat * MISSED_HEARTBEATS_BEFORE_POWER_CHECK
+    cx.failure_detection().heartbeat * 5 / 2
 }
 
 impl SilentNodes {

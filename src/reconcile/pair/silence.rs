@@ -3,9 +3,11 @@
 //! change of the voters.
 
 use crate::context::Context;
-use crate::fencing::early_power_check::silence_before_power_check;
 use std::time::Duration;
 
+/// The peer's power is read after this many heartbeat intervals without an echo. Larger clusters read it sooner, but an
+/// echo needs a heartbeat in each direction.
+const INTERVALS_BEFORE_POWER_CHECK: u32 = 3;
 /// How long a node listens after its own start or stall, and after its peer has announced a restart.
 const LISTEN_TIME: Duration = Duration::from_secs(10);
 /// A peer whose heartbeats arrive is lost if the pair has had no leader for this long. Its TCP port may be closed, or
@@ -59,7 +61,8 @@ impl PeerSilence {
 
     /// Whether the peer is lost, or has missed so many heartbeats that its power should be read.
     pub fn is_suspicious(&self, cx: &Context, leaderless_since: Option<Duration>) -> bool {
-        self.duration_as_voter(cx) > silence_before_power_check(cx).min(cx.suspect_after())
+        let max_silence = cx.failure_detection().heartbeat * INTERVALS_BEFORE_POWER_CHECK;
+        self.duration_as_voter(cx) > max_silence.min(cx.suspect_after())
             || self.lost_without_leader_since(cx, leaderless_since).is_some()
     }
 
