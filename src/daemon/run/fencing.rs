@@ -3,7 +3,7 @@
 //!
 //! [`switch_off`] returns a [`FenceOutcome`]. The outcome is `Off` only if every `off` command succeeded, and every
 //! device reported "off" after the last of these commands. A time-out of one device or of the whole attempt is a
-//! failure. Nothing is kept between attempts.
+//! failure.
 
 use hafen_agent::{AgentRunner, FenceAgentAction, FenceAgentRequest, FenceDeviceResult, FenceReport};
 use hafen_model::{DeviceId, FencingDevice, NodeId, duration};

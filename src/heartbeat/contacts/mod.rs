@@ -29,7 +29,7 @@ const MAX_MISSED_HEARTBEATS: u32 = 3;
 const SCHEDULING_TOLERANCE: Duration = Duration::from_millis(50);
 /// A peer is late after this many heartbeat intervals of silence, which is one interval before its power is read.
 const LATE_AFTER_INTERVALS: f64 = 1.5;
-/// After this many, the other nodes have reported the silence too, and frequent readings gain nothing.
+/// After this many intervals, the other nodes have reported the silence too, and frequent readings gain nothing.
 const LATE_UNTIL_INTERVALS: u32 = 5;
 /// How many boots are tracked per node name: the current one, the previous one, and a few for cloned machines and
 /// replayed heartbeats.

@@ -27,6 +27,9 @@ use std::time::Duration;
 const ACCESS_INTERVAL_FACTOR: u32 = 4;
 /// An access that takes longer counts as hung. A bid is given up then, so that the log does not stay paused.
 const ACCESS_TIMEOUT: Duration = Duration::from_secs(3);
+/// A good reading shows the disk as available for this many access intervals: one until the next access begins, and one
+/// for that access.
+const READING_LIFETIME_INTERVALS: u32 = 2;
 /// The beat of a peer that is heard changes within this time, unless it does not write this disk.
 const PEER_BEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -45,6 +48,7 @@ pub(super) struct SharedDisk {
     access: Option<Access>,
     next_access_at: Duration,
     reading: Option<Result<DiskReading, DiskError>>,
+    available_until: Duration,
     peer_beat: PeerBeat,
     bid: Option<Bid>,
     lease_renewed_at: Option<Duration>,
@@ -129,6 +133,10 @@ impl SharedDisk {
             self.peer_beat.record(reading.device, reading.slot_of(peer), cx.now);
         }
         self.reading = Some(reading);
+        self.available_until = match self.trusted_slots(cx) {
+            Some(_) => cx.now + access_interval(cx) * READING_LIFETIME_INTERVALS,
+            None => Duration::ZERO,
+        };
         if tail.as_ref().is_some_and(|tail| self.renews_lease(cx, tail)) {
             self.lease_renewed_at = Some(access.started_at);
         }
@@ -139,6 +147,12 @@ impl SharedDisk {
             (Some(Bid::WritingWants | Bid::WritingWin { .. }), _) => Some(Bid::Ended(BidOutcome::NotWon)),
             (unchanged, _) => unchanged,
         };
+    }
+
+    /// Until when the disk counts as available, unless another access ends before. This shows a hang long before
+    /// [`ACCESS_TIMEOUT`] does.
+    pub fn available_until(&self) -> Duration {
+        if planted(Planted::PairTurnsPassWithoutDisk) { Duration::MAX } else { self.available_until }
     }
 
     /// The start of the latest access which has shown that the peer was not the only voter.

@@ -11,13 +11,14 @@
 //! - a level whose "off" would be no evidence is never used, because the pair would lose a node for nothing.
 //!
 //! `silence` decides whether the peer is lost. `power` and `ping` collect what moves a node's turn. `disk` has the
-//! shared disk. `quorum_loss` decides what a node must stop meanwhile.
+//! shared disk, and `turn_timer` the wait for a bid. `quorum_loss` decides what a node must stop meanwhile.
 
 mod disk;
 mod ping;
 mod power;
 pub(crate) mod quorum_loss;
 mod silence;
+mod turn_timer;
 
 pub use disk::DiskAccessResult;
 
@@ -39,6 +40,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use turn_timer::TurnTimer;
 
 /// How long an operator's statement that the peer is off can be used.
 pub const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(10);
@@ -120,8 +122,7 @@ pub(crate) struct TieBreaker {
     failed_levels: BTreeSet<u32>,
     last_fencing_error: Option<String>,
     has_lost_bid: bool,
-    /// When this node last found that it could not use the shared disk for a bid.
-    disk_unusable_at: Duration,
+    turn_timer: TurnTimer,
     next_try_at: Duration,
     /// Whether fence agents run. They may outlast their attempt, and their result must not count for the next one.
     are_agents_running: bool,
@@ -332,10 +333,8 @@ impl TieBreaker {
         tail: &LogTail,
         lost_since: Option<Duration>,
     ) -> Option<AloneProof> {
+        self.turn_timer.update(cx.now, lost_since, self.disk.available_until());
         if let Err(obstacle) = self.disk.check_may_bid(cx, tail.applied()) {
-            if obstacle == TieObstacle::DiskUnusable && !planted(Planted::PairTurnsPassWithoutDisk) {
-                self.disk_unusable_at = cx.now;
-            }
             self.obstacle = lost_since.map(|_| obstacle);
             return None;
         }
@@ -348,7 +347,7 @@ impl TieBreaker {
         if let Some(proof) = self.usable_confirmation(cx) {
             return Some(proof);
         }
-        let lost_since = lost_since?;
+        lost_since?;
         if tail.is_in_maintenance() {
             self.obstacle = Some(TieObstacle::Maintenance);
             return None;
@@ -359,9 +358,7 @@ impl TieBreaker {
             return None;
         }
         let has_reached_any = self.pings.result_since(cx, self.preparing_since?)?;
-        // A disk that was away may have returned to both nodes at once, so the turns begin again.
-        let turns_began_at = lost_since.max(self.disk_unusable_at);
-        if cx.elapsed(turns_began_at) < turn_delay(cx, has_reached_any) { None } else { Some(AloneProof::WonDisk) }
+        if self.turn_timer.has_expired(turn_delay(cx, has_reached_any)) { Some(AloneProof::WonDisk) } else { None }
     }
 
     /// The tail from the last pause, or else the applied state without a tail.
@@ -384,6 +381,7 @@ impl TieBreaker {
         self.failed_levels.clear();
         self.last_fencing_error = None;
         self.has_lost_bid = false;
+        self.turn_timer = TurnTimer::default();
         self.confirmation = None;
     }
 

@@ -16,8 +16,6 @@ use std::time::Duration;
 pub(super) const SETTLED_BY_MS: u64 = 13_000;
 /// A turn. It outlasts a reading of the power and a power-off, which take up to 1.7 s here.
 const DELAY: Duration = Duration::from_secs(3);
-/// After this time, both daemons have noticed that the shared disk hangs, in ms.
-const MIN_DISK_OUTAGE_MS: u64 = 5_000;
 /// The ids of pairs begin above those of all other clusters.
 const FIRST_CLUSTER_ID: u64 = 4 * DISTINCT_CLUSTER_COUNT;
 
@@ -120,7 +118,8 @@ fn link_cut_with_copy_of_disk(rng: &mut Rng) -> Vec<PlannedFault> {
 fn link_cut_with_disk_outage(rng: &mut Rng) -> Vec<PlannedFault> {
     let at_ms = SETTLED_BY_MS + rng.range(0, 3_000);
     let behavior = *rng.pick(&[DiskBehavior::Fails, DiskBehavior::Hangs]);
-    let duration_ms = rng.range(MIN_DISK_OUTAGE_MS, 12_000);
+    // Half of the outages end at about the time at which a daemon declares an access hung.
+    let duration_ms = if rng.one_in(2) { rng.range(2_000, 4_000) } else { rng.range(100, 12_000) };
     vec![
         PlannedFault::new(at_ms, link_cut(duration_ms + 10_000)),
         PlannedFault::new(at_ms, Fault::SharedDiskMisbehaves { host: 0, behavior, duration_ms }),
@@ -128,8 +127,8 @@ fn link_cut_with_disk_outage(rng: &mut Rng) -> Vec<PlannedFault> {
     ]
 }
 
-/// The only fault of a schedule. An outage of the shared disk that lasts equally long for both hosts, and longer than
-/// it takes to notice, does not count: it must not change which host wins.
+/// The only fault of a schedule. An outage of the shared disk that lasts equally long for both hosts does not count:
+/// it must not change which host wins.
 pub(super) fn decisive_fault(faults: &[PlannedFault]) -> Option<&PlannedFault> {
     match faults {
         [fault] => Some(fault),
@@ -145,7 +144,6 @@ fn is_link_cut_with_disk_outage(cut: &PlannedFault, first: &PlannedFault, second
         return false;
     };
     matches!(behavior, DiskBehavior::Fails | DiskBehavior::Hangs)
-        && *duration_ms >= MIN_DISK_OUTAGE_MS
         && second.fault == Fault::SharedDiskMisbehaves { host: 1, behavior: *behavior, duration_ms: *duration_ms }
         && [first.at_ms, second.at_ms] == [cut.at_ms; 2]
 }
