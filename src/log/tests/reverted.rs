@@ -18,13 +18,29 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-/// Stops a node, copies its data directory, and starts it again. Returns the path of the copy.
-async fn back_up_node(cluster: &LogTestCluster, name: &str) -> PathBuf {
+/// A copy of a node's data directory.
+struct Backup {
+    dir: PathBuf,
+    position: LogPosition,
+}
+
+/// Stops a node, copies its data directory, and starts it again.
+async fn back_up_node(cluster: &LogTestCluster, name: &str) -> Backup {
+    let log = cluster.node(name);
     cluster.stop(name).await;
-    let backup_dir = cluster.path("copy");
-    copy_dir(&cluster.path(name), &backup_dir);
+    let backup = Backup { dir: cluster.path("copy"), position: log.inner.store.position() };
+    drop(log);
+    copy_dir(&cluster.path(name), &backup.dir);
     cluster.start(name).await;
-    backup_dir
+    backup
+}
+
+/// Waits until `witness` knows that `voter` has more on its disk than `position`. Equal states do not show that: a
+/// follower can apply an entry before its acknowledgement reaches the leader.
+async fn wait_for_floor_above(cluster: &LogTestCluster, witness: &str, voter: &str, position: &LogPosition) {
+    let floors = cluster.node(witness).inner.participation_gate.floors.clone();
+    let voter_id = raft_id(&voter.into());
+    wait_until("a newer floor", || floors.get(voter_id).is_some_and(|floor| floor.is_ahead_of(position))).await;
 }
 
 /// Starts three voters and commits an entry. Returns the cluster, the leader and a follower.
@@ -54,12 +70,12 @@ async fn assert_halts_as_reverted(cluster: &LogTestCluster, name: &str) -> Strin
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_with_a_restored_disk_halts_and_never_votes() {
     let (cluster, leader, follower) = three_voters().await;
-    let backup_dir = back_up_node(&cluster, &follower).await;
+    let backup = back_up_node(&cluster, &follower).await;
     // Only the leader knows that the follower has this entry, from the follower's answers.
     cluster.node(&leader).propose(marker_command("second")).await.expect("commits");
-    cluster.wait_for_same_state(&THREE_NODES).await;
+    wait_for_floor_above(&cluster, &leader, &follower, &backup.position).await;
     cluster.stop(&follower).await;
-    copy_dir(&backup_dir, &cluster.path(&follower));
+    copy_dir(&backup.dir, &cluster.path(&follower));
     assert_halts_as_reverted(&cluster, &follower).await;
     cluster.node(&leader).propose(marker_command("third")).await.expect("the other two go on");
     cluster.stop_all().await;
@@ -68,11 +84,11 @@ async fn a_voter_with_a_restored_disk_halts_and_never_votes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_leader_with_a_restored_disk_halts_too() {
     let (cluster, leader, follower) = three_voters().await;
-    let backup_dir = back_up_node(&cluster, &leader).await;
+    let backup = back_up_node(&cluster, &leader).await;
     cluster.node(&follower).propose(marker_command("second")).await.expect("commits");
-    cluster.wait_for_same_state(&THREE_NODES).await;
+    wait_for_floor_above(&cluster, &follower, &leader, &backup.position).await;
     cluster.stop(&leader).await;
-    copy_dir(&backup_dir, &cluster.path(&leader));
+    copy_dir(&backup.dir, &cluster.path(&leader));
     assert_halts_as_reverted(&cluster, &leader).await;
     cluster.node(&follower).propose(marker_command("third")).await.expect("the other two go on");
     cluster.stop_all().await;
@@ -81,17 +97,14 @@ async fn an_old_leader_with_a_restored_disk_halts_too() {
 #[tokio::test(flavor = "multi_thread")]
 async fn floors_survive_a_restart_of_the_other_voters() {
     let (cluster, leader, follower) = three_voters().await;
-    let backup_dir = back_up_node(&cluster, &follower).await;
+    let backup = back_up_node(&cluster, &follower).await;
     cluster.node(&leader).propose(marker_command("second")).await.expect("commits");
-    cluster.wait_for_same_state(&THREE_NODES).await;
     // One other node that knows what the follower acknowledged is enough to detect the loss. To show that, the previous
     // leader stays off.
     let third_voter = THREE_NODES.into_iter().find(|name| *name != follower && *name != leader).expect("three");
-    let floor_known_by =
-        |name: &str| cluster.node(name).inner.participation_gate.floors.get(raft_id(&follower.as_str().into()));
-    wait_until("word of it at the third", || floor_known_by(third_voter) == floor_known_by(&leader)).await;
+    wait_for_floor_above(&cluster, third_voter, &follower, &backup.position).await;
     cluster.stop_all().await;
-    copy_dir(&backup_dir, &cluster.path(&follower));
+    copy_dir(&backup.dir, &cluster.path(&follower));
     cluster.start(third_voter).await;
     assert_halts_as_reverted(&cluster, &follower).await;
     assert!(!cluster.view(third_voter).leadership.is_self, "nobody voted for it");
@@ -103,10 +116,11 @@ async fn floors_survive_a_restart_of_the_other_voters() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_with_an_emptied_disk_halts_when_a_peer_contacts_it() {
     let (cluster, leader, follower) = three_voters().await;
+    let empty_disk = LogPosition { term: 0, last: None };
+    wait_for_floor_above(&cluster, &leader, &follower, &empty_disk).await;
     cluster.stop(&follower).await;
     std::fs::remove_dir_all(cluster.path(&follower)).expect("removes");
     let description = assert_halts_as_reverted(&cluster, &follower).await;
-    let empty_disk = LogPosition { term: 0, last: None };
     assert!(description.contains(&empty_disk.to_string()), "{description}");
     cluster.node(&leader).propose(marker_command("second")).await.expect("the other two go on");
     cluster.stop_all().await;
