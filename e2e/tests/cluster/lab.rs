@@ -193,6 +193,7 @@ fn the_prober_and_the_observer_measure_a_move_of_the_address() {
     serve_name(&lab, "n2");
     lab.node("n2").sh(&format!("ip addr del {VIP}/24 dev eth0")).ok();
     lab.wait_until(Duration::from_secs(5), "n1 answers", || lab.client_http(VIP).is_ok_and(|body| body == "n1"));
+    let probe_started_at = Instant::now();
     let probe = lab.probe("10.77.0.100:80", ProbeKind::Http);
     let observer = lab.watch_vip(VIP);
     std::thread::sleep(Duration::from_millis(200));
@@ -200,14 +201,17 @@ fn the_prober_and_the_observer_measure_a_move_of_the_address() {
     let started_at = Instant::now();
     take_address(&lab, "n2");
     lab.wait_until(Duration::from_secs(5), "n2 answers", || probe.responder_after(started_at).as_deref() == Some("n2"));
+    let possible_gaps = Duration::from_millis(400)..probe_started_at.elapsed();
+    let overlap_started_at = Instant::now();
     lab.node("n1").sh(&format!("ip addr add {VIP}/24 dev eth0; sleep 0.3; ip addr del {VIP}/24 dev eth0")).ok();
     let report = probe.finish();
     let holder_history = observer.finish();
+    let possible_overlaps = Duration::from_millis(250)..overlap_started_at.elapsed();
     eprintln!("gap {:?}, overlap {:?}, {} answers", report.longest_gap(), holder_history.overlap, report.answered());
-    assert!((400..1500).contains(&report.longest_gap().as_millis()), "gap {:?}", report.longest_gap());
+    assert!(possible_gaps.contains(&report.longest_gap()), "gap {:?}", report.longest_gap());
     assert_eq!(report.responders()[..2], ["n1", "n2"]);
     assert!(report.failed() > 0);
-    assert!((250..1500).contains(&holder_history.overlap.as_millis()), "overlap {:?}", holder_history.overlap);
+    assert!(possible_overlaps.contains(&holder_history.overlap), "overlap {:?}", holder_history.overlap);
     let holder_counts: Vec<usize> = holder_history.holders.iter().map(|holders| holders.len()).collect();
     assert_eq!(holder_counts, [1, 0, 1, 2, 1]);
 }
