@@ -10,6 +10,9 @@ use hafen_harness::manifests::{edit, quickstart, with_high_fence_limit};
 
 /// An outage depends on the phases of several timers, so a median of few power cuts varies by a fifth.
 const POWER_CUTS: usize = 15;
+/// An idle leader sends a Raft request this often, and no successor is elected soon after one. The power cuts are
+/// spread evenly over this time, because otherwise all of them could hit its best or its worst part.
+const IDLE_RAFT_REQUEST_INTERVAL: Duration = Duration::from_millis(1200);
 
 fn wait_until_all_nodes_are_back(cluster: &Cluster) {
     cluster.lab.wait_until(WAIT_TIMEOUT, "every node is back", || {
@@ -35,6 +38,7 @@ fn print_power_cuts(cluster: &Cluster, fencing: &str) {
             for node in cluster.lab.nodes() {
                 node.sh("hafen fence check").ok();
             }
+            std::thread::sleep(IDLE_RAFT_REQUEST_INTERVAL.mul_f64(gaps.len() as f64 / POWER_CUTS as f64));
             gaps.push(measure_outage(cluster, || cluster.lab.node(&victim).off(), || cluster.serving_node().is_some()));
             wait_until_all_nodes_are_back(cluster);
         }
