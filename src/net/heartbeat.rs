@@ -45,7 +45,7 @@ const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 /// heartbeat is then noticed quickly.
 const MAX_HEARTBEAT_THREAD_SLEEP: Duration = Duration::from_millis(100);
 /// The same while a peer is late. A takeover after a power cut waits for these readings.
-const SLEEP_WHILE_PEER_IS_LATE: Duration = Duration::from_millis(20);
+const SLEEP_WHILE_PEER_IS_LATE: Duration = Duration::from_millis(10);
 /// The maximum number of network links of a node. A link's number is sent in one byte, and no cluster needs more
 /// networks than this.
 const MAX_LINKS: usize = 8;

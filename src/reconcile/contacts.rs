@@ -46,6 +46,8 @@ pub struct PeerContact {
 /// A peer may report up to this many missing heartbeats of another node without anything being wrong. The report can be
 /// one heartbeat interval old when it is sent and another interval older when it is read, and a datagram may be lost.
 const MAX_NORMAL_MISSED_HEARTBEATS: u32 = 4;
+/// For how many heartbeat intervals the report that a node is late counts. After that, the reporter itself is missing.
+const MAX_REPORT_AGE_INTERVALS: u32 = 2;
 
 impl ContactSnapshot {
     /// Builds a snapshot from the daemon's table of received heartbeats, as of the time when that table was read.
@@ -63,9 +65,8 @@ impl ContactSnapshot {
     /// that the leader has already decided about it. The daemon may then take snapshots less often.
     pub fn has_no_pending_suspicion(&self, heartbeat_interval: Duration, suspect_after: Duration) -> bool {
         for contact in self.peers.values() {
-            // Allow only one and a half intervals here. After two missing heartbeats the leader must ask the node's
-            // fencing devices for its power state, and it needs frequent snapshots to do that in time.
-            if may_lead_to_suspicion(contact.age, heartbeat_interval * 3 / 2, suspect_after) {
+            // The leader reads the power state of a late node, and needs frequent snapshots to do that in time.
+            if may_lead_to_suspicion(contact.age, contacts::late_after(heartbeat_interval), suspect_after) {
                 return false;
             }
             for (_, reported_age) in contact.reports.values() {
@@ -152,6 +153,21 @@ impl ContactSnapshot {
             // The voter's daemon has never heard the peer, and `age` says how long it has listened.
             None => (*age > max_silence).then_some(false),
         }
+    }
+
+    /// Whether this boot of `peer` was late at `voter` when that voter sent its last heartbeat. The time since then is
+    /// not counted as silence, because it alone can make a punctual peer look late.
+    pub(crate) fn voter_reports_boot_as_late(
+        &self,
+        voter: &NodeId,
+        peer: &NodeId,
+        boot: &BootId,
+        heartbeat_interval: Duration,
+    ) -> bool {
+        let Some(contact) = self.peers.get(voter) else { return false };
+        let max_silence = contact.age + contacts::late_after(heartbeat_interval);
+        contact.age <= heartbeat_interval * MAX_REPORT_AGE_INTERVALS
+            && self.voter_reports_hearing_boot(voter, peer, boot, max_silence) == Some(false)
     }
 }
 
@@ -264,10 +280,10 @@ mod tests {
                 .has_no_pending_suspicion(heartbeat_interval, suspect_after)
         };
         assert!(ContactSnapshot::default().has_no_pending_suspicion(heartbeat_interval, suspect_after));
-        for (own_age_ms, reported_age_ms) in [(0, 0), (110, 250), (150, 400), (90_000, 90_000), (3001, 100)] {
+        for (own_age_ms, reported_age_ms) in [(0, 0), (110, 250), (125, 400), (90_000, 90_000), (3001, 100)] {
             assert!(has_no_pending_suspicion(own_age_ms, reported_age_ms), "{own_age_ms} {reported_age_ms}");
         }
-        assert!(!has_no_pending_suspicion(151, 100));
+        assert!(!has_no_pending_suspicion(126, 100));
         for age in [401, 1000, 1499, 1501, 3000] {
             assert!(!has_no_pending_suspicion(age, 100) && !has_no_pending_suspicion(100, age), "{age}");
         }

@@ -27,8 +27,6 @@ mod tests;
 const MAX_MISSED_HEARTBEATS: u32 = 3;
 /// Extra time that a heartbeat may be late, because a busy machine can delay the sending or the receiving thread.
 const SCHEDULING_TOLERANCE: Duration = Duration::from_millis(50);
-/// A peer is late after this many heartbeat intervals of silence, which is one interval before its power is read.
-const LATE_AFTER_INTERVALS: f64 = 1.5;
 /// After this many intervals, the other nodes have reported the silence too, and frequent readings gain nothing.
 const LATE_UNTIL_INTERVALS: u32 = 5;
 /// How many boots are tracked per node name: the current one, the previous one, and a few for cloned machines and
@@ -37,6 +35,11 @@ const MAX_BOOTS_PER_PEER: usize = 4;
 /// For how many of the most recent heartbeats the sending time is stored. The watchdog lease counts from the sending
 /// time of an acknowledged heartbeat, so a lease based on an older heartbeat would already have expired.
 const MAX_STORED_SEND_TIMES: usize = 256;
+
+/// After how much silence a peer is late. One heartbeat is then missing, and was due a quarter of an interval ago.
+pub fn late_after(heartbeat_interval: Duration) -> Duration {
+    heartbeat_interval * 5 / 4
+}
 
 /// A snapshot of the heartbeats that this node has received from the others, taken at the time `as_of`.
 #[derive(Debug, Clone)]
@@ -164,9 +167,9 @@ impl HeartbeatContacts {
         echoed_seq.is_some_and(|echoed_seq| echoed_seq >= seq)
     }
 
-    /// Whether a peer has just fallen silent. Its power is about to be read, so the contacts should be kept current.
+    /// Whether a peer has just fallen silent. Its power may be read now, so the contacts should be kept current.
     pub fn is_any_peer_late(&self) -> bool {
-        let late_range = self.interval.mul_f64(LATE_AFTER_INTERVALS)..self.interval * LATE_UNTIL_INTERVALS;
+        let late_range = late_after(self.interval)..self.interval * LATE_UNTIL_INTERVALS;
         let mut boots = self.peers.values().filter_map(HeartbeatContact::current_boot);
         boots.any(|boot| late_range.contains(&self.silence_since(boot.last_heard)))
     }

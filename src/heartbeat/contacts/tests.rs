@@ -39,7 +39,7 @@ fn deliver(table: &mut HeartbeatTable, at_ms: u64, heartbeat: &Heartbeat) -> Res
 fn a_peer_is_late_only_just_after_it_has_fallen_silent() {
     let mut table = new_table();
     deliver(&mut table, 1000, &heartbeat("n2", "b", 1, 0)).unwrap();
-    for (now_ms, is_late) in [(1149, false), (1151, true), (1499, true), (1500, false)] {
+    for (now_ms, is_late) in [(1124, false), (1126, true), (1499, true), (1500, false)] {
         table.finish_receive_batch(ms(now_ms));
         assert_eq!(table.contacts().is_any_peer_late(), is_late, "{now_ms}");
     }

@@ -1,14 +1,17 @@
 //! The early power check: the leader reads the power of a node that has just fallen silent. If it is off, the leader
 //! need not wait for `suspectAfter`.
 //!
-//! When two heartbeats of a node are missing, the leader asks the node's fencing devices for its power state. An
-//! answer of "off" is not evidence. It only makes the node suspect sooner, and the node is then fenced as usual.
+//! When one heartbeat of a node is missing, the leader asks the node's fencing devices for its power state. It asks
+//! again when two are missing, because a device may need a moment to notice the loss of power. An answer of "off" is
+//! not evidence. It only makes the node suspect sooner, and the node is then fenced as usual.
 //!
 //! One follower does the same for a silent leader, so that the check does not wait for the election. If the leader
 //! reads "off", that follower stands for election before its timeout.
 //!
 //! Invariants:
-//! - a device is asked once each time a node falls silent, and its answer counts only until the node is heard again;
+//! - a device is asked at most twice each time a node falls silent, and its answer counts only until the node is heard
+//!   again;
+//! - single missing heartbeats of a boot cause at most one check per device in [`SINGLE_MISS_CHECK_INTERVAL`];
 //! - a device that ever read "off" for a running node is not asked;
 //! - a device that fails to answer changes nothing.
 
@@ -16,16 +19,23 @@ use super::device_checks::DeviceChecks;
 use crate::context::Context;
 use crate::output::Output;
 use crate::{Effect, PowerReading};
+use hafen_heartbeat::contacts::late_after;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, DeviceId, NodeId};
 use hafen_state::{Membership, NodeState, STORAGE_FORMAT_3_FEATURE_LEVEL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// A single heartbeat gets lost or delayed in any network, and a BMC takes few sessions. So after one such check, a
+/// boot must miss two heartbeats for this long. It is the default interval of the periodic checks.
+const SINGLE_MISS_CHECK_INTERVAL: Duration = Duration::from_secs(600);
+
 /// The nodes whose heartbeats this node misses, with the results of their early power checks.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SilentNodes {
     silence_periods: BTreeMap<NodeId, SilencePeriod>,
+    /// For each node, which boot last had its power read after a single missing heartbeat, and when.
+    single_miss_checks: BTreeMap<NodeId, (BootId, Duration)>,
 }
 
 #[derive(Debug, Clone)]
@@ -34,15 +44,30 @@ struct SilencePeriod {
     /// The time since the node's last heartbeat, as of the previous step. If the next value is smaller, the node was
     /// heard in between.
     duration: Duration,
-    checked_devices: BTreeSet<DeviceId>,
+    /// The devices that were asked, each with the number of heartbeats that were missing then.
+    checked_devices: BTreeMap<DeviceId, MissedHeartbeats>,
     devices_reading_off: BTreeSet<DeviceId>,
     has_requested_election: bool,
 }
 
-/// How long a node may send no heartbeats before the leader asks its fencing devices for its power state. Two
-/// heartbeats are then missing, and the second is half an interval late. A single one gets lost in any network.
-pub(crate) fn silence_before_power_check(cx: &Context) -> Duration {
-    cx.failure_detection().heartbeat * 5 / 2
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum MissedHeartbeats {
+    One,
+    Several,
+}
+
+impl MissedHeartbeats {
+    /// None: the node is not late.
+    fn after_silence(silence: Duration, heartbeat_interval: Duration) -> Option<Self> {
+        // The second heartbeat may be half an interval late, because the checks that it causes have no limit.
+        if silence > heartbeat_interval * 5 / 2 {
+            Some(Self::Several)
+        } else if silence > late_after(heartbeat_interval) {
+            Some(Self::One)
+        } else {
+            None
+        }
+    }
 }
 
 impl SilentNodes {
@@ -50,7 +75,7 @@ impl SilentNodes {
     pub fn on_check_finished(&mut self, node: &NodeId, device: &DeviceId, reading: &PowerReading) {
         let Some(silence) = self.silence_periods.get_mut(node) else { return };
         let is_reported_powered_off = *reading == PowerReading::Off || planted(Planted::PowerCheckAlwaysReadsOff);
-        if is_reported_powered_off && silence.checked_devices.contains(device) {
+        if is_reported_powered_off && silence.checked_devices.contains_key(device) {
             silence.devices_reading_off.insert(device.clone());
         }
     }
@@ -62,11 +87,12 @@ impl SilentNodes {
         if cx.has_recently_stalled() || cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return;
         }
-        let check_delay = silence_before_power_check(cx);
+        let heartbeat_interval = cx.failure_detection().heartbeat;
         for (name, node) in &cx.state.nodes {
             let boot = &node.incarnation.boot;
             let Some(duration) = cx.contacts.age(name, boot) else { continue };
-            if node.restarting || duration <= check_delay || !(cx.leadership.is_self || is_successor_of(cx, name)) {
+            let Some(missed) = MissedHeartbeats::after_silence(duration, heartbeat_interval) else { continue };
+            if node.restarting || !(cx.leadership.is_self || is_successor_of(cx, name)) {
                 continue;
             }
             let mut silence = match previous_silences.remove(name) {
@@ -75,8 +101,12 @@ impl SilentNodes {
                 }
                 Some(_) | None => SilencePeriod::new(boot.clone(), duration),
             };
-            if node.membership == Membership::Online && duration < cx.suspect_after() {
-                silence.check_devices(cx, name, node, device_checks, out);
+            let may_check = missed == MissedHeartbeats::Several || self.may_check_after_single_miss(cx, name, boot);
+            if may_check && node.membership == Membership::Online && duration < cx.suspect_after() {
+                silence.check_devices(cx, name, node, missed, device_checks, out);
+                if missed == MissedHeartbeats::One && !silence.checked_devices.is_empty() {
+                    self.single_miss_checks.insert(name.clone(), (boot.clone(), cx.now));
+                }
             }
             if cx.leadership.leader.as_ref() == Some(name) && !silence.has_requested_election && silence.reads_off(node)
             {
@@ -85,6 +115,11 @@ impl SilentNodes {
             }
             self.silence_periods.insert(name.clone(), silence);
         }
+    }
+
+    fn may_check_after_single_miss(&self, cx: &Context, name: &NodeId, boot: &BootId) -> bool {
+        let Some((checked_boot, checked_at)) = self.single_miss_checks.get(name) else { return true };
+        checked_boot != boot || cx.elapsed(*checked_at) >= SINGLE_MISS_CHECK_INTERVAL
     }
 
     /// Whether a node is silent, and all devices of one of its fencing levels have read "off" since. One device of
@@ -108,29 +143,32 @@ impl SilencePeriod {
         Self {
             boot,
             duration,
-            checked_devices: BTreeSet::new(),
+            checked_devices: BTreeMap::new(),
             devices_reading_off: BTreeSet::new(),
             has_requested_election: false,
         }
     }
 
-    /// Asks each fencing device of the silent node for the power state, once per period of silence. Skips devices whose
-    /// "off" is unreliable, for example because they once reported it for a running node.
+    /// Asks each fencing device of the silent node for the power state, unless it has read "off" or was already asked
+    /// after as many missed heartbeats. Skips devices whose "off" is unreliable, for example because they once reported
+    /// it for a running node.
     fn check_devices(
         &mut self,
         cx: &Context,
         name: &NodeId,
         node: &NodeState,
+        missed: MissedHeartbeats,
         device_checks: &mut DeviceChecks,
         out: &mut Output,
     ) {
         let Some(document) = &node.document else { return };
         let time_left = cx.suspect_after() - self.duration;
         for device in document.devices.keys() {
-            if !self.checked_devices.contains(device)
-                && device_checks.start_silent_node_check(cx, device, name, time_left, out)
-            {
-                self.checked_devices.insert(device.clone());
+            if self.devices_reading_off.contains(device) || self.checked_devices.get(device) >= Some(&missed) {
+                continue;
+            }
+            if device_checks.start_silent_node_check(cx, device, name, time_left, out) {
+                self.checked_devices.insert(device.clone(), missed);
             }
         }
     }

@@ -3,7 +3,7 @@
 
 use super::peer_leases::PeerLeases;
 use crate::context::Context;
-use crate::fencing::early_power_check::{SilentNodes, silence_before_power_check};
+use crate::fencing::early_power_check::SilentNodes;
 use crate::log_progress::LogProgressTracker;
 use hafen_model::compat::SuspicionCause;
 use hafen_model::planted::{Planted, planted};
@@ -108,8 +108,7 @@ impl FailureDetector {
     fn suspicion_cause(&self, observed_node: &ObservedNode<'_>) -> Option<SuspicionCause> {
         let allowed_silence = observed_node.allowed_silence();
         let lacks_quorum = self.lacks_quorum(observed_node);
-        let is_off = observed_node.is_reported_powered_off()
-            && observed_node.is_silent_to_majority(silence_before_power_check(observed_node.cx));
+        let is_off = observed_node.is_reported_powered_off() && observed_node.is_late_at_majority();
         let is_lost = observed_node.is_silent() && observed_node.is_silent_to_majority(allowed_silence);
         if !lacks_quorum && !is_off && !is_lost {
             return None;
@@ -269,15 +268,29 @@ impl ObservedNode<'_> {
     /// Whether more than half of the voters have not heard this boot within the given time. The leader counts as one
     /// of them.
     fn is_silent_to_majority(&self, max_silence: Duration) -> bool {
+        self.does_majority_agree(|voter| {
+            self.cx.contacts.voter_reports_hearing_boot(voter, self.name, self.boot(), max_silence) == Some(false)
+        })
+    }
+
+    /// Whether more than half of the voters miss at least the last heartbeat of this boot. The leader counts as one of
+    /// them.
+    fn is_late_at_majority(&self) -> bool {
+        let interval = self.cx.failure_detection().heartbeat;
+        self.does_majority_agree(|voter| {
+            self.cx.contacts.voter_reports_boot_as_late(voter, self.name, self.boot(), interval)
+        })
+    }
+
+    /// Whether the leader and the voters that agree with it are a majority. The judged node itself is not asked.
+    fn does_majority_agree(&self, agrees: impl Fn(&NodeId) -> bool) -> bool {
         let Self { cx, name, .. } = *self;
-        let mut not_hearing_voter_count = 0;
+        let mut agreeing_voter_count = 0;
         for voter in cx.leadership.voters.iter().filter(|voter| *voter != name) {
-            if voter == cx.node()
-                || cx.contacts.voter_reports_hearing_boot(voter, name, self.boot(), max_silence) == Some(false)
-            {
-                not_hearing_voter_count += 1;
+            if voter == cx.node() || agrees(voter) {
+                agreeing_voter_count += 1;
             }
         }
-        cx.is_majority(not_hearing_voter_count) || planted(Planted::SuspectedByLeaderAlone)
+        cx.is_majority(agreeing_voter_count) || planted(Planted::SuspectedByLeaderAlone)
     }
 }

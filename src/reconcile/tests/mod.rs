@@ -1,6 +1,7 @@
 //! Tests that drive a whole `Node` over several steps.
 
 mod detection;
+mod early_power_check;
 mod exec_retries;
 mod isolation;
 mod lease;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::tests::support::{fresh_contact, node_config, proposed_commands, state_with_target};
-use crate::{ContactSnapshot, Effect, Leadership, Node, NodeEvent, PeerContact};
+use crate::{ContactSnapshot, Effect, Node, NodeEvent};
 use expect_test::expect;
 use hafen_state::testing::{TestCluster, incarnation};
 use hafen_state::{State, UnusableDevice};
@@ -249,28 +249,6 @@ fn off_reading_is_accepted_if_the_node_is_lost_meanwhile() {
     let effects = node.step(START + MAX_FIRST_CHECK_DELAY, 0, NodeEvent::Committed(Arc::new(suspect_state)));
     assert!(proposed_verdicts(&effects).is_empty());
     assert!(proposed_verdicts(&node.step(START + MAX_FIRST_CHECK_DELAY, 0, contacts_event(300, 300))).is_empty());
-}
-
-#[test]
-fn leader_reads_the_power_after_two_missing_heartbeats_but_not_after_one() {
-    let mut node = start_node(two_node_state(|cluster| cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL));
-    let voters = ["n1", "n2"].map(NodeId::new).into();
-    let leadership = Leadership { voters, leader: Some("n1".into()), is_self: true, ..Leadership::default() };
-    node.step(START, 0, NodeEvent::Leadership(leadership));
-    let mut now = START;
-    for seq in 1..=120 {
-        now += Duration::from_millis(100);
-        if !started_checks(&node.step(now, 0, contacts_event(seq, seq))).is_empty() {
-            node.step(now, 0, check_finished_event(PowerReading::On));
-        }
-    }
-    for (silence_ms, check_count) in [(200, 0), (250, 0), (251, 1), (400, 0)] {
-        let age = Duration::from_millis(silence_ms);
-        let contact = PeerContact { age, ..fresh_contact(incarnation("n2").boot, Some(120)) };
-        let contacts = ContactSnapshot { last_sent_seq: 120, peers: BTreeMap::from([("n2".into(), contact)]) };
-        let effects = node.step(now + age, 0, NodeEvent::Contacts(contacts));
-        assert_eq!(started_checks(&effects).len(), check_count, "{silence_ms} ms");
-    }
 }
 
 #[test]
