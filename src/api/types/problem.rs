@@ -292,6 +292,8 @@ impl PortFinding {
 pub enum NodeLoss {
     /// The node was fenced, and has not rejoined the cluster.
     Fenced,
+    /// The node was fenced, and its devices then failed to switch it on again.
+    PowerOnFailed { error: String },
     /// The last attempt to fence the node failed, but other evidence, such as an operator's word, says that it was off.
     ConfirmedOff,
     /// The node is off, and can return only by joining again, as after `hafen recover`.

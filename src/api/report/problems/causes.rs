@@ -16,7 +16,7 @@ use crate::types::{
 use hafen_model::compat::{FailureText, ProblemWithFix, with_node_name};
 use hafen_model::{ExecStatus, FileStatus, InstanceId, Kind, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, UnpromotedResource};
-use hafen_state::{ClaimKey, FenceOutcome, OperationHistory, State};
+use hafen_state::{ClaimKey, FenceOutcome, OperationHistory, PowerOnAfterFenceState, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a promotable resource may run without a primary before that counts as a problem. Its agent needs time to
@@ -229,6 +229,12 @@ impl<'a> RootCauseFinder<'a> {
                 return NodeLoss::NotAdmitted;
             }
             let last_attempt = input.state.attempts.values().rev().find(|attempt| attempt.node.as_str() == node.name);
+            if let Some(attempt) = last_attempt
+                && let PowerOnAfterFenceState::Failed(error) = &attempt.switch_on
+                && input.state.nodes.get(&attempt.node).is_some_and(|member| member.incarnation.boot == attempt.boot)
+            {
+                return NodeLoss::PowerOnFailed { error: error.clone() };
+            }
             return match last_attempt.and_then(|attempt| attempt.outcome.as_ref()) {
                 Some(FenceOutcome::Failed(_) | FenceOutcome::Unknown(_)) => NodeLoss::ConfirmedOff,
                 Some(FenceOutcome::Off) | None => NodeLoss::Fenced,

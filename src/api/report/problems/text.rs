@@ -350,6 +350,11 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
         NodeLoss::Fenced => {
             Description::new(format!("{node} was fenced and has not rejoined")).next_step(start_node_hint(node))
         }
+        NodeLoss::PowerOnFailed { error } => {
+            Description::new(format!("{node} was fenced and could not be powered on again"))
+                .detail(without_full_stop(error))
+                .next_step(start_node_hint(node))
+        }
         NodeLoss::ConfirmedOff => {
             Description::new(format!("{node} was confirmed off and has not rejoined")).next_step(start_node_hint(node))
         }

@@ -11,7 +11,9 @@ use hafen_model::{ActionKind, AttemptId, BootId, Digest, InstanceDefinition, Log
 use hafen_plan as plan;
 use hafen_plan::InstanceVerdict::{Act, Blocked, Keep, Wait};
 use hafen_state::testing::{TestCluster, claim_key};
-use hafen_state::{Alarm, ClaimFailure, FailureKind, FenceOutcome, FencingLevelVerificationKey, Phase};
+use hafen_state::{
+    Alarm, ClaimFailure, FailureKind, FenceOutcome, FencingLevelVerificationKey, Phase, PowerOnAfterFenceState,
+};
 use std::sync::Arc;
 
 pub(crate) const NOW_MS: u64 = 100 * 3600 * 1000;
@@ -304,6 +306,23 @@ fn a_pending_action_is_converging_and_not_degraded() {
     let status = status_of(&state, StatusContext { verdicts: vec![("db", Act)], ..DEFAULT_CONTEXT });
     assert_eq!(status.health, Health::Converging);
     expect!["converging: actions in progress for 1 resource"].assert_eq(&status.summary);
+}
+
+#[test]
+fn a_failed_power_on_is_shown_until_the_node_has_booted() {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    let attempt = cluster.add_fence_attempt("n3", 0, "n1");
+    attempt.outcome = Some(FenceOutcome::Off);
+    attempt.switch_on = PowerOnAfterFenceState::Failed("pdu-n3: the outlet is locked".into());
+    let mut node = member(Membership::Fenced);
+    node.incarnation.boot = attempt.boot.clone();
+    let mut state = healthy_state();
+    state.attempts = cluster.state.attempts;
+    state.nodes.insert("n3".into(), node);
+    expect!["n3 was fenced and could not be powered on again: pdu-n3: the outlet is locked. Next: power on n3 and run `systemctl start hafen` there"].assert_eq(&status_of(&state, DEFAULT_CONTEXT).problems.join("\n"));
+    state.nodes.get_mut("n3").unwrap().incarnation.boot = "later".into();
+    expect!["n3 was fenced and has not rejoined. Next: power on n3 and run `systemctl start hafen` there"]
+        .assert_eq(&status_of(&state, DEFAULT_CONTEXT).problems.join("\n"));
 }
 
 #[test]
