@@ -120,14 +120,12 @@ impl EffectExecutor {
             Effect::CheckDevice { name, device, target } => {
                 let executor = self.clone();
                 self.spawn_for_event(async move {
-                    let reading = executor.read_power(&name, device, target).await;
+                    let reading = executor.read_power(&name, device, target.clone()).await;
                     match &reading {
                         PowerReading::On => {}
-                        PowerReading::Off => {
-                            tracing::warn!(device = %name, error = "reports power off", "fencing device check failed")
-                        }
+                        PowerReading::Off => tracing::warn!(device = %name, node = %target, "the power reads off"),
                         PowerReading::Failed(error) => {
-                            tracing::warn!(device = %name, error, "fencing device check failed")
+                            tracing::warn!(device = %name, node = %target, error, "fencing device check failed")
                         }
                     }
                     NodeEvent::DeviceChecked { device: name, reading }

@@ -222,7 +222,7 @@ documents! {
         secrets: Option<BTreeMap<String, RawSecret>>,
         /// For each node, the name by which the device knows it, such as a plug number; default the node's name.
         targets: Option<BTreeMap<String, RawString>>,
-        /// How long one run of the agent may take; default 60s.
+        /// How long one request to the device may take, with its retries; default 60s.
         timeout: Option<RawDuration>,
         /// How long to wait before the device is used; default 0s.
         delay: Option<RawDuration>,
