@@ -1,9 +1,9 @@
 //! The early power check: the leader reads the power of a node that has just fallen silent. If it is off, the leader
 //! need not wait for `suspectAfter`.
 //!
-//! When one heartbeat of a node is missing, the leader asks the node's fencing devices for its power state. It asks
-//! again when two are missing, because a device may need a moment to notice the loss of power. An answer of "off" is
-//! not evidence. It only makes the node suspect sooner, and the node is then fenced as usual.
+//! When two heartbeats of a node are missing, the leader asks the node's fencing devices for its power state. A device
+//! that answers fast is also asked after the first one. An answer of "off" is not evidence. It only makes the node
+//! suspect sooner, and the node is then fenced as usual.
 //!
 //! One follower does the same for a silent leader, so that the check does not wait for the election. If the leader
 //! reads "off", that follower stands for election before its timeout.
@@ -12,6 +12,7 @@
 //! - a device is asked at most twice each time a node falls silent, and its answer counts only until the node is heard
 //!   again;
 //! - single missing heartbeats of a boot cause at most one check per device in [`SINGLE_MISS_CHECK_INTERVAL`];
+//! - nothing is asked if the other voters are no majority, as in a pair, whose tie-breaker needs the devices;
 //! - a device that ever read "off" for a running node is not asked;
 //! - a device that fails to answer changes nothing.
 
@@ -59,8 +60,7 @@ enum MissedHeartbeats {
 impl MissedHeartbeats {
     /// None: the node is not late.
     fn after_silence(silence: Duration, heartbeat_interval: Duration) -> Option<Self> {
-        // The second heartbeat may be half an interval late, because the checks that it causes have no limit.
-        if silence > heartbeat_interval * 5 / 2 {
+        if silence > second_miss_after(heartbeat_interval) {
             Some(Self::Several)
         } else if silence > late_after(heartbeat_interval) {
             Some(Self::One)
@@ -68,6 +68,12 @@ impl MissedHeartbeats {
             None
         }
     }
+}
+
+/// After how much silence a second heartbeat is missing. It may be half an interval late, because the checks that it
+/// causes have no rate limit.
+fn second_miss_after(heartbeat_interval: Duration) -> Duration {
+    heartbeat_interval * 5 / 2
 }
 
 impl SilentNodes {
@@ -92,7 +98,7 @@ impl SilentNodes {
             let boot = &node.incarnation.boot;
             let Some(duration) = cx.contacts.age(name, boot) else { continue };
             let Some(missed) = MissedHeartbeats::after_silence(duration, heartbeat_interval) else { continue };
-            if node.restarting || !(cx.leadership.is_self || is_successor_of(cx, name)) {
+            if node.restarting || !(can_suspect_as_leader(cx, name) || is_successor_of(cx, name)) {
                 continue;
             }
             let mut silence = match previous_silences.remove(name) {
@@ -129,6 +135,12 @@ impl SilentNodes {
     }
 }
 
+/// Whether this node leads, and the voters are a majority without the silent node.
+fn can_suspect_as_leader(cx: &Context, silent_node: &NodeId) -> bool {
+    let other_voter_count = cx.leadership.voters.iter().filter(|voter| *voter != silent_node).count();
+    cx.leadership.is_self && cx.is_majority(other_voter_count)
+}
+
 /// Whether this follower is the one that checks the power of a silent leader: the first voter that it hears. Only one
 /// does, because a BMC takes few sessions, and because two candidates would split the votes.
 fn is_successor_of(cx: &Context, silent_node: &NodeId) -> bool {
@@ -162,12 +174,20 @@ impl SilencePeriod {
         out: &mut Output,
     ) {
         let Some(document) = &node.document else { return };
-        let time_left = cx.suspect_after() - self.duration;
+        let timeout = cx.suspect_after() - self.duration;
+        let max_duration = match missed {
+            // The device may not have noticed the loss of power yet. Then this check must not delay the second one.
+            MissedHeartbeats::One => second_miss_after(cx.failure_detection().heartbeat) - self.duration,
+            // An agent that is killed at its timeout does not log out, which may leave no session for the fencing.
+            MissedHeartbeats::Several => timeout * 2 / 3,
+        };
         for device in document.devices.keys() {
             if self.devices_reading_off.contains(device) || self.checked_devices.get(device) >= Some(&missed) {
                 continue;
             }
-            if device_checks.start_silent_node_check(cx, device, name, time_left, out) {
+            if device_checks.has_answered_within(device, max_duration)
+                && device_checks.start_silent_node_check(cx, device, name, timeout, out)
+            {
                 self.checked_devices.insert(device.clone(), missed);
             }
         }

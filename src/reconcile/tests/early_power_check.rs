@@ -14,22 +14,37 @@ struct LeaderFixture {
     node: Node,
     state: State,
     now: Duration,
+    /// How long a device takes for a periodic check.
+    check_duration: Duration,
 }
 
 impl LeaderFixture {
     fn new() -> Self {
+        Self::with_check_duration(Duration::ZERO)
+    }
+
+    fn with_check_duration(check_duration: Duration) -> Self {
         let now = Duration::from_secs(1000);
         let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
         cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
         let node = Node::new(node_config("n1", incarnation("n1")), now);
-        let mut fixture = Self { node, state: state_with_target(&cluster), now };
+        let mut fixture = Self { node, state: state_with_target(&cluster), now, check_duration };
         fixture.step(NodeEvent::Committed(Arc::new(fixture.state.clone())));
-        let voters = ["n1", "n2", "n3"].map(NodeId::new).into();
-        let leadership =
-            Leadership { voters, leader: Some("n1".into()), is_self: true, term: 1, ..Leadership::default() };
-        fixture.step(NodeEvent::Leadership(leadership));
+        fixture.lead(&["n1", "n2", "n3"]);
         fixture.run_without_faults(Duration::from_secs(20));
         fixture
+    }
+
+    fn lead(&mut self, voters: &[&str]) {
+        let voters = voters.iter().copied().map(NodeId::new).collect();
+        let leader = Some("n1".into());
+        self.step(NodeEvent::Leadership(Leadership {
+            voters,
+            leader,
+            is_self: true,
+            term: 1,
+            ..Leadership::default()
+        }));
     }
 
     fn run_without_faults(&mut self, duration: Duration) {
@@ -38,6 +53,7 @@ impl LeaderFixture {
             self.now += HEARTBEAT_INTERVAL;
             for effect in self.hear(0, 0, 0) {
                 if let Effect::CheckDevice { name, .. } = effect {
+                    self.now += self.check_duration;
                     self.step(NodeEvent::DeviceChecked { device: name, reading: PowerReading::On });
                 }
             }
@@ -118,6 +134,36 @@ fn a_slow_first_check_is_repeated_only_if_it_reads_on() {
         assert_eq!(has_check(&effects), is_repeated);
         assert_eq!(has_suspicion(&effects), !is_repeated);
     }
+}
+
+#[test]
+fn a_device_is_asked_only_if_it_is_fast_enough() {
+    for (silence_ms, check_duration_ms, is_asked) in
+        [(150, 100, true), (150, 101, false), (300, 800, true), (300, 801, false)]
+    {
+        let mut fixture = LeaderFixture::with_check_duration(Duration::from_millis(check_duration_ms));
+        assert_eq!(fixture.starts_check_after(silence_ms), is_asked, "{silence_ms} ms, {check_duration_ms} ms");
+    }
+}
+
+#[test]
+fn one_of_two_voters_does_not_read_the_power_of_the_other() {
+    for (voters, is_asked) in [(&["n1", "n2"][..], false), (&["n1"][..], true)] {
+        let mut fixture = LeaderFixture::new();
+        fixture.lead(voters);
+        assert_eq!(fixture.starts_check_after(300), is_asked, "{voters:?}");
+    }
+}
+
+#[test]
+fn an_early_check_does_not_put_off_the_periodic_one() {
+    let mut fixture = LeaderFixture::new();
+    fixture.run_without_faults(Duration::from_secs(300));
+    assert!(fixture.starts_check_after(126));
+    fixture.finish_check(PowerReading::On);
+    let finished_check_count = fixture.node.finished_device_check_count();
+    fixture.run_without_faults(Duration::from_secs(300));
+    assert_eq!(fixture.node.finished_device_check_count(), finished_check_count + 2, "one for each device");
 }
 
 #[test]

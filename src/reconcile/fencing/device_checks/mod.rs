@@ -14,7 +14,8 @@
 //!
 //! Invariants:
 //! - only a few checks run at a time;
-//! - no check runs while a fencing attempt uses the device, because many controllers accept only one session;
+//! - no check starts while a fencing attempt uses the device, because many controllers accept only one session. An
+//!   attempt does not wait for a check that is already running;
 //! - a node checks nothing before it has joined, or after its boot was fenced.
 
 use crate::Effect;
@@ -214,28 +215,28 @@ impl DeviceChecks {
             && !state.unreliable_fence_devices().contains_key(name)
     }
 
+    /// Whether the device has ever read "on" within this time.
+    pub fn has_answered_within(&self, name: &DeviceId, duration: Duration) -> bool {
+        self.devices.get(name).is_some_and(|schedule| schedule.fastest_check_duration <= duration)
+    }
+
     /// Asks a device for the power state of a node whose heartbeats have stopped. Returns whether the check was
-    /// started. The device must be idle and trusted. It must also have
-    /// answered within `time_limit` before, or the check would delay the fencing attempt.
+    /// started. The device must be idle and trusted.
     pub fn start_silent_node_check(
         &mut self,
         cx: &Context,
         name: &DeviceId,
         target: &NodeId,
-        time_limit: Duration,
+        timeout: Duration,
         out: &mut Output,
     ) -> bool {
         let is_trusted = self.is_trusted_for_silent_node(&cx.state, name, target);
         let Some(schedule) = self.devices.get_mut(name) else { return false };
-        if !is_trusted
-            || !schedule.is_idle()
-            || schedule.fastest_check_duration > time_limit
-            || is_used_for_fencing(&cx.state, name)
-        {
+        if !is_trusted || !schedule.is_idle() || is_used_for_fencing(&cx.state, name) {
             return false;
         }
         schedule.running_check = Some(PowerCheck { is_for_silent_node: true, ..PowerCheck::new(cx, target) });
-        let device = FencingDevice { timeout: time_limit, retries: 0, ..schedule.device.clone() };
+        let device = FencingDevice { timeout, retries: 0, ..schedule.device.clone() };
         out.emit(Effect::CheckDevice { name: name.clone(), device, target: target.clone() });
         true
     }
@@ -428,7 +429,10 @@ impl DeviceSchedule {
         } else {
             self.device.check_interval
         };
-        self.next_check_at = cx.now + time_to_next_check;
+        // Early checks of one node must not put off the periodic checks of the device's other nodes.
+        if !check.is_for_silent_node || error.is_some() {
+            self.next_check_at = cx.now + time_to_next_check;
+        }
         self.last_check = Some(DeviceCheckResult { at_ms: cx.wall_ms, error });
         let answer = PowerQueryResult { began_ms: check.started_wall_ms, verdict };
         self.results_by_node.insert(check.target, PowerCheckResult { boot: check.boot, answer });
@@ -455,6 +459,9 @@ impl DeviceSchedule {
         let heartbeat_nonce = *unconfirmed_off_reading.heartbeat_nonce.get_or_insert(cx.unsent_heartbeat_seq());
         let check = unconfirmed_off_reading.check.clone();
         let Some(boot) = &check.boot else { return false };
+        if is_about_to_be_fenced_or_cleared(cx, &check) {
+            return false;
+        }
         if online_boot(&cx.state, &check.target) != Some(boot) {
             // The checked boot is no longer online, so the reading of "off" may have been true.
             self.record_off_reading(cx, check);
@@ -508,6 +515,16 @@ fn verdict_command(cx: &Context, device: DeviceId, verdict: FenceDeviceCheckVerd
 fn online_boot<'a>(state: &'a State, node: &NodeId) -> Option<&'a BootId> {
     let node = state.nodes.get(node).filter(|node| node.membership == Membership::Online)?;
     Some(&node.incarnation.boot)
+}
+
+/// Whether the checked boot has just become suspect, perhaps because of this check. If the suspicion is cleared, the
+/// reading must still be verified.
+fn is_about_to_be_fenced_or_cleared(cx: &Context, check: &PowerCheck) -> bool {
+    let Some(node) = cx.state.nodes.get(&check.target) else { return false };
+    node.membership == Membership::Suspect
+        && check.boot.as_ref() == Some(&node.incarnation.boot)
+        && cx.state.open_fence_attempt(&check.target).is_none()
+        && cx.elapsed(check.started_at) <= cx.suspect_after()
 }
 
 /// Whether a fencing attempt uses a device.

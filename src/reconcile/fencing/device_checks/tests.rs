@@ -252,6 +252,23 @@ fn off_reading_is_accepted_if_the_node_is_lost_meanwhile() {
 }
 
 #[test]
+fn off_reading_is_verified_if_the_node_was_suspect_only_for_a_moment() {
+    let mut state = two_node_state(|cluster| cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL);
+    let mut node = start_node(state.clone());
+    let now = START + MAX_FIRST_CHECK_DELAY;
+    node.step(START, 0, contacts_event(100, 100));
+    node.step(now, 0, NodeEvent::Tick);
+    node.step(now, 0, check_finished_event(PowerReading::Off));
+    for membership in [Membership::Suspect, Membership::Online] {
+        state.nodes.get_mut("n2").unwrap().membership = membership;
+        state.index.0 += 1;
+        node.step(now, 0, NodeEvent::Committed(Arc::new(state.clone())));
+    }
+    let verdicts = proposed_verdicts(&node.step(now, 0, contacts_event(300, 300)));
+    assert!(matches!(verdicts[..], [FenceDeviceCheckVerdict::Distrusted(_)]), "{verdicts:?}");
+}
+
+#[test]
 fn every_target_of_a_device_is_checked() {
     let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
     cluster.spec.nodes.values_mut().for_each(|node| node.fencing = vec![vec!["pdu-n2".into()]]);
