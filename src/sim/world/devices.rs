@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// The maximum duration of a simulated fencing attempt, in ms. Longer attempts would only slow the simulation down.
 const MAX_FENCE_ATTEMPT_MS: u64 = 20_000;
+/// How much later a slow device cuts the power, in ms. A host can reboot and join in this time.
+const SLOW_DEVICE_DELAY_MS: u64 = 6_000;
 
 /// What the fencing devices report at the end of a fencing attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +47,10 @@ impl Sim {
         });
         self.stats.fence_attempt_count += 1;
         let timeout_ms = (timeout.as_millis() as u64).min(MAX_FENCE_ATTEMPT_MS);
-        let power_off_delay_ms = self.rng.range(50, 500);
+        let mut power_off_delay_ms = self.rng.range(50, 500);
+        if behavior == SimulatedBehavior::Slow {
+            power_off_delay_ms += SLOW_DEVICE_DELAY_MS.min(timeout_ms / 2);
+        }
         let read_delay_ms = power_off_delay_ms + self.rng.range(0, 200);
         let (done_delay_ms, report) = match behavior {
             // The second of several devices fails, so a host with two power supplies keeps running.

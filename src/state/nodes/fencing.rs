@@ -5,7 +5,7 @@ use crate::apply::ApplyContext;
 use crate::event::{describe_suspicion, format_elapsed};
 use crate::{
     AlarmCause, Command, EventKind, FenceAttempt, FenceOutcome, Membership, OverrideKind, PowerOnAfterFenceState,
-    Refusal, State,
+    Refusal, STRICT_CHECKS_FEATURE_LEVEL, State,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AttemptId, FencingAction, FencingPolicy, Incarnation, NodeId};
@@ -201,6 +201,7 @@ impl State {
             self.end_attempt(ctx, attempt_id, FenceOutcome::Failed(reason));
             return Ok(());
         }
+        self.revert_join_during_attempt(&attempt);
         self.end_attempt(ctx, attempt_id, FenceOutcome::Off);
         let exceeded_max_fences = self.record_fencing_and_check_limit(&attempt.node);
         if let Some(stored_attempt) = self.attempts.get_mut(&attempt_id)
@@ -220,6 +221,21 @@ impl State {
         Ok(())
     }
 
+    /// Takes back the join of a boot that began during a successful attempt. The attempt has probably switched that
+    /// boot off too, so no service may move to it. But it may also have begun after the "off", so it does not count as
+    /// fenced, and joins again if it is alive. It has never been online, and so has no claims.
+    fn revert_join_during_attempt(&mut self, attempt: &FenceAttempt) {
+        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+            return;
+        }
+        let Some(node) = self.nodes.get_mut(&attempt.node) else { return };
+        if node.incarnation.boot != attempt.boot && matches!(node.membership, Membership::Joining | Membership::Suspect)
+        {
+            node.incarnation = Incarnation { boot: attempt.boot.clone(), counter: 0 };
+            node.membership = Membership::Fenced;
+        }
+    }
+
     /// Why the "off" that this attempt read is no evidence. None: it is evidence.
     fn power_off_rejection_reason(&self, attempt: &FenceAttempt) -> Option<String> {
         if !self.is_fencing_level_verified(&attempt.node, attempt.level) {
@@ -233,11 +249,17 @@ impl State {
         let unreliable_fence_devices = self.unreliable_fence_devices();
         for device in &attempt.devices {
             if let Some(reason) = unreliable_fence_devices.get(device) {
-                return Some(format!(
-                    "{device} reports off, but is unreliable: {reason}; check that the node is off, then run: \
-                     hafen fence confirm {} --reason 'I saw that it is off'",
-                    attempt.node
-                ));
+                let mut text = format!("{device} reports off, but is unreliable: {reason}");
+                // Released versions store advice too, and all nodes must store the same text. The advice is wrong once
+                // the node is back, so newer versions leave it to the status.
+                if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+                    text += &format!(
+                        "; check that the node is off, then run: \
+                         hafen fence confirm {} --reason 'I saw that it is off'",
+                        attempt.node
+                    );
+                }
+                return Some(text);
             }
         }
         None

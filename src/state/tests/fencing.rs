@@ -132,6 +132,26 @@ fn a_late_fence_result_for_the_old_boot_does_not_fence_the_new_one() {
 }
 
 #[test]
+fn a_boot_that_joined_during_a_successful_attempt_must_join_again() {
+    for (is_suspect, surviving_boot) in [(false, 2), (true, 2), (false, 3), (true, 3)] {
+        let mut fixture = StateFixture::new();
+        fixture.suspect("n3");
+        let attempt = fixture.fence("n3", "n1");
+        fixture.reboot("n3", 2);
+        if is_suspect {
+            fixture.suspect("n3");
+        }
+        fixture.state.feature_level = FEATURE_LEVEL;
+        fixture.report_fence_result(attempt, FenceOutcome::Off).unwrap();
+        assert_eq!(fixture.membership("n3"), Membership::Fenced);
+        assert_eq!(fixture.state.nodes["n3"].suspicion, None);
+        assert!(fixture.try_apply(StateFixture::latest_join_command("n3", 1, 2)).is_err(), "the old boot stays fenced");
+        fixture.apply_ok(StateFixture::latest_join_command("n3", surviving_boot, 1));
+        assert_eq!(fixture.membership("n3"), Membership::Online);
+    }
+}
+
+#[test]
 fn a_restarted_daemon_of_the_victim_stays_joining_and_is_fenced_by_the_result() {
     let mut fixture = StateFixture::new();
     fixture.run("db@n3");
