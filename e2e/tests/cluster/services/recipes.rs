@@ -152,11 +152,18 @@ fn postgresql_sets_aside_a_timeline_with_the_number_of_the_new_primary() {
 
 #[test]
 #[ignore = "needs Debian's services: make recipe-test"]
-fn postgresql_refuses_a_taken_port_and_stops_while_it_waits_for_data() {
+fn postgresql_refuses_a_failed_reload_and_a_taken_port_and_stops_while_it_waits_for_data() {
     let trial = Trial::new(":");
     trial.generate_with_address("postgresql");
     trial.push();
     trial.wait_until_replica_is_in_sync("n2");
+    let reload_without_certificate = "cd /etc/postgresql-app; echo 'ssl = on' >>postgresql.conf
+        /usr/local/sbin/postgresql-app apply 2>&1 || echo status $?
+        sed -i '$d' postgresql.conf && /usr/local/sbin/postgresql-app apply";
+    let output = trial.cluster.lab.node("n1").sh(reload_without_certificate).ok();
+    assert_contains(&output, "could not load server certificate file");
+    assert_contains(&output, "status 9");
+
     trial.on_workstation("hafen new service postgresql --name other --address 10.77.0.91/24 --nodes n1,n2");
     let refusal = trial.on_workstation("git add . && git commit -qm other && ! git push cluster HEAD:main");
     assert_contains(&refusal, "port 5432 is taken");
