@@ -14,8 +14,10 @@ use super::raft::LogIdentity;
 use super::types::{LogId, RaftEntry, StorageError, TypeConfig, Vote};
 use crate::floors::{AckedPositionTracker, LogPosition};
 use crate::log_file::{EncodedEntry, LoadedLog, LogFile, catch_redb_panic};
+use hafen_state::Command;
+use hafen_state::storage::snapshot::decode_entry;
 use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{EntryPayload, LogState, OptionalSend, RaftLogId as _, RaftLogReader, StorageIOError};
+use openraft::{EntryPayload, LogIdOptionExt, LogState, OptionalSend, RaftLogId as _, RaftLogReader, StorageIOError};
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
@@ -135,6 +137,14 @@ impl LogCache {
         }
     }
 
+    /// Returns whether an entry that is newly committed may set or clear an operator's override.
+    fn advance_commit_index(&mut self, committed: Option<LogId>) -> bool {
+        let first_index = self.committed.next_index();
+        self.committed = committed;
+        let mut indexes = first_index..committed.next_index();
+        indexes.any(|index| self.newest_entries.get(&index).is_none_or(|(entry, _)| changes_override(entry)))
+    }
+
     /// Keeps only the entries whose index passes `keep`.
     fn retain(&mut self, keep: impl Fn(u64) -> bool) {
         self.entry_sizes.retain(|index, _| keep(*index));
@@ -179,6 +189,13 @@ impl LogCache {
         }
         first_index..=last_index
     }
+}
+
+fn changes_override(entry: &RaftEntry) -> bool {
+    let EntryPayload::Normal(proposal) = &entry.payload else { return false };
+    // The state machine reports an entry that cannot be decoded.
+    let Ok(entry) = decode_entry(&proposal.entry.0) else { return false };
+    entry.commands.iter().any(|command| matches!(command, Command::SetOverride { .. } | Command::ClearOverride { .. }))
 }
 
 /// The log storage that Raft writes to. All clones of this value share one file and one cache.
@@ -404,7 +421,7 @@ fn run_store_thread(
 }
 
 /// Waits for the next job. None: the file is to be closed. An idle store saves its commit index, because a daemon that
-/// is killed and restarts without a quorum must know its newest claims and a maintenance that has just begun.
+/// is killed and restarts without a quorum must know its newest claims.
 fn next_job(queue: &mpsc::Receiver<Option<LogFileJob>>, log_file: &LogFile, halt: &HaltSignal) -> Option<LogFileJob> {
     if !log_file.is_commit_index_unsaved() || halt.get().is_some() {
         return queue.recv().ok()?;
@@ -468,7 +485,15 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        self.lock_log_cache().committed = committed;
+        let commits_override = self.lock_log_cache().advance_commit_index(committed);
+        // openraft applies the entries after this call. So a node that shows a maintenance knows it after a crash too.
+        if commits_override {
+            let save = move |log_file: &mut LogFile| {
+                log_file.set_committed(committed);
+                log_file.flush()
+            };
+            return self.queue.call(save).await.map_err(|error| StorageIOError::write(&error).into());
+        }
         self.queue
             .send(move |log_file| log_file.set_committed(committed))
             .map_err(|error| StorageIOError::write(&error))?;

@@ -8,9 +8,9 @@ use super::{LogTestCluster, TEST_CONFIG, identity, marker_command, wait_until};
 use crate::log_file::{LOG_FILE, LogFile, TEMP_LOG_COPY_FILE};
 use crate::state_machine::{LogStateMachine, StatePublisher};
 use hafen_model::LogIndex;
-use hafen_state::Refusal;
 use hafen_state::port::Log as _;
 use hafen_state::storage::snapshot as codec;
+use hafen_state::{Command, OverrideKind, OverrideScope, Refusal};
 use openraft::entry::FromAppData as _;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::testing::{StoreBuilder, Suite, log_id};
@@ -46,7 +46,11 @@ fn openrafts_own_storage_suite_passes() {
 }
 
 fn entry(index: u64, text: &str) -> RaftEntry {
-    let bytes = codec::encode_entry(&hafen_state::Entry { at_ms: 0, commands: marker_command(text) });
+    entry_with_commands(index, marker_command(text))
+}
+
+fn entry_with_commands(index: u64, commands: Vec<Command>) -> RaftEntry {
+    let bytes = codec::encode_entry(&hafen_state::Entry { at_ms: 0, commands });
     let mut entry = RaftEntry::from_app_data(LogProposal::new(None, bytes).0);
     entry.set_log_id(&log_id(1, 0, index));
     entry
@@ -231,6 +235,24 @@ async fn acknowledged_writes_survive_a_power_loss() {
         assert_eq!(store_after_crash.get_log_state().await.expect("reads").last_log_id, Some(log_id(1, 0, index)));
         assert_eq!(store_after_crash.read_vote().await.expect("reads"), Some(openraft::Vote::new(index + 1, 7)));
     }
+}
+
+#[tokio::test]
+async fn a_maintenance_is_stored_as_committed_before_it_is_applied() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let mut store = RaftLogStore::open(dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens");
+    let maintenance = Command::SetOverride {
+        scope: OverrideScope::Cluster,
+        kind: OverrideKind::Maintenance,
+        by: "ann".to_owned(),
+        reason: "new switch".to_owned(),
+        expires_ms: None,
+    };
+    store.blocking_append([entry_with_commands(0, vec![maintenance]), entry(1, "x")]).await.expect("appends");
+    store.save_committed(Some(log_id(1, 0, 1))).await.expect("saves");
+    let copy_dir = copy_of_files(dir.path());
+    let store_after_crash = RaftLogStore::open(copy_dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens");
+    assert_eq!(store_after_crash.last_committed(), Some(log_id(1, 0, 1)));
 }
 
 /// A copy of the files as they are on disk at this moment, without closing them.
