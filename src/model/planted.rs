@@ -190,6 +190,8 @@ planted_faults! {
     PairChangeInTailIgnored,
     /// A node that is late for its turn fences at once.
     PairFencesInTurnOfPeer,
+    /// A daemon that was down when a tie began counts the turns from its own start.
+    PairRestartMovesTurns,
     /// The turns of a pair are as short with slow fencing devices as with fast ones.
     PairTurnsIgnoreSlowDevices,
     /// Both nodes of a pair fence at once, without waiting for their turns.

@@ -91,6 +91,8 @@ pub struct OutageTimes {
     pub leader_lost_at: Option<Duration>,
     /// The beginning of the first turn of a pair.
     pub tie_began_at: Option<Duration>,
+    /// When the peer of a pair last heard this node, to the second. The turns count from there if the daemon dies.
+    pub last_peer_contact_at: Option<Duration>,
 }
 
 /// Identifies a proposal of this node. [`NodeEvent::ProposalAnswered`] carries the same id.

@@ -530,6 +530,7 @@ impl Node {
         OutageTimes {
             leader_lost_at: inherited.leader_lost_at.or(self.log_progress.leader_lost_at()),
             tie_began_at: self.tie_breaker.tie_began_at().or(inherited.tie_began_at),
+            last_peer_contact_at: self.tie_breaker.last_peer_contact_at(&self.cx),
         }
     }
 

@@ -219,6 +219,15 @@ impl TieBreaker {
         self.tie_began_at
     }
 
+    /// None unless ties are broken by fencing. The time is rounded, because the daemon stores each change.
+    pub fn last_peer_contact_at(&self, cx: &Context) -> Option<Duration> {
+        if !self.silence.has_heard_peer() {
+            return cx.inherited_outage.last_peer_contact_at;
+        }
+        let seconds = (self.silence.last_contact_at() + Duration::from_millis(500)).as_secs();
+        turns::breaks_ties_by_fencing(cx).then_some(Duration::from_secs(seconds))
+    }
+
     pub fn has_peer_won(&self, cx: &Context) -> bool {
         self.disk.has_peer_won(cx)
     }

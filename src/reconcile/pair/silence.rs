@@ -3,6 +3,7 @@
 //! change of the voters.
 
 use crate::context::Context;
+use hafen_model::planted::{Planted, planted};
 use std::time::Duration;
 
 /// The peer's power is read after this many heartbeat intervals without an echo. Larger clusters read it sooner, but an
@@ -62,6 +63,10 @@ impl PeerSilence {
         self.echoed_seq.is_some()
     }
 
+    pub fn last_contact_at(&self) -> Duration {
+        self.last_contact_at
+    }
+
     fn duration_as_voter(&self, cx: &Context) -> Duration {
         self.duration.min(cx.elapsed(silence_counts_from(cx)))
     }
@@ -104,10 +109,15 @@ impl PeerSilence {
         is_any_node_restarting: bool,
         leaderless_since: Option<Duration>,
     ) -> Duration {
-        if let Some(began_at) = cx.inherited_outage.tie_began_at
-            && !self.has_heard_peer()
-        {
-            return began_at;
+        if !self.has_heard_peer() {
+            if let Some(began_at) = cx.inherited_outage.tie_began_at {
+                return began_at;
+            }
+            if let Some(contact_at) = cx.inherited_outage.last_peer_contact_at
+                && !planted(Planted::PairRestartMovesTurns)
+            {
+                return contact_at + allowed_silence(cx, is_any_node_restarting);
+            }
         }
         if let Some(since) = leaderless_since
             && self.lost_without_leader_since(cx, leaderless_since).is_some()

@@ -45,10 +45,17 @@ impl OwnTurns {
     }
 }
 
+pub(super) fn breaks_ties_by_fencing(cx: &Context) -> bool {
+    cx.state.pair_peer(cx.node()).is_some() && cx.state.pair_disk().is_none()
+}
+
 /// Tells the log how slow the peer's fencing devices are, so that both nodes lengthen their turns alike.
 pub(super) fn report_fencing_latency(cx: &Context, device_checks: &DeviceChecks, out: &mut Output) {
-    let uses_fencing = cx.state.pair_peer(cx.node()).is_some() && cx.state.pair_disk().is_none();
-    if !uses_fencing || cx.state.feature_level < MEASURED_TURNS_FEATURE_LEVEL || !cx.has_joined() || cx.is_isolated() {
+    if !breaks_ties_by_fencing(cx)
+        || cx.state.feature_level < MEASURED_TURNS_FEATURE_LEVEL
+        || !cx.has_joined()
+        || cx.is_isolated()
+    {
         return;
     }
     let recorded = cx.state.fencing_latencies.get(cx.node()).copied().unwrap_or_default();

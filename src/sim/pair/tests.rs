@@ -104,6 +104,21 @@ fn one_node_survives_whatever_delays_the_two() {
 found_by!(planted_late_attempt, PairFencesInTurnOfPeer, one_node_survives_whatever_delays_the_two);
 
 #[test]
+fn one_node_survives_if_a_daemon_was_down_when_the_tie_began() {
+    for_each_seed(&settled_pair([0, 0]), 20, |sim, rng| {
+        sim.inject_fault(Fault::DaemonKilled { host: rng.range(0, 2) as usize, duration_ms: rng.range(1_000, 30_000) });
+        cut_link(sim, 8_000);
+        let refuses_off_until_ms = sim.now_ms + rng.range(45_000, 75_000);
+        for host in &mut sim.hosts {
+            host.refuses_off_until_ms = refuses_off_until_ms;
+        }
+        let [is_first_on, is_second_on] = survivors(sim);
+        assert_ne!(is_first_on, is_second_on, "{:?}", sim.faults);
+    });
+}
+found_by!(planted_restart_before_tie, PairRestartMovesTurns, one_node_survives_if_a_daemon_was_down_when_the_tie_began);
+
+#[test]
 fn one_node_survives_if_the_link_returns_in_one_direction() {
     for_each_seed(&settled_pair([0, 0]), 10, |sim, rng| {
         slow_down_power_offs(sim, 6_000);
