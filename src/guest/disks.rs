@@ -7,7 +7,7 @@ use crate::{
 use hafen_model::DiskId;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::guest::{DiskLocation, Guest, GuestDisk, SizeMib};
-use hafen_state::{DiskReport, Membership, STRICT_CHECKS_FEATURE_LEVEL};
+use hafen_state::{DiskReport, Feature, Membership};
 use std::time::Duration;
 
 /// A volume that this cluster has created or adopted.
@@ -72,7 +72,7 @@ impl Work<'_> {
         // create it. That marker must be ignored, or the volume would be overwritten.
         let is_newly_adopted = disk_record.adopted
             && !disk_record.created
-            && self.cluster.state().feature_level >= STRICT_CHECKS_FEATURE_LEVEL
+            && self.cluster.state().has(Feature::DiskProtection)
             && !planted(Planted::AdoptedDiskRemade);
         if let Some(stage) = existing_volume.stage
             && (stage == VolumeCreationStage::Ready || !is_newly_adopted)
@@ -184,7 +184,7 @@ impl Work<'_> {
     pub(super) fn destroy(&self, volume: &GuestVolume) -> GuestResult {
         let state = self.cluster.state();
         if let Some(disk_user) = self.host.describe_volume_user(volume, &state.referenced_paths(&volume.id)) {
-            if state.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+            if !state.has(Feature::DiskProtection) {
                 return Err(DiskError::InUse(disk_user).into());
             }
             // Reporting the disk as in use cancels the request to destroy it. Otherwise the disk would be destroyed as

@@ -12,16 +12,13 @@
 use super::instance::Raft;
 use super::raft::LogConfig;
 use hafen_model::NodeId;
-use hafen_state::State;
+use hafen_state::{Feature, State};
 use hafen_timer::Timer;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-/// From this feature level on, all voters count UDP heartbeats. Older ones would stand for election.
-pub(super) const SKIPPED_HEARTBEATS_FEATURE_LEVEL: u32 = 4;
 
 /// What the daemon's own heartbeats say about the other members.
 pub trait UdpHeartbeats: Send + 'static {
@@ -65,7 +62,7 @@ impl HeartbeatControl {
             }
             // Sleep first: the leader has just sent a heartbeat, or has just announced its election.
             timer.sleep_until(Instant::now() + config.heartbeat_interval).await;
-            let do_voters_allow_skipping = state.borrow().feature_level >= SKIPPED_HEARTBEATS_FEATURE_LEVEL;
+            let do_voters_allow_skipping = state.borrow().has(Feature::SkippedRaftHeartbeats);
             if do_voters_allow_skipping && self.can_all_followers_wait(&raft, config) {
                 continue;
             }

@@ -11,10 +11,7 @@
 use crate::explain::predict::PredictedKind;
 use crate::{assign, predict};
 use hafen_model::{ChangeWindow, NoChangeWindowOpen, NodeId, NodeRole, ResourceId, Revision, Spec, TargetRole};
-use hafen_state::pair::PAIR_FEATURE_LEVEL;
-use hafen_state::{
-    ClaimKey, Membership, OverrideKind, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL, State,
-};
+use hafen_state::{ClaimKey, Feature, Membership, OverrideKind, Refusal, State};
 use jiff::{Timestamp, Zoned};
 use std::collections::BTreeSet;
 
@@ -148,20 +145,17 @@ pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), T
     {
         return Err(TargetRefusal::Held { revision: hold.revision.clone(), why: hold.reason.clone() });
     }
-    if !spec.files.is_empty() && state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
-        return Err(TargetRefusal::FileSetsNeedUpgradedNodes(nodes_below_feature_level(
-            state,
-            STORAGE_FORMAT_3_FEATURE_LEVEL,
-        )));
+    if !spec.files.is_empty() && !state.has(Feature::FileSets) {
+        return Err(TargetRefusal::FileSetsNeedUpgradedNodes(nodes_without(state, Feature::FileSets)));
     }
-    if state.feature_level < STRICT_CHECKS_FEATURE_LEVEL
+    if !state.has(Feature::RollingUpdates)
         && let Some(feature) = spec.feature_of_level_4()
     {
-        let outdated_nodes = nodes_below_feature_level(state, STRICT_CHECKS_FEATURE_LEVEL);
+        let outdated_nodes = nodes_without(state, Feature::RollingUpdates);
         return Err(TargetRefusal::FeatureNeedsUpgradedNodes(feature, outdated_nodes));
     }
-    if state.feature_level < PAIR_FEATURE_LEVEL && spec.cluster.pair.is_some() {
-        let outdated_nodes = nodes_below_feature_level(state, PAIR_FEATURE_LEVEL);
+    if !state.has(Feature::Pairs) && spec.cluster.pair.is_some() {
+        let outdated_nodes = nodes_without(state, Feature::Pairs);
         return Err(TargetRefusal::FeatureNeedsUpgradedNodes("`pair`", outdated_nodes));
     }
     state.check_acceptable_as_target(spec).map_err(TargetRefusal::RefusedByState)?;
@@ -210,8 +204,8 @@ fn check_replicated_data_safety(
     for resource in replicated_resources {
         let name = renames.get(resource).unwrap_or(resource);
         if !next_spec.resources.contains_key(name) {
-            if state.feature_level < STRICT_CHECKS_FEATURE_LEVEL && adds_replicated_resource {
-                let outdated_nodes = nodes_below_feature_level(state, STRICT_CHECKS_FEATURE_LEVEL);
+            if !state.has(Feature::RenameTracking) && adds_replicated_resource {
+                let outdated_nodes = nodes_without(state, Feature::RenameTracking);
                 return Err(TargetRefusal::RenameNeedsUpgradedNodes(resource.clone(), outdated_nodes));
             }
             continue;
@@ -392,9 +386,9 @@ fn check_voters_have_quorum(next_spec: &Spec, state: &State, proposer: Option<&N
     Ok(())
 }
 
-fn nodes_below_feature_level(state: &State, level: u32) -> Vec<NodeId> {
+fn nodes_without(state: &State, feature: Feature) -> Vec<NodeId> {
     let members = state.nodes.iter().filter(|(_, node)| node.membership != hafen_state::Membership::Left);
-    members.filter(|(_, node)| node.feature_level < level).map(|(name, _)| name.clone()).collect()
+    members.filter(|(_, node)| node.feature_level < feature.level()).map(|(name, _)| name.clone()).collect()
 }
 
 /// The end of a refusal that names the nodes to upgrade. Empty in the moment after the last upgrade.

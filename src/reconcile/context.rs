@@ -8,7 +8,7 @@ use hafen_model::planted::{Planted, planted};
 use hafen_model::{Epoch, FailureDetection, Incarnation, InstanceId, NodeId, ResourceId};
 use hafen_plan::Graph;
 use hafen_state::port::Leadership;
-use hafen_state::{Claim, ClaimKey, Command, Membership, NodeState, Phase, STALE_COMMAND_CHECK_FEATURE_LEVEL, State};
+use hafen_state::{Claim, ClaimKey, Command, Feature, Membership, NodeState, Phase, State};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -283,7 +283,7 @@ impl Context {
     pub fn advance_phase_command(&self, key: &ClaimKey, epoch: Epoch, to: Phase) -> Command {
         let key = key.clone();
         let incarnation = self.incarnation().clone();
-        if self.state.feature_level >= STALE_COMMAND_CHECK_FEATURE_LEVEL {
+        if self.state.has(Feature::StaleCommandChecks) {
             Command::AdvanceIfCurrent { key, epoch, incarnation, seen_index: self.state.index, to }
         } else {
             Command::Advance { key, epoch, incarnation, to }

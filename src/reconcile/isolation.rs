@@ -16,7 +16,7 @@ use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, OnFail, OpName, QuorumLoss, Role};
 use hafen_plan as plan;
 use hafen_state::node_local::UncommittedInstancePhase;
-use hafen_state::{Claim, ClaimKey, Membership, OverrideKind, Phase, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{Claim, ClaimKey, Feature, Membership, OverrideKind, Phase, State};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -255,7 +255,7 @@ impl QuorumLossHandler {
         }
         // An admin may have migrated the service to another node by hand, so a restart here could run it twice. Only
         // probes on all nodes can rule that out, and they need a quorum.
-        if cx.state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL && cx.state.is_manually_migratable(claim) {
+        if cx.state.has(Feature::MigrationRecovery) && cx.state.is_manually_migratable(claim) {
             return false;
         }
         // Do not restart an instance that another local instance depends on. The dependent one would have to be stopped

@@ -11,7 +11,7 @@ use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::{CommandLine, LogIndex, ResourceId, Role};
-use hafen_state::{Claim, ClaimKey, Command, Phase, PrimaryRecord, PromoteIfTiming, STRICT_CHECKS_FEATURE_LEVEL};
+use hafen_state::{Claim, ClaimKey, Command, Feature, Phase, PrimaryRecord, PromoteIfTiming};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -203,11 +203,11 @@ fn sync_check_timing(cx: &Context, claim: &Claim) -> Option<PromoteIfTiming> {
     Some(PromoteIfTiming::for_resource(&definition.resource))
 }
 
-/// Runs on the primary's node, and reports a stopped or failed replica as out of sync. This is needed only below
-/// `STRICT_CHECKS_FEATURE_LEVEL`. From that feature level on, the state machine itself notices that such a replica
+/// Runs on the primary's node, and reports a stopped or failed replica as out of sync. This is needed only without
+/// `Feature::ReplicaTracking`. With it, the state machine itself notices that such a replica
 /// misses writes.
 fn report_stopped_replica(cx: &Context, resource: &ResourceId, primary: &PrimaryRecord, out: &mut Output) {
-    if cx.state.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
+    if cx.state.has(Feature::ReplicaTracking) {
         return;
     }
     for node in &primary.in_sync {
@@ -239,10 +239,10 @@ fn report_result(
     if (result.is_in_sync == is_in_sync_in_log && !is_awaited) || primary.replication_lost_at.is_some() {
         return;
     }
-    // Below `STRICT_CHECKS_FEATURE_LEVEL`, the log accepts every negative result at once. But `promoteIf` also fails
+    // Without `Feature::ReplicaTracking`, the log accepts every negative result at once. But `promoteIf` also fails
     // when the primary has died, so wait until that cause can be ruled out.
     if !result.is_in_sync
-        && cx.state.feature_level < STRICT_CHECKS_FEATURE_LEVEL
+        && !cx.state.has(Feature::ReplicaTracking)
         && !is_primary_death_ruled_out(cx, result, primary_key)
     {
         return;

@@ -4,7 +4,8 @@
 //! in the state and in the events.
 
 use super::apply::ApplyContext;
-use super::{EventKind, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use super::{EventKind, Refusal, State};
+use crate::Feature;
 use crate::deploy::rollout::Trial;
 use hafen_model::{BootId, LogIndex, NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
@@ -82,7 +83,7 @@ impl State {
     pub(super) fn raise_alarm_with_cause(&mut self, ctx: &mut ApplyContext<'_>, cause: AlarmCause, text: String) {
         self.raise_alarm(ctx, text);
         // Older hafen versions cannot store the cause of an alarm.
-        if self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
+        if self.has(Feature::AlarmCauses)
             && let Some(last_alarm) = self.alarms.last_mut()
         {
             last_alarm.cause = Some(cause);
@@ -125,7 +126,7 @@ impl State {
         actor: &str,
         reason: &str,
     ) -> Result<(), Refusal> {
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if !self.has(Feature::AlarmCauses) {
             return Err(Refusal::NotAllowed {
                 reason: "acknowledging alarms requires this version of hafen on every node".into(),
             });

@@ -3,10 +3,8 @@
 //! Applying is deterministic and never panics. Every command is either accepted or refused, and a refused command
 //! leaves the state unchanged.
 
-use super::{
-    ClaimKey, Command, Entry, Event, EventKind, OverrideKind, OverrideScope, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL,
-    State,
-};
+use super::{ClaimKey, Command, Entry, Event, EventKind, OverrideKind, OverrideScope, Refusal, State};
+use crate::Feature;
 use crate::event::format_elapsed;
 use crate::keys::KeyCommand;
 use hafen_model::planted::{Planted, planted};
@@ -125,17 +123,13 @@ impl State {
     /// In that case it is the cluster's shared clock.
     fn entry_time_ms(&self, wall_ms: u64) -> u64 {
         let is_plausible = wall_ms.abs_diff(self.now_ms) <= MAX_CLOCK_SKEW_MS;
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || self.now_ms == 0 || is_plausible {
-            wall_ms
-        } else {
-            self.now_ms
-        }
+        if !self.has(Feature::MajorityClock) || self.now_ms == 0 || is_plausible { wall_ms } else { self.now_ms }
     }
 
     /// Estimates the cluster time at which the entry was proposed. `now_ms` alone is not enough, because the last
     /// `Tick` may be half a minute old.
     pub(super) fn proposal_time_ms(&self, ctx: &ApplyContext<'_>) -> u64 {
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL { self.now_ms } else { self.now_ms.max(ctx.at_ms) }
+        if !self.has(Feature::MajorityClock) { self.now_ms } else { self.now_ms.max(ctx.at_ms) }
     }
 
     fn apply_command(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) -> Result<(), Refusal> {

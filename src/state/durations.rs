@@ -5,7 +5,7 @@
 //! nothing about how long a success takes.
 
 use super::{Claim, OperationReport, State};
-use crate::claims::reload::RELOAD_FEATURE_LEVEL;
+use crate::Feature;
 use hafen_model::{ActionKind, NodeId, OpName, ResourceId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl State {
 
     fn record_duration(&mut self, resource: &ResourceId, action: ActionKind, duration_ms: u64) {
         // Older hafen versions do not record durations, and all nodes must compute the same state.
-        if self.feature_level < RELOAD_FEATURE_LEVEL {
+        if !self.has(Feature::Durations) {
             return;
         }
         let durations_ms = self.durations.entry(resource.clone()).or_default().entry(action).or_default();

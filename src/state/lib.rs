@@ -23,7 +23,7 @@
 //!   each.
 //! - `keys` pins, revokes and renews the keys of the members.
 //! - `pair` has the rules by which one of two nodes continues alone.
-//! - `event` has the events that operators see.
+//! - `event` has the events that operators see, and `feature` says which rules a feature level has.
 //! - `storage` turns states into bytes, and into documents for plans that are made outside the cluster.
 //! - `query` answers questions that several modules ask.
 //! - `node_local` has the types of what only one node knows, and `port` is the interface to consensus.
@@ -37,6 +37,7 @@ mod data;
 pub mod deploy;
 mod durations;
 pub mod event;
+mod feature;
 pub mod keys;
 mod maintenance;
 pub mod node_local;
@@ -62,11 +63,10 @@ pub use claims::notices::{
     CloneNotification, CloneNotificationRequest, CloneNotificationResult, CloneNotificationStage,
     NotifiedOperationProgress,
 };
-pub use claims::reload::RELOAD_FEATURE_LEVEL;
 pub use claims::types::{Assignment, Claim, ClaimFailure, ClaimKey, Phase, Probe, ProbeKey};
 pub use command::{
     AssignedPlacement, AssignmentChange, Command, Entry, FailureKind, FenceDeviceCheckVerdict, FenceOutcome,
-    NodeJoinInfo, OperationReport, Precondition, ProbeReport, RequiredInstanceState, STALE_COMMAND_CHECK_FEATURE_LEVEL,
+    NodeJoinInfo, OperationReport, Precondition, ProbeReport, RequiredInstanceState,
 };
 pub use data::disk_commands::{DiskCommand, DiskReport, MAX_DISK_ERROR_CHARS, OperatorDiskDecision};
 pub use data::disks::{DiskRecord, DiskReplicaRecord, DiskReplicaState, DiskUnusableReason, OutdatedDiskReplica};
@@ -81,10 +81,9 @@ pub use data::guest_records::{
 };
 pub use data::guests::DiskBusyReason;
 pub use data::primaries::{PrimaryRecord, PromoteIfTiming, ReplicaBehindReason};
-pub use data::switchovers::{SWITCHOVER_FEATURE_LEVEL, Switchover, SwitchoverStep};
+pub use data::switchovers::{Switchover, SwitchoverStep};
 pub use deploy::outbox::{
-    COMMIT_STATUS_FEATURE_LEVEL, CommitStatusEntry, CommitStatusOutbox, MAX_COMMIT_STATUS_CHARS, StatusDeliveryFailure,
-    StatusDeliveryState,
+    CommitStatusEntry, CommitStatusOutbox, MAX_COMMIT_STATUS_CHARS, StatusDeliveryFailure, StatusDeliveryState,
 };
 pub use deploy::renames::{RenameCriticalState, RenameError};
 pub use deploy::replacements::Replacement;
@@ -93,6 +92,7 @@ pub use deploy::updates::{UpdateHalt, UpdateHaltCause, UpdateRecord, UpdateTurn}
 pub use deploy::upload::SpecUpload;
 pub use durations::Durations;
 pub use event::{Event, EventKind};
+pub use feature::Feature;
 pub use nodes::admission::{AdmittedNode, StoredToken, StoredTokenRole};
 pub use nodes::devices::MAX_REASON_CHARS as MAX_DEVICE_ERROR_CHARS;
 pub use nodes::feature_level::needs_finished_upgrade;
@@ -107,7 +107,7 @@ pub use refusal::Refusal;
 pub use sessions::{Session, SessionChange, Sessions};
 pub use storage::document::{StateDocument, StateDocumentError};
 pub use storage::export::ExportedTarget;
-pub use storage::sections::{STORAGE_FORMAT_3_FEATURE_LEVEL, clear_unsupported_fields};
+pub use storage::sections::clear_unsupported_fields;
 pub use tokens::{TokenCommand, TokenDetails};
 
 use hafen_model::spec::guest::Guest;
@@ -119,21 +119,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The highest feature level that this build can apply.
-///
-/// - 2 adds clone notifications, reloads without a restart, commit statuses and live migration.
-/// - 3 adds storage format 3, reports of operations that were not run, fencing of nodes whose disk lost data, tracking
-///   of devices that wrongly reported "off", fence requests that name a boot, alarms that can be acknowledged, and file
-///   sets.
-/// - 4 adds format 4, pairs, Balancers, rolling updates, pinned keys, and the rules of [`STRICT_CHECKS_FEATURE_LEVEL`].
-/// - 5 adds format 5, checks before switchovers, measured turns of a pair, replaced resources, and the refusal to fence
-///   a node in maintenance.
+/// The highest feature level that this build can apply. [`Feature::level`] says what each level adds.
 pub const FEATURE_LEVEL: u32 = 5;
-
-/// From this feature level on, the state machine applies stricter rules. They concern replicated data (modules
-/// `primaries`, `accept_loss`, `disks`), new commits (`renames`, `rollout`), fencing after failed stops
-/// (`failure_fencing`) and the end of the ban after a failed start.
-pub const STRICT_CHECKS_FEATURE_LEVEL: u32 = 4;
 
 /// Everything that the cluster has agreed on. All nodes that applied the same log entries have equal states.
 ///

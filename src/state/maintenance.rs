@@ -4,16 +4,11 @@
 //! started, stopped or moved it by hand. They may also have changed roles, so a promotable resource stays unmanaged
 //! until each of its replicas was monitored again. So does a resource that has failed during the maintenance.
 
-use super::{
-    Claim, ClaimKey, Membership, OperationReport, Override, OverrideKind, OverrideScope, Phase,
-    STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL, State,
-};
+use super::{Claim, ClaimKey, Membership, OperationReport, Override, OverrideKind, OverrideScope, Phase, State};
+use crate::Feature;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, LogIndex, NodeId, ResourceId, Role, Spec};
 use std::collections::BTreeSet;
-
-/// From this feature level on, the log refuses an attempt that the leader has planned just before a maintenance.
-pub(crate) const MAINTENANCE_FENCING_FEATURE_LEVEL: u32 = 5;
 
 impl State {
     /// Whether hafen must not start, stop or recover a resource on this node.
@@ -50,8 +45,7 @@ impl State {
         let record = self.primaries.get(resource)?;
         let node = record.node.as_ref()?;
         let is_suspect = self.nodes.get(node)?.membership == Membership::Suspect;
-        (self.feature_level < MAINTENANCE_FENCING_FEATURE_LEVEL && is_suspect && !record.in_sync.is_empty())
-            .then_some(node)
+        (!self.has(Feature::MaintenanceRefusesFencing) && is_suspect && !record.in_sync.is_empty()).then_some(node)
     }
 
     pub(super) fn maintenance_overrides(&self) -> impl Iterator<Item = &Override> {
@@ -98,7 +92,7 @@ impl State {
 
     /// Keeps the resources of these claims unmanaged until a monitor that begins after this log entry has reported.
     fn await_monitors(&mut self, keys: Vec<ClaimKey>) {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !self.has(Feature::MonitorsAfterMaintenance) {
             return;
         }
         for key in keys {
@@ -136,7 +130,7 @@ impl State {
     /// Makes the state refuse probes of these resources that began before the current log entry. A probe that began
     /// during a maintenance may be reported after its end.
     fn invalidate_running_probes<'a>(&mut self, resources: impl Iterator<Item = &'a ResourceId>) {
-        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
+        if self.has(Feature::MonitorsAfterMaintenance) {
             self.reprobe_since.extend(resources.map(|name| (name.clone(), self.index)));
         }
     }
@@ -144,7 +138,7 @@ impl State {
     /// Clears the failures that monitors found during a maintenance, when people stopped and started services by hand.
     /// Nothing shows that such a service runs, so it stays unmanaged until a monitor has reported its current state.
     fn clear_maintenance_failures(&mut self, spec: &Spec, maintenance: &Override) {
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if !self.has(Feature::MaintenanceClearsFailures) {
             return;
         }
         let mut cleared_claims = Vec::new();

@@ -6,6 +6,7 @@ use super::{
     Claim, ClaimKey, FenceAttempt, Membership, NodeState, Override, OverrideKind, OverrideScope, ProbeKey, State,
     StoredNodeManifest,
 };
+use crate::Feature;
 use hafen_model::{
     AttemptId, CloneMeta, Digest, InstanceDefinition, InstanceId, LogIndex, NodeId, NodeRole, OverrideId, ResourceId,
     Spec,
@@ -45,9 +46,9 @@ impl State {
         self.specs.get(&self.target.as_ref()?.spec)
     }
 
-    /// The spec of the target, or None if the cluster's feature level is below `level`.
-    pub(crate) fn spec_if_feature_level(&self, level: u32) -> Option<&Arc<Spec>> {
-        if self.feature_level < level {
+    /// The spec of the target, or None if the cluster lacks this feature.
+    pub(crate) fn spec_if_has(&self, feature: Feature) -> Option<&Arc<Spec>> {
+        if !self.has(feature) {
             return None;
         }
         self.spec()

@@ -2,7 +2,7 @@
 
 use crate::apply::ApplyContext;
 use crate::event::counted;
-use crate::{EventKind, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State, StoredToken, StoredTokenRole};
+use crate::{EventKind, Feature, Refusal, State, StoredToken, StoredTokenRole};
 use hafen_model::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,7 @@ impl TokenCommand {
     /// The command for a cluster of this feature level. Older versions store no details and write no event.
     pub fn for_feature_level(self, feature_level: u32) -> crate::Command {
         match self {
-            _ if feature_level >= STRICT_CHECKS_FEATURE_LEVEL => crate::Command::Token(self),
+            _ if feature_level >= Feature::NamedTokens.level() => crate::Command::Token(self),
             Self::Create { id, token, .. } => crate::Command::PutToken { id, token },
             Self::Revoke { id, .. } => crate::Command::RevokeToken { id },
         }
@@ -80,7 +80,7 @@ impl State {
 
     /// Ends the tokens and sessions that were created on a machine that was removed or replaced.
     pub(crate) fn revoke_credentials_of(&mut self, ctx: &mut ApplyContext<'_>, node: &NodeId) {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !self.has(Feature::NamedTokens) {
             return;
         }
         let mut revoked = Vec::new();

@@ -5,7 +5,7 @@ use crate::compat::names_in_alarm;
 use crate::error::ApiError;
 use crate::types::WaitFor;
 use hafen_model::LogIndex;
-use hafen_state::{Alarm, AlarmCause, Command, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{Alarm, AlarmCause, Command, Feature, State};
 use std::collections::BTreeSet;
 
 /// Acknowledges all open alarms, or those that name the node or resource `subject_name`.
@@ -15,7 +15,7 @@ pub(super) fn acknowledge(
     reason: &str,
     operator: &str,
 ) -> Result<PreparedOperation, ApiError> {
-    if state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+    if !state.has(Feature::AlarmCauses) {
         return Err(ApiError::refused(hafen_state::needs_finished_upgrade("`hafen ack`"))
             .hint("an alarm stops degrading `hafen status` after one day"));
     }

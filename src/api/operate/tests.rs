@@ -9,7 +9,7 @@ use expect_test::expect;
 use hafen_model::{LogIndex, TargetRole};
 use hafen_plan as plan;
 use hafen_state::testing::TestCluster;
-use hafen_state::{Alarm, AlarmCause, Command, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL};
+use hafen_state::{Alarm, AlarmCause, Command, Feature, OverrideKind, OverrideScope};
 use std::time::Duration;
 
 fn stop(cluster: &TestCluster, resource: &str) -> Result<PreparedOperation, ApiError> {
@@ -121,7 +121,7 @@ fn alarms_are_acknowledged_by_the_names_in_them() {
         })
     };
     assert_eq!(acknowledged_indexes(&cluster, None).expect_err("an old node is there").code, ErrorCode::Refused);
-    cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    cluster.state.feature_level = Feature::AlarmCauses.level();
     assert_eq!(acknowledged_indexes(&cluster, None).unwrap(), [3, 4]);
     assert_eq!(acknowledged_indexes(&cluster, Some("g")).unwrap(), [3], "db is a member");
     assert_eq!(acknowledged_indexes(&cluster, Some("n2")).unwrap(), [4]);
@@ -135,7 +135,7 @@ fn alarms_are_acknowledged_by_the_names_in_them() {
 #[test]
 fn an_alarm_about_a_boot_is_acknowledged_by_its_node_whatever_its_text() {
     let mut cluster = group_on_n1();
-    cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    cluster.state.feature_level = Feature::AlarmCauses.level();
     let cause = AlarmCause::Boot { node: "n2".into(), boot: cluster.state.nodes["n2"].incarnation.boot.clone() };
     cluster.state.alarms = vec![Alarm { cause: Some(cause), ..Alarm::new(LogIndex(3), 0, String::new()) }];
     for (node, command_count) in [("n2", 1), ("n3", 0)] {

@@ -8,7 +8,7 @@ use super::lock;
 use crate::types::{LoginRequest, LoginView, SessionView, SessionsView};
 use crate::{ApiError, ErrorCode};
 use hafen_model::{Digest, NodeId};
-use hafen_state::{Command, STORAGE_FORMAT_3_FEATURE_LEVEL, Session, SessionChange};
+use hafen_state::{Command, Feature, Session, SessionChange};
 
 /// How long a login link is valid. This is enough to copy the link, and to get past the browser's warning about the
 /// certificate.
@@ -69,8 +69,7 @@ pub async fn create_login_link(
     let created_ms = backend.log_clock_ms();
     let author = request.author.unwrap_or_else(|| default_git_author(&user, &node));
     validate_git_author(&author)?;
-    let can_store_in_log =
-        backend.leadership().leader.is_some() && backend.state().feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
+    let can_store_in_log = backend.leadership().leader.is_some() && backend.state().has(Feature::Sessions);
     let storage = if can_store_in_log { SessionStorage::Replicated } else { SessionStorage::Local };
     let ends_ms = created_ms + request.ttl_ms.min(MAX_SESSION_LIFETIME_MS);
     let link_ends_ms = Some(ends_ms.min(created_ms + LOGIN_LINK_LIFETIME_MS));

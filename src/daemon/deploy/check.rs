@@ -19,8 +19,8 @@ use hafen_model::{Diagnostic, Kind, Revision, Spec};
 use hafen_plan::{TargetProposal, WaivedChecks, check_target};
 use hafen_source::receive::PushOptions;
 use hafen_source::{Repo, RevisionSignatureRules, SourceError};
-use hafen_state::State;
 use hafen_state::port::Log;
+use hafen_state::{Feature, State};
 use hafen_whatif as whatif;
 use std::path::Path;
 
@@ -91,7 +91,7 @@ pub(crate) async fn check_manifest_tree(
 
 /// The guests that keep the first hardware version, so that no upgrade changes them.
 fn first_version_guests(state: &State) -> FirstVersionGuests {
-    if state.feature_level < hafen_state::STRICT_CHECKS_FEATURE_LEVEL {
+    if !state.has(Feature::ExtendedGuests) {
         return FirstVersionGuests::All;
     }
     FirstVersionGuests::Named(state.guests_with_first_hardware_version())

@@ -19,7 +19,7 @@ use hafen_model::{ChangeWindow, CommitState, GitSource, Revision};
 use hafen_net::RequestRetryPolicy;
 use hafen_source::{LocalRepoWatcher, watch_local_repo};
 use hafen_state::port::Log;
-use hafen_state::{COMMIT_STATUS_FEATURE_LEVEL, Command, State};
+use hafen_state::{Command, Feature, State};
 use hyper::body::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -297,7 +297,7 @@ async fn record_commit_status(daemon: &Daemon, revision: &Revision, commit_state
     let Some(leader) = &state.leader else { return };
     if leader.node != daemon.node_config().name
         || state.git_hosting_config().is_none()
-        || state.feature_level < COMMIT_STATUS_FEATURE_LEVEL
+        || !state.has(Feature::CommitStatuses)
     {
         return;
     }

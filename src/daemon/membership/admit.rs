@@ -15,9 +15,9 @@ use hafen_api::types::{FenceKind, FenceRequest};
 use hafen_api::{ApiError, ErrorCode};
 use hafen_model::{Digest, NodeId};
 use hafen_net::JoinRequest;
-use hafen_state::keys::{KEY_PINNING_FEATURE_LEVEL, KeyCommand};
+use hafen_state::keys::KeyCommand;
 use hafen_state::port::Log;
-use hafen_state::{Command, Membership, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{Command, Feature, Membership, State};
 use std::time::Duration;
 
 /// How long to wait until the leader has removed the previous member with the same name. The joining machine's own
@@ -37,7 +37,7 @@ pub(crate) struct MachineAdmission {
 pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest, key: Digest) -> Result<MachineAdmission, ApiError> {
     let JoinRequest { token, name, addresses, port, .. } = request;
     let state = daemon.log().state();
-    let supports_machine_numbers = state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
+    let supports_machine_numbers = state.has(Feature::NodeReplacement);
     let mut predecessor_note = None;
     if supports_machine_numbers && state.admitted.contains_key(name) {
         if !state.is_node_name_vacant(name) {
@@ -57,7 +57,7 @@ pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest, key: Digest) -
         }
     }
     let (token, node, addresses, port) = (token.0, name.clone(), addresses.clone(), *port);
-    let command = if state.feature_level >= KEY_PINNING_FEATURE_LEVEL {
+    let command = if state.has(Feature::KeyPinning) {
         Command::Keys(KeyCommand::Admit { token, node, addresses, port, key })
     } else {
         Command::Admit { token, node, addresses, port }

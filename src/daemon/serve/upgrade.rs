@@ -8,7 +8,6 @@ use hafen_api::types::InstalledProgram;
 use hafen_api::{ApiError, ErrorCode};
 use hafen_model::NodeId;
 use hafen_net::{NetError, RequestRetryPolicy};
-use hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL;
 use hafen_state::port::Log;
 use hyper::StatusCode;
 use std::os::unix::fs::MetadataExt;
@@ -21,6 +20,8 @@ pub(crate) const RESTART_ROUTE: &str = "/node/program/restart";
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(3);
 /// It is longer than two runs of the program, and shorter than the time for which the command line waits.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+/// The feature level of the last release that has no `--print-feature-level`.
+const LAST_LEVEL_WITHOUT_PRINT_OPTION: u32 = 3;
 
 /// The file from which this daemon was started.
 pub(crate) struct RunningProgram {
@@ -47,7 +48,7 @@ pub(crate) async fn installed_program(daemon: &Daemon) -> InstalledProgram {
     };
     // Earlier releases lack this option.
     let output = run_program(path, &["upgrade", "--print-feature-level"]).await;
-    let level = output.ok().and_then(|text| text.parse().ok()).unwrap_or(STORAGE_FORMAT_3_FEATURE_LEVEL);
+    let level = output.ok().and_then(|text| text.parse().ok()).unwrap_or(LAST_LEVEL_WITHOUT_PRINT_OPTION);
     if level < daemon.log().state().feature_level {
         return InstalledProgram::Broken { error: format!("{version} is too old for this cluster's feature level") };
     }

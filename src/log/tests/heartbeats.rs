@@ -1,9 +1,9 @@
 //! Raft's heartbeats in clusters whose daemons also exchange UDP heartbeats.
 
 use super::{LogTestCluster, TEST_CONFIG, wait_until};
-use crate::heartbeats::SKIPPED_HEARTBEATS_FEATURE_LEVEL;
 use crate::{Candidacy, LogConfig, UdpHeartbeats};
 use hafen_model::NodeId;
+use hafen_state::Feature;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -65,7 +65,7 @@ async fn wait_for_request(cluster: &LogTestCluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_leader_skips_heartbeats_and_stays_the_leader() {
-    let (cluster, _udp) = cluster_with_udp(CONFIG, SKIPPED_HEARTBEATS_FEATURE_LEVEL).await;
+    let (cluster, _udp) = cluster_with_udp(CONFIG, Feature::SkippedRaftHeartbeats.level()).await;
     let leader = cluster.leader().await;
     let term = cluster.view(leader.as_str()).leadership.term;
     wait_for_pause(&cluster, CONFIG.election_max * 3).await;
@@ -78,7 +78,7 @@ async fn an_idle_leader_skips_heartbeats_and_stays_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_requests_fail_is_replaced_although_its_udp_heartbeats_arrive() {
-    let (cluster, _udp) = cluster_with_udp(CONFIG, SKIPPED_HEARTBEATS_FEATURE_LEVEL).await;
+    let (cluster, _udp) = cluster_with_udp(CONFIG, Feature::SkippedRaftHeartbeats.level()).await;
     let leader = cluster.leader().await;
     cluster.isolate(leader.as_str());
     assert_ne!(cluster.leader().await, leader);
@@ -88,7 +88,7 @@ async fn a_leader_whose_requests_fail_is_replaced_although_its_udp_heartbeats_ar
 /// The leader would skip for ever here, so the wait for its requests ends only if it does not skip.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_heartbeat_is_skipped_without_udp_heartbeats_or_before_the_upgrade_is_finished() {
-    let level = SKIPPED_HEARTBEATS_FEATURE_LEVEL;
+    let level = Feature::SkippedRaftHeartbeats.level();
     for (feature_level, is_blocked) in [(level, true), (level - 1, false)] {
         let config = LogConfig { max_skip_time: Duration::from_secs(3600), ..TEST_CONFIG };
         let (cluster, udp) = cluster_with_udp(config, feature_level).await;

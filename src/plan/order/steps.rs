@@ -10,7 +10,7 @@ use crate::place::context::LiveClaim;
 use crate::place::nodes::NodeAvailability;
 use crate::place::score::{ScoreSource, visit_score_parts};
 use hafen_model::{ActionKind, AgentRef, MultipleActive, Reason, Role};
-use hafen_state::{Claim, ClaimKey, FailureKind, Phase, STORAGE_FORMAT_3_FEATURE_LEVEL};
+use hafen_state::{Claim, ClaimKey, FailureKind, Feature, Phase};
 
 impl StepGraphBuilder<'_, '_> {
     /// Adds the probes that are missing, and the steps of every instance.
@@ -180,7 +180,7 @@ impl StepGraphBuilder<'_, '_> {
         let awaits_retry = live_claim.claim.is_migration_cleanup()
             && history.retry_ms > state.now_ms
             && !self.ctx.quirks.has(Quirk::MigrationPlannedAsStopStart);
-        if !awaits_retry || state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if !awaits_retry || !state.has(Feature::MigrationRecovery) {
             return None;
         }
         let failure = live_claim.claim.failure.as_ref()?;

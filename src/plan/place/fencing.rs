@@ -433,7 +433,6 @@ mod tests {
     use super::*;
     use crate::assign;
     use crate::testing::TestCluster;
-    use hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL;
     use std::sync::Arc;
 
     /// Builds a cluster in which the suspect node n2 runs db and has two fencing levels, and applies `change`. Returns
@@ -441,7 +440,7 @@ mod tests {
     fn first_attempt_devices(change: impl FnOnce(&mut TestCluster)) -> Option<Vec<DeviceId>> {
         let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
         cluster.add_resources(&["db"]).add_running(&["db@n2"]);
-        cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+        cluster.state.feature_level = hafen_state::Feature::DistrustedDevices.level();
         let second_device = cluster.spec.devices["pdu-n2"].clone();
         cluster.spec.devices.insert("bmc-n2".into(), second_device);
         cluster.spec.nodes.get_mut("n2").unwrap().fencing = vec![vec!["pdu-n2".into()], vec!["bmc-n2".into()]];

@@ -14,14 +14,14 @@ use crate::place::nodes::FenceMethod;
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::score::{ScoreSource, add_scores, has_other_eligible_node, sticky_node, visit_score_parts};
 use hafen_model::{ActionKind, ExecStatus, FenceWhen, MultipleActive, Reason, Score};
-use hafen_state::{OverrideKind, Phase, STORAGE_FORMAT_3_FEATURE_LEVEL};
+use hafen_state::{Feature, OverrideKind, Phase};
 
 impl ResourceInfo<'_> {
     /// Whether the resource can migrate live, and the cluster's feature level supports recovery from a failed
     /// migration.
     pub fn can_migrate_live(&self, ctx: &PlanContext<'_>) -> bool {
-        let is_supported = ctx.state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
-            && !ctx.quirks.has(Quirk::MigrationPlannedAsStopStart);
+        let is_supported =
+            ctx.state.has(Feature::MigrationRecovery) && !ctx.quirks.has(Quirk::MigrationPlannedAsStopStart);
         is_supported && self.spec.migratable && self.clone.is_none()
     }
 }
@@ -51,7 +51,7 @@ impl PlanContext<'_> {
     /// None: its claims and its assignment decide as usual.
     fn sticky_node_after_move(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let resource_info = &self.resources[resource];
-        if self.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
+        if !self.state.has(Feature::MigrationRecovery)
             || self.quirks.has(Quirk::StickyOnlyWhileActive)
             || resource_info.clone.is_some()
             || !resource_info.is_managed

@@ -12,7 +12,7 @@ use crate::index::ResourceIdx;
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use hafen_model::{Order, OrderAction, OrderEnd, OrderStrength, Role, Strength};
-use hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL;
+use hafen_state::Feature;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An action of the primitive `first` comes before an action of the primitive `then`.
@@ -109,9 +109,7 @@ pub fn order_edges(ctx: &PlanContext<'_>) -> Vec<OrderEdge> {
             add_later_group_member_edges(ctx, order, ordering, &mut orderings);
         }
     }
-    if !ctx.quirks.has(Quirk::NoOrderFromPromotedColocation)
-        && ctx.state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
-    {
+    if !ctx.quirks.has(Quirk::NoOrderFromPromotedColocation) && ctx.state.has(Feature::PromotedColocationImpliesOrder) {
         add_orders_after_promotions(ctx, &mut orderings);
     }
     orderings

@@ -1,6 +1,7 @@
 //! Order constraints: what starts first, and what stops with it.
 
 use super::*;
+use hafen_state::Feature;
 
 #[test]
 fn a_start_under_way_is_still_in_the_graph() {
@@ -91,7 +92,7 @@ fn dependants_of_a_renamed_resource_stop_before_it() {
 #[test]
 fn resources_that_swap_their_services_both_stop_before_either_starts() {
     let mut cluster = two_nodes();
-    cluster.state.feature_level = hafen_state::STRICT_CHECKS_FEATURE_LEVEL;
+    cluster.state.feature_level = Feature::RenameTracking.level();
     cluster.add_resources(&["a", "b"]).add_running(&["a@n1", "b@n2"]);
     let params_of_a = cluster.resource_mut("a").params.clone();
     cluster.resource_mut("a").params = std::mem::replace(&mut cluster.resource_mut("b").params, params_of_a);

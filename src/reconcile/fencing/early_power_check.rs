@@ -23,7 +23,7 @@ use crate::{Effect, PowerReading};
 use hafen_heartbeat::contacts::late_after;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, DeviceId, NodeId};
-use hafen_state::{Membership, NodeState, STORAGE_FORMAT_3_FEATURE_LEVEL};
+use hafen_state::{Feature, Membership, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -90,7 +90,7 @@ impl SilentNodes {
     pub fn check_power_of_silent_nodes(&mut self, cx: &Context, device_checks: &mut DeviceChecks, out: &mut Output) {
         let mut previous_silences = std::mem::take(&mut self.silence_periods);
         // Below this feature level the cluster does not remember which devices once reported "off" for a running node.
-        if cx.has_recently_stalled() || cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if cx.has_recently_stalled() || !cx.state.has(Feature::DistrustedDevices) {
             return;
         }
         let heartbeat_interval = cx.failure_detection().heartbeat;

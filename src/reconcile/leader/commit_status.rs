@@ -20,7 +20,7 @@ use crate::output::Output;
 use hafen_model::text::excerpt;
 use hafen_model::{CommitState, CommitStatus, Revision, StatusDelivery};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{COMMIT_STATUS_FEATURE_LEVEL, Command, MAX_COMMIT_STATUS_CHARS, StatusDeliveryState};
+use hafen_state::{Command, Feature, MAX_COMMIT_STATUS_CHARS, StatusDeliveryState};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -127,7 +127,7 @@ impl CommitStatusSender {
             *self = Self { term, next_send_at: cx.now + handover_delay, ..Self::default() };
         }
         let mut commands = Vec::new();
-        if cx.state.git_hosting_config().is_none() || cx.state.feature_level < COMMIT_STATUS_FEATURE_LEVEL {
+        if cx.state.git_hosting_config().is_none() || !cx.state.has(Feature::CommitStatuses) {
             self.in_flight = None;
             return commands;
         }

@@ -4,7 +4,7 @@
 use crate::context::Context;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, NodeId};
-use hafen_state::{Command, Membership, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{Command, Feature, Membership, State};
 use std::collections::BTreeMap;
 
 /// The boots of other nodes that have reported that their disk was restored to an older state.
@@ -29,7 +29,7 @@ impl BootsWithRestoredDisk {
     /// boot, and fences it.
     pub fn commands_to_fence_boots(&self, cx: &Context) -> Vec<Command> {
         let mut commands = Vec::new();
-        if cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || planted(Planted::ReportsBeforeDiskRestoreCount) {
+        if !cx.state.has(Feature::DiskRollbackFencing) || planted(Planted::ReportsBeforeDiskRestoreCount) {
             return commands;
         }
         for (name, BootWithRestoredDisk { boot, reason }) in &self.boots {

@@ -20,7 +20,7 @@ use commit_status::CommitStatusSender;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, InstanceId, LogIndex, NodeId, Spec};
 use hafen_plan::{self as plan, InstanceVerdict};
-use hafen_state::{Command, Membership, STALE_COMMAND_CHECK_FEATURE_LEVEL, State};
+use hafen_state::{Command, Feature, Membership, State};
 use health::ClusterHealth;
 use membership::BootsWithRestoredDisk;
 use peer_leases::PeerLeases;
@@ -167,7 +167,7 @@ impl LeaderDuties {
             }
             return commands;
         }
-        if cx.state.feature_level >= STALE_COMMAND_CHECK_FEATURE_LEVEL {
+        if cx.state.has(Feature::StaleCommandChecks) {
             commands.push(Command::AssignIfCurrent { leader, seen_index: cx.state.index, changes: assignment_changes });
         } else {
             commands.push(Command::Assign { leader, changes: assignment_changes });

@@ -13,7 +13,7 @@ use hafen_model::planted::{Planted, planted};
 use hafen_model::{ConfirmedBy, LogIndex, ResourceId, Revision, Spec};
 use hafen_plan::{self as plan, TargetProposal, WaivedChecks};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{Command, STRICT_CHECKS_FEATURE_LEVEL, State};
+use hafen_state::{Command, Feature, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -128,7 +128,7 @@ impl TrialTracker {
             TargetProposal { spec, waived: WaivedChecks::default(), proposer: Some(cx.node()), now_ms: state.now_ms };
         match plan::check_target(proposal, state) {
             Ok(()) => Some(Command::TrialOverdue { leader, revision, reason }),
-            Err(refusal) if state.feature_level >= STRICT_CHECKS_FEATURE_LEVEL => {
+            Err(refusal) if state.has(Feature::RollbackChecks) => {
                 Some(Command::RollbackRefused { leader, revision, reason, refusal: refusal.to_string() })
             }
             // Below that feature level, the log has no command for a refused rollback. So the trial continues.

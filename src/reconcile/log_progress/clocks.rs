@@ -6,7 +6,7 @@ use super::{LogProgressTracker, format_rough_duration, highest_value_reached_by_
 use crate::context::Context;
 use hafen_model::NodeId;
 use hafen_model::planted::{Planted, planted};
-use hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL;
+use hafen_state::Feature;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -46,7 +46,7 @@ impl LogProgressTracker {
     /// `None` if too few clocks are known.
     pub fn majority_wall_ms(&self, cx: &Context) -> Option<u64> {
         // Below this feature level, heartbeats do not carry the wall clock, so only this node's clock is known.
-        if cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || planted(Planted::TimeFollowsLeaderClock) {
+        if !cx.state.has(Feature::MajorityClock) || planted(Planted::TimeFollowsLeaderClock) {
             return Some(cx.wall_ms);
         }
         let clocks = self.wall_clocks(cx);

@@ -23,7 +23,7 @@ use hafen_heartbeat::datagram::ReportedLogProgress;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, LogIndex, NodeId};
 use hafen_state::port::{Applied, Leadership, ProposeError};
-use hafen_state::{Membership, STORAGE_FORMAT_3_FEATURE_LEVEL};
+use hafen_state::{Feature, Membership};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -263,7 +263,7 @@ impl LogProgressTracker {
     /// This node's progress in the log, for its heartbeats. None until the feature level says that all nodes can decode
     /// it.
     pub fn own_progress(&self, cx: &Context) -> Option<LocalLogProgress> {
-        if cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if !cx.state.has(Feature::ProgressInHeartbeats) {
             return None;
         }
         let proposals_stalled_since = match self.recent_undelivered_proposals(cx.now) {

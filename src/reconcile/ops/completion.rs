@@ -11,10 +11,7 @@ use crate::output::Output;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::text::excerpt;
 use hafen_model::{ActionKind, AgentOutcome, ExecStatus, MonitorResult};
-use hafen_state::{
-    Claim, ClaimKey, CloneNotificationResult, Command, FailureKind, OperationReport, Phase,
-    STORAGE_FORMAT_3_FEATURE_LEVEL,
-};
+use hafen_state::{Claim, ClaimKey, CloneNotificationResult, Command, FailureKind, Feature, OperationReport, Phase};
 
 /// The result of an operation that `Node` must pass on to `Reprobes` or `QuorumLossHandler`.
 pub(crate) enum OpResultToForward {
@@ -293,7 +290,7 @@ impl FinishedOp<'_> {
 /// The status to put into a report. While nodes with older versions are in the cluster, a status that they cannot
 /// decode is replaced by `Failed`.
 fn backward_compatible_status(cx: &Context, status: ExecStatus) -> ExecStatus {
-    if status.min_storage_format() > 2 && cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+    if status.min_storage_format() > 2 && !cx.state.has(Feature::NotRunStatus) {
         return ExecStatus::Failed;
     }
     status

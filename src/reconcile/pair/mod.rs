@@ -33,8 +33,8 @@ use disk::{BidOutcome, SharedDisk};
 use hafen_heartbeat::slot::SlotWrite;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{DeviceId, FencingDevice, NodeId};
-use hafen_state::pair::{Alone, AloneProof, LogTail, MEASURED_TURNS_FEATURE_LEVEL, TURNS_BEHIND, TieObstacle};
-use hafen_state::{FENCING_RETRY_PAUSE_MS, FenceOutcome};
+use hafen_state::pair::{Alone, AloneProof, LogTail, TURNS_BEHIND, TieObstacle};
+use hafen_state::{FENCING_RETRY_PAUSE_MS, Feature, FenceOutcome};
 use ping::Pings;
 use power::{FencingLevel, PowerReadings};
 use silence::PeerSilence;
@@ -534,7 +534,7 @@ fn first_turn(cx: &Context, has_network: bool) -> u32 {
 
 /// A peer of an earlier release counts one delay from the answer of its devices, so this node must do the same.
 fn has_alternating_turns(cx: &Context, peer: &NodeId) -> bool {
-    cx.state.nodes.get(peer).is_none_or(|node| node.feature_level >= MEASURED_TURNS_FEATURE_LEVEL)
+    cx.state.nodes.get(peer).is_none_or(|node| node.feature_level >= Feature::MeasuredTurns.level())
 }
 
 /// How long this node waits before it bids for the shared disk, or fences a peer of an earlier release.

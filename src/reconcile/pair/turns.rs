@@ -10,8 +10,7 @@ use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::TurnTiming;
 use hafen_model::planted::{Planted, planted};
-use hafen_state::Command;
-use hafen_state::pair::MEASURED_TURNS_FEATURE_LEVEL;
+use hafen_state::{Command, Feature};
 use std::time::Duration;
 
 /// Devices that answer faster than this need no longer turns.
@@ -51,11 +50,7 @@ pub(super) fn breaks_ties_by_fencing(cx: &Context) -> bool {
 
 /// Tells the log how slow the peer's fencing devices are, so that both nodes lengthen their turns alike.
 pub(super) fn report_fencing_latency(cx: &Context, device_checks: &DeviceChecks, out: &mut Output) {
-    if !breaks_ties_by_fencing(cx)
-        || cx.state.feature_level < MEASURED_TURNS_FEATURE_LEVEL
-        || !cx.has_joined()
-        || cx.is_isolated()
-    {
+    if !breaks_ties_by_fencing(cx) || !cx.state.has(Feature::MeasuredTurns) || !cx.has_joined() || cx.is_isolated() {
         return;
     }
     let recorded = cx.state.fencing_latencies.get(cx.node()).copied().unwrap_or_default();

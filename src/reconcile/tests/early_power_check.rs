@@ -5,7 +5,7 @@ use crate::*;
 use hafen_model::LogIndex;
 use hafen_state::port::Applied;
 use hafen_state::testing::{TestCluster, incarnation};
-use hafen_state::{Command, Entry, STORAGE_FORMAT_3_FEATURE_LEVEL};
+use hafen_state::{Command, Entry, Feature};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -26,7 +26,7 @@ impl LeaderFixture {
     fn with_check_duration(check_duration: Duration) -> Self {
         let now = Duration::from_secs(1000);
         let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
-        cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+        cluster.state.feature_level = Feature::DistrustedDevices.level();
         let node = Node::new(node_config("n1", incarnation("n1")), now);
         let mut fixture = Self { node, state: state_with_target(&cluster), now, check_duration };
         fixture.step(NodeEvent::Committed(Arc::new(fixture.state.clone())));

@@ -4,7 +4,7 @@
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;
 use hafen_model::ActionKind;
-use hafen_state::{Claim, Command, OperationReport, Phase, STRICT_CHECKS_FEATURE_LEVEL, State};
+use hafen_state::{Claim, Command, Feature, OperationReport, Phase, State};
 
 impl Sim {
     pub(super) fn check_action_has_claim(&mut self, action: &CheckedAction<'_>) {
@@ -143,7 +143,7 @@ impl Sim {
             && state.claims.get(key).is_some_and(Claim::is_running);
         let is_banned = state.history.get(key).is_some_and(|history| history.start_failed);
         let is_replica = key.instance.number.is_some();
-        if has_started && is_banned && !is_replica && state.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
+        if has_started && is_banned && !is_replica && state.has(Feature::StartEndsBan) {
             self.report_violation(Invariant::Convergence, format!("{key} has started, and is still banned there"));
         }
     }

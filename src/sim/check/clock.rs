@@ -4,7 +4,7 @@
 use super::Invariant;
 use crate::schedule::MAX_LINK_DELAY_MS;
 use crate::world::{START_WALL_MS, Sim};
-use hafen_state::{Command, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{Command, Feature, State};
 
 /// How far the cluster-wide clock may run ahead of the true time after a leader has set it, in ms. This allows for
 /// clock drift, and for a long network delay of the entry that set the clock.
@@ -61,7 +61,7 @@ impl Sim {
         }
         let has_jumped_forward = new_agreed_time_ms > state_before.now_ms + MAX_CLUSTER_CLOCK_LEAD_MS as u64;
         if has_jumped_forward
-            && state_before.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
+            && state_before.has(Feature::MajorityClock)
             && self.voters().count() > 2
             && agreeing_clock_count < 2
         {

@@ -5,14 +5,14 @@ use super::Invariant;
 use crate::world::Sim;
 use crate::world::agents::{ServiceId, resource_service_id};
 use hafen_model::{ResourceId, Spec};
-use hafen_state::{Command, OverrideKind, OverrideScope, STRICT_CHECKS_FEATURE_LEVEL, State};
+use hafen_state::{Command, Feature, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl Sim {
     /// Checks that a maintenance or stop override still applies to the same services after the target has changed.
     pub(super) fn check_overrides_survive_commit(&mut self, state_before: &State, state: &State) {
-        if state_before.feature_level < STRICT_CHECKS_FEATURE_LEVEL || state_before.target == state.target {
+        if !state_before.has(Feature::RenameTracking) || state_before.target == state.target {
             return;
         }
         let Some(target_services) = state.spec().map(|spec| service_ids_of(spec)) else { return };

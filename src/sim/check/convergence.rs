@@ -7,14 +7,14 @@ use crate::world::machines::SimHost;
 use hafen_model::{DeviceId, InstanceId, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, InstanceVerdict};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{Membership, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{Feature, Membership, OverrideKind, OverrideScope, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Sim {
     /// Checks that a commit which changes the parameters of a resource clears its failures.
     pub(super) fn check_new_params_clear_failures(&mut self, state_before: &State, state: &State) {
-        if state_before.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
+        if !state_before.has(Feature::ChangesClearFailures)
             || state_before.current_definitions == state.current_definitions
         {
             return;

@@ -4,7 +4,7 @@
 use super::Invariant;
 use crate::world::Sim;
 use hafen_model::{ActionKind, NodeId, ResourceId};
-use hafen_state::{Command, OverrideScope, STRICT_CHECKS_FEATURE_LEVEL, State};
+use hafen_state::{Command, Feature, OverrideScope, State};
 
 impl Sim {
     /// Tracks which resources have caused fencing by a failed stop, and checks each new fencing attempt. Call it for
@@ -12,7 +12,7 @@ impl Sim {
     pub(super) fn check_fencing_for_failed_stops(&mut self, state_before: &State, command: &Command) {
         match command {
             Command::FenceStart { node, .. }
-                if state_before.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && state_before.is_online(node) =>
+                if state_before.has(Feature::FailedStopFencingLimits) && state_before.is_online(node) =>
             {
                 self.check_fence_after_failed_stop(state_before, node);
             }

@@ -6,7 +6,7 @@ use crate::faults::Fault;
 use crate::world::Sim;
 use hafen_model::compat::SuspicionCause;
 use hafen_model::{BootId, Incarnation};
-use hafen_state::{Command, Entry, Membership, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{Command, Entry, Feature, Membership, Refusal, State};
 
 /// How long heartbeats must have arrived without a gap before the checker considers a node reachable, in ms. It is
 /// longer than the time that the cluster takes to suspect a node.
@@ -134,14 +134,14 @@ impl Sim {
         if !is_only_fault
             || self.now_ms < starts_at_ms + SUSPECT_LAGGING_NODE_WITHIN_MS
             || self.now_ms >= ends_at_ms
-            || self.newest_state().feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
+            || !self.newest_state().has(Feature::ProgressInHeartbeats)
         {
             return;
         }
         // A node includes its log progress in heartbeats only once it knows that the feature level supports this.
         // Without that information the cluster waits longer, so skip the check.
         let Some(daemon) = &self.hosts[host].daemon else { return };
-        if self.states[daemon.state_index].feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if !self.states[daemon.state_index].has(Feature::ProgressInHeartbeats) {
             return;
         }
         let name = self.hosts[host].name.clone();

@@ -3,9 +3,7 @@
 use super::{Invariant, accepted_commands};
 use crate::world::Sim;
 use hafen_model::{ActionKind, MonitorResult};
-use hafen_state::{
-    Command, Entry, FEATURE_LEVEL, FailureKind, OverrideScope, Phase, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State,
-};
+use hafen_state::{Command, Entry, FEATURE_LEVEL, FailureKind, Feature, OverrideScope, Phase, Refusal, State};
 
 impl Sim {
     /// Checks a failed migration: a service that still runs keeps running, and no node is fenced because of a service
@@ -17,7 +15,7 @@ impl Sim {
         entry: &Entry,
         answers: &[Result<(), Refusal>],
     ) {
-        if state_before.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if !state_before.has(Feature::MigrationRecovery) {
             return;
         }
         for command in accepted_commands(entry, answers) {

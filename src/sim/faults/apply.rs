@@ -6,7 +6,7 @@ use crate::world::agents::{ServiceId, SimulatedBehavior, resource_service_id};
 use crate::world::{Sim, SimEvent};
 use hafen_model::{ActionKind, CloneSpec, Resource, ResourceId, Spec};
 use hafen_reconcile::NodeEvent;
-use hafen_state::{FEATURE_LEVEL, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL};
+use hafen_state::{FEATURE_LEVEL, Feature, OverrideKind, OverrideScope};
 
 /// The group of a resource, or the resource itself if it has none. Only whole groups can be moved.
 fn enclosing_group_or_resource(spec: &Spec, resource: &ResourceId) -> ResourceId {
@@ -164,9 +164,9 @@ impl Sim {
                     self.push();
                 }
             }
-            // Skip this fault while the cluster's feature level is below `STORAGE_FORMAT_3_FEATURE_LEVEL`. Such older
+            // Skip this fault while the cluster lacks `Feature::SettingsApplyWithoutRestart`. Such older
             // versions keep the replica limit from the time of each claim, so the additional replica would never start.
-            Fault::HigherCloneMaxPushed if self.newest_state().feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL => {}
+            Fault::HigherCloneMaxPushed if !self.newest_state().has(Feature::SettingsApplyWithoutRestart) => {}
             Fault::HigherCloneMaxPushed => {
                 for max in self.spec.clones.values_mut().filter_map(|clone| clone.max.as_mut()) {
                     *max += 1;

@@ -4,7 +4,7 @@ use crate::world::Sim;
 use crate::world::agents::{RunningService, ServiceId};
 use hafen_model::{NodeRole, ResourceId};
 use hafen_state::query::definition_of;
-use hafen_state::{Membership, STORAGE_FORMAT_3_FEATURE_LEVEL};
+use hafen_state::{Feature, Membership};
 use std::sync::Arc;
 
 impl Sim {
@@ -43,7 +43,7 @@ impl Sim {
         });
         if !can_move
             || !is_claimed_at_source
-            || state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
+            || !state.has(Feature::MigrationRecovery)
             || !self.can_reach(source_host, destination_host)
         {
             return;

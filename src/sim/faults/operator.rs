@@ -5,14 +5,13 @@ use crate::world::{Sim, SimEvent};
 use hafen_model::Revision;
 use hafen_reconcile::{NodeEvent, PairEvent};
 use hafen_state::deploy::target::spec_to_chunks;
-use hafen_state::pair::PAIR_FEATURE_LEVEL;
-use hafen_state::{Command, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL};
+use hafen_state::{Command, Feature, OverrideKind, OverrideScope};
 
 impl Sim {
     /// An operator runs `hafen fence`.
     pub(super) fn request_fencing(&mut self, host: usize) {
         let node = self.hosts[host].name.clone();
-        if self.newest_state().feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if !self.newest_state().has(Feature::FenceRequestsNameBoot) {
             _ = self.set_override(OverrideScope::Node(node), OverrideKind::Fence);
             return;
         }
@@ -88,8 +87,8 @@ impl Sim {
         }
         commands.push(Command::SetTarget { revision, parent: parent_revision, spec: digest, by: "ann".into() });
         let feature_level = self.newest_state().feature_level;
-        let can_store_files = self.spec.files.is_empty() || feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
-        if can_store_files && (self.spec.cluster.pair.is_none() || feature_level >= PAIR_FEATURE_LEVEL) {
+        let can_store_files = self.spec.files.is_empty() || feature_level >= Feature::FileSets.level();
+        if can_store_files && (self.spec.cluster.pair.is_none() || feature_level >= Feature::Pairs.level()) {
             _ = self.submit_as_operator(commands);
         }
         // The push is lost if the leader fails, or another push may replace it. So check again later, and push again if

@@ -10,7 +10,7 @@ use super::{Sim, SimEvent};
 use crate::faults::recovery::FaultRecoveryStep;
 use hafen_model::NodeId;
 use hafen_reconcile::{NodeEvent, RetirementReason};
-use hafen_state::{Command, STORAGE_FORMAT_3_FEATURE_LEVEL};
+use hafen_state::{Command, Feature};
 use std::fmt;
 
 /// The interval at which an excluded host tries to contact the members of the cluster, in ms.
@@ -40,9 +40,8 @@ impl Sim {
     /// Takes a snapshot of a machine, and restores it after `delay_ms`.
     pub(crate) fn snapshot_machine(&mut self, host: usize, delay_ms: u64) {
         // Watchdogs of restored machines are not simulated, and older versions do not fence such machines.
-        let can_snapshot = self.hosts[host].is_up
-            && !self.has_watchdogs
-            && self.newest_state().feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
+        let can_snapshot =
+            self.hosts[host].is_up && !self.has_watchdogs && self.newest_state().has(Feature::DiskRollbackFencing);
         if can_snapshot && self.hosts[host].exclusion.is_none() {
             let snapshot = MachineSnapshot {
                 host: Box::new(self.hosts[host].clone()),
@@ -101,7 +100,7 @@ impl Sim {
             self.is_log_participant(host) && self.hosts[host].is_voter && runs_resources && has_all_entries;
         // Skip this for a cluster that is still starting, because it does not know yet what must run.
         if !can_recover
-            || state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
+            || !state.has(Feature::FenceRequestsNameBoot)
             || self.hosts.iter().any(|other_host| other_host.exclusion.is_some())
         {
             return;

@@ -8,7 +8,7 @@ use super::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
 use crate::check::Invariant;
 use hafen_model::{ActionKind, AgentRequest, ResourceId, Role};
 use hafen_reconcile::NodeEvent;
-use hafen_state::{Command, Membership, Phase, STRICT_CHECKS_FEATURE_LEVEL, State};
+use hafen_state::{Command, Feature, Membership, Phase, State};
 use std::collections::BTreeMap;
 
 /// The maximum period of writes that a failover may lose, in ms (see docs/safety.md). With the settings of a schedule,
@@ -153,7 +153,7 @@ impl Sim {
         let has_no_delays =
             self.hosts.iter().all(|other| other.extra_delay_ms == 0 && other.disk_stalled_until_ms <= self.now_ms);
         node_state.zip(daemon).is_some_and(|(node, daemon)| node.incarnation == daemon.incarnation)
-            && self.newest_state().feature_level >= STRICT_CHECKS_FEATURE_LEVEL
+            && self.newest_state().has(Feature::ReplicaTracking)
             && self.is_daemon_responsive(host)
             && self.is_daemon_responsive(leader)
             && self.can_reach(host, leader)
@@ -299,7 +299,7 @@ impl Sim {
     pub fn operator_accepts_write_loss(&mut self) {
         let state = self.newest_state().clone();
         let Some(spec) = state.spec() else { return };
-        if state.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !state.has(Feature::ReplicaTracking) {
             return;
         }
         for resource in state.primaries.keys().filter(|resource| spec.files.has_promote_if(resource)) {

@@ -1,7 +1,7 @@
 //! How many claims a resource may have, and whether its claims stay within that.
 
 use super::is_promotable;
-use crate::{ClaimKey, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use crate::{ClaimKey, Feature, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{InstanceDefinition, NodeId, ResourceId};
 use std::fmt;
@@ -67,7 +67,7 @@ impl State {
         // Older hafen versions also enforce the limits under which the running instances were started. Keep that rule
         // until all nodes are upgraded, so that all compute the same state.
         let prefers_git_limits =
-            self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL && !planted(Planted::CloneKeepsOldLimits);
+            self.has(Feature::SettingsApplyWithoutRestart) && !planted(Planted::CloneKeepsOldLimits);
         let mut limits = target_definition.map(|definition| ClaimLimits::from_definition(definition));
         for (_, claim) in self.claims_of(resource) {
             let Some(claimed_definition) = self.definitions.get(&claim.definition) else { continue };

@@ -24,8 +24,9 @@ pub(crate) mod types;
 use super::apply::ApplyContext;
 use super::{
     AssignedPlacement, Claim, ClaimKey, EventKind, Phase, Precondition, Probe, ProbeKey, Refusal,
-    RequiredInstanceState, STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL, State,
+    RequiredInstanceState, State,
 };
+use crate::Feature;
 use hafen_model::compat::CLAIM_RELEASED_PROBE_TEXT;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Digest, Epoch, Incarnation, InstanceDefinition, LogIndex, MonitorResult, Role};
@@ -239,9 +240,9 @@ impl State {
         if !matches!(next_phase, Phase::Stopping | Phase::Demoting) {
             return Ok(());
         }
-        let has_changed = self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
+        let has_changed = self.has(Feature::StopsCheckClaimChanges)
             && self.claims.get(key).is_some_and(|claim| claim.changed_at > seen_index);
-        let has_new_target = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && self.has_new_target_since(seen_index);
+        let has_new_target = self.has(Feature::CommitsInvalidatePlans) && self.has_new_target_since(seen_index);
         if has_changed || has_new_target || self.has_new_dependent(key, seen_index) {
             return Err(Refusal::StaleObservation);
         }
@@ -303,6 +304,7 @@ impl State {
         if next_phase != Phase::Promoting {
             self.record_promotion_with_unknown_outcome(key);
         }
+        let records_durations = self.has(Feature::Durations);
         let claim = self.claims.get_mut(key).expect("the claim was checked above");
         // A promotion that failed, or whose result is unknown, may have worked. So the instance counts as promoted
         // until a demotion or a stop has succeeded.
@@ -312,10 +314,7 @@ impl State {
         claim.phase = next_phase;
         claim.changed_at = ctx.index;
         // The service counts as down from now on. The duration of the stop is measured from this time.
-        if next_phase == Phase::Stopping
-            && previous_claim.phase != Phase::Stopping
-            && self.feature_level >= reload::RELOAD_FEATURE_LEVEL
-        {
+        if next_phase == Phase::Stopping && previous_claim.phase != Phase::Stopping && records_durations {
             claim.since_ms = ctx.at_ms;
         }
         if next_phase == Phase::Promoting

@@ -4,11 +4,8 @@
 //! runs it nowhere, until an operator runs `hafen cleanup` for the resource on all nodes.
 
 use crate::apply::ApplyContext;
-use crate::{EventKind, Phase, State};
+use crate::{EventKind, Feature, Phase, State};
 use hafen_model::{MultipleActive, ResourceId};
-
-/// From this feature level on, a resource with `multipleActive: StopOnly` stays stopped after it ran more than once.
-const STOP_ONLY_FEATURE_LEVEL: u32 = 2;
 
 impl State {
     /// If the resource runs more than once and has `multipleActive: StopOnly`, it is stopped until an operator cleans
@@ -17,7 +14,7 @@ impl State {
         let Some((_, definition)) = self.current_definition(resource) else { return };
         let is_stop_only =
             definition.clone.is_none() && definition.resource.multiple_active == MultipleActive::StopOnly;
-        if !is_stop_only || self.feature_level < STOP_ONLY_FEATURE_LEVEL {
+        if !is_stop_only || !self.has(Feature::StopOnly) {
             return;
         }
         let active_claims =

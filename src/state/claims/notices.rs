@@ -20,7 +20,7 @@ use super::MAX_AGENT_OUTPUT_CHARS;
 use crate::apply::{ApplyContext, truncate};
 use crate::event::counted;
 use crate::overrides::reason_suffix;
-use crate::{ClaimKey, EventKind, Phase, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use crate::{ClaimKey, EventKind, Feature, Phase, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{
     ActionKind, Epoch, ExecStatus, Incarnation, InstanceId, InstanceOnNode, NodeId, NotifyPhase, NotifyReplicaLists,
@@ -29,8 +29,6 @@ use hafen_model::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// From this feature level on, the replicas of a clone with `notify` are notified before and after operations.
-pub const CLONE_NOTIFY_FEATURE_LEVEL: u32 = 2;
 /// The maximum number of operations in one [`CloneNotificationRequest`], and in its list of planned operations. No
 /// clone has nearly as many replicas, and a log entry with this many is still well below its size limit.
 const MAX_OPERATIONS_PER_NOTIFICATION: usize = 1_000;
@@ -111,7 +109,7 @@ impl CloneNotificationStage {
 impl State {
     /// Whether this resource is a clone with `notify`, in the target or in the definition of one of its claims.
     pub fn has_notify(&self, resource: &ResourceId) -> bool {
-        if self.feature_level < CLONE_NOTIFY_FEATURE_LEVEL {
+        if !self.has(Feature::CloneNotifications) {
             return false;
         }
         let claimed_definitions =
@@ -159,7 +157,7 @@ impl State {
         let CloneNotificationRequest { node, incarnation, resource, operation, keys, planned: planned_operations } =
             request;
         self.check_online(node, incarnation)?;
-        if self.feature_level < CLONE_NOTIFY_FEATURE_LEVEL {
+        if !self.has(Feature::CloneNotifications) {
             return Err(Refusal::NotAllowed {
                 reason: "clone notifications require this version of hafen on every node".into(),
             });
@@ -225,7 +223,7 @@ impl State {
     pub(crate) fn notify_replicas_of_lost_claims(&mut self, lost_claims: &[ClaimKey]) {
         for key in lost_claims {
             let resource = &key.instance.resource;
-            if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || !self.has_notify(resource) {
+            if !self.has(Feature::CloneNotificationsFollowClaims) || !self.has_notify(resource) {
                 continue;
             }
             let mut planned_operations = Vec::new();
@@ -321,7 +319,7 @@ impl State {
         let is_start_or_promote = matches!(operation, ActionKind::Start | ActionKind::Promote);
         let is_awaiting_answers = is_start_or_promote
             && notification.stage == CloneNotificationStage::Before
-            && self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
+            && self.has(Feature::CloneNotificationsFollowClaims);
         notification.members.retain(|key, member_progress| {
             let NotifiedOperationProgress::Pending(epoch) = *member_progress else { return true };
             if (is_awaiting_answers && self.is_claim_unmanaged(key)) || self.has_conflicting_operation(operation, key) {
@@ -360,7 +358,7 @@ impl State {
             }
             _ => return false,
         };
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if !self.has(Feature::CloneNotificationsFollowClaims) {
             return false;
         }
         self.claims_of(&key.instance.resource).any(|(other_key, claim)| {

@@ -6,10 +6,8 @@
 
 use super::{MAX_AGENT_OUTPUT_CHARS, is_promotable};
 use crate::apply::{ApplyContext, truncate};
-use crate::deploy::replacements::REPLACEMENTS_FEATURE_LEVEL;
 use crate::{
-    Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, Phase, Probe, ProbeKey, ProbeReport, Refusal,
-    STRICT_CHECKS_FEATURE_LEVEL, State,
+    Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, Feature, Phase, Probe, ProbeKey, ProbeReport, Refusal, State,
 };
 use hafen_model::{ActionKind, Digest, InstanceDefinition, InstanceId, MonitorResult, NodeId, Role};
 use std::sync::Arc;
@@ -59,7 +57,7 @@ impl State {
     /// probe keeps the record of the stop, from which the planner knows that the service sticks to this node.
     pub fn store_probe(&mut self, key: ProbeKey, mut probe: Probe) {
         let assignment = self.assignment.get(&InstanceId::plain(key.resource.clone()));
-        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL
+        if self.has(Feature::StickyRestarts)
             && probe.reading == MonitorResult::Stopped
             && assignment.is_some_and(|assignment| assignment.to.node == key.node)
             && let Some(previous_probe) = self.probes.get(&key)
@@ -87,7 +85,7 @@ impl State {
 
     /// The probe of a stopped copy finds the original. Stopping the copy would stop that.
     fn has_probe_found_other_resource(&self, report: &ProbeReport) -> bool {
-        let Some(spec) = self.spec_if_feature_level(REPLACEMENTS_FEATURE_LEVEL) else { return false };
+        let Some(spec) = self.spec_if_has(Feature::Replacements) else { return false };
         let mut claimed = self.claims_on(&report.node).filter_map(|(_, claim)| self.definitions.get(&claim.definition));
         !report.reading.proves_stopped()
             && claimed.any(|other| spec.is_idle_copy_of(&report.resource, &report.node, &other.resource))

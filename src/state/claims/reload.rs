@@ -4,12 +4,9 @@
 //! the new definition, while the claim still refers to the old one. After a success, the claim refers to the new one.
 //! After any other result, the instance is stopped with the old definition, and the next start uses the new one.
 
-use crate::{Claim, ClaimKey, FileReportInvalidation, Phase, Refusal, State};
+use crate::{Claim, ClaimKey, Feature, FileReportInvalidation, Phase, Refusal, State};
 use hafen_model::{Digest, InstanceDefinition, ReloadSupport};
 use std::sync::Arc;
-
-/// From this feature level on, agents apply changed parameters without a restart.
-pub const RELOAD_FEATURE_LEVEL: u32 = 2;
 
 impl State {
     /// The digest of the definition that a reload of this claim would apply, and how the agent supports the reload.
@@ -18,7 +15,7 @@ impl State {
         let claimed_definition = self.definitions.get(&claim.definition)?;
         let (digest, target_definition) = self.current_definition(&key.instance.resource)?;
         let reload = self.spec()?.reload(&claimed_definition.resource, &target_definition.resource)?;
-        if self.feature_level < RELOAD_FEATURE_LEVEL || digest == claim.definition {
+        if !self.has(Feature::Reloads) || digest == claim.definition {
             return None;
         }
         Some((digest, reload))

@@ -510,9 +510,6 @@ pub enum FenceDeviceCheckVerdict {
     Distrusted(String),
 }
 
-/// From this feature level on, nodes may propose [`Command::AssignIfCurrent`] and [`Command::AdvanceIfCurrent`].
-pub const STALE_COMMAND_CHECK_FEATURE_LEVEL: u32 = 2;
-
 impl Command {
     /// The lowest storage format version that can encode this command.
     ///

@@ -3,7 +3,7 @@
 
 use crate::apply::ApplyContext;
 use crate::overrides::reason_suffix;
-use crate::{EventKind, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
+use crate::{EventKind, Feature, Refusal, State};
 use hafen_model::{InstanceId, NodeId, ResourceId, Role, Spec};
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ impl State {
 
     /// Refuses a command unless the resource has `promoteIf` and may run on this node. Returns the target's spec.
     fn check_has_promote_if(&self, resource: &ResourceId, node: &NodeId) -> Result<Arc<Spec>, Refusal> {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !self.has(Feature::ReplicaTracking) {
             return Err(Refusal::NotAllowed { reason: crate::needs_finished_upgrade("this command") });
         }
         let Some(spec) = self.spec().filter(|spec| spec.files.has_promote_if(resource)) else {
@@ -69,7 +69,7 @@ impl State {
     /// Forgets which replicas have the newest data, after `hafen recover`. The log of the surviving node may be
     /// outdated, so it proves nothing about data that other nodes could have changed.
     pub(crate) fn reset_replica_sync_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !self.has(Feature::ReplicaTracking) {
             return;
         }
         let resources: Vec<ResourceId> = self.primaries.keys().cloned().collect();

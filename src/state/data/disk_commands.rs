@@ -2,7 +2,7 @@
 //! and their invariants.
 
 use crate::apply::{ApplyContext, truncate};
-use crate::{DiskRecord, DiskReplicaRecord, DiskReplicaState, EventKind, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
+use crate::{DiskRecord, DiskReplicaRecord, DiskReplicaState, EventKind, Feature, Refusal, State};
 use hafen_model::spec::guest::SizeMib;
 use hafen_model::{BootId, DiskId, InstanceId, LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
@@ -224,7 +224,7 @@ impl State {
                 disk_record.filled_percent = *percent;
                 // The node fills the disk from its image, so it found no existing data to adopt. Withdraw the
                 // permission to adopt data, so that a partly filled disk is not adopted later.
-                if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
+                if self.has(Feature::DiskProtection) {
                     disk_record.adopted = false;
                 }
                 None
@@ -322,7 +322,7 @@ impl State {
             }
             OperatorDiskDecision::Destroy => {
                 let path = location.source_path(disk);
-                if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL
+                if self.has(Feature::DiskProtection)
                     && let Some(using_resource) = self.resource_using_path(&path)
                 {
                     return not_allowed_error(format!(

@@ -9,7 +9,7 @@
 //!   is the first to notice a lost link. The command for that names the log entry that set the mark.
 
 use crate::apply::ApplyContext;
-use crate::{EventKind, Membership, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
+use crate::{EventKind, Feature, Membership, Refusal, State};
 use hafen_model::spec::guest::{DiskLocation, Guest, SizeMib};
 use hafen_model::{BootId, DiskId, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
@@ -196,7 +196,7 @@ impl DiskRecord {
         node: &NodeId,
         feature_level: u32,
     ) -> &mut OutdatedDiskReplica {
-        let peer_may_be_outdated = feature_level >= STRICT_CHECKS_FEATURE_LEVEL
+        let peer_may_be_outdated = feature_level >= Feature::DiskProtection.level()
             && self.outdated_replicas.get(node).is_none_or(|outdated_mark| outdated_mark.peer_may_be_outdated);
         let outdated_mark = self.mark_replica_outdated(ctx, node);
         outdated_mark.peer_may_be_outdated = peer_may_be_outdated;

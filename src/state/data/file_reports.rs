@@ -4,7 +4,7 @@
 //! (identified by its digest) and for one claim.
 
 use crate::apply::ApplyContext;
-use crate::{AssignedPlacement, Claim, ClaimKey, EventKind, OverrideScope, Phase, Refusal, State};
+use crate::{AssignedPlacement, Claim, ClaimKey, EventKind, Feature, OverrideScope, Phase, Refusal, State};
 use hafen_model::{
     Digest, Epoch, FileSetId, FileStatus, Incarnation, InstanceId, LogIndex, MonitorResult, NodeId, ResourceId, Role,
     ServicePlacements, Spec,
@@ -301,7 +301,7 @@ impl State {
 
     /// For each file set that the next spec removes, records which resource reads it.
     pub(crate) fn record_owners_of_removed_files(&mut self, next_spec: &Spec) {
-        let Some(current_spec) = self.spec_if_feature_level(crate::STRICT_CHECKS_FEATURE_LEVEL).cloned() else {
+        let Some(current_spec) = self.spec_if_has(Feature::ExtendedFileSets).cloned() else {
             return;
         };
         for (file_set_id, file_set) in

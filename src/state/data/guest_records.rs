@@ -8,7 +8,7 @@
 
 use super::guest_hosts::HostReport;
 use crate::apply::{ApplyContext, truncate};
-use crate::{EventKind, OverrideKind, OverrideScope, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
+use crate::{EventKind, Feature, OverrideKind, OverrideScope, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::guest::DiskImage;
 use hafen_model::{BootId, InstanceId, LogIndex, NodeId, OverrideId, ResourceId};
@@ -232,7 +232,7 @@ impl State {
         ctx: &mut ApplyContext<'_>,
         command: &GuestCommand,
     ) -> Result<(), Refusal> {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !self.has(Feature::ExtendedGuests) {
             return Err(Refusal::not_allowed(crate::nodes::feature_level::needs_finished_upgrade("this command")));
         }
         match command {

@@ -3,7 +3,7 @@
 
 use crate::apply::ApplyContext;
 use crate::maintenance::{is_unmanaged, scope_covers};
-use crate::{Claim, ClaimKey, OverrideScope, Phase, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
+use crate::{Claim, ClaimKey, Feature, OverrideScope, Phase, Refusal, State};
 use hafen_model::spec::guest::{DiskLocation, Guest};
 use hafen_model::{AgentRef, DiskId, NodeId, ResourceId, Spec};
 use std::sync::Arc;
@@ -117,12 +117,12 @@ impl State {
         None
     }
 
-    /// Whether two guests have a disk in common. From [`STRICT_CHECKS_FEATURE_LEVEL`] on, equal paths count too.
+    /// Whether two guests have a disk in common. With [`Feature::DiskProtection`], equal paths count too.
     fn shares_disk(&self, started_guest: &Guest, guest: &Guest) -> bool {
         if started_guest.shares_a_disk(guest) {
             return true;
         }
-        self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL
+        self.has(Feature::DiskProtection)
             && guest.disks.iter().any(|(id, disk)| started_guest.has_disk_at(&disk.location.source_path(id)))
     }
 

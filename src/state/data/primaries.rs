@@ -12,9 +12,7 @@
 //! monitor or demotion shows that the primary was still running.
 
 use crate::apply::ApplyContext;
-use crate::{
-    Claim, ClaimKey, EventKind, FailureKind, OperationReport, Phase, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State,
-};
+use crate::{Claim, ClaimKey, EventKind, FailureKind, Feature, OperationReport, Phase, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{
     ActionKind, Digest, FileSet, LogIndex, NodeId, OpName, OperationSettings, Resource, ResourceId, Role, Spec,
@@ -237,7 +235,7 @@ impl State {
     /// The primary against which replicas run `promoteIf`. It may be about to be demoted: a demotion can begin long
     /// after the log has allowed it, and until then the primary accepts writes.
     pub fn serving_primary<'a>(&'a self, resource: &'a ResourceId) -> Option<(&'a ClaimKey, &'a Claim)> {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !self.has(Feature::ReplicaTracking) {
             return self.healthy_primary(resource);
         }
         self.claims_of(resource)
@@ -280,7 +278,7 @@ impl State {
     /// has no file set, because a later commit may add one again.
     fn tracks_primary(&self, spec: &Spec, resource: &ResourceId) -> bool {
         spec.files.of_resource(resource).is_some_and(|file_set| file_set.promotable)
-            || (self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && self.primaries.contains_key(resource))
+            || (self.has(Feature::ReplicaTracking) && self.primaries.contains_key(resource))
     }
 
     /// Starts a new record with this node as the primary.
@@ -299,7 +297,7 @@ impl State {
             }
         }
         new_record.joined.insert(node.clone());
-        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
+        if self.has(Feature::ReplicaTracking) {
             new_record.definition = self.current_definitions.get(resource).copied();
             if let Some(old_record) = old_record {
                 inherit_primary_record(&mut new_record, old_record, had_all_writes, spec, resource);
@@ -321,7 +319,7 @@ impl State {
     /// Called before a claim ends or changes its phase. If the outcome of its promotion is unknown, the replica may have
     /// accepted writes, so it counts as the latest primary.
     pub(crate) fn record_promotion_with_unknown_outcome(&mut self, key: &ClaimKey) {
-        let Some(spec) = self.spec_if_feature_level(STRICT_CHECKS_FEATURE_LEVEL).cloned() else { return };
+        let Some(spec) = self.spec_if_has(Feature::ReplicaTracking).cloned() else { return };
         let Some(claim) = self.claims.get(key) else { return };
         let is_outcome_unknown = match claim.failure.as_ref().map(|failure| failure.kind) {
             None | Some(FailureKind::TimedOut | FailureKind::Unknown) => true,
@@ -354,8 +352,8 @@ impl State {
         // reliable information about another one.
         let is_found_without_record =
             claim.found_by_probe && (old_record.left_git || old_record.is_newest_data_unknown());
-        let is_promoted_by_hand = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL
-            && (is_found_without_record || self.is_unmanaged_on(resource, &node));
+        let is_promoted_by_hand =
+            self.has(Feature::ReplicaTracking) && (is_found_without_record || self.is_unmanaged_on(resource, &node));
         let is_in_sync = old_record.in_sync.contains(&node) && old_record.joined.contains(&node);
         if is_promoted_by_hand || is_in_sync || self.replica_behind_reason(&spec, resource, &node).is_none() {
             self.record_promotion(&spec, resource, &node);
@@ -381,7 +379,7 @@ impl State {
         if !primary_ran_throughout || !is_replica_unchanged {
             return Err(Refusal::StaleObservation);
         }
-        let is_strict = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL;
+        let is_strict = self.has(Feature::ReplicaTracking);
         let has_promote_if = self.spec().is_some_and(|spec| spec.files.has_promote_if(resource));
         let last_check_ms = self.oldest_possible_sync_check_ms(resource, self.proposal_time_ms(ctx));
         let primary_record = self.primaries.get_mut(resource).ok_or(Refusal::StaleObservation)?;
@@ -437,7 +435,7 @@ impl State {
     /// Marks the replicas that cannot run `promoteIf` as possibly out of sync. If their primary is running, they are
     /// marked as definitely out of sync. Called after every accepted command.
     pub(crate) fn expire_replica_sync_status(&mut self, ctx: &mut ApplyContext<'_>) {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !self.has(Feature::ReplicaTracking) {
             return;
         }
         // Each element is a resource, the node of the replica, and whether the primary may be accepting writes.
@@ -491,7 +489,7 @@ impl State {
     /// Advances `current_until_ms`, the time up to which a node is known to have all writes, for each running primary
     /// and the replicas that are in sync with it.
     pub(crate) fn refresh_replica_sync_times(&mut self) {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !self.has(Feature::ReplicaTracking) {
             return;
         }
         let resources_with_healthy_primary: Vec<ResourceId> =
@@ -516,7 +514,7 @@ impl State {
     /// Adapts the records of primaries to a new target. A record forgets the facts that the cluster no longer checks.
     /// For example, it forgets which replicas are in sync if `promoteIf` was removed.
     pub(crate) fn reconcile_primary_records(&mut self, spec: &Spec) {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !self.has(Feature::ReplicaTracking) {
             // A resource that was removed from git keeps its record, because it may be added again with its data.
             self.primaries.retain(|resource, _| {
                 !spec.resources.contains_key(resource)

@@ -6,8 +6,7 @@
 
 use super::primaries::mark_out_of_sync;
 use crate::apply::ApplyContext;
-use crate::maintenance::MAINTENANCE_FENCING_FEATURE_LEVEL;
-use crate::{Membership, PrimaryRecord, Refusal, State};
+use crate::{Feature, Membership, PrimaryRecord, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, LogIndex, NodeId, ResourceId, Spec};
 
@@ -60,7 +59,7 @@ impl State {
 
     /// Called after every accepted command, because a maintenance may also begin after the loss of a node.
     pub(crate) fn outdate_replicas_of_suspect_unmanaged_primaries(&mut self, ctx: &mut ApplyContext<'_>) {
-        if self.feature_level < MAINTENANCE_FENCING_FEATURE_LEVEL || self.primaries.is_empty() {
+        if !self.has(Feature::MaintenanceRefusesFencing) || self.primaries.is_empty() {
             return;
         }
         let suspects = self.nodes.iter().filter(|(_, node)| node.membership == Membership::Suspect);

@@ -9,12 +9,10 @@
 
 use super::primaries::mark_out_of_sync;
 use crate::apply::ApplyContext;
-use crate::{ClaimKey, EventKind, Override, OverrideKind, OverrideScope, PromoteIfTiming, Refusal, State};
+use crate::{ClaimKey, EventKind, Feature, Override, OverrideKind, OverrideScope, PromoteIfTiming, Refusal, State};
 use hafen_model::{LogIndex, NodeId, OverrideId, ResourceId, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-
-pub const SWITCHOVER_FEATURE_LEVEL: u32 = 5;
 
 /// The progress of the checks of one resource's replicas.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +66,7 @@ impl Switchover {
 impl State {
     /// The primary of this resource, if a planned demotion or stop of it needs an approved switchover.
     pub fn primary_needing_switchover<'a>(&'a self, resource: &'a ResourceId) -> Option<&'a ClaimKey> {
-        let spec = self.spec_if_feature_level(SWITCHOVER_FEATURE_LEVEL)?;
+        let spec = self.spec_if_has(Feature::Switchovers)?;
         let has_replicas = !self.primaries.get(resource)?.in_sync.is_empty() || self.switchovers.contains_key(resource);
         let (key, _) = self.healthy_primary(resource)?;
         let is_only_primary = self.claims_of(resource).all(|(other, claim)| other == key || !claim.may_be_promoted());

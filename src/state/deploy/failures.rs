@@ -1,7 +1,7 @@
 //! Which failures a new target clears, so that a push which fixes a service also starts it.
 
 use super::renames::Renames;
-use crate::{STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL, State};
+use crate::{Feature, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Dependencies, Digest, OnChange, ResourceId, Spec};
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 impl State {
     /// Forgets the failures of the resources that the next spec changes, so that they are started again.
     pub(super) fn clear_failures_of_changed_resources(&mut self, next_spec: &Spec, renames: &Renames) {
-        let Some(current_spec) = self.spec_if_feature_level(STORAGE_FORMAT_3_FEATURE_LEVEL) else { return };
+        let Some(current_spec) = self.spec_if_has(Feature::ChangesClearFailures) else { return };
         if planted(Planted::FailuresOutliveChange) {
             return;
         }
@@ -18,7 +18,7 @@ impl State {
         for (name, current_resource) in &current_spec.resources {
             let Some(next_resource) = next_spec.resources.get(name) else { continue };
             // Nodes of the previous release ignore changes of files and guests, and all nodes must agree.
-            let is_unchanged = if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && failed_resources.contains(name) {
+            let is_unchanged = if self.has(Feature::DependenciesClearFailures) && failed_resources.contains(name) {
                 current_spec.runs_resource_identically(next_spec, name)
             } else {
                 current_resource.has_same_run_settings(next_resource)
@@ -28,7 +28,7 @@ impl State {
             }
         }
         self.forget_failures_of(&changed_resources);
-        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
+        if self.has(Feature::DependenciesClearFailures) {
             self.forget_failures_of_dependants(next_spec, renames);
         }
     }

@@ -15,13 +15,11 @@
 //! this module.
 
 use crate::apply::{ApplyContext, truncate};
-use crate::{EventKind, Refusal, State};
+use crate::{EventKind, Feature, Refusal, State};
 use hafen_model::{CommitState, ForgeStatusDestination, Incarnation, Revision, StatusDelivery};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// From this feature level on, the cluster reports commit statuses to the git hosting service.
-pub const COMMIT_STATUS_FEATURE_LEVEL: u32 = 2;
 /// For how many commits the outbox stores a status. These are the target, earlier targets, and refused commits.
 const MAX_STORED_COMMIT_STATUSES: usize = 8;
 /// The maximum length of a status text or an error message, in characters. Git hosting services show 140.
@@ -90,7 +88,7 @@ impl State {
     /// Updates the commit statuses after a change of the target. The new target becomes pending. The old target becomes
     /// failed if it was rolled back, or superseded if it was still pending.
     pub(crate) fn update_commit_statuses(&mut self, ctx: &mut ApplyContext<'_>, previous_revision: Option<&Revision>) {
-        if self.feature_level < COMMIT_STATUS_FEATURE_LEVEL {
+        if !self.has(Feature::CommitStatuses) {
             return;
         }
         if self.git_hosting_config().is_none() {
@@ -137,7 +135,7 @@ impl State {
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
         // A commit may have removed the setting `source.report` since the leader proposed this command.
-        if self.git_hosting_config().is_some() && self.feature_level >= COMMIT_STATUS_FEATURE_LEVEL {
+        if self.git_hosting_config().is_some() && self.has(Feature::CommitStatuses) {
             self.set_commit_status(ctx, revision, state, text);
         }
         Ok(())

@@ -6,7 +6,7 @@
 //!
 //! Invariant: a commit never takes a service out of a maintenance or a stop that an operator has set.
 
-use crate::{Claim, ClaimKey, Override, OverrideKind, OverrideScope, STRICT_CHECKS_FEATURE_LEVEL, State};
+use crate::{Claim, ClaimKey, Feature, Override, OverrideKind, OverrideScope, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{InstanceId, Resource, ResourceId, Role, Spec};
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +46,7 @@ impl State {
     /// The resources that the next spec has under another name.
     pub fn detect_renames(&self, next_spec: &Spec) -> Result<Renames, RenameError> {
         let mut renames = Renames::new();
-        let Some(spec) = self.spec_if_feature_level(STRICT_CHECKS_FEATURE_LEVEL) else { return Ok(renames) };
+        let Some(spec) = self.spec_if_has(Feature::RenameTracking) else { return Ok(renames) };
         for (old_name, critical_state) in self.resources_with_state_to_rename(spec) {
             let Some(resource) = self.last_definition(spec, &old_name) else { continue };
             if next_spec
@@ -135,7 +135,7 @@ impl State {
 
     /// Moves overrides and records to the names of the next spec. Call it while the previous spec is still the target.
     pub(crate) fn apply_renames(&mut self, next_spec: &Spec) -> Renames {
-        let Some(spec) = self.spec_if_feature_level(STRICT_CHECKS_FEATURE_LEVEL).cloned() else {
+        let Some(spec) = self.spec_if_has(Feature::RenameTracking).cloned() else {
             return Renames::new();
         };
         let renames = self.detect_renames(next_spec).unwrap_or_default();
@@ -231,7 +231,7 @@ impl State {
     /// Whether this spec uses the name of a claim for another service than the claimed one. That happens when two
     /// resources swap their addresses, for example.
     pub fn is_name_reused(&self, spec: &Spec, name: &ResourceId, claim: &Claim) -> bool {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL || planted(Planted::ReusedNameHidesClaim) {
+        if !self.has(Feature::RenameTracking) || planted(Planted::ReusedNameHidesClaim) {
             return false;
         }
         let Some(resource) = spec.resources.get(name) else { return false };

@@ -2,13 +2,11 @@
 //! the same database as the `ocf:heartbeat:mysql` that it replaces, so the new resources wait until the old ones have
 //! stopped (`plan::order`).
 
-use crate::State;
+use crate::{Feature, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Resource, ResourceId, Spec, TargetRole};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-
-pub const REPLACEMENTS_FEATURE_LEVEL: u32 = 5;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -22,7 +20,7 @@ impl State {
     /// Call this while the previous spec is still the target. Renamed resources are left out, because it is known what
     /// each of them waits for.
     pub(crate) fn record_replacement(&mut self, next_spec: &Spec) {
-        let Some(spec) = self.spec_if_feature_level(REPLACEMENTS_FEATURE_LEVEL).cloned() else { return };
+        let Some(spec) = self.spec_if_has(Feature::Replacements).cloned() else { return };
         for replacement in &mut self.replacements {
             replacement.removed.retain(|name| !should_run(next_spec, name));
         }

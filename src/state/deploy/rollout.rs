@@ -18,9 +18,8 @@
 
 use super::target::AcceptedTarget;
 use crate::apply::ApplyContext;
-use crate::claims::reload::RELOAD_FEATURE_LEVEL;
 use crate::storage::sections::JsonSections;
-use crate::{AlarmCause, EventKind, Override, OverrideKind, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State, Target};
+use crate::{AlarmCause, EventKind, Feature, Override, OverrideKind, Refusal, State, Target};
 use hafen_model::{ConfirmedBy, Digest, Incarnation, ResourceId, Revision, Spec, TargetRole};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -234,12 +233,12 @@ impl State {
                 excused_resources.insert(name);
             }
         }
-        let is_strict = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL;
+        let is_strict = self.has(Feature::RollbackChecks);
         self.rollout.excused_until_effective =
             if is_strict && !is_rollback { Some(excused_resources.clone()) } else { None };
         // Older hafen versions cannot store a trial, so a trial begins only once all nodes are upgraded.
         if let Some(confirmation) = spec.cluster.confirmation
-            && self.feature_level >= RELOAD_FEATURE_LEVEL
+            && self.has(Feature::Trials)
         {
             self.rollout.trial = Trial::On {
                 until_ms: self.proposal_time_ms(ctx).saturating_add(confirmation.deadline.as_millis() as u64),
@@ -293,7 +292,7 @@ impl State {
     /// Records a resource that a probe found running and healthy. A rollback must not stop what ran before the commit.
     pub(crate) fn record_resource_found_running(&mut self, resource: &ResourceId) {
         let is_new = self.last_good_spec().is_some_and(|last_good| !last_good.resources.contains_key(resource));
-        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && is_new {
+        if self.has(Feature::RollbackChecks) && is_new {
             self.rollout.found_running.insert(resource.clone());
         }
     }
@@ -358,7 +357,7 @@ impl State {
             self.rollout.trial = Trial::Failed { reason: reason.to_owned(), excused: excused_resources };
             return Ok(());
         };
-        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
+        if self.has(Feature::RollbackChecks) {
             self.check_acceptable_as_target(last_good)?;
         }
         self.roll_back(ctx, reason, "hafen")

@@ -6,10 +6,7 @@ use crate::apply::ApplyContext;
 use crate::claims::limits::has_same_clone_mode;
 use crate::overrides::reason_suffix;
 use crate::query::definition_of;
-use crate::{
-    ClaimKey, EventKind, OverrideKind, Phase, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL,
-    State, Target,
-};
+use crate::{ClaimKey, EventKind, Feature, OverrideKind, Phase, Refusal, State, Target};
 use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Digest, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
@@ -113,7 +110,7 @@ impl State {
     /// other ordering constraints. A request is granted only if it repeats the log index stored in its assignment. So
     /// this function changes the index of every assignment that has no claim yet.
     fn invalidate_pending_claim_requests(&mut self, index: LogIndex) {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !self.has(Feature::CommitsInvalidatePlans) {
             return;
         }
         for (instance, assignment) in &mut self.assignment {
@@ -126,8 +123,8 @@ impl State {
     /// Ends the claims on unmanaged resources that the next spec does not have. Their instances go on running. If such
     /// a resource returns to git, every node must probe it before it can start anywhere.
     fn drop_removed_unmanaged_claims(&mut self, ctx: &mut ApplyContext<'_>, next_spec: &Spec) {
-        let Some(current_spec) = self.spec_if_feature_level(STORAGE_FORMAT_3_FEATURE_LEVEL).cloned() else { return };
-        let is_strict = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL;
+        let Some(current_spec) = self.spec_if_has(Feature::RemovalDropsUnmanagedClaims).cloned() else { return };
+        let is_strict = self.has(Feature::RenameTracking);
         for key in self.removed_unmanaged_claims(next_spec) {
             self.claims.remove(&key);
             // The resource keeps running unmanaged, and people may promote any of its replicas. So forget which replica
@@ -156,7 +153,7 @@ impl State {
 
     /// The running claims on unmanaged resources that the next spec does not have.
     fn removed_unmanaged_claims(&self, next_spec: &Spec) -> Vec<ClaimKey> {
-        let Some(current_spec) = self.spec_if_feature_level(STORAGE_FORMAT_3_FEATURE_LEVEL) else {
+        let Some(current_spec) = self.spec_if_has(Feature::RemovalDropsUnmanagedClaims) else {
             return Vec::new();
         };
         let mut abandoned_keys = Vec::new();
@@ -207,7 +204,7 @@ impl State {
     /// Lets settings that do not concern the agent, such as time-outs and `onFail`, take effect on running instances.
     /// Changed parameters wait for a restart or a reload.
     fn apply_settings_without_restart(&mut self) {
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if !self.has(Feature::SettingsApplyWithoutRestart) {
             return;
         }
         for (key, claim) in &mut self.claims {

@@ -3,7 +3,7 @@
 
 use crate::apply::ApplyContext;
 use crate::storage::sections::JsonSections;
-use crate::{RELOAD_FEATURE_LEVEL, Refusal, State};
+use crate::{Feature, Refusal, State};
 use flate2::Compression;
 use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
@@ -129,7 +129,7 @@ impl State {
         };
         let mut spec = spec_from_chunks(digest, upload)?;
         // Nodes with older versions ignore the agents' metadata. Nothing may depend on it before all nodes can read it.
-        if self.feature_level < RELOAD_FEATURE_LEVEL {
+        if !self.has(Feature::Reloads) {
             spec.agents.clear();
         }
         Ok(Arc::new(spec))

@@ -3,9 +3,8 @@
 //! The list has all secrets of the target. A node has the whole history of git, so it could still decrypt a secret that
 //! was later encrypted for other nodes only, and hafen does not know which secret files a machine had.
 
-use super::KEY_PINNING_FEATURE_LEVEL;
 use crate::apply::ApplyContext;
-use crate::{EventKind, State};
+use crate::{EventKind, Feature, State};
 use hafen_model::notify::{Receiver, Webhook, WebhookUrl};
 use hafen_model::{NodeId, SecretRef, SecretRefs, Spec};
 
@@ -84,7 +83,7 @@ fn url_location(webhook: &Webhook) -> &str {
 impl State {
     /// Says which secrets the machine that was removed or replaced could read.
     pub(crate) fn report_exposed_secrets(&self, ctx: &mut ApplyContext<'_>, node: &NodeId) {
-        let Some(spec) = self.spec_if_feature_level(KEY_PINNING_FEATURE_LEVEL) else { return };
+        let Some(spec) = self.spec_if_has(Feature::KeyPinning) else { return };
         let uses = secret_uses(spec);
         if uses.is_empty() {
             return;

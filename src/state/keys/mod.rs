@@ -20,15 +20,12 @@ mod tests;
 pub use exposed_secrets::{SecretUse, secret_uses};
 
 use crate::apply::ApplyContext;
-use crate::{EventKind, Membership, Refusal, State};
+use crate::{EventKind, Feature, Membership, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Digest, HeartbeatKey, Keyring, KeyringVersion, LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-
-/// From this feature level on, the log pins the keys of nodes.
-pub const KEY_PINNING_FEATURE_LEVEL: u32 = 4;
 
 /// The digest of each node's public key.
 type NodeKeys = BTreeMap<NodeId, Digest>;
@@ -152,7 +149,7 @@ impl<T> KeyChange<T> {
 impl State {
     /// The keys that count in this state. None while the feature level is too low to pin keys.
     pub fn keyring(&self) -> Option<Keyring> {
-        if self.feature_level < KEY_PINNING_FEATURE_LEVEL {
+        if !self.has(Feature::KeyPinning) {
             return None;
         }
         let mut members = BTreeMap::new();
@@ -165,7 +162,7 @@ impl State {
     }
 
     pub fn key_task(&self, node: &NodeId) -> Option<KeyTask> {
-        if self.feature_level < KEY_PINNING_FEATURE_LEVEL || !self.has_joined_as_member(node) {
+        if !self.has(Feature::KeyPinning) || !self.has_joined_as_member(node) {
             return None;
         }
         if self.keys.pin(node).is_none() {
@@ -221,7 +218,7 @@ impl State {
         ctx: &mut ApplyContext<'_>,
         command: &KeyCommand,
     ) -> Result<(), Refusal> {
-        if self.feature_level < KEY_PINNING_FEATURE_LEVEL {
+        if !self.has(Feature::KeyPinning) {
             return Err(Refusal::not_allowed(crate::needs_finished_upgrade("renewing keys")));
         }
         match command {
@@ -303,7 +300,7 @@ impl State {
         if self.admitted.remove(node).is_none() {
             return false;
         }
-        if self.feature_level >= KEY_PINNING_FEATURE_LEVEL {
+        if self.has(Feature::KeyPinning) {
             let keys = &mut self.keys;
             let new_keys = keys.node_key_change.as_mut().map(|change| &mut change.new);
             for node_keys in [Some(&mut keys.pins), keys.offers.as_mut(), new_keys].into_iter().flatten() {

@@ -1,8 +1,7 @@
 //! Tokens, and the admission of machines under the name of a node.
 
 use crate::apply::ApplyContext;
-use crate::keys::KEY_PINNING_FEATURE_LEVEL;
-use crate::{EventKind, Membership, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use crate::{EventKind, Feature, Membership, Refusal, State};
 use hafen_model::{Digest, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +60,7 @@ impl State {
         addresses: &[std::net::IpAddr],
         port: u16,
     ) -> Result<(), Refusal> {
+        let may_repeat_join = self.has(Feature::NodeReplacement);
         let Some(token) = self.tokens.get_mut(&token_id).filter(|token| token.role == StoredTokenRole::Node) else {
             return Err(Refusal::NotAllowed { reason: "the token is unknown".into() });
         };
@@ -69,10 +69,7 @@ impl State {
             // The node is already admitted. It repeats its request because the first reply was lost.
             Some(used_by) if used_by == name && self.admitted.get(name) == Some(&admitted_node) => return Ok(()),
             // The same node used this token for a join that did not finish. It may try again.
-            Some(used_by)
-                if used_by == name
-                    && !self.admitted.contains_key(name)
-                    && self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL => {}
+            Some(used_by) if used_by == name && !self.admitted.contains_key(name) && may_repeat_join => {}
             Some(_) => return Err(Refusal::NotAllowed { reason: "the token has already been used".into() }),
             None => {}
         }
@@ -84,7 +81,7 @@ impl State {
         self.admitted.insert(name.clone(), admitted_node);
         ctx.emit_event(EventKind::Joined, Some(name), None, format!("{name} was admitted to the cluster"));
         self.revoke_credentials_of(ctx, name);
-        if self.feature_level >= KEY_PINNING_FEATURE_LEVEL {
+        if self.has(Feature::KeyPinning) {
             // The new machine may be on another outlet, while the devices still switch the previous one.
             self.verified_fencing_levels.retain(|key, _| key.node != *name);
         }

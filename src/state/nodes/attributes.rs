@@ -1,6 +1,6 @@
 //! Values that agents use: node and cluster attributes, and the numeric ids of nodes.
 
-use crate::{Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use crate::{Feature, Refusal, State};
 use hafen_model::{BootId, NodeId};
 use std::collections::BTreeMap;
 
@@ -17,12 +17,13 @@ impl State {
         name: &str,
         value: Option<&str>,
     ) -> Result<(), Refusal> {
+        let refuses_fenced_boots = self.has(Feature::AgentAttributes);
         let node_state = self.nodes.get_mut(node).ok_or_else(|| Refusal::UnknownNode { node: node.clone() })?;
         let Some(boot) = boot else {
             return set_attribute(&mut node_state.permanent_attributes, node.as_str(), name, value);
         };
         // Refuse an attribute for a boot that was fenced. Otherwise the node's next boot would inherit it.
-        let is_fenced = self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL && node_state.fenced_boots.contains(boot);
+        let is_fenced = refuses_fenced_boots && node_state.fenced_boots.contains(boot);
         if *boot != node_state.incarnation.boot || is_fenced {
             return Err(Refusal::StaleIncarnation { node: node.clone() });
         }
@@ -45,7 +46,7 @@ impl State {
 
     /// Fails unless every node of the cluster supports cluster-wide attributes.
     pub fn check_cluster_attributes_supported(&self) -> Result<(), Refusal> {
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if !self.has(Feature::AgentAttributes) {
             return Err(Refusal::not_allowed("cluster-wide attributes require this version of hafen on every node"));
         }
         Ok(())
@@ -64,7 +65,7 @@ impl State {
     /// node's id is its position in the sorted list of names, as in release 0.1. The id of a removed node is never
     /// given to another name.
     pub(crate) fn store_node_numbers(&mut self, changed_node: &NodeId) {
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if !self.has(Feature::AgentAttributes) {
             return;
         }
         for name in self.nodes.keys().chain([changed_node]) {

@@ -3,8 +3,8 @@
 
 use crate::apply::{ApplyContext, truncate};
 use crate::{
-    EventKind, FenceAttempt, FenceDeviceCheckVerdict, FenceOutcome, FencingLevelVerification,
-    FencingLevelVerificationKey, Membership, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State, UnusableDevice,
+    EventKind, Feature, FenceAttempt, FenceDeviceCheckVerdict, FenceOutcome, FencingLevelVerification,
+    FencingLevelVerificationKey, Membership, Refusal, State, UnusableDevice,
 };
 use hafen_model::{BootId, DeviceId, Digest, Incarnation, NodeId};
 use std::collections::BTreeMap;
@@ -125,7 +125,7 @@ impl State {
         devices: &[DeviceId],
         reason: &str,
     ) {
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || devices.is_empty() {
+        if !self.has(Feature::DistrustedDevices) || devices.is_empty() {
             return;
         }
         let Some((name, node)) = self.nodes.iter_mut().find(|(_, node)| node.incarnation == *leader) else { return };
@@ -164,7 +164,7 @@ impl State {
     /// heartbeats again without a reboot.
     pub fn unreliable_fence_devices(&self) -> BTreeMap<DeviceId, String> {
         // Nodes with older versions trust all devices, and all nodes must compute the same state.
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if !self.has(Feature::DistrustedDevices) {
             return BTreeMap::new();
         }
         let mut reasons_by_device = self.spec().map(|spec| spec.devices_with_unreliable_off()).unwrap_or_default();

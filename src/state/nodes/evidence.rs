@@ -6,10 +6,7 @@
 use super::devices::false_power_off_message;
 use crate::apply::ApplyContext;
 use crate::event::{counted, describe_suspicion};
-use crate::{
-    AlarmCause, BootWithDiskRollback, EventKind, Membership, OverrideKind, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL,
-    State,
-};
+use crate::{AlarmCause, BootWithDiskRollback, EventKind, Feature, Membership, OverrideKind, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, NodeId};
 
@@ -185,7 +182,7 @@ impl State {
         }
         // Drop any request to fence the surviving node. The operator wants it to continue, and no other node is left
         // that could fence it.
-        if self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if self.has(Feature::FenceRequestsNameBoot) {
             self.clear_fence_requests(surviving_node);
         }
         let text =
@@ -339,7 +336,7 @@ impl State {
             }
             // Somebody may have migrated the service by hand just before the node was lost, so all nodes must probe it
             // again.
-            if self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL && self.is_manually_migratable(&claim) {
+            if self.has(Feature::MigrationRecovery) && self.is_manually_migratable(&claim) {
                 self.require_reprobe(&key.instance.resource);
             }
         }

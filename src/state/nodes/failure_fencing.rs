@@ -6,14 +6,14 @@
 //!   up;
 //! - a failed operation never fences a node without which the others have no quorum.
 
-use crate::{ClaimFailure, ClaimKey, STRICT_CHECKS_FEATURE_LEVEL, State};
+use crate::{ClaimFailure, ClaimKey, Feature, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, NodeId};
 
 impl State {
     /// Blocks a claim whose failed stop would fence a second node for the same resource.
     pub(crate) fn limit_fencing_for_failed_stop(&mut self, key: &ClaimKey) {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL || planted(Planted::FailedStopFencesAgain) {
+        if !self.has(Feature::FailedStopFencingLimits) || planted(Planted::FailedStopFencesAgain) {
             return;
         }
         let Some(fenced_node) = self.node_fenced_for_failed_stop(key).cloned() else { return };
@@ -41,7 +41,7 @@ impl State {
 
     /// Records for which failed stops this node was fenced. Call it before the node's claims are removed.
     pub(crate) fn record_fencing_for_failed_stop(&mut self, node: &NodeId) {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !self.has(Feature::FailedStopFencingLimits) {
             return;
         }
         for (key, claim) in &self.claims {
@@ -56,7 +56,7 @@ impl State {
     pub fn may_fence_for_failure(&self, node: &NodeId) -> bool {
         // Skip the quorum check for a state that was read from a JSON document for offline planning. Such a plan should
         // match Pacemaker's, which fences the node even if the quorum is lost.
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL
+        if !self.has(Feature::FailedStopFencingLimits)
             || !self.is_from_live_cluster()
             || planted(Planted::FailedStopLosesQuorum)
         {

@@ -4,7 +4,7 @@
 //! itself, and every other one waits for `hafen upgrade --finish`.
 
 use crate::apply::ApplyContext;
-use crate::{EventKind, FEATURE_LEVEL, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
+use crate::{EventKind, FEATURE_LEVEL, Feature, Refusal, State};
 
 /// Every released version has raised a new cluster at least to this level.
 const FIRST_RELEASED_FEATURE_LEVEL: u32 = 2;
@@ -48,7 +48,7 @@ impl State {
             ctx.emit_event(EventKind::Override, None, None, text);
         }
         self.feature_level = new_level;
-        if new_level >= STRICT_CHECKS_FEATURE_LEVEL
+        if new_level >= Feature::ReplicaTracking.level()
             && let Some(spec) = self.spec().cloned()
         {
             self.reconcile_primary_records(&spec);

@@ -3,10 +3,9 @@
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
 use crate::event::{describe_suspicion, format_elapsed};
-use crate::maintenance::MAINTENANCE_FENCING_FEATURE_LEVEL;
 use crate::{
-    AlarmCause, Command, EventKind, FenceAttempt, FenceOutcome, Membership, OverrideKind, PowerOnAfterFenceState,
-    Refusal, STRICT_CHECKS_FEATURE_LEVEL, State,
+    AlarmCause, Command, EventKind, Feature, FenceAttempt, FenceOutcome, Membership, OverrideKind,
+    PowerOnAfterFenceState, Refusal, State,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AttemptId, FencingAction, FencingPolicy, Incarnation, NodeId};
@@ -78,7 +77,7 @@ impl State {
                 return Err(Refusal::NotAllowed { reason: format!("{node_name} is not suspect") });
             }
         }
-        if self.feature_level >= MAINTENANCE_FENCING_FEATURE_LEVEL && self.needs_operator_to_fence(node_name) {
+        if self.has(Feature::MaintenanceRefusesFencing) && self.needs_operator_to_fence(node_name) {
             return Err(Refusal::not_allowed(format!("{node_name} is in maintenance")));
         }
         self.check_fence_executor_online(executor, executor_incarnation)?;
@@ -229,7 +228,7 @@ impl State {
     /// boot off too, so no service may move to it. But it may also have begun after the "off", so it does not count as
     /// fenced, and joins again if it is alive. It has never been online, and so has no claims.
     fn revert_join_during_attempt(&mut self, attempt: &FenceAttempt) {
-        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !self.has(Feature::RejoinAfterFencing) {
             return;
         }
         let Some(node) = self.nodes.get_mut(&attempt.node) else { return };
@@ -256,7 +255,7 @@ impl State {
                 let mut text = format!("{device} reports off, but is unreliable: {reason}");
                 // Released versions store advice too, and all nodes must store the same text. The advice is wrong once
                 // the node is back, so newer versions leave it to the status.
-                if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+                if !self.has(Feature::FencingAdviceInStatus) {
                     text += &format!(
                         "; check that the node is off, then run: \
                          hafen fence confirm {} --reason 'I saw that it is off'",

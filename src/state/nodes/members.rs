@@ -2,10 +2,8 @@
 
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
-use crate::keys::KEY_PINNING_FEATURE_LEVEL;
 use crate::{
-    AdmittedNode, EventKind, Leader, Membership, NodeJoinInfo, NodeState, OverrideKind, Refusal,
-    STRICT_CHECKS_FEATURE_LEVEL, State,
+    AdmittedNode, EventKind, Feature, Leader, Membership, NodeJoinInfo, NodeState, OverrideKind, Refusal, State,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, NodeId};
@@ -146,7 +144,7 @@ impl State {
         }
         // The start of a replacement does not show that the devices have switched the previous machine.
         let is_replacement = previous_incarnation.boot.machine_number() != incarnation.boot.machine_number();
-        if !is_replacement || self.feature_level < KEY_PINNING_FEATURE_LEVEL {
+        if !is_replacement || !self.has(Feature::KeyPinning) {
             self.mark_fencing_levels_verified(ctx, node_name, &previous_incarnation.boot);
         }
     }
@@ -269,7 +267,7 @@ impl State {
         self.previously_distrusted.extend(self.distrusted_devices.remove(node_name).unwrap_or_default().into_keys());
         self.history.retain(|key, _| &key.node != node_name);
         self.forget_probes_on(node_name);
-        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
+        if self.has(Feature::NodeRemovalClearsOverrides) {
             self.remove_node_overrides(node_name, |_| true);
         }
         ctx.emit_event(EventKind::Left, Some(node_name), None, format!("{node_name} was removed from the cluster"));

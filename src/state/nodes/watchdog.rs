@@ -19,9 +19,9 @@
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
 use crate::event::format_elapsed;
-use crate::storage::sections::STORAGE_FORMAT_3_FEATURE_LEVEL;
 use crate::{
-    EventKind, Membership, OverrideKind, OverrideScope, Phase, Refusal, State, StoredNodeManifest, WatchdogReport,
+    EventKind, Feature, Membership, OverrideKind, OverrideScope, Phase, Refusal, State, StoredNodeManifest,
+    WatchdogReport,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::watchdog::{LeaseInequality, MIN_WATCHDOG_VOTERS};
@@ -154,7 +154,7 @@ impl State {
     /// Whether an expired lease is no evidence because the node is in maintenance. Older hafen versions do not have
     /// this rule.
     fn is_watchdog_evidence_paused(&self, name: &NodeId) -> bool {
-        self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
+        self.has(Feature::MaintenancePausesWatchdog)
             && self.is_node_in_maintenance(name)
             && !planted(Planted::MaintenanceTimeCountsAsEvidence)
     }

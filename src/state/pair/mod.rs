@@ -17,13 +17,10 @@ mod votes;
 
 pub use alone::{Alone, AloneProof};
 pub use tail::{LogTail, TieObstacle};
-pub use turns::{LAST_TURN, MEASURED_TURNS_FEATURE_LEVEL, TURNS_BEHIND};
+pub use turns::{LAST_TURN, TURNS_BEHIND};
 
 use crate::State;
 use hafen_model::{NodeId, Pair};
-
-/// From this feature level on, a commit may have `pair`.
-pub const PAIR_FEATURE_LEVEL: u32 = 4;
 
 impl State {
     /// The `pair` of the target.

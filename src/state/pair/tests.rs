@@ -3,7 +3,7 @@
 use super::*;
 use crate::deploy::target::spec_to_chunks;
 use crate::testing::{TestCluster, incarnation};
-use crate::{Command, Entry, Membership, OverrideKind, OverrideScope};
+use crate::{Command, Entry, Feature, Membership, OverrideKind, OverrideScope};
 use hafen_model::{BootId, LogIndex, Spec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 fn pair_cluster(disk: Option<&str>) -> TestCluster {
     let mut cluster = TestCluster::new(&["n1", "n2"]);
     cluster.spec.cluster.pair = Some(Pair { disk: disk.map(str::to_owned), ..Pair::default() });
-    cluster.state.feature_level = PAIR_FEATURE_LEVEL;
+    cluster.state.feature_level = Feature::Pairs.level();
     cluster.add_resources(&["db", "web", "cron"]).add_running(&["db@n2"]);
     cluster
 }

@@ -1,12 +1,10 @@
 //! The order and the length of the turns in which the nodes of a pair try to break a tie. They keep the nodes from
 //! switching each other off. That at most one node continues does not depend on them.
 
-use crate::{Refusal, State};
+use crate::{Feature, Refusal, State};
 use hafen_model::{Incarnation, NodeId, Role, TurnTiming};
 use std::time::Duration;
 
-/// From this feature level on, a turn has room for retries and for slow fencing devices.
-pub const MEASURED_TURNS_FEATURE_LEVEL: u32 = 5;
 /// How many turns a node falls back if it should not win, for example because it is drained. That puts it behind its
 /// peer, whose turn is 0 or 1.
 pub const TURNS_BEHIND: u32 = 2;
@@ -27,7 +25,7 @@ impl State {
     /// The timing of the turns, on which both nodes must agree. None if the cluster is not a pair.
     pub fn turn_timing(&self) -> Option<TurnTiming> {
         let pair = self.pair()?;
-        if self.feature_level < MEASURED_TURNS_FEATURE_LEVEL {
+        if !self.has(Feature::MeasuredTurns) {
             return Some(pair.fixed_turn_timing());
         }
         let latencies = self.fencing_latencies.iter().filter(|(node, _)| self.pair_peer(node).is_some());

@@ -5,12 +5,8 @@
 //! the data that it cannot read. A section whose fields all have their defaults is not written.
 
 use super::snapshot::SnapshotError;
-use crate::deploy::replacements::REPLACEMENTS_FEATURE_LEVEL;
-use crate::keys::KEY_PINNING_FEATURE_LEVEL;
-use crate::pair::{MEASURED_TURNS_FEATURE_LEVEL, PAIR_FEATURE_LEVEL};
 use crate::{
-    AlarmCause, BootWithDiskRollback, DiskRecord, FEATURE_LEVEL, FileReports, PrimaryRecord, Rollout,
-    STRICT_CHECKS_FEATURE_LEVEL, SWITCHOVER_FEATURE_LEVEL, State,
+    AlarmCause, BootWithDiskRollback, DiskRecord, FEATURE_LEVEL, Feature, FileReports, PrimaryRecord, Rollout, State,
 };
 use hafen_model::spec::guest::{Guest, GuestSpecs};
 use hafen_model::{DeviceId, Digest, DiskId, LogIndex, MonitorDepths, NodeId, ResourceId, Scoring, Spec};
@@ -18,9 +14,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// From this feature level on, all nodes can read storage format 3, which adds named JSON sections to states and specs.
-pub const STORAGE_FORMAT_3_FEATURE_LEVEL: u32 = 3;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JsonSections(BTreeMap<String, Section>);
@@ -177,12 +170,12 @@ impl JsonSections {
             reprobe_since: state.reprobe_since.clone(),
             once_distrusted: state.previously_distrusted.clone(),
         };
-        sections.insert_unless_default("evidence", STORAGE_FORMAT_3_FEATURE_LEVEL, &evidence);
+        sections.insert_unless_default("evidence", Feature::Sections.level(), &evidence);
         let agents = AgentAttributesSection {
             attributes: state.cluster_attributes.clone(),
             node_numbers: state.node_numbers.clone(),
         };
-        sections.insert_unless_default("agents", STORAGE_FORMAT_3_FEATURE_LEVEL, &agents);
+        sections.insert_unless_default("agents", Feature::Sections.level(), &agents);
         let mut alarms = AlarmsSection::default();
         for (index, alarm) in state.alarms.iter().enumerate() {
             if let Some(cause) = &alarm.cause {
@@ -192,17 +185,17 @@ impl JsonSections {
                 alarms.acknowledged.insert(index, actor.clone());
             }
         }
-        sections.insert_unless_default("alarms", STORAGE_FORMAT_3_FEATURE_LEVEL, &alarms);
+        sections.insert_unless_default("alarms", Feature::Sections.level(), &alarms);
         // From feature level 4 on, the sections `files` and `guests` have fields that an older hafen version would
         // drop. So they require that level too.
         let files_and_guests_level =
-            state.feature_level.clamp(STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL);
+            state.feature_level.clamp(Feature::Sections.level(), Feature::ReplicaTracking.level());
         sections.insert_unless_default(
             "files",
             files_and_guests_level,
             &FilesSection { file_reports: state.file_reports.clone(), primaries: state.primaries.clone() },
         );
-        sections.insert_unless_default("sessions", STORAGE_FORMAT_3_FEATURE_LEVEL, &state.sessions);
+        sections.insert_unless_default("sessions", Feature::Sections.level(), &state.sessions);
         sections.insert_unless_default(
             "guests",
             files_and_guests_level,
@@ -211,31 +204,35 @@ impl JsonSections {
         let Rollout { excused_until_effective, deadline_pending, found_running, .. } = state.rollout.clone();
         sections.insert_unless_default(
             "rollout",
-            STRICT_CHECKS_FEATURE_LEVEL,
+            Feature::ReplicaTracking.level(),
             &RolloutSection { excused_until_effective, deadline_pending, found_running },
         );
         sections.insert_unless_default(
             "maintenance",
-            STRICT_CHECKS_FEATURE_LEVEL,
+            Feature::ReplicaTracking.level(),
             &MaintenanceSection { awaited_monitors: state.awaited_monitors.clone() },
         );
         sections.insert_unless_default(
             "fencing",
-            STRICT_CHECKS_FEATURE_LEVEL,
+            Feature::ReplicaTracking.level(),
             &FencingSection { fenced_for_stop: state.fenced_for_stop.clone() },
         );
-        sections.insert_unless_default("pair", PAIR_FEATURE_LEVEL, &PairSection { last_disk_win: state.last_disk_win });
-        sections.insert_unless_default("updates", STRICT_CHECKS_FEATURE_LEVEL, &state.updates);
-        sections.insert_unless_default("tokens", STRICT_CHECKS_FEATURE_LEVEL, &state.token_details);
-        sections.insert_unless_default("guest_records", STRICT_CHECKS_FEATURE_LEVEL, &state.guest_records);
-        sections.insert_unless_default("keys", KEY_PINNING_FEATURE_LEVEL, &state.keys);
-        sections.insert_unless_default("notifications", STRICT_CHECKS_FEATURE_LEVEL, &state.notifications);
-        sections.insert_unless_default("switchovers", SWITCHOVER_FEATURE_LEVEL, &state.switchovers);
-        sections.insert_unless_default("fencing_latencies", MEASURED_TURNS_FEATURE_LEVEL, &state.fencing_latencies);
-        sections.insert_unless_default("replacements", REPLACEMENTS_FEATURE_LEVEL, &state.replacements);
+        sections.insert_unless_default(
+            "pair",
+            Feature::Pairs.level(),
+            &PairSection { last_disk_win: state.last_disk_win },
+        );
+        sections.insert_unless_default("updates", Feature::ReplicaTracking.level(), &state.updates);
+        sections.insert_unless_default("tokens", Feature::ReplicaTracking.level(), &state.token_details);
+        sections.insert_unless_default("guest_records", Feature::ReplicaTracking.level(), &state.guest_records);
+        sections.insert_unless_default("keys", Feature::KeyPinning.level(), &state.keys);
+        sections.insert_unless_default("notifications", Feature::ReplicaTracking.level(), &state.notifications);
+        sections.insert_unless_default("switchovers", Feature::Switchovers.level(), &state.switchovers);
+        sections.insert_unless_default("fencing_latencies", Feature::MeasuredTurns.level(), &state.fencing_latencies);
+        sections.insert_unless_default("replacements", Feature::Replacements.level(), &state.replacements);
         let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::from_spec(spec)));
         let specs = SpecsSection { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
-        sections.insert_unless_default("specs", STORAGE_FORMAT_3_FEATURE_LEVEL, &specs);
+        sections.insert_unless_default("specs", Feature::Sections.level(), &specs);
         sections
     }
 
@@ -289,29 +286,29 @@ impl JsonSections {
         let mut sections = Self::default();
         sections.insert_unless_default(
             "cluster",
-            STORAGE_FORMAT_3_FEATURE_LEVEL,
+            Feature::Sections.level(),
             &ClusterSection { scoring: spec.cluster.scoring },
         );
         sections.insert_unless_default(
             "monitors",
-            STORAGE_FORMAT_3_FEATURE_LEVEL,
+            Feature::Sections.level(),
             &MonitorsSection { depths: spec.depths.clone() },
         );
         let files_level = match spec.files.feature_of_level_4() {
-            Some(_) => STRICT_CHECKS_FEATURE_LEVEL,
-            None => STORAGE_FORMAT_3_FEATURE_LEVEL,
+            Some(_) => Feature::ReplicaTracking.level(),
+            None => Feature::Sections.level(),
         };
         sections.insert_unless_default("files", files_level, &spec.files);
         let guests_level = match spec.guests.feature_of_level_4() {
-            Some(_) => STRICT_CHECKS_FEATURE_LEVEL,
-            None => STORAGE_FORMAT_3_FEATURE_LEVEL,
+            Some(_) => Feature::ReplicaTracking.level(),
+            None => Feature::Sections.level(),
         };
         sections.insert_unless_default("guests", guests_level, &spec.guests);
-        sections.insert_unless_default("pair", PAIR_FEATURE_LEVEL, &spec.cluster.pair);
-        sections.insert_unless_default("updates", STRICT_CHECKS_FEATURE_LEVEL, &spec.updates);
-        sections.insert_unless_default("balancing", STRICT_CHECKS_FEATURE_LEVEL, &spec.balancing);
-        sections.insert_unless_default("tls", STRICT_CHECKS_FEATURE_LEVEL, &spec.cluster.tls);
-        sections.insert_unless_default("notify", STRICT_CHECKS_FEATURE_LEVEL, &spec.cluster.notify);
+        sections.insert_unless_default("pair", Feature::Pairs.level(), &spec.cluster.pair);
+        sections.insert_unless_default("updates", Feature::ReplicaTracking.level(), &spec.updates);
+        sections.insert_unless_default("balancing", Feature::ReplicaTracking.level(), &spec.balancing);
+        sections.insert_unless_default("tls", Feature::ReplicaTracking.level(), &spec.cluster.tls);
+        sections.insert_unless_default("notify", Feature::ReplicaTracking.level(), &spec.cluster.notify);
         sections
     }
 
@@ -335,7 +332,7 @@ impl JsonSections {
 /// Clears the fields of a spec that a cluster of this feature level cannot store. Otherwise nodes with an older version
 /// would refuse the target, while the others accept it.
 pub fn clear_unsupported_fields(spec: &mut Spec, feature_level: u32) {
-    if feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+    if feature_level < Feature::Sections.level() {
         spec.cluster.scoring = Scoring::default();
         spec.depths.clear();
         spec.guests = GuestSpecs::default();
@@ -366,7 +363,7 @@ mod tests {
     #[test]
     fn fields_that_a_section_lacks_take_their_defaults() {
         let mut state = State::default();
-        evidence_section(STORAGE_FORMAT_3_FEATURE_LEVEL).restore_into_state(&mut state).unwrap();
+        evidence_section(Feature::Sections.level()).restore_into_state(&mut state).unwrap();
         assert_eq!(state.disk_rollbacks["n1"].reason, "old");
         assert!(state.distrusted_devices.is_empty());
     }
@@ -412,14 +409,14 @@ mod tests {
         let mut decoded_spec: Spec = postcard::from_bytes(&postcard::to_stdvec(&spec).unwrap()).unwrap();
         JsonSections::from_spec(&spec).restore_into_spec(&mut decoded_spec).unwrap();
         assert_eq!(decoded_spec, spec);
-        clear_unsupported_fields(&mut spec, STORAGE_FORMAT_3_FEATURE_LEVEL - 1);
+        clear_unsupported_fields(&mut spec, Feature::Sections.level() - 1);
         assert!(JsonSections::from_spec(&spec).is_empty());
     }
 
     #[test]
     fn a_section_with_an_unknown_name_is_rejected() {
         let unknown_section = JsonSections(
-            [("other".to_owned(), Section { level: STORAGE_FORMAT_3_FEATURE_LEVEL, json: b"{}".to_vec() })].into(),
+            [("other".to_owned(), Section { level: Feature::Sections.level(), json: b"{}".to_vec() })].into(),
         );
         assert!(matches!(unknown_section.restore_into_state(&mut State::default()), Err(SnapshotError::Damaged(_))));
         assert!(JsonSections::from_state(&State::default()).is_empty());

@@ -50,13 +50,13 @@ fn an_acknowledged_alarm_is_over_and_stays_so_in_a_snapshot() {
 #[test]
 fn below_feature_level_3_alarms_have_no_cause_and_cannot_be_acknowledged() {
     let mut fixture = cluster_with_node_kept_off();
-    fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL - 1;
+    fixture.state.feature_level = Feature::AlarmCauses.level() - 1;
     let raised_at = fixture.state.alarms[0].raised_at;
     let acknowledge_command = Command::Acknowledge { alarms: vec![raised_at], by: "ann".into(), reason: String::new() };
     assert!(matches!(fixture.try_apply(acknowledge_command), Err(Refusal::NotAllowed { .. })));
     let mut old_cluster = StateFixture::new();
     old_cluster.suspect("n3");
-    old_cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL - 1;
+    old_cluster.state.feature_level = Feature::AlarmCauses.level() - 1;
     old_cluster.tick(3_600_000);
     assert!(old_cluster.state.alarms.iter().all(|alarm| alarm.cause.is_none()));
 }

@@ -14,9 +14,9 @@ fn set_primary_command(node: &str) -> Command {
 #[test]
 fn an_attribute_of_the_cluster_outlives_its_writer_which_cannot_change_it_any_more() {
     let mut fixture = StateFixture::new();
-    fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL - 1;
+    fixture.state.feature_level = Feature::AgentAttributes.level() - 1;
     assert!(matches!(fixture.try_apply(set_primary_command("n3")), Err(Refusal::NotAllowed { .. })));
-    fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    fixture.state.feature_level = Feature::AgentAttributes.level();
     fixture.apply_ok(set_primary_command("n3"));
     fixture.suspect("n3");
     let attempt = fixture.fence("n3", "n1");
@@ -40,7 +40,7 @@ proptest! {
     #[test]
     fn a_node_keeps_its_number_whoever_comes_and_goes(names in prop::collection::vec("[abyz]", 1..10)) {
         let mut fixture = StateFixture::new();
-        fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+        fixture.state.feature_level = Feature::AgentAttributes.level();
         let mut numbers: BTreeMap<NodeId, u32> = ["n1", "n2", "n3"].map(NodeId::new).into_iter().zip(1..).collect();
         for name in names {
             let node = NodeId::new(name.as_str());

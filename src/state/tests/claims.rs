@@ -339,7 +339,7 @@ fn a_rename_is_detected_by_the_unique_parameters_of_the_agent() {
 #[test]
 fn a_renamed_service_waits_although_another_service_has_taken_its_old_name() {
     let mut fixture = StateFixture::new();
-    fixture.state.feature_level = crate::STRICT_CHECKS_FEATURE_LEVEL;
+    fixture.state.feature_level = Feature::RenameTracking.level();
     fixture.run("db@n1");
     let renamed_resource = fixture.manifests.resource_mut("db").clone();
     fixture.manifests.spec.resources.insert("dbx".into(), renamed_resource);

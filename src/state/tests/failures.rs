@@ -167,7 +167,7 @@ fn a_push_that_changes_a_prerequisite_clears_the_failures_of_a_service_that_is_d
         (FEATURE_LEVEL, "ip", true, true),
         (FEATURE_LEVEL, "ip", false, false),
         (FEATURE_LEVEL, "mail", true, false),
-        (STORAGE_FORMAT_3_FEATURE_LEVEL, "ip", true, false),
+        (Feature::ChangesClearFailures.level(), "ip", true, false),
     ] {
         let mut fixture = StateFixture::new();
         fixture.state.feature_level = feature_level;
@@ -319,5 +319,5 @@ fn failures_follow_a_rename_unless_the_files_change_too() {
 #[test]
 fn changed_files_clear_no_failures_while_nodes_of_the_previous_release_take_part() {
     let own_files = FileSetId::from(&ResourceId::new("db"));
-    assert_eq!(has_failure_after_file_change(STORAGE_FORMAT_3_FEATURE_LEVEL, &own_files, "db"), (true, true));
+    assert_eq!(has_failure_after_file_change(Feature::ChangesClearFailures.level(), &own_files, "db"), (true, true));
 }

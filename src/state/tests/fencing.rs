@@ -404,7 +404,7 @@ fn device_verdict_command(fixture: &StateFixture, verdict: FenceDeviceCheckVerdi
 #[test]
 fn a_device_that_read_off_of_a_running_node_proves_nothing() {
     let mut fixture = StateFixture::new();
-    fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    fixture.state.feature_level = Feature::DistrustedDevices.level();
     fixture.run("db@n3");
     fixture.apply_ok(device_verdict_command(
         &fixture,
@@ -434,7 +434,7 @@ fn a_device_that_read_off_of_a_running_node_proves_nothing() {
 #[test]
 fn a_device_that_lies_is_not_trusted_again_because_the_node_that_saw_it_is_lost() {
     let mut fixture = StateFixture::new();
-    fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    fixture.state.feature_level = Feature::DistrustedDevices.level();
     fixture.apply_ok(device_verdict_command(
         &fixture,
         FenceDeviceCheckVerdict::Distrusted("it reads off, but n3 is running".into()),
@@ -466,7 +466,7 @@ fn a_device_that_lies_is_not_trusted_again_because_the_node_that_saw_it_is_lost(
 #[test]
 fn a_device_that_failed_and_then_lies_is_distrusted_too() {
     let mut fixture = StateFixture::new();
-    fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    fixture.state.feature_level = Feature::DistrustedDevices.level();
     fixture.apply_ok(device_verdict_command(&fixture, FenceDeviceCheckVerdict::Unusable("no answer".into())));
     assert!(fixture.state.unreliable_fence_devices().is_empty(), "it proves what it reads, once it answers");
     fixture.apply_ok(device_verdict_command(&fixture, FenceDeviceCheckVerdict::Distrusted("it reads off".into())));
@@ -478,7 +478,7 @@ fn a_device_that_failed_and_then_lies_is_distrusted_too() {
 #[test]
 fn a_device_is_distrusted_if_a_boot_that_it_read_off_is_alive() {
     let mut fixture = StateFixture::new();
-    fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    fixture.state.feature_level = Feature::DistrustedDevices.level();
     fixture.suspect("n3");
     let attempt = fixture.fence("n3", "n1");
     fixture.report_fence_result(attempt, FenceOutcome::Off).unwrap();

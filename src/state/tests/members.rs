@@ -347,7 +347,7 @@ fn a_machine_takes_the_place_of_a_dead_one_which_never_comes_back() {
 #[test]
 fn an_unfinished_join_is_repeated_with_the_same_token() {
     let mut fixture = StateFixture::new();
-    fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    fixture.state.feature_level = Feature::NodeReplacement.level();
     put_token(&mut fixture, 1);
     let admit_command = |node: &str, last_octet: u8| {
         let addresses = vec![std::net::IpAddr::from([192, 0, 2, last_octet])];

@@ -207,7 +207,7 @@ fn an_inconclusive_monitor_also_makes_all_nodes_probe_again() {
 #[test]
 fn below_feature_level_3_a_failed_migration_stops_both_ends() {
     let mut fixture = operator_move_cluster();
-    fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL - 1;
+    fixture.state.feature_level = Feature::MigrationRecovery.level() - 1;
     fixture.report("db@n1", ActionKind::MigrateTo, 1).unwrap();
     assert!(!fixture.state.needs_migration_source_probe(&claim_key("db@n1")));
     assert_eq!(fixture.state.overrides.len(), 1);

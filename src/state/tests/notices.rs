@@ -239,7 +239,7 @@ fn a_withdrawn_operation_is_refused_and_a_running_one_is_not_announced_again() {
 #[test]
 fn a_primary_that_is_fenced_counts_as_demoted_and_stopped() {
     let mut fixture = notifying_cluster();
-    fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    fixture.state.feature_level = Feature::CloneNotificationsFollowClaims.level();
     fixture.state.claims.get_mut(&claim_key("drbd:1@n2")).unwrap().role = Role::Promoted;
     fixture.suspect("n2");
     let attempt = fixture.fence("n2", "n1");
@@ -257,7 +257,7 @@ fn a_primary_that_is_fenced_counts_as_demoted_and_stopped() {
 #[test]
 fn a_maintenance_cancels_the_notification_before_a_start() {
     let mut fixture = notifying_cluster();
-    fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    fixture.state.feature_level = Feature::CloneNotificationsFollowClaims.level();
     fixture.stop("drbd:1@n2");
     fixture.announce(ActionKind::Start, &["drbd:1@n2"]);
     let kind = OverrideKind::Maintenance;
@@ -277,7 +277,7 @@ fn of_a_start_and_a_promotion_announced_together_the_later_one_is_announced_agai
     };
     for (first_operation, later_operation) in [(start, promotion), (promotion, start)] {
         let mut fixture = notifying_cluster();
-        fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+        fixture.state.feature_level = Feature::CloneNotificationsFollowClaims.level();
         fixture.stop("drbd:1@n2");
         fixture.add_assignment("drbd:0@n1", Role::Promoted);
         for (operation, key_text) in [start, promotion] {

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 /// A cluster of feature level 2 that sends statuses of commits, and follows commit `2`.
 fn cluster_with_commit_statuses() -> StateFixture {
     let mut fixture = StateFixture::new();
-    fixture.state.feature_level = COMMIT_STATUS_FEATURE_LEVEL;
+    fixture.state.feature_level = Feature::CommitStatuses.level();
     let status_destination = ForgeStatusDestination {
         provider: Provider::GitLab,
         url: "https://gitlab.com".into(),

@@ -215,7 +215,7 @@ fn a_report_of_another_daemon_start_is_refused_and_a_restart_keeps_the_last_one(
 
 impl StateFixture {
     fn start_maintenance(&mut self, scope: OverrideScope) {
-        self.start_maintenance_at_level(scope, crate::STORAGE_FORMAT_3_FEATURE_LEVEL);
+        self.start_maintenance_at_level(scope, Feature::MaintenancePausesWatchdog.level());
     }
 
     fn start_maintenance_at_level(&mut self, scope: OverrideScope, level: u32) {
@@ -271,7 +271,7 @@ fn maintenance_of_one_service_or_of_another_node_leaves_a_node_its_lease() {
 #[test]
 fn below_feature_level_3_an_expired_lease_is_evidence_in_maintenance() {
     let mut fixture = StateFixture::with_watchdogs();
-    fixture.start_maintenance_at_level(OverrideScope::Cluster, crate::STORAGE_FORMAT_3_FEATURE_LEVEL - 1);
+    fixture.start_maintenance_at_level(OverrideScope::Cluster, Feature::MaintenancePausesWatchdog.level() - 1);
     assert_eq!(fixture.state.nodes["n3"].watchdog, Some(watchdog_report()));
     fixture.suspect("n3");
     fixture.apply_ok(fixture.watchdog_elapsed_command(12_000));

@@ -10,7 +10,7 @@ use crate::error::{ApiError, ErrorCode};
 use crate::format::single_line;
 use crate::types::{FenceKind, FenceRequest};
 use hafen_model::{DeviceId, NodeId};
-use hafen_state::{Command, Membership, NodeState, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{Command, Feature, Membership, NodeState, OverrideKind, OverrideScope, State};
 
 /// A validated fencing request, as commands that can be proposed to the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,7 +115,7 @@ fn message_if_already_off(node: &NodeState, name: &NodeId) -> Result<Option<Stri
 }
 
 /// Builds the command to fence the node's current boot. If the node reboots before the command is committed, the new
-/// boot is not affected. A cluster with a feature level below `STORAGE_FORMAT_3_FEATURE_LEVEL` does not know this
+/// boot is not affected. A cluster without `Feature::FenceRequestsNameBoot` does not know this
 /// command, and gets an override for the node instead.
 fn prepare_power_off(
     state: &State,
@@ -126,7 +126,7 @@ fn prepare_power_off(
     operator: &str,
     summary: String,
 ) -> PreparedFenceRequest {
-    if state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+    if !state.has(Feature::FenceRequestsNameBoot) {
         let kind = test_level.map_or(OverrideKind::Fence, |level| OverrideKind::TestFence { level });
         return prepare_node_override(state, name, kind, reason, operator, summary);
     }

@@ -92,7 +92,7 @@ fn a_fence_that_could_not_be_attempted_is_refused() {
 #[test]
 fn a_fence_command_names_the_current_boot() {
     let mut cluster = three_node_cluster();
-    cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    cluster.state.feature_level = Feature::FenceRequestsNameBoot.level();
     let current_boot = cluster.state.nodes["n1"].incarnation.boot.clone();
     let prepared_request = prepare_fence(&cluster, "n1", FenceKind::Fence, None).expect("is online");
     assert!(

@@ -14,13 +14,13 @@ use hafen_model::{InstanceId, Kind, PlanId, Reason, Resource, ResourceId, Role, 
 use hafen_plan::{
     self as plan, EstimateSource, PredictedAction, PredictedKind, PredictedOutage, ProposedAssignment, TimeEstimate,
 };
-use hafen_state::{Command, Entry, Refusal, State};
+use hafen_state::{Command, Entry, Feature, Refusal, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The spec as this cluster would store it. Until all nodes are upgraded, templates keep the dialect that all of them
 /// know. A spec whose templates need the new dialect is unchanged, and `check_target` refuses it.
 pub fn spec_for_cluster(mut spec: Spec, state: &State) -> Spec {
-    if state.feature_level < hafen_state::STRICT_CHECKS_FEATURE_LEVEL
+    if !state.has(Feature::ExtendedFileSets)
         && let Some(files) = hafen_files::in_released_dialect(&spec.files)
     {
         spec.files = files.into();

@@ -24,7 +24,7 @@ use crate::types::{DeviceView, DiskView, FencingView, MembershipView, NodeView, 
 use hafen_model::{ResourceId, Spec};
 use hafen_plan as plan;
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{AlarmCause, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{AlarmCause, Feature, State};
 use std::collections::BTreeSet;
 
 /// How long an open alarm keeps the cluster's health `Degraded`. It is a day, so that an operator who looks once a day
@@ -203,7 +203,7 @@ impl ProblemDetector<'_> {
             let has_own_problem = matches!(alarm.cause, Some(AlarmCause::HaltedUpdate { .. }));
             if is_recent && !has_own_problem && state.alarm_end_reason(alarm).is_none() {
                 // An alarm with a known cause ends by itself.
-                let needs_ack = alarm.cause.is_none() && state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
+                let needs_ack = alarm.cause.is_none() && state.has(Feature::AlarmCauses);
                 problems.push(ProblemKind::Alarm { message: alarm.text.clone(), needs_ack });
             }
         }

@@ -7,8 +7,8 @@ use crate::transport::backend::ClusterBackend;
 use crate::types::KeysView;
 use axum::Json;
 use axum::extract::{Extension, State};
-use hafen_state::keys::{KEY_PINNING_FEATURE_LEVEL, KeyCommand};
-use hafen_state::{Command, Refusal, needs_finished_upgrade};
+use hafen_state::keys::KeyCommand;
+use hafen_state::{Command, Feature, Refusal, needs_finished_upgrade};
 use std::sync::Arc;
 
 pub async fn list<B: ClusterBackend>(State(backend): State<Arc<B>>) -> Json<KeysView> {
@@ -20,7 +20,7 @@ pub async fn renew<B: ClusterBackend>(
     State(backend): State<Arc<B>>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<KeysView>, ApiError> {
-    if backend.state().feature_level < KEY_PINNING_FEATURE_LEVEL {
+    if !backend.state().has(Feature::KeyPinning) {
         return Err(ApiError::refused(needs_finished_upgrade("renewing keys")));
     }
     let command = Command::Keys(KeyCommand::RenewNodeKeys { by: caller.name });

@@ -6,7 +6,7 @@ use crate::transport::backend::{AuthBackend, ClusterBackend};
 use crate::types::{ListedToken, TokenRequest, TokenRoleName, TokenView, TokensView};
 use axum::Json;
 use axum::extract::{Extension, Path, State};
-use hafen_state::{STRICT_CHECKS_FEATURE_LEVEL, StoredTokenRole, TokenCommand};
+use hafen_state::{Feature, StoredTokenRole, TokenCommand};
 use std::sync::Arc;
 
 pub async fn create<B: AuthBackend>(
@@ -19,7 +19,7 @@ pub async fn create<B: AuthBackend>(
             return Err(ApiError::new(ErrorCode::Usage, format!("{name:?} is not a valid name for a token"))
                 .hint("use letters, digits, `-`, `_` and `.`, as in `--name prometheus`"));
         }
-        if backend.state().feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+        if !backend.state().has(Feature::NamedTokens) {
             return Err(ApiError::refused(hafen_state::needs_finished_upgrade("a token with a name"))
                 .hint("or leave out `--name`"));
         }

@@ -8,14 +8,14 @@ mod media;
 use crate::shared::Daemon;
 use hafen_model::ResourceId;
 use hafen_state::port::Log;
-use hafen_state::{Command, GuestCommand, GuestReport, STRICT_CHECKS_FEATURE_LEVEL};
+use hafen_state::{Command, Feature, GuestCommand, GuestReport};
 use std::sync::Arc;
 use tokio::sync::watch;
 
 pub(crate) async fn look_after_guests(daemon: Arc<Daemon>) {
     let tasks = async {
         let mut states = daemon.log().watch_state();
-        if states.wait_for(|state| state.feature_level >= STRICT_CHECKS_FEATURE_LEVEL).await.is_err() {
+        if states.wait_for(|state| state.has(Feature::ExtendedGuests)).await.is_err() {
             return;
         }
         let (fetch_sender, fetch_outcomes) = watch::channel(media::FetchOutcome::default());

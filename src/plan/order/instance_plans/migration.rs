@@ -8,8 +8,7 @@ use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::fencing::unclean_node_verdict;
 use crate::place::order_edges::OrderEdge;
 use hafen_model::OrderStrength;
-use hafen_state::OverrideKind;
-use hafen_state::claims::migration::LIVE_MIGRATION_FEATURE_LEVEL;
+use hafen_state::{Feature, OverrideKind};
 
 /// Whether an instance can migrate live. Order constraints are not checked here.
 pub(super) fn may_migrate_live(ctx: &PlanContext<'_>, instance_plan: &InstancePlan<'_>) -> bool {
@@ -26,7 +25,7 @@ pub(super) fn may_migrate_live(ctx: &PlanContext<'_>, instance_plan: &InstancePl
     // needs the feature level that `can_migrate_live` checks.
     let origin_allows_migration = !live_claim.claim.found_by_probe || resource_info.can_migrate_live(ctx);
     // `State::apply` checks the same conditions before it grants a migration, so it would refuse any other.
-    let is_allowed_by_state = ctx.state.feature_level >= LIVE_MIGRATION_FEATURE_LEVEL
+    let is_allowed_by_state = ctx.state.has(Feature::LiveMigration)
         && !ctx.state.uses_watchdog_fencing(target_id)
         && !ctx.state.uses_watchdog_fencing(source_id)
         && origin_allows_migration;

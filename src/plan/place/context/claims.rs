@@ -4,7 +4,7 @@ use crate::index::{NodeIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
 use hafen_model::{DriftPolicy, InstanceDefinition, LogIndex};
-use hafen_state::{Claim, Phase, ProbeKey, RELOAD_FEATURE_LEVEL};
+use hafen_state::{Claim, Feature, Phase, ProbeKey};
 
 impl<'a> PlanContext<'a> {
     /// The claims of one replica.
@@ -89,7 +89,7 @@ impl<'a> PlanContext<'a> {
     /// Whether a running instance can take over the changed definition by a reload, without a restart.
     pub fn can_reload(&self, resource: ResourceIdx, claim: &Claim) -> bool {
         let Some(claimed_definition) = self.state.definitions.get(&claim.definition) else { return false };
-        self.state.feature_level >= RELOAD_FEATURE_LEVEL
+        self.state.has(Feature::Reloads)
             && self.is_promotable_setting_unchanged(resource, claimed_definition)
             && self.spec.reload(&claimed_definition.resource, self.resources[resource].spec).is_some()
     }

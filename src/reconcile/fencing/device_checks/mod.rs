@@ -25,7 +25,7 @@ use crate::proposals::ProposalTag;
 use hafen_model::text::excerpt;
 use hafen_model::{BootId, DeviceId, Digest, FencingDevice, NodeId, Spec};
 use hafen_state::node_local::{DeviceCheckResult, PowerQueryResult, PowerQueryResults, PowerReading};
-use hafen_state::{Command, FenceDeviceCheckVerdict, Membership, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{Command, Feature, FenceDeviceCheckVerdict, Membership, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -339,7 +339,7 @@ impl DeviceChecks {
                 }
             }
             FenceDeviceCheckVerdict::Usable => is_recorded_as_unusable,
-            FenceDeviceCheckVerdict::Distrusted(_) if cx.state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL => {
+            FenceDeviceCheckVerdict::Distrusted(_) if cx.state.has(Feature::DistrustedDevices) => {
                 !is_distrusted_by_this_node(cx, name)
             }
             FenceDeviceCheckVerdict::Unusable(_) | FenceDeviceCheckVerdict::Distrusted(_) => !is_recorded_as_unusable,
@@ -510,12 +510,12 @@ fn verdict_error(verdict: &FenceDeviceCheckVerdict) -> Option<String> {
     }
 }
 
-/// The command that records a verdict about a device. Below `STORAGE_FORMAT_3_FEATURE_LEVEL`, the log can only record
+/// The command that records a verdict about a device. Without `Feature::DistrustedDevices`, the log can only record
 /// whether the check has failed.
 fn verdict_command(cx: &Context, device: DeviceId, verdict: FenceDeviceCheckVerdict) -> Command {
     let node = cx.node().clone();
     let incarnation = cx.incarnation().clone();
-    if cx.state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL {
+    if cx.state.has(Feature::DistrustedDevices) {
         Command::ReportDeviceVerdict { node, incarnation, device, verdict }
     } else {
         Command::DeviceChecked { node, incarnation, device, error: verdict_error(&verdict) }

@@ -185,7 +185,8 @@ fn proposed_verdicts(effects: &[Effect]) -> Vec<FenceDeviceCheckVerdict> {
 
 #[test]
 fn device_that_reads_off_for_a_live_node_is_distrusted() {
-    let mut node = start_node(two_node_state(|cluster| cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL));
+    let mut node =
+        start_node(two_node_state(|cluster| cluster.state.feature_level = Feature::DistrustedDevices.level()));
     node.step(START, 0, contacts_event(100, 100));
     assert_eq!(
         started_checks(&node.step(START + MAX_FIRST_CHECK_DELAY, 0, NodeEvent::Tick)).len(),
@@ -214,7 +215,7 @@ fn current_verdict(node: &Node) -> Option<FenceDeviceCheckVerdict> {
 
 #[test]
 fn distrusted_device_stays_distrusted_until_it_reads_on() {
-    let mut cluster_state = two_node_state(|cluster| cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL);
+    let mut cluster_state = two_node_state(|cluster| cluster.state.feature_level = Feature::DistrustedDevices.level());
     let mut node = start_node(cluster_state.clone());
     let mut now = START + MAX_FIRST_CHECK_DELAY;
     node.step(START, 0, contacts_event(100, 100));
@@ -238,7 +239,7 @@ fn distrusted_device_stays_distrusted_until_it_reads_on() {
 
 #[test]
 fn off_reading_is_accepted_if_the_node_is_lost_meanwhile() {
-    let healthy_state = two_node_state(|cluster| cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL);
+    let healthy_state = two_node_state(|cluster| cluster.state.feature_level = Feature::DistrustedDevices.level());
     let mut node = start_node(healthy_state.clone());
     node.step(START, 0, contacts_event(100, 100));
     node.step(START + MAX_FIRST_CHECK_DELAY, 0, NodeEvent::Tick);
@@ -253,7 +254,7 @@ fn off_reading_is_accepted_if_the_node_is_lost_meanwhile() {
 
 #[test]
 fn off_reading_is_verified_if_the_node_was_suspect_only_for_a_moment() {
-    let mut state = two_node_state(|cluster| cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL);
+    let mut state = two_node_state(|cluster| cluster.state.feature_level = Feature::DistrustedDevices.level());
     let mut node = start_node(state.clone());
     let now = START + MAX_FIRST_CHECK_DELAY;
     node.step(START, 0, contacts_event(100, 100));
@@ -286,7 +287,7 @@ fn every_target_of_a_device_is_checked() {
 #[test]
 fn device_with_unsafe_stored_parameters_is_distrusted() {
     let state_with_unsafe_device = two_node_state(|cluster| {
-        cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+        cluster.state.feature_level = Feature::DistrustedDevices.level();
         let device = cluster.spec.devices.get_mut("pdu-n2").unwrap();
         device.params.insert("missing_as_off".into(), "1".into());
     });

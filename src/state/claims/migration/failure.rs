@@ -12,14 +12,13 @@
 //!   only if the service runs nowhere and nothing else runs on the node;
 //! - the override that asked for a move ends when the move fails.
 //!
-//! These rules apply only from [`STORAGE_FORMAT_3_FEATURE_LEVEL`] on, because nodes with older versions must compute
+//! These rules apply only with [`Feature::MigrationRecovery`], because nodes with older versions must compute
 //! the same states.
 
 use crate::apply::ApplyContext;
-use crate::storage::sections::STORAGE_FORMAT_3_FEATURE_LEVEL;
 use crate::{
-    Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, OperationHistory, OperationReport, Override, OverrideKind,
-    OverrideScope, Phase, STRICT_CHECKS_FEATURE_LEVEL, State,
+    Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, Feature, OperationHistory, OperationReport, Override,
+    OverrideKind, OverrideScope, Phase, State,
 };
 use hafen_model::compat::FailureText;
 use hafen_model::planted::{Planted, planted};
@@ -46,7 +45,7 @@ impl State {
     /// `migrate_to` reported success. Only a probe can then tell whether the instance still runs on the source.
     pub fn needs_migration_source_probe(&self, key: &ClaimKey) -> bool {
         let Some(claim) = self.claims.get(key) else { return false };
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || claim.phase != Phase::MigratingTo {
+        if !self.has(Feature::MigrationRecovery) || claim.phase != Phase::MigratingTo {
             return false;
         }
         if claim.failure.as_ref().is_some_and(|failure| failure.action != ActionKind::MigrateTo || failure.blocked) {
@@ -64,7 +63,7 @@ impl State {
         previous_claim: &Claim,
         failure_kind: Option<FailureKind>,
     ) {
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if !self.has(Feature::MigrationRecovery) {
             return;
         }
         let key = &report.key;
@@ -99,7 +98,7 @@ impl State {
     /// Whether an instance that is being stopped may have been migrated away by hand, and no probe has checked that
     /// yet.
     pub fn may_have_been_moved_by_hand(&self, key: &ClaimKey, claim: &Claim) -> bool {
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
+        if !self.has(Feature::MigrationRecovery)
             || claim.phase != Phase::Stopping
             || claim.failure.is_some()
             || self.has_migrated_away(key, claim)
@@ -287,7 +286,7 @@ impl State {
     /// that node again as soon as another one is available.
     fn lift_start_ban(&mut self, key: &ClaimKey) {
         // The failed start of a replica stays on record, because a halted update of its clone depends on it.
-        let lifts_after_retry = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && key.instance.number.is_none();
+        let lifts_after_retry = self.has(Feature::StartEndsBan) && key.instance.number.is_none();
         let Some(history) = self.history.get_mut(key).filter(|history| history.start_failed) else { return };
         // Only the ban after a failed move lets the instance start before its retry is due.
         if history.retry_ms > self.now_ms {

@@ -21,12 +21,9 @@
 mod failure;
 
 use crate::apply::ApplyContext;
-use crate::{Claim, ClaimFailure, ClaimKey, EventKind, Phase, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use crate::{Claim, ClaimFailure, ClaimKey, EventKind, Feature, Phase, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Epoch, Incarnation, InstanceId, LogIndex, NodeId, ResourceId};
-
-/// From this feature level on, instances migrate live. Below it they are stopped and started.
-pub const LIVE_MIGRATION_FEATURE_LEVEL: u32 = 2;
 
 impl Phase {
     /// Whether this is a phase of the source node of a migration: the instance is being sent, or has been sent.
@@ -245,9 +242,8 @@ impl State {
             }
             // A claim that a probe created belongs to a third node, to which somebody moved the instance by hand. That
             // node sends nothing.
-            let is_on_third_node = self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
-                && claim.found_by_probe
-                && claim.phase == Phase::Running;
+            let is_on_third_node =
+                self.has(Feature::MigrationRecovery) && claim.found_by_probe && claim.phase == Phase::Running;
             if claim.phase != Phase::Migrated && !is_on_third_node {
                 return Err(Refusal::WrongPhase { key: key.clone() });
             }

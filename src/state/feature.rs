@@ -1,0 +1,196 @@
+//! Names the rules and stored data that each feature level has added.
+//!
+//! All nodes must compute the same state from the same entries, whatever their version. So a new rule applies only from
+//! a feature level that all of them support. The branch without a feature stays for ever, because stored logs are
+//! replayed through it, and the level of a released feature never changes.
+
+use crate::State;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// The replicas of a clone with `notify` are notified before and after operations.
+    CloneNotifications,
+    /// The status of each commit is reported to the forge.
+    CommitStatuses,
+    /// The durations of actions are recorded.
+    Durations,
+    /// Instances migrate without a stop and a start.
+    LiveMigration,
+    /// Specs include the metadata of agents, so that changed parameters can be applied without a restart.
+    Reloads,
+    /// Nodes propose `AssignIfCurrent` and `AdvanceIfCurrent`.
+    StaleCommandChecks,
+    /// A resource with `multipleActive: StopOnly` stays stopped after it ran more than once.
+    StopOnly,
+    /// A commit can be on trial until it is confirmed.
+    Trials,
+
+    /// Agents get cluster-wide attributes and node numbers, and a fenced boot sets no attribute.
+    AgentAttributes,
+    /// An alarm ends with its cause, or when it is acknowledged.
+    AlarmCauses,
+    /// A commit that changes a resource clears its failures.
+    ChangesClearFailures,
+    /// Clone notifications cover lost replicas, end with a maintenance, and do not overlap.
+    CloneNotificationsFollowClaims,
+    /// A node whose disk has lost entries of the log is fenced.
+    DiskRollbackFencing,
+    /// A fencing device that read "off" for a running node gives no evidence.
+    DistrustedDevices,
+    /// An operator's request to fence applies to one boot, and ends with `hafen recover`.
+    FenceRequestsNameBoot,
+    /// Commits may have templates and other files.
+    FileSets,
+    /// Commits may have virtual machines.
+    Guests,
+    /// The end of a maintenance clears the failures that occurred during it.
+    MaintenanceClearsFailures,
+    /// A watchdog lease that expires during a maintenance is no evidence.
+    MaintenancePausesWatchdog,
+    /// The cluster's time follows the clocks of a majority, which heartbeats carry.
+    MajorityClock,
+    /// Probes find an instance after a failed migration, or after a move by hand.
+    MigrationRecovery,
+    /// Another machine can join under the name of a member, and an unfinished join can be repeated.
+    NodeReplacement,
+    /// A report can say that its operation was not run.
+    NotRunStatus,
+    /// Heartbeats carry their sender's progress in the log.
+    ProgressInHeartbeats,
+    /// A resource that is colocated with the promoted role starts after the promotion.
+    PromotedColocationImpliesOrder,
+    /// A commit that removes an unmanaged resource ends its claims.
+    RemovalDropsUnmanagedClaims,
+    /// Stored states and specs have sections, and specs have `scoring` and the depths of monitors.
+    Sections,
+    /// Sessions of the console are in the log.
+    Sessions,
+    /// Changed settings and limits of clones apply to the instances that run.
+    SettingsApplyWithoutRestart,
+    /// A stop is refused if its claim has changed since it was planned.
+    StopsCheckClaimChanges,
+
+    /// Commits may have Balancers and gates.
+    Balancers,
+    /// A claim or a stop is refused if it was planned for the previous target.
+    CommitsInvalidatePlans,
+    /// The Cluster may have `tls`.
+    CustomCertificates,
+    /// A changed file, guest or prerequisite clears failures too.
+    DependenciesClearFailures,
+    /// A disk is known by its path too, and is neither adopted twice nor deleted while it is in use.
+    DiskProtection,
+    /// File sets have their newer settings and template dialect, and removed files keep their owner.
+    ExtendedFileSets,
+    /// Guests have their newer settings, hardware versions, addresses and backups.
+    ExtendedGuests,
+    /// A failed stop fences one node at most, and never costs the quorum.
+    FailedStopFencingLimits,
+    /// The stored reason of a rejected power-off has no advice, which the status gives instead.
+    FencingAdviceInStatus,
+    /// The log pins the keys of nodes.
+    KeyPinning,
+    /// After a maintenance, only new probes and monitors count.
+    MonitorsAfterMaintenance,
+    /// Tokens have names, and are revoked with the node that made them.
+    NamedTokens,
+    /// The overrides of a node end when it is removed.
+    NodeRemovalClearsOverrides,
+    /// The Cluster may have `notify`.
+    Notifications,
+    /// The Cluster may have `pair`.
+    Pairs,
+    /// A boot that joined during an attempt to fence its node must join again.
+    RejoinAfterFencing,
+    /// Overrides and knowledge about data follow a service through a rename or a removal.
+    RenameTracking,
+    /// The log itself notices that a replica misses writes, and an operator can accept a loss.
+    ReplicaTracking,
+    /// A rollback goes only to a target that took effect, and passes the checks of a push.
+    RollbackChecks,
+    /// Clones may have `update`.
+    RollingUpdates,
+    /// A leader of release 0.3.0 skips most Raft heartbeats while its UDP heartbeats arrive.
+    SkippedRaftHeartbeats,
+    /// A successful start ends the ban after a failed one.
+    StartEndsBan,
+    /// A service sticks to its node between the stop and the start of a restart.
+    StickyRestarts,
+
+    /// The log refuses a fencing attempt that the leader has planned just before a maintenance.
+    MaintenanceRefusesFencing,
+    /// A turn of a pair has room for retries and for slow fencing devices.
+    MeasuredTurns,
+    /// What a commit adds waits for the stop of what it removes.
+    Replacements,
+    /// A planned move of a primary needs a new `promoteIf`.
+    Switchovers,
+}
+
+impl Feature {
+    /// The lowest feature level that has this feature.
+    pub const fn level(self) -> u32 {
+        match self {
+            Self::CloneNotifications
+            | Self::CommitStatuses
+            | Self::Durations
+            | Self::LiveMigration
+            | Self::Reloads
+            | Self::StaleCommandChecks
+            | Self::StopOnly
+            | Self::Trials => 2,
+            Self::AgentAttributes
+            | Self::AlarmCauses
+            | Self::ChangesClearFailures
+            | Self::CloneNotificationsFollowClaims
+            | Self::DiskRollbackFencing
+            | Self::DistrustedDevices
+            | Self::FenceRequestsNameBoot
+            | Self::FileSets
+            | Self::Guests
+            | Self::MaintenanceClearsFailures
+            | Self::MaintenancePausesWatchdog
+            | Self::MajorityClock
+            | Self::MigrationRecovery
+            | Self::NodeReplacement
+            | Self::NotRunStatus
+            | Self::ProgressInHeartbeats
+            | Self::PromotedColocationImpliesOrder
+            | Self::RemovalDropsUnmanagedClaims
+            | Self::Sections
+            | Self::Sessions
+            | Self::SettingsApplyWithoutRestart
+            | Self::StopsCheckClaimChanges => 3,
+            Self::Balancers
+            | Self::CommitsInvalidatePlans
+            | Self::CustomCertificates
+            | Self::DependenciesClearFailures
+            | Self::DiskProtection
+            | Self::ExtendedFileSets
+            | Self::ExtendedGuests
+            | Self::FailedStopFencingLimits
+            | Self::FencingAdviceInStatus
+            | Self::KeyPinning
+            | Self::MonitorsAfterMaintenance
+            | Self::NamedTokens
+            | Self::NodeRemovalClearsOverrides
+            | Self::Notifications
+            | Self::Pairs
+            | Self::RejoinAfterFencing
+            | Self::RenameTracking
+            | Self::ReplicaTracking
+            | Self::RollbackChecks
+            | Self::RollingUpdates
+            | Self::SkippedRaftHeartbeats
+            | Self::StartEndsBan
+            | Self::StickyRestarts => 4,
+            Self::MaintenanceRefusesFencing | Self::MeasuredTurns | Self::Replacements | Self::Switchovers => 5,
+        }
+    }
+}
+
+impl State {
+    pub fn has(&self, feature: Feature) -> bool {
+        self.feature_level >= feature.level()
+    }
+}
