@@ -16,6 +16,7 @@ pub mod git;
 pub mod id;
 mod id_text;
 pub mod keys;
+pub mod map_as_list;
 pub mod notify;
 pub mod open_enum;
 pub mod planted;

@@ -148,15 +148,8 @@ pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), T
     if !spec.files.is_empty() && !state.has(Feature::FileSets) {
         return Err(TargetRefusal::FileSetsNeedUpgradedNodes(nodes_without(state, Feature::FileSets)));
     }
-    if !state.has(Feature::RollingUpdates)
-        && let Some(feature) = spec.feature_of_level_4()
-    {
-        let outdated_nodes = nodes_without(state, Feature::RollingUpdates);
-        return Err(TargetRefusal::FeatureNeedsUpgradedNodes(feature, outdated_nodes));
-    }
-    if !state.has(Feature::Pairs) && spec.cluster.pair.is_some() {
-        let outdated_nodes = nodes_without(state, Feature::Pairs);
-        return Err(TargetRefusal::FeatureNeedsUpgradedNodes("`pair`", outdated_nodes));
+    if let Some((setting, feature)) = state.unsupported_setting(spec) {
+        return Err(TargetRefusal::FeatureNeedsUpgradedNodes(setting, nodes_without(state, feature)));
     }
     state.check_acceptable_as_target(spec).map_err(TargetRefusal::RefusedByState)?;
     if let Some(current_spec) = state.spec() {

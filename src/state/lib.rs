@@ -281,6 +281,21 @@ pub struct State {
     /// planning can have this flag, because a live cluster commits nothing without a quorum. It is never stored.
     #[serde(skip)]
     pub without_quorum: bool,
+    /// It is never stored.
+    #[serde(skip)]
+    pub origin: StateOrigin,
+}
+
+/// What a state describes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StateOrigin {
+    /// A cluster of hafen, or its export. Nothing can tell the two apart, so they get the same plans.
+    #[default]
+    Cluster,
+    /// A cluster of Pacemaker.
+    Cib,
+    /// A cluster that is derived from manifests alone. Its nodes report no watchdogs, so these are assumed to work.
+    Hypothetical,
 }
 
 /// The commit that the cluster follows.

@@ -54,7 +54,7 @@ pub struct Spec {
     pub locations: BTreeMap<String, Location>,
     pub tickets: BTreeMap<String, Ticket>,
     /// The file and line of each document, for error messages, plans and `hafen why`.
-    #[serde(with = "map_as_list")]
+    #[serde(with = "crate::map_as_list")]
     pub origins: BTreeMap<DocumentRef, Origin>,
     /// Properties from the agents' metadata at the time of the push. An agent without an entry had no known metadata.
     /// This field is serialized separately, after the others (`state::target`, `state::snapshot`).
@@ -79,29 +79,6 @@ pub struct Spec {
     /// The Balancers and gates, stored in an extension section (`state::sections`).
     #[serde(skip)]
     pub balancing: Balancing,
-}
-
-/// Serialises a map as a list of pairs, because JSON allows only strings as keys. In postcard both forms have the same
-/// bytes.
-mod map_as_list {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-    use std::collections::BTreeMap;
-
-    pub fn serialize<K: Serialize, V: Serialize, S: Serializer>(
-        map: &BTreeMap<K, V>,
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(map)
-    }
-
-    pub fn deserialize<'de, K, V, D>(deserializer: D) -> Result<BTreeMap<K, V>, D::Error>
-    where
-        K: Deserialize<'de> + Ord,
-        V: Deserialize<'de>,
-        D: Deserializer<'de>,
-    {
-        Ok(Vec::<(K, V)>::deserialize(deserializer)?.into_iter().collect())
-    }
 }
 
 impl Spec {

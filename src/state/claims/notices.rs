@@ -42,9 +42,10 @@ pub struct CloneNotification {
     pub operation: ActionKind,
     pub stage: CloneNotificationStage,
     /// The instances on which the operation runs, each with its progress.
+    #[serde(with = "hafen_model::map_as_list")]
     pub members: BTreeMap<ClaimKey, NotifiedOperationProgress>,
     /// The replicas that have not confirmed the notification yet, with the epochs of their claims.
-    #[serde(rename = "owed")]
+    #[serde(rename = "owed", with = "hafen_model::map_as_list")]
     pub awaited_answers: BTreeMap<ClaimKey, Epoch>,
     /// The lists of replicas and nodes that agents receive with the notification.
     #[serde(rename = "copies")]

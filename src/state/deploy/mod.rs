@@ -4,6 +4,7 @@ mod failures;
 pub(crate) mod outbox;
 pub(crate) mod renames;
 pub(crate) mod replacements;
+mod resource_records;
 pub mod rollout;
 pub mod target;
 pub(crate) mod updates;

@@ -146,12 +146,7 @@ impl State {
             if !planted(Planted::RenameForgetsReplicas) {
                 self.rename_primary_record(old_name, new_name);
             }
-            if self.halted.remove(old_name) {
-                self.halted.insert(new_name.clone());
-            }
-            if let Some(node) = self.fenced_for_stop.remove(old_name) {
-                self.fenced_for_stop.insert(new_name.clone(), node);
-            }
+            self.rename_records(old_name, new_name);
             if spec.runs_renamed_resource_identically(old_name, next_spec, new_name) {
                 self.rename_history(old_name, new_name);
             }

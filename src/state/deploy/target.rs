@@ -9,7 +9,7 @@ use crate::query::definition_of;
 use crate::{ClaimKey, EventKind, Feature, OverrideKind, Phase, Refusal, State, Target};
 use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{Digest, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
+use hafen_model::{Digest, InstanceDefinition, LogIndex, Revision, Spec};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -224,28 +224,6 @@ impl State {
                 claim.definition = *current_digest;
             }
         }
-    }
-
-    /// Drops definitions, specs, probes and history that nothing refers to any more.
-    pub(crate) fn prune_unreferenced_records(&mut self) {
-        let needed_specs: Vec<Digest> = self.target.iter().chain(&self.last_good).map(|target| target.spec).collect();
-        self.specs.retain(|digest, _| needed_specs.contains(digest));
-        let claim_digests = self.claims.values().map(|claim| claim.definition).chain(self.reloads.values().copied());
-        let primary_digests = self.primaries.values().filter_map(|primary_record| primary_record.definition);
-        let used_digests: BTreeSet<Digest> =
-            claim_digests.chain(primary_digests).chain(self.current_definitions.values().copied()).collect();
-        self.definitions.retain(|digest, _| used_digests.contains(digest));
-        let target_resources = &self.current_definitions;
-        let claimed_resources: BTreeSet<&ResourceId> = self.claims.keys().map(|key| &key.instance.resource).collect();
-        self.probes.retain(|key, _| target_resources.contains_key(&key.resource));
-        self.reprobe_since.retain(|resource, _| target_resources.contains_key(resource));
-        self.durations.retain(|name, _| target_resources.contains_key(name) || claimed_resources.contains(name));
-        self.started_guests.retain(|name, _| target_resources.contains_key(name) || claimed_resources.contains(name));
-        self.fenced_for_stop.retain(|name, _| target_resources.contains_key(name) || claimed_resources.contains(name));
-        self.rollout.found_running.retain(|resource| target_resources.contains_key(resource));
-        self.halted.retain(|resource| target_resources.contains_key(resource));
-        self.history
-            .retain(|key, _| target_resources.contains_key(&key.instance.resource) || self.claims.contains_key(key));
     }
 }
 

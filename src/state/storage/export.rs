@@ -9,6 +9,7 @@
 //!
 //! The export does not detect a secret whose parameter name does not mark it as one.
 
+use super::sections::ExportedSections;
 use crate::deploy::upload::spec_to_chunks;
 use crate::{DiskRecord, FileReports, PrimaryRecord, State, StateDocument, StateDocumentError, Target, UpdateRecord};
 use hafen_model::spec::guest::{Guest, GuestSpecs};
@@ -39,7 +40,8 @@ const FREE_TEXT_FIELDS: [&str; 12] = [
 ];
 
 /// Names of maps whose keys and values come from people or agents.
-const USER_DEFINED_MAP_FIELDS: [&str; 4] = ["params", "attributes", "permanentAttributes", "permanent_attributes"];
+const USER_DEFINED_MAP_FIELDS: [&str; 5] =
+    ["params", "distrusted", "attributes", "permanentAttributes", "permanent_attributes"];
 
 /// The target that a cluster follows, with its manifests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,12 +89,21 @@ pub struct ExportedTarget {
     /// The disks of guests.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub disks: BTreeMap<DiskId, DiskRecord>,
+    /// The other records and settings that plans depend on.
+    #[serde(default, skip_serializing_if = "ExportedSections::is_empty")]
+    pub sections: ExportedSections,
     /// The documents of the manifests as they are written, with their file positions.
     #[serde(default)]
     pub documents: ManifestListing,
 }
 
 impl ExportedTarget {
+    /// serde accepts any JSON as a section, so each document must pass this before it is used.
+    pub(crate) fn check_sections(&self) -> Result<(), StateDocumentError> {
+        let result = self.sections.restore_into(&mut State::default(), &mut self.spec.clone());
+        result.map_err(|error| StateDocumentError::Json(error.to_string()))
+    }
+
     /// Makes the exported commit the target of `state`, and restores the records that were exported with it. Returns
     /// its spec.
     pub(crate) fn insert_into(&self, state: &mut State) -> Spec {
@@ -111,6 +122,7 @@ impl ExportedTarget {
         state.started_guests = self.started_guests.clone();
         state.disks = self.disks.clone();
         state.updates = self.updates.clone();
+        self.sections.restore_into(state, &mut spec).expect("`check_sections` has passed");
         state.store_target_definitions(&spec);
         let (digest, _) = spec_to_chunks(&spec);
         state.target = Some(Target {
@@ -153,8 +165,12 @@ impl StateDocument {
             guests: spec.guests.all.clone(),
             started_guests: state.started_guests.clone(),
             disks: state.disks.clone(),
+            sections: ExportedSections::new(state, spec),
             documents: documents.redacted(),
         });
+        if document.target.is_some() {
+            document.origin = None;
+        }
         let params = state.definitions.values().flat_map(|definition| &definition.resource.params);
         let devices = state.spec().into_iter().flat_map(|spec| spec.devices.values());
         let all_params = params.chain(devices.flat_map(|device| &device.params));
@@ -163,7 +179,7 @@ impl StateDocument {
         document.redact_encrypted_secrets();
         let mut document_json = serde_json::to_value(&document)?;
         redact_json(&mut document_json, "", JsonTextOrigin::Field, &redactor);
-        Ok(serde_json::from_value(document_json)?)
+        Self::parse(&document_json.to_string())
     }
 
     /// Removes the ciphertext of encrypted secrets, because somebody could keep the export and decrypt the secrets if a
@@ -252,7 +268,7 @@ fn redact_json(value: &mut Value, name: &str, origin: JsonTextOrigin, redactor: 
             }
         }
         Value::Object(fields) => {
-            let origin = if USER_DEFINED_MAP_FIELDS.contains(&name) {
+            let origin = if origin == JsonTextOrigin::UserDefinedMap || USER_DEFINED_MAP_FIELDS.contains(&name) {
                 JsonTextOrigin::UserDefinedMap
             } else {
                 JsonTextOrigin::Field

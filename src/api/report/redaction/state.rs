@@ -68,6 +68,7 @@ pub fn redacted_state(original: &State) -> State {
         updates: _,
         notifications: _,
         without_quorum: _,
+        origin: _,
     } = &mut state;
 
     for failure in claims.values_mut().filter_map(|claim| claim.failure.as_mut()) {

@@ -18,8 +18,9 @@ mod entries;
 
 use super::export::ExportedTarget;
 use crate::{
-    AssignedPlacement, Assignment, ClaimFailure, Durations, FenceAttempt, Leader, Membership, OverrideKind,
-    OverrideScope, Phase, State, StoredNodeManifest, Suspicion, TicketState, UnusableDevice, WatchdogReport,
+    AssignedPlacement, Assignment, ClaimFailure, CloneNotification, Durations, FenceAttempt, Leader, Membership,
+    OverrideKind, OverrideScope, Phase, State, StateOrigin, StoredNodeManifest, Suspicion, TicketState, UnusableDevice,
+    WatchdogReport,
 };
 use hafen_model::{
     ActionKind, AttemptId, BootId, DeviceId, Digest, Epoch, ExecStatus, Incarnation, InstanceDefinition, InstanceId,
@@ -122,6 +123,12 @@ documents! {
         /// How long the last actions took, by resource and action, in ms.
         #[serde(default, skip_serializing_if = "is_default")]
         durations: Durations,
+        /// The pending notifications of clones.
+        #[serde(default, skip_serializing_if = "is_default")]
+        notices: BTreeMap<Epoch, CloneNotification>,
+        /// None: a cluster if there is a `target`, and otherwise a CIB.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        origin: Option<StateOrigin>,
         /// The target of the cluster, with its manifests. None: the manifests come from the caller.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         target: Option<ExportedTarget>,
@@ -292,7 +299,11 @@ impl StateDocument {
         if api_version != API_VERSION || kind != KIND {
             return Err(StateDocumentError::Kind { api_version, kind });
         }
-        Ok(serde_json::from_str(text)?)
+        let document: Self = serde_json::from_str(text)?;
+        if let Some(target) = &document.target {
+            target.check_sections()?;
+        }
+        Ok(document)
     }
 
     /// The document as JSON text, one field per line.
@@ -324,6 +335,8 @@ impl StateDocument {
             attempts: state.attempts.clone(),
             halted: state.halted.clone(),
             durations: state.durations.clone(),
+            notices: state.notices.clone(),
+            origin: Some(state.origin).filter(|origin| *origin != StateOrigin::Cib),
             target: None,
         }
     }
@@ -348,6 +361,8 @@ impl StateDocument {
             last_override: self.overrides.keys().next_back().copied().unwrap_or_default(),
             halted: self.halted.clone(),
             durations: self.durations.clone(),
+            notices: self.notices.clone(),
+            origin: self.origin.unwrap_or(if self.target.is_some() { StateOrigin::Cluster } else { StateOrigin::Cib }),
             ..State::default()
         };
         let target_spec = self.target.as_ref().map(|target| target.insert_into(&mut state));

@@ -1,0 +1,215 @@
+//! Lists the sections of a state and of a spec. This drives writing, reading, exporting, and the refusal of a commit that
+//! the cluster cannot store yet.
+//!
+//! The patterns have no `..`, so a new field does not compile until it is listed here.
+
+use super::NestedFields;
+use super::contents::Contents::{self, Fields, Value};
+use super::contents::{field, optional_field};
+use crate::{Feature, Rollout, State};
+use hafen_model::{Cluster, Spec};
+
+pub(super) struct Row<'a> {
+    pub name: &'static str,
+    /// What a program needs to read the section.
+    pub feature: Feature,
+    pub export: Export,
+    pub contents: Contents<'a>,
+    /// What the refusal of a commit calls the contents.
+    pub setting: Option<&'static str>,
+}
+
+/// How `hafen status --export` shows a section.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Export {
+    /// No plan depends on it.
+    Omitted,
+    AsSection,
+    /// `ExportedTarget` has fields for it.
+    AsFields,
+}
+
+fn row<'a>(name: &'static str, feature: Feature, export: Export, contents: Contents<'a>) -> Row<'a> {
+    Row { name, feature, export, contents, setting: None }
+}
+
+pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut NestedFields) -> Vec<Row<'a>> {
+    // With the later features, these two sections have fields that an older program would drop.
+    let files_feature = if state.has(Feature::ReplicaTracking) { Feature::ReplicaTracking } else { Feature::FileSets };
+    let guests_feature = if state.has(Feature::ExtendedGuests) { Feature::ExtendedGuests } else { Feature::Guests };
+    let State {
+        rollout,
+        disk_rollbacks,
+        reprobe_since,
+        distrusted_devices,
+        previously_distrusted,
+        cluster_attributes,
+        node_numbers,
+        file_reports,
+        primaries,
+        sessions,
+        disks,
+        started_guests,
+        guest_records,
+        fenced_for_stop,
+        last_disk_win,
+        awaited_monitors,
+        updates,
+        notifications,
+        token_details,
+        keys,
+        switchovers,
+        replacements,
+        fencing_latencies,
+        // Formats 1 and 2 store these by position. No field may be added to them.
+        feature_level: _,
+        generation: _,
+        index: _,
+        now_ms: _,
+        last_epoch: _,
+        target: _,
+        last_good: _,
+        unused_held: _,
+        uploads: _,
+        specs: _,
+        current_definitions: _,
+        definitions: _,
+        admitted: _,
+        tokens: _,
+        nodes: _,
+        assignment: _,
+        claims: _,
+        history: _,
+        probes: _,
+        attempts: _,
+        last_attempt: _,
+        verified_fencing_levels: _,
+        overrides: _,
+        last_override: _,
+        leader: _,
+        alarms: _,
+        notices: _,
+        reloads: _,
+        halted: _,
+        tickets: _,
+        durations: _,
+        outbox: _,
+        // These are not stored.
+        without_quorum: _,
+        origin: _,
+    } = state;
+    let Rollout { excused_until_effective, deadline_pending, found_running, trial: _, rolled_back: _, git_tip: _ } =
+        rollout;
+    let NestedFields { alarm_causes, alarm_acknowledgements, spec_sections } = nested_fields;
+
+    let evidence = vec![
+        field("condemned", disk_rollbacks),
+        field("distrusted", distrusted_devices),
+        optional_field("asked_anew", reprobe_since),
+        optional_field("once_distrusted", previously_distrusted),
+    ];
+    let agents = vec![field("attributes", cluster_attributes), field("node_numbers", node_numbers)];
+    let alarms = vec![field("causes", alarm_causes), field("acknowledged", alarm_acknowledgements)];
+    let files = vec![field("fits", file_reports), field("primaries", primaries)];
+    let guests = vec![field("disks", disks), field("started", started_guests)];
+    let rollout = vec![
+        field("untried", excused_until_effective),
+        field("deadline_pending", deadline_pending),
+        field("taken_over", found_running),
+    ];
+    let maintenance = vec![field("awaited_monitors", awaited_monitors)];
+    let fencing = vec![field("fenced_for_stop", fenced_for_stop)];
+    vec![
+        row("specs", Feature::Sections, Export::Omitted, Fields(vec![field("sections", spec_sections)])),
+        row("evidence", Feature::DistrustedDevices, Export::AsSection, Fields(evidence)),
+        row("agents", Feature::AgentAttributes, Export::Omitted, Fields(agents)),
+        row("alarms", Feature::AlarmCauses, Export::Omitted, Fields(alarms)),
+        row("files", files_feature, Export::AsFields, Fields(files)),
+        row("sessions", Feature::Sessions, Export::Omitted, Value(sessions)),
+        row("guests", guests_feature, Export::AsFields, Fields(guests)),
+        row("rollout", Feature::RollbackChecks, Export::Omitted, Fields(rollout)),
+        row("maintenance", Feature::MonitorsAfterMaintenance, Export::AsSection, Fields(maintenance)),
+        row("fencing", Feature::FailedStopFencingLimits, Export::AsSection, Fields(fencing)),
+        row("pair", Feature::Pairs, Export::Omitted, Fields(vec![field("last_disk_win", last_disk_win)])),
+        row("updates", Feature::RollingUpdates, Export::AsFields, Value(updates)),
+        row("tokens", Feature::NamedTokens, Export::Omitted, Value(token_details)),
+        row("guest_records", Feature::ExtendedGuests, Export::AsSection, Value(guest_records)),
+        row("keys", Feature::KeyPinning, Export::Omitted, Value(keys)),
+        row("notifications", Feature::Notifications, Export::Omitted, Value(notifications)),
+        row("switchovers", Feature::Switchovers, Export::AsSection, Value(switchovers)),
+        row("fencing_latencies", Feature::MeasuredTurns, Export::Omitted, Value(fencing_latencies)),
+        row("replacements", Feature::Replacements, Export::AsSection, Value(replacements)),
+    ]
+}
+
+pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
+    let Spec {
+        cluster,
+        depths,
+        files,
+        guests,
+        updates,
+        balancing,
+        // Formats 1 and 2 store these by position. No field may be added to them.
+        nodes: _,
+        devices: _,
+        resources: _,
+        groups: _,
+        clones: _,
+        bundles: _,
+        orders: _,
+        colocations: _,
+        locations: _,
+        tickets: _,
+        origins: _,
+        agents: _,
+    } = spec;
+    let Cluster {
+        scoring,
+        pair,
+        notify,
+        tls,
+        // Format 1 stores these by position.
+        name: _,
+        detection: _,
+        fencing: _,
+        quorum_loss: _,
+        join_grace: _,
+        max_removals: _,
+        symmetric: _,
+        source: _,
+        placement: _,
+        watchdog: _,
+        survive: _,
+        signatures: _,
+        confirmation: _,
+        change_windows: _,
+        drift_policy: _,
+    } = cluster;
+
+    let balancing_setting = if balancing.balancers.is_empty() { "`gate`" } else { "a Balancer" };
+    let guests_setting = guests.feature_of_level_4();
+    let guests_feature = if guests_setting.is_some() { Feature::ExtendedGuests } else { Feature::Guests };
+    let files_setting = files.feature_of_level_4();
+    let files_feature = if files_setting.is_some() { Feature::ExtendedFileSets } else { Feature::FileSets };
+    vec![
+        row("cluster", Feature::Sections, Export::AsSection, Fields(vec![field("scoring", scoring)])),
+        row("monitors", Feature::Sections, Export::AsFields, Fields(vec![field("depths", depths)])),
+        Row {
+            setting: Some(balancing_setting),
+            ..row("balancing", Feature::Balancers, Export::AsFields, Value(balancing))
+        },
+        Row { setting: Some("`update`"), ..row("updates", Feature::RollingUpdates, Export::AsFields, Value(updates)) },
+        Row {
+            setting: Some("`notify` or `deadMansSwitch`"),
+            ..row("notify", Feature::Notifications, Export::Omitted, Value(notify))
+        },
+        Row {
+            setting: Some("`tls` in the Cluster"),
+            ..row("tls", Feature::CustomCertificates, Export::Omitted, Value(tls))
+        },
+        Row { setting: guests_setting, ..row("guests", guests_feature, Export::AsFields, Value(guests)) },
+        Row { setting: files_setting, ..row("files", files_feature, Export::AsFields, Value(files)) },
+        Row { setting: Some("`pair`"), ..row("pair", Feature::Pairs, Export::AsFields, Value(pair)) },
+    ]
+}
