@@ -22,6 +22,8 @@ pub mod build;
 mod check;
 pub mod command;
 mod commits;
+#[cfg(test)]
+mod export_tests;
 mod faults;
 mod files;
 mod guests;

@@ -73,12 +73,6 @@ impl State {
         }
     }
 
-    /// Whether this state comes from a running cluster, and not from a JSON document for offline planning. A state from
-    /// a document has no leader, or a leader with the term 0.
-    pub fn is_from_live_cluster(&self) -> bool {
-        self.leader.as_ref().is_some_and(|leader| leader.term > 0)
-    }
-
     /// Whether the node is a Pacemaker-style remote node, which is not a member of the cluster. The target's `Node`
     /// manifest decides, or else the last stored one.
     pub fn is_remote(&self, node: &NodeId) -> bool {
@@ -162,7 +156,10 @@ impl State {
 
     /// The nodes that have joined the cluster and whose `Node` manifest gives them a vote.
     pub fn voters(&self) -> Vec<&NodeId> {
-        let Some(spec) = self.spec() else { return Vec::new() };
+        self.spec().map(|spec| self.voters_of(spec)).unwrap_or_default()
+    }
+
+    pub(crate) fn voters_of<'a>(&self, spec: &'a Spec) -> Vec<&'a NodeId> {
         let voters = spec.nodes.iter().filter(|(name, node)| node.role.votes() && self.nodes.contains_key(*name));
         voters.map(|(name, _)| name).collect()
     }

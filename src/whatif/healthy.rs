@@ -9,7 +9,7 @@ use crate::agents::{EMPTY_REPLICA_PROMOTION_SCORE, SimulatedAttributes, score_ru
 use crate::connectivity::cluster_nodes;
 use hafen_model::{BootId, Incarnation, LogIndex, NodeId, Spec};
 use hafen_plan::DryRun;
-use hafen_state::{Membership, NodeState, State, StoredNodeManifest};
+use hafen_state::{Membership, NodeState, State, StateOrigin, StoredNodeManifest};
 use std::sync::Arc;
 
 /// The maximum number of rounds in which simulated agents update their node attributes. It ends an endless loop, in
@@ -18,7 +18,12 @@ const MAX_ATTRIBUTE_UPDATE_ROUNDS: usize = 10;
 
 /// The state of a healthy cluster, with everything placed and started.
 pub fn healthy_state(spec: &Spec) -> State {
-    let mut state = State { index: LogIndex(1), feature_level: hafen_state::FEATURE_LEVEL, ..State::default() };
+    let mut state = State {
+        index: LogIndex(1),
+        feature_level: hafen_state::FEATURE_LEVEL,
+        origin: StateOrigin::Hypothetical,
+        ..State::default()
+    };
     let scores = promotion_scores(spec);
     for (name, node) in cluster_nodes(spec) {
         let document = StoredNodeManifest { node: node.clone(), devices: spec.devices.clone() };

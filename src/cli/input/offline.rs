@@ -13,9 +13,9 @@ use hafen_api::report::planned;
 use hafen_api::types::{DiffView, PlanView};
 use hafen_manifest::{self as manifest, Purpose, SourceFile};
 use hafen_model::scenario::Scenario;
-use hafen_model::{AgentCatalogue, Severity, Spec, text};
+use hafen_model::{AgentCatalogue, ManifestListing, Severity, Spec, text};
 use hafen_plan as plan;
-use hafen_state::{State, StateDocument};
+use hafen_state::{State, StateDocument, StateOrigin};
 use std::path::{Path, PathBuf};
 
 /// The options that read a cluster from a file instead of asking the running daemon.
@@ -137,6 +137,8 @@ fn read_cluster_from_state_file(
         }
         let from = Some(target.revision.to_string());
         diff = Some(DiffView { from, ..differences(&target.documents, &manifest::listing(&files)) });
+    } else if document.origin == Some(StateOrigin::Cluster) {
+        diff = Some(differences(&ManifestListing::default(), &manifest::listing(&files)));
     }
     let mut state = document.to_state(&spec);
     if let Some(now) = now {

@@ -31,8 +31,8 @@ use hafen_model::{
     ResourceId, Spec,
 };
 use hafen_state::{
-    ClaimKey, FEATURE_LEVEL, Membership, NodeState, Override, OverrideKind, OverrideScope, State, StoredNodeManifest,
-    Suspicion,
+    ClaimKey, FEATURE_LEVEL, Membership, NodeState, Override, OverrideKind, OverrideScope, State, StateOrigin,
+    StoredNodeManifest, Suspicion,
 };
 use history::{OperationHistoryContext, OperationHistorySummary};
 use nodes::{CibNodeStatus, ImportedNode};
@@ -85,6 +85,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             feature_level: FEATURE_LEVEL,
             index: PLACEHOLDER_LOG_INDEX,
             now_ms: seconds_to_ms(context.now_secs.unwrap_or(0)),
+            origin: StateOrigin::Cib,
             ..State::default()
         };
         state.store_spec_definitions(spec);

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 impl StepGraphBuilder<'_, '_> {
     pub(super) fn delay_unapproved_switchovers(&mut self, orderings: &[OrderEdge]) {
         let ctx = self.ctx;
-        if !ctx.state.is_from_live_cluster() || planted(Planted::SwitchoverTrustsOldCheck) {
+        if planted(Planted::SwitchoverTrustsOldCheck) {
             return;
         }
         for name in ctx.state.primaries.keys() {

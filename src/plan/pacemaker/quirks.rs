@@ -1,14 +1,15 @@
 //! Lists where the planner can behave like Pacemaker instead of following its own rules.
 //!
-//! Two things switch such behaviour on. `scoring: Pacemaker` in the Cluster document makes an imported cluster choose
+//! Three things switch such behaviour on. `scoring: Pacemaker` in the Cluster document makes an imported cluster choose
 //! the nodes that Pacemaker chose. A preview ([`transition`](crate::transition())) also plans the actions that
-//! Pacemaker would report; a running cluster never plans like that.
+//! Pacemaker would report; a running cluster never plans like that. A state from a CIB has what only Pacemaker can run.
 //!
-//! The rest of the planner does not read these two settings. It asks [`Quirks::has`], and calls the other modules of
+//! The rest of the planner does not read these settings. It asks [`Quirks::has`], and calls the other modules of
 //! [`pacemaker`](super) for computations that only Pacemaker has. `make conformance-random` compares the results with
 //! Pacemaker's.
 
 use hafen_model::{Scoring, Spec};
+use hafen_state::{State, StateOrigin};
 
 /// One respect in which Pacemaker differs from hafen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +53,13 @@ pub enum Quirk {
     /// A start does not wait for an unrelated resource to give up capacity, an address or a device.
     StartsWaitOnlyForConstraints,
 
+    /// Remote nodes, bundles and the other things that hafen cannot run are probed and used.
+    RunsUnsupportedResources,
+    /// A member of a cloned group that is banned from every node stops the members before it too.
+    BannedMemberStopsClonedGroup,
+    /// A node is fenced for a failed operation even if that costs the quorum.
+    FailureFencingIgnoresQuorum,
+
     /// A resource that is migrating sticks to neither node. Applies only in a preview with `scoring: Pacemaker`.
     NotStickyWhileMigrating,
 }
@@ -61,17 +69,22 @@ pub enum Quirk {
 pub struct Quirks {
     uses_pacemaker_scoring: bool,
     is_transition_preview: bool,
+    is_from_cib: bool,
 }
 
 impl Quirks {
     /// The quirks with which a cluster runs this spec.
-    pub fn for_cluster(spec: &Spec) -> Self {
-        Self { uses_pacemaker_scoring: spec.cluster.scoring == Scoring::Pacemaker, is_transition_preview: false }
+    pub fn for_cluster(spec: &Spec, state: &State) -> Self {
+        Self {
+            uses_pacemaker_scoring: spec.cluster.scoring == Scoring::Pacemaker,
+            is_transition_preview: false,
+            is_from_cib: state.origin == StateOrigin::Cib,
+        }
     }
 
     /// The quirks for a preview of what Pacemaker would do.
-    pub fn for_transition_preview(spec: &Spec) -> Self {
-        Self { is_transition_preview: true, ..Self::for_cluster(spec) }
+    pub fn for_transition_preview(spec: &Spec, state: &State) -> Self {
+        Self { is_transition_preview: true, ..Self::for_cluster(spec, state) }
     }
 
     #[inline(always)]
@@ -93,6 +106,9 @@ impl Quirks {
             | Quirk::FencesInMaintenance
             | Quirk::StartsWaitOnlyForConstraints
             | Quirk::NoOrderFromPromotedColocation => self.is_transition_preview,
+            Quirk::RunsUnsupportedResources
+            | Quirk::BannedMemberStopsClonedGroup
+            | Quirk::FailureFencingIgnoresQuorum => self.is_from_cib,
             Quirk::NotStickyWhileMigrating => self.is_transition_preview && self.uses_pacemaker_scoring,
         }
     }

@@ -27,6 +27,7 @@
 //!   failed while its host lived. A guest is lost with its host.
 
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::nodes::{FenceMethod, FenceObstacle, NodeAvailability, UnavailableReason};
 use crate::place::placer::Placer;
@@ -69,7 +70,7 @@ pub fn classify_remote_nodes(ctx: &mut PlanContext<'_>) {
     if remote_nodes.is_empty() {
         return;
     }
-    if ctx.state.is_from_live_cluster() {
+    if !ctx.quirks.has(Quirk::RunsUnsupportedResources) {
         // In a running cluster hafen cannot start anything on remote nodes.
         for node in remote_nodes {
             ctx.nodes[node].unavailability.get_or_insert(UnavailableReason::RemoteNodeDisconnected);

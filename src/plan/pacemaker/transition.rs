@@ -127,7 +127,7 @@ pub enum TransitionOp {
 /// Plans once and follows that plan to its end.
 pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
     let mut ctx = PlanContext::new(spec, state);
-    ctx.quirks = Quirks::for_transition_preview(spec);
+    ctx.quirks = Quirks::for_transition_preview(spec, state);
     let assignment = assign_with_context(&ctx);
     // Commit into a state that holds only the assignment. Nothing else changes, and cloning the whole state would be
     // expensive.

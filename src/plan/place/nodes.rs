@@ -9,14 +9,16 @@
 //! Deliberately absent: the decision to fence a node. It needs the placement (see `fencing`).
 
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
-use crate::pacemaker::quirks::Quirk;
+use crate::pacemaker::quirks::{Quirk, Quirks};
 use crate::pacemaker::remote::RemoteNodeAccess;
 use crate::place::context::PlanContext;
 use crate::place::reasons::override_reason;
 use crate::place::score::has_other_eligible_node;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{FenceWhen, NodeDefinition, NodeId, NodeRole, QuorumLoss, Reason, ResourceId, Spec};
-use hafen_state::{ClaimFailure, Membership, NodeState, Override, OverrideKind, OverrideScope, State, is_watchdog};
+use hafen_state::{
+    ClaimFailure, Membership, NodeState, Override, OverrideKind, OverrideScope, State, StateOrigin, is_watchdog,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What the planner knows about one node.
@@ -262,7 +264,7 @@ fn current_fence_method(
     let awaits_lease = fence_method == FenceMethod::Timeout
         && spec.cluster.fencing.enabled
         && availability == NodeAvailability::Suspect
-        && state.is_from_live_cluster();
+        && state.origin == StateOrigin::Cluster;
     // If the expiry of the watchdog lease cannot prove the node off, report that instead of waiting forever.
     if awaits_lease && let Err(error) = state.watchdog_lease_expiry_wait(id) {
         return FenceMethod::Impossible(FenceObstacle::WatchdogLeaseUnusable(error.to_string()));
@@ -333,7 +335,7 @@ pub fn mark_nodes_to_fence(ctx: &mut PlanContext<'_>) {
         let mut reason = None;
         if has_other_online || fences_always {
             reason = fence_requests.remove(node_info.id);
-            if reason.is_none() && is_online && ctx.state.may_fence_for_failure(node_info.id) {
+            if reason.is_none() && is_online && may_fence_for_failure(ctx.spec, ctx.state, ctx.quirks, node_info.id) {
                 reason = fence_failures.remove(&node);
             }
         }
@@ -347,6 +349,12 @@ pub fn mark_nodes_to_fence(ctx: &mut PlanContext<'_>) {
     }
 }
 
+/// The voters are those of the target. A state that has none takes them from the planned spec.
+fn may_fence_for_failure(planned_spec: &Spec, state: &State, quirks: Quirks, node: &NodeId) -> bool {
+    let spec = state.spec().map_or(planned_spec, AsRef::as_ref);
+    quirks.has(Quirk::FailureFencingIgnoresQuorum) || state.keeps_quorum_if_fenced(spec, node)
+}
+
 impl PlanContext<'_> {
     /// Whether a node may be fenced for the sake of this resource. One in maintenance would not be recovered.
     pub fn justifies_fencing(&self, resource: ResourceIdx) -> bool {
@@ -358,7 +366,7 @@ impl PlanContext<'_> {
     /// The reason to show for a failed claim that only an operator can resolve.
     pub fn blocked_reason(&self, failure: &ClaimFailure, node: NodeIdx) -> Reason {
         let node_id = self.nodes[node].id;
-        if failure.fence && !self.state.may_fence_for_failure(node_id) {
+        if failure.fence && !may_fence_for_failure(self.spec, self.state, self.quirks, node_id) {
             let failure_text = failure.text.trim_end_matches([':', ' ']);
             return Reason::FailedBlocked {
                 what: format!("{failure_text}; {node_id} is not fenced, because the cluster would lose quorum"),

@@ -172,7 +172,7 @@ fn eligible_nodes(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Vec<NodeIdx> 
     let mut scores = ctx.zero_scores();
     visit_location_scores(ctx, resource, &mut |node, delta, _| scores[node] += delta);
     // A running cluster starts nothing on remote nodes.
-    let allows_remote = !ctx.resources[resource].needs_cluster_node && !ctx.state.is_from_live_cluster();
+    let allows_remote = !ctx.resources[resource].needs_cluster_node && ctx.quirks.has(Quirk::RunsUnsupportedResources);
     let mut nodes = Vec::new();
     for (node, node_info) in ctx.nodes.iter_enumerated() {
         let runs_resources = ctx.spec.nodes.get(node_info.id).is_some_and(|document| document.role.runs_resources());

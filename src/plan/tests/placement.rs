@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::explain::dry_run::DryRun;
+use hafen_state::StateOrigin;
 
 #[test]
 fn locations_prefer_avoid_and_forbid() {
@@ -139,12 +140,13 @@ fn a_live_cluster_places_nothing_on_a_remote_node() {
     );
     cluster.spec.nodes.get_mut("far").unwrap().connection = Some("link".into());
     cluster.sync_node_manifest("far");
+    cluster.state.origin = StateOrigin::Cib;
     assert_eq!(cluster.placement_text(), "a@far link@n1");
     // A running cluster cannot start anything on a remote node.
-    mark_as_live_cluster(&mut cluster);
+    cluster.state.origin = StateOrigin::Cluster;
     assert_eq!(cluster.placement_text(), "link@n1");
     // A remote node without an entry in the state was never admitted, so nothing is placed there either.
-    cluster.state.leader = None;
+    cluster.state.origin = StateOrigin::Cib;
     cluster.state.nodes.remove("far");
     assert_eq!(cluster.placement_text(), "link@n1");
 }
@@ -156,8 +158,9 @@ fn a_live_cluster_keeps_group_members_before_an_unplaced_one() {
     cluster.add_clone("grps", "grp");
     cluster.add_running(&["a:0@n1", "a:1@n2"]).add_location("b", "n1", Strength::Forbidden, 0);
     cluster.add_location("b", "n2", Strength::Forbidden, 0);
+    cluster.state.origin = StateOrigin::Cib;
     assert_eq!(cluster.placement_text(), "");
-    mark_as_live_cluster(&mut cluster);
+    cluster.state.origin = StateOrigin::Cluster;
     assert_eq!(cluster.placement_text(), "a:0@n1 a:1@n2");
 }
 
@@ -168,8 +171,9 @@ fn a_remote_node_is_not_eligible_in_a_live_cluster() {
     cluster.spec.nodes.get_mut("far").unwrap().connection = Some("link".into());
     cluster.sync_node_manifest("far");
     cluster.add_location("a", "n2", Strength::Forbidden, 0);
+    cluster.state.origin = StateOrigin::Cib;
     assert!(crate::can_fail_over(&cluster.spec, &cluster.state, &"a".into()));
-    mark_as_live_cluster(&mut cluster);
+    cluster.state.origin = StateOrigin::Cluster;
     assert!(!crate::can_fail_over(&cluster.spec, &cluster.state, &"a".into()));
 }
 
@@ -178,7 +182,6 @@ fn a_live_cluster_neither_probes_nor_starts_unsupported_resources() {
     let mut cluster = two_nodes();
     cluster.add_resources(&["vm", "app"]).remove_probe("app", "n1").remove_probe("vm", "n1");
     cluster.resource_mut("app").inside = Some("vm".into());
-    mark_as_live_cluster(&mut cluster);
     cluster.commit();
     let graph = cluster.graph();
     let is_probed = |name: &str| {
@@ -330,13 +333,8 @@ fn a_group_starts_whole_or_not_at_all() {
     assert_eq!(cluster.placement_text(), "fs@n1 ip@n1");
     let mut cluster = cluster_with_banned_member();
     cluster.add_clone("gs", "g");
+    cluster.state.origin = StateOrigin::Cib;
     assert_eq!(cluster.placement_text(), "");
-}
-
-/// Makes n1 the leader. The planner treats a state with a leader as that of a running cluster.
-fn mark_as_live_cluster(cluster: &mut TestCluster) {
-    let incarnation = crate::testing::incarnation("n1");
-    cluster.state.leader = Some(hafen_state::Leader { node: "n1".into(), incarnation, term: 1, may_set_clock: false });
 }
 
 #[test]

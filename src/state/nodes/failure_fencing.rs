@@ -8,7 +8,7 @@
 
 use crate::{ClaimFailure, ClaimKey, Feature, State};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, NodeId};
+use hafen_model::{ActionKind, NodeId, Spec};
 
 impl State {
     /// Blocks a claim whose failed stop would fence a second node for the same resource.
@@ -51,22 +51,21 @@ impl State {
         }
     }
 
+    pub fn may_fence_for_failure(&self, node: &NodeId) -> bool {
+        self.spec().is_none_or(|spec| self.keeps_quorum_if_fenced(spec, node))
+    }
+
     /// Whether the cluster keeps its quorum if this node is fenced for a failed operation. If several nodes have such
     /// failures, they are fenced in the order of their names, as long as a quorum is left.
-    pub fn may_fence_for_failure(&self, node: &NodeId) -> bool {
-        // Skip the quorum check for a state that was read from a JSON document for offline planning. Such a plan should
-        // match Pacemaker's, which fences the node even if the quorum is lost.
-        if !self.has(Feature::FailedStopFencingLimits)
-            || !self.is_from_live_cluster()
-            || planted(Planted::FailedStopLosesQuorum)
-        {
+    pub fn keeps_quorum_if_fenced(&self, spec: &Spec, node: &NodeId) -> bool {
+        if !self.has(Feature::FailedStopFencingLimits) || planted(Planted::FailedStopLosesQuorum) {
             return true;
         }
-        if let Some(peer) = self.pair_peer(node) {
+        if let Some(peer) = spec.pair_peer(node) {
             let is_peer_fenced_first = peer < node && self.failure_requiring_fence(peer).is_some();
-            return self.can_peer_take_vote(node) && !is_peer_fenced_first;
+            return self.can_take_vote(peer) && !is_peer_fenced_first;
         }
-        let voters = self.voters();
+        let voters = self.voters_of(spec);
         if !voters.contains(&node) {
             return true;
         }

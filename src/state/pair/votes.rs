@@ -59,7 +59,10 @@ impl State {
 
     /// Whether the peer of this node can be the only voter, so that this node may be switched off.
     pub fn can_peer_take_vote(&self, node: &NodeId) -> bool {
-        let Some(peer) = self.pair_peer(node) else { return false };
+        self.pair_peer(node).is_some_and(|peer| self.can_take_vote(peer))
+    }
+
+    pub(crate) fn can_take_vote(&self, peer: &NodeId) -> bool {
         self.is_online(peer) && !self.has_node_maintenance_override(peer) && self.forced_fence_reason(peer).is_none()
     }
 

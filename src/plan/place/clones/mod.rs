@@ -40,15 +40,14 @@ impl Placer<'_, '_> {
     /// The node scores of a clone: the sum of its members' scores. A node that is banned for one member is banned for
     /// the whole clone.
     ///
-    /// In a running cluster, a group member that is banned from every node is left out of the sum, so that the members
-    /// before it keep running. Offline plans follow Pacemaker, which stops those members too.
+    /// A group member that is banned from every node is left out of the sum, so that the members before it keep running.
     pub fn clone_base_scores(&self, clone: CloneIdx) -> NodeScores {
         let members = &self.ctx.clones[clone].members;
         let Some((first_member, later_members)) = members.split_first() else {
             return NodeScores::filled(Score::NEVER, self.ctx.nodes.len());
         };
         let mut scores = self.base_scores[*first_member].scores.clone();
-        let keeps_earlier_members = self.ctx.state.is_from_live_cluster();
+        let keeps_earlier_members = !self.ctx.quirks.has(Quirk::BannedMemberStopsClonedGroup);
         for &member in later_members {
             let next_scores = add_scores(&scores, &self.base_scores[member].scores);
             if !keeps_earlier_members || self.has_allowed_node(&next_scores) {

@@ -1,7 +1,7 @@
 //! Builds a [`PlanContext`] from a spec and a state, in time linear in their size.
 
 use crate::index::{CloneIdx, Idx, IndexVec, NodeIdx, PlacementUnitIdx, ResourceIdx};
-use crate::pacemaker::quirks::Quirks;
+use crate::pacemaker::quirks::{Quirk, Quirks};
 use crate::pacemaker::remote::classify_remote_nodes;
 use crate::pacemaker::tickets::apply_tickets;
 use crate::place::context::{CloneInfo, LiveClaim, PlacementUnit, PlanContext, ResourceInfo};
@@ -37,7 +37,7 @@ impl<'a> PlanContext<'a> {
             units: IndexVec::default(),
             placement_unit_of: IndexVec::filled(PlacementUnitIdx::new(0), spec.resources.len()),
             orphan_claims: Vec::new(),
-            quirks: Quirks::for_cluster(spec),
+            quirks: Quirks::for_cluster(spec, state),
             ticket_fence_reasons: BTreeMap::new(),
             uses_capacity: spec.resources.values().any(|resource| !resource.utilization.is_empty()),
         };
@@ -206,7 +206,7 @@ impl<'a> PlanContext<'a> {
                 has_reported[live_claim.node] = true;
             }
             // A running cluster does not probe resources that hafen cannot start, so nothing may wait for these probes.
-            if !resource_info.is_runnable && self.state.is_from_live_cluster() {
+            if !resource_info.is_runnable && !self.quirks.has(Quirk::RunsUnsupportedResources) {
                 continue;
             }
             resource_info.unprobed_nodes =

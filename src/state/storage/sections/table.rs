@@ -133,7 +133,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         row("pair", Feature::Pairs, Export::Omitted, Fields(vec![field("last_disk_win", last_disk_win)])),
         row("updates", Feature::RollingUpdates, Export::AsFields, Value(updates)),
         row("tokens", Feature::NamedTokens, Export::Omitted, Value(token_details)),
-        row("guest_records", Feature::ExtendedGuests, Export::AsSection, Value(guest_records)),
+        row("guest_records", Feature::ExtendedGuests, Export::Omitted, Value(guest_records)),
         row("keys", Feature::KeyPinning, Export::Omitted, Value(keys)),
         row("notifications", Feature::Notifications, Export::Omitted, Value(notifications)),
         row("switchovers", Feature::Switchovers, Export::AsSection, Value(switchovers)),

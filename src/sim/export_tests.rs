@@ -1,0 +1,35 @@
+//! Checks that a state and its export give the same plan, for the states that simulated clusters pass through.
+
+use crate::schedule::Schedule;
+use crate::world::Sim;
+use hafen_model::{ManifestListing, Spec};
+use hafen_state::{State, StateDocument};
+
+const SEED_COUNT: u64 = 60;
+/// Neighbouring states differ little, and an export takes longer than a step of the simulation.
+const STATES_PER_SEED: usize = 12;
+
+#[test]
+fn a_state_and_its_export_give_the_same_plan() {
+    let mut step_count = 0;
+    let mut exports_with_sections = 0;
+    for seed in 1..=SEED_COUNT {
+        let schedule = Schedule::from_seed(seed);
+        let mut sim = Sim::new(&schedule);
+        sim.schedule_faults(&schedule);
+        sim.run().unwrap();
+        for state in sim.states.iter().step_by(sim.states.len().div_ceil(STATES_PER_SEED)) {
+            let Some(spec) = state.spec() else { continue };
+            let json = StateDocument::export(state, &ManifestListing::default()).unwrap().to_json();
+            let exported_state = StateDocument::parse(&json).unwrap().to_state(spec);
+            assert_eq!(plan(spec, &exported_state), plan(spec, state), "seed {seed}, entry {:?}", state.index);
+            step_count += hafen_plan::order(spec, state).steps().count();
+            exports_with_sections += usize::from(json.contains("\"sections\""));
+        }
+    }
+    assert!(step_count > 1_000 && exports_with_sections > 0, "{step_count} steps, {exports_with_sections} exports");
+}
+
+fn plan(spec: &Spec, state: &State) -> String {
+    format!("{:?}\n{:?}", hafen_plan::assign(spec, state), hafen_plan::order(spec, state))
+}
