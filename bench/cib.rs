@@ -3,10 +3,10 @@
 //! Input: a [`Cluster`]. Output: a CIB. It supports only what [`cluster`](super::cluster) builds: primitives without
 //! parameters, groups, clones, orders, colocations, locations, running claims and probes.
 
-use super::cluster::Cluster;
 use super::history::{self, Operation};
 use hafen::model::*;
 use hafen::state::Membership;
+use hafen::state::testing::TestCluster;
 use std::fmt::Write;
 
 /// Writes a line. The result is ignored, because writing to memory cannot fail.
@@ -14,7 +14,7 @@ macro_rules! put {
     ($out:expr, $($text:tt)*) => { _ = writeln!($out, $($text)*) };
 }
 
-pub fn cib(cluster: &Cluster) -> String {
+pub fn cib(cluster: &TestCluster) -> String {
     let mut out = String::new();
     put!(
         out,
@@ -28,7 +28,7 @@ pub fn cib(cluster: &Cluster) -> String {
     out
 }
 
-fn configuration(out: &mut String, cluster: &Cluster) {
+fn configuration(out: &mut String, cluster: &TestCluster) {
     let spec = &cluster.spec;
     put!(out, "<configuration><crm_config><cluster_property_set id=\"cib\">");
     put!(out, "<nvpair id=\"cib-1\" name=\"no-quorum-policy\" value=\"stop\"/>");
@@ -146,8 +146,8 @@ fn word(score: Score) -> String {
     }
 }
 
-fn status(out: &mut String, cluster: &Cluster) {
-    let Cluster { spec, state } = cluster;
+fn status(out: &mut String, cluster: &TestCluster) {
+    let TestCluster { spec, state } = cluster;
     put!(out, "<status>");
     for (number, (name, node)) in state.nodes.iter().enumerate() {
         let id = number + 1;

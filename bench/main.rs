@@ -20,8 +20,9 @@ mod history;
 mod measure;
 mod push;
 
-use cluster::{Cluster, cluster};
+use cluster::cluster;
 use hafen::plan::{assign, order};
+use hafen::state::testing::TestCluster;
 use hafen::whatif;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -97,7 +98,7 @@ fn table() {
 
 /// One row of the first table.
 fn one(nodes: usize, resources: usize) -> String {
-    let Cluster { spec, state } = cluster(nodes, resources);
+    let TestCluster { spec, state } = cluster(nodes, resources);
     let begun = Instant::now();
     let (mut assigning, mut ordering) = (Vec::new(), Vec::new());
     let mut steps = 0;
@@ -128,7 +129,7 @@ fn one(nodes: usize, resources: usize) -> String {
 
 /// Plans for every possible loss of `losses` nodes, on all cores.
 fn survive(nodes: usize, resources: usize, losses: usize) -> String {
-    let Cluster { spec, .. } = cluster(nodes, resources);
+    let TestCluster { spec, .. } = cluster(nodes, resources);
     let begun = Instant::now();
     let state = whatif::healthy_state(&spec);
     let placed = begun.elapsed();
@@ -164,7 +165,7 @@ fn survive(nodes: usize, resources: usize, losses: usize) -> String {
 }
 
 fn repeat(nodes: usize, resources: usize, seconds: usize) {
-    let Cluster { spec, state } = cluster(nodes, resources);
+    let TestCluster { spec, state } = cluster(nodes, resources);
     let mut committed = state.clone();
     assign(&spec, &state).commit(&mut committed);
     let begun = Instant::now();

@@ -3,7 +3,7 @@
 use super::explain::dry_run::DryRun;
 use super::{Graph, ProposedAssignment, Step, StepKind, assign, order};
 use hafen_model::Role;
-pub use hafen_state::testing::{TestCluster, claim_key, incarnation, instance_id};
+pub use hafen_state::testing::{TestCluster, claim_key, instance_id};
 
 /// Adds methods to [`TestCluster`] that run the planner on it.
 pub trait TestClusterPlanning {

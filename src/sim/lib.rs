@@ -18,7 +18,6 @@
 //!
 //! Deliberately absent: Raft's own messages (`log` simulates their result), real processes (`e2e/`), git.
 
-pub mod build;
 mod check;
 pub mod command;
 mod commits;

@@ -1,22 +1,21 @@
 //! Properties of three nodes that random schedules seldom reach, because they need a certain sequence of events.
 
-use crate::build::SimSpecBuilder;
 use crate::faults::{FOREVER_MS, Fault};
 use crate::testing::{for_each_seed, run_for, run_in_small_steps, run_until_condition, settled_sim};
 use crate::world::Sim;
 use crate::world::agents::SimulatedBehavior;
-use hafen_model::{ActionKind, AgentRef, FenceWhen, QuorumLoss, Strength, found_by};
+use hafen_model::{ActionKind, AgentRef, FenceWhen, QuorumLoss, Spec, Strength, found_by};
 use hafen_state::{OverrideKind, OverrideScope};
 use std::time::Duration;
 
 /// Three nodes, and resources that each prefer one of them.
-fn cluster_with(resources: &[(&str, &str)]) -> SimSpecBuilder {
-    let mut builder = SimSpecBuilder::new(&["n1", "n2", "n3"]);
+fn cluster_with(resources: &[(&str, &str)]) -> Spec {
+    let mut spec = Spec::with_voters(&["n1", "n2", "n3"]);
     for (name, node) in resources {
-        builder.add_resource(name);
-        builder.add_location(name, node, Strength::Preferred, 1_000);
+        spec.add_resource(name);
+        spec.add_location(name, node, Strength::Preferred, 1_000);
     }
-    builder
+    spec
 }
 
 fn hosts_of(sim: &Sim, name: &str) -> Vec<usize> {
@@ -29,11 +28,11 @@ fn slow_down_stop(sim: &mut Sim, name: &str, host: usize) {
 
 #[test]
 fn a_daemon_that_restarts_without_a_quorum_applies_quorum_loss_and_monitors_the_rest() {
-    let mut builder = cluster_with(&[("db", "n1"), ("cache", "n1")]);
-    let cache = builder.spec.resources.get_mut("cache").unwrap();
+    let mut spec = cluster_with(&[("db", "n1"), ("cache", "n1")]);
+    let cache = spec.resources.get_mut("cache").unwrap();
     cache.quorum_loss = QuorumLoss::Freeze;
     cache.operations.get_mut(&hafen_model::OpName::Monitor).unwrap().interval = Duration::from_secs(2);
-    for_each_seed(&settled_sim(builder.spec, |_| {}), 10, |sim, rng| {
+    for_each_seed(&settled_sim(spec, |_| {}), 10, |sim, rng| {
         sim.inject_fault(Fault::DeviceMisbehaves { host: 0, behavior: SimulatedBehavior::Fails, duration_ms: 30_000 });
         sim.inject_fault(Fault::Isolated { host: 0, duration_ms: 25_000 });
         run_for(sim, rng.range(0, 2_500));
@@ -61,9 +60,9 @@ fn a_lost_node_is_fenced_only_when_its_maintenance_ends_or_an_operator_asks() {
         (FenceWhen::Always, OverrideScope::Cluster),
         (FenceWhen::Always, OverrideScope::Node("n1".into())),
     ] {
-        let mut builder = cluster_with(&[("db", "n1"), ("web", "n2")]);
-        builder.spec.cluster.fencing.when = when;
-        for_each_seed(&settled_sim(builder.spec, |_| {}), 4, |sim, rng| {
+        let mut spec = cluster_with(&[("db", "n1"), ("web", "n2")]);
+        spec.cluster.fencing.when = when;
+        for_each_seed(&settled_sim(spec, |_| {}), 4, |sim, rng| {
             sim.inject_fault(Fault::Override {
                 scope: scope.clone(),
                 kind: OverrideKind::Maintenance,
@@ -90,14 +89,14 @@ found_by!(
 
 #[test]
 fn what_a_commit_adds_starts_after_what_it_removes_has_stopped() {
-    for_each_seed(&settled_sim(cluster_with(&[("old", "n1")]).spec, |_| {}), 8, |sim, rng| {
+    for_each_seed(&settled_sim(cluster_with(&[("old", "n1")]), |_| {}), 8, |sim, rng| {
         slow_down_stop(sim, "old", 0);
         if rng.one_in(2) {
-            sim.spec = cluster_with(&[]).spec;
+            sim.spec = cluster_with(&[]);
             sim.push();
             run_for(sim, 200);
         }
-        sim.spec = cluster_with(&[("new", "n2")]).spec;
+        sim.spec = cluster_with(&[("new", "n2")]);
         sim.spec.resources.get_mut("new").unwrap().agent =
             AgentRef::Ocf { provider: "test".into(), name: "Other".into() };
         sim.push();
@@ -109,9 +108,9 @@ found_by!(planted_replacement, ReplacementStartsEarly, what_a_commit_adds_starts
 
 #[test]
 fn what_a_commit_adds_starts_after_what_it_stops() {
-    for_each_seed(&settled_sim(cluster_with(&[("old", "n1")]).spec, |_| {}), 4, |sim, _| {
+    for_each_seed(&settled_sim(cluster_with(&[("old", "n1")]), |_| {}), 4, |sim, _| {
         slow_down_stop(sim, "old", 0);
-        sim.spec = cluster_with(&[("old", "n1"), ("new", "n2")]).spec;
+        sim.spec = cluster_with(&[("old", "n1"), ("new", "n2")]);
         sim.spec.resources.get_mut("old").unwrap().target_role = hafen_model::TargetRole::Stopped;
         sim.push();
         run_in_small_steps(sim, |sim| !hosts_of(sim, "new").is_empty());
@@ -122,7 +121,7 @@ fn what_a_commit_adds_starts_after_what_it_stops() {
 #[test]
 fn a_device_that_passes_to_another_resource_is_never_mounted_twice() {
     let spec_with_devices = |devices: [&str; 2]| {
-        let mut spec = cluster_with(&[("a", "n1"), ("b", "n2")]).spec;
+        let mut spec = cluster_with(&[("a", "n1"), ("b", "n2")]);
         for ((name, resource), device) in spec.resources.iter_mut().zip(devices) {
             resource.agent = AgentRef::Ocf { provider: "heartbeat".into(), name: "Filesystem".into() };
             resource.params.extend([("device".into(), device.into()), ("directory".into(), format!("/srv/{name}"))]);
@@ -144,15 +143,15 @@ fn a_device_that_passes_to_another_resource_is_never_mounted_twice() {
 #[test]
 fn no_node_exceeds_its_capacity_while_services_move() {
     let spec_with_nodes = |nodes: [&str; 2]| {
-        let mut builder = cluster_with(&[]);
+        let mut spec = cluster_with(&[]);
         for (name, node) in ["a", "b"].into_iter().zip(nodes) {
-            builder.add_resource(name).utilization.insert("memory".into(), 60);
-            builder.add_location(name, node, Strength::Required, 1);
+            spec.add_resource(name).utilization.insert("memory".into(), 60);
+            spec.add_location(name, node, Strength::Required, 1);
         }
-        for node in builder.spec.nodes.values_mut() {
+        for node in spec.nodes.values_mut() {
             node.capacity.insert("memory".into(), 64);
         }
-        builder.spec
+        spec
     };
     for_each_seed(&settled_sim(spec_with_nodes(["n1", "n2"]), |_| {}), 8, |sim, rng| {
         slow_down_stop(sim, "b", 1);

@@ -3,14 +3,12 @@
 //! This module is public because the tests of other crates use it. It is not a stable interface.
 
 use super::{
-    Assignment, Claim, ClaimFailure, ClaimKey, FailureKind, FenceAttempt, Membership, NodeState, OperationHistory,
-    Override, OverrideKind, OverrideScope, Phase, PowerOnAfterFenceState, Probe, ProbeKey, State, StoredNodeManifest,
-    Suspicion,
+    Assignment, Claim, ClaimFailure, ClaimKey, FEATURE_LEVEL, FailureKind, FenceAttempt, Membership, NodeState,
+    OperationHistory, Override, OverrideKind, OverrideScope, Phase, PowerOnAfterFenceState, Probe, ProbeKey, State,
+    StoredNodeManifest, Suspicion,
 };
 use hafen_model::*;
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// A spec and a state that belong together.
 #[derive(Clone)]
@@ -67,25 +65,11 @@ pub fn incarnation(node: &str) -> Incarnation {
     Incarnation { boot: BootId::new(format!("boot-{node}")), counter: 1 }
 }
 
-/// Parses `name` or `name.Action`.
-fn parse_order_end(text: &str) -> OrderEnd {
-    let (resource, action) = text.split_once('.').unwrap_or((text, "Start"));
-    let action = match action {
-        "Start" => OrderAction::Start,
-        "Stop" => OrderAction::Stop,
-        "Promote" => OrderAction::Promote,
-        "Demote" => OrderAction::Demote,
-        other => panic!("no action {other}"),
-    };
-    OrderEnd { resource: resource.into(), action }
-}
-
 impl TestCluster {
     /// A cluster of online nodes with one fencing device each, and no resources.
     pub fn new(nodes: &[&str]) -> Self {
-        let mut spec = Spec::new(Cluster::new("test"));
-        spec.cluster.fencing.max_fences = 3;
-        let state = State { now_ms: 1_000_000, index: LogIndex(10), ..State::default() };
+        let spec = Spec::with_voters(&[]);
+        let state = State { feature_level: FEATURE_LEVEL, now_ms: 1_000_000, index: LogIndex(10), ..State::default() };
         let mut cluster = Self { spec, state };
         for node in nodes {
             cluster.add_node(node, NodeRole::Voter);
@@ -94,19 +78,12 @@ impl TestCluster {
     }
 
     pub fn add_node(&mut self, name: &str, role: NodeRole) -> &mut Self {
-        let device = DeviceId::new(format!("pdu-{name}"));
-        let node = NodeDefinition {
-            labels: BTreeMap::from([("name".to_owned(), name.to_owned())]),
-            fencing: vec![vec![device.clone()]],
-            ..NodeDefinition::new(role)
-        };
-        self.spec.nodes.insert(name.into(), node);
-        self.spec.devices.insert(device, FencingDevice::new("fence_dummy"));
+        self.spec.add_node(name, role);
         let node_state = NodeState {
             membership: Membership::Online,
             joined_at: LogIndex(1),
             port: 7443,
-            feature_level: 1,
+            feature_level: FEATURE_LEVEL,
             listed: true,
             ..NodeState::new(&incarnation(name))
         };
@@ -131,20 +108,7 @@ impl TestCluster {
 
     /// Adds resources. Every node has reported that they do not run there.
     pub fn add_resources(&mut self, names: &[&str]) -> &mut Self {
-        for name in names {
-            let operation = OperationSettings {
-                interval: Duration::ZERO,
-                timeout: Duration::from_secs(20),
-                on_fail: OnFail::Restart,
-            };
-            let operations = [OpName::Start, OpName::Stop, OpName::Monitor].map(|op_name| (op_name, operation.clone()));
-            let resource = Resource {
-                params: BTreeMap::from([("state".to_owned(), format!("/run/{name}"))]),
-                operations: operations.into(),
-                ..Resource::new("ocf:pacemaker:Dummy".parse().unwrap())
-            };
-            self.spec.resources.insert((*name).into(), resource);
-        }
+        self.spec.add_resources(names);
         self.probe_all()
     }
 
@@ -181,22 +145,18 @@ impl TestCluster {
     }
 
     pub fn add_group(&mut self, name: &str, members: &[&str]) -> &mut Self {
-        let members = members.iter().map(|member| (*member).into()).collect();
-        self.spec.groups.insert(name.into(), Group { members, rank: 0 });
+        self.spec.add_group(name, members);
         self
     }
 
     pub fn add_clone(&mut self, name: &str, primitive: &str) -> &mut hafen_model::CloneSpec {
-        self.spec.clones.insert(name.into(), hafen_model::CloneSpec::new(primitive));
-        self.spec.clones.get_mut(name).unwrap()
+        self.spec.add_clone(name, primitive)
     }
 
     /// Adds an ordering constraint: `first` comes before `then`. Each is a resource name with an optional action, such
     /// as `db.Promote`.
     pub fn add_order(&mut self, first: &str, then: &str) -> &mut Order {
-        let name = format!("{first}-{then}");
-        self.spec.orders.insert(name.clone(), Order::new(parse_order_end(first), parse_order_end(then)));
-        self.spec.orders.get_mut(&name).unwrap()
+        self.spec.add_order(first, then)
     }
 
     pub fn colocate(
@@ -206,18 +166,11 @@ impl TestCluster {
         strength: Strength,
         weight: u32,
     ) -> &mut Colocation {
-        let colocation = Colocation { strength, weight, ..Colocation::new(resource, other_resource) };
-        let name = format!("{resource}-with-{other_resource}");
-        self.spec.colocations.insert(name.clone(), colocation);
-        self.spec.colocations.get_mut(&name).unwrap()
+        self.spec.add_colocation(resource, other_resource, strength, weight)
     }
 
     pub fn add_location(&mut self, resource: &str, node: &str, strength: Strength, weight: u32) -> &mut Location {
-        let nodes = NodeSelector::Names(vec![node.into()]);
-        let location = Location { strength, weight, ..Location::new(resource, nodes) };
-        let name = format!("{resource}-{node}-{}", self.spec.locations.len());
-        self.spec.locations.insert(name.clone(), location);
-        self.spec.locations.get_mut(&name).unwrap()
+        self.spec.add_location(resource, node, strength, weight)
     }
 
     /// Adds claims and assignments for `instance@node`. The instances run, started with the current definition.

@@ -120,6 +120,7 @@ fn alarms_are_acknowledged_by_the_names_in_them() {
             _ => Vec::new(),
         })
     };
+    cluster.state.feature_level = Feature::AlarmCauses.level() - 1;
     assert_eq!(acknowledged_indexes(&cluster, None).expect_err("an old node is there").code, ErrorCode::Refused);
     cluster.state.feature_level = Feature::AlarmCauses.level();
     assert_eq!(acknowledged_indexes(&cluster, None).unwrap(), [3, 4]);

@@ -126,8 +126,12 @@ pub enum TransitionOp {
 
 /// Plans once and follows that plan to its end.
 pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
+    transition_with_quirks(spec, state, Quirks::for_transition_preview(spec, state))
+}
+
+pub(crate) fn transition_with_quirks(spec: &Spec, state: &State, quirks: Quirks) -> TransitionOutcome {
     let mut ctx = PlanContext::new(spec, state);
-    ctx.quirks = Quirks::for_transition_preview(spec, state);
+    ctx.quirks = quirks;
     let assignment = assign_with_context(&ctx);
     // Commit into a state that holds only the assignment. Nothing else changes, and cloning the whole state would be
     // expensive.

@@ -3,16 +3,18 @@
 //! A file has a comment line that says what it shows, then three parts:
 //! - `[state]`: `nodes n1 n2 …` first; then lines such as `run db@n1`, `run db:0@n1 promoted`, `run db@n1 failed`,
 //!   `failures db@n1 3`, `node n2 suspect`, `attribute n1 master-db 10`, `unprobed db n2`, `drain n1`, `maintenance`,
-//!   `without-quorum`;
+//!   `without-quorum`. With `cib` the case shows the preview of a CIB, and otherwise the rules of a running cluster;
 //! - `[manifests]`: documents; `apiVersion`, the Cluster and the Nodes may be left out;
 //! - `[plan]`: the expected plan. `UPDATE_EXPECT=1` rewrites it; read the change before you commit it.
 
+use crate::pacemaker::quirks::Quirks;
+use crate::pacemaker::transition::transition_with_quirks;
 use crate::testing::TestCluster;
 use crate::{NodeRoles, transition};
 use expect_test::expect_file;
 use hafen_manifest::{Purpose, SourceFile, load_for_purpose};
 use hafen_model::{AgentCatalogue, NodeId, Role, Spec};
-use hafen_state::{FailureKind, Membership, OverrideKind, OverrideScope, Phase};
+use hafen_state::{FailureKind, Membership, OverrideKind, OverrideScope, Phase, StateOrigin};
 use std::fmt::Write;
 use std::path::Path;
 
@@ -42,7 +44,11 @@ fn plan_for(input: &str, file: &Path) -> String {
     for line in lines {
         apply_state_line(&mut cluster, line);
     }
-    format_outcome(&transition(&cluster.spec, &cluster.state))
+    let TestCluster { spec, state } = &cluster;
+    if state.origin == StateOrigin::Cib {
+        return format_outcome(&transition(spec, state));
+    }
+    format_outcome(&transition_with_quirks(spec, state, Quirks::for_cluster(spec, state)))
 }
 
 fn load_spec(manifests: &str, nodes: &[&str], file: &Path) -> Spec {
@@ -121,6 +127,7 @@ fn apply_state_line(cluster: &mut TestCluster, line: &str) {
             };
             cluster.state.tickets.insert((*name).into(), hafen_state::TicketState { granted, standby });
         }
+        ["cib"] => cluster.state.origin = StateOrigin::Cib,
         ["without-quorum"] => cluster.state.without_quorum = true,
         ["maintenance", node] => {
             _ = cluster.add_override(OverrideScope::Node((*node).into()), OverrideKind::Maintenance)

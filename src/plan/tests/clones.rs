@@ -226,6 +226,7 @@ fn with_notify_a_step_waits_until_every_instance_was_notified() {
     cluster.add_running(&["db:0@n1", "db:1@n2"]).set_attribute("n1", "master-db", "10");
     commit_definition(&mut cluster);
     // Below feature level 2, some nodes do not support clone notifications, so the promotion does not wait for one.
+    cluster.state.feature_level = 1;
     assert_eq!(cluster.steps_text(), "!Promote db:0@n1");
     cluster.state.feature_level = 2;
     commit_definition(&mut cluster);

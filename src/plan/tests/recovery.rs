@@ -199,6 +199,8 @@ fn a_failure_that_must_be_fenced_takes_the_whole_node() {
         .add_running(&["a@n1", "b@n1"])
         .add_failure("a@n1", FailureKind::TimedOut)
         .fence = true;
+    assert!(cluster.assign().fence.is_empty(), "that would cost the quorum");
+    cluster.add_node("n3", hafen_model::NodeRole::Witness);
     assert_eq!(cluster.steps_text(), "Start a@n2, Start b@n2, Fence n1");
     assert_eq!(cluster.assign().fence.len(), 1);
 }
@@ -416,6 +418,8 @@ fn a_watchdog_needs_no_attempt() {
     cluster.spec.devices.values_mut().for_each(|device| device.agent = "watchdog".into());
     cluster.sync_node_manifest("n1");
     cluster.add_resources(&["a"]).add_running(&["a@n1"]).suspect("n1");
+    assert_eq!(cluster.placement_text(), "a@n1", "nothing shows that the watchdog is armed");
+    cluster.state.origin = hafen_state::StateOrigin::Hypothetical;
     assert_eq!(cluster.placement_text(), "a@n2");
     assert!(cluster.assign().fence.is_empty());
     assert_eq!(cluster.steps_text(), "Start a@n2");
@@ -466,6 +470,7 @@ fn reloadable_parameters_cause_no_restart() {
     let reload_support = Some(ReloadSupport { uses_legacy_action: false, params: ["size".to_owned()].into() });
     cluster.spec.agents.insert(agent, AgentTraits { unique: Default::default(), reload: reload_support });
     cluster.set_probe("a", "n2", MonitorResult::Stopped);
+    cluster.state.feature_level = 1;
     assert_eq!(
         cluster.clone().run_plan(),
         "Stop b@n1, Stop a@n1, Start a@n1, Start b@n1",

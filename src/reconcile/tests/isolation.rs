@@ -378,7 +378,8 @@ fn start_with_a_lost_report_is_not_reported_as_never_run() {
             fixture.finish_op_with_status(ActionKind::Start, ExecStatus::NotRun);
         }
     }
-    let is_advance_to_stopping = |command: &Command| matches!(command, Command::Advance { to: Phase::Stopping, .. });
+    let is_advance_to_stopping =
+        |command: &Command| matches!(command, Command::AdvanceIfCurrent { to: Phase::Stopping, .. });
     assert!(fixture.proposed_commands.iter().any(is_advance_to_stopping), "{:?}", fixture.proposed_commands);
     assert!(
         !fixture.proposed_commands.iter().any(|command| matches!(command, Command::Report(_))),

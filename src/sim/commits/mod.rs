@@ -7,7 +7,6 @@ mod switchover_tests;
 #[cfg(test)]
 mod tests;
 
-use super::build::SimSpecBuilder;
 use super::check::Invariant;
 use super::faults::Fault;
 use super::rng::Rng;
@@ -120,35 +119,35 @@ impl SimManifests {
     }
 
     fn spec(&self) -> Spec {
-        let mut builder = SimSpecBuilder { spec: self.base_spec.clone() };
+        let mut spec = self.base_spec.clone();
         let first_member_name = self.choose_by_change(ManifestChange::RenameGroupMember, ["app", "store"]);
-        add_resource(&mut builder, first_member_name, GROUP_MEMBER_SERVICE_IDS[0])
+        add_resource(&mut spec, first_member_name, GROUP_MEMBER_SERVICE_IDS[0])
             .params
             .insert("size".into(), self.choose_by_change(ManifestChange::ChangeParameter, ["1", "2"]).into());
-        add_resource(&mut builder, "vip", GROUP_MEMBER_SERVICE_IDS[1]);
+        add_resource(&mut spec, "vip", GROUP_MEMBER_SERVICE_IDS[1]);
         let members = if self.is_in_effect(ManifestChange::ChangeGroupMembers) {
             vec![first_member_name]
         } else {
             vec![first_member_name, "vip"]
         };
-        builder.add_group(self.choose_by_change(ManifestChange::RenameGroup, ["shop", "market"]), &members);
+        spec.add_group(self.choose_by_change(ManifestChange::RenameGroup, ["shop", "market"]), &members);
         if !self.is_in_effect(ManifestChange::RemoveStandaloneService) {
             add_resource(
-                &mut builder,
+                &mut spec,
                 self.choose_by_change(ManifestChange::RenameStandaloneService, ["cron", "jobs"]),
                 STANDALONE_SERVICE_ID,
             );
         }
         if self.is_in_effect(ManifestChange::AddServices) {
             for name in ["extra1", "extra2", "extra3"] {
-                add_resource(&mut builder, name, &format!("/run/{name}"));
+                add_resource(&mut spec, name, &format!("/run/{name}"));
             }
         }
         if !self.is_in_effect(ManifestChange::RemoveDatabase) {
-            self.add_database(&mut builder);
+            self.add_database(&mut spec);
         }
-        builder.spec.files = Arc::new(self.file_sets(&builder.spec));
-        builder.spec
+        spec.files = Arc::new(self.file_sets(&spec));
+        spec
     }
 
     /// Builds the file sets: one with the database's `promoteIf` and `rejoin` commands, and one with the configuration
@@ -190,12 +189,12 @@ impl SimManifests {
         if file_sets.is_empty() { FileSets::default() } else { file_sets }
     }
 
-    fn add_database(&self, builder: &mut SimSpecBuilder) {
+    fn add_database(&self, spec: &mut Spec) {
         let name = self.choose_by_change(ManifestChange::RenameDatabase, ["pg", "orders"]);
         let clone_name = self.choose_by_change(ManifestChange::RenameClone, ["pgs", "pair"]);
-        add_resource(builder, name, DATABASE_SERVICE_ID).agent =
+        add_resource(spec, name, DATABASE_SERVICE_ID).agent =
             AgentRef::Ocf { provider: "test".into(), name: "Db".into() };
-        let clone = builder.add_clone(clone_name, name);
+        let clone = spec.add_clone(clone_name, name);
         clone.max = Some(2);
         clone.promotable = Some(Promotable { max: 1, per_node: 1 });
         let promoted_location = Location {
@@ -206,7 +205,7 @@ impl SimManifests {
         };
         let preferred_primary =
             Location { weight: 5, nodes: location_on(clone_name, &["n1"]).nodes, ..promoted_location.clone() };
-        builder.spec.locations = [
+        spec.locations = [
             ("nodes".into(), location_on(clone_name, &["n1", "n2"])),
             ("role".into(), promoted_location),
             ("first".into(), preferred_primary),
@@ -219,8 +218,8 @@ fn location_on(resource: &str, nodes: &[&str]) -> Location {
     Location::new(resource, NodeSelector::Names(nodes.iter().map(|node| (*node).into()).collect()))
 }
 
-fn add_resource<'b>(builder: &'b mut SimSpecBuilder, name: &str, service_id: &str) -> &'b mut Resource {
-    let resource = builder.add_resource(name);
+fn add_resource<'b>(spec: &'b mut Spec, name: &str, service_id: &str) -> &'b mut Resource {
+    let resource = spec.add_resource(name);
     resource.params.insert("state".into(), service_id.into());
     shorten_timeouts(resource);
     resource
@@ -228,7 +227,7 @@ fn add_resource<'b>(builder: &'b mut SimSpecBuilder, name: &str, service_id: &st
 
 fn cluster_spec(cluster_variant: u64, host_count: usize) -> Spec {
     let node_names = ["n1", "n2", "n3", "n4", "n5"];
-    let mut base_spec = SimSpecBuilder::new(&node_names[..host_count]).spec;
+    let mut base_spec = Spec::with_voters(&node_names[..host_count]);
     base_spec.cluster.fencing.timeout = Duration::from_secs(5);
     base_spec.cluster.fencing.max_fences = 10;
     base_spec.cluster.max_removals = 2;

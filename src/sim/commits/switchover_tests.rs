@@ -146,11 +146,11 @@ fn no_replica_replaces_a_primary_that_was_cut_off_during_a_maintenance() {
 #[test]
 fn a_dependant_that_has_failed_earlier_does_not_turn_a_planned_move_into_a_failover() {
     let mut sim = converged_sim(WITHOUT_ROLLBACK);
-    let mut builder = SimSpecBuilder { spec: sim.spec.clone() };
-    builder.add_resource("report").operations.get_mut(&OpName::Start).unwrap().on_fail = OnFail::Block;
-    builder.add_order("pgs", "report").strength = OrderStrength::Advisory;
-    builder.add_location("report", "n1", Strength::Required, 1);
-    sim.spec = builder.spec;
+    let mut spec = sim.spec.clone();
+    spec.add_resource("report").operations.get_mut(&OpName::Start).unwrap().on_fail = OnFail::Block;
+    spec.add_order("pgs", "report").strength = OrderStrength::Advisory;
+    spec.add_location("report", "n1", Strength::Required, 1);
+    sim.spec = spec;
     sim.inject_next_action_fault(0, "/run/report".into(), ActionKind::Start, SimulatedBehavior::Fails);
     sim.push();
     run_in_small_steps(&mut sim, |sim| sim.newest_state().claims.values().any(|claim| claim.failure.is_some()));

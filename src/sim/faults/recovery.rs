@@ -76,9 +76,9 @@ impl Sim {
             FaultRecoveryStep::AddResource(name, resource) => {
                 self.trace_fault(|| format!("git has {name} again"));
                 self.spec.resources.insert(name, *resource);
-                let mut builder = crate::build::SimSpecBuilder { spec: self.spec.clone() };
-                builder.add_order("db", "web");
-                self.spec = builder.spec;
+                let mut spec = self.spec.clone();
+                spec.add_order("db", "web");
+                self.spec = spec;
                 self.push();
             }
             FaultRecoveryStep::RemoveClone => {
@@ -214,15 +214,15 @@ impl Sim {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::build::SimSpecBuilder;
     use crate::schedule::Schedule;
+    use hafen_model::Spec;
 
     #[test]
     fn a_node_that_withdraws_its_watchdog_report_is_not_lost_for_good() {
         let names = ["n1", "n2", "n3"];
-        let mut builder = SimSpecBuilder::new(&names);
-        names.iter().for_each(|node| builder.use_watchdog(node));
-        let mut sim = Sim::new(&Schedule::without_faults(1, builder.spec));
+        let mut spec = Spec::with_voters(&names);
+        names.iter().for_each(|node| spec.use_watchdog(node));
+        let mut sim = Sim::new(&Schedule::without_faults(1, spec));
         sim.run_until(10_000).unwrap();
         assert!(sim.can_cluster_survive_loss_of(1));
         let incarnation = sim.newest_state().nodes["n2"].incarnation.clone();

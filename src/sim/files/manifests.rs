@@ -6,7 +6,6 @@
 //! `dir`.
 
 use super::file_set_dir;
-use crate::build::SimSpecBuilder;
 use crate::faults::Fault;
 use crate::rng::Rng;
 use crate::schedule::{PlannedFault, shorten_timeouts};
@@ -31,22 +30,21 @@ pub fn file_set_ids() -> [FileSetId; 3] {
     [FileSetId::Resource("dir".into()), FileSetId::Resource("site".into()), FileSetId::Files("hosts".into())]
 }
 
-pub fn add_services_with_config_files(spec: Spec) -> Spec {
-    let mut builder = SimSpecBuilder { spec };
+pub fn add_services_with_config_files(mut spec: Spec) -> Spec {
     for name in ["dir", "site"] {
-        let resource = builder.add_resource(name);
+        let resource = spec.add_resource(name);
         resource.agent = AgentRef::Systemd { unit: name.into() };
         shorten_timeouts(resource);
     }
-    let clone = builder.add_clone("dirs", "dir");
+    let clone = spec.add_clone("dirs", "dir");
     clone.max = Some(2);
     clone.promotable = Some(Promotable { max: 1, per_node: 1 });
     let any_node = Location::new("dirs", NodeSelector::Labels(BTreeMap::new()));
     let promoted_location =
         Location { role: Some(Role::Promoted), strength: Strength::Preferred, weight: 10, ..any_node };
-    builder.spec.locations.insert("dir-begins".into(), promoted_location);
-    set_shared_template_text(&mut builder.spec, "first");
-    builder.spec
+    spec.locations.insert("dir-begins".into(), promoted_location);
+    set_shared_template_text(&mut spec, "first");
+    spec
 }
 
 /// Rebuilds the file sets of `spec` with a new text for the shared template. This changes one file in every file set.

@@ -2,17 +2,16 @@
 
 use super::*;
 use crate::Schedule;
-use crate::build::SimSpecBuilder;
-use hafen_model::{NodeRole, Role};
+use hafen_model::{NodeRole, Role, Spec};
 use hafen_state::{OverrideKind, OverrideScope};
 
 /// A cluster with file sets that has reached its planned state, and in which a replica is in sync.
 fn converged_sim(node_count: usize) -> Sim {
-    let mut builder = SimSpecBuilder::new(&[]);
+    let mut spec = Spec::with_voters(&[]);
     for number in 1..=node_count {
-        builder.add_node(&format!("n{number:02}"), if number <= 5 { NodeRole::Voter } else { NodeRole::Agent });
+        spec.add_node(&format!("n{number:02}"), if number <= 5 { NodeRole::Voter } else { NodeRole::Agent });
     }
-    let spec = add_services_with_config_files(builder.spec);
+    let spec = add_services_with_config_files(spec);
     let mut sim = Sim::new(&Schedule::without_faults(1, spec));
     run_until_condition(&mut sim, |sim| {
         sim.newest_state().primaries.values().any(|primary| !primary.in_sync.is_empty())

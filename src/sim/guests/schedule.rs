@@ -1,7 +1,6 @@
 //! Generates clusters with a guest, and the faults for them. Most faults happen while the guest migrates.
 
 use super::{GUEST_NAME, SimHostError, disk_id, guest_id};
-use crate::build::SimSpecBuilder;
 use crate::faults::Fault;
 use crate::rng::Rng;
 use crate::schedule::{
@@ -43,8 +42,8 @@ pub enum GuestFault {
 /// Builds a cluster of two or three hosts with one guest. If `is_replicated`, its disk is a DRBD pair on the first two hosts;
 /// otherwise it is a file in a shared directory.
 pub(super) fn guest_cluster(host_count: usize, is_replicated: bool, freezes_on_quorum_loss: bool) -> Spec {
-    let mut builder = SimSpecBuilder::new(&["n1", "n2", "n3"][..host_count]);
-    let resource = builder.add_resource(GUEST_NAME);
+    let mut spec = Spec::with_voters(&["n1", "n2", "n3"][..host_count]);
+    let resource = spec.add_resource(GUEST_NAME);
     resource.agent = GUEST_AGENT.parse().expect("it is an agent");
     resource.params = [("uuid".to_owned(), "1".to_owned())].into();
     resource.multiple_active = MultipleActive::StopUnexpected;
@@ -53,10 +52,7 @@ pub(super) fn guest_cluster(host_count: usize, is_replicated: bool, freezes_on_q
     shorten_timeouts(resource);
     let drbd_nodes: Vec<NodeId> = vec!["n1".into(), "n2".into()];
     if is_replicated {
-        builder
-            .spec
-            .locations
-            .insert("disks".into(), Location::new(GUEST_NAME, NodeSelector::Names(drbd_nodes.clone())));
+        spec.locations.insert("disks".into(), Location::new(GUEST_NAME, NodeSelector::Names(drbd_nodes.clone())));
     }
     let disk_location = if is_replicated {
         DiskLocation::Volume { group: "vg0".into(), nodes: drbd_nodes }
@@ -66,13 +62,13 @@ pub(super) fn guest_cluster(host_count: usize, is_replicated: bool, freezes_on_q
     let image = Some(DiskImage { from: "/image".into(), sha256: "0".into(), sha512: None });
     let disks = [(disk_id(), GuestDisk { location: disk_location, size: Some(SizeMib(8)), image })].into();
     let guest_spec = Guest { uuid: "1".into(), disks, shutdown_timeout: Duration::from_secs(2), ..Guest::default() };
-    builder.spec.guests.all.insert(guest_id(), Arc::new(guest_spec));
-    builder.spec.cluster.fencing.timeout = Duration::from_secs(5);
-    builder.spec.cluster.fencing.max_fences = 20;
-    for device in builder.spec.devices.values_mut() {
+    spec.guests.all.insert(guest_id(), Arc::new(guest_spec));
+    spec.cluster.fencing.timeout = Duration::from_secs(5);
+    spec.cluster.fencing.max_fences = 20;
+    for device in spec.devices.values_mut() {
         device.check_interval = Duration::from_secs(5);
     }
-    builder.spec
+    spec
 }
 
 pub fn guest_schedule(seed: u64, host_count: usize) -> Schedule {

@@ -2,7 +2,6 @@
 //! of cluster, and those that concern the tie-breaker.
 
 use super::{DiskBehavior, WITNESS_HOST, WITNESS_NAME};
-use crate::build::SimSpecBuilder;
 use crate::faults::Fault;
 use crate::rng::Rng;
 use crate::schedule::{DISTINCT_CLUSTER_COUNT, FIRST_FAULT_MS, PlannedFault, Schedule};
@@ -74,10 +73,10 @@ fn make_pair(schedule: &mut Schedule) {
     let disk = if rng.one_in(2) { Some("/dev/shared".to_owned()) } else { None };
     let all_stop = schedule.spec.resources.values().all(|resource| resource.quorum_loss == QuorumLoss::Stop);
     if disk.is_some() && all_stop && !rng.one_in(3) {
-        let mut builder = SimSpecBuilder { spec: schedule.spec.clone() };
-        builder.use_watchdog("n1");
-        builder.use_watchdog("n2");
-        schedule.spec = builder.spec;
+        let mut spec = schedule.spec.clone();
+        spec.use_watchdog("n1");
+        spec.use_watchdog("n2");
+        schedule.spec = spec;
     }
     let delay = if disk.is_some() && schedule.spec.devices.values().any(FencingDevice::is_watchdog) {
         Pair::DEFAULT_DELAY_WITH_DISK

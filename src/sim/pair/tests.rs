@@ -1,24 +1,23 @@
 //! Properties of a tie with default settings and with the durations of real fencing devices.
 
-use crate::build::SimSpecBuilder;
 use crate::faults::{FOREVER_MS, Fault};
 use crate::testing::{for_each_seed, run_for, settled_sim};
 use crate::world::Sim;
 use crate::world::agents::SimulatedBehavior;
-use hafen_model::{Pair, Promotable, Role, Strength, found_by};
+use hafen_model::{Pair, Promotable, Role, Spec, Strength, found_by};
 
 const LINK_CUT: Fault = Fault::LinkCut { host: 0, other_host: 1, cuts_both_directions: true, duration_ms: FOREVER_MS };
 const LATENCIES_MS: [[u64; 2]; 5] = [[0, 0], [2_000, 6_000], [0, 8_000], [8_000, 0], [8_000, 8_000]];
 
 /// A pair whose first host has the primary.
 fn settled_pair(latencies_ms: [u64; 2]) -> Sim {
-    let mut builder = SimSpecBuilder::new(&["n1", "n2"]);
-    builder.spec.cluster.pair = Some(Pair::default());
-    builder.add_resource("drbd");
-    builder.add_location("dbs", "n1", Strength::Preferred, 100);
-    builder.spec.locations.values_mut().for_each(|location| location.role = Some(Role::Promoted));
-    builder.add_clone("dbs", "drbd").promotable = Some(Promotable { max: 1, per_node: 1 });
-    let sim = settled_sim(builder.spec, |sim| {
+    let mut spec = Spec::with_voters(&["n1", "n2"]);
+    spec.cluster.pair = Some(Pair::default());
+    spec.add_resource("drbd");
+    spec.add_location("dbs", "n1", Strength::Preferred, 100);
+    spec.locations.values_mut().for_each(|location| location.role = Some(Role::Promoted));
+    spec.add_clone("dbs", "drbd").promotable = Some(Promotable { max: 1, per_node: 1 });
+    let sim = settled_sim(spec, |sim| {
         for (host, latency_ms) in sim.hosts.iter_mut().zip(latencies_ms) {
             host.device_latency_ms = latency_ms;
         }

@@ -1,6 +1,5 @@
 //! Generates the spec of a random cluster, and adapts resources to the short time that a schedule lasts.
 
-use crate::build::SimSpecBuilder;
 use crate::rng::Rng;
 use hafen_model::*;
 use std::time::Duration;
@@ -8,38 +7,38 @@ use std::time::Duration;
 /// Creates the spec of a random cluster. It has a group and services that depend on each other, and sometimes a
 /// promotable clone on which the group depends.
 pub(super) fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
-    let mut builder = SimSpecBuilder::new(nodes);
-    builder.add_resources(&["db", "fs", "ip", "web"]);
-    builder.add_group("g", &["fs", "ip"]);
-    builder.add_order("db", "web");
+    let mut spec = Spec::with_voters(nodes);
+    spec.add_resources(&["db", "fs", "ip", "web"]);
+    spec.add_group("g", &["fs", "ip"]);
+    spec.add_order("db", "web");
     if rng.one_in(3) {
-        builder.add_colocation("web", "db", Strength::Required, 1);
+        spec.add_colocation("web", "db", Strength::Required, 1);
     }
     if rng.one_in(2) {
-        builder.add_resource("drbd");
+        spec.add_resource("drbd");
         let notifies_replicas = rng.one_in(2);
         let is_interleaved = rng.one_in(2);
-        let clone = builder.add_clone("ms", "drbd");
+        let clone = spec.add_clone("ms", "drbd");
         clone.max = Some(2);
         clone.promotable = Some(Promotable { max: 1, per_node: 1 });
         clone.notify = notifies_replicas;
         clone.interleave = is_interleaved;
         if rng.one_in(2) {
-            builder.add_order("ms.Promote", "g");
-            builder.add_colocation("g", "ms", Strength::Required, 1).with.role = Some(Role::Promoted);
+            spec.add_order("ms.Promote", "g");
+            spec.add_colocation("g", "ms", Strength::Required, 1).with.role = Some(Role::Promoted);
         }
     }
     if rng.one_in(4) {
-        builder.add_resource("pool");
-        let clone = builder.add_clone("pools", "pool");
+        spec.add_resource("pool");
+        let clone = spec.add_clone("pools", "pool");
         clone.globally_unique = true;
         clone.per_node = 2;
         clone.max = Some(3);
     }
     for node in nodes {
         match rng.range(0, 6) {
-            0 => builder.set_fencing_levels(node, 2, false),
-            1 => builder.set_fencing_levels(node, 2, true),
+            0 => spec.set_fencing_levels(node, 2, false),
+            1 => spec.set_fencing_levels(node, 2, true),
             _ => {}
         }
     }
@@ -47,15 +46,14 @@ pub(super) fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
     let has_watchdogs = nodes.len() >= 3 && rng.one_in(5);
     if has_watchdogs {
         for node in nodes {
-            builder.use_watchdog(node);
+            spec.use_watchdog(node);
         }
     }
     // A witness votes but runs no resources.
     if nodes.len() >= 3 && rng.one_in(5) {
         let last_node = nodes[nodes.len() - 1];
-        builder.spec.nodes.get_mut(last_node).expect("the builder has added every node").role = NodeRole::Witness;
+        spec.nodes.get_mut(last_node).expect("the spec has added every node").role = NodeRole::Witness;
     }
-    let mut spec = builder.spec;
     for device in spec.devices.values_mut() {
         device.check_interval = Duration::from_secs(5);
     }

@@ -28,10 +28,10 @@ mod setup;
 
 pub use error::{ScriptError, ScriptFailure};
 
-use super::build::SimSpecBuilder;
 use super::schedule::{Schedule, shorten_timeouts};
 use super::world::{Sim, TraceLevel};
 use expect::ExpectationResult;
+use hafen_model::Spec;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -44,7 +44,7 @@ const REQUIRED_CONVERGED_POLLS: u32 = 4;
 
 /// The current state of a script. First the script describes its cluster, then the cluster runs.
 pub(super) struct ScriptRunner {
-    builder: SimSpecBuilder,
+    spec: Spec,
     sim: Option<Sim>,
     /// The number of recorded events that were already appended to the script's output.
     printed_trace_line_count: usize,
@@ -93,10 +93,10 @@ pub fn play(text: &str) -> Result<String, Box<ScriptFailure>> {
 
 impl ScriptRunner {
     fn new() -> Self {
-        let mut builder = SimSpecBuilder::new(&[]);
-        builder.spec.cluster.fencing.timeout = std::time::Duration::from_secs(20);
+        let mut spec = Spec::with_voters(&[]);
+        spec.cluster.fencing.timeout = std::time::Duration::from_secs(20);
         Self {
-            builder,
+            spec,
             sim: None,
             printed_trace_line_count: 0,
             last_action_at_ms: 0,
@@ -116,7 +116,7 @@ impl ScriptRunner {
                     self.apply_setup(sentence)?;
                 }
                 self.finalize_spec();
-                let spec = self.builder.spec.clone();
+                let spec = self.spec.clone();
                 let sim = self.started_sim()?;
                 sim.spec = spec;
                 sim.push();
@@ -150,11 +150,11 @@ impl ScriptRunner {
             self.initially_off_hosts.extend(nodes.iter().map(|node| (*node).to_owned()));
             return Ok(());
         }
-        setup::apply_setup_statement(&mut self.builder, words)
+        setup::apply_setup_statement(&mut self.spec, words)
     }
 
     fn finalize_spec(&mut self) {
-        for (rank, resource) in self.builder.spec.resources.values_mut().enumerate() {
+        for (rank, resource) in self.spec.resources.values_mut().enumerate() {
             let on_fail_policies: BTreeMap<_, _> =
                 resource.operations.iter().map(|(name, op)| (*name, op.on_fail)).collect();
             shorten_timeouts(resource);
@@ -170,7 +170,7 @@ impl ScriptRunner {
     /// Creates the simulation and switches its machines on, without waiting for services to start.
     fn start_without_waiting(&mut self) -> Result<(), ScriptError> {
         self.finalize_spec();
-        let mut sim = Sim::new(&Schedule::without_faults(1, self.builder.spec.clone()));
+        let mut sim = Sim::new(&Schedule::without_faults(1, self.spec.clone()));
         for name in &self.initially_off_hosts {
             let host = find_host(&sim, name)?;
             sim.hosts[host].stays_off = true;

@@ -2,7 +2,6 @@
 //!
 //! `api` restarts for a parameter, and `site` reloads for a file; both run on every node. `dir` is promotable.
 
-use crate::build::SimSpecBuilder;
 use crate::faults::Fault;
 use crate::files::{add_services_with_config_files, refresh_file_sets};
 use crate::rng::Rng;
@@ -44,12 +43,11 @@ pub fn update_schedule(seed: u64) -> Schedule {
 
 fn cluster_spec(rng: &mut Rng) -> Spec {
     let node_count = rng.range(3, 6);
-    let mut builder = SimSpecBuilder::new(&["n1", "n2", "n3", "n4", "n5"][..node_count as usize]);
-    builder.spec = add_services_with_config_files(builder.spec);
-    shorten_timeouts(builder.add_resource("api"));
-    builder.add_clone("apis", "api");
-    builder.add_clone("sites", "site");
-    let mut spec = builder.spec;
+    let mut spec = Spec::with_voters(&["n1", "n2", "n3", "n4", "n5"][..node_count as usize]);
+    spec = add_services_with_config_files(spec);
+    shorten_timeouts(spec.add_resource("api"));
+    spec.add_clone("apis", "api");
+    spec.add_clone("sites", "site");
     refresh_file_sets(&mut spec);
     let policy = UpdatePolicy { at_once: *rng.pick(&[1, 1, 2]), at_least: rng.range(0, node_count) as u32 };
     spec.updates = [("apis".into(), policy), ("sites".into(), policy), ("dirs".into(), UpdatePolicy::DEFAULT)].into();

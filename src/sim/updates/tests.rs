@@ -1,24 +1,23 @@
 //! Tests rolling updates together with maintenance and the verification of their commit.
 
-use crate::build::SimSpecBuilder;
 use crate::faults::Fault;
 use crate::schedule::Schedule;
 use crate::testing::{run_for, run_until_condition};
 use crate::world::Sim;
 use crate::world::agents::SimulatedBehavior;
-use hafen_model::{ActionKind, CommitConfirmation, ConfirmedBy, UpdatePolicy};
+use hafen_model::{ActionKind, CommitConfirmation, ConfirmedBy, Spec, UpdatePolicy};
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{OverrideKind, OverrideScope, Phase};
 use std::time::Duration;
 
 /// A clone with `update` that runs on n1 to n3.
 fn running_clone(confirmation: Option<CommitConfirmation>) -> Sim {
-    let mut builder = SimSpecBuilder::new(&["n1", "n2", "n3"]);
-    builder.add_resource("api");
-    builder.add_clone("apis", "api");
-    builder.spec.updates.insert("apis".into(), UpdatePolicy::DEFAULT);
-    builder.spec.cluster.confirmation = confirmation;
-    let mut sim = Sim::new(&Schedule::without_faults(0, builder.spec));
+    let mut spec = Spec::with_voters(&["n1", "n2", "n3"]);
+    spec.add_resource("api");
+    spec.add_clone("apis", "api");
+    spec.updates.insert("apis".into(), UpdatePolicy::DEFAULT);
+    spec.cluster.confirmation = confirmation;
+    let mut sim = Sim::new(&Schedule::without_faults(0, spec));
     run_until_condition(&mut sim, |sim| sim.convergence_problem().is_none());
     run_for(&mut sim, 1_000);
     sim

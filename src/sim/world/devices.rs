@@ -173,15 +173,15 @@ impl super::machines::SimHost {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::build::SimSpecBuilder;
     use crate::faults::Fault;
     use crate::schedule::Schedule;
+    use hafen_model::Spec;
     use hafen_state::Membership;
 
     /// Returns a cluster of three nodes that have checked their fencing devices, and the index of a host that is not
     /// the leader.
     fn three_node_sim(cluster_id: u64) -> (Sim, usize) {
-        let mut spec = SimSpecBuilder::new(&["n1", "n2", "n3"]).spec;
+        let mut spec = Spec::with_voters(&["n1", "n2", "n3"]);
         spec.cluster.detection.suspect_after = Duration::from_secs(5);
         spec.devices.values_mut().for_each(|device| device.check_interval = Duration::from_secs(20));
         let mut sim = Sim::new(&Schedule::without_faults(cluster_id, spec));

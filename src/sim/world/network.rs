@@ -264,17 +264,17 @@ impl super::machines::SimHost {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::build::SimSpecBuilder;
     use crate::schedule::{Schedule, shorten_timeouts};
+    use hafen_model::Spec;
     use hafen_model::Strength;
 
     /// A cluster of three nodes in which `db` has been running on n2 for some time.
     fn three_node_sim() -> Sim {
-        let mut builder = SimSpecBuilder::new(&["n1", "n2", "n3"]);
-        builder.add_resources(&["db"]);
-        builder.add_location("db", "n2", Strength::Preferred, 5);
-        builder.spec.resources.values_mut().for_each(shorten_timeouts);
-        let mut sim = Sim::new(&Schedule::without_faults(1, builder.spec));
+        let mut spec = Spec::with_voters(&["n1", "n2", "n3"]);
+        spec.add_resources(&["db"]);
+        spec.add_location("db", "n2", Strength::Preferred, 5);
+        spec.resources.values_mut().for_each(shorten_timeouts);
+        let mut sim = Sim::new(&Schedule::without_faults(1, spec));
         sim.run_until(30_000).unwrap();
         assert_eq!(hosts_with_services(&sim), [1]);
         sim

@@ -42,10 +42,7 @@ fn a_test_needs_a_drained_node_that_is_up() {
     cluster.drain("n2");
     let prepared_request = prepare_fence(&cluster, "n2", FenceKind::Test, None).expect("is drained");
     expect!["powering off n2 to test fencing level 1 (pdu-n2)"].assert_eq(&prepared_request.summary);
-    let kind = OverrideKind::TestFence { level: 0 };
-    assert!(
-        matches!(&prepared_request.commands[..], [Command::SetOverride { kind: actual_kind, .. }] if *actual_kind == kind)
-    );
+    assert!(matches!(&prepared_request.commands[..], [Command::FenceBoot { test_level: Some(0), .. }]));
     assert_eq!(prepared_request.attempt, Some(cluster.state.last_attempt.0 + 1));
     expect!["NoSuchObject: n2 has no fencing level 2: it has only one fencing level"]
         .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Test, Some(2))));

@@ -32,12 +32,15 @@ fn started_checks(effects: &[Effect]) -> Vec<(DeviceId, NodeId)> {
     checks.collect()
 }
 
-/// The errors in the proposed `DeviceChecked` commands. `None` means that the device works.
+/// The errors in the proposed verdicts. `None` means that the device works.
 fn reported_errors(effects: &[Effect]) -> Vec<Option<String>> {
     let mut errors = Vec::new();
     for command in proposed_commands(effects) {
-        if let Command::DeviceChecked { error, .. } = command {
-            errors.push(error);
+        if let Command::ReportDeviceVerdict { verdict, .. } = command {
+            errors.push(match verdict {
+                FenceDeviceCheckVerdict::Usable => None,
+                FenceDeviceCheckVerdict::Unusable(error) | FenceDeviceCheckVerdict::Distrusted(error) => Some(error),
+            });
         }
     }
     errors

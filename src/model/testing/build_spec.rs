@@ -1,24 +1,18 @@
-//! A builder for small cluster specs, used by schedules, scripts and tests.
+//! Builds specs for tests, simulations and benchmarks. Each call adds one document. This is not a stable interface.
 
-use hafen_model::watchdog::WATCHDOG_AGENT;
-use hafen_model::*;
+use crate::watchdog::WATCHDOG_AGENT;
+use crate::*;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A spec under construction. Each call adds one document.
-#[derive(Debug, Clone)]
-pub struct SimSpecBuilder {
-    pub spec: Spec,
-}
-
-impl SimSpecBuilder {
+#[doc(hidden)]
+impl Spec {
     /// Creates voters with one fencing device each, and no resources.
-    pub fn new(nodes: &[&str]) -> Self {
-        let mut spec = Spec::new(Cluster::new("test"));
+    pub fn with_voters(nodes: &[&str]) -> Self {
+        let mut spec = Self::new(Cluster::new("test"));
         spec.cluster.fencing.max_fences = 3;
-        let mut builder = Self { spec };
-        builder.add_nodes(nodes, NodeRole::Voter);
-        builder
+        spec.add_nodes(nodes, NodeRole::Voter);
+        spec
     }
 
     pub fn add_nodes(&mut self, names: &[&str], role: NodeRole) {
@@ -36,12 +30,12 @@ impl SimSpecBuilder {
             ..NodeDefinition::new(role)
         };
         self.add_device(&device);
-        self.spec.nodes.insert(name.into(), node);
-        self.spec.nodes.get_mut(name).expect("it was inserted above")
+        self.nodes.insert(name.into(), node);
+        self.nodes.get_mut(name).expect("it was inserted above")
     }
 
     fn add_device(&mut self, name: &DeviceId) {
-        self.spec.devices.insert(name.clone(), FencingDevice::new("fence_dummy"));
+        self.devices.insert(name.clone(), FencingDevice::new("fence_dummy"));
     }
 
     /// Gives a node `device_count` fencing devices. They form one fencing level if `are_in_one_level` is set, and
@@ -52,7 +46,7 @@ impl SimSpecBuilder {
         for name in &names {
             self.add_device(name);
         }
-        if let Some(node) = self.spec.nodes.get_mut(node) {
+        if let Some(node) = self.nodes.get_mut(node) {
             node.fencing =
                 if are_in_one_level { vec![names] } else { names.into_iter().map(|name| vec![name]).collect() };
         }
@@ -62,10 +56,10 @@ impl SimSpecBuilder {
     pub fn use_watchdog(&mut self, node: &str) {
         let name = DeviceId::new(format!("dog-{node}"));
         self.add_device(&name);
-        if let Some(device) = self.spec.devices.get_mut(&name) {
+        if let Some(device) = self.devices.get_mut(&name) {
             device.agent = WATCHDOG_AGENT.into();
         }
-        if let Some(node) = self.spec.nodes.get_mut(node) {
+        if let Some(node) = self.nodes.get_mut(node) {
             node.fencing = vec![vec![name]];
         }
     }
@@ -80,8 +74,8 @@ impl SimSpecBuilder {
             operations: operations.into(),
             ..Resource::new(AgentRef::Ocf { provider: "pacemaker".into(), name: "Dummy".into() })
         };
-        self.spec.resources.insert(name.into(), resource);
-        self.spec.resources.get_mut(name).expect("it was inserted above")
+        self.resources.insert(name.into(), resource);
+        self.resources.get_mut(name).expect("it was inserted above")
     }
 
     pub fn add_resources(&mut self, names: &[&str]) {
@@ -92,40 +86,47 @@ impl SimSpecBuilder {
 
     pub fn add_group(&mut self, name: &str, members: &[&str]) {
         let members = members.iter().map(|member| (*member).into()).collect();
-        self.spec.groups.insert(name.into(), Group { members, rank: 0 });
+        self.groups.insert(name.into(), Group { members, rank: 0 });
     }
 
-    pub fn add_clone(&mut self, name: &str, resource: &str) -> &mut hafen_model::CloneSpec {
-        self.spec.clones.insert(name.into(), hafen_model::CloneSpec::new(resource));
-        self.spec.clones.get_mut(name).expect("it was inserted above")
+    pub fn add_clone(&mut self, name: &str, resource: &str) -> &mut CloneSpec {
+        self.clones.insert(name.into(), CloneSpec::new(resource));
+        self.clones.get_mut(name).expect("it was inserted above")
     }
 
     /// Adds an order constraint: `first` before `then`. Each argument is a resource name, which means the start of that
     /// resource, or `name.Promote` for its promotion.
     pub fn add_order(&mut self, first: &str, then: &str) -> &mut Order {
         let name = format!("{first}-{then}");
-        self.spec.orders.insert(name.clone(), Order::new(parse_order_end(first), parse_order_end(then)));
-        self.spec.orders.get_mut(&name).expect("it was inserted above")
+        self.orders.insert(name.clone(), Order::new(parse_order_end(first), parse_order_end(then)));
+        self.orders.get_mut(&name).expect("it was inserted above")
     }
 
     pub fn add_colocation(&mut self, resource: &str, with: &str, strength: Strength, weight: u32) -> &mut Colocation {
         let colocation = Colocation { strength, weight, ..Colocation::new(resource, with) };
         let name = format!("{resource}-with-{with}");
-        self.spec.colocations.insert(name.clone(), colocation);
-        self.spec.colocations.get_mut(&name).expect("it was inserted above")
+        self.colocations.insert(name.clone(), colocation);
+        self.colocations.get_mut(&name).expect("it was inserted above")
     }
 
-    pub fn add_location(&mut self, resource: &str, node: &str, strength: Strength, weight: u32) {
+    pub fn add_location(&mut self, resource: &str, node: &str, strength: Strength, weight: u32) -> &mut Location {
         let nodes = NodeSelector::Names(vec![node.into()]);
         let location = Location { strength, weight, ..Location::new(resource, nodes) };
-        let name = format!("{resource}-{node}-{}", self.spec.locations.len());
-        self.spec.locations.insert(name, location);
+        let name = format!("{resource}-{node}-{}", self.locations.len());
+        self.locations.insert(name.clone(), location);
+        self.locations.get_mut(&name).expect("it was inserted above")
     }
 }
 
+/// Parses `name` or `name.Action`.
 fn parse_order_end(text: &str) -> OrderEnd {
-    match text.strip_suffix(".Promote") {
-        Some(name) => OrderEnd { resource: name.into(), action: OrderAction::Promote },
-        None => OrderEnd { resource: text.into(), action: OrderAction::Start },
-    }
+    let (resource, action) = text.split_once('.').unwrap_or((text, "Start"));
+    let action = match action {
+        "Start" => OrderAction::Start,
+        "Stop" => OrderAction::Stop,
+        "Promote" => OrderAction::Promote,
+        "Demote" => OrderAction::Demote,
+        other => panic!("no action {other}"),
+    };
+    OrderEnd { resource: resource.into(), action }
 }
