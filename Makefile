@@ -4,7 +4,7 @@ CARGO ?= cargo
 # e2e/deps.sh installs Rust and cargo's tools into these directories if they are missing.
 export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/nextest-lab/bin:$(CURDIR)/target/deny-lab/bin
 
-.PHONY: help deps build dist verify fix agents test demo db-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test vm-test watchdog-test fuzz chaos bench link-order bench-growth bench-plan conformance conformance-random sim mutants clean
+.PHONY: help deps build dist verify fix agents test demo db-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
@@ -90,9 +90,6 @@ chaos: deps-test build ## break a real cluster in every way at once for MINUTES=
 
 bench: deps-bench ## measure outages, cold start, pushes and the cost at rest (ONLY=balancer; release build, as root)
 	$(CARGO) test --locked --release --bench benchmarks $(ONLY) -- --nocapture --test-threads=1
-
-link-order: deps-test ## record which functions the daemon calls, for the linker: dist/link-order.txt (release build on x86-64, as root)
-	$(CARGO) test --locked --release --bench benchmarks write_the_link_order -- --ignored
 
 bench-growth: ## measure how the time of commands grows with the number of resources (release build)
 	$(CARGO) build --locked --release --bin hafen --example plan_bench

@@ -1,52 +1,10 @@
-//! Passes the commit to `main.rs`, for `hafen --version`, and the order of functions to the linker.
+//! Passes the commit to `main.rs`, for `hafen --version`.
 
-use std::env;
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::process::Command;
 
-/// Patterns for the sections of the functions that a daemon usually calls. `make link-order` writes them.
-const LINK_ORDER: &str = "dist/link-order.txt";
-
-fn main() -> io::Result<()> {
+fn main() {
     println!("cargo::rerun-if-changed=src/build.rs");
-    pass_commit();
-    if build_variable("PROFILE") == "release" && uses_default_linker() {
-        pass_link_order()?;
-    }
-    Ok(())
-}
-
-fn build_variable(name: &str) -> String {
-    env::var(name).unwrap_or_default()
-}
-
-/// lld and GNU ld read linker scripts, but not all others do.
-fn uses_default_linker() -> bool {
-    let flags = build_variable("CARGO_ENCODED_RUSTFLAGS");
-    let has_linker_flag = ["linker=", "-fuse-ld", "--ld-path"].iter().any(|flag| flags.contains(flag));
-    build_variable("CARGO_CFG_TARGET_OS") == "linux" && build_variable("RUSTC_LINKER").is_empty() && !has_linker_flag
-}
-
-/// The kernel maps the pages around each function that runs. Scattered, those functions keep most of the program in
-/// the daemon's resident memory, and make each wake-up touch more pages.
-fn pass_link_order() -> io::Result<()> {
-    println!("cargo::rerun-if-changed={LINK_ORDER}");
-    let mut script = "SECTIONS { .text.daemon : {\n".to_owned();
-    for pattern in fs::read_to_string(LINK_ORDER)?.lines() {
-        script += &format!("*({pattern})\n");
-    }
-    script += "} } INSERT BEFORE .text;\n";
-    let directory = build_variable("OUT_DIR");
-    fs::write(format!("{directory}/link-order.ld"), script)?;
-    for argument in ["-T", &format!("{directory}/link-order.ld"), "-Xlinker", &format!("-Map={directory}/hafen.map")] {
-        println!("cargo::rustc-link-arg-bin=hafen={argument}");
-    }
-    Ok(())
-}
-
-fn pass_commit() {
     // Unpacked sources have no commit. git must not find the repository of a directory above them.
     if !Path::new(".git").exists() {
         return;

@@ -9,7 +9,6 @@ mod cluster;
 mod console;
 mod files;
 mod guests;
-mod link_order;
 mod measure;
 mod pacemaker;
 mod pair;

@@ -6,8 +6,6 @@ pub(crate) mod effects;
 pub(crate) mod event_loop;
 pub(crate) mod fencing;
 mod guests;
-#[cfg(target_env = "gnu")]
-mod heap;
 pub(crate) mod lease_rounds;
 mod outage_file;
 pub(crate) mod pair;
@@ -245,8 +243,6 @@ fn spawn_background_tasks(
     tokio::spawn(deleted_libraries::collect_periodically(daemon.clone()));
     tokio::spawn(guests::look_after_guests(daemon.clone()));
     tokio::spawn(disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
-    #[cfg(target_env = "gnu")]
-    tokio::spawn(heap::trim_after_changes(log.watch_state()));
 
     let (local_revision_sender, local_revision) = watch::channel(None);
     tokio::spawn(sync::sync_local_repo(daemon.clone(), local_revision_sender));
