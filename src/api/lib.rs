@@ -31,6 +31,7 @@ pub mod types;
 pub use client::Client;
 pub use error::{ApiError, ErrorCode};
 pub use format::single_line;
+pub use report::local_facts::LocalFacts;
 pub use report::planned::differences::differences;
 pub use report::status::UnreplicatedLocalState;
 pub use transport::access::{Access, ApiListener, Caller};

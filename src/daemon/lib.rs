@@ -11,16 +11,18 @@
 //! Modules: `run` starts the daemon and drives the reconciler, `serve` answers requests, `deploy` turns a commit into
 //! the target, and `membership` creates, joins and recovers a cluster. `shared` has the state that all of them use,
 //! `compat` has the error messages that other versions of hafen parse, and `permissions` protects the data directory.
+//! `peer` asks other nodes, and `tasks` runs the background tasks.
 
 mod compat;
 mod deploy;
 mod membership;
 mod notify;
+mod peer;
 mod permissions;
 mod run;
-
 mod serve;
 mod shared;
+mod tasks;
 
 pub use deploy::revision::read_manifests;
 pub use membership::addresses::RenumberOptions;

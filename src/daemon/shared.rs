@@ -9,6 +9,7 @@ use crate::run::transport::PeerTransport;
 use crate::serve::cache::{BlameCache, SignatureCache};
 use crate::serve::outputs::AgentOutputs;
 use crate::serve::upgrade::RunningProgram;
+use crate::tasks::Tasks;
 use hafen_agent::AgentRunner;
 use hafen_agent::shim::Dampening;
 use hafen_api::report::libraries::DeletedLibraryReports;
@@ -16,7 +17,7 @@ use hafen_api::report::redaction::redacted_event;
 use hafen_api::transport::cache::ApiCache;
 use hafen_api::transport::events::EventStore;
 pub(super) use hafen_api::transport::lock;
-use hafen_api::{ApiError, Webhooks, operate};
+use hafen_api::{ApiError, LocalFacts, Webhooks, operate};
 use hafen_log::RaftLog;
 use hafen_model::BootId;
 
@@ -48,7 +49,7 @@ pub(super) struct DaemonParts {
     pub agent_outputs: AgentOutputs,
     pub reconciler_status: watch::Receiver<ReconcilerStatus>,
     pub events: mpsc::UnboundedSender<reconcile::NodeEvent>,
-    pub shutdown: CancellationToken,
+    pub tasks: Tasks,
 }
 
 /// The state that the daemon's request handlers and background tasks share.
@@ -58,13 +59,7 @@ pub(super) struct Daemon {
     pub(super) event_store: EventStore,
     /// The same events without the output of agents.
     pub(super) viewer_event_store: EventStore,
-    /// The current problems that `hafen status` shows, as one message per topic.
-    pub(super) status_problems: Mutex<BTreeMap<&'static str, String>>,
-    pub(super) secret_file_warnings: Mutex<Vec<String>>,
-    /// The errors that this version finds in the deployed revision.
-    pub(super) target_warnings: Mutex<Vec<String>>,
-    pub(super) proxy_reports: Mutex<hafen_model::ProxyReports>,
-    pub(super) deleted_libraries: Mutex<DeletedLibraryReports>,
+    collected_facts: Mutex<LocalFacts>,
     pub(super) port_probes: Mutex<PortProbes>,
     push_lock: tokio::sync::Mutex<()>,
     /// Wakes the task that fetches `source.url`.
@@ -89,11 +84,7 @@ impl Daemon {
             parts,
             event_store: EventStore::default(),
             viewer_event_store: EventStore::default(),
-            status_problems: Mutex::default(),
-            secret_file_warnings: Mutex::default(),
-            target_warnings: Mutex::default(),
-            proxy_reports: Mutex::default(),
-            deleted_libraries: Mutex::default(),
+            collected_facts: Mutex::default(),
             port_probes: Mutex::default(),
             push_lock: tokio::sync::Mutex::default(),
             fetch_request_sender: OnceLock::new(),
@@ -127,7 +118,7 @@ impl Daemon {
         PeerAddr::new(self.node_config().addresses.clone(), self.node_config().port)
     }
     pub fn shutdown_token(&self) -> &CancellationToken {
-        &self.parts.shutdown
+        &self.parts.tasks.shutdown
     }
     /// Allows one push at a time on this node. If two nodes receive pushes at the same time, the Raft log accepts the
     /// first and refuses the second.
@@ -162,10 +153,14 @@ impl Daemon {
             let _ = sender.try_send(());
         }
     }
+    /// The facts that background tasks collect for the status. Hold this lock only briefly.
+    pub fn collected_facts(&self) -> MutexGuard<'_, LocalFacts> {
+        lock(&self.collected_facts)
+    }
     /// Sets the message about a problem that `hafen status` shows under `key`, or clears it if `text` is `None`. While
     /// any message is set, the cluster is not shown as healthy.
     pub fn set_status_problem(&self, key: &'static str, text: Option<String>) {
-        let mut status_problems = lock(&self.status_problems);
+        let status_problems = &mut self.collected_facts().daemon_problems;
         match text {
             Some(text) => {
                 if status_problems.get(key) != Some(&text) {
@@ -214,11 +209,7 @@ impl Daemon {
 pub(super) async fn collect_events(daemon: Arc<Daemon>) {
     let mut committed_entries = daemon.log().subscribe_committed();
     loop {
-        let batch = tokio::select! {
-            () = daemon.shutdown_token().cancelled() => return,
-            batch = committed_entries.recv() => batch,
-        };
-        match batch {
+        match committed_entries.recv().await {
             Ok(batch) => {
                 for event in batch.events.iter() {
                     let text = hafen_api::report::events::EventLine::from(event).verbose_text();

@@ -9,6 +9,7 @@ pub mod history;
 pub(crate) mod hosts;
 pub mod keys;
 pub mod libraries;
+pub mod local_facts;
 pub mod logs;
 pub mod metrics;
 pub mod notifications;

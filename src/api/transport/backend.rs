@@ -11,6 +11,7 @@ use super::cache::ApiCache;
 use super::events::EventStore;
 use super::secrets::SecretFileError;
 use super::webhook::Webhooks;
+use crate::LocalFacts;
 use crate::error::ApiError;
 use crate::report::status::UnreplicatedLocalState;
 use crate::transport::guest_console::OpenConsole;
@@ -81,20 +82,9 @@ pub trait ClusterBackend: Send + Sync + 'static {
 
 /// Provides what `hafen status` and the overview need beyond the replicated state. No method blocks.
 pub trait StatusBackend: WebhookBackend {
-    /// Every link to every other node, as this node measures it.
-    fn links(&self) -> Vec<LinkView>;
     /// The planner's verdict for each instance of the newest state.
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView>;
-    /// What degrades the cluster's health, such as untested fencing levels or a git server that cannot be read.
-    fn conditions(&self) -> Vec<ProblemKind>;
-    /// Risks that do not degrade the cluster's health.
-    fn warnings(&self) -> Vec<String>;
-    /// What the nodes have just said about the HAProxy of each Balancer.
-    fn proxy_reports(&self) -> ProxyReports;
-    /// The results of this node's last checks of fencing devices.
-    fn device_checks(&self) -> Arc<BTreeMap<DeviceId, DeviceCheckResult>>;
-    /// The changes of local services that this node could not commit because it has no quorum.
-    fn unreplicated_state(&self) -> UnreplicatedLocalState;
+    fn local_facts(&self) -> LocalFacts;
     /// The signature of a revision, if this node has already checked it.
     fn signature(&self, revision: &Revision) -> Option<SignatureView>;
 }

@@ -5,25 +5,22 @@
 //! this check comes after all others, including the signature check, and never runs for a mere preview such as
 //! `hafen plan`.
 
+use crate::peer::{self, PeerCall, PeerError, PeerMethod};
 use crate::shared::Daemon;
 use futures_util::future::join_all;
 use hafen_api::report::planned::file_changes::placements_after_push;
 use hafen_api::report::text::join_names;
 use hafen_files::{FileSetProblem, placements_for_test_rendering};
 use hafen_model::{FileSetId, FileSets, Kind, NodeId, Origin, ServicePlacements, Spec};
-use hafen_net::{NetError, RequestRetryPolicy};
-use hafen_state::{Membership, State};
+use hafen_net::RequestRetryPolicy;
+use hafen_state::State;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) const CHECK_FILE_SETS_ROUTE: &str = "/node/files/try";
 /// How long a node may spend on checking file sets. After this time it finishes the current check and starts no other.
 const FILE_CHECK_TIME_BUDGET: Duration = Duration::from_secs(15);
-/// How long to wait for a node's result. It is longer than [`FILE_CHECK_TIME_BUDGET`], so that the node can finish its
-/// last check. The user's `git push` waits even longer.
-const FILE_CHECK_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asks a node to render and check file sets without installing them.
 #[derive(Clone, Serialize, Deserialize)]
@@ -79,14 +76,25 @@ enum NodeFileCheckError {
     #[error("the checks timed out")]
     TimedOut,
     #[error(transparent)]
-    Net(#[from] NetError),
-    #[error(transparent)]
-    Json(#[from] serde_json::Error),
+    Peer(PeerError),
 }
 
 /// Renders and checks the requested file sets on this node. Returns the problems, or `None` if the check timed out.
-pub(crate) async fn check_files_locally(daemon: &Daemon, request: CheckFileSetsRequest) -> Option<Vec<FileSetProblem>> {
-    daemon.runner().check_file_sets(request.file_sets, request.placements, FILE_CHECK_TIME_BUDGET).await
+pub(crate) struct CheckFileSets;
+
+impl PeerCall for CheckFileSets {
+    const PATH: &str = "/node/files/try";
+    const METHOD: PeerMethod = PeerMethod::Post(RequestRetryPolicy::Never);
+    /// How long to wait for a node's result. It is longer than [`FILE_CHECK_TIME_BUDGET`], so that the node can finish its
+    /// last check. The user's `git push` waits even longer.
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    const MAX_REQUEST_BYTES: usize = hafen_model::git::files::MAX_TOTAL_BYTES as usize;
+    type Request = CheckFileSetsRequest;
+    type Response = Option<Vec<FileSetProblem>>;
+
+    async fn answer(daemon: &Daemon, request: CheckFileSetsRequest) -> Option<Vec<FileSetProblem>> {
+        daemon.runner().check_file_sets(request.file_sets, request.placements, FILE_CHECK_TIME_BUDGET).await
+    }
 }
 
 /// Checks the changed file sets on every eligible node. Fails if a file set is unusable on a node that will need it, or
@@ -160,21 +168,14 @@ async fn check_files_on_node(
     node: &NodeId,
     request: &CheckFileSetsRequest,
 ) -> Result<Vec<FileSetProblem>, NodeFileCheckError> {
-    let result = if *node == daemon.node_config().name {
-        tokio::time::timeout(FILE_CHECK_RESPONSE_TIMEOUT, check_files_locally(daemon, request.clone()))
-            .await
-            .unwrap_or(None)
-    } else if state.nodes.get(node).is_some_and(|node| node.membership == Membership::Online) {
-        let body = serde_json::to_vec(request)?;
-        let response = daemon
-            .peers()
-            .post(node, CHECK_FILE_SETS_ROUTE, body.into(), FILE_CHECK_RESPONSE_TIMEOUT, RequestRetryPolicy::Never)
-            .await?;
-        serde_json::from_slice(&response)?
-    } else {
+    if *node != daemon.node_config().name && !state.is_online(node) {
         return Err(NodeFileCheckError::Offline);
-    };
-    result.ok_or(NodeFileCheckError::TimedOut)
+    }
+    match peer::ask::<CheckFileSets>(daemon, node, request).await {
+        Ok(Some(problems)) => Ok(problems),
+        Ok(None) | Err(PeerError::TimedOut) => Err(NodeFileCheckError::TimedOut),
+        Err(error) => Err(NodeFileCheckError::Peer(error)),
+    }
 }
 
 #[cfg(test)]

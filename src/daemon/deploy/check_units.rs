@@ -1,5 +1,6 @@
 //! Asks the nodes whether they can run the systemd units of a push. The answers are warnings, and refuse nothing.
 
+use crate::peer::{self, PeerCall, PeerMethod};
 use crate::shared::Daemon;
 use futures_util::future::join_all;
 use hafen_agent::UnusableUnit;
@@ -10,16 +11,13 @@ use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-pub(crate) const CHECK_UNITS_ROUTE: &str = "/node/units/check";
-/// The push waits for the answers, so a node that takes longer is left out.
-const UNIT_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// One warning for each unit that eligible nodes cannot run. Nothing is said about nodes that are offline, run an older
 /// version or do not answer: their probes report the same later.
 pub(crate) async fn unit_warnings(daemon: &Daemon, spec: &Spec, state: &State) -> Vec<String> {
     let mut units_by_node = units_by_eligible_node(spec);
     units_by_node.retain(|node, _| state.is_online(node));
-    let answers = join_all(units_by_node.iter().map(|(node, units)| ask_node(daemon, node, units))).await;
+    let answers =
+        join_all(units_by_node.iter().map(|(node, units)| peer::ask::<CheckUnits>(daemon, node, units))).await;
     let mut nodes_by_problem: BTreeMap<UnusableUnit, Vec<&str>> = BTreeMap::new();
     for (node, problems) in units_by_node.keys().zip(answers) {
         for problem in problems.unwrap_or_default() {
@@ -52,14 +50,19 @@ fn is_installed_by_files(spec: &Spec, unit: &str) -> bool {
     paths.any(|path| path.contains("/systemd/") && path.rsplit('/').next().and_then(stem) == stem(unit))
 }
 
-async fn ask_node(daemon: &Daemon, node: &NodeId, units: &BTreeSet<String>) -> Option<Vec<UnusableUnit>> {
-    if *node == daemon.node_config().name {
-        return tokio::time::timeout(UNIT_CHECK_TIMEOUT, daemon.runner().unusable_units(units)).await.ok();
+pub(crate) struct CheckUnits;
+
+impl PeerCall for CheckUnits {
+    const PATH: &str = "/node/units/check";
+    const METHOD: PeerMethod = PeerMethod::Post(RequestRetryPolicy::Never);
+    /// The push waits for the answers, so a node that takes longer is left out.
+    const TIMEOUT: Duration = Duration::from_secs(3);
+    type Request = BTreeSet<String>;
+    type Response = Vec<UnusableUnit>;
+
+    async fn answer(daemon: &Daemon, units: BTreeSet<String>) -> Vec<UnusableUnit> {
+        daemon.runner().unusable_units(&units).await
     }
-    let body = serde_json::to_vec(units).ok()?;
-    let response =
-        daemon.peers().post(node, CHECK_UNITS_ROUTE, body.into(), UNIT_CHECK_TIMEOUT, RequestRetryPolicy::Never);
-    serde_json::from_slice(&response.await.ok()?).ok()
 }
 
 fn warning(problem: &UnusableUnit, nodes: &str) -> String {

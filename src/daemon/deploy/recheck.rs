@@ -21,16 +21,15 @@ pub(crate) async fn follow_target(daemon: Arc<Daemon>) {
         if state.target != checked_target {
             match warnings(&daemon, &state).await {
                 Ok(warnings) => {
-                    *lock(&daemon.target_warnings) = warnings;
+                    daemon.collected_facts().target_warnings = warnings;
                     checked_target = state.target.clone();
                 }
                 // The commit may not have reached this node yet, so the next state tries again.
                 Err(error) => tracing::debug!(%error, "failed to read the deployed revision"),
             }
         }
-        tokio::select! {
-            () = daemon.shutdown_token().cancelled() => return,
-            Ok(()) = states.changed() => {}
+        if states.changed().await.is_err() {
+            return;
         }
     }
 }

@@ -147,7 +147,6 @@ pub(crate) async fn poll_git_source_forever(daemon: Arc<Daemon>) {
         }
         is_fetch_requested = false;
         tokio::select! {
-            () = daemon.shutdown_token().cancelled() => return,
             fetch_request = fetch_requests.recv() => is_fetch_requested = fetch_request.is_some(),
             changed = states.wait_for(|state| remote_git_source(state) != source) => if changed.is_err() { return },
             changed = raft_status.wait_for(|status| status.leadership.is_self != is_leader) => if changed.is_err() { return },
@@ -264,7 +263,7 @@ fn broadcast_source_problem(daemon: &Daemon, status_message: Option<String>) {
     for peer in daemon.peers().addresses().into_keys() {
         let peers = daemon.peers().clone();
         let body = body.clone();
-        tokio::spawn(async move {
+        daemon.parts.tasks.spawn("git source", async move {
             // A node that misses this message gets it after the next fetch.
             let _ = peers
                 .post(&peer, SOURCE_PROBLEM_ROUTE, body, PEER_REQUEST_TIMEOUT, RequestRetryPolicy::Idempotent)

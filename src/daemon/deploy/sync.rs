@@ -71,10 +71,7 @@ pub(crate) async fn sync_local_repo(daemon: Arc<Daemon>, local_revision: watch::
                 %error,
                 "the git objects of the deployed revision are not on this node yet"
             );
-            tokio::select! {
-                () = daemon.shutdown_token().cancelled() => return,
-                () = tokio::time::sleep(FETCH_RETRY_PAUSE) => {}
-            }
+            tokio::time::sleep(FETCH_RETRY_PAUSE).await;
             continue;
         }
         if last_published_revision != desired_tip {
@@ -82,9 +79,8 @@ pub(crate) async fn sync_local_repo(daemon: Arc<Daemon>, local_revision: watch::
             local_revision.send_replace(desired_tip.clone());
             last_published_revision = desired_tip;
         }
-        tokio::select! {
-            () = daemon.shutdown_token().cancelled() => return,
-            changed = states.changed() => if changed.is_err() { return },
+        if states.changed().await.is_err() {
+            return;
         }
     }
 }

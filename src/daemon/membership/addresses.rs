@@ -145,7 +145,6 @@ pub(crate) async fn listen_on_new_addresses(
         }
         daemon.set_status_problem(ADDRESS_PROBLEM_KEY, address_problem_message(&config, &state, &missing_addresses));
         tokio::select! {
-            () = daemon.shutdown_token().cancelled() => return,
             changed = states.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(LISTEN_RETRY_PAUSE), if !missing_addresses.is_empty() => {}
         }

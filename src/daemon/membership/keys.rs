@@ -97,9 +97,8 @@ pub(crate) async fn follow_log(daemon: Arc<Daemon>, data_dir: PathBuf) {
             tokio::time::sleep(RETRY_PAUSE).await;
             states.mark_changed();
         }
-        tokio::select! {
-            () = daemon.shutdown_token().cancelled() => return,
-            changed = states.changed() => if changed.is_err() { return },
+        if states.changed().await.is_err() {
+            return;
         }
     }
 }
@@ -204,7 +203,6 @@ pub(crate) async fn catch_up_without_leader(daemon: Arc<Daemon>, data_dir: PathB
         } else {
             *lock(&daemon.keys.refusal) = None;
             tokio::select! {
-                () = daemon.shutdown_token().cancelled() => return,
                 changed = raft_status.changed() => if changed.is_err() { return },
                 changed = awaited_members.changed() => if changed.is_err() { return },
                 changed = reconciler_status.changed() => if changed.is_err() { return },

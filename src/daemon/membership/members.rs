@@ -99,7 +99,7 @@ pub(crate) async fn remove_self_if_never_listed(daemon: &Daemon) {
 
 /// Keeps the peers of this node and the members of the log up to date, until the daemon ends.
 pub(crate) async fn reconcile_members(daemon: &Daemon) {
-    let DaemonParts { log, node_config, peers, heartbeats, shutdown, .. } = &daemon.parts;
+    let DaemonParts { log, node_config, peers, heartbeats, .. } = &daemon.parts;
     let mut states = log.watch_state();
     let mut raft_status = log.watch_view();
     // Start with `None` instead of an empty map, so that an empty list of peers is applied too. After `hafen recover`
@@ -134,7 +134,6 @@ pub(crate) async fn reconcile_members(daemon: &Daemon) {
                 };
         }
         tokio::select! {
-            () = shutdown.cancelled() => return,
             changed = states.changed() => if changed.is_err() { return },
             changed = raft_status.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(MEMBERSHIP_CHANGE_PAUSE), if should_repeat => {}

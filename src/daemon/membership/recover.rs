@@ -177,10 +177,7 @@ pub(crate) async fn report_exclusion_by_recovery(
         {
             let message = daemon.leadership().leader.is_none().then(|| notice.message.clone());
             daemon.set_status_problem(EXCLUSION_NOTICE_PROBLEM_KEY, message);
-            tokio::select! {
-                () = daemon.shutdown_token().cancelled() => return,
-                () = tokio::time::sleep(EXCLUSION_NOTICE_CHECK_INTERVAL) => {}
-            }
+            tokio::time::sleep(EXCLUSION_NOTICE_CHECK_INTERVAL).await;
         }
         daemon.set_status_problem(EXCLUSION_NOTICE_PROBLEM_KEY, None);
         notices.send_replace(None);

@@ -8,8 +8,8 @@ mod quorum;
 mod send;
 pub(crate) mod test_message;
 
-use crate::run::polling::sleep_until_next_poll;
 use crate::shared::Daemon;
+use crate::tasks::sleep_until_next_poll;
 use hafen_model::Spec;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +19,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn send_notifications(daemon: Arc<Daemon>) {
     // Each of these waits for other things, so a receiver that hangs does not delay the dead man's switch.
-    let tasks = async {
-        tokio::join!(
-            leader::report_health_changes(&daemon),
-            leader::deliver_outbox(&daemon),
-            leader::call_dead_mans_switch(&daemon),
-            quorum::report_lost_quorum(&daemon),
-        )
-    };
-    daemon.shutdown_token().run_until_cancelled(tasks).await;
+    tokio::join!(
+        leader::report_health_changes(&daemon),
+        leader::deliver_outbox(&daemon),
+        leader::call_dead_mans_switch(&daemon),
+        quorum::report_lost_quorum(&daemon),
+    );
 }
 
 /// Waits for the next round in a cluster that sends anything, and returns its spec. None if the log has ended.

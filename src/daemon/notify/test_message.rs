@@ -2,20 +2,18 @@
 
 use super::leader::commit_while_leader;
 use super::send::{self, SEND_TIMEOUT, SendError};
+use crate::peer::{self, PeerCall, PeerMethod};
 use crate::shared::Daemon;
 use futures_util::future::join_all;
 use hafen_api::report::notifications::Message;
 use hafen_api::transport::backend::ClusterBackend;
 use hafen_api::types::{NotifyTestResult, NotifyTestView};
 use hafen_api::{ApiError, ErrorCode};
+use hafen_model::Cluster;
 use hafen_model::text::error::error_chain;
-use hafen_model::{Cluster, NodeId};
 use hafen_net::RequestRetryPolicy;
 use hafen_state::notifications::{Batch, Notification, NotificationCommand, NotificationKind};
 use std::time::Duration;
-
-pub(crate) const TEST_ROUTE: &str = "/node/notify/test";
-const PEER_TIMEOUT: Duration = SEND_TIMEOUT.saturating_add(Duration::from_secs(15));
 
 pub(crate) async fn test_on_all_nodes(daemon: &Daemon) -> Result<NotifyTestView, ApiError> {
     let state = daemon.state();
@@ -23,10 +21,10 @@ pub(crate) async fn test_on_all_nodes(daemon: &Daemon) -> Result<NotifyTestView,
         return Err(ApiError::new(ErrorCode::NoSuchObject, "the Cluster has neither `notify` nor `deadMansSwitch`")
             .hint("add `notify: [{ command: [sendmail, root] }]` to its `spec`, and push"));
     }
-    let answers = join_all(state.admitted.keys().map(|node| test_on(daemon, node))).await;
+    let mut answers = peer::ask_all::<SendTestMessages>(daemon, state.admitted.keys().collect(), &()).await;
     let mut view = NotifyTestView::default();
-    for (node, answer) in state.admitted.keys().zip(answers) {
-        match answer {
+    for node in state.admitted.keys() {
+        match answers.remove(node).flatten() {
             Some(results) => view.results.extend(results),
             None => view.silent_nodes.push(node.to_string()),
         }
@@ -34,22 +32,24 @@ pub(crate) async fn test_on_all_nodes(daemon: &Daemon) -> Result<NotifyTestView,
     Ok(view)
 }
 
-async fn test_on(daemon: &Daemon, node: &NodeId) -> Option<Vec<NotifyTestResult>> {
-    if *node == daemon.node() {
-        return test_locally(daemon).await;
-    }
-    let response = daemon.peers().post(node, TEST_ROUTE, Default::default(), PEER_TIMEOUT, RequestRetryPolicy::Never);
-    serde_json::from_slice(&response.await.ok()?).ok()?
-}
+/// The answer is None if the node does not know the receivers yet.
+pub(crate) struct SendTestMessages;
 
-/// None if this node does not know the receivers yet.
-pub(crate) async fn test_locally(daemon: &Daemon) -> Option<Vec<NotifyTestResult>> {
-    let state = daemon.state();
-    let cluster = &state.spec().filter(|spec| !spec.cluster.notify.is_empty())?.cluster;
-    let receiver_tests = join_all(cluster.notify.receivers.keys().map(|name| test_receiver(daemon, cluster, name)));
-    let (mut results, switch_result) = tokio::join!(receiver_tests, test_dead_mans_switch(daemon, cluster));
-    results.extend(switch_result);
-    Some(results)
+impl PeerCall for SendTestMessages {
+    const PATH: &str = "/node/notify/test";
+    const METHOD: PeerMethod = PeerMethod::Post(RequestRetryPolicy::Never);
+    const TIMEOUT: Duration = SEND_TIMEOUT.saturating_add(Duration::from_secs(15));
+    type Request = ();
+    type Response = Option<Vec<NotifyTestResult>>;
+
+    async fn answer(daemon: &Daemon, (): ()) -> Option<Vec<NotifyTestResult>> {
+        let state = daemon.state();
+        let cluster = &state.spec().filter(|spec| !spec.cluster.notify.is_empty())?.cluster;
+        let receiver_tests = join_all(cluster.notify.receivers.keys().map(|name| test_receiver(daemon, cluster, name)));
+        let (mut results, switch_result) = tokio::join!(receiver_tests, test_dead_mans_switch(daemon, cluster));
+        results.extend(switch_result);
+        Some(results)
+    }
 }
 
 async fn test_receiver(daemon: &Daemon, cluster: &Cluster, name: &str) -> NotifyTestResult {

@@ -3,8 +3,8 @@
 //! On a full disk the Raft log halts until the daemon is restarted, so operators need a warning before that happens.
 //! The node checks its disk every 30 seconds, and shows the warning in its own `hafen status`.
 
-use crate::run::polling::sleep_until_next_poll;
 use crate::shared::Daemon;
+use crate::tasks::every;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,15 +20,13 @@ const MIN_FREE_INODES: u64 = 1_000;
 
 /// Periodically checks the free space in the data directory, and shows a warning in `hafen status` when it is low.
 pub(crate) async fn watch_free_space(daemon: Arc<Daemon>, data_dir: std::path::PathBuf) {
-    loop {
-        let path = data_dir.clone();
-        let space = tokio::task::spawn_blocking(move || FreeSpace::measure(&path)).await.ok().flatten();
-        daemon.set_status_problem("disk", space.and_then(|space| space.warning(&daemon.node_config().name, &data_dir)));
-        tokio::select! {
-            () = daemon.shutdown_token().cancelled() => return,
-            () = sleep_until_next_poll(FREE_SPACE_CHECK_INTERVAL) => {}
-        }
-    }
+    every(FREE_SPACE_CHECK_INTERVAL, || check_free_space(&daemon, &data_dir)).await;
+}
+
+async fn check_free_space(daemon: &Daemon, data_dir: &Path) {
+    let path = data_dir.to_owned();
+    let space = tokio::task::spawn_blocking(move || FreeSpace::measure(&path)).await.ok().flatten();
+    daemon.set_status_problem("disk", space.and_then(|space| space.warning(&daemon.node_config().name, data_dir)));
 }
 
 /// The free space of a file system.

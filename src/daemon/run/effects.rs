@@ -6,6 +6,7 @@ use super::pair::LogRequest;
 use super::transport::PeerTransport;
 use crate::deploy::{commit_status, device_names};
 use crate::serve::outputs::AgentOutputs;
+use crate::tasks::Tasks;
 use hafen_agent::{AgentRunner, Watchdog};
 use hafen_log::RaftLog;
 use hafen_model::{DeviceId, FencingDevice, NodeId};
@@ -23,6 +24,7 @@ use tokio::sync::mpsc;
 /// Performs the side effects that the reconciler requests, such as running agents and proposing log entries.
 #[derive(Clone)]
 pub(crate) struct EffectExecutor {
+    pub tasks: Tasks,
     pub log: RaftLog<PeerTransport>,
     pub log_requests: mpsc::UnboundedSender<LogRequest>,
     pub shared_disk: Arc<Mutex<SharedDisk>>,
@@ -49,7 +51,7 @@ impl EffectExecutor {
                 tracing::debug!(id = id.0, commands = commands.len(), first = ?commands.first(), "propose");
                 let log = self.log.clone();
                 let events = self.events.clone();
-                tokio::spawn(async move {
+                self.spawn(async move {
                     let result = match term {
                         None => log.propose(commands).await,
                         Some(term) => log.propose_as_leader(term, commands).await,
@@ -59,7 +61,7 @@ impl EffectExecutor {
             }
             Effect::RunAgent { op, request } => {
                 let executor = self.clone();
-                tokio::spawn(async move {
+                self.spawn(async move {
                     let outcome = executor.runner.run(request.clone()).await;
                     let key = ClaimKey { instance: request.instance.clone(), node: request.node.clone() };
                     executor.agent_outputs.record(request, &outcome);
@@ -70,14 +72,12 @@ impl EffectExecutor {
             Effect::RunFileJob(job) => {
                 let runner = self.runner.clone();
                 let events = self.events.clone();
-                tokio::spawn(
-                    async move { events.send(NodeEvent::FileJobFinished(runner.run_file_job(job).await)).ok() },
-                );
+                self.spawn(async move { events.send(NodeEvent::FileJobFinished(runner.run_file_job(job).await)).ok() });
             }
             Effect::ReconcileGuest { guest } => {
                 let runner = self.runner.clone();
                 let events = self.events.clone();
-                tokio::spawn(async move {
+                self.spawn(async move {
                     let requeue_delay = runner.reconcile_guest(&guest).await;
                     let _ = events.send(NodeEvent::GuestReconciled { guest, requeue_after: requeue_delay });
                 });
@@ -85,18 +85,18 @@ impl EffectExecutor {
             Effect::CheckSync { resource, command, timeout } => {
                 let runner = self.runner.clone();
                 let events = self.events.clone();
-                tokio::spawn(async move {
+                self.spawn(async move {
                     let is_in_sync = runner.run_promote_if_command(&resource, &command, timeout).await;
                     let _ = events.send(NodeEvent::SyncChecked { resource, in_sync: is_in_sync });
                 });
             }
             Effect::WatchProcesses { instance, agent } => {
                 let runner = self.runner.clone();
-                tokio::spawn(async move { runner.watch(&instance, &agent).await });
+                self.spawn(async move { runner.watch(&instance, &agent).await });
             }
             Effect::UnwatchProcesses { instance } => {
                 let runner = self.runner.clone();
-                tokio::spawn(async move { runner.unwatch(&instance).await });
+                self.spawn(async move { runner.unwatch(&instance).await });
             }
             Effect::Fence { attempt, target, devices, timeout } => {
                 tracing::warn!(attempt = attempt.0, node = %target, "fencing");
@@ -110,7 +110,7 @@ impl EffectExecutor {
             Effect::SwitchOn { attempt, target, devices, timeout } => {
                 let runner = self.runner.clone();
                 let events = self.events.clone();
-                tokio::spawn(async move {
+                self.spawn(async move {
                     let result = fencing::switch_on(&runner, &target, &devices, timeout).await;
                     let error = result.err().map(|error| error.to_string());
                     tracing::info!(attempt = attempt.0, node = %target, ?error, "power-on finished");
@@ -146,7 +146,7 @@ impl EffectExecutor {
             Effect::PetWatchdog { until } => self.watchdog.pet_until(until),
             Effect::StandForElection => {
                 let log = self.log.clone();
-                tokio::spawn(async move { log.stand_for_election_early().await });
+                self.spawn(async move { log.stand_for_election_early().await });
             }
             Effect::DisarmWatchdog => {
                 let events = self.events.clone();
@@ -163,7 +163,7 @@ impl EffectExecutor {
             },
             Effect::SendCommitStatus { number, status, destination } => {
                 let events = self.events.clone();
-                tokio::spawn(async move {
+                self.spawn(async move {
                     let (delivery, retry_after) = commit_status::report_commit_status(destination, &status).await;
                     tracing::info!(
                         revision = status.revision.short(),
@@ -179,10 +179,14 @@ impl EffectExecutor {
         }
     }
 
+    fn spawn(&self, task: impl Future + Send + 'static) {
+        self.tasks.spawn_uninterrupted("action of the reconciler", task);
+    }
+
     /// Runs a task, and passes its result to the reconciler.
     pub(super) fn spawn_for_event(&self, task: impl Future<Output = NodeEvent> + Send + 'static) {
         let events = self.events.clone();
-        tokio::spawn(async move { events.send(task.await).ok() });
+        self.spawn(async move { events.send(task.await).ok() });
     }
 
     /// Switches a node off, unless one of the devices may switch another node's machine.

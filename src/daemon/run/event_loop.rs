@@ -5,8 +5,8 @@
 //! update of the table. This detects failures as early as reading every update would, with a third of the CPU time.
 
 use super::effects::EffectExecutor;
-use super::polling::next_poll_time;
 use super::transport::PeerTransport;
+use crate::tasks::next_poll_time;
 use hafen_agent::ProcessDeath;
 use hafen_agent::mounts::ManagedMounts;
 use hafen_log::{Candidacy, RaftLog};

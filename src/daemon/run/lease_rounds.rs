@@ -6,8 +6,8 @@
 //! heartbeats, then the time, and only then ask the majority. This ensures that the confirmation is newer than every
 //! heartbeat that it covers.
 
-use super::polling::sleep_until_next_poll;
 use super::transport::PeerTransport;
+use crate::tasks::sleep_until_next_poll;
 use hafen_log::RaftLog;
 use hafen_net::{HeartbeatService, clock};
 use hafen_reconcile::NodeEvent;

@@ -9,7 +9,6 @@ mod guests;
 pub(crate) mod lease_rounds;
 mod outage_file;
 pub(crate) mod pair;
-pub(crate) mod polling;
 pub(crate) mod port_probes;
 pub(crate) mod proxy_reports;
 pub(crate) mod secret_files;
@@ -23,6 +22,7 @@ use crate::serve::outputs::AgentOutputs;
 use crate::serve::upgrade::RunningProgram;
 use crate::serve::{certificates, changes, history_file, routes, sockets};
 use crate::shared::{self, Daemon, DaemonParts};
+use crate::tasks::Tasks;
 use crate::{DaemonError, DaemonExit, RunOptions};
 use crate::{notify, permissions};
 use effects::EffectExecutor;
@@ -41,7 +41,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
 use transport::{HeartbeatReader, PeerTransport, RecoveryExclusionNotice};
 
 /// How many notifications about exited service processes may be queued for the event loop. The sender waits while the
@@ -73,7 +72,8 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let exclusion_notice = transport.exclusion_notice.clone();
     let log = start_log(&data_dir, &identity, &node_config, transport).await?;
     let incarnation = clock::next_incarnation(&data_dir, boot.clone())?;
-    let outage_times = outage_file::open(&run_dir, &incarnation);
+    let tasks = Tasks::default();
+    let outage_times = outage_file::open(&tasks, &run_dir, &incarnation);
     tracing::info!(node = %node_config.name, %incarnation, version = options.version, "starting");
 
     let listeners = addresses::listen(&node_config)?;
@@ -102,13 +102,17 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let repo = Repo::open_or_init(&data_dir.join(crate::REPOSITORY_DIR), &executable_path, &socket)?;
     permissions::restrict_permissions(&data_dir)?;
 
-    let shutdown = CancellationToken::new();
+    let shutdown = tasks.shutdown.clone();
     let (event_sender, events) = mpsc::unbounded_channel();
     let agent_outputs = AgentOutputs::default();
     let (log_requests, log_request_receiver) = mpsc::unbounded_channel();
     // An error halts the log, which ends the daemon with that error.
-    tokio::spawn(pair::serve_log_requests(log.clone(), log_request_receiver, event_sender.clone()));
+    tasks.spawn_uninterrupted(
+        "tie-breaker",
+        pair::serve_log_requests(log.clone(), log_request_receiver, event_sender.clone()),
+    );
     let executor = EffectExecutor {
+        tasks: tasks.clone(),
         log: log.clone(),
         log_requests,
         shared_disk: Arc::new(Mutex::new(SharedDisk::new(&identity))),
@@ -133,7 +137,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
         agent_outputs,
         reconciler_status,
         events: event_sender.clone(),
-        shutdown: shutdown.clone(),
+        tasks,
     }));
     runner.set_cluster_view(Arc::new(DaemonClusterHandle::new(&daemon)), daemon.parts.identity.cluster_id.clone());
 
@@ -193,22 +197,26 @@ fn start_heartbeats(
 fn serve_network(daemon: &Arc<Daemon>, data_dir: &Path, listeners: Vec<TcpListener>) -> Result<(), DaemonError> {
     let bound_addresses = listeners.iter().filter_map(|listener| Some(listener.local_addr().ok()?.ip())).collect();
     certificates::load_address_certificate(daemon, data_dir);
-    tokio::spawn(certificates::keep_certificates_current(daemon.clone(), data_dir.to_owned()));
+    daemon
+        .parts
+        .tasks
+        .spawn("certificates", certificates::keep_certificates_current(daemon.clone(), data_dir.to_owned()));
     let tls_config = net::tls::server_config_with(&daemon.parts.identity, daemon.parts.certificates.clone())?;
     let router = routes::node_routes(daemon.clone()).merge(crate::serve::viewer::remote_routes(daemon.clone()));
-    let shutdown = daemon.shutdown_token().clone();
+    let tasks = daemon.parts.tasks.clone();
     let serve_listener = move |listener| {
-        tokio::spawn(net::serve(listener, tls_config.clone(), router.clone(), shutdown.clone()));
+        tasks.spawn_uninterrupted(
+            "listener",
+            net::serve(listener, tls_config.clone(), router.clone(), tasks.shutdown.clone()),
+        );
     };
     for listener in listeners {
         serve_listener(listener);
     }
-    tokio::spawn(addresses::listen_on_new_addresses(
-        daemon.clone(),
-        data_dir.to_owned(),
-        bound_addresses,
-        serve_listener,
-    ));
+    daemon.parts.tasks.spawn(
+        "addresses",
+        addresses::listen_on_new_addresses(daemon.clone(), data_dir.to_owned(), bound_addresses, serve_listener),
+    );
     Ok(())
 }
 
@@ -218,38 +226,41 @@ fn spawn_background_tasks(
     data_dir: &Path,
     exclusion_notices: watch::Sender<Option<RecoveryExclusionNotice>>,
 ) {
-    let DaemonParts { log, heartbeats, events, .. } = &daemon.parts;
-    tokio::spawn(shared::collect_events(daemon.clone()));
-    tokio::spawn(history_file::record_history(daemon.clone(), data_dir.to_owned()));
-    tokio::spawn(changes::invalidate_status_on_change(daemon.clone()));
-    tokio::spawn(notify::send_notifications(daemon.clone()));
-    tokio::spawn(keys::follow_log(daemon.clone(), data_dir.to_owned()));
-    tokio::spawn(keys::catch_up_without_leader(daemon.clone(), data_dir.to_owned()));
+    let DaemonParts { log, heartbeats, events, tasks, .. } = &daemon.parts;
+    tasks.spawn("events", shared::collect_events(daemon.clone()));
+    tasks.spawn("history file", history_file::record_history(daemon.clone(), data_dir.to_owned()));
+    tasks.spawn("status cache", changes::invalidate_status_on_change(daemon.clone()));
+    tasks.spawn("notifications", notify::send_notifications(daemon.clone()));
+    tasks.spawn("keys", keys::follow_log(daemon.clone(), data_dir.to_owned()));
+    tasks.spawn("keys of peers", keys::catch_up_without_leader(daemon.clone(), data_dir.to_owned()));
 
     // The reconciler must know of an uncommitted `hafen recover` before its first step.
     let recovery_request = recover::read_pending_recovery(data_dir, log.identity().generation);
     if let Some(recovery_request) = &recovery_request {
         let _ = events.send(reconcile::NodeEvent::Recovering { generation: recovery_request.generation });
     }
-    tokio::spawn(manage_raft_members(daemon.clone(), data_dir.to_owned(), recovery_request));
-    tokio::spawn(recover::report_exclusion_by_recovery(daemon.clone(), exclusion_notices));
-    tokio::spawn(retired::show_nodes_awaited_at_startup(daemon.clone()));
-    tokio::spawn(retired::forward_disk_rollback_reports(daemon.clone(), events.clone()));
-    tokio::spawn(lease_rounds::confirm_leadership_periodically(log.clone(), heartbeats.clone(), events.clone()));
-    tokio::spawn(port_probes::probe_ports_periodically(daemon.clone()));
-    tokio::spawn(proxy_reports::collect_periodically(daemon.clone()));
-    tokio::spawn(secret_files::compare_periodically(daemon.clone()));
-    tokio::spawn(recheck::follow_target(daemon.clone()));
-    tokio::spawn(deleted_libraries::collect_periodically(daemon.clone()));
-    tokio::spawn(guests::look_after_guests(daemon.clone()));
-    tokio::spawn(disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
+    tasks.spawn("members", manage_raft_members(daemon.clone(), data_dir.to_owned(), recovery_request));
+    tasks.spawn("exclusion", recover::report_exclusion_by_recovery(daemon.clone(), exclusion_notices));
+    tasks.spawn("awaited nodes", retired::show_nodes_awaited_at_startup(daemon.clone()));
+    tasks.spawn("disk rollbacks", retired::forward_disk_rollback_reports(daemon.clone(), events.clone()));
+    tasks.spawn(
+        "leases",
+        lease_rounds::confirm_leadership_periodically(log.clone(), heartbeats.clone(), events.clone()),
+    );
+    tasks.spawn("port probes", port_probes::probe_ports_periodically(daemon.clone()));
+    tasks.spawn("balancers", proxy_reports::collect_periodically(daemon.clone()));
+    tasks.spawn("secret files", secret_files::compare_periodically(daemon.clone()));
+    tasks.spawn("check of the target", recheck::follow_target(daemon.clone()));
+    tasks.spawn("deleted libraries", deleted_libraries::collect_periodically(daemon.clone()));
+    tasks.spawn("guests", guests::look_after_guests(daemon.clone()));
+    tasks.spawn("free space", disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
 
     let (local_revision_sender, local_revision) = watch::channel(None);
-    tokio::spawn(sync::sync_local_repo(daemon.clone(), local_revision_sender));
-    tokio::spawn(sync::collect_garbage(daemon.clone(), local_revision.clone()));
-    tokio::spawn(history::inspect_new_targets(daemon.clone(), local_revision));
-    tokio::spawn(source_poller::poll_git_source_forever(daemon.clone()));
-    tokio::spawn(shut_down_on_signal(daemon.clone()));
+    tasks.spawn("git sync", sync::sync_local_repo(daemon.clone(), local_revision_sender));
+    tasks.spawn("git gc", sync::collect_garbage(daemon.clone(), local_revision.clone()));
+    tasks.spawn("git history", history::inspect_new_targets(daemon.clone(), local_revision));
+    tasks.spawn("git source", source_poller::poll_git_source_forever(daemon.clone()));
+    tasks.spawn("signals", shut_down_on_signal(daemon.clone()));
 }
 
 /// Keeps the members of the Raft log up to date. If a `hafen recover` is not committed yet, commits it first.
@@ -346,14 +357,13 @@ fn secrets_public_key() -> Option<String> {
 /// cluster, use `hafen agent --stop`.
 async fn shut_down_on_signal(daemon: Arc<Daemon>) {
     use tokio::signal::unix::{SignalKind, signal};
-    let DaemonParts { events, shutdown, .. } = &daemon.parts;
-    let Ok(mut sigterm) = signal(SignalKind::terminate()) else { return };
-    let Ok(mut sigint) = signal(SignalKind::interrupt()) else { return };
+    let DaemonParts { events, tasks, .. } = &daemon.parts;
+    let mut sigterm = signal(SignalKind::terminate()).expect("this signal can be handled");
+    let mut sigint = signal(SignalKind::interrupt()).expect("this signal can be handled");
     tokio::select! {
         _ = sigterm.recv() => {}
         _ = sigint.recv() => {}
         () = daemon.restart_request.notified() => {}
-        () = shutdown.cancelled() => return,
     }
     // Let the reconciler announce the restart first, so that the cluster does not treat it as a node failure.
     if events.send(reconcile::NodeEvent::Restart).is_ok() {
@@ -361,8 +371,7 @@ async fn shut_down_on_signal(daemon: Arc<Daemon>) {
             () = tokio::time::sleep(RECONCILER_EXIT_TIMEOUT) => {}
             _ = sigterm.recv() => {}
             _ = sigint.recv() => {}
-            () = shutdown.cancelled() => {}
         }
     }
-    shutdown.cancel();
+    tasks.shutdown.cancel();
 }

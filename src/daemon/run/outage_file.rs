@@ -1,5 +1,6 @@
 //! Passes the [`OutageTimes`] of the reconciler on to the next daemon of this boot.
 
+use crate::tasks::Tasks;
 use hafen_fs::FileMode;
 use hafen_model::Incarnation;
 use hafen_reconcile::OutageTimes;
@@ -18,10 +19,10 @@ struct StoredOutage {
 
 /// Returns a channel that holds the times of the previous daemon, and stores each value that is sent to it. A task does
 /// the writing, because a disk that hangs must not stop the event loop.
-pub(super) fn open(run_dir: &Path, incarnation: &Incarnation) -> watch::Sender<OutageTimes> {
+pub(super) fn open(tasks: &Tasks, run_dir: &Path, incarnation: &Incarnation) -> watch::Sender<OutageTimes> {
     let path = run_dir.join("outage.json");
     let (sender, receiver) = watch::channel(read_previous(&path, incarnation).unwrap_or_default());
-    tokio::spawn(write_changes(path, incarnation.clone(), receiver));
+    tasks.spawn_uninterrupted("outage file", write_changes(path, incarnation.clone(), receiver));
     sender
 }
 

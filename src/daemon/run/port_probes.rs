@@ -2,10 +2,10 @@
 //!
 //! A healthy cluster sends no probes, and has no timer for them. No decision depends on the results.
 
-use crate::run::polling::sleep_until_next_poll;
 use crate::shared::{Daemon, lock};
+use crate::tasks::sleep_until_next_poll;
 use futures_util::future::join_all;
-use hafen_api::transport::backend::{ClusterBackend, StatusBackend};
+use hafen_api::transport::backend::ClusterBackend;
 use hafen_api::types::{LinkView, PortView};
 use hafen_model::NodeId;
 use hafen_net::PortState;
@@ -54,21 +54,18 @@ pub(crate) async fn probe_ports_periodically(daemon: Arc<Daemon>) {
     let mut states = daemon.log().watch_state();
     let mut reconciler_status = daemon.parts.reconciler_status.clone();
     loop {
-        tokio::select! {
-            () = daemon.shutdown_token().cancelled() => return,
-            () = sleep_until_next_poll(PROBE_INTERVAL) => {}
-        }
+        sleep_until_next_poll(PROBE_INTERVAL).await;
         let links = links_to_probe(&daemon);
         let is_healthy = links.is_empty();
         run_probes(&daemon, links).await;
         if is_healthy {
             tokio::select! {
-                () = daemon.shutdown_token().cancelled() => return,
                 Ok(()) = link_changes.changed() => {}
                 Ok(()) = log_views.changed() => {}
                 Ok(()) = awaited_members.changed() => {}
                 Ok(()) = states.changed() => {}
                 Ok(()) = reconciler_status.changed() => {}
+                else => return,
             }
         }
     }

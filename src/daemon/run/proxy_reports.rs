@@ -2,8 +2,9 @@
 //!
 //! Invariant: the answer of a node is dropped as soon as it fails to answer again, so that no old figure looks current.
 
-use crate::run::polling::sleep_until_next_poll;
-use crate::shared::{Daemon, lock};
+use crate::peer::{self, PeerCall, PeerMethod};
+use crate::shared::Daemon;
+use crate::tasks::sleep_until_next_poll;
 use futures_util::future::join_all;
 use hafen_api::report::balancers::serving_node;
 use hafen_model::{NodeId, ProxyReport, ResourceId};
@@ -14,11 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) const REPORT_ROUTE: &str = "/node/balancers/report";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A node without an address is asked only once in this many polls, because only its certificates are of interest.
 const POLLS_PER_STANDBY_POLL: u32 = 8;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 type NodeReports = BTreeMap<ResourceId, ProxyReport>;
 
@@ -26,15 +25,12 @@ pub(crate) async fn collect_periodically(daemon: Arc<Daemon>) {
     let mut states = daemon.log().watch_state();
     for poll in (0..POLLS_PER_STANDBY_POLL).cycle() {
         // After the last Balancer was removed, one more round drops its reports.
-        let has_reports = !lock(&daemon.proxy_reports).is_empty();
+        let has_reports = !daemon.collected_facts().proxy_reports.is_empty();
         if !has_reports && states.wait_for(|state| has_balancers(state)).await.is_err() {
             return;
         }
         collect(&daemon, poll == 0).await;
-        tokio::select! {
-            () = daemon.shutdown_token().cancelled() => return,
-            () = sleep_until_next_poll(POLL_INTERVAL) => {}
-        }
+        sleep_until_next_poll(POLL_INTERVAL).await;
     }
 }
 
@@ -53,35 +49,32 @@ async fn collect(daemon: &Daemon, includes_standbys: bool) {
     asked_nodes.retain(|node| {
         includes_standbys || balancers.values().any(|balancer| serving_node(&state, balancer) == Some(node))
     });
-    let answers = join_all(asked_nodes.iter().map(|node| ask_node(daemon, node))).await;
+    let answers = peer::ask_all::<ReportProxies>(daemon, asked_nodes.iter().copied().collect(), &()).await;
 
-    let mut reports = lock(&daemon.proxy_reports);
+    let reports = &mut daemon.collected_facts().proxy_reports;
     reports.retain(|node, _| proxy_nodes.contains(node) && !asked_nodes.contains(node));
     for report in reports.values_mut().flat_map(BTreeMap::values_mut) {
         report.servers = None;
     }
-    for (node, answer) in asked_nodes.into_iter().zip(answers) {
-        if let Some(node_reports) = answer {
-            reports.insert(node.clone(), node_reports);
-        }
-    }
+    reports.extend(answers);
 }
 
-async fn ask_node(daemon: &Daemon, node: &NodeId) -> Option<NodeReports> {
-    if *node == daemon.node_config().name {
-        return tokio::time::timeout(REQUEST_TIMEOUT, report_locally(daemon)).await.ok();
-    }
-    let response =
-        daemon.peers().post(node, REPORT_ROUTE, Vec::new().into(), REQUEST_TIMEOUT, RequestRetryPolicy::Never);
-    serde_json::from_slice(&response.await.ok()?).ok()
-}
+pub(crate) struct ReportProxies;
 
-pub(crate) async fn report_locally(daemon: &Daemon) -> NodeReports {
-    let state = daemon.log().state();
-    let Some(spec) = state.spec() else { return NodeReports::new() };
-    let node = &daemon.node_config().name;
-    let names: Vec<&ResourceId> =
-        spec.balancing.balancers.keys().filter(|name| state.claim_on(name, node).is_some()).collect();
-    let reports = join_all(names.iter().map(|name| hafen_agent::proxy_report(name))).await;
-    names.into_iter().cloned().zip(reports).collect()
+impl PeerCall for ReportProxies {
+    const PATH: &str = "/node/balancers/report";
+    const METHOD: PeerMethod = PeerMethod::Post(RequestRetryPolicy::Never);
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    type Request = ();
+    type Response = NodeReports;
+
+    async fn answer(daemon: &Daemon, (): ()) -> NodeReports {
+        let state = daemon.log().state();
+        let Some(spec) = state.spec() else { return NodeReports::new() };
+        let node = &daemon.node_config().name;
+        let names: Vec<&ResourceId> =
+            spec.balancing.balancers.keys().filter(|name| state.claim_on(name, node).is_some()).collect();
+        let reports = join_all(names.iter().map(|name| hafen_agent::proxy_report(name))).await;
+        names.into_iter().cloned().zip(reports).collect()
+    }
 }

@@ -3,9 +3,9 @@
 //! Each node asks the others regularly, and shows the result in its own `hafen status`. The answers have salted digests
 //! instead of secrets. They are compared and dropped, and never enter the log.
 
-use crate::run::polling::sleep_until_next_poll;
-use crate::shared::{Daemon, lock};
-use futures_util::future::join_all;
+use crate::peer::{self, PeerCall, PeerMethod};
+use crate::shared::Daemon;
+use crate::tasks::every;
 use hafen_agent::secrets::inspect::{Salt, SecretFileState, inspect_file};
 use hafen_api::report::secrets::secrets_with_nodes;
 use hafen_api::report::text::join_names;
@@ -18,10 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-pub(crate) const INSPECT_ROUTE: &str = "/node/secrets/inspect";
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
-/// A node that takes longer is left out of the comparison.
-const INSPECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Allows one inspection at a time, so that a file system that hangs blocks only one thread.
 static INSPECTION_PERMIT: Semaphore = Semaphore::const_new(1);
@@ -37,14 +34,12 @@ struct SecretFileUse {
 }
 
 pub(crate) async fn compare_periodically(daemon: Arc<Daemon>) {
-    loop {
-        let warnings = compare(&daemon).await;
-        *lock(&daemon.secret_file_warnings) = warnings;
-        tokio::select! {
-            () = daemon.shutdown_token().cancelled() => return,
-            () = sleep_until_next_poll(COMPARISON_INTERVAL) => {}
-        }
-    }
+    every(COMPARISON_INTERVAL, || update_warnings(&daemon)).await;
+}
+
+async fn update_warnings(daemon: &Daemon) {
+    let warnings = compare(daemon).await;
+    daemon.collected_facts().secret_file_warnings = warnings;
 }
 
 async fn compare(daemon: &Daemon) -> Vec<String> {
@@ -53,39 +48,36 @@ async fn compare(daemon: &Daemon) -> Vec<String> {
     let uses = secret_file_uses(spec);
     let mut nodes: BTreeSet<&NodeId> = uses.iter().flat_map(|file_use| &file_use.nodes).collect();
     nodes.retain(|node| state.is_online(node));
-    let answers = join_all(nodes.iter().map(|node| inspect_node(daemon, node, salt))).await;
-    let mut files_by_node = BTreeMap::new();
-    for (node, answer) in nodes.into_iter().zip(answers) {
-        if let Some(files) = answer {
-            files_by_node.insert(node.clone(), files);
-        }
-    }
+    let answers = peer::ask_all::<InspectSecretFiles>(daemon, nodes.into_iter().collect(), &salt).await;
+    let files_by_node = answers.into_iter().filter_map(|(node, files)| Some((node, files?))).collect();
     warnings(&uses, &files_by_node)
 }
 
-async fn inspect_node(daemon: &Daemon, node: &NodeId, salt: Salt) -> Option<NodeFiles> {
-    if *node == daemon.node_config().name {
-        return inspect_locally(daemon, salt).await;
-    }
-    let body = serde_json::to_vec(&salt).ok()?;
-    let response = daemon.peers().post(node, INSPECT_ROUTE, body.into(), INSPECTION_TIMEOUT, RequestRetryPolicy::Never);
-    serde_json::from_slice(&response.await.ok()?).ok()?
-}
-
 /// Inspects the secret files that the deployed manifests name for this node. Returns `None` if that times out.
-pub(crate) async fn inspect_locally(daemon: &Daemon, salt: Salt) -> Option<NodeFiles> {
-    let mut uses = secret_file_uses(daemon.log().state().spec()?);
-    uses.retain(|file_use| file_use.nodes.contains(&daemon.node_config().name));
-    let inspection = async move {
-        let permit = INSPECTION_PERMIT.acquire().await.ok()?;
-        let task = tokio::task::spawn_blocking(move || {
-            let files = inspect_files(uses, salt);
-            drop(permit);
-            files
-        });
-        task.await.ok()
-    };
-    tokio::time::timeout(INSPECTION_TIMEOUT, inspection).await.ok()?
+pub(crate) struct InspectSecretFiles;
+
+impl PeerCall for InspectSecretFiles {
+    const PATH: &str = "/node/secrets/inspect";
+    const METHOD: PeerMethod = PeerMethod::Post(RequestRetryPolicy::Never);
+    /// A node that takes longer is left out of the comparison.
+    const TIMEOUT: Duration = Duration::from_secs(3);
+    type Request = Salt;
+    type Response = Option<NodeFiles>;
+
+    async fn answer(daemon: &Daemon, salt: Salt) -> Option<NodeFiles> {
+        let mut uses = secret_file_uses(daemon.log().state().spec()?);
+        uses.retain(|file_use| file_use.nodes.contains(&daemon.node_config().name));
+        let inspection = async move {
+            let permit = INSPECTION_PERMIT.acquire().await.ok()?;
+            let task = tokio::task::spawn_blocking(move || {
+                let files = inspect_files(uses, salt);
+                drop(permit);
+                files
+            });
+            task.await.ok()
+        };
+        tokio::time::timeout(Self::TIMEOUT, inspection).await.ok()?
+    }
 }
 
 fn inspect_files(uses: BTreeSet<SecretFileUse>, salt: Salt) -> NodeFiles {

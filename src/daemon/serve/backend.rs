@@ -29,7 +29,7 @@ use hafen_api::types::{
     ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView, ShutdownKind,
     SignatureView, TextView, VerdictView, WhyView,
 };
-use hafen_api::{ApiError, Caller, ErrorCode, UnreplicatedLocalState, Webhooks};
+use hafen_api::{ApiError, Caller, ErrorCode, LocalFacts, UnreplicatedLocalState, Webhooks};
 use hafen_log::AwaitedMembers;
 use hafen_manifest::{SourceFile, SourceTree};
 use hafen_model::{DeviceId, InstanceId, LogIndex, NodeId, ProxyReports, ResourceId, Revision};
@@ -96,33 +96,7 @@ impl ClusterBackend for Daemon {
 }
 
 impl Daemon {
-    /// The problems that only this node's reconciler knows. They may quote an agent.
-    pub(super) fn reconciler_problems(&self) -> Vec<String> {
-        self.parts.reconciler_status.borrow().problem_messages.clone()
-    }
-
-    /// What degrades the cluster's health. The arguments are all inputs that may quote an agent.
-    pub(super) fn conditions_of(&self, state: &State, reconciler_problems: Vec<String>) -> Vec<ProblemKind> {
-        let mut messages: Vec<String> = lock(&self.status_problems).values().cloned().collect();
-        let now_ms = {
-            let reconciler_status = self.parts.reconciler_status.borrow();
-            messages.extend(reconciler_problems);
-            messages.extend(reconciler_status.clock_warnings.iter().cloned());
-            let (log_clock_ms, seen_at) = reconciler_status.log_clock_sample;
-            hafen_api::operate::advance_log_clock(log_clock_ms, net::clock::time_since_boot().saturating_sub(seen_at))
-        };
-        let to_condition = |message: String| ProblemKind::Condition { message };
-        let mut conditions: Vec<ProblemKind> = messages.into_iter().map(to_condition).collect();
-        conditions.extend(balancer_problems(state, &lock(&self.proxy_reports), now_ms));
-        conditions.extend(verdicts::degrading_problems(state, now_ms));
-        conditions.extend(self.parts.agent_outputs.warnings().into_iter().map(to_condition));
-        conditions.extend(self.runner().health_warnings().into_iter().map(to_condition));
-        conditions
-    }
-}
-
-impl StatusBackend for Daemon {
-    fn links(&self) -> Vec<LinkView> {
+    pub(crate) fn links(&self) -> Vec<LinkView> {
         let contacts = self.parts.heartbeats.contacts();
         let mut links = Vec::new();
         for (node, address) in self.peers().addresses() {
@@ -147,20 +121,6 @@ impl StatusBackend for Daemon {
         links
     }
 
-    fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
-        let state = self.log().state();
-        let Some(spec) = state.spec() else { return BTreeMap::new() };
-        verdicts::verdict_views(spec, &state, &self.parts.reconciler_status.borrow().action_graph)
-    }
-
-    fn conditions(&self) -> Vec<ProblemKind> {
-        self.conditions_of(&self.log().state(), self.reconciler_problems())
-    }
-
-    fn device_checks(&self) -> Arc<BTreeMap<DeviceId, reconcile::DeviceCheckResult>> {
-        self.parts.reconciler_status.borrow().device_checks.clone()
-    }
-
     fn unreplicated_state(&self) -> UnreplicatedLocalState {
         let reconciler_status = self.parts.reconciler_status.borrow();
         let stale_for_ms = reconciler_status
@@ -176,20 +136,34 @@ impl StatusBackend for Daemon {
             tie_obstacle: reconciler_status.tie_obstacle.clone(),
         }
     }
+}
 
-    fn warnings(&self) -> Vec<String> {
-        let mut warnings = lock(&self.secret_file_warnings).clone();
-        warnings.extend(lock(&self.target_warnings).iter().cloned());
-        warnings.extend(certificate_warnings(&lock(&self.proxy_reports), net::clock::wall_ms()));
+impl StatusBackend for Daemon {
+    fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
         let state = self.log().state();
-        warnings.extend(deleted_library_warnings(&state, &lock(&self.deleted_libraries)));
-        warnings.extend(key_warnings(&state));
-        warnings.extend(unfinished_upgrade_warning(&state));
-        warnings
+        let Some(spec) = state.spec() else { return BTreeMap::new() };
+        verdicts::verdict_views(spec, &state, &self.parts.reconciler_status.borrow().action_graph)
     }
 
-    fn proxy_reports(&self) -> ProxyReports {
-        lock(&self.proxy_reports).clone()
+    fn local_facts(&self) -> LocalFacts {
+        let status = self.parts.reconciler_status.borrow().clone();
+        let (log_clock_ms, seen_at) = status.log_clock_sample;
+        let collected_facts = self.collected_facts().clone();
+        LocalFacts {
+            node: self.node(),
+            log_clock_ms: operate::advance_log_clock(
+                log_clock_ms,
+                net::clock::time_since_boot().saturating_sub(seen_at),
+            ),
+            links: self.links(),
+            device_checks: Arc::unwrap_or_clone(status.device_checks),
+            unreplicated_state: self.unreplicated_state(),
+            crashed_tasks: self.parts.tasks.crashed(),
+            reconciler_problems: status.problem_messages,
+            clock_warnings: status.clock_warnings,
+            service_warnings: [self.parts.agent_outputs.warnings(), self.runner().health_warnings()].concat(),
+            ..collected_facts
+        }
     }
 
     fn signature(&self, revision: &Revision) -> Option<SignatureView> {

@@ -53,9 +53,9 @@ pub(crate) async fn keep_certificates_current(daemon: Arc<Daemon>, data_dir: Pat
         let problem = result.err().map(|error| format!("{node} cannot use the certificate of `tls`: {error}"));
         daemon.set_status_problem(SITE_CERTIFICATE_PROBLEM_KEY, problem);
         tokio::select! {
-            () = daemon.shutdown_token().cancelled() => return,
             Ok(_) = states.wait_for(|state| CertificateSettings::of(&daemon, state) != settings) => {}
             () = tokio::time::sleep(REREAD_INTERVAL), if settings.site.is_some() => {}
+            else => return,
         }
     }
 }

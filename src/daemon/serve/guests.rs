@@ -1,5 +1,6 @@
 //! Gives the code that manages guests access to the cluster: its state, its log and the other nodes.
 
+use crate::peer::{self, PeerCall, PeerMethod};
 use crate::run::event_loop::ReconcilerStatus;
 use crate::run::transport::PeerTransport;
 use crate::shared::Daemon;
@@ -16,19 +17,31 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-pub(crate) const GUEST_QUERY_ROUTE: &str = "/node/guests/ask";
-/// The timeout of a request to another node about a guest. It is long, because the destination of a migration must
-/// query libvirt and DRBD first. If copying a CD-ROM image takes even longer, the next attempt finds the image already
-/// there.
-const GUEST_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait until this node has applied a log entry that the leader has already applied.
 const LOCAL_LOG_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct GuestQueryRequest {
     pub guest: ResourceId,
     #[serde(rename = "question")]
     pub peer_request: GuestPeerRequest,
+}
+
+pub(crate) struct QueryGuest;
+
+impl PeerCall for QueryGuest {
+    const PATH: &str = "/node/guests/ask";
+    const METHOD: PeerMethod = PeerMethod::Post(RequestRetryPolicy::Never);
+    /// The timeout of a request to another node about a guest. It is long, because the destination of a migration must
+    /// query libvirt and DRBD first. If copying a CD-ROM image takes even longer, the next attempt finds the image already
+    /// there.
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    type Request = GuestQueryRequest;
+    type Response = GuestPeerResponse;
+
+    async fn answer(daemon: &Daemon, request: GuestQueryRequest) -> GuestPeerResponse {
+        daemon.runner().answer_guest_peer_request(&request.guest, request.peer_request).await
+    }
 }
 
 /// The daemon's implementation of [`GuestClusterView`]. Its methods block, so call them on a blocking thread.
@@ -95,16 +108,10 @@ impl GuestClusterView for DaemonClusterHandle {
         guest: &ResourceId,
         peer_request: GuestPeerRequest,
     ) -> GuestResult<GuestPeerResponse> {
-        let body =
-            serde_json::to_vec(&GuestQueryRequest { guest: guest.clone(), peer_request }).map_err(GuestError::host)?;
-        let response = Handle::current().block_on(self.peers.post(
-            node,
-            GUEST_QUERY_ROUTE,
-            body.into(),
-            GUEST_QUERY_TIMEOUT,
-            RequestRetryPolicy::Never,
-        ));
-        serde_json::from_slice(&response.map_err(GuestError::host)?).map_err(GuestError::host)
+        let request = GuestQueryRequest { guest: guest.clone(), peer_request };
+        Handle::current()
+            .block_on(peer::ask_remote::<QueryGuest>(&self.peers, node, &request))
+            .map_err(GuestError::host)
     }
 }
 

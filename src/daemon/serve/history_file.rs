@@ -37,11 +37,12 @@ pub(crate) async fn record_history(daemon: Arc<Daemon>, data_dir: PathBuf) {
         file.daemon.event_store.restore(history);
         file
     });
-    while let Ok(mut file) = task.await {
-        tokio::select! {
-            () = daemon.shutdown_token().cancelled() => return,
-            _ = applied_index.changed() => tokio::time::sleep(HISTORY_WRITE_DEBOUNCE).await,
+    loop {
+        let mut file = task.await.expect("recording the history does not panic");
+        if applied_index.changed().await.is_err() {
+            return;
         }
+        tokio::time::sleep(HISTORY_WRITE_DEBOUNCE).await;
         task = tokio::task::spawn_blocking(move || {
             file.record_changes();
             file

@@ -4,6 +4,7 @@
 //! does not know where the service itself writes. Each node removes its secrets before it answers.
 
 use super::outputs;
+use crate::peer::{self, PeerCall, PeerError, PeerMethod};
 use crate::shared::Daemon;
 use futures_util::future::join_all;
 use hafen_api::client::escape;
@@ -11,14 +12,10 @@ use hafen_api::report::logs::{select_logs, unit_of};
 use hafen_api::types::{LogLine, LogsView, ResourceLog};
 use hafen_api::{ApiError, ErrorCode, operate};
 use hafen_model::{InstanceId, NodeId, ResourceId};
-use hafen_net::NetError;
 use hafen_state::ClaimKey;
 use hafen_state::port::Log;
 use std::time::Duration;
 
-pub(crate) const JOURNAL_ROUTE: &str = "/node/journal/{resource}/{lines}";
-/// The timeout for another node's journal. Each of two links gets half of it, and the client's timeout is 10 s.
-const REMOTE_JOURNAL_TIMEOUT: Duration = Duration::from_secs(8);
 /// The most logs that one request reads, because each one runs `journalctl`.
 const MAX_LOGS_PER_REQUEST: usize = 64;
 
@@ -51,28 +48,43 @@ pub(crate) async fn logs(
 }
 
 /// The journal of a resource's unit on this node. The error is the answer to another node, so it is only a message.
-pub(crate) async fn local_journal(
-    daemon: &Daemon,
-    resource: &ResourceId,
-    line_count: u16,
-) -> Result<Vec<LogLine>, String> {
-    let state = daemon.log().state();
-    let node = &daemon.node_config().name;
-    let unit = unit_of(&state, resource, node).ok_or_else(|| format!("{resource} is not a systemd unit on {node}"))?;
-    let line_count = usize::from(line_count.min(LogsView::MAX_LINE_COUNT));
-    let entries = daemon.runner().unit_log(unit, line_count).await.map_err(|error| error.to_string())?;
-    Ok(entries
-        .into_iter()
-        .map(|entry| LogLine { at_ms: entry.at_ms, source: entry.process, text: entry.message })
-        .collect())
+pub(crate) struct ReadJournal;
+
+impl PeerCall for ReadJournal {
+    const PATH: &str = "/node/journal/{resource}/{lines}";
+    const METHOD: PeerMethod = PeerMethod::Get;
+    /// The timeout for another node's journal. Each of two links gets half of it, and the client's timeout is 10 s.
+    const TIMEOUT: Duration = Duration::from_secs(8);
+    type Request = (ResourceId, u16);
+    type Response = Result<Vec<LogLine>, String>;
+
+    fn path((resource, line_count): &Self::Request) -> String {
+        Self::PATH.replace("{resource}", &escape(resource.as_str())).replace("{lines}", &line_count.to_string())
+    }
+
+    fn parse_request(parameters: &[String], _body: &[u8]) -> serde_json::Result<Self::Request> {
+        Ok((parameters[0].as_str().into(), serde_json::from_str(&parameters[1])?))
+    }
+
+    async fn answer(daemon: &Daemon, (resource, line_count): Self::Request) -> Self::Response {
+        let state = daemon.log().state();
+        let node = &daemon.node_config().name;
+        let unit =
+            unit_of(&state, &resource, node).ok_or_else(|| format!("{resource} is not a systemd unit on {node}"))?;
+        let line_count = usize::from(line_count.min(LogsView::MAX_LINE_COUNT));
+        let entries = daemon.runner().unit_log(unit, line_count).await.map_err(|error| error.to_string())?;
+        Ok(entries
+            .into_iter()
+            .map(|entry| LogLine { at_ms: entry.at_ms, source: entry.process, text: entry.message })
+            .collect())
+    }
 }
 
 async fn read_log(daemon: &Daemon, key: &ClaimKey, unit: Option<&str>, line_count: u16) -> ResourceLog {
     let result = match unit {
-        Some(_) if key.node == daemon.node_config().name => {
-            local_journal(daemon, &key.instance.resource, line_count).await
-        }
-        Some(unit) => remote_journal(daemon, key, unit, line_count).await,
+        Some(unit) => peer::ask::<ReadJournal>(daemon, &key.node, &(key.instance.resource.clone(), line_count))
+            .await
+            .unwrap_or_else(|error| Err(peer_failure_message(&error, &key.node, unit))),
         None => agent_output_lines(daemon, key, line_count).await.map_err(|error| error.message),
     };
     ResourceLog {
@@ -84,20 +96,11 @@ async fn read_log(daemon: &Daemon, key: &ClaimKey, unit: Option<&str>, line_coun
     }
 }
 
-async fn remote_journal(daemon: &Daemon, key: &ClaimKey, unit: &str, line_count: u16) -> Result<Vec<LogLine>, String> {
-    let path = JOURNAL_ROUTE
-        .replace("{resource}", &escape(key.instance.resource.as_str()))
-        .replace("{lines}", &line_count.to_string());
-    match daemon.peers().get(&key.node, &path, REMOTE_JOURNAL_TIMEOUT).await {
-        Ok(response) => serde_json::from_slice(&response).map_err(|error| error.to_string())?,
-        Err(error) => Err(peer_failure_message(&error, &key.node, unit)),
-    }
-}
-
-fn peer_failure_message(error: &NetError, node: &NodeId, unit: &str) -> String {
-    let cause = match error {
-        NetError::Status { code: 404, .. } => format!("{node} runs an older version of hafen that cannot send logs"),
-        _ => error.to_string(),
+fn peer_failure_message(error: &PeerError, node: &NodeId, unit: &str) -> String {
+    let cause = if error.is_unsupported() {
+        format!("{node} runs an older version of hafen that cannot send logs")
+    } else {
+        error.to_string()
     };
     format!("{cause}; run `journalctl -u {unit}` on {node}")
 }
@@ -117,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_node_without_the_route_is_called_older() {
-        let error = NetError::Status { code: 404, body: Vec::new() };
+        let error = PeerError::Net(hafen_net::NetError::Status { code: 404, body: Vec::new() });
         expect!["n2 runs an older version of hafen that cannot send logs; run `journalctl -u app.service` on n2"]
             .assert_eq(&peer_failure_message(&error, &"n2".into(), "app.service"));
     }

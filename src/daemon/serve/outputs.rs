@@ -3,6 +3,7 @@
 //! The output may contain sensitive data, so it is not written to the Raft log. It is sent to another node only when an
 //! operator requests it there.
 
+use crate::peer::{self, PeerCall, PeerError, PeerMethod};
 use crate::shared::{Daemon, lock};
 use hafen_api::types::OutputView;
 use hafen_api::{ApiError, ErrorCode, operate};
@@ -15,14 +16,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-pub(crate) const AGENT_OUTPUT_ROUTE: &str = "/node/output/{instance}";
-/// The timeout for fetching agent output from another node. It is short, because a user is waiting and the other node
-/// may be dead.
-const REMOTE_OUTPUT_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
 /// The maximum number of instances whose last agent output is stored.
 const MAX_STORED_AGENT_OUTPUTS: usize = 2_000;
 
-/// A node's answer on [`AGENT_OUTPUT_ROUTE`] if it has no output of the instance. It is sent as a plain string.
+/// A node's answer to [`ReadAgentOutput`] if it has no output of the instance. It is sent as a plain string.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct NoOutputMessage(pub String);
@@ -169,18 +166,41 @@ pub(crate) fn local_agent_output(daemon: &Daemon, instance: InstanceId) -> Resul
     })
 }
 
+pub(crate) struct ReadAgentOutput;
+
+impl PeerCall for ReadAgentOutput {
+    const PATH: &str = "/node/output/{instance}";
+    const METHOD: PeerMethod = PeerMethod::Get;
+    /// The timeout for fetching agent output from another node. It is short, because a user is waiting and the other node
+    /// may be dead.
+    const TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
+    type Request = InstanceId;
+    type Response = Result<OutputView, NoOutputMessage>;
+
+    fn path(instance: &InstanceId) -> String {
+        Self::PATH.replace("{instance}", &hafen_api::client::escape(&instance.to_string()))
+    }
+
+    fn parse_request(parameters: &[String], _body: &[u8]) -> serde_json::Result<InstanceId> {
+        serde_json::from_value(parameters[0].as_str().into())
+    }
+
+    async fn answer(daemon: &Daemon, instance: InstanceId) -> Self::Response {
+        local_agent_output(daemon, instance).map_err(|error| NoOutputMessage(error.message))
+    }
+}
+
 /// Asks another node for the output of an agent.
 async fn fetch_remote_agent_output(
     daemon: &Daemon,
     instance: &InstanceId,
     node: &NodeId,
 ) -> Result<OutputView, ApiError> {
-    let path = AGENT_OUTPUT_ROUTE.replace("{instance}", &hafen_api::client::escape(&instance.to_string()));
-    let response = daemon.peers().get(node, &path, REMOTE_OUTPUT_TIMEOUT).await;
-    let response = response
-        .map_err(|error| ApiError::new(ErrorCode::TimedOut, format!("cannot get the output from {node}: {error}")))?;
-    let result: Result<OutputView, NoOutputMessage> = serde_json::from_slice(&response).map_err(ApiError::internal)?;
-    result.map_err(|NoOutputMessage(message)| ApiError::new(ErrorCode::NoSuchObject, message))
+    match peer::ask::<ReadAgentOutput>(daemon, node, instance).await {
+        Ok(result) => result.map_err(|NoOutputMessage(message)| ApiError::new(ErrorCode::NoSuchObject, message)),
+        Err(PeerError::Json(error)) => Err(ApiError::internal(error)),
+        Err(error) => Err(ApiError::new(ErrorCode::TimedOut, format!("cannot get the output from {node}: {error}"))),
+    }
 }
 
 /// The error for an instance whose agent has no output on this node. Its hint names another node that may have output.

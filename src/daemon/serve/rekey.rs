@@ -3,17 +3,15 @@
 //! Invariant: a node takes the recipients from its own copy of the log, and never from a request. So a caller learns
 //! nothing about a secret, whatever it sends.
 
+use crate::peer::{self, PeerCall, PeerMethod};
 use crate::shared::Daemon;
 use hafen_agent::secrets::{AgeKeys, encrypt, key_file};
 use hafen_api::types::{DataKey, MemberView, MembersView, RekeyRequest, RekeyView};
-use hafen_model::{NodeId, SopsRecipient};
+use hafen_model::SopsRecipient;
 use hafen_net::RequestRetryPolicy;
 use hafen_state::State;
 use hafen_state::port::Log;
 use std::time::Duration;
-
-pub(crate) const REKEY_ROUTE: &str = "/node/secrets/rekey";
-const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) fn members_view(daemon: &Daemon) -> MembersView {
     let state = daemon.log().state();
@@ -40,7 +38,7 @@ fn members(state: &State) -> Vec<MemberView> {
 
 /// Tries this node's keys first. A new node can decrypt nothing yet, so it passes the request on to the others.
 pub(super) async fn rekey(daemon: &Daemon, request: RekeyRequest) -> RekeyView {
-    let mut view = rekey_locally(daemon, request.clone()).await;
+    let mut view = Rekey::answer(daemon, request.clone()).await;
     let state = daemon.log().state();
     for node in state.nodes.keys() {
         if view.data_keys.iter().all(Option::is_some) {
@@ -49,7 +47,7 @@ pub(super) async fn rekey(daemon: &Daemon, request: RekeyRequest) -> RekeyView {
         if *node == daemon.node_config().name || !state.is_online(node) {
             continue;
         }
-        let Some(peer_view) = rekey_on_peer(daemon, node, &request).await else { continue };
+        let Ok(peer_view) = peer::ask::<Rekey>(daemon, node, &request).await else { continue };
         for (key, peer_key) in view.data_keys.iter_mut().zip(peer_view.data_keys) {
             if key.is_none() {
                 *key = peer_key;
@@ -59,12 +57,22 @@ pub(super) async fn rekey(daemon: &Daemon, request: RekeyRequest) -> RekeyView {
     view
 }
 
-pub(super) async fn rekey_locally(daemon: &Daemon, request: RekeyRequest) -> RekeyView {
-    let members = members(&daemon.log().state());
-    let recipients: Vec<String> = members.into_iter().filter_map(|member| member.recipient).collect();
-    let key_count = request.data_keys.len();
-    let data_keys = tokio::task::spawn_blocking(move || reencrypt_all(request, &recipients)).await;
-    RekeyView { data_keys: data_keys.unwrap_or_else(|_| vec![None; key_count]), ..RekeyView::default() }
+pub(crate) struct Rekey;
+
+impl PeerCall for Rekey {
+    const PATH: &str = "/node/secrets/rekey";
+    const METHOD: PeerMethod = PeerMethod::Post(RequestRetryPolicy::Never);
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    type Request = RekeyRequest;
+    type Response = RekeyView;
+
+    async fn answer(daemon: &Daemon, request: RekeyRequest) -> RekeyView {
+        let members = members(&daemon.log().state());
+        let recipients: Vec<String> = members.into_iter().filter_map(|member| member.recipient).collect();
+        let key_count = request.data_keys.len();
+        let data_keys = tokio::task::spawn_blocking(move || reencrypt_all(request, &recipients)).await;
+        RekeyView { data_keys: data_keys.unwrap_or_else(|_| vec![None; key_count]), ..RekeyView::default() }
+    }
 }
 
 fn reencrypt_all(request: RekeyRequest, recipients: &[String]) -> Vec<Option<DataKey>> {
@@ -81,10 +89,4 @@ fn reencrypt(data_key: DataKey, keys: &AgeKeys, recipients: &[String]) -> Option
             None
         }
     }
-}
-
-async fn rekey_on_peer(daemon: &Daemon, node: &NodeId, request: &RekeyRequest) -> Option<RekeyView> {
-    let body = serde_json::to_vec(request).ok()?;
-    let response = daemon.peers().post(node, REKEY_ROUTE, body.into(), PEER_TIMEOUT, RequestRetryPolicy::Never);
-    serde_json::from_slice(&response.await.ok()?).ok()
 }

@@ -7,6 +7,7 @@ use crate::deploy::git::{GitError, run_git};
 use crate::deploy::{check_files, check_units, source_poller};
 use crate::membership::keys;
 use crate::notify::test_message;
+use crate::peer::{self, HasRoute, PeerCall};
 use crate::run::{deleted_libraries, proxy_reports, secret_files};
 use crate::shared::Daemon;
 use axum::Router;
@@ -29,36 +30,47 @@ use std::sync::Arc;
 /// The size limit for the leader's status message about `source.url`.
 const MAX_SOURCE_PROBLEM_BYTES: usize = 64 * 1024;
 
+/// Only this implements [`HasRoute`], so a call that no node would answer does not compile.
+macro_rules! peer_calls {
+    ($($call:ty,)*) => {
+        $(impl HasRoute for $call {})*
+
+        fn peer_call_routes() -> Router<Arc<Daemon>> {
+            Router::new()$(.route(<$call>::PATH, peer::route::<$call>()))*
+        }
+    };
+}
+
+peer_calls![
+    check_files::CheckFileSets,
+    check_units::CheckUnits,
+    deleted_libraries::ReportDeletedLibraries,
+    guests::QueryGuest,
+    logs::ReadJournal,
+    outputs::ReadAgentOutput,
+    proxy_reports::ReportProxies,
+    rekey::Rekey,
+    secret_files::InspectSecretFiles,
+    test_message::SendTestMessages,
+    upgrade::ReportProgram,
+    upgrade::RestartDaemon,
+];
+
 pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
     let raft_routes = Router::new()
         .route("/node/raft/{kind}", post(handle_raft_rpc))
         .layer(middleware::from_fn_with_state(daemon.clone(), require_member))
         // This runs first, so that a replaced machine learns why its key is refused.
         .layer(middleware::from_fn_with_state(daemon.clone(), refuse_replaced_machine));
-    Router::new()
+    peer_call_routes()
         .route(keys::KEYRING_ROUTE, get(serve_keyring))
         .route(hafen_net::probe::PROBE_ROUTE, get(StatusCode::NO_CONTENT))
         .route(
             "/node/git/pack",
             get(serve_pack).post(receive_pack.layer(DefaultBodyLimit::max(hafen_source::MAX_PACK_BYTES as usize))),
         )
-        .route(
-            check_files::CHECK_FILE_SETS_ROUTE,
-            post(check_file_sets.layer(DefaultBodyLimit::max(hafen_model::git::files::MAX_TOTAL_BYTES as usize))),
-        )
-        .route(check_units::CHECK_UNITS_ROUTE, post(find_unusable_units))
-        .route(test_message::TEST_ROUTE, post(test_notifications))
-        .route(upgrade::PROGRAM_ROUTE, post(report_program))
-        .route(upgrade::RESTART_ROUTE, post(restart_daemon))
-        .route(deleted_libraries::REPORT_ROUTE, get(report_deleted_libraries))
-        .route(rekey::REKEY_ROUTE, post(rekey_secrets))
-        .route(proxy_reports::REPORT_ROUTE, post(report_proxies))
-        .route(secret_files::INSPECT_ROUTE, post(inspect_secret_files))
-        .route(guests::GUEST_QUERY_ROUTE, post(answer_guest_query))
         .route(consoles::OPEN_CONSOLE_ROUTE, post(open_console))
         .route(consoles::CONSOLE_INPUT_ROUTE, post(receive_console_input))
-        .route(outputs::AGENT_OUTPUT_ROUTE, get(serve_agent_output))
-        .route(logs::JOURNAL_ROUTE, get(serve_journal))
         .route(source_poller::FETCH_REQUEST_ROUTE, post(receive_fetch_request))
         .route(
             source_poller::SOURCE_PROBLEM_ROUTE,
@@ -215,64 +227,6 @@ async fn receive_source_problem(State(daemon): State<Arc<Daemon>>, body: Bytes) 
     StatusCode::NO_CONTENT.into_response()
 }
 
-async fn rekey_secrets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
-    match serde_json::from_slice(&body) {
-        Ok(request) => axum::Json(rekey::rekey_locally(&daemon, request).await).into_response(),
-        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
-    }
-}
-
-async fn test_notifications(State(daemon): State<Arc<Daemon>>) -> Response {
-    axum::Json(test_message::test_locally(&daemon).await).into_response()
-}
-
-async fn report_program(State(daemon): State<Arc<Daemon>>) -> Response {
-    axum::Json(upgrade::installed_program(&daemon).await).into_response()
-}
-
-async fn restart_daemon(State(daemon): State<Arc<Daemon>>) -> Response {
-    axum::Json(upgrade::restart_locally(&daemon).await).into_response()
-}
-
-async fn report_deleted_libraries(State(daemon): State<Arc<Daemon>>) -> Response {
-    axum::Json(deleted_libraries::local_report(&daemon)).into_response()
-}
-
-async fn report_proxies(State(daemon): State<Arc<Daemon>>) -> Response {
-    axum::Json(proxy_reports::report_locally(&daemon).await).into_response()
-}
-
-async fn inspect_secret_files(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
-    match serde_json::from_slice(&body) {
-        Ok(salt) => axum::Json(secret_files::inspect_locally(&daemon, salt).await).into_response(),
-        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
-    }
-}
-
-async fn check_file_sets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
-    match serde_json::from_slice(&body) {
-        Ok(request) => axum::Json(check_files::check_files_locally(&daemon, request).await).into_response(),
-        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
-    }
-}
-
-async fn find_unusable_units(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
-    match serde_json::from_slice(&body) {
-        Ok(units) => axum::Json(daemon.runner().unusable_units(&units).await).into_response(),
-        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
-    }
-}
-
-async fn answer_guest_query(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
-    match serde_json::from_slice::<guests::GuestQueryRequest>(&body) {
-        Ok(request) => {
-            axum::Json(daemon.runner().answer_guest_peer_request(&request.guest, request.peer_request).await)
-                .into_response()
-        }
-        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
-    }
-}
-
 async fn open_console(State(daemon): State<Arc<Daemon>>, Path((guest, is_screen)): Path<(String, bool)>) -> Response {
     let opened_console =
         consoles::open_local_console(&daemon, &guest.into(), GuestConsoleKind::from_screen_flag(is_screen)).await;
@@ -281,16 +235,6 @@ async fn open_console(State(daemon): State<Arc<Daemon>>, Path((guest, is_screen)
 
 async fn receive_console_input(State(daemon): State<Arc<Daemon>>, Path(id): Path<String>, keys: Bytes) -> Response {
     consoles::send_keys(&daemon, &id, keys).await.map_err(|error| (StatusCode::CONFLICT, error.message)).into_response()
-}
-
-async fn serve_agent_output(State(daemon): State<Arc<Daemon>>, Path(instance): Path<String>) -> Response {
-    let Ok(instance) = instance.parse() else { return StatusCode::BAD_REQUEST.into_response() };
-    let result = outputs::local_agent_output(&daemon, instance);
-    axum::Json(result.map_err(|error| outputs::NoOutputMessage(error.message))).into_response()
-}
-
-async fn serve_journal(State(daemon): State<Arc<Daemon>>, Path((resource, lines)): Path<(String, u16)>) -> Response {
-    axum::Json(logs::local_journal(&daemon, &resource.into(), lines).await).into_response()
 }
 
 fn git_error_response(error: GitError) -> Response {

@@ -233,7 +233,7 @@ async fn set_attribute(
         AttributeWriteTiming::Later(delay_id) => {
             let log = daemon.log().clone();
             let dampening = daemon.dampening.clone();
-            tokio::spawn(async move {
+            daemon.parts.tasks.spawn_uninterrupted("delayed attribute", async move {
                 tokio::time::sleep(delay).await;
                 let Some(value) = lock(&dampening).take_value_after_delay(&key, delay_id) else { return };
                 let (node, name) = key;

@@ -25,7 +25,7 @@ pub(crate) fn serve_sockets(daemon: &Arc<Daemon>, data_dir: &Path) -> Result<(),
 fn serve_socket(daemon: &Daemon, data_dir: &Path, socket: LocalSocket, backend: Arc<impl Backend>) -> io::Result<()> {
     let Some(listener) = socket.bind(data_dir)? else { return Ok(()) };
     let shutdown = daemon.shutdown_token().clone().cancelled_owned();
-    tokio::spawn(async move {
+    daemon.parts.tasks.spawn_uninterrupted("socket", async move {
         if let Err(error) = socket.serve(listener, backend, shutdown).await {
             tracing::error!(%error, "a local socket failed");
         }

@@ -2,21 +2,19 @@
 //!
 //! Invariant: a daemon exits on request only if systemd will start it again, and if the installed program runs.
 
+use crate::peer::{self, PeerCall, PeerError, PeerMethod};
 use crate::shared::Daemon;
 use hafen_api::transport::backend::UpgradeBackend;
 use hafen_api::types::InstalledProgram;
 use hafen_api::{ApiError, ErrorCode};
 use hafen_model::NodeId;
-use hafen_net::{NetError, RequestRetryPolicy};
+use hafen_net::RequestRetryPolicy;
 use hafen_state::port::Log;
-use hyper::StatusCode;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-pub(crate) const PROGRAM_ROUTE: &str = "/node/program";
-pub(crate) const RESTART_ROUTE: &str = "/node/program/restart";
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(3);
 /// It is longer than two runs of the program, and shorter than the time for which the command line waits.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
@@ -37,22 +35,36 @@ impl RunningProgram {
 }
 
 /// Compares the program on this node's disk with the running one.
-pub(crate) async fn installed_program(daemon: &Daemon) -> InstalledProgram {
-    let RunningProgram { path, inode } = &daemon.parts.program;
-    if inode_of(path) == *inode {
-        return InstalledProgram::Running;
+pub(crate) struct ReportProgram;
+
+impl PeerCall for ReportProgram {
+    const PATH: &str = "/node/program";
+    const METHOD: PeerMethod = PeerMethod::Post(RequestRetryPolicy::Idempotent);
+    const TIMEOUT: Duration = REQUEST_TIMEOUT;
+    type Request = ();
+    type Response = InstalledProgram;
+
+    async fn answer(daemon: &Daemon, (): ()) -> InstalledProgram {
+        let RunningProgram { path, inode } = &daemon.parts.program;
+        if inode_of(path) == *inode {
+            return InstalledProgram::Running;
+        }
+        let version = match run_program(path, &["--version"]).await {
+            Ok(version) => version,
+            Err(reason) => {
+                return InstalledProgram::Broken { error: format!("`{} --version` {reason}", path.display()) };
+            }
+        };
+        // Earlier releases lack this option.
+        let output = run_program(path, &["upgrade", "--print-feature-level"]).await;
+        let level = output.ok().and_then(|text| text.parse().ok()).unwrap_or(LAST_LEVEL_WITHOUT_PRINT_OPTION);
+        if level < daemon.log().state().feature_level {
+            return InstalledProgram::Broken {
+                error: format!("{version} is too old for this cluster's feature level"),
+            };
+        }
+        InstalledProgram::Replaced { version, can_restart: is_run_by_systemd() }
     }
-    let version = match run_program(path, &["--version"]).await {
-        Ok(version) => version,
-        Err(reason) => return InstalledProgram::Broken { error: format!("`{} --version` {reason}", path.display()) },
-    };
-    // Earlier releases lack this option.
-    let output = run_program(path, &["upgrade", "--print-feature-level"]).await;
-    let level = output.ok().and_then(|text| text.parse().ok()).unwrap_or(LAST_LEVEL_WITHOUT_PRINT_OPTION);
-    if level < daemon.log().state().feature_level {
-        return InstalledProgram::Broken { error: format!("{version} is too old for this cluster's feature level") };
-    }
-    InstalledProgram::Replaced { version, can_restart: is_run_by_systemd() }
 }
 
 fn inode_of(path: &Path) -> Option<u64> {
@@ -91,31 +103,34 @@ fn is_run_by_systemd() -> bool {
     std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == std::process::id().to_string())
 }
 
-/// Begins the restart of this daemon if that is safe. Returns what is installed in any case.
-pub(crate) async fn restart_locally(daemon: &Daemon) -> InstalledProgram {
-    let installed = installed_program(daemon).await;
-    if let InstalledProgram::Replaced { version, can_restart: true } = &installed {
-        tracing::info!(%version, "restarting for `hafen upgrade`");
-        daemon.restart_request.notify_one();
+/// Begins the restart of this daemon if that is safe. Returns what is installed in any case. A daemon that has restarted
+/// runs the installed program, so a repeated request restarts nothing.
+pub(crate) struct RestartDaemon;
+
+impl PeerCall for RestartDaemon {
+    const PATH: &str = "/node/program/restart";
+    const METHOD: PeerMethod = PeerMethod::Post(RequestRetryPolicy::Idempotent);
+    const TIMEOUT: Duration = REQUEST_TIMEOUT;
+    type Request = ();
+    type Response = InstalledProgram;
+
+    async fn answer(daemon: &Daemon, (): ()) -> InstalledProgram {
+        let installed = ReportProgram::answer(daemon, ()).await;
+        if let InstalledProgram::Replaced { version, can_restart: true } = &installed {
+            tracing::info!(%version, "restarting for `hafen upgrade`");
+            daemon.restart_request.notify_one();
+        }
+        installed
     }
-    installed
 }
 
 impl UpgradeBackend for Daemon {
     async fn installed_program(&self, node: &NodeId) -> InstalledProgram {
-        if *node == self.node_config().name {
-            return installed_program(self).await;
-        }
-        ask_peer(self, node, PROGRAM_ROUTE).await
+        peer::ask::<ReportProgram>(self, node, &()).await.unwrap_or_else(program_after_error)
     }
 
     async fn restart_into_installed_program(&self, node: &NodeId) -> Result<(), ApiError> {
-        let installed = if *node == self.node_config().name {
-            restart_locally(self).await
-        } else {
-            ask_peer(self, node, RESTART_ROUTE).await
-        };
-        match installed {
+        match peer::ask::<RestartDaemon>(self, node, &()).await.unwrap_or_else(program_after_error) {
             InstalledProgram::Replaced { can_restart: true, .. } => Ok(()),
             InstalledProgram::Unknown { error } => Err(ApiError::new(ErrorCode::Unknown, error)),
             InstalledProgram::Running
@@ -128,11 +143,10 @@ impl UpgradeBackend for Daemon {
     }
 }
 
-async fn ask_peer(daemon: &Daemon, node: &NodeId, route: &str) -> InstalledProgram {
-    // A daemon that has restarted runs the installed program, so a repeated request restarts nothing.
-    match daemon.peers().post(node, route, Vec::new().into(), REQUEST_TIMEOUT, RequestRetryPolicy::Idempotent).await {
-        Ok(body) => serde_json::from_slice(&body).unwrap_or(InstalledProgram::Other),
-        Err(NetError::Status { code, .. }) if code == StatusCode::NOT_FOUND => InstalledProgram::NotSupported,
-        Err(error) => InstalledProgram::Unknown { error: error.to_string() },
+fn program_after_error(error: PeerError) -> InstalledProgram {
+    match error {
+        PeerError::Json(_) => InstalledProgram::Other,
+        PeerError::Net(_) if error.is_unsupported() => InstalledProgram::NotSupported,
+        PeerError::Net(_) | PeerError::TimedOut => InstalledProgram::Unknown { error: error.to_string() },
     }
 }

@@ -30,7 +30,7 @@ use hafen_api::types::{
     PlanView, ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView,
     ShutdownKind, SignatureView, StatusView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
-use hafen_api::{Access, ApiError, ApiListener, Caller, UnreplicatedLocalState, Webhooks};
+use hafen_api::{Access, ApiError, ApiListener, Caller, LocalFacts, UnreplicatedLocalState, Webhooks};
 use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ProxyReports, ResourceId, Revision};
 use hafen_plan::Graph;
 use hafen_state::node_local::DeviceCheckResult;
@@ -153,42 +153,14 @@ impl ClusterBackend for ViewerBackend {
 }
 
 impl StatusBackend for ViewerBackend {
-    fn links(&self) -> Vec<LinkView> {
-        self.daemon.links()
-    }
-
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
         let snapshot = self.snapshot();
         let Some(spec) = snapshot.state.spec() else { return BTreeMap::new() };
         verdicts::verdict_views(spec, &snapshot.state, &snapshot.graph())
     }
 
-    fn conditions(&self) -> Vec<ProblemKind> {
-        let mut reconciler_problems = self.daemon.reconciler_problems();
-        reconciler_problems.iter_mut().for_each(redact_message);
-        self.daemon.conditions_of(&self.state(), reconciler_problems)
-    }
-
-    fn device_checks(&self) -> Arc<BTreeMap<DeviceId, DeviceCheckResult>> {
-        let mut checks = Arc::unwrap_or_clone(self.daemon.device_checks());
-        checks.values_mut().filter_map(|check| check.error.as_mut()).for_each(redact_output);
-        Arc::new(checks)
-    }
-
-    fn unreplicated_state(&self) -> UnreplicatedLocalState {
-        let mut local_state = self.daemon.unreplicated_state();
-        if let Some(hafen_state::pair::TieObstacle::FencingFailed(error)) = &mut local_state.tie_obstacle {
-            redact_output(error);
-        }
-        local_state
-    }
-
-    fn proxy_reports(&self) -> ProxyReports {
-        self.daemon.proxy_reports()
-    }
-
-    fn warnings(&self) -> Vec<String> {
-        self.daemon.warnings()
+    fn local_facts(&self) -> LocalFacts {
+        self.daemon.local_facts().redacted()
     }
 
     fn signature(&self, revision: &Revision) -> Option<SignatureView> {

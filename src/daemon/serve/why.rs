@@ -53,7 +53,7 @@ pub(crate) async fn why(
     let mut cache = lock_blame_cache(daemon).await?;
     let state = backend.state();
     let events = backend.events().newest(usize::MAX);
-    let balancers = balancer_views_of(&state, &daemon.proxy_reports(), &resource);
+    let balancers = balancer_views_of(&state, &daemon.collected_facts().proxy_reports, &resource);
     let task = tokio::task::spawn_blocking(move || {
         let graph = graph();
         let spec = state.spec().ok_or_else(ApiError::no_manifests)?;

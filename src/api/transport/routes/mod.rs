@@ -184,22 +184,23 @@ async fn wait_until_token_invalid<B: AuthBackend>(backend: Arc<B>, token: String
 pub fn current_status_view<B: StatusBackend>(backend: &B) -> StatusView {
     let state = backend.state();
     let leadership = backend.leadership();
+    let facts = backend.local_facts();
     let signature = state.target.as_ref().and_then(|target| backend.signature(&target.revision));
     let status = status::status_view(&status::StatusInput {
         state: &state,
         leadership: &leadership,
         node: &backend.node(),
-        links: &backend.links(),
+        links: &facts.links,
         boots: &backend.contacts().current_boots(),
         verdicts: &backend.verdicts(),
-        conditions: &backend.conditions(),
-        device_checks: &backend.device_checks(),
-        unreplicated_state: &backend.unreplicated_state(),
+        conditions: &facts.conditions(&state),
+        device_checks: &facts.device_checks,
+        unreplicated_state: &facts.unreplicated_state,
         wall_ms: backend.wall_ms(),
         signature: signature.as_ref(),
     });
-    let balancers = crate::report::balancers::balancer_views(&state, &backend.proxy_reports());
-    let warnings = [backend.warnings(), status.warnings].concat();
+    let balancers = crate::report::balancers::balancer_views(&state, &facts.proxy_reports);
+    let warnings = [facts.warnings(&state, backend.wall_ms()), status.warnings].concat();
     StatusView { webhook: backend.webhooks().view(), warnings, balancers, ..status }
 }
 
@@ -358,7 +359,7 @@ pub async fn execute_operation(
         result => result?,
     };
     if let Some(spec) = state.spec() {
-        ensure_a_backend_stays_up(spec, &balancer_views(&state, &backend.proxy_reports()), &request)?;
+        ensure_a_backend_stays_up(spec, &balancer_views(&state, &backend.local_facts().proxy_reports), &request)?;
     }
     for command in &prepared_operation.commands {
         if let Command::ConfirmOff { node, boot, .. } = command {

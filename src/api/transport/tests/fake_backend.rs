@@ -72,28 +72,13 @@ impl ClusterBackend for FakeBackend {
 }
 
 impl StatusBackend for FakeBackend {
-    fn links(&self) -> Vec<LinkView> {
-        vec![]
-    }
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
         BTreeMap::new()
     }
-    fn conditions(&self) -> Vec<crate::types::ProblemKind> {
-        vec![]
-    }
-    fn device_checks(&self) -> Arc<BTreeMap<hafen_model::DeviceId, hafen_state::node_local::DeviceCheckResult>> {
-        Arc::default()
-    }
-    fn unreplicated_state(&self) -> crate::report::status::UnreplicatedLocalState {
-        crate::report::status::UnreplicatedLocalState::default()
-    }
-    fn proxy_reports(&self) -> hafen_model::ProxyReports {
-        Default::default()
+    fn local_facts(&self) -> crate::LocalFacts {
+        crate::LocalFacts::default()
     }
 
-    fn warnings(&self) -> Vec<String> {
-        Vec::new()
-    }
     fn signature(&self, _revision: &Revision) -> Option<SignatureView> {
         None
     }

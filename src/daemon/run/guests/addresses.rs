@@ -1,7 +1,7 @@
 //! Asks the agents of this node's guests for their addresses, and records changes in the log.
 
-use crate::run::polling::sleep_until_next_poll;
 use crate::shared::Daemon;
+use crate::tasks::sleep_until_next_poll;
 use futures_util::{StreamExt, stream};
 use hafen_agent::guest::guest_agent;
 use hafen_model::{Epoch, ResourceId};

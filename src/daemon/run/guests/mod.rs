@@ -13,20 +13,17 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 pub(crate) async fn look_after_guests(daemon: Arc<Daemon>) {
-    let tasks = async {
-        let mut states = daemon.log().watch_state();
-        if states.wait_for(|state| state.has(Feature::ExtendedGuests)).await.is_err() {
-            return;
-        }
-        let (fetch_sender, fetch_outcomes) = watch::channel(media::FetchOutcome::default());
-        tokio::join!(
-            addresses::report_addresses(&daemon),
-            host_check::check_host_periodically(&daemon, fetch_outcomes),
-            media::fetch_media(&daemon, fetch_sender),
-            media::change_media(&daemon),
-        );
-    };
-    daemon.shutdown_token().run_until_cancelled(tasks).await;
+    let mut states = daemon.log().watch_state();
+    if states.wait_for(|state| state.has(Feature::ExtendedGuests)).await.is_err() {
+        return;
+    }
+    let (fetch_sender, fetch_outcomes) = watch::channel(media::FetchOutcome::default());
+    tokio::join!(
+        addresses::report_addresses(&daemon),
+        host_check::check_host_periodically(&daemon, fetch_outcomes),
+        media::fetch_media(&daemon, fetch_sender),
+        media::change_media(&daemon),
+    );
 }
 
 /// Each task compares the log with what it sees in its next round, so a lost report is repeated then.

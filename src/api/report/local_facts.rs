@@ -1,0 +1,124 @@
+//! What only one node knows, and the problems and warnings that follow from it.
+
+use super::balancers::{balancer_problems, certificate_warnings};
+use super::keys::key_warnings;
+use super::libraries::{DeletedLibraryReports, deleted_library_warnings};
+use super::redaction::{redact_message, redact_output};
+use super::status::UnreplicatedLocalState;
+use super::upgrade::unfinished_upgrade_warning;
+use super::verdicts::degrading_problems;
+use crate::types::{LinkView, ProblemKind};
+use hafen_model::{DeviceId, NodeId, ProxyReports};
+use hafen_state::State;
+use hafen_state::node_local::DeviceCheckResult;
+use hafen_state::pair::TieObstacle;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct LocalFacts {
+    pub node: NodeId,
+    /// The last time in the log, plus the time that has passed here since then.
+    pub log_clock_ms: u64,
+    /// Every link to every other node, as this node measures it.
+    pub links: Vec<LinkView>,
+    /// The results of this node's last checks of fencing devices.
+    pub device_checks: BTreeMap<DeviceId, DeviceCheckResult>,
+    pub unreplicated_state: UnreplicatedLocalState,
+    pub crashed_tasks: BTreeSet<&'static str>,
+    /// One message for each topic, such as a git server that cannot be read.
+    pub daemon_problems: BTreeMap<&'static str, String>,
+    pub reconciler_problems: Vec<String>,
+    pub clock_warnings: Vec<String>,
+    /// What monitors and health checks have noticed about services that run.
+    pub service_warnings: Vec<String>,
+    pub secret_file_warnings: Vec<String>,
+    /// The errors that this version finds in the deployed revision.
+    pub target_warnings: Vec<String>,
+    /// What the nodes have just said about the HAProxy of each Balancer.
+    pub proxy_reports: ProxyReports,
+    pub deleted_libraries: DeletedLibraryReports,
+}
+
+impl LocalFacts {
+    /// What degrades the cluster's health.
+    pub fn conditions(&self, state: &State) -> Vec<ProblemKind> {
+        let to_condition = |message: &String| ProblemKind::Condition { message: message.clone() };
+        let messages = self.daemon_problems.values().chain(&self.reconciler_problems).chain(&self.clock_warnings);
+        let mut conditions: Vec<ProblemKind> = self.crashed_tasks.iter().map(|task| self.crash_problem(task)).collect();
+        conditions.extend(messages.map(to_condition));
+        conditions.extend(balancer_problems(state, &self.proxy_reports, self.log_clock_ms));
+        conditions.extend(degrading_problems(state, self.log_clock_ms));
+        conditions.extend(self.service_warnings.iter().map(to_condition));
+        conditions
+    }
+
+    fn crash_problem(&self, task: &str) -> ProblemKind {
+        let message = format!(
+            "the task `{task}` of hafen on {} has crashed; run `systemctl restart hafen` there, which stops no service, \
+             and report the error in `journalctl -u hafen`",
+            self.node
+        );
+        ProblemKind::Condition { message }
+    }
+
+    /// Risks that do not degrade the cluster's health.
+    pub fn warnings(&self, state: &State, wall_ms: u64) -> Vec<String> {
+        let mut warnings = self.secret_file_warnings.clone();
+        warnings.extend(self.target_warnings.iter().cloned());
+        warnings.extend(certificate_warnings(&self.proxy_reports, wall_ms));
+        warnings.extend(deleted_library_warnings(state, &self.deleted_libraries));
+        warnings.extend(key_warnings(state));
+        warnings.extend(unfinished_upgrade_warning(state));
+        warnings
+    }
+
+    /// The facts as a viewer may read them.
+    pub fn redacted(mut self) -> Self {
+        let Self {
+            device_checks,
+            unreplicated_state,
+            reconciler_problems,
+            // The other fields hold no output of an agent.
+            node: _,
+            log_clock_ms: _,
+            links: _,
+            crashed_tasks: _,
+            daemon_problems: _,
+            clock_warnings: _,
+            service_warnings: _,
+            secret_file_warnings: _,
+            target_warnings: _,
+            proxy_reports: _,
+            deleted_libraries: _,
+        } = &mut self;
+        device_checks.values_mut().filter_map(|check| check.error.as_mut()).for_each(redact_output);
+        if let Some(TieObstacle::FencingFailed(error)) = &mut unreplicated_state.tie_obstacle {
+            redact_output(error);
+        }
+        reconciler_problems.iter_mut().for_each(redact_message);
+        self
+    }
+
+    /// Clears what differs at each reading, so that a comparison finds only real changes.
+    pub fn without_clock_readings(mut self) -> Self {
+        self.log_clock_ms = 0;
+        self.unreplicated_state.log_stalled_since_ms = None;
+        for link in &mut self.links {
+            link.last_heard_ms = None;
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crashed_task_is_a_problem_that_viewers_see_too() {
+        let facts = LocalFacts { node: "n2".into(), crashed_tasks: ["keys"].into(), ..LocalFacts::default() };
+        let conditions = facts.redacted().conditions(&State::default());
+        let [ProblemKind::Condition { message }] = conditions.as_slice() else { panic!("{conditions:?}") };
+        assert!(message.starts_with("the task `keys` of hafen on n2 has crashed; run `systemctl restart hafen`"));
+    }
+}
