@@ -19,14 +19,16 @@
 //! Deliberately absent: pre-vote, which openraft 0.9 lacks. A voter that is cut off raises its term with each
 //! candidacy, and causes one election when it returns.
 
-use super::heartbeats::HeartbeatControl;
+use super::heartbeats::timeout_extension;
 use super::instance::Raft;
 use super::raft::LogConfig;
 use super::types::RaftNode;
 use hafen_model::{LogIndex, NodeId};
+use hafen_state::State;
 use hafen_timer::Timer;
 use openraft::ServerState;
 use openraft::metrics::RaftServerMetrics;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -96,7 +98,7 @@ impl ElectionControl {
     }
 
     /// Stands for election whenever the timeout has passed without news from a leader or a candidate, until Raft ends.
-    pub(super) async fn stand_after_timeouts(self, raft: Raft, config: LogConfig, heartbeats: HeartbeatControl) {
+    pub(super) async fn stand_after_timeouts(self, raft: Raft, config: LogConfig, state: watch::Receiver<Arc<State>>) {
         let mut conditions = self.watch_conditions();
         let mut server_metrics = raft.server_metrics();
         let mut timer = Timer::default();
@@ -119,14 +121,14 @@ impl ElectionControl {
             }
             let mut deadline = election_deadline(config, vote, allowed_since, random);
             let leader = leader_name(&server_metrics.borrow());
-            if let (Some(leader), Some(request_at)) = (leader, vote.renewed_at) {
-                deadline += heartbeats.timeout_extension(config, &leader, request_at);
+            if let Some(leader) = leader {
+                deadline += timeout_extension(&state.borrow(), &leader);
             }
             if Instant::now() < deadline {
                 tokio::select! {
                     // The vote or the voters have changed, and so has the timeout.
                     _ = server_metrics.changed() => {}
-                    // Requests or UDP heartbeats may have moved the deadline meanwhile.
+                    // Requests may have moved the deadline meanwhile.
                     () = timer.sleep_until(deadline) => {}
                 }
                 continue;

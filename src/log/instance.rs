@@ -3,16 +3,19 @@
 use super::admission::RaftParticipationGate;
 use super::elections::ElectionControl;
 use super::error::LogError;
+use super::heartbeats::send_heartbeats;
 use super::membership::finish_interrupted_voter_changes;
 use super::network::{RaftConnector, Transport};
 use super::raft::{LogView, RaftLogInner};
 use super::store::{HaltSignal, RaftLogStore};
 use super::types::{RaftNode, TypeConfig};
 use crate::state_machine::LogStateMachine;
+use futures_util::FutureExt;
 use hafen_model::NodeId;
 use hafen_state::port::Leadership;
 use openraft::RaftMetrics;
 use openraft::error::Fatal;
+use std::panic::AssertUnwindSafe;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -60,7 +63,6 @@ impl<T: Transport> RaftLogInner<T> {
             transport: self.transport.clone(),
             request_codec: self.request_codec,
             participation_gate: self.participation_gate.clone(),
-            heartbeats: self.heartbeats.clone(),
             config: self.config,
         };
         let own_id = self.participation_gate.own_id;
@@ -87,7 +89,7 @@ impl<T: Transport> RaftLogInner<T> {
     }
 
     fn spawn_tasks(&self, raft: &Raft) -> JoinSet<()> {
-        let Self { config, participation_gate: gate, heartbeats, runtime, .. } = self;
+        let Self { config, participation_gate: gate, halt, runtime, .. } = self;
         let watcher = MetricsWatcher {
             metrics: raft.metrics(),
             elections: gate.elections.clone(),
@@ -100,14 +102,23 @@ impl<T: Transport> RaftLogInner<T> {
             snapshot_index_before_compaction: None,
         };
         let mut tasks = JoinSet::new();
-        tasks.spawn_on(watcher.run(), runtime);
+        tasks.spawn_on(halt_on_panic(halt.clone(), watcher.run()), runtime);
         let state = self.publisher.state.subscribe();
-        tasks.spawn_on(heartbeats.clone().send_heartbeats(raft.clone(), *config, state), runtime);
-        tasks.spawn_on(gate.elections.clone().stand_after_timeouts(raft.clone(), *config, heartbeats.clone()), runtime);
-        tasks.spawn_on(gate.elections.clone().allow_elections_after_join(raft.clone(), config.joined_at), runtime);
+        tasks.spawn_on(halt_on_panic(halt.clone(), send_heartbeats(raft.clone(), *config)), runtime);
+        tasks.spawn_on(
+            halt_on_panic(halt.clone(), gate.elections.clone().stand_after_timeouts(raft.clone(), *config, state)),
+            runtime,
+        );
+        tasks.spawn_on(
+            halt_on_panic(
+                halt.clone(),
+                gate.elections.clone().allow_elections_after_join(raft.clone(), config.joined_at),
+            ),
+            runtime,
+        );
         let lock = self.membership_lock.clone();
         let finish = finish_interrupted_voter_changes(raft.clone(), gate.clone(), lock, config.heartbeat_interval);
-        tasks.spawn_on(finish, runtime);
+        tasks.spawn_on(halt_on_panic(halt.clone(), finish), runtime);
         if !gate.elections.has_passed_startup_check() {
             let disk_check = gate.clone().run_startup_disk_check(
                 raft.clone(),
@@ -115,9 +126,16 @@ impl<T: Transport> RaftLogInner<T> {
                 self.request_codec,
                 config.silent_member_timeout,
             );
-            tasks.spawn_on(disk_check, runtime);
+            tasks.spawn_on(halt_on_panic(halt.clone(), disk_check), runtime);
         }
         tasks
+    }
+}
+
+/// A log without one of its tasks would look healthy, but might never elect a leader again.
+async fn halt_on_panic(halt: HaltSignal, task: impl Future<Output = ()>) {
+    if AssertUnwindSafe(task).catch_unwind().await.is_err() {
+        halt.set(&LogError::Stopped("one of its tasks has crashed".to_owned()));
     }
 }
 

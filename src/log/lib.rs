@@ -65,7 +65,6 @@ mod tests;
 
 pub use admission::AwaitedMembers;
 pub use error::{LogError, MembershipError, RaftRequestError};
-pub use heartbeats::UdpHeartbeats;
 pub use log_file::is_open;
 pub use network::{RpcKind, Transport, TransportError};
 pub use pause::PausedLog;

@@ -9,7 +9,6 @@
 
 use super::admission::RaftParticipationGate;
 use super::error::RaftRequestError;
-use super::heartbeats::HeartbeatControl;
 use super::raft::{LogConfig, LogIdentity};
 use super::types::{LogId, RaftNode, SerdeBytes, Snapshot, SnapshotMeta, TypeConfig, Vote, short_digest};
 use crate::floors::{AckedLogPosition, AckedLogPositions};
@@ -22,7 +21,6 @@ use openraft::{OptionalSend, RaftLogId as _};
 use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::time::Duration;
-use tokio::time::Instant;
 use tokio_util::bytes::Bytes;
 
 /// The maximum size of a snapshot request, which is sent in one body. A real state has a few MiB at most.
@@ -219,7 +217,6 @@ pub(super) struct RaftConnector<T> {
     pub(super) transport: T,
     pub(super) request_codec: RaftRequestCodec,
     pub(super) participation_gate: RaftParticipationGate,
-    pub(super) heartbeats: HeartbeatControl,
     pub(super) config: LogConfig,
 }
 
@@ -231,7 +228,6 @@ impl<T: Transport> RaftNetworkFactory<TypeConfig> for RaftConnector<T> {
             transport: self.transport.clone(),
             request_codec: self.request_codec,
             participation_gate: self.participation_gate.clone(),
-            heartbeats: self.heartbeats.clone(),
             peer_id,
             peer: node.name.clone(),
             config: self.config,
@@ -244,7 +240,6 @@ pub(super) struct RaftPeerConnection<T> {
     transport: T,
     request_codec: RaftRequestCodec,
     participation_gate: RaftParticipationGate,
-    heartbeats: HeartbeatControl,
     peer_id: u64,
     peer: NodeId,
     config: LogConfig,
@@ -280,7 +275,6 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         let timeout = self.config.append_timeout;
-        let sent_at = Instant::now();
         // After a `NetworkError`, openraft sends the request again without a pause.
         let result = tokio::time::timeout(timeout, self.call(RpcKind::Append, &rpc, timeout)).await;
         let response = result.map_err(|elapsed| NetworkError::new(&elapsed))??;
@@ -298,7 +292,6 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
             self.participation_gate
                 .floors
                 .raise(self.peer_id, &AckedLogPosition::of_follower(&rpc.vote, last_matched, rpc.leader_commit));
-            self.heartbeats.record_accepted_append(&self.peer, sent_at);
         }
         Ok(response)
     }

@@ -8,7 +8,6 @@
 
 use super::admission::RaftParticipationGate;
 use super::error::LogError;
-use super::heartbeats::{HeartbeatControl, UdpHeartbeats};
 use super::instance::RaftInstance;
 use super::membership::MembershipLock;
 use super::network::{RaftRequestCodec, Transport};
@@ -38,11 +37,8 @@ const UNUSED_SNAPSHOT_TIMEOUT_MS: u64 = 30_000;
 /// Timing and limits of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogConfig {
-    /// How often a leader sends a heartbeat, unless it may skip it. Keep it well below `election_max`.
+    /// How often a leader sends a heartbeat. Keep it well below `election_max`.
     pub heartbeat_interval: Duration,
-    /// For how long after a request [`UdpHeartbeats`] may replace the heartbeats of a leader. Together with two
-    /// heartbeat intervals, keep it below the time after which a leader without answers stops proposing.
-    pub max_skip_time: Duration,
     /// Timeout of one append request, after which it is sent again.
     pub append_timeout: Duration,
     /// The minimum time that a voter without a leader waits before it stands for election. The wait begins when the
@@ -73,7 +69,6 @@ impl LogConfig {
     /// If they do, one of them stands again half a second later (`elections`).
     pub const DEFAULT: Self = Self {
         heartbeat_interval: Duration::from_millis(400),
-        max_skip_time: Duration::from_millis(900),
         append_timeout: Duration::from_millis(100),
         election_min: Duration::from_millis(300),
         election_max: Duration::from_millis(620),
@@ -90,7 +85,6 @@ impl LogConfig {
     /// Shorter timeouts, for lightly loaded machines with fast disks.
     pub const FAST: Self = Self {
         heartbeat_interval: Duration::from_millis(75),
-        max_skip_time: Duration::from_millis(200),
         append_timeout: Duration::from_millis(50),
         election_min: Duration::from_millis(100),
         election_max: Duration::from_millis(150),
@@ -180,7 +174,6 @@ pub(super) struct RaftLogInner<T> {
     pub(super) halt: HaltSignal,
     pub(super) store: RaftLogStore,
     pub(super) participation_gate: RaftParticipationGate,
-    pub(super) heartbeats: HeartbeatControl,
     pub(super) membership_lock: MembershipLock,
     /// The nodes that reported that their disk lost data or was restored from a backup.
     pub(super) disk_rollback_reports: watch::Sender<BTreeMap<NodeId, DiskRollbackReport>>,
@@ -218,7 +211,6 @@ impl<T: Transport> RaftLog<T> {
             halt,
             store,
             participation_gate,
-            heartbeats: HeartbeatControl::default(),
             membership_lock: MembershipLock::default(),
             disk_rollback_reports: watch::Sender::default(),
             runtime,
@@ -271,11 +263,6 @@ impl<T: Transport> RaftLog<T> {
     /// Sets whether this voter may stand for election; the default is yes. This only affects availability.
     pub fn allow_elections(&self, candidacy: Candidacy) {
         self.inner.participation_gate.elections.set_allowed(matches!(candidacy, Candidacy::Allowed));
-    }
-
-    /// From now on, these heartbeats replace most of Raft's own. This only affects availability.
-    pub fn count_udp_heartbeats(&self, udp_heartbeats: impl UdpHeartbeats) {
-        self.inner.heartbeats.set_udp_heartbeats(Box::new(udp_heartbeats));
     }
 
     /// Stands for election when the lease of the leader ends, without the random wait that normally follows. Does

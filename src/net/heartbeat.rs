@@ -132,16 +132,6 @@ impl HeartbeatService {
         self.shared.lock().table.contacts().clone()
     }
 
-    /// See [`HeartbeatTable::heard_from_leader_at`].
-    pub fn heard_from_leader_at(&self, leader: &NodeId) -> Option<Duration> {
-        self.shared.lock().table.heard_from_leader_at(leader)
-    }
-
-    /// See [`HeartbeatTable::heard_by_follower_at`].
-    pub fn heard_by_follower_at(&self, follower: &NodeId) -> Option<Duration> {
-        self.shared.lock().table.heard_by_follower_at(follower)
-    }
-
     /// A receiver that is notified when a peer's boot is heard for the first time, when a link goes up or down, when
     /// a peer becomes late, and after the heartbeat thread has stalled. Use a timer to wait for a longer silence.
     pub fn changes(&self) -> watch::Receiver<u64> {

@@ -41,7 +41,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
-use transport::{HeartbeatReader, PeerTransport, RecoveryExclusionNotice};
+use transport::{PeerTransport, RecoveryExclusionNotice};
 
 /// How many notifications about exited service processes may be queued for the event loop. The sender waits while the
 /// queue is full.
@@ -81,7 +81,6 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     // Start the heartbeats before cleaning up the previous daemon's interrupted operations. The cleanup may take so
     // long that the other nodes would suspect this one.
     let heartbeats = Arc::new(start_heartbeats(&identity, &node_config, &log, incarnation.clone())?);
-    log.count_udp_heartbeats(HeartbeatReader(Arc::downgrade(&heartbeats)));
 
     let executable_path = std::env::current_exe().map_err(DaemonError::file("/proc/self/exe"))?;
     let socket = data_dir.join("hafen.sock");

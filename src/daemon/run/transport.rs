@@ -1,12 +1,11 @@
 //! Connects the Raft log to the network. Its requests use any of the links to each node, and it reads the heartbeats.
 
 use crate::compat::NodeExclusionReason;
-use hafen_log::{RpcKind, Transport, TransportError, UdpHeartbeats};
+use hafen_log::{RpcKind, Transport, TransportError};
 use hafen_model::NodeId;
-use hafen_net::{HeartbeatService, NetError, PeerClients, RequestRetryPolicy, clock};
+use hafen_net::{NetError, PeerClients, RequestRetryPolicy};
 use hyper::StatusCode;
 use hyper::body::Bytes;
-use std::sync::Weak;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -95,21 +94,6 @@ impl Transport for PeerTransport {
         };
         let path = format!("/node/raft/{}?machine={}", kind.as_str(), self.machine_number);
         self.peers.post(peer, &path, body, timeout, retry_policy).await.map_err(|error| self.classify_error(error))
-    }
-}
-
-/// The log's view of the heartbeats. The reference is weak, because the log must not keep their thread running.
-pub(crate) struct HeartbeatReader(pub Weak<HeartbeatService>);
-
-impl UdpHeartbeats for HeartbeatReader {
-    fn time_since_heard_from_leader(&self, leader: &NodeId) -> Option<Duration> {
-        let heard_at = self.0.upgrade()?.heard_from_leader_at(leader)?;
-        Some(clock::time_since_boot().saturating_sub(heard_at))
-    }
-
-    fn time_since_heard_by_follower(&self, follower: &NodeId) -> Option<Duration> {
-        let heard_at = self.0.upgrade()?.heard_by_follower_at(follower)?;
-        Some(clock::time_since_boot().saturating_sub(heard_at))
     }
 }
 

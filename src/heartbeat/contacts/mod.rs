@@ -423,26 +423,6 @@ impl HeartbeatTable {
         Some(self.log_progress?.to_report(now, wall_ms))
     }
 
-    /// When the newest heartbeat of a peer arrived, if it says that the peer leads.
-    pub fn heard_from_leader_at(&self, leader: &NodeId) -> Option<Duration> {
-        let (progress, heard_at) = self.contacts.peers.get(leader)?.current_boot()?.log_progress?;
-        progress.is_leader.then_some(heard_at)
-    }
-
-    /// When a peer last heard this daemon. None unless this node says that it leads, and the peer says that it has a
-    /// leader and has applied the same log entries.
-    pub fn heard_by_follower_at(&self, follower: &NodeId) -> Option<Duration> {
-        let own_progress = self.log_progress?;
-        let contact = self.contacts.peers.get(follower)?;
-        let (progress, _) = contact.current_boot()?.log_progress?;
-        if !own_progress.is_leader || progress.leaderless_ms > 0 || progress.applied_index < own_progress.applied_index
-        {
-            return None;
-        }
-        let report = contact.reports.get(&self.contacts.local_node)?;
-        (report.incarnation.as_ref() == Some(&self.contacts.incarnation)).then_some(report.heard_at)
-    }
-
     /// What the next heartbeat reports about each peer. Silent peers come first, because they matter most. The order
     /// rotates, so that all peers are reported even if the list is truncated.
     pub fn last_heard_entries(&self) -> Vec<LastHeardEntry> {

@@ -46,41 +46,6 @@ fn a_peer_is_late_only_just_after_it_has_fallen_silent() {
 }
 
 #[test]
-fn a_peer_counts_as_leader_only_while_its_newest_heartbeat_says_so() {
-    let mut table = new_table();
-    for (seq, is_leader, expected) in [(1, true, Some(ms(1100))), (2, false, None)] {
-        let progress = LocalLogProgress { is_leader, ..LocalLogProgress::default() }.to_report(ms(0), 0);
-        let heartbeat = Heartbeat { log_progress: Some(progress), ..heartbeat("n2", "b", seq, 0) };
-        deliver(&mut table, 1100, &heartbeat).unwrap();
-        assert_eq!(table.heard_from_leader_at(&"n2".into()), expected);
-    }
-    assert_eq!(table.heard_from_leader_at(&"n3".into()), None);
-}
-
-#[test]
-fn a_peer_counts_as_follower_only_if_it_is_up_to_date_and_hears_this_daemon() {
-    let following = LocalLogProgress { applied_index: 7, ..LocalLogProgress::default() };
-    let leading = LocalLogProgress { is_leader: true, ..following };
-    for (own_progress, peer_progress, heard_boot, expected) in [
-        (leading, following, "mine", Some(ms(1060))),
-        (following, following, "mine", None),
-        (leading, LocalLogProgress { applied_index: 6, ..following }, "mine", None),
-        (leading, LocalLogProgress { leaderless_since: Some(ms(900)), ..following }, "mine", None),
-        (leading, following, "previous", None),
-    ] {
-        let mut table = new_table();
-        table.set_log_progress(Some(own_progress));
-        let heartbeat = Heartbeat {
-            log_progress: Some(peer_progress.to_report(ms(1100), 0)),
-            heard: vec![last_heard_entry("me", heard_boot, 0, 40)],
-            ..heartbeat("n2", "b", 1, 0)
-        };
-        deliver(&mut table, 1100, &heartbeat).unwrap();
-        assert_eq!(table.heard_by_follower_at(&"n2".into()), expected, "{own_progress:?} {peer_progress:?}");
-    }
-}
-
-#[test]
 fn a_heartbeat_counts_once_on_each_link_and_never_after_a_later_one() {
     let mut table = new_table();
     assert_eq!(deliver(&mut table, 1010, &heartbeat("n2", "b", 5, 0)), Ok(()));

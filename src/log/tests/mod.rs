@@ -5,7 +5,6 @@ mod cluster;
 mod crash;
 mod disk;
 mod generations;
-mod heartbeats;
 mod measure;
 mod pairs;
 mod recover;
