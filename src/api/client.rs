@@ -3,6 +3,8 @@
 //! Every call has a time-out. [`ClientError`] says whether a failed call may still have had an effect.
 
 use super::error::{ApiError, ErrorView};
+use crate::transport::endpoints::Endpoint;
+use crate::transport::endpoints::body::NoBody;
 use crate::transport::socket;
 use hafen_model::text::error;
 use serde::Serialize;
@@ -62,6 +64,22 @@ impl Client {
 
     pub fn socket(&self) -> &Path {
         &self.socket
+    }
+
+    /// Calls an endpoint that takes no body.
+    pub async fn call<T: DeserializeOwned>(&self, endpoint: Endpoint<NoBody, T>) -> Result<T, ClientError> {
+        if endpoint.route().describe().method == reqwest::Method::GET {
+            return self.get(endpoint.path(), &[]).await;
+        }
+        self.post(endpoint.path(), &()).await
+    }
+
+    pub async fn call_with<B: Serialize, T: DeserializeOwned>(
+        &self,
+        endpoint: Endpoint<B, T>,
+        body: &B,
+    ) -> Result<T, ClientError> {
+        self.post(endpoint.path(), body).await
     }
 
     pub async fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)]) -> Result<T, ClientError> {
@@ -142,7 +160,11 @@ fn io_kind(error: &reqwest::Error) -> Option<std::io::ErrorKind> {
 
 /// Builds the URL. Its host name has no meaning, because every request goes to the socket.
 fn build_url(path: &str, query: &[(&str, String)]) -> String {
-    let mut url = format!("http://hafen{path}");
+    format!("http://hafen{}", path_with_query(path, query))
+}
+
+pub(crate) fn path_with_query(path: &str, query: &[(&str, String)]) -> String {
+    let mut url = path.to_owned();
     for (index, (key, value)) in query.iter().enumerate() {
         url.push(if index == 0 { '?' } else { '&' });
         url += &format!("{key}={}", escape(value));

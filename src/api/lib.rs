@@ -36,6 +36,7 @@ pub use report::planned::differences::differences;
 pub use report::status::UnreplicatedLocalState;
 pub use transport::access::{Access, ApiListener, Caller};
 pub use transport::backend::Backend;
+pub use transport::endpoints;
 pub use transport::routes::{current_status_view, execute_operation, router};
 pub use transport::webhook::Webhooks;
 

@@ -2,7 +2,7 @@
 
 use crate::pages::actions::{ActionOptions, ActionPreview, ConsoleAction, ReasonToShowForm, action_page};
 use crate::pages::layout::FlashMessage;
-use crate::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
+use crate::{ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
 use axum::Extension;
 use axum::extract::{RawQuery, State};
 use axum::http::HeaderMap;
@@ -18,8 +18,8 @@ use hafen_model::duration;
 use hafen_state::port::ProposeError;
 
 /// Shows the form of an action with its plan.
-pub async fn show_preview<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
+pub async fn show_preview(
+    State(console): ConsoleState,
     Extension(session): CurrentSession,
     RawQuery(form): RawQuery,
     headers: HeaderMap,
@@ -30,11 +30,7 @@ pub async fn show_preview<B: ConsoleBackend>(
 }
 
 /// Carries out an action, or shows its form again if the plan has changed.
-pub async fn execute<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
-    Extension(session): CurrentSession,
-    form: String,
-) -> PageResult {
+pub async fn execute(State(console): ConsoleState, Extension(session): CurrentSession, form: String) -> PageResult {
     let request = ActionRequest::new(&console, &session, &form)?;
     let preview = request.preview_plan().await;
     if !preview.as_ref().is_ok_and(|preview| preview.id == request.options.seen_preview_id) {
@@ -53,8 +49,8 @@ pub async fn execute<B: ConsoleBackend>(
 }
 
 /// An operator's action in the web console, parsed from the form of one HTTP request.
-struct ActionRequest<'a, B> {
-    console: &'a WebConsole<B>,
+struct ActionRequest<'a> {
+    console: &'a WebConsole,
     session: &'a SessionView,
     action: ConsoleAction,
     options: ActionOptions,
@@ -63,8 +59,8 @@ struct ActionRequest<'a, B> {
     boot: Option<String>,
 }
 
-impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
-    fn new(console: &'a WebConsole<B>, session: &'a SessionView, form: &str) -> Result<Self, ApiError> {
+impl<'a> ActionRequest<'a> {
+    fn new(console: &'a WebConsole, session: &'a SessionView, form: &str) -> Result<Self, ApiError> {
         let action = parse_form(form)?;
         let state = console.backend.state();
         let boot = match &action {
@@ -100,7 +96,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
                     further_commands
                         .push(button_label_and_cli_command(&Operation::Move { resource, to: node.clone() }).1);
                 }
-                backend.predict(commands).await?
+                backend.operator()?.predict(commands).await?
             }
             ConsoleAction::Operate(operation) => {
                 // The operator may not have typed a reason yet. It does not affect the plan, so use a placeholder.
@@ -113,10 +109,10 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
             }
             ConsoleAction::Fence { node } | ConsoleAction::TestFencing { node, .. } => {
                 let prepared_request = fencing::prepare(&backend.state(), &self.fence_request(node)?, &caller.name)?;
-                backend.predict(prepared_request.commands).await?
+                backend.operator()?.predict(prepared_request.commands).await?
             }
             ConsoleAction::Retry { revision } => {
-                let check_result = backend.check_push(request_to_repush_commit(revision)).await?;
+                let check_result = backend.operator()?.check_push(request_to_repush_commit(revision)).await?;
                 match (check_result.plan, check_result.refusal) {
                     (Some(plan), None) => plan,
                     (_, refusal) => return Err(refusal_error(refusal)),
@@ -172,10 +168,10 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
                 Ok(api::execute_operation(backend, self.operate_request(operation)?, &caller).await?.summary)
             }
             ConsoleAction::Fence { node } | ConsoleAction::TestFencing { node, .. } => {
-                Ok(backend.fence(self.fence_request(node)?, caller).await?.summary)
+                Ok(backend.operator()?.fence(self.fence_request(node)?, caller).await?.summary)
             }
             ConsoleAction::Retry { revision } => {
-                let view = backend.push(request_to_repush_commit(revision), caller).await?;
+                let view = backend.operator()?.push(request_to_repush_commit(revision), caller).await?;
                 match view.answer {
                     PushAnswer::Accepted => Ok(format!("revision {revision:.8} is deployed again")),
                     PushAnswer::Unknown | PushAnswer::Other => {

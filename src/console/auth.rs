@@ -1,16 +1,15 @@
 //! Signs people in and out, and defends against requests from other sites.
 
 use crate::pages::{auth, layout};
-use crate::{ConsoleBackend, ConsoleState, CurrentSession, ErrorPage, PageResult};
+use crate::{ConsoleState, CurrentSession, ErrorPage, PageResult};
 use axum::Extension;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Redirect, Response};
-use hafen_api::transport::backend::ClusterBackend;
 use hafen_api::transport::sessions;
 use hafen_api::types::SessionView;
-use hafen_api::{ApiError, ErrorCode};
+use hafen_api::{ApiError, Backend, ErrorCode};
 
 const COOKIE_PREFIX: &str = "__Host-hafen=";
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -57,7 +56,7 @@ fn header_text<'a>(request: &'a Request, name: &str) -> Option<&'a str> {
 }
 
 /// The session of the request's cookie. The secret of an unused login link is not accepted as a cookie.
-pub fn find_session(backend: &impl ClusterBackend, headers: &HeaderMap) -> Option<SessionView> {
+pub fn find_session(backend: &dyn Backend, headers: &HeaderMap) -> Option<SessionView> {
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let secret = cookies
         .flat_map(|header_value| header_value.split(';'))
@@ -66,11 +65,7 @@ pub fn find_session(backend: &impl ClusterBackend, headers: &HeaderMap) -> Optio
 }
 
 /// Redirects to the login page unless the request has a session. With a session, error pages get the navigation bar.
-pub async fn require_session<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
-    mut request: Request,
-    next: Next,
-) -> Response {
+pub async fn require_session(State(console): ConsoleState, mut request: Request, next: Next) -> Response {
     let Some(session) = find_session(&*console.backend, request.headers()) else {
         return Redirect::to("/login").into_response();
     };
@@ -88,17 +83,14 @@ pub async fn require_operator(Extension(session): CurrentSession, request: Reque
     Ok(next.run(request).await)
 }
 
-pub async fn sign_in_help<B: ClusterBackend>(State(console): ConsoleState<B>) -> Html<String> {
+pub async fn sign_in_help(State(console): ConsoleState) -> Html<String> {
     let page = auth::sign_in_help_page("Sign in with a link", &console.backend.node());
     Html(layout::document_without_navigation(&page).0)
 }
 
 /// Shows the page of a login link, with a button that signs in. A plain GET must not sign in, because a link preview in
 /// a chat program would use up the one-time link.
-pub async fn confirm_sign_in<B: ClusterBackend>(
-    State(console): ConsoleState<B>,
-    Path(link_secret): Path<String>,
-) -> impl IntoResponse {
+pub async fn confirm_sign_in(State(console): ConsoleState, Path(link_secret): Path<String>) -> impl IntoResponse {
     let offered_session =
         sessions::find(&*console.backend, &link_secret).filter(|session| session.link_ends_ms.is_some());
     let (status, page) = match offered_session {
@@ -112,10 +104,7 @@ pub async fn confirm_sign_in<B: ClusterBackend>(
 }
 
 /// Exchanges the secret of a login link for a session cookie.
-pub async fn sign_in<B: ClusterBackend>(
-    State(console): ConsoleState<B>,
-    Path(link_secret): Path<String>,
-) -> PageResult {
+pub async fn sign_in(State(console): ConsoleState, Path(link_secret): Path<String>) -> PageResult {
     let backend = &*console.backend;
     let secret = sessions::redeem_login_link(backend, &link_secret)
         .await
@@ -125,10 +114,7 @@ pub async fn sign_in<B: ClusterBackend>(
 }
 
 /// Ends the session. The browser's cookie is cleared even if the session cannot be ended in the cluster.
-pub async fn sign_out<B: ClusterBackend>(
-    State(console): ConsoleState<B>,
-    Extension(session): CurrentSession,
-) -> Response {
+pub async fn sign_out(State(console): ConsoleState, Extension(session): CurrentSession) -> Response {
     let fallback_hint =
         format!("this browser is signed out; to end the session itself, run `hafen sessions --end {}`", session.id);
     match sessions::end(&*console.backend, &session.id).await {
@@ -137,16 +123,13 @@ pub async fn sign_out<B: ClusterBackend>(
     }
 }
 
-pub async fn list_sessions<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
-    Extension(session): CurrentSession,
-) -> PageResult {
+pub async fn list_sessions(State(console): ConsoleState, Extension(session): CurrentSession) -> PageResult {
     let status = &console.current_status().await?.status;
     let page = auth::sessions_page(&sessions::list(&*console.backend), &session, status, console.backend.wall_ms());
     console.respond_with_page(&session, &page).await
 }
 
-pub async fn end_session<B: ClusterBackend>(State(console): ConsoleState<B>, Path(id): Path<String>) -> PageResult {
+pub async fn end_session(State(console): ConsoleState, Path(id): Path<String>) -> PageResult {
     sessions::end(&*console.backend, &id).await?;
     Ok(Redirect::to("/sessions").into_response())
 }

@@ -1,7 +1,7 @@
 //! Opens a manifest in the editor, and submits the changed text as a commit. Also reverts what was rolled back.
 
 use super::pages::edit::{self, CommitDraft, EditDraft, EditQuery};
-use super::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
+use super::{ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
 use crate::pages::layout::FlashMessage;
 use crate::previous_page::PreviousPage;
 use axum::Extension;
@@ -13,10 +13,7 @@ use hafen_api::types::{EditRequest, EditView, RevertRequest, SessionView, TextVi
 use hafen_manifest::excerpt::DocumentExcerpt;
 use std::collections::BTreeMap;
 
-pub async fn list_manifests<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
-    Extension(session): CurrentSession,
-) -> PageResult {
+pub async fn list_manifests(State(console): ConsoleState, Extension(session): CurrentSession) -> PageResult {
     let cached_status = console.current_status().await?;
     let history = console.backend.history(edit::MAX_COMMITS_SHOWN).await?;
     console.respond_with_page(&session, &edit::manifest_list_page(&cached_status, &history)).await
@@ -24,8 +21,8 @@ pub async fn list_manifests<B: ConsoleBackend>(
 
 /// Shows the editor for a file of the newest commit. If the query has `from`, the editor is prefilled with the file's
 /// text at that earlier commit.
-pub async fn open_file<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
+pub async fn open_file(
+    State(console): ConsoleState,
     Extension(session): CurrentSession,
     Path(path): Path<String>,
     Query(query): Query<EditQuery>,
@@ -34,7 +31,8 @@ pub async fn open_file<B: ConsoleBackend>(
     let latest_commit = console.backend.state().git_tip().cloned().ok_or_else(ApiError::no_manifests)?;
     let mut form_fields = initial_form_fields(&headers);
     if let Some(earlier_revision) = &query.earlier_revision {
-        let earlier_file = console.backend.read_file(earlier_revision.as_str().into(), path.clone()).await?;
+        let earlier_file =
+            console.backend.operator()?.read_file(earlier_revision.as_str().into(), path.clone()).await?;
         form_fields.insert("text".into(), earlier_file.text);
         form_fields.insert("message".into(), format!("Restore {path} from {earlier_revision:.8}"));
     }
@@ -44,12 +42,14 @@ pub async fn open_file<B: ConsoleBackend>(
         // The page that the link was on shows what is removed.
         form_fields.insert("back".into(), "/".into());
     }
-    console.process_edit(&session, console.backend.read_file(latest_commit, path).await?, query, form_fields).await
+    console
+        .process_edit(&session, console.backend.operator()?.read_file(latest_commit, path).await?, query, form_fields)
+        .await
 }
 
 /// Handles the form of the editor.
-pub async fn submit_edit<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
+pub async fn submit_edit(
+    State(console): ConsoleState,
     Extension(session): CurrentSession,
     Path(path): Path<String>,
     Query(query): Query<EditQuery>,
@@ -59,14 +59,14 @@ pub async fn submit_edit<B: ConsoleBackend>(
     let revision = form_fields.get("base").cloned().unwrap_or_default();
     let file = match query.is_new_file {
         Some(true) => TextView { path, revision, ..TextView::default() },
-        Some(false) | None => console.backend.read_file(revision.into(), path).await?,
+        Some(false) | None => console.backend.operator()?.read_file(revision.into(), path).await?,
     };
     console.process_edit(&session, file, query, form_fields).await
 }
 
 /// Shows the plan of reverting the commits that were rolled back. A POST with the approval of that plan reverts them.
-pub async fn revert<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
+pub async fn revert(
+    State(console): ConsoleState,
     Extension(session): CurrentSession,
     method: Method,
     headers: HeaderMap,
@@ -79,7 +79,7 @@ pub async fn revert<B: ConsoleBackend>(
         options: selected_push_options(&form_fields),
         plan: form_fields.get("apply").cloned(),
     };
-    let result = console.backend.revert(request, caller_of(&session)).await;
+    let result = console.backend.operator()?.revert(request, caller_of(&session)).await;
     let page = match &result {
         Ok(EditOutcome { view, .. }) if view.applied => {
             let flash = FlashMessage { text: commit_applied_text(view, None), undo_link: None };
@@ -94,7 +94,7 @@ pub async fn revert<B: ConsoleBackend>(
     console.respond_with_page(&session, &page).await
 }
 
-impl<B: ConsoleBackend> WebConsole<B> {
+impl WebConsole {
     /// Handles a submitted edit. If the form has the id of the current plan, the edit is applied. Otherwise the editor
     /// is shown again, with the plan.
     pub(super) async fn process_edit(
@@ -123,8 +123,11 @@ impl<B: ConsoleBackend> WebConsole<B> {
             plan: form_fields.get("apply").cloned(),
             new: query.is_new_file == Some(true),
         };
-        let edit_result =
-            if text == file.text { None } else { Some(self.backend.edit(request, caller_of(session)).await) };
+        let edit_result = if text == file.text {
+            None
+        } else {
+            Some(self.backend.operator()?.edit(request, caller_of(session)).await)
+        };
         let page = match &edit_result {
             Some(Ok(EditOutcome { view, .. })) if view.applied => {
                 return self.redirect_with_flash_message(

@@ -1,7 +1,7 @@
 //! Turns errors into pages. Somebody who is signed in keeps the navigation bar.
 
 use crate::pages::{self, layout};
-use crate::{ConsoleBackend, ConsoleState, WebConsole, auth};
+use crate::{ConsoleState, WebConsole, auth};
 use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
@@ -30,11 +30,7 @@ impl IntoResponse for ErrorPage {
 }
 
 /// Answers a request that no route matches.
-pub async fn unknown_address<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Response {
+pub async fn unknown_address(State(console): ConsoleState, uri: Uri, headers: HeaderMap) -> Response {
     if API_PATHS.iter().any(|path| uri.path().starts_with(path)) {
         return StatusCode::NOT_FOUND.into_response();
     }
@@ -47,7 +43,7 @@ pub async fn unknown_address<B: ConsoleBackend>(
     response
 }
 
-impl<B: ConsoleBackend> WebConsole<B> {
+impl WebConsole {
     /// Gives a response that reports an error the navigation bar. Returns any other response as it is.
     pub(crate) async fn with_navigation_on_error(&self, session: &SessionView, response: Response) -> Response {
         let (mut parts, body) = response.into_parts();

@@ -3,7 +3,7 @@
 use super::pages::edit::EditQuery;
 use super::pages::guests;
 use super::pages::new_guest::{NewGuestForm, new_guest_page};
-use super::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, caller_of};
+use super::{ConsoleState, CurrentSession, PageResult, caller_of};
 use crate::auth;
 use axum::Extension;
 use axum::body::{Body, Bytes};
@@ -33,8 +33,8 @@ pub struct GuestConsoleQuery {
 }
 
 /// Shows the form for a new guest. Once the form has a name, this shows the editor with the generated manifest.
-pub async fn new_guest<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
+pub async fn new_guest(
+    State(console): ConsoleState,
     Extension(session): CurrentSession,
     Query(fields): Query<BTreeMap<String, String>>,
 ) -> PageResult {
@@ -89,15 +89,15 @@ pub async fn guest_console_iframe(
 }
 
 /// Streams the output of a guest's console until the session ends.
-pub async fn open_console<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
+pub async fn open_console(
+    State(console): ConsoleState,
     Extension(session): CurrentSession,
     Path(name): Path<String>,
     Query(GuestConsoleQuery { screen }): Query<GuestConsoleQuery>,
     headers: HeaderMap,
 ) -> PageResult {
     let kind = GuestConsoleKind::from_screen_flag(screen);
-    let guest_console = console.backend.open_console(name.into(), kind, caller_of(&session)).await?;
+    let guest_console = console.backend.operator()?.open_console(name.into(), kind, caller_of(&session)).await?;
     let session_end = async move {
         while auth::find_session(&*console.backend, &headers).is_some() {
             tokio::time::sleep(SESSION_CHECK_INTERVAL).await;
@@ -106,11 +106,7 @@ pub async fn open_console<B: ConsoleBackend>(
     Ok(guest_console.into_response().map(|body| Body::from_stream(body.into_data_stream().take_until(session_end))))
 }
 
-pub async fn send_keys<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
-    Path(id): Path<String>,
-    keys: Bytes,
-) -> PageResult {
-    console.backend.send_keys(id, keys).await?;
+pub async fn send_keys(State(console): ConsoleState, Path(id): Path<String>, keys: Bytes) -> PageResult {
+    console.backend.operator()?.send_keys(id, keys).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }

@@ -27,11 +27,10 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{MethodRouter, get, post};
 use axum::{Extension, Router};
 use errors::ErrorPage;
-use hafen_api::transport::backend::{DeployBackend, GuestBackend, InspectBackend, OperateBackend, StatusBackend};
 use hafen_api::transport::cache::{CachedStatus, present};
 use hafen_api::transport::lock;
 use hafen_api::types::SessionView;
-use hafen_api::{Access, ApiError, Caller};
+use hafen_api::{Access, ApiError, Backend, Caller};
 use pages::layout::{self, FlashMessage, Page};
 use previous_page::PreviousPage;
 use std::collections::BTreeMap;
@@ -42,55 +41,50 @@ const MAX_FORM_BYTES: usize = 12 << 20;
 const CSS_CONTENT_TYPE: &str = "text/css; charset=utf-8";
 const JAVASCRIPT_CONTENT_TYPE: &str = "text/javascript; charset=utf-8";
 
-/// What the console needs from the daemon. It cannot create tokens, admit nodes or stop the daemon.
-pub trait ConsoleBackend: StatusBackend + InspectBackend + OperateBackend + DeployBackend + GuestBackend {}
-
-impl<B: StatusBackend + InspectBackend + OperateBackend + DeployBackend + GuestBackend> ConsoleBackend for B {}
-
 /// The state that all routes of the console share.
-struct WebConsole<B> {
-    backend: Arc<B>,
+struct WebConsole {
+    backend: Arc<dyn Backend>,
     page_cache: Mutex<live::PageCache>,
     /// For each session id: the message about its last action, which its next page shows once.
     flash_messages: Mutex<BTreeMap<String, FlashMessage>>,
 }
 
-type ConsoleState<B> = State<Arc<WebConsole<B>>>;
+type ConsoleState = State<Arc<WebConsole>>;
 type CurrentSession = Extension<SessionView>;
 type PageResult = Result<Response, ErrorPage>;
 
 /// All routes of the console. Each `route_layer` guards the routes that are listed above it.
-pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
+pub fn router(backend: Arc<dyn Backend>) -> Router {
     let console = Arc::new(WebConsole { backend, page_cache: Mutex::default(), flash_messages: Mutex::default() });
 
     Router::new()
-        .route("/act", get(actions::show_preview::<B>).post(actions::execute::<B>))
-        .route("/edit", get(edit::list_manifests::<B>))
+        .route("/act", get(actions::show_preview).post(actions::execute))
+        .route("/edit", get(edit::list_manifests))
         .route(
             "/edit/{*path}",
-            get(edit::open_file::<B>).post(edit::submit_edit::<B>).layer(DefaultBodyLimit::max(MAX_FORM_BYTES)),
+            get(edit::open_file).post(edit::submit_edit).layer(DefaultBodyLimit::max(MAX_FORM_BYTES)),
         )
-        .route(pages::edit::REVERT_PATH, get(edit::revert::<B>).post(edit::revert::<B>))
-        .route("/sessions", get(auth::list_sessions::<B>))
-        .route("/sessions/{id}/end", post(auth::end_session::<B>))
-        .route("/new-machine", get(guests::new_guest::<B>))
+        .route(pages::edit::REVERT_PATH, get(edit::revert).post(edit::revert))
+        .route("/sessions", get(auth::list_sessions))
+        .route("/sessions/{id}/end", post(auth::end_session))
+        .route("/new-machine", get(guests::new_guest))
         .route("/machines/{name}/frame", get(guests::guest_console_iframe))
-        .route("/machines/{name}/console", post(guests::open_console::<B>))
-        .route("/keys/{id}", post(guests::send_keys::<B>))
+        .route("/machines/{name}/console", post(guests::open_console))
+        .route("/keys/{id}", post(guests::send_keys))
         .route_layer(from_fn(auth::require_operator))
-        .route("/machines", get(live::live_page::<B>))
-        .route("/machines/{name}", get(live::live_page::<B>))
-        .route("/", get(live::live_page::<B>))
-        .route("/s/{name}", get(live::live_page::<B>))
-        .route("/n/{name}", get(live::live_page::<B>))
-        .route("/events", get(live::live_page::<B>))
-        .route("/what-if", get(live::live_page::<B>))
-        .route("/go", get(live::redirect_to_search_result::<B>))
-        .route("/live", get(live::event_stream::<B>))
-        .route("/logout", post(auth::sign_out::<B>))
-        .route_layer(from_fn_with_state(Arc::clone(&console), auth::require_session::<B>))
-        .route("/login", get(auth::sign_in_help::<B>))
-        .route("/login/{link}", get(auth::confirm_sign_in::<B>).post(auth::sign_in::<B>))
+        .route("/machines", get(live::live_page))
+        .route("/machines/{name}", get(live::live_page))
+        .route("/", get(live::live_page))
+        .route("/s/{name}", get(live::live_page))
+        .route("/n/{name}", get(live::live_page))
+        .route("/events", get(live::live_page))
+        .route("/what-if", get(live::live_page))
+        .route("/go", get(live::redirect_to_search_result))
+        .route("/live", get(live::event_stream))
+        .route("/logout", post(auth::sign_out))
+        .route_layer(from_fn_with_state(Arc::clone(&console), auth::require_session))
+        .route("/login", get(auth::sign_in_help))
+        .route("/login/{link}", get(auth::confirm_sign_in).post(auth::sign_in))
         .route("/console.css", asset_route(CSS_CONTENT_TYPE, include_str!("assets/console.css")))
         .route("/console.js", asset_route(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/console.js")))
         .route("/screen.js", asset_route(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/screen.js")))
@@ -99,7 +93,7 @@ pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
         .route("/vendor/xterm.css", asset_route(CSS_CONTENT_TYPE, include_str!("assets/vendor/xterm.css")))
         .route("/icon.svg", asset_route("image/svg+xml", include_str!("assets/icon.svg")))
         .route_layer(from_fn(auth::enforce_same_origin))
-        .fallback(errors::unknown_address::<B>)
+        .fallback(errors::unknown_address)
         .with_state(console)
 }
 
@@ -108,7 +102,7 @@ fn asset_route<S: Clone + Send + Sync + 'static>(content_type: &'static str, tex
     get(move || async move { ([(header::CONTENT_TYPE, content_type)], text) })
 }
 
-impl<B: ConsoleBackend> WebConsole<B> {
+impl WebConsole {
     async fn current_status(&self) -> Result<Arc<CachedStatus>, ApiError> {
         present(&self.backend).await
     }

@@ -1,7 +1,7 @@
 //! Serves the pages that show the live state of the cluster, and streams a new version of a page whenever it changes.
 
 use super::pages::{cluster, events, group, guests, node, search, service, what_if};
-use super::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, parse_form};
+use super::{ConsoleState, CurrentSession, PageResult, WebConsole, parse_form};
 use crate::{auth, pages};
 
 use crate::pages::failure_details::{FailureDetails, ManifestExcerpt};
@@ -63,11 +63,7 @@ impl PageCache {
     }
 }
 
-pub async fn live_page<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
-    Extension(session): CurrentSession,
-    uri: Uri,
-) -> PageResult {
+pub async fn live_page(State(console): ConsoleState, Extension(session): CurrentSession, uri: Uri) -> PageResult {
     let page = console.render_live_page(&*console.current_status().await?, &uri, session.may_act).await?;
     console.respond_with_page(&session, &page).await
 }
@@ -78,15 +74,15 @@ pub struct SearchQuery {
 }
 
 /// Handles the search field: redirects to the page of a node or a resource.
-pub async fn redirect_to_search_result<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
+pub async fn redirect_to_search_result(
+    State(console): ConsoleState,
     Query(SearchQuery { name }): Query<SearchQuery>,
 ) -> PageResult {
     let location = search::result_url(&*console.current_status().await?, &name)?;
     Ok(Redirect::to(&location).into_response())
 }
 
-impl<B: ConsoleBackend> WebConsole<B> {
+impl WebConsole {
     /// Renders the page at this address.
     async fn render_live_page(&self, cached_status: &CachedStatus, uri: &Uri, may_act: bool) -> Result<Page, ApiError> {
         let query: PageQuery = parse_form(uri.query().unwrap_or_default())?;
@@ -164,7 +160,7 @@ impl<B: ConsoleBackend> WebConsole<B> {
         let latest_history = operation_histories.max_by_key(|(_, history)| (history.fail_count > 0, history.at_ms));
         let last_node = latest_history.map(|(key, _)| key.node.clone());
         let (output, excerpt) = tokio::join!(
-            self.backend.output(InstanceId::plain(name), last_node),
+            async { self.backend.operator()?.output(InstanceId::plain(name), last_node).await },
             self.load_manifest_excerpt(&target.revision, origin)
         );
         Some(FailureDetails { output, excerpt })
@@ -172,7 +168,7 @@ impl<B: ConsoleBackend> WebConsole<B> {
 
     /// Loads the document at `origin`, with the commit that last changed each line.
     async fn load_manifest_excerpt(&self, revision: &Revision, origin: &Origin) -> Result<ManifestExcerpt, ApiError> {
-        let file = self.backend.read_file(revision.clone(), origin.file.clone()).await?;
+        let file = self.backend.operator()?.read_file(revision.clone(), origin.file.clone()).await?;
         let excerpt = DocumentExcerpt::at_line(&file.text, Some(origin.line));
         let lines: Vec<(u32, String)> = (excerpt.first_line()..).zip(excerpt.text.lines().map(str::to_owned)).collect();
         let locations = lines.iter().map(|(number, _)| format!("{}:{number}:1", origin.file)).collect();
@@ -208,8 +204,8 @@ pub struct LiveStreamQuery {
 }
 
 /// A page that is open in a browser and receives updates through the event stream.
-struct PageSubscriber<B> {
-    console: Arc<WebConsole<B>>,
+struct PageSubscriber {
+    console: Arc<WebConsole>,
     headers: HeaderMap,
     /// The URL of the page to render again after each change. None for a static page, on which only the "last updated"
     /// line is replaced.
@@ -222,8 +218,8 @@ struct PageSubscriber<B> {
 }
 
 /// Streams the updates of one open page as server-sent events, until its session ends.
-pub async fn event_stream<B: ConsoleBackend>(
-    State(console): ConsoleState<B>,
+pub async fn event_stream(
+    State(console): ConsoleState,
     headers: HeaderMap,
     Query(LiveStreamQuery { page_url, is_polling }): Query<LiveStreamQuery>,
 ) -> Response {
@@ -266,7 +262,7 @@ fn html_update_event(name: &str, html: maud::Markup) -> Event {
     Event::default().event(name).data(html.0.replace('\r', ""))
 }
 
-impl<B: ConsoleBackend> PageSubscriber<B> {
+impl PageSubscriber {
     /// Waits for a change or for the next keep-alive, and returns the events to send. None: the session has ended.
     async fn next_events(&mut self) -> Option<Vec<Event>> {
         let _change_or_timeout = tokio::join!(

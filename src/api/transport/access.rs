@@ -1,12 +1,12 @@
-//! The table of all routes, with the access that each route needs.
+//! Decides who may use a route. `endpoints` says which access each route needs.
 //!
 //! A local caller has the access of the socket that it could open. On the network, a bearer token makes the caller a
 //! viewer or an operator. Without a token only three routes are open: `join`, whose request carries its own secret, and
-//! `webhook` and `healthz`, which reveal next to nothing. Routes between nodes are not in this table: the daemon adds
+//! `webhook` and `healthz`, which reveal next to nothing. Routes between nodes are not in that table: the daemon adds
 //! them, and they need a node certificate.
 
 use crate::error::{ApiError, ErrorCode};
-use axum::http::{HeaderMap, Method, header};
+use axum::http::{HeaderMap, header};
 use hafen_net::TokenError;
 
 /// The access that a route needs, from the least to the most.
@@ -52,114 +52,6 @@ pub enum AuthError {
     TokenOnlyForJoining,
 }
 
-/// Every route of the API. The variants have the same order as [`Route::TABLE`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Route {
-    Status,
-    Events,
-    FollowEvents,
-    Why,
-    WhyFile,
-    WhyEvent,
-    History,
-    Plan,
-    Diff,
-    Export,
-    Operate,
-    Fence,
-    FenceCheck,
-    Token,
-    Check,
-    Push,
-    Output,
-    Logs,
-    Shim,
-    Shutdown,
-    Join,
-    Webhook,
-    Overview,
-    FollowStatus,
-    Losses,
-    Text,
-    Edit,
-    Revert,
-    Login,
-    Sessions,
-    EndSession,
-    OpenConsole,
-    SendKeys,
-    Members,
-    Rekey,
-    Metrics,
-    Healthz,
-    NotifyTest,
-    Tokens,
-    RevokeToken,
-    Ca,
-    Keys,
-    RenewKeys,
-    Upgrade,
-    RestartDaemon,
-    FinishUpgrade,
-}
-
-impl Route {
-    /// Route, method, path and the access that is needed.
-    pub const TABLE: [(Self, Method, &'static str, Access); 46] = [
-        (Self::Status, Method::GET, "/v1/status", Access::Viewer),
-        (Self::Events, Method::GET, "/v1/events", Access::Viewer),
-        (Self::FollowEvents, Method::GET, "/v1/events/follow", Access::Viewer),
-        (Self::Why, Method::GET, "/v1/why/{resource}", Access::Viewer),
-        (Self::WhyFile, Method::GET, "/v1/files/{path}/why", Access::Viewer),
-        (Self::WhyEvent, Method::GET, "/v1/events/{index}/why", Access::Viewer),
-        (Self::History, Method::GET, "/v1/history", Access::Viewer),
-        (Self::Plan, Method::POST, "/v1/plan", Access::Viewer),
-        // A diff reveals whether a secret in the request equals the real one. A viewer could use that to guess secrets.
-        (Self::Diff, Method::POST, "/v1/diff", Access::Operator),
-        // The exported state contains the parameters of all agents, which viewers may not see.
-        (Self::Export, Method::GET, "/v1/export", Access::Operator),
-        (Self::Operate, Method::POST, "/v1/operate", Access::Operator),
-        (Self::Fence, Method::POST, "/v1/fence", Access::Operator),
-        (Self::FenceCheck, Method::POST, "/v1/fence/check", Access::Operator),
-        (Self::Token, Method::POST, "/v1/token", Access::Local),
-        (Self::Check, Method::POST, "/v1/check", Access::Local),
-        (Self::Push, Method::POST, "/v1/push", Access::Local),
-        (Self::Output, Method::GET, "/v1/output/{instance}", Access::Operator),
-        (Self::Logs, Method::GET, "/v1/logs/{instance}", Access::Operator),
-        (Self::Shim, Method::POST, "/v1/shim", Access::Local),
-        (Self::Shutdown, Method::POST, "/v1/shutdown", Access::Local),
-        (Self::Join, Method::POST, "/v1/join", Access::Anyone),
-        // A webhook is only a hint to fetch `source.url`, and the daemon acts on at most one per second. The Cluster
-        // document (`webhook`) decides whether it must be signed.
-        (Self::Webhook, Method::POST, "/v1/webhook", Access::Anyone),
-        (Self::Overview, Method::GET, "/v1/overview", Access::Viewer),
-        (Self::FollowStatus, Method::GET, "/v1/status/follow", Access::Viewer),
-        (Self::Losses, Method::GET, "/v1/losses", Access::Viewer),
-        (Self::Text, Method::GET, "/v1/text/{path}", Access::Operator),
-        // Anyone who can commit manifests can run code as root on every node. An operator's token must not grant that.
-        (Self::Edit, Method::POST, "/v1/edit", Access::Local),
-        (Self::Revert, Method::POST, "/v1/revert", Access::Local),
-        (Self::Login, Method::POST, "/v1/login", Access::Local),
-        (Self::Sessions, Method::GET, "/v1/sessions", Access::Operator),
-        (Self::EndSession, Method::POST, "/v1/sessions/{id}/end", Access::Operator),
-        (Self::OpenConsole, Method::POST, "/v1/guests/{guest}/console", Access::Operator),
-        (Self::SendKeys, Method::POST, "/v1/consoles/{id}", Access::Operator),
-        (Self::Members, Method::GET, "/v1/members", Access::Local),
-        (Self::Rekey, Method::POST, "/v1/rekey", Access::Local),
-        (Self::Metrics, Method::GET, "/metrics", Access::Viewer),
-        (Self::Healthz, Method::GET, "/healthz", Access::Anyone),
-        (Self::NotifyTest, Method::POST, "/v1/notify/test", Access::Operator),
-        (Self::Tokens, Method::GET, "/v1/tokens", Access::Operator),
-        (Self::RevokeToken, Method::POST, "/v1/tokens/{name}/revoke", Access::Operator),
-        (Self::Ca, Method::GET, "/v1/ca", Access::Viewer),
-        (Self::Keys, Method::GET, "/v1/keys", Access::Operator),
-        (Self::RenewKeys, Method::POST, "/v1/keys/renew", Access::Operator),
-        (Self::Upgrade, Method::GET, "/v1/upgrade", Access::Operator),
-        (Self::RestartDaemon, Method::POST, "/v1/upgrade/restart/{node}", Access::Operator),
-        (Self::FinishUpgrade, Method::POST, "/v1/upgrade/finish", Access::Operator),
-    ];
-}
-
 /// The token in the `Authorization` header of a request.
 pub fn bearer_token(headers: &HeaderMap) -> Option<String> {
     headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ").map(|token| token.trim().to_owned())
@@ -196,17 +88,6 @@ pub fn forbidden_error(required_access: Access, auth_error: Option<AuthError>) -
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_table_holds_every_route_once_and_only_reading_is_open_to_viewers() {
-        for (index, (route, method, _, access)) in Route::TABLE.iter().enumerate() {
-            assert_eq!(*route as usize, index);
-            // `plan` uses POST, but it only computes a plan from the request and changes nothing.
-            if *access == Access::Viewer && *route != Route::Plan {
-                assert_eq!(*method, Method::GET, "{route:?}");
-            }
-        }
-    }
 
     #[test]
     fn a_viewer_cannot_write_and_local_routes_are_refused_on_the_network() {

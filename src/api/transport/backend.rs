@@ -1,7 +1,7 @@
 //! What the routes and the console need from the daemon, as one small trait for each group of callers.
 //!
-//! The daemon implements all of them, and so does a fake in the tests. A function asks only for the traits that it
-//! uses. Only the router needs the whole [`Backend`].
+//! The daemon implements all of them, and so does a fake in the tests. They are used as trait objects, so that the
+//! routes and pages are compiled only once.
 //!
 //! Reads are answered from the state that this node has applied. Writes return when this node has applied the result.
 //! Errors are [`ApiError`]; if the outcome is unknown, the code is [`ErrorCode::Unknown`](crate::ErrorCode::Unknown).
@@ -13,53 +13,36 @@ use super::secrets::SecretFileError;
 use super::webhook::Webhooks;
 use crate::LocalFacts;
 use crate::error::ApiError;
-use crate::report::status::UnreplicatedLocalState;
 use crate::transport::guest_console::OpenConsole;
 use crate::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
-    FenceRequest, FenceView, HistoryView, InstalledProgram, LineCommit, LinkView, LogsView, MembersView,
-    NotifyTestView, OutputView, PlanView, ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest,
-    ShimCall, ShimView, ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
+    FenceRequest, FenceView, HistoryView, InstalledProgram, LineCommit, LogsView, MembersView, NotifyTestView,
+    OutputView, PlanView, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView,
+    ShutdownKind, SignatureView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
+use async_trait::async_trait;
 use axum::body::Bytes;
-use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ProxyReports, ResourceId, Revision};
+use hafen_model::{Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
 use hafen_net::HeartbeatContacts;
-use hafen_state::node_local::DeviceCheckResult;
 use hafen_state::port::{Applied, Leadership, ProposeError};
 use hafen_state::{Command, State};
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 type BackendResult<T> = Result<T, ApiError>;
 
-/// Everything that the router needs. It is implemented for every type that implements all of its supertraits.
-pub trait Backend:
-    StatusBackend
-    + InspectBackend
-    + OperateBackend
-    + DeployBackend
-    + AuthBackend
-    + GuestBackend
-    + LocalBackend
-    + UpgradeBackend
-{
+/// What every caller of the API and of the console is served from.
+pub trait Backend: StatusBackend + InspectBackend + AuthBackend {
+    /// The backend of viewers refuses this, whatever the access check of a route has let through.
+    fn operator(&self) -> BackendResult<&dyn OperatorBackend>;
 }
 
-impl<B> Backend for B where
-    B: StatusBackend
-        + InspectBackend
-        + OperateBackend
-        + DeployBackend
-        + AuthBackend
-        + GuestBackend
-        + LocalBackend
-        + UpgradeBackend
-{
-}
+/// What changes the cluster, or reveals parameters and the output of agents.
+pub trait OperatorBackend: OperateBackend + DeployBackend + GuestBackend + LocalBackend + UpgradeBackend {}
 
 /// This node's view of the cluster, and its access to the log. Every other trait here builds on it.
+#[async_trait]
 pub trait ClusterBackend: Send + Sync + 'static {
     /// The name of this node.
     fn node(&self) -> NodeId;
@@ -77,7 +60,7 @@ pub trait ClusterBackend: Send + Sync + 'static {
     fn cache(&self) -> &ApiCache;
     fn events(&self) -> &EventStore;
     /// Commits commands as one log entry.
-    fn propose(&self, commands: Vec<Command>) -> impl Future<Output = Result<Applied, ProposeError>> + Send;
+    async fn propose(&self, commands: Vec<Command>) -> Result<Applied, ProposeError>;
 }
 
 /// Provides what `hafen status` and the overview need beyond the replicated state. No method blocks.
@@ -89,85 +72,70 @@ pub trait StatusBackend: WebhookBackend {
     fn signature(&self, revision: &Revision) -> Option<SignatureView>;
 }
 
-/// For the commands that investigate: `hafen why`, `hafen output` and the export of the state.
+/// For the commands that investigate: `hafen why`, `hafen plan` and `hafen history`.
+#[async_trait]
 pub trait InspectBackend: ClusterBackend {
     /// All reasons for the placement of a resource, group or clone, and optionally why it is not on a certain node.
-    fn why(
-        &self,
-        resource: ResourceId,
-        why_not_node: Option<NodeId>,
-    ) -> impl Future<Output = BackendResult<WhyView>> + Send;
+    async fn why(&self, resource: ResourceId, why_not_node: Option<NodeId>) -> BackendResult<WhyView>;
     /// The causes of the events in one log entry.
-    fn why_event(&self, index: LogIndex) -> impl Future<Output = BackendResult<EventWhyView>> + Send;
+    async fn why_event(&self, index: LogIndex) -> BackendResult<EventWhyView>;
     /// Runs `git blame` for these positions (`file:line:column`) in the target. The result may be incomplete if that
     /// takes too long.
-    fn blame_lines(&self, locations: BTreeSet<String>) -> impl Future<Output = Vec<LineCommit>> + Send;
-    /// The last output of the instance's agent on a node. If `node` is None, the local node is meant, unless the
-    /// instance has failed on another node and was only probed here.
-    fn output(
-        &self,
-        instance: InstanceId,
-        node: Option<NodeId>,
-    ) -> impl Future<Output = BackendResult<OutputView>> + Send;
-    /// The last lines of a service's logs. If `node` is None, they come from the nodes on which it runs or last ran.
-    fn logs(
-        &self,
-        name: InstanceId,
-        node: Option<NodeId>,
-        line_count: u16,
-    ) -> impl Future<Output = BackendResult<LogsView>> + Send;
-    /// The replicated state without secrets, as a State document for `hafen plan --state` and bug reports.
-    fn export(&self) -> impl Future<Output = BackendResult<Vec<u8>>> + Send;
+    async fn blame_lines(&self, locations: BTreeSet<String>) -> Vec<LineCommit>;
+    /// Validates manifests and plans them against the newest state.
+    async fn check(&self, request: CheckRequest) -> BackendResult<CheckView>;
+    /// The target and the commits before it, newest first. At most `limit` commits.
+    async fn history(&self, limit: usize) -> BackendResult<HistoryView>;
 }
 
 /// For an operator's commands, such as `hafen drain` and `hafen fence`.
-pub trait OperateBackend: StatusBackend {
+#[async_trait]
+pub trait OperateBackend: ClusterBackend {
     /// Lets this node of a pair continue alone, on an operator's word that its peer is off.
-    fn continue_alone(&self, by: String, reason: String) -> impl Future<Output = BackendResult<()>> + Send;
+    async fn continue_alone(&self, by: String, reason: String) -> BackendResult<()>;
     /// Predicts the effects of these commands.
-    fn predict(&self, commands: Vec<Command>) -> impl Future<Output = BackendResult<PlanView>> + Send;
+    async fn predict(&self, commands: Vec<Command>) -> BackendResult<PlanView>;
     /// Carries out a request of `hafen fence`. If it starts an attempt, this returns without waiting for the result.
-    fn fence(&self, request: FenceRequest, caller: Caller) -> impl Future<Output = BackendResult<FenceView>> + Send;
+    async fn fence(&self, request: FenceRequest, caller: Caller) -> BackendResult<FenceView>;
     /// Queries the fencing devices of the other nodes from this node, and waits for their answers.
-    fn fence_check(&self, request: FenceCheckRequest) -> impl Future<Output = BackendResult<FenceCheckView>> + Send;
+    async fn fence_check(&self, request: FenceCheckRequest) -> BackendResult<FenceCheckView>;
     /// Sends a test message from every node to every receiver.
-    fn test_notifications(&self) -> impl Future<Output = BackendResult<NotifyTestView>> + Send;
+    async fn test_notifications(&self) -> BackendResult<NotifyTestView>;
+    /// The last output of the instance's agent on a node. If `node` is None, the local node is meant, unless the
+    /// instance has failed on another node and was only probed here.
+    async fn output(&self, instance: InstanceId, node: Option<NodeId>) -> BackendResult<OutputView>;
+    /// The last lines of a service's logs. If `node` is None, they come from the nodes on which it runs or last ran.
+    async fn logs(&self, name: InstanceId, node: Option<NodeId>, line_count: u16) -> BackendResult<LogsView>;
+    /// The replicated state without secrets, as a State document for `hafen plan --state` and bug reports.
+    async fn export(&self) -> BackendResult<Vec<u8>>;
 }
 
-/// For git's hooks, `hafen plan` and the console's editor: everything that needs the repository.
+/// For git's hooks, `hafen diff` and the console's editor: everything that needs the repository.
+#[async_trait]
 pub trait DeployBackend: ClusterBackend {
-    /// Validates manifests and plans them against the newest state.
-    fn check(&self, request: CheckRequest) -> impl Future<Output = BackendResult<CheckView>> + Send;
     /// Compares manifests with the target.
-    fn diff(&self, request: CheckRequest) -> impl Future<Output = BackendResult<DiffView>> + Send;
-    /// Like `check`, for a revision that is being pushed. `refusal` in the answer says why a push would be refused.
-    fn check_push(&self, request: PushRequest) -> impl Future<Output = BackendResult<CheckView>> + Send;
+    async fn diff(&self, request: CheckRequest) -> BackendResult<DiffView>;
+    /// Like [`InspectBackend::check`], for a revision that is being pushed. `refusal` in the answer says why a push would be refused.
+    async fn check_push(&self, request: PushRequest) -> BackendResult<CheckView>;
     /// Makes a revision of the local repository the target.
-    fn push(&self, request: PushRequest, caller: Caller) -> impl Future<Output = BackendResult<PushView>> + Send;
+    async fn push(&self, request: PushRequest, caller: Caller) -> BackendResult<PushView>;
     /// Reads a text file of a revision.
-    fn read_file(&self, revision: Revision, path: String) -> impl Future<Output = BackendResult<TextView>> + Send;
+    async fn read_file(&self, revision: Revision, path: String) -> BackendResult<TextView>;
     /// Creates a git commit with one changed file, and checks it like a push. If the request has the id of a plan, the
     /// commit is also applied or proposed.
-    fn edit(&self, request: EditRequest, caller: Caller) -> impl Future<Output = BackendResult<EditOutcome>> + Send;
+    async fn edit(&self, request: EditRequest, caller: Caller) -> BackendResult<EditOutcome>;
     /// Like `edit`, for a commit that reverts the commits that were rolled back.
-    fn revert(&self, request: RevertRequest, caller: Caller)
-    -> impl Future<Output = BackendResult<EditOutcome>> + Send;
-    /// The target and the commits before it, newest first. At most `limit` commits.
-    fn history(&self, limit: usize) -> impl Future<Output = BackendResult<HistoryView>> + Send;
+    async fn revert(&self, request: RevertRequest, caller: Caller) -> BackendResult<EditOutcome>;
 }
 
-/// For the access check, `hafen token`, `hafen login` and `hafen join`.
+/// For the access check, `hafen login` and `hafen join`.
+#[async_trait]
 pub trait AuthBackend: ClusterBackend {
-    fn create_token(
-        &self,
-        request: TokenRequest,
-        caller: Caller,
-    ) -> impl Future<Output = BackendResult<TokenView>> + Send;
     /// The caller to whom this bearer token belongs.
-    fn authenticate_bearer(&self, token: &str) -> impl Future<Output = Result<Caller, AuthError>> + Send;
+    async fn authenticate_bearer(&self, token: &str) -> Result<Caller, AuthError>;
     /// Handles the request of a new machine to join the cluster. The `net` crate defines the encoding of request and
     /// response.
-    fn join(&self, request: Vec<u8>) -> impl Future<Output = BackendResult<Vec<u8>>> + Send;
+    async fn join(&self, request: Vec<u8>) -> BackendResult<Vec<u8>>;
     /// The certificate of the cluster's CA, in PEM format.
     fn ca_certificate(&self) -> String;
     /// The first address of this node and the digest of its certificate, for a login link.
@@ -175,6 +143,7 @@ pub trait AuthBackend: ClusterBackend {
 }
 
 /// Handles webhooks from a git server such as GitHub, GitLab or Gitea.
+#[async_trait]
 pub trait WebhookBackend: ClusterBackend {
     /// Handles a webhook that says that the git repository at `source.url` may have new commits. The sender of the
     /// webhook may be unauthenticated.
@@ -182,41 +151,45 @@ pub trait WebhookBackend: ClusterBackend {
     /// The rate limiter for webhooks, and the counts of accepted and refused ones.
     fn webhooks(&self) -> &Webhooks;
     /// The secret with which webhooks must be signed. None: they need no signature.
-    fn webhook_secret(&self) -> impl Future<Output = Result<Option<Vec<u8>>, SecretFileError>> + Send;
+    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, SecretFileError>;
 }
 
 /// For `hafen vm console` and the guest pages of the web console.
+#[async_trait]
 pub trait GuestBackend: ClusterBackend {
     /// Opens the screen or the serial line of a guest, on whichever node it runs.
-    fn open_console(
+    async fn open_console(
         &self,
         guest: ResourceId,
         kind: GuestConsoleKind,
         caller: Caller,
-    ) -> impl Future<Output = BackendResult<OpenConsole>> + Send;
+    ) -> BackendResult<OpenConsole>;
     /// Sends input to the open console with this id.
-    fn send_keys(&self, console: String, keys: Bytes) -> impl Future<Output = BackendResult<()>> + Send;
+    async fn send_keys(&self, console: String, keys: Bytes) -> BackendResult<()>;
 }
 
-/// For processes on this machine: resource agents and the service manager.
+/// For processes on this machine: root, resource agents and the service manager.
+#[async_trait]
 pub trait LocalBackend: ClusterBackend {
     /// Emulates a Pacemaker tool, such as `crm_attribute`, that a resource agent has called. An unknown tool or
     /// argument results in a non-zero exit code, not in an error.
-    fn shim(&self, call: ShimCall) -> impl Future<Output = BackendResult<ShimView>> + Send;
+    async fn shim(&self, call: ShimCall) -> BackendResult<ShimView>;
     /// The nodes that have joined, with their addresses and public keys.
     fn members(&self) -> BackendResult<MembersView>;
     /// Encrypts the data keys of secrets for the members.
-    fn rekey(&self, request: RekeyRequest) -> impl Future<Output = BackendResult<RekeyView>> + Send;
+    async fn rekey(&self, request: RekeyRequest) -> BackendResult<RekeyView>;
     /// Begins to drain and stop this daemon. Returns at once.
-    fn shutdown(&self, kind: ShutdownKind) -> impl Future<Output = BackendResult<()>> + Send;
+    async fn shutdown(&self, kind: ShutdownKind) -> BackendResult<()>;
+    async fn create_token(&self, request: TokenRequest, caller: Caller) -> BackendResult<TokenView>;
 }
 
 /// For `hafen upgrade`.
+#[async_trait]
 pub trait UpgradeBackend: ClusterBackend {
     /// Asks a node which program it has on its disk.
-    fn installed_program(&self, node: &NodeId) -> impl Future<Output = InstalledProgram> + Send;
+    async fn installed_program(&self, node: &NodeId) -> InstalledProgram;
     /// Makes the daemon of a node exit, so that systemd starts the installed program. Its services keep running.
-    fn restart_into_installed_program(&self, node: &NodeId) -> impl Future<Output = BackendResult<()>> + Send;
+    async fn restart_into_installed_program(&self, node: &NodeId) -> BackendResult<()>;
 }
 
 /// Which console of a virtual machine is meant: its graphical screen or its serial line.

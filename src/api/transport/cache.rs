@@ -2,16 +2,15 @@
 //!
 //! One request at a time computes each response, on a blocking thread, and all callers share the result.
 
-use super::backend::{ClusterBackend, StatusBackend};
 use super::lock;
 use super::routes::current_status_view;
-use crate::ApiError;
 use crate::operate;
 use crate::report::metrics::{self, MetricsInput, survival::SurvivalCache};
 use crate::report::overview::commit_steps::{self, UndoableCommits};
 use crate::report::overview::{self, fence_test_steps, losses::FailureSimulationCache};
 use crate::report::text::resource_of;
 use crate::types::{LossesView, OperateRequest, OverviewView, StatusView};
+use crate::{ApiError, Backend};
 use hafen_state::port::ProposeError;
 use hafen_state::{Sessions, State};
 use std::sync::{Arc, Mutex};
@@ -97,7 +96,7 @@ pub struct CachedStatus {
 }
 
 /// The current status. It is computed only if something has changed since the last call.
-pub async fn present<B: StatusBackend>(backend: &Arc<B>) -> Result<Arc<CachedStatus>, ApiError> {
+pub async fn present(backend: &Arc<dyn Backend>) -> Result<Arc<CachedStatus>, ApiError> {
     let change_count = backend.cache().change_count();
     let index = backend.state().index;
     let mut cached_status = backend.cache().status.lock().await;
@@ -113,7 +112,7 @@ pub async fn present<B: StatusBackend>(backend: &Arc<B>) -> Result<Arc<CachedSta
     Ok(entry)
 }
 
-fn compute_status<B: StatusBackend>(backend: &B) -> CachedStatus {
+fn compute_status(backend: &dyn Backend) -> CachedStatus {
     let change_count = backend.cache().change_count();
     let state = backend.state();
     let status = current_status_view(backend);
@@ -142,8 +141,8 @@ fn compute_status<B: StatusBackend>(backend: &B) -> CachedStatus {
 
 /// Simulates the loss of each node, rack, link and fencing device until `time_budget` is used up. The component
 /// `required_component` is always simulated.
-pub async fn losses<B: ClusterBackend>(
-    backend: &Arc<B>,
+pub async fn losses(
+    backend: &Arc<dyn Backend>,
     required_component: Option<String>,
     time_budget: Duration,
 ) -> Result<LossesView, ApiError> {
@@ -161,7 +160,7 @@ pub async fn losses<B: ClusterBackend>(
 }
 
 /// The text of `/metrics`. A slow simulation of losses continues in the background, and a later scrape gets its result.
-pub(super) async fn metrics<B: StatusBackend>(backend: &Arc<B>) -> Result<String, ApiError> {
+pub(super) async fn metrics(backend: &Arc<dyn Backend>) -> Result<String, ApiError> {
     // The cached status is not used, because its clock stands still while nothing changes.
     let input = Arc::new(
         run_blocking(backend, |backend| MetricsInput::new(backend.state(), current_status_view(backend))).await?,
@@ -175,10 +174,10 @@ pub(super) async fn metrics<B: StatusBackend>(backend: &Arc<B>) -> Result<String
     run_blocking(backend, move |_| metrics::render(&input, survivable_losses)).await
 }
 
-async fn run_blocking<B: ClusterBackend, T: Send + 'static>(
-    backend: &Arc<B>,
-    work: impl FnOnce(&B) -> T + Send + 'static,
+async fn run_blocking<T: Send + 'static>(
+    backend: &Arc<dyn Backend>,
+    work: impl FnOnce(&dyn Backend) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
     let backend = Arc::clone(backend);
-    tokio::task::spawn_blocking(move || work(&backend)).await.map_err(ApiError::internal)
+    tokio::task::spawn_blocking(move || work(&*backend)).await.map_err(ApiError::internal)
 }

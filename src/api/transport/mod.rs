@@ -3,6 +3,7 @@
 pub mod access;
 pub mod backend;
 pub mod cache;
+pub mod endpoints;
 pub mod events;
 pub mod guest_console;
 pub mod openapi;

@@ -3,10 +3,9 @@
 //! Sessions are stored in the log. A node that cannot commit one keeps it in memory instead. Such a session is
 //! read-only, because an operator on another node could not revoke it.
 
-use super::backend::{AuthBackend, ClusterBackend};
 use super::lock;
 use crate::types::{LoginRequest, LoginView, SessionView, SessionsView};
-use crate::{ApiError, ErrorCode};
+use crate::{ApiError, Backend, ErrorCode};
 use hafen_model::{Digest, NodeId};
 use hafen_state::{Command, Feature, Session, SessionChange};
 
@@ -60,11 +59,7 @@ fn is_valid_author_part(part: &str) -> bool {
 }
 
 /// Creates a session of the web console, and a one-time link that signs a browser in to it.
-pub async fn create_login_link(
-    backend: &impl AuthBackend,
-    request: LoginRequest,
-    user: String,
-) -> SessionResult<LoginView> {
+pub async fn create_login_link(backend: &dyn Backend, request: LoginRequest, user: String) -> SessionResult<LoginView> {
     let node = backend.node();
     let created_ms = backend.log_clock_ms();
     let author = request.author.unwrap_or_else(|| default_git_author(&user, &node));
@@ -84,7 +79,7 @@ pub async fn create_login_link(
 }
 
 /// Finds a session by the secret of its login link or of its cookie.
-pub fn find(backend: &impl ClusterBackend, secret: &str) -> Option<SessionView> {
+pub fn find(backend: &dyn Backend, secret: &str) -> Option<SessionView> {
     let secret_digest = Digest::of(secret.as_bytes());
     let now_ms = backend.log_clock_ms();
     if let Some(session) = backend.state().sessions.get(&secret_digest, now_ms) {
@@ -95,7 +90,7 @@ pub fn find(backend: &impl ClusterBackend, secret: &str) -> Option<SessionView> 
 }
 
 /// Exchanges the secret of a login link for the secret of a session cookie. The link is invalid afterwards.
-pub async fn redeem_login_link(backend: &impl ClusterBackend, link_secret: &str) -> SessionResult<String> {
+pub async fn redeem_login_link(backend: &dyn Backend, link_secret: &str) -> SessionResult<String> {
     let session = find(backend, link_secret)
         .ok_or_else(|| ApiError::new(ErrorCode::Forbidden, "the login link has expired or was already used"))?;
     let (secret, cookie_digest) = new_secret()?;
@@ -105,14 +100,14 @@ pub async fn redeem_login_link(backend: &impl ClusterBackend, link_secret: &str)
 }
 
 /// All valid sessions and unused login links, oldest first.
-pub fn list(backend: &impl ClusterBackend) -> SessionsView {
+pub fn list(backend: &dyn Backend) -> SessionsView {
     let mut sessions: Vec<SessionView> = all_sessions(backend).into_iter().map(|(_, view)| view).collect();
     sessions.sort_by_key(|session| session.made_ms);
     SessionsView { sessions, ..SessionsView::default() }
 }
 
 /// Ends a session, or invalidates an unused login link. `id` is the public id that `hafen sessions` shows.
-pub async fn end(backend: &impl ClusterBackend, id: &str) -> SessionResult<()> {
+pub async fn end(backend: &dyn Backend, id: &str) -> SessionResult<()> {
     let Some((secret_digest, session)) = all_sessions(backend).into_iter().find(|(_, view)| view.id == id) else {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("no session `{id}`"))
             .hint("`hafen sessions` lists the sessions"));
@@ -120,7 +115,7 @@ pub async fn end(backend: &impl ClusterBackend, id: &str) -> SessionResult<()> {
     store_session_change(backend, SessionChange::End(secret_digest), SessionStorage::of(&session)).await
 }
 
-fn all_sessions(backend: &impl ClusterBackend) -> Vec<(Digest, SessionView)> {
+fn all_sessions(backend: &dyn Backend) -> Vec<(Digest, SessionView)> {
     let state = backend.state();
     let local_sessions = lock(&backend.cache().local_sessions);
     let now_ms = backend.log_clock_ms();
@@ -136,7 +131,7 @@ fn all_sessions(backend: &impl ClusterBackend) -> Vec<(Digest, SessionView)> {
 }
 
 async fn store_session_change(
-    backend: &impl ClusterBackend,
+    backend: &dyn Backend,
     change: SessionChange,
     storage: SessionStorage,
 ) -> SessionResult<()> {
@@ -158,7 +153,7 @@ fn new_secret() -> SessionResult<(String, Digest)> {
 }
 
 fn session_view(
-    backend: &impl ClusterBackend,
+    backend: &dyn Backend,
     secret_digest: &Digest,
     session: &Session,
     storage: SessionStorage,
@@ -177,6 +172,6 @@ fn session_view(
 }
 
 /// Converts a time from the clock in the Raft log to this node's wall clock, for display.
-fn to_wall_ms(backend: &impl ClusterBackend, log_clock_ms: u64) -> u64 {
+fn to_wall_ms(backend: &dyn Backend, log_clock_ms: u64) -> u64 {
     (log_clock_ms + backend.wall_ms()).saturating_sub(backend.log_clock_ms())
 }

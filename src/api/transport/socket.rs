@@ -56,10 +56,10 @@ impl LocalSocket {
     }
 
     /// Serves the routes on the socket until `shutdown` completes.
-    pub async fn serve<B: Backend>(
+    pub async fn serve(
         self,
         listener: UnixListener,
-        backend: Arc<B>,
+        backend: Arc<dyn Backend>,
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<()> {
         let routes = router(backend, ApiListener::Local(self.access));

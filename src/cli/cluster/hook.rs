@@ -14,6 +14,7 @@ use crate::error::{CliError, CliErrorKind, Exit, explain_command_hint};
 use crate::input::members::QueryAnswer;
 use crate::print::{changes, diagnostics, term};
 use hafen_api::client::{Client, ClientError};
+use hafen_api::endpoints;
 use hafen_api::types::{CheckView, PushAnswer, PushRequest, PushView, RekeyRequest};
 use hafen_manifest::SourceFile;
 use hafen_model::git::files::MAX_FILE_BYTES;
@@ -115,13 +116,13 @@ fn answer_plan_request(text: &str) -> Result<Exit, CliError> {
 /// Answers `hafen new` and `hafen secret`. As for a plan, git then refuses the push.
 async fn answer_query(client: &Client, query: Query) -> Result<Exit, CliError> {
     let response = match query {
-        Query::Members => client.get("/v1/members", &[]).await,
+        Query::Members => client.get(endpoints::MEMBERS.path(), &[]).await,
         Query::Rekey { data_keys } => {
             let mut request = RekeyRequest::default();
             for json in data_keys {
                 request.data_keys.push(serde_json::from_str(&json).map_err(push_refused_error)?);
             }
-            client.post("/v1/rekey", &request).await
+            client.post(endpoints::REKEY.path(), &request).await
         }
     };
     let answer: QueryAnswer<serde_json::Value> = response.map_err(|error| CliError::from(error).message);
@@ -144,7 +145,7 @@ async fn check_pushed_commit(
         options: push_option_names(options),
         quarantine: repo.quarantine().map(|path| path.to_string_lossy().into_owned()),
     };
-    client.post("/v1/check", &request).await.map_err(|error| {
+    client.call_with(endpoints::CHECK, &request).await.map_err(|error| {
         let error = CliError::from(error);
         CliError { message: format!("push refused: {}", error.message), ..error }
     })
@@ -215,7 +216,7 @@ async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
                 options: request.options.clone(),
                 quarantine: None,
             };
-            let answer = client.post::<PushView>("/v1/push", &push_request).await;
+            let answer = client.call_with(endpoints::PUSH, &push_request).await;
             for warning in answer.iter().flat_map(|view| &view.warnings) {
                 term::print_warning(warning);
             }

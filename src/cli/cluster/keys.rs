@@ -3,8 +3,8 @@
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::Client;
 use hafen_api::types::KeysView;
+use hafen_api::{Client, endpoints};
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,10 +35,10 @@ pub struct KeysArgs {
 pub async fn run(args: &KeysArgs, context: &CliContext) -> Result<Exit, CliError> {
     let client = context.client()?;
     if args.ca {
-        term::print(&String::from_utf8_lossy(&client.bytes("/v1/ca").await?))?;
+        term::print(&String::from_utf8_lossy(&client.bytes(endpoints::CA.path()).await?))?;
         return Ok(Exit::Ok);
     }
-    let view = if args.renew { renew(&client, args.timeout).await? } else { client.get("/v1/keys", &[]).await? };
+    let view = if args.renew { renew(&client, args.timeout).await? } else { client.call(endpoints::KEYS).await? };
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => term::print(&format_keys(&view))?,
@@ -48,14 +48,14 @@ pub async fn run(args: &KeysArgs, context: &CliContext) -> Result<Exit, CliError
 
 async fn renew(client: &Client, timeout: Duration) -> Result<KeysView, CliError> {
     let started_at = Instant::now();
-    let mut view: KeysView = client.post("/v1/keys/renew", &()).await?;
+    let mut view: KeysView = client.call(endpoints::RENEW_KEYS).await?;
     while view.renewing {
         if started_at.elapsed() >= timeout {
             return Err(CliError::new(CliErrorKind::TimedOut, renewal_progress(&view))
                 .hint("it continues by itself; `hafen status` shows what is wrong with a node"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        view = client.get("/v1/keys", &[]).await?;
+        view = client.call(endpoints::KEYS).await?;
     }
     term::print_stderr("the keys of all nodes and the heartbeat key are renewed");
     Ok(view)

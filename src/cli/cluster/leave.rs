@@ -6,6 +6,7 @@ use crate::operate::effect::STATUS_POLL_INTERVAL;
 use crate::print::progress::ProgressLine;
 use crate::print::term;
 use hafen_api::client::ClientError;
+use hafen_api::endpoints;
 use hafen_api::types::{Progress, ShutdownKind, ShutdownRequest, StatusView, WaitFor};
 use hafen_log as log;
 use std::time::{Duration, Instant};
@@ -37,14 +38,14 @@ pub async fn run(args: &LeaveArgs, context: &CliContext) -> Result<Exit, CliErro
 pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Duration) -> Result<Exit, CliError> {
     let client = context.client()?;
     // A daemon that cannot report its status must still be stoppable.
-    if let Ok(status) = client.get::<StatusView>("/v1/status", &[]).await {
+    if let Ok(status) = client.call(endpoints::STATUS).await {
         warn_if_only_voter(&status);
     }
-    let () = client.post("/v1/shutdown", &ShutdownRequest { what: kind }).await?;
+    let () = client.call_with(endpoints::SHUTDOWN, &ShutdownRequest { what: kind }).await?;
     let deadline = Instant::now() + timeout;
     let mut progress_line = ProgressLine::new();
     loop {
-        let pending_reason = match client.get::<StatusView>("/v1/status", &[]).await {
+        let pending_reason = match client.call(endpoints::STATUS).await {
             // The daemon closes its socket shortly before it exits. Keep waiting while it still has the Raft log open,
             // because a service manager would not start a new daemon yet.
             Err(ClientError::Unreachable { .. } | ClientError::Broken(_)) if log::is_open(&context.data_dir) => {

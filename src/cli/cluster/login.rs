@@ -3,7 +3,7 @@
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::client::escape;
+use hafen_api::endpoints;
 use hafen_api::types::{LoginRequest, LoginView, SessionView, SessionsView};
 use qrcode::render::unicode::Dense1x2;
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub struct SessionsArgs {
 pub async fn login(args: &LoginArgs, context: &CliContext) -> Result<Exit, CliError> {
     let request =
         LoginRequest { author: args.author.clone(), may_act: !args.viewer, ttl_ms: args.ttl.as_millis() as u64 };
-    let mut response: LoginView = context.client()?.post("/v1/login", &request).await?;
+    let mut response: LoginView = context.client()?.call_with(endpoints::LOGIN, &request).await?;
     if let Some(host) = &args.host
         && let Some((_, port_and_path)) = response.link.rsplit_once(':')
     {
@@ -92,8 +92,8 @@ pub async fn login(args: &LoginArgs, context: &CliContext) -> Result<Exit, CliEr
 
 pub async fn sessions(args: &SessionsArgs, context: &CliContext) -> Result<Exit, CliError> {
     let view: SessionsView = match &args.end {
-        Some(id) => context.client()?.post(&format!("/v1/sessions/{}/end", escape(id)), &()).await?,
-        None => context.client()?.get("/v1/sessions", &[]).await?,
+        Some(id) => context.client()?.call(endpoints::END_SESSION.argument(id)).await?,
+        None => context.client()?.call(endpoints::SESSIONS).await?,
     };
 
     match args.format.output {

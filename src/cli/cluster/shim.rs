@@ -5,6 +5,7 @@
 
 use crate::CliContext;
 use crate::error::{CliError, Exit};
+use hafen_api::endpoints;
 
 use hafen_api::types::{ShimCall, ShimView};
 use std::collections::BTreeMap;
@@ -40,7 +41,7 @@ pub async fn run(args: &ShimArgs, context: &CliContext) -> Result<Exit, CliError
         .filter(|(name, _)| should_forward_env_var(name))
         .collect();
     let call = ShimCall { name: args.name.clone(), arguments: args.arguments.clone(), environment };
-    let response: ShimView = client.post("/v1/shim", &call).await?;
+    let response: ShimView = client.call_with(endpoints::SHIM, &call).await?;
     std::io::stdout().write_all(response.stdout.as_bytes())?;
     std::io::stderr().write_all(response.stderr.as_bytes())?;
     // Exit with the code that Pacemaker's helper program would return, because resource agents check it.

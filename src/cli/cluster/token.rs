@@ -3,9 +3,8 @@
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::Client;
-use hafen_api::client::escape;
 use hafen_api::types::{ListedToken, TokenRequest, TokenRoleName, TokenView, TokensView};
+use hafen_api::{Client, endpoints};
 use std::time::Duration;
 
 /// Create, list or revoke tokens for joining a node or for API access
@@ -44,8 +43,8 @@ fn parse_ttl(text: &str) -> Result<Duration, hafen_model::ParseError> {
 pub async fn run(args: &TokenArgs, context: &CliContext) -> Result<Exit, CliError> {
     let client = context.client()?;
     let view: TokensView = match &args.revoke {
-        Some(name) => client.post(&format!("/v1/tokens/{}/revoke", escape(name)), &()).await?,
-        None if args.list => client.get("/v1/tokens", &[]).await?,
+        Some(name) => client.call(endpoints::REVOKE_TOKEN.argument(name)).await?,
+        None if args.list => client.call(endpoints::TOKENS).await?,
         None => return create(args, &client).await,
     };
     match (args.format.output, &args.revoke) {
@@ -59,7 +58,7 @@ pub async fn run(args: &TokenArgs, context: &CliContext) -> Result<Exit, CliErro
 
 async fn create(args: &TokenArgs, client: &Client) -> Result<Exit, CliError> {
     let request = TokenRequest { role: args.role, ttl_ms: args.ttl.as_millis() as u64, name: args.name.clone() };
-    let response: TokenView = client.post("/v1/token", &request).await?;
+    let response: TokenView = client.call_with(endpoints::TOKEN, &request).await?;
     // Released versions accept any lifetime, so one that is too long is no error.
     if request.granted_ttl_ms() < request.ttl_ms {
         term::print_warning("this token lasts only 30 days; only a viewer's token may last longer");

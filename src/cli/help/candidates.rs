@@ -9,8 +9,8 @@ use crate::cluster::init::parse_name;
 use crate::input::manifest_dir;
 use clap::{Arg, Command};
 use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
-use hafen_api::Client;
 use hafen_api::types::StatusView;
+use hafen_api::{Client, endpoints};
 use hafen_manifest::{self as manifest, SourceFile};
 use hafen_model::{Kind, ManifestListing};
 use std::collections::BTreeSet;
@@ -100,8 +100,7 @@ fn data_dir(argv: &[OsString], data_dir_from_env: Option<OsString>) -> PathBuf {
 fn names_from_daemon(dir: &Path) -> Option<CompletionNames> {
     let client = Client::new(dir).ok()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let status_request =
-        async { tokio::time::timeout(NAME_LOOKUP_TIMEOUT, client.get::<StatusView>("/v1/status", &[])).await };
+    let status_request = async { tokio::time::timeout(NAME_LOOKUP_TIMEOUT, client.call(endpoints::STATUS)).await };
     Some(names_from_status(runtime.block_on(status_request).ok()?.ok()?))
 }
 

@@ -3,8 +3,8 @@
 use super::{git_remote, manifest_dir};
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind};
-use hafen_api::Client;
 use hafen_api::types::{DataKey, MembersView, RekeyRequest, RekeyView};
+use hafen_api::{Client, endpoints};
 use hafen_manifest::has_cluster_document;
 use hafen_model::text::shell_word;
 use hafen_source::receive::{MAX_QUERY_ARGUMENTS, QUERY_ANSWER_PREFIX, QUERY_REF, Query};
@@ -90,7 +90,7 @@ impl ClusterConnection {
 
     pub async fn members(&self) -> Result<MembersView, CliError> {
         let view: MembersView = match self {
-            Self::Daemon(client) => client.get("/v1/members", &[]).await?,
+            Self::Daemon(client) => client.call(endpoints::MEMBERS).await?,
             Self::Git { dir, remote } => query_through_git(dir, remote, &Query::Members)?,
         };
         if view.members.is_empty() {
@@ -105,7 +105,9 @@ impl ClusterConnection {
         let mut new_keys = Vec::new();
         for batch in data_keys.chunks(MAX_QUERY_ARGUMENTS) {
             let view: RekeyView = match self {
-                Self::Daemon(client) => client.post("/v1/rekey", &RekeyRequest { data_keys: batch.to_vec() }).await?,
+                Self::Daemon(client) => {
+                    client.call_with(endpoints::REKEY, &RekeyRequest { data_keys: batch.to_vec() }).await?
+                }
                 Self::Git { dir, remote } => {
                     let data_keys = batch.iter().map(|key| serde_json::json!(key).to_string()).collect();
                     query_through_git(dir, remote, &Query::Rekey { data_keys })?

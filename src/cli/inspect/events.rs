@@ -3,10 +3,10 @@
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::Client;
 use hafen_api::client::ClientError;
 use hafen_api::report::events::EventLine;
 use hafen_api::types::{EventView, EventsView};
+use hafen_api::{Client, endpoints};
 use hafen_state::EventKind;
 
 /// The maximum length in bytes of one line in the stream of `hafen events --follow`. Every real event is shorter.
@@ -83,7 +83,7 @@ async fn fetch(client: &Client, args: &EventsArgs) -> Result<EventsView, CliErro
     loop {
         let mut query = vec![("limit", limit.to_string())];
         query.extend(args.after.map(|after| ("after", after.to_string())));
-        let mut view: EventsView = client.get("/v1/events", &query).await?;
+        let mut view: EventsView = client.call(endpoints::EVENTS.query(&query)).await?;
         if view.events.len() < limit || view.events.iter().filter(|event| args.shows(event)).count() >= args.count {
             args.truncate(&mut view.events);
             return Ok(view);
@@ -95,7 +95,7 @@ async fn fetch(client: &Client, args: &EventsArgs) -> Result<EventsView, CliErro
 /// Prints the events after an index as they happen, until the daemon closes the stream.
 async fn follow(client: &Client, after: Option<u64>, args: &EventsArgs) -> Result<(), CliError> {
     let query = after.map(|index| ("after", index.to_string()));
-    let mut stream = client.stream("/v1/events/follow", query.as_slice()).await?;
+    let mut stream = client.stream(endpoints::FOLLOW_EVENTS.path(), query.as_slice()).await?;
     let mut buffer: Vec<u8> = Vec::new();
     while let Some(chunk) = stream.chunk().await.map_err(ClientError::Broken)? {
         buffer.extend_from_slice(&chunk);

@@ -4,6 +4,7 @@ use super::status;
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
+use hafen_api::endpoints;
 use hafen_api::types::{HistoryCommit, HistoryView, SignatureState, Standing};
 
 /// Show the commit history of the deployed revision, with signatures
@@ -24,7 +25,7 @@ pub struct HistoryArgs {
 
 pub async fn run(args: &HistoryArgs, context: &CliContext) -> Result<Exit, CliError> {
     let query = [("limit", args.count.to_string())];
-    let history: HistoryView = context.client()?.get("/v1/history", &query).await?;
+    let history: HistoryView = context.client()?.call(endpoints::HISTORY.query(&query)).await?;
     match args.format.output {
         OutputFormat::Json => term::print_json(&history)?,
         OutputFormat::Text => term::print(&format_text(&history))?,

@@ -3,7 +3,7 @@
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::client::escape;
+use hafen_api::endpoints;
 use hafen_api::types::{LogLine, LogsView, ResourceLog};
 
 /// Show a service's log from the node where it runs or last ran
@@ -32,7 +32,7 @@ pub struct LogsArgs {
 pub async fn run(args: &LogsArgs, context: &CliContext) -> Result<Exit, CliError> {
     let mut query = vec![("lines", args.lines.to_string())];
     query.extend(args.node.clone().map(|node| ("node", node)));
-    let view: LogsView = context.client()?.get(&format!("/v1/logs/{}", escape(&args.resource)), &query).await?;
+    let view: LogsView = context.client()?.call(endpoints::LOGS.argument(&args.resource).query(&query)).await?;
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => term::print(&format_logs(&args.resource, &view))?,

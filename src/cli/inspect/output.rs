@@ -3,7 +3,7 @@
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::client::escape;
+use hafen_api::endpoints;
 use hafen_api::types::OutputView;
 use hafen_model::compat::split_quoted_output;
 
@@ -28,9 +28,9 @@ pub struct OutputArgs {
 }
 
 pub async fn run(args: &OutputArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let path = format!("/v1/output/{}", escape(&args.resource));
+    let endpoint = endpoints::OUTPUT.argument(&args.resource);
     let node = args.node.clone().map(|node| ("node", node));
-    let view: OutputView = context.client()?.get(&path, node.as_slice()).await?;
+    let view: OutputView = context.client()?.call(endpoint.query(node.as_slice())).await?;
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => print_text(&args.resource, &view)?,

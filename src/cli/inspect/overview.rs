@@ -3,6 +3,7 @@
 use crate::error::{CliError, Exit};
 use crate::print::{problems, term};
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
+use hafen_api::endpoints;
 use hafen_api::report::text::format_time_until;
 use hafen_api::types::{LossesView, MapRow, Mark, Operation, OverviewView, StepAction, StepView, TimedAction};
 use std::net::IpAddr;
@@ -27,7 +28,7 @@ pub struct OverviewArgs {
 pub async fn run(args: &OverviewArgs, context: &CliContext) -> Result<Exit, CliError> {
     let client = context.client()?;
     if args.losses {
-        let view: LossesView = client.get("/v1/losses", &[]).await?;
+        let view: LossesView = client.call(endpoints::LOSSES).await?;
         match args.format.output {
             OutputFormat::Json => term::print_json(&view)?,
             OutputFormat::Text => term::print(&format_component_loss_effects(view))?,
@@ -35,7 +36,7 @@ pub async fn run(args: &OverviewArgs, context: &CliContext) -> Result<Exit, CliE
         return Ok(Exit::Ok);
     }
     let query = args.at.map(|index| ("at", index.to_string()));
-    let view: OverviewView = client.get("/v1/overview", query.as_slice()).await?;
+    let view: OverviewView = client.call(endpoints::OVERVIEW.query(query.as_slice())).await?;
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => term::print(&format_text(view))?,

@@ -9,6 +9,7 @@ use crate::operate::effect::{
 };
 use crate::print::progress::ProgressLine;
 use crate::print::term;
+use hafen_api::endpoints;
 use hafen_api::types::{AttemptOutcome, Health, MembershipView, ProblemView, StatusView, TrialView, Verdict};
 use std::time::{Duration, Instant};
 
@@ -63,7 +64,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
     let mut blocked_timer = SustainedConditionTimer::new(BLOCKED_RESOURCE_TIMEOUT);
     let mut idle_timer = SustainedConditionTimer::new(IDLE_UNHEALTHY_TIMEOUT);
     loop {
-        let response = client.get::<StatusView>("/v1/status", &[]).await.map_err(CliError::from);
+        let response = client.call(endpoints::STATUS).await.map_err(CliError::from);
         let pending_reason = match &response {
             Ok(status) => {
                 if let Some(reason) = rollback_reason(status, revision) {

@@ -4,6 +4,7 @@ use super::request::{ImmediateOperationArgs, OperationOptions, OverrideArgs, Wai
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
+use hafen_api::endpoints;
 use hafen_api::types::{EventsView, GuestState, Operation, StatusView};
 use hafen_state::{EventKind, OverrideKind, OverrideScope};
 use std::collections::BTreeSet;
@@ -79,8 +80,8 @@ pub async fn undrain(args: &UndrainArgs, context: &CliContext) -> Result<Exit, C
 /// Guests with an override of their own are excluded.
 async fn guests_moved_by_drain(context: &CliContext, node: &str) -> Result<BTreeSet<String>, CliError> {
     let client = context.client()?;
-    let status: StatusView = client.get("/v1/status", &[]).await?;
-    let EventsView { events, .. } = client.get("/v1/events", &[("limit", u32::MAX.to_string())]).await?;
+    let status: StatusView = client.call(endpoints::STATUS).await?;
+    let EventsView { events, .. } = client.call(endpoints::EVENTS.query(&[("limit", u32::MAX.to_string())])).await?;
     let scope = OverrideScope::Node(node.into());
     let drain_override = status
         .overrides

@@ -6,10 +6,10 @@ use super::relocation;
 use crate::error::{CliError, CliErrorKind};
 use crate::print::problems;
 use crate::print::progress::ProgressLine;
-use hafen_api::Client;
 use hafen_api::types::{
     EventsView, Health, Operation, OperationView, OperatorTask, ProblemView, Progress, StatusView, WaitFor, compat,
 };
+use hafen_api::{Client, endpoints};
 use hafen_state::{EventKind, OverrideKind, OverrideScope};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -68,7 +68,7 @@ impl<'a> OperationEffectWaiter<'a> {
         let mut unplaced_timer = SustainedConditionTimer::new(UNPLACED_RESOURCE_TIMEOUT);
         let mut operator_timer = SustainedConditionTimer::new(OPERATOR_NEEDED_CONFIRMATION);
         loop {
-            let status: StatusView = self.client.get("/v1/status", &[]).await?;
+            let status: StatusView = self.client.call(endpoints::STATUS).await?;
             let pending_reason = match self.progress(&status).await? {
                 Progress::Reached => return Ok(()),
                 Progress::Stuck(reason) => {
@@ -146,7 +146,7 @@ impl<'a> OperationEffectWaiter<'a> {
     }
 
     async fn events_since_request(&self) -> Result<EventsView, CliError> {
-        Ok(self.client.get("/v1/events", &[("after", self.min_log_index.to_string())]).await?)
+        Ok(self.client.call(endpoints::EVENTS.query(&[("after", self.min_log_index.to_string())])).await?)
     }
 }
 

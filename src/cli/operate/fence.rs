@@ -8,11 +8,11 @@ use crate::print::progress::ProgressLine;
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use clap::Subcommand;
-use hafen_api::Client;
 use hafen_api::types::{
     DeviceAnswerState, DeviceAnswerView, FenceCheckRequest, FenceCheckView, FenceKind, FenceRequest, FenceView,
     MembershipView, NodeView, Operation, OperationView, StatusView, WaitFor,
 };
+use hafen_api::{Client, endpoints};
 use hafen_model::FencingAction;
 use std::time::{Duration, Instant};
 
@@ -168,7 +168,7 @@ async fn send_fence_control_request(
     context: &CliContext,
 ) -> Result<Exit, CliError> {
     let request = FenceRequest { node: node.to_owned(), what: kind, reason: reason.to_owned(), level, boot: None };
-    let response: FenceView = context.client()?.post("/v1/fence", &request).await?;
+    let response: FenceView = context.client()?.call_with(endpoints::FENCE, &request).await?;
     term::print_stderr(&response.summary);
     Ok(Exit::Ok)
 }
@@ -180,7 +180,7 @@ async fn check_devices(
 ) -> Result<Exit, CliError> {
     let client = context.client()?;
     let request = FenceCheckRequest { node };
-    let response = client.post("/v1/fence/check", &request);
+    let response = client.call_with(endpoints::FENCE_CHECK, &request);
     let view: FenceCheckView = ProgressLine::new().show_during("waiting for the fencing devices", response).await?;
     match format.output {
         OutputFormat::Json => term::print_json(&view)?,
@@ -227,7 +227,7 @@ async fn fence_node(
 ) -> Result<Exit, CliError> {
     let node = args.node.clone().ok_or_else(|| CliError::usage("specify the node to fence"))?;
     let client = context.client()?;
-    let status: StatusView = client.get("/v1/status", &[]).await?;
+    let status: StatusView = client.call(endpoints::STATUS).await?;
     let boot = boot_id_of(&status, &node);
     let is_off = find_node(&status, &node).is_some_and(|view| view.membership == MembershipView::Fenced);
     if kind == FenceKind::Fence && is_off {
@@ -239,7 +239,7 @@ async fn fence_node(
     }
     let request =
         FenceRequest { node: node.clone(), what: kind, reason: args.reason.clone(), level, boot: boot.clone() };
-    let response: FenceView = client.post("/v1/fence", &request).await?;
+    let response: FenceView = client.call_with(endpoints::FENCE, &request).await?;
     term::print_stderr(&response.summary);
 
     let Some(timeout) = args.wait.timeout() else { return Ok(Exit::Ok) };
@@ -267,7 +267,7 @@ async fn confirm_fencing(client: &Client, status: &StatusView, node: &str, kind:
     confirm_node_name(node)?;
     // The node may have rebooted while the operator was typing. Compare the boot ids here, because an older daemon
     // ignores the boot id in the request.
-    let current_boot_id = boot_id_of(&client.get("/v1/status", &[]).await?, node);
+    let current_boot_id = boot_id_of(&client.call(endpoints::STATUS).await?, node);
     if current_boot_id != boot {
         let message = format!("{node} has rebooted since the prompt was shown: nothing was changed");
         return Err(CliError::usage(message).hint("check `hafen status`, then run the command again if needed"));
@@ -284,7 +284,7 @@ async fn wait_until_rebooted(
     boot: String,
     timeout: Duration,
 ) -> Result<(), CliError> {
-    let status: StatusView = client.get("/v1/status", &[]).await?;
+    let status: StatusView = client.call(endpoints::STATUS).await?;
     if status.fencing.iter().any(|fencing| fencing.attempt == attempt && fencing.action == FencingAction::Off) {
         term::print_stderr(&format!(
             "{node} stays off (`fencing.action: Off`, or it was fenced too often); power it on manually"
@@ -304,7 +304,7 @@ async fn confirm_node_is_off(args: &FenceConfirmArgs, context: &CliContext) -> R
     }
     let mut boot = None;
     if !args.yes {
-        let status: StatusView = client.get("/v1/status", &[]).await?;
+        let status: StatusView = client.call(endpoints::STATUS).await?;
         // Send the boot id from the time of the prompt. If the node reboots while the operator is typing, the confirmation
         // must not apply to the new boot.
         boot = boot_id_of(&status, &args.node);
@@ -317,7 +317,7 @@ async fn confirm_node_is_off(args: &FenceConfirmArgs, context: &CliContext) -> R
         confirm_node_name(&args.node)?;
     }
     let request = basic_request(Operation::ConfirmOff { node: args.node.clone(), boot }, &args.reason);
-    let response: OperationView = client.post("/v1/operate", &request).await?;
+    let response: OperationView = client.call_with(endpoints::OPERATE, &request).await?;
     term::print_stderr(&response.summary);
     Ok(Exit::Ok)
 }

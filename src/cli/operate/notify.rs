@@ -3,8 +3,8 @@
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::single_line;
 use hafen_api::types::NotifyTestView;
+use hafen_api::{endpoints, single_line};
 
 /// Test the notifications of the cluster
 #[derive(Debug, clap::Args)]
@@ -28,7 +28,7 @@ enum NotifyCommand {
 
 pub async fn run(args: &NotifyArgs, context: &CliContext) -> Result<Exit, CliError> {
     let NotifyCommand::Test(format) = &args.command;
-    let view: NotifyTestView = context.client()?.post("/v1/notify/test", &()).await?;
+    let view: NotifyTestView = context.client()?.call(endpoints::NOTIFY_TEST).await?;
     match format.output {
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => term::print(&format_results(&view))?,

@@ -6,9 +6,9 @@
 use super::effect::{STATUS_HINT, STATUS_POLL_INTERVAL, operator_needed_error, timeout_error};
 use crate::error::{CliError, CliErrorKind};
 use crate::print::progress::ProgressLine;
-use hafen_api::Client;
 use hafen_api::report::text::resource_of;
 use hafen_api::types::{Health, Operation, OperatorTask, ResourceView, StatusView, Verdict, WaitFor};
+use hafen_api::{Client, endpoints};
 use hafen_model::Role;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -71,7 +71,7 @@ pub async fn wait_for_dependants(
 ) -> Result<StatusView, CliError> {
     let mut progress_line = ProgressLine::since(started_at);
     loop {
-        let status: StatusView = client.get("/v1/status", &[]).await?;
+        let status: StatusView = client.call(endpoints::STATUS).await?;
         if let Some(task) =
             rows_on_newly_lost_nodes(status_before, &status).find_map(|row| task_for_lost_node_of(row, &status))
         {

@@ -8,6 +8,7 @@ use crate::author::plan;
 use crate::error::{CliError, Exit};
 use crate::print::changes::Detail;
 use crate::print::term;
+use hafen_api::endpoints;
 use hafen_api::types::{OperateRequest, Operation, OperationView, PlanView, StatusView};
 use std::time::{Duration, Instant};
 
@@ -119,9 +120,9 @@ pub async fn run_operation(
     }
     let mut status_before: Option<StatusView> = None;
     if relocation::is_relocation(&request.operation) && options.wait_timeout.is_some() && !options.dry_run {
-        status_before = Some(client.get("/v1/status", &[]).await?);
+        status_before = Some(client.call(endpoints::STATUS).await?);
     }
-    let response: OperationView = client.post("/v1/operate", &request).await?;
+    let response: OperationView = client.call_with(endpoints::OPERATE, &request).await?;
     warn_about_stopped_services(&response);
     if let Some(plan_view) = &response.plan {
         term::print(&format_dry_run(&request.operation, &response.summary, plan_view))?;

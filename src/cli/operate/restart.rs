@@ -8,8 +8,8 @@ use super::request::{OperationOptions, basic_request, run_operation, warn_about_
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
-use hafen_api::Client;
 use hafen_api::types::{OperateRequest, Operation, OperationView, OverrideView, StatusView, WaitFor};
+use hafen_api::{Client, endpoints};
 use hafen_model::Role;
 use hafen_state::{OverrideKind, OverrideScope};
 use std::cell::Cell;
@@ -272,7 +272,7 @@ impl RestartOperation<'_> {
         let guard = Arc::clone(&self.request_lock).lock_owned().await;
         let client = self.client.clone();
         let task = tokio::spawn(async move {
-            let response = client.post("/v1/operate", &request).await;
+            let response = client.call_with(endpoints::OPERATE, &request).await;
             drop(guard);
             response
         });
@@ -280,7 +280,7 @@ impl RestartOperation<'_> {
     }
 
     async fn fetch_status(&self) -> Result<StatusView, CliError> {
-        Ok(self.client.get("/v1/status", &[]).await?)
+        Ok(self.client.call(endpoints::STATUS).await?)
     }
 }
 

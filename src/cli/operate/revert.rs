@@ -5,6 +5,7 @@ use crate::author::plan;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::changes::Detail;
 use crate::print::{diagnostics, term};
+use hafen_api::endpoints;
 use hafen_api::types::{EditView, RevertRequest};
 
 /// Create a git commit that reverts the rolled-back commits
@@ -33,7 +34,7 @@ pub async fn run(args: &RevertArgs, context: &CliContext) -> Result<Exit, CliErr
     let client = context.client()?;
     let request =
         RevertRequest { author: args.author.clone(), reason: args.reason.clone(), ..RevertRequest::default() };
-    let preview: EditView = client.post("/v1/revert", &request).await?;
+    let preview: EditView = client.call_with(endpoints::REVERT, &request).await?;
     ensure_not_refused(&preview)?;
     if args.dry_run {
         if let Some(plan_view) = &preview.check.plan {
@@ -43,7 +44,8 @@ pub async fn run(args: &RevertArgs, context: &CliContext) -> Result<Exit, CliErr
         return Ok(Exit::Ok);
     }
 
-    let view: EditView = client.post("/v1/revert", &RevertRequest { plan: preview.approval, ..request }).await?;
+    let view: EditView =
+        client.call_with(endpoints::REVERT, &RevertRequest { plan: preview.approval, ..request }).await?;
     ensure_not_refused(&view)?;
     for warning in &view.warnings {
         term::print_warning(warning);

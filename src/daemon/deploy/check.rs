@@ -66,7 +66,7 @@ impl CheckedManifests {
 /// Checks manifests as if they were pushed now. `backend` has the state that the caller may read.
 pub(crate) async fn check_manifest_tree(
     daemon: &Daemon,
-    backend: &impl ClusterBackend,
+    backend: &dyn ClusterBackend,
     tree: SourceTree,
     options: &PushOptions,
 ) -> CheckedManifests {

@@ -3,7 +3,7 @@
 
 use super::compare::with_target_files;
 use super::git::GitError;
-use crate::shared::{Daemon, lock};
+use crate::shared::Daemon;
 use hafen_manifest::codes::Code;
 use hafen_manifest::{self as manifest, Purpose, SourceFile};
 use hafen_model::Diagnostic;

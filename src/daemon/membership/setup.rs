@@ -2,6 +2,7 @@
 
 use super::addresses::RenumberedAddresses;
 use crate::DaemonError;
+use hafen_api::endpoints;
 use hafen_fs::FileMode;
 use hafen_log::{self as log, RaftLog, RaftNode};
 use hafen_model::NodeId;
@@ -149,7 +150,7 @@ async fn request_join(
         csr: key.csr_pem.clone(),
     };
     let client = CaPinnedClient::new(token)?;
-    let join_grant: JoinGrant = client.post_json("/v1/join", &request, JOIN_TIMEOUT).await?;
+    let join_grant: JoinGrant = client.post_json(endpoints::JOIN.path(), &request, JOIN_TIMEOUT).await?;
     let archive_dir =
         if has_joined_before { Some(archive_data_dir(&options.data_dir, clock::wall_ms())?) } else { None };
     NodeIdentity::store_after_join(&options.data_dir, &name, &key, &join_grant)?;

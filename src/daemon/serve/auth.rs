@@ -3,6 +3,7 @@
 use crate::membership::admit::{self, MachineAdmission};
 use crate::membership::members;
 use crate::shared::Daemon;
+use async_trait::async_trait;
 use hafen_api::transport::access::AuthError;
 use hafen_api::transport::backend::{AuthBackend, ClusterBackend};
 use hafen_api::types::{TokenRequest, TokenRoleName, TokenView};
@@ -13,43 +14,8 @@ use hafen_net::{JoinGrant, JoinRequest, JoinToken, PeerAddr, TokenError, TokenRe
 use hafen_state::{StoredToken, StoredTokenRole, TokenCommand, TokenDetails};
 use std::net::SocketAddr;
 
+#[async_trait]
 impl AuthBackend for Daemon {
-    async fn create_token(&self, request: TokenRequest, caller: Caller) -> Result<TokenView, ApiError> {
-        let role = match request.role {
-            TokenRoleName::Node => StoredTokenRole::Node,
-            TokenRoleName::Viewer => StoredTokenRole::Viewer,
-            TokenRoleName::Operator => StoredTokenRole::Operator,
-            TokenRoleName::Other => {
-                return Err(ApiError::new(ErrorCode::Usage, "unknown role; use Node, Viewer or Operator"));
-            }
-        };
-        let expires_ms = request.expires_ms(self.log_clock_ms());
-        let mut addresses = Vec::new();
-        for member in member_addresses(self) {
-            for (_, address) in member.link_addresses() {
-                addresses.push(SocketAddr::new(address, member.port));
-            }
-        }
-        let fingerprint = self.parts.identity.ca_fingerprint().map_err(ApiError::internal)?;
-        let (token, token_record) =
-            token::create(addresses, fingerprint, token_role(&role), expires_ms).map_err(ApiError::internal)?;
-        let token_text = token.to_text().map_err(ApiError::internal)?;
-        let stored_token =
-            StoredToken { secret_hash: token_record.secret_hash, role, expires_ms, by: caller.name, used_by: None };
-        let details = TokenDetails { name: request.name.clone(), node: self.node() };
-        let command = TokenCommand::Create { id: token_record.id.0, token: stored_token, details };
-        self.commit(vec![command.for_feature_level(self.state().feature_level)]).await?;
-        Ok(TokenView {
-            api_version: Default::default(),
-            kind: Default::default(),
-            token: token_text,
-            role: request.role,
-            // The user compares this expiry time with a local clock, so use the wall clock instead of the cluster-wide
-            // time.
-            expires_ms: request.expires_ms(self.wall_ms()),
-        })
-    }
-
     async fn authenticate_bearer(&self, text: &str) -> Result<Caller, AuthError> {
         let token: JoinToken = text.parse().map_err(|_| AuthError::Malformed)?;
         let state = self.state();
@@ -106,6 +72,46 @@ impl AuthBackend for Daemon {
         let fingerprint = self.parts.certificates.fingerprint();
         Ok((SocketAddr::new(*address, own_address.port), fingerprint))
     }
+}
+
+pub(super) async fn create_token(
+    daemon: &Daemon,
+    request: TokenRequest,
+    caller: Caller,
+) -> Result<TokenView, ApiError> {
+    let role = match request.role {
+        TokenRoleName::Node => StoredTokenRole::Node,
+        TokenRoleName::Viewer => StoredTokenRole::Viewer,
+        TokenRoleName::Operator => StoredTokenRole::Operator,
+        TokenRoleName::Other => {
+            return Err(ApiError::new(ErrorCode::Usage, "unknown role; use Node, Viewer or Operator"));
+        }
+    };
+    let expires_ms = request.expires_ms(daemon.log_clock_ms());
+    let mut addresses = Vec::new();
+    for member in member_addresses(daemon) {
+        for (_, address) in member.link_addresses() {
+            addresses.push(SocketAddr::new(address, member.port));
+        }
+    }
+    let fingerprint = daemon.parts.identity.ca_fingerprint().map_err(ApiError::internal)?;
+    let (token, token_record) =
+        token::create(addresses, fingerprint, token_role(&role), expires_ms).map_err(ApiError::internal)?;
+    let token_text = token.to_text().map_err(ApiError::internal)?;
+    let stored_token =
+        StoredToken { secret_hash: token_record.secret_hash, role, expires_ms, by: caller.name, used_by: None };
+    let details = TokenDetails { name: request.name.clone(), node: daemon.node() };
+    let command = TokenCommand::Create { id: token_record.id.0, token: stored_token, details };
+    daemon.commit(vec![command.for_feature_level(daemon.state().feature_level)]).await?;
+    Ok(TokenView {
+        api_version: Default::default(),
+        kind: Default::default(),
+        token: token_text,
+        role: request.role,
+        // The user compares this expiry time with a local clock, so use the wall clock instead of the cluster-wide
+        // time.
+        expires_ms: request.expires_ms(daemon.wall_ms()),
+    })
 }
 
 /// Checks that the token of a request lets this machine join.

@@ -4,9 +4,10 @@
 use super::{outputs, rekey, shims};
 use crate::deploy::git::GitError;
 use crate::deploy::{check, compare, edit, history, push, revert};
+use async_trait::async_trait;
 use hafen_api::transport::backend::{
-    ClusterBackend, DeployBackend, EditOutcome, GuestBackend, GuestConsoleKind, InspectBackend, LocalBackend,
-    OperateBackend, StatusBackend, WebhookBackend,
+    Backend, ClusterBackend, DeployBackend, EditOutcome, GuestBackend, GuestConsoleKind, InspectBackend, LocalBackend,
+    OperateBackend, OperatorBackend, StatusBackend, WebhookBackend,
 };
 use hafen_api::transport::secrets::{self, SecretFileError};
 
@@ -14,11 +15,7 @@ use crate::membership::retired::{are_both_alone, is_excluded_by_recovery};
 use crate::run::pair;
 use crate::shared::{Daemon, lock};
 use hafen_api::operate::{self, fence_check, fencing};
-use hafen_api::report::balancers::{balancer_problems, certificate_warnings};
-use hafen_api::report::keys::key_warnings;
-use hafen_api::report::libraries::deleted_library_warnings;
 use hafen_api::report::planned::predict;
-use hafen_api::report::upgrade::unfinished_upgrade_warning;
 use hafen_api::report::verdicts;
 use hafen_api::transport::cache::ApiCache;
 use hafen_api::transport::events::EventStore;
@@ -26,13 +23,13 @@ use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
     FenceView, HistoryView, LineCommit, LinkView, LogsView, MembersView, NodeLag, NotifyTestView, OutputView, PlanView,
-    ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView, ShutdownKind,
-    SignatureView, TextView, VerdictView, WhyView,
+    PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView,
+    TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
 use hafen_api::{ApiError, Caller, ErrorCode, LocalFacts, UnreplicatedLocalState, Webhooks};
 use hafen_log::AwaitedMembers;
 use hafen_manifest::{SourceFile, SourceTree};
-use hafen_model::{DeviceId, InstanceId, LogIndex, NodeId, ProxyReports, ResourceId, Revision};
+use hafen_model::{InstanceId, LogIndex, NodeId, ResourceId, Revision};
 use hafen_net::{self as net};
 use hafen_reconcile as reconcile;
 use hafen_source::receive::PushOptions;
@@ -49,6 +46,15 @@ const FENCE_CHECK_TIMEOUT: Duration = Duration::from_secs(50);
 
 type BackendResult<T> = Result<T, ApiError>;
 
+impl Backend for Daemon {
+    fn operator(&self) -> Result<&dyn OperatorBackend, ApiError> {
+        Ok(self)
+    }
+}
+
+impl OperatorBackend for Daemon {}
+
+#[async_trait]
 impl ClusterBackend for Daemon {
     fn node(&self) -> NodeId {
         self.node_config().name.clone()
@@ -171,6 +177,7 @@ impl StatusBackend for Daemon {
     }
 }
 
+#[async_trait]
 impl InspectBackend for Daemon {
     async fn why(&self, resource: ResourceId, why_not_node: Option<NodeId>) -> BackendResult<WhyView> {
         let reconciler_status = self.parts.reconciler_status.clone();
@@ -186,26 +193,16 @@ impl InspectBackend for Daemon {
         super::why::blame_lines(self, locations).await
     }
 
-    async fn output(&self, instance: InstanceId, node: Option<NodeId>) -> BackendResult<OutputView> {
-        match node {
-            Some(node) => outputs::agent_output_on(self, instance, &node).await,
-            None => outputs::most_relevant_agent_output(self, instance).await,
-        }
+    async fn check(&self, request: CheckRequest) -> BackendResult<CheckView> {
+        Ok(check::check_manifest_tree(self, self, source_tree(request), &PushOptions::default()).await.view())
     }
 
-    async fn logs(&self, name: InstanceId, node: Option<NodeId>, line_count: u16) -> BackendResult<LogsView> {
-        super::logs::logs(self, name, node, line_count).await
-    }
-
-    async fn export(&self) -> BackendResult<Vec<u8>> {
-        let state = self.log().state();
-        let target = compare::read_target_manifests(self, &state).await.map_err(unreadable_target_error)?;
-        let documents = target.map(|(_, documents)| documents).unwrap_or_default();
-        let document = StateDocument::export(&state, &documents).map_err(ApiError::internal)?;
-        Ok(document.to_json().into_bytes())
+    async fn history(&self, limit: usize) -> BackendResult<HistoryView> {
+        history::commit_history(self, limit).await
     }
 }
 
+#[async_trait]
 impl OperateBackend for Daemon {
     async fn predict(&self, commands: Vec<Command>) -> BackendResult<PlanView> {
         let commands = operate::convert_expiries_to_log_clock(commands, self.log_clock_ms(), self.wall_ms());
@@ -264,13 +261,29 @@ impl OperateBackend for Daemon {
             devices,
         })
     }
-}
 
-impl DeployBackend for Daemon {
-    async fn check(&self, request: CheckRequest) -> BackendResult<CheckView> {
-        Ok(check::check_manifest_tree(self, self, source_tree(request), &PushOptions::default()).await.view())
+    async fn output(&self, instance: InstanceId, node: Option<NodeId>) -> BackendResult<OutputView> {
+        match node {
+            Some(node) => outputs::agent_output_on(self, instance, &node).await,
+            None => outputs::most_relevant_agent_output(self, instance).await,
+        }
     }
 
+    async fn logs(&self, name: InstanceId, node: Option<NodeId>, line_count: u16) -> BackendResult<LogsView> {
+        super::logs::logs(self, name, node, line_count).await
+    }
+
+    async fn export(&self) -> BackendResult<Vec<u8>> {
+        let state = self.log().state();
+        let target = compare::read_target_manifests(self, &state).await.map_err(unreadable_target_error)?;
+        let documents = target.map(|(_, documents)| documents).unwrap_or_default();
+        let document = StateDocument::export(&state, &documents).map_err(ApiError::internal)?;
+        Ok(document.to_json().into_bytes())
+    }
+}
+
+#[async_trait]
+impl DeployBackend for Daemon {
     async fn diff(&self, request: CheckRequest) -> BackendResult<DiffView> {
         compare::diff_with_target(self, &source_files(request)).await.map_err(unreadable_target_error)
     }
@@ -294,12 +307,9 @@ impl DeployBackend for Daemon {
     async fn revert(&self, request: RevertRequest, caller: Caller) -> BackendResult<EditOutcome> {
         revert::apply_revert(self, request, caller).await
     }
-
-    async fn history(&self, limit: usize) -> BackendResult<HistoryView> {
-        history::commit_history(self, limit).await
-    }
 }
 
+#[async_trait]
 impl WebhookBackend for Daemon {
     fn notify_git_source_changed(&self) {
         self.request_fetch();
@@ -317,6 +327,7 @@ impl WebhookBackend for Daemon {
     }
 }
 
+#[async_trait]
 impl GuestBackend for Daemon {
     async fn open_console(
         &self,
@@ -332,6 +343,7 @@ impl GuestBackend for Daemon {
     }
 }
 
+#[async_trait]
 impl LocalBackend for Daemon {
     async fn shim(&self, call: ShimCall) -> BackendResult<ShimView> {
         Ok(shims::handle_shim_call(self, call).await)
@@ -361,6 +373,10 @@ impl LocalBackend for Daemon {
         }
         let result = self.parts.events.send(reconcile::NodeEvent::Stop);
         result.map_err(|_| ApiError::new(ErrorCode::Internal, "the daemon is already shutting down"))
+    }
+
+    async fn create_token(&self, request: TokenRequest, caller: Caller) -> BackendResult<TokenView> {
+        super::auth::create_token(self, request, caller).await
     }
 }
 

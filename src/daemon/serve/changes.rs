@@ -8,12 +8,8 @@ use crate::tasks::sleep_until_next_poll;
 use hafen_api::LocalFacts;
 use hafen_api::transport::backend::{ClusterBackend, StatusBackend};
 use hafen_api::types::ProblemKind;
-use hafen_api::types::{NodeLag, PortView};
-use hafen_model::{LogIndex, NodeId, ProxyReports};
-use hafen_reconcile::UncommittedInstancePhase;
-use hafen_state::ClaimKey;
+use hafen_model::{LogIndex, NodeId};
 use hafen_state::port::Log;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -4,6 +4,7 @@
 
 use crate::peer::{self, PeerCall, PeerError, PeerMethod};
 use crate::shared::Daemon;
+use async_trait::async_trait;
 use hafen_api::transport::backend::UpgradeBackend;
 use hafen_api::types::InstalledProgram;
 use hafen_api::{ApiError, ErrorCode};
@@ -124,6 +125,7 @@ impl PeerCall for RestartDaemon {
     }
 }
 
+#[async_trait]
 impl UpgradeBackend for Daemon {
     async fn installed_program(&self, node: &NodeId) -> InstalledProgram {
         peer::ask::<ReportProgram>(self, node, &()).await.unwrap_or_else(program_after_error)

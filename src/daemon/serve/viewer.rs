@@ -9,31 +9,25 @@
 use super::why;
 use crate::deploy::check;
 use crate::shared::{Daemon, lock};
+use async_trait::async_trait;
 use axum::Router;
-use axum::body::Bytes;
 use axum::extract::Request;
 use axum::http::HeaderMap;
-use hafen_api::report::redaction::{redact_message, redact_output, redacted_state};
+use hafen_api::report::redaction::redacted_state;
 use hafen_api::report::verdicts;
 use hafen_api::transport::access::{AuthError, bearer_token};
 use hafen_api::transport::backend::{
-    AuthBackend, ClusterBackend, DeployBackend, EditOutcome, GuestBackend, GuestConsoleKind, InspectBackend,
-    LocalBackend, OperateBackend, StatusBackend, UpgradeBackend, WebhookBackend,
+    AuthBackend, Backend, ClusterBackend, InspectBackend, OperatorBackend, StatusBackend, WebhookBackend,
 };
 use hafen_api::transport::cache::ApiCache;
 use hafen_api::transport::events::EventStore;
-use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::transport::secrets::SecretFileError;
 use hafen_api::types::{
-    CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,
-    FenceView, HistoryView, InstalledProgram, LineCommit, LinkView, LogsView, MembersView, NotifyTestView, OutputView,
-    PlanView, ProblemKind, PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView,
-    ShutdownKind, SignatureView, StatusView, TextView, TokenRequest, TokenView, VerdictView, WhyView,
+    CheckRequest, CheckView, EventWhyView, HistoryView, LineCommit, SignatureView, StatusView, VerdictView, WhyView,
 };
-use hafen_api::{Access, ApiError, ApiListener, Caller, LocalFacts, UnreplicatedLocalState, Webhooks};
-use hafen_model::{DeviceId, Digest, InstanceId, LogIndex, NodeId, ProxyReports, ResourceId, Revision};
+use hafen_api::{Access, ApiError, ApiListener, Caller, LocalFacts, Webhooks};
+use hafen_model::{Digest, InstanceId, LogIndex, NodeId, ResourceId, Revision};
 use hafen_plan::Graph;
-use hafen_state::node_local::DeviceCheckResult;
 use hafen_state::port::{Applied, Leadership, ProposeError};
 use hafen_state::{Command, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +40,7 @@ type BackendResult<T> = Result<T, ApiError>;
 /// The routes on the cluster's port that need a token or a session.
 pub(crate) fn remote_routes(daemon: Arc<Daemon>) -> Router {
     let viewer_routes = api_and_console(Arc::new(ViewerBackend::new(&daemon)));
-    let operator_routes = api_and_console(Arc::clone(&daemon));
+    let operator_routes = api_and_console(daemon.clone());
     Router::new().fallback(move |request: Request| async move {
         let routes = if is_operator(&daemon, request.headers()).await { operator_routes } else { viewer_routes };
         routes.oneshot(request).await
@@ -59,7 +53,7 @@ pub(crate) async fn viewer_status(daemon: &Arc<Daemon>) -> Result<StatusView, to
     tokio::task::spawn_blocking(move || hafen_api::current_status_view(&backend)).await
 }
 
-fn api_and_console<B: hafen_api::Backend>(backend: Arc<B>) -> Router {
+fn api_and_console(backend: Arc<dyn Backend>) -> Router {
     hafen_api::router(Arc::clone(&backend), ApiListener::Network).merge(hafen_console::router(backend))
 }
 
@@ -109,10 +103,13 @@ impl ViewerBackend {
     }
 }
 
-fn forbidden<T>() -> BackendResult<T> {
-    Err(hafen_api::transport::access::forbidden_error(Access::Operator, None))
+impl Backend for ViewerBackend {
+    fn operator(&self) -> BackendResult<&dyn OperatorBackend> {
+        Err(hafen_api::transport::access::forbidden_error(Access::Operator, None))
+    }
 }
 
+#[async_trait]
 impl ClusterBackend for ViewerBackend {
     fn node(&self) -> NodeId {
         self.daemon.node()
@@ -168,6 +165,7 @@ impl StatusBackend for ViewerBackend {
     }
 }
 
+#[async_trait]
 impl InspectBackend for ViewerBackend {
     async fn why(&self, resource: ResourceId, why_not_node: Option<NodeId>) -> BackendResult<WhyView> {
         let snapshot = self.snapshot();
@@ -182,20 +180,6 @@ impl InspectBackend for ViewerBackend {
         self.daemon.blame_lines(locations).await
     }
 
-    async fn output(&self, _: InstanceId, _: Option<NodeId>) -> BackendResult<OutputView> {
-        forbidden()
-    }
-
-    async fn logs(&self, _: InstanceId, _: Option<NodeId>, _: u16) -> BackendResult<LogsView> {
-        forbidden()
-    }
-
-    async fn export(&self) -> BackendResult<Vec<u8>> {
-        forbidden()
-    }
-}
-
-impl DeployBackend for ViewerBackend {
     async fn check(&self, request: CheckRequest) -> BackendResult<CheckView> {
         let tree = super::backend::source_tree(request);
         Ok(check::check_manifest_tree(&self.daemon, self, tree, &Default::default()).await.view())
@@ -204,37 +188,10 @@ impl DeployBackend for ViewerBackend {
     async fn history(&self, limit: usize) -> BackendResult<HistoryView> {
         self.daemon.history(limit).await
     }
-
-    async fn diff(&self, _: CheckRequest) -> BackendResult<DiffView> {
-        forbidden()
-    }
-
-    async fn check_push(&self, _: PushRequest) -> BackendResult<CheckView> {
-        forbidden()
-    }
-
-    async fn push(&self, _: PushRequest, _: Caller) -> BackendResult<PushView> {
-        forbidden()
-    }
-
-    async fn read_file(&self, _: Revision, _: String) -> BackendResult<TextView> {
-        forbidden()
-    }
-
-    async fn edit(&self, _: EditRequest, _: Caller) -> BackendResult<EditOutcome> {
-        forbidden()
-    }
-
-    async fn revert(&self, _: RevertRequest, _: Caller) -> BackendResult<EditOutcome> {
-        forbidden()
-    }
 }
 
+#[async_trait]
 impl AuthBackend for ViewerBackend {
-    async fn create_token(&self, _: TokenRequest, _: Caller) -> BackendResult<TokenView> {
-        forbidden()
-    }
-
     async fn authenticate_bearer(&self, token: &str) -> Result<Caller, AuthError> {
         self.daemon.authenticate_bearer(token).await
     }
@@ -252,6 +209,7 @@ impl AuthBackend for ViewerBackend {
     }
 }
 
+#[async_trait]
 impl WebhookBackend for ViewerBackend {
     fn notify_git_source_changed(&self) {
         self.daemon.notify_git_source_changed();
@@ -263,65 +221,5 @@ impl WebhookBackend for ViewerBackend {
 
     async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, SecretFileError> {
         self.daemon.webhook_secret().await
-    }
-}
-
-impl OperateBackend for ViewerBackend {
-    async fn continue_alone(&self, _: String, _: String) -> BackendResult<()> {
-        forbidden()
-    }
-
-    async fn predict(&self, _: Vec<Command>) -> BackendResult<PlanView> {
-        forbidden()
-    }
-
-    async fn fence(&self, _: FenceRequest, _: Caller) -> BackendResult<FenceView> {
-        forbidden()
-    }
-
-    async fn test_notifications(&self) -> BackendResult<NotifyTestView> {
-        forbidden()
-    }
-
-    async fn fence_check(&self, _: FenceCheckRequest) -> BackendResult<FenceCheckView> {
-        forbidden()
-    }
-}
-
-impl GuestBackend for ViewerBackend {
-    async fn open_console(&self, _: ResourceId, _: GuestConsoleKind, _: Caller) -> BackendResult<OpenConsole> {
-        forbidden()
-    }
-
-    async fn send_keys(&self, _: String, _: Bytes) -> BackendResult<()> {
-        forbidden()
-    }
-}
-
-impl LocalBackend for ViewerBackend {
-    async fn shim(&self, _: ShimCall) -> BackendResult<ShimView> {
-        forbidden()
-    }
-
-    fn members(&self) -> BackendResult<MembersView> {
-        forbidden()
-    }
-
-    async fn rekey(&self, _: RekeyRequest) -> BackendResult<RekeyView> {
-        forbidden()
-    }
-
-    async fn shutdown(&self, _: ShutdownKind) -> BackendResult<()> {
-        forbidden()
-    }
-}
-
-impl UpgradeBackend for ViewerBackend {
-    async fn installed_program(&self, _: &NodeId) -> InstalledProgram {
-        InstalledProgram::Unknown { error: "a viewer may not ask".into() }
-    }
-
-    async fn restart_into_installed_program(&self, _: &NodeId) -> BackendResult<()> {
-        forbidden()
     }
 }

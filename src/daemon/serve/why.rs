@@ -18,7 +18,7 @@ use hafen_api::report::balancers::balancer_views_of;
 use hafen_api::report::text::parse_file_and_line;
 use hafen_api::report::verdicts;
 use hafen_api::report::why::chain;
-use hafen_api::transport::backend::{ClusterBackend, StatusBackend};
+use hafen_api::transport::backend::ClusterBackend;
 use hafen_api::types::{ChainLink, EventWhyView, LineCommit, WhyView};
 use hafen_api::{ApiError, ErrorCode};
 use hafen_model::{LogIndex, NodeId, ResourceId, Revision};
@@ -45,7 +45,7 @@ type WhyResult<T> = Result<T, ApiError>;
 /// `graph` returns the plan for that state.
 pub(crate) async fn why(
     daemon: &Daemon,
-    backend: &impl ClusterBackend,
+    backend: &dyn ClusterBackend,
     graph: impl FnOnce() -> Arc<hafen_plan::Graph> + Send + 'static,
     resource: ResourceId,
     why_not_node: Option<NodeId>,
@@ -79,7 +79,7 @@ pub(crate) async fn why(
 /// The causes of the events in one log entry.
 pub(crate) async fn why_event(
     daemon: &Daemon,
-    backend: &impl ClusterBackend,
+    backend: &dyn ClusterBackend,
     index: LogIndex,
 ) -> WhyResult<EventWhyView> {
     let mut cache = lock_blame_cache(daemon).await?;

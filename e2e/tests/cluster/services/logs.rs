@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use hafen::api::Access;
-use hafen::api::transport::access::Route;
+use hafen::api::endpoints::{Route, RouteDescription};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT, with_systemd};
 use hafen_harness::console::{create_login_link, signed_in_curl_command};
 use hafen_harness::manifests::{Manifests, base_manifests, document, edit, remove_node};
@@ -139,7 +139,8 @@ fn no_route_shows_output_to_a_viewer(cluster: &Cluster) {
     let files: Vec<Value> = manifests().iter().map(|(path, text)| json!({ "path": path, "text": text })).collect();
     std::fs::write(cluster.lab.shared().join("plan.json"), json!({ "files": files }).to_string()).expect("writable");
     let token = cluster.hafen("n1", "token --role viewer").ok();
-    for (route, method, template, _) in Route::TABLE.into_iter().filter(|(.., access)| *access == Access::Viewer) {
+    for &route in Route::ALL.iter().filter(|route| route.describe().access == Access::Viewer) {
+        let RouteDescription { method, path: template, .. } = route.describe();
         let mut paths = BTreeSet::new();
         for resource in ["app", "queue", "nap"] {
             let path = template.replace("{resource}", resource).replace("{index}", &index);

@@ -1,15 +1,13 @@
 //! The routes that offer the web console's data and actions as JSON, for other programs.
 
 use super::json_lines_response;
-use crate::transport::backend::{
-    AuthBackend, ClusterBackend, DeployBackend, GuestBackend, GuestConsoleKind, InspectBackend, StatusBackend,
-};
+use crate::transport::backend::GuestConsoleKind;
 use crate::transport::guest_console::OpenConsole;
 use crate::transport::{cache, sessions};
 use crate::types::{
     EditRequest, EditView, LoginRequest, LoginView, LossesView, OverviewView, RevertRequest, SessionsView, TextView,
 };
-use crate::{ApiError, Caller};
+use crate::{ApiError, Backend, Caller};
 use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{Extension, Path, Query, State};
@@ -32,8 +30,8 @@ pub struct LogIndexOrLineQuery {
     index_or_line: Option<u64>,
 }
 
-pub async fn overview<B: StatusBackend>(
-    State(backend): State<Arc<B>>,
+pub async fn overview(
+    State(backend): State<Arc<dyn Backend>>,
     Query(LogIndexOrLineQuery { index_or_line }): Query<LogIndexOrLineQuery>,
 ) -> JsonResult<OverviewView> {
     let current_overview = cache::present(&backend).await?.overview.clone();
@@ -44,7 +42,7 @@ pub async fn overview<B: StatusBackend>(
 }
 
 /// Sends the status as a line of JSON, and again after each change.
-pub async fn stream_status_updates<B: StatusBackend>(State(backend): State<Arc<B>>) -> Response {
+pub async fn stream_status_updates(State(backend): State<Arc<dyn Backend>>) -> Response {
     let changes = backend.cache().subscribe();
     let stream = futures_util::stream::unfold((backend, changes), |(backend, mut changes)| async move {
         changes.changed().await.ok()?;
@@ -54,55 +52,52 @@ pub async fn stream_status_updates<B: StatusBackend>(State(backend): State<Arc<B
     json_lines_response(Body::from_stream(stream))
 }
 
-pub async fn losses<B: ClusterBackend>(State(backend): State<Arc<B>>) -> JsonResult<LossesView> {
+pub async fn losses(State(backend): State<Arc<dyn Backend>>) -> JsonResult<LossesView> {
     cache::losses(&backend, None, FAILURE_SIMULATION_TIME_BUDGET).await.map(Json)
 }
 
 /// Returns a file of the target, and the commits that last changed its lines, starting at line `at`.
-pub async fn file_text<B: DeployBackend + InspectBackend>(
-    State(backend): State<Arc<B>>,
+pub async fn file_text(
+    State(backend): State<Arc<dyn Backend>>,
     Path(path): Path<String>,
     Query(LogIndexOrLineQuery { index_or_line }): Query<LogIndexOrLineQuery>,
 ) -> JsonResult<TextView> {
     let target = backend.state().target.clone().ok_or_else(ApiError::no_manifests)?;
-    let view = backend.read_file(target.revision, path).await?;
+    let view = backend.operator()?.read_file(target.revision, path).await?;
     let line_numbers = (index_or_line.unwrap_or(1)..=view.text.lines().count() as u64).take(MAX_GIT_BLAME_LINES);
     let locations = line_numbers.map(|line| format!("{}:{line}:1", view.path)).collect();
     Ok(Json(TextView { commits: backend.blame_lines(locations).await, ..view }))
 }
 
-pub async fn edit<B: DeployBackend>(
-    State(backend): State<Arc<B>>,
+pub async fn edit(
+    State(backend): State<Arc<dyn Backend>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<EditRequest>,
 ) -> JsonResult<EditView> {
-    Ok(Json(backend.edit(request, caller).await?.view))
+    Ok(Json(backend.operator()?.edit(request, caller).await?.view))
 }
 
-pub async fn revert<B: DeployBackend>(
-    State(backend): State<Arc<B>>,
+pub async fn revert(
+    State(backend): State<Arc<dyn Backend>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<RevertRequest>,
 ) -> JsonResult<EditView> {
-    Ok(Json(backend.revert(request, caller).await?.view))
+    Ok(Json(backend.operator()?.revert(request, caller).await?.view))
 }
 
-pub async fn login<B: AuthBackend>(
-    State(backend): State<Arc<B>>,
+pub async fn login(
+    State(backend): State<Arc<dyn Backend>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<LoginRequest>,
 ) -> JsonResult<LoginView> {
     sessions::create_login_link(&*backend, request, caller.name).await.map(Json)
 }
 
-pub async fn list_sessions<B: ClusterBackend>(State(backend): State<Arc<B>>) -> Json<SessionsView> {
+pub async fn list_sessions(State(backend): State<Arc<dyn Backend>>) -> Json<SessionsView> {
     Json(sessions::list(&*backend))
 }
 
-pub async fn end_session<B: ClusterBackend>(
-    State(backend): State<Arc<B>>,
-    Path(id): Path<String>,
-) -> JsonResult<SessionsView> {
+pub async fn end_session(State(backend): State<Arc<dyn Backend>>, Path(id): Path<String>) -> JsonResult<SessionsView> {
     sessions::end(&*backend, &id).await.map(|()| Json(sessions::list(&*backend)))
 }
 
@@ -113,19 +108,19 @@ pub struct OpenConsoleQuery {
     screen: bool,
 }
 
-pub async fn open_console<B: GuestBackend>(
-    State(backend): State<Arc<B>>,
+pub async fn open_console(
+    State(backend): State<Arc<dyn Backend>>,
     Extension(caller): Extension<Caller>,
     Path(guest): Path<String>,
     Query(OpenConsoleQuery { screen }): Query<OpenConsoleQuery>,
 ) -> Result<OpenConsole, ApiError> {
-    backend.open_console(guest.into(), GuestConsoleKind::from_screen_flag(screen), caller).await
+    backend.operator()?.open_console(guest.into(), GuestConsoleKind::from_screen_flag(screen), caller).await
 }
 
-pub async fn send_keys<B: GuestBackend>(
-    State(backend): State<Arc<B>>,
+pub async fn send_keys(
+    State(backend): State<Arc<dyn Backend>>,
     Path(id): Path<String>,
     keys: Bytes,
 ) -> Result<(), ApiError> {
-    backend.send_keys(id, keys).await
+    backend.operator()?.send_keys(id, keys).await
 }

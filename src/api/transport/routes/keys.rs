@@ -1,9 +1,9 @@
 //! The routes that list and renew the keys of the members.
 
+use crate::Backend;
 use crate::error::ApiError;
 use crate::report::keys::keys_view;
 use crate::transport::access::Caller;
-use crate::transport::backend::ClusterBackend;
 use crate::types::KeysView;
 use axum::Json;
 use axum::extract::{Extension, State};
@@ -11,13 +11,13 @@ use hafen_state::keys::KeyCommand;
 use hafen_state::{Command, Feature, Refusal, needs_finished_upgrade};
 use std::sync::Arc;
 
-pub async fn list<B: ClusterBackend>(State(backend): State<Arc<B>>) -> Json<KeysView> {
+pub async fn list(State(backend): State<Arc<dyn Backend>>) -> Json<KeysView> {
     Json(keys_view(&backend.state()))
 }
 
 /// Begins a renewal, unless one is under way. It continues without the caller.
-pub async fn renew<B: ClusterBackend>(
-    State(backend): State<Arc<B>>,
+pub async fn renew(
+    State(backend): State<Arc<dyn Backend>>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<KeysView>, ApiError> {
     if !backend.state().has(Feature::KeyPinning) {

@@ -1,18 +1,17 @@
 //! The handlers of the routes: read a request, call the [`Backend`], and write the answer.
 //!
-//! [`access`](super::access) defines who may call each route. This module enforces it for all routes in one place.
+//! [`endpoints`] defines who may call each route. This module enforces it for all routes in one place.
 
+mod binding;
 mod console;
 mod keys;
 mod monitoring;
 mod tokens;
 mod upgrade;
 
-use super::access::{Access, ApiListener, AuthError, Caller, Route, bearer_token, forbidden_error, is_allowed};
-use super::backend::{
-    AuthBackend, Backend, ClusterBackend, DeployBackend, InspectBackend, LocalBackend, OperateBackend, StatusBackend,
-    WebhookBackend,
-};
+use super::access::{Access, ApiListener, AuthError, Caller, bearer_token, forbidden_error, is_allowed};
+use super::backend::Backend;
+use super::endpoints::{self, Route, RouteDescription};
 use super::socket;
 use super::webhook::{self, WebhookRefusal};
 use crate::error::{ApiError, ErrorCode};
@@ -33,8 +32,8 @@ use axum::extract::{ConnectInfo, DefaultBodyLimit, Extension, Path, Query, Reque
 use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodRouter, get, post};
 use axum::{Json, Router};
+use binding::{Binding, bind};
 use futures_util::StreamExt;
 use hafen_model::git::files::MAX_TOTAL_BYTES;
 use hafen_model::{FailureDetection, InstanceId, LogIndex, NodeId, ResourceId};
@@ -60,88 +59,80 @@ const TOKEN_REVALIDATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Builds the API's router for the local socket or for the network port. `listener` decides how callers are
 /// authenticated.
-pub fn router<B: Backend>(backend: Arc<B>, listener: ApiListener) -> Router {
+pub fn router(backend: Arc<dyn Backend>, listener: ApiListener) -> Router {
     let mut router = Router::new();
-    for (route, _, path, access) in Route::TABLE {
+    for &route in Route::ALL {
+        let Binding { description: RouteDescription { path, access, .. }, handler } = binding(route);
         let access_guard = AccessGuard { backend: backend.clone(), listener, required_access: access };
         let body_limit_bytes = if access == Access::Anyone { MAX_ANONYMOUS_BODY_BYTES } else { MAX_BODY_BYTES };
         // Check the access before the body is read.
-        let handler = handler::<B>(route).layer(DefaultBodyLimit::max(body_limit_bytes));
-        let handler = handler.layer(middleware::from_fn_with_state(access_guard, check_access::<B>));
+        let handler = handler.layer(DefaultBodyLimit::max(body_limit_bytes));
+        let handler = handler.layer(middleware::from_fn_with_state(access_guard, check_access));
         router = router.route(path, handler);
     }
     router.with_state(backend)
 }
 
-fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
+fn binding(route: Route) -> Binding {
     match route {
-        Route::Status => get(status::<B>),
-        Route::Events => get(events::<B>),
-        Route::FollowEvents => get(follow_events::<B>),
-        Route::Why => get(why::<B>),
-        Route::WhyFile => get(why_file::<B>),
-        Route::WhyEvent => get(why_event::<B>),
-        Route::History => get(history::<B>),
-        Route::Plan => post(plan::<B>),
-        Route::Diff => post(diff::<B>),
-        Route::Check => post(check::<B>),
-        Route::Export => get(export::<B>),
-        Route::Operate => post(run_operation::<B>),
-        Route::Fence => post(fence::<B>),
-        Route::FenceCheck => post(fence_check::<B>),
-        Route::Token => post(tokens::create::<B>),
-        Route::Tokens => get(tokens::list::<B>),
-        Route::RevokeToken => post(tokens::revoke::<B>),
-        Route::Push => post(push::<B>),
-        Route::Output => get(output::<B>),
-        Route::Logs => get(logs::<B>),
-        Route::Shim => post(shim::<B>),
-        Route::Shutdown => post(shutdown::<B>),
-        Route::Join => post(join::<B>),
-        Route::Webhook => post(receive_webhook::<B>),
-        Route::Overview => get(console::overview::<B>),
-        Route::FollowStatus => get(console::stream_status_updates::<B>),
-        Route::Losses => get(console::losses::<B>),
-        Route::Text => get(console::file_text::<B>),
-        Route::Edit => post(console::edit::<B>),
-        Route::Revert => post(console::revert::<B>),
-        Route::Login => post(console::login::<B>),
-        Route::Sessions => get(console::list_sessions::<B>),
-        Route::EndSession => post(console::end_session::<B>),
-        Route::OpenConsole => post(console::open_console::<B>),
-        Route::SendKeys => post(console::send_keys::<B>),
-        Route::Members => get(members::<B>),
-        Route::Rekey => post(rekey::<B>),
-        Route::Ca => get(ca_certificate::<B>),
-        Route::Keys => get(keys::list::<B>),
-        Route::RenewKeys => post(keys::renew::<B>),
-        Route::Upgrade => get(upgrade::show::<B>),
-        Route::RestartDaemon => post(upgrade::restart::<B>),
-        Route::FinishUpgrade => post(upgrade::finish::<B>),
-        Route::Metrics => get(monitoring::metrics::<B>),
-        Route::Healthz => get(monitoring::healthz::<B>),
-        Route::NotifyTest => post(monitoring::test_notifications::<B>),
+        Route::Status => bind(endpoints::STATUS, status),
+        Route::Events => bind(endpoints::EVENTS, events),
+        Route::FollowEvents => bind(endpoints::FOLLOW_EVENTS, follow_events),
+        Route::Why => bind(endpoints::WHY, why),
+        Route::WhyFile => bind(endpoints::WHY_FILE, why_file),
+        Route::WhyEvent => bind(endpoints::WHY_EVENT, why_event),
+        Route::History => bind(endpoints::HISTORY, history),
+        Route::Plan => bind(endpoints::PLAN, plan),
+        Route::Diff => bind(endpoints::DIFF, diff),
+        Route::Check => bind(endpoints::CHECK, check),
+        Route::Export => bind(endpoints::EXPORT, export),
+        Route::Operate => bind(endpoints::OPERATE, run_operation),
+        Route::Fence => bind(endpoints::FENCE, fence),
+        Route::FenceCheck => bind(endpoints::FENCE_CHECK, fence_check),
+        Route::Token => bind(endpoints::TOKEN, tokens::create),
+        Route::Tokens => bind(endpoints::TOKENS, tokens::list),
+        Route::RevokeToken => bind(endpoints::REVOKE_TOKEN, tokens::revoke),
+        Route::Push => bind(endpoints::PUSH, push),
+        Route::Output => bind(endpoints::OUTPUT, output),
+        Route::Logs => bind(endpoints::LOGS, logs),
+        Route::Shim => bind(endpoints::SHIM, shim),
+        Route::Shutdown => bind(endpoints::SHUTDOWN, shutdown),
+        Route::Join => bind(endpoints::JOIN, join),
+        Route::Webhook => bind(endpoints::WEBHOOK, receive_webhook),
+        Route::Overview => bind(endpoints::OVERVIEW, console::overview),
+        Route::FollowStatus => bind(endpoints::FOLLOW_STATUS, console::stream_status_updates),
+        Route::Losses => bind(endpoints::LOSSES, console::losses),
+        Route::Text => bind(endpoints::TEXT, console::file_text),
+        Route::Edit => bind(endpoints::EDIT, console::edit),
+        Route::Revert => bind(endpoints::REVERT, console::revert),
+        Route::Login => bind(endpoints::LOGIN, console::login),
+        Route::Sessions => bind(endpoints::SESSIONS, console::list_sessions),
+        Route::EndSession => bind(endpoints::END_SESSION, console::end_session),
+        Route::OpenConsole => bind(endpoints::OPEN_CONSOLE, console::open_console),
+        Route::SendKeys => bind(endpoints::SEND_KEYS, console::send_keys),
+        Route::Members => bind(endpoints::MEMBERS, members),
+        Route::Rekey => bind(endpoints::REKEY, rekey),
+        Route::Ca => bind(endpoints::CA, ca_certificate),
+        Route::Keys => bind(endpoints::KEYS, keys::list),
+        Route::RenewKeys => bind(endpoints::RENEW_KEYS, keys::renew),
+        Route::Upgrade => bind(endpoints::UPGRADE, upgrade::show),
+        Route::RestartDaemon => bind(endpoints::RESTART_DAEMON, upgrade::restart),
+        Route::FinishUpgrade => bind(endpoints::FINISH_UPGRADE, upgrade::finish),
+        Route::Metrics => bind(endpoints::METRICS, monitoring::metrics),
+        Route::Healthz => bind(endpoints::HEALTHZ, monitoring::healthz),
+        Route::NotifyTest => bind(endpoints::NOTIFY_TEST, monitoring::test_notifications),
     }
 }
 
-struct AccessGuard<B> {
-    backend: Arc<B>,
+#[derive(Clone)]
+struct AccessGuard {
+    backend: Arc<dyn Backend>,
     listener: ApiListener,
     required_access: Access,
 }
 
-impl<B> Clone for AccessGuard<B> {
-    fn clone(&self) -> Self {
-        Self { backend: self.backend.clone(), listener: self.listener, required_access: self.required_access }
-    }
-}
-
 /// Identifies the caller, and runs the handler only if the caller may use the route.
-async fn check_access<B: AuthBackend>(
-    State(guard): State<AccessGuard<B>>,
-    mut request: Request,
-    next: Next,
-) -> Response {
+async fn check_access(State(guard): State<AccessGuard>, mut request: Request, next: Next) -> Response {
     let token = match guard.listener {
         ApiListener::Local(_) => None,
         ApiListener::Network => bearer_token(request.headers()),
@@ -174,14 +165,14 @@ async fn check_access<B: AuthBackend>(
 }
 
 /// Returns when a token has expired or is revoked, so that a stream does not outlive it.
-async fn wait_until_token_invalid<B: AuthBackend>(backend: Arc<B>, token: String) {
+async fn wait_until_token_invalid(backend: Arc<dyn Backend>, token: String) {
     while backend.authenticate_bearer(&token).await.is_ok() {
         tokio::time::sleep(TOKEN_REVALIDATION_INTERVAL).await;
     }
 }
 
 /// The present status, as this node knows it.
-pub fn current_status_view<B: StatusBackend>(backend: &B) -> StatusView {
+pub fn current_status_view(backend: &dyn Backend) -> StatusView {
     let state = backend.state();
     let leadership = backend.leadership();
     let facts = backend.local_facts();
@@ -204,7 +195,7 @@ pub fn current_status_view<B: StatusBackend>(backend: &B) -> StatusView {
     StatusView { webhook: backend.webhooks().view(), warnings, balancers, ..status }
 }
 
-async fn status<B: StatusBackend>(State(backend): State<Arc<B>>) -> Json<StatusView> {
+async fn status(State(backend): State<Arc<dyn Backend>>) -> Json<StatusView> {
     Json(current_status_view(&*backend))
 }
 
@@ -215,10 +206,7 @@ struct EventsQuery {
     limit: Option<usize>,
 }
 
-async fn events<B: ClusterBackend>(
-    State(backend): State<Arc<B>>,
-    Query(query): Query<EventsQuery>,
-) -> Json<EventsView> {
+async fn events(State(backend): State<Arc<dyn Backend>>, Query(query): Query<EventsQuery>) -> Json<EventsView> {
     let limit = query.limit.unwrap_or(DEFAULT_EVENT_COUNT).min(MAX_EVENTS_PER_RESPONSE);
     let events = match query.after_index {
         Some(index) => backend.events().after(LogIndex(index), limit),
@@ -229,7 +217,7 @@ async fn events<B: ClusterBackend>(
 }
 
 /// Sends each event as a line of JSON when it happens, until the client disconnects.
-async fn follow_events<B: ClusterBackend>(State(backend): State<Arc<B>>, Query(query): Query<EventsQuery>) -> Response {
+async fn follow_events(State(backend): State<Arc<dyn Backend>>, Query(query): Query<EventsQuery>) -> Response {
     let last_sent_index = LogIndex(query.after_index.unwrap_or_else(|| backend.state().index.0));
     let stream = futures_util::stream::unfold((backend, last_sent_index), |(backend, last_sent_index)| async move {
         let events = backend.events().wait_for_events_after(last_sent_index, DEFAULT_EVENT_COUNT).await;
@@ -257,23 +245,23 @@ struct WhyQuery {
     why_not_node: Option<String>,
 }
 
-async fn why<B: InspectBackend>(
-    State(backend): State<Arc<B>>,
+async fn why(
+    State(backend): State<Arc<dyn Backend>>,
     Path(resource): Path<String>,
     Query(query): Query<WhyQuery>,
 ) -> Result<Json<WhyView>, ApiError> {
     backend.why(ResourceId::new(resource), query.why_not_node.map(NodeId::new)).await.map(Json)
 }
 
-async fn why_file<B: ClusterBackend>(
-    State(backend): State<Arc<B>>,
+async fn why_file(
+    State(backend): State<Arc<dyn Backend>>,
     Path(path): Path<String>,
 ) -> Result<Json<FileWhyView>, ApiError> {
     crate::report::why::file::why_file(&backend.state(), &path).map(Json)
 }
 
-async fn why_event<B: InspectBackend>(
-    State(backend): State<Arc<B>>,
+async fn why_event(
+    State(backend): State<Arc<dyn Backend>>,
     Path(index): Path<String>,
 ) -> Result<Json<EventWhyView>, ApiError> {
     let index = index.parse().map_err(|_| {
@@ -288,15 +276,15 @@ struct HistoryQuery {
     limit: Option<usize>,
 }
 
-async fn history<B: DeployBackend>(
-    State(backend): State<Arc<B>>,
+async fn history(
+    State(backend): State<Arc<dyn Backend>>,
     Query(query): Query<HistoryQuery>,
 ) -> Result<Json<HistoryView>, ApiError> {
     backend.history(query.limit.unwrap_or(DEFAULT_HISTORY_COMMIT_COUNT)).await.map(Json)
 }
 
-async fn plan<B: DeployBackend>(
-    State(backend): State<Arc<B>>,
+async fn plan(
+    State(backend): State<Arc<dyn Backend>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<CheckRequest>,
 ) -> Result<Json<CheckView>, ApiError> {
@@ -315,26 +303,26 @@ async fn plan<B: DeployBackend>(
     Ok(Json(check_result))
 }
 
-async fn diff<B: DeployBackend>(
-    State(backend): State<Arc<B>>,
+async fn diff(
+    State(backend): State<Arc<dyn Backend>>,
     Json(request): Json<CheckRequest>,
 ) -> Result<Json<DiffView>, ApiError> {
-    backend.diff(request).await.map(Json)
+    backend.operator()?.diff(request).await.map(Json)
 }
 
-async fn check<B: DeployBackend>(
-    State(backend): State<Arc<B>>,
+async fn check(
+    State(backend): State<Arc<dyn Backend>>,
     Json(request): Json<PushRequest>,
 ) -> Result<Json<CheckView>, ApiError> {
-    backend.check_push(request).await.map(Json)
+    backend.operator()?.check_push(request).await.map(Json)
 }
 
-async fn export<B: InspectBackend>(State(backend): State<Arc<B>>) -> Result<Vec<u8>, ApiError> {
-    backend.export().await
+async fn export(State(backend): State<Arc<dyn Backend>>) -> Result<Vec<u8>, ApiError> {
+    backend.operator()?.export().await
 }
 
-async fn run_operation<B: OperateBackend>(
-    State(backend): State<Arc<B>>,
+async fn run_operation(
+    State(backend): State<Arc<dyn Backend>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<OperateRequest>,
 ) -> Result<Json<OperationView>, ApiError> {
@@ -343,7 +331,7 @@ async fn run_operation<B: OperateBackend>(
 
 /// Commits an operation to the log. For a dry run, it only predicts the effects.
 pub async fn execute_operation(
-    backend: &impl OperateBackend,
+    backend: &dyn Backend,
     mut request: OperateRequest,
     caller: &Caller,
 ) -> Result<OperationView, ApiError> {
@@ -385,7 +373,7 @@ pub async fn execute_operation(
             view.restart_obstacle = restart_obstacle(&state, &resource, &prepared_operation.commands);
             view.has_rolling_restart = operate::rolling_restart::needs_rolling_restart(&state, &resource);
         }
-        view.plan = Some(backend.predict(prepared_operation.commands).await?);
+        view.plan = Some(backend.operator()?.predict(prepared_operation.commands).await?);
         return Ok(view);
     }
     if prepared_operation.commands.is_empty() {
@@ -394,7 +382,7 @@ pub async fn execute_operation(
     if let [Command::ConfirmOff { node, by, reason, .. }] = prepared_operation.commands.as_slice()
         && needs_tie_breaker(&state, &backend.leadership(), &backend.node(), node)
     {
-        backend.continue_alone(by.clone(), reason.clone()).await?;
+        backend.operator()?.continue_alone(by.clone(), reason.clone()).await?;
         view.summary += &format!("; {} continues alone", backend.node());
         return Ok(view);
     }
@@ -406,27 +394,27 @@ pub async fn execute_operation(
     Ok(view)
 }
 
-async fn fence<B: OperateBackend>(
-    State(backend): State<Arc<B>>,
+async fn fence(
+    State(backend): State<Arc<dyn Backend>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<FenceRequest>,
 ) -> Result<Json<FenceView>, ApiError> {
-    backend.fence(request, caller).await.map(Json)
+    backend.operator()?.fence(request, caller).await.map(Json)
 }
 
-async fn fence_check<B: OperateBackend>(
-    State(backend): State<Arc<B>>,
+async fn fence_check(
+    State(backend): State<Arc<dyn Backend>>,
     Json(request): Json<FenceCheckRequest>,
 ) -> Result<Json<FenceCheckView>, ApiError> {
-    backend.fence_check(request).await.map(Json)
+    backend.operator()?.fence_check(request).await.map(Json)
 }
 
-async fn push<B: DeployBackend>(
-    State(backend): State<Arc<B>>,
+async fn push(
+    State(backend): State<Arc<dyn Backend>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<PushRequest>,
 ) -> Result<Json<PushView>, ApiError> {
-    backend.push(request, caller).await.map(Json)
+    backend.operator()?.push(request, caller).await.map(Json)
 }
 
 #[derive(Deserialize)]
@@ -434,12 +422,12 @@ struct OutputQuery {
     node: Option<NodeId>,
 }
 
-async fn output<B: InspectBackend>(
-    State(backend): State<Arc<B>>,
+async fn output(
+    State(backend): State<Arc<dyn Backend>>,
     Path(instance): Path<String>,
     Query(query): Query<OutputQuery>,
 ) -> Result<Json<OutputView>, ApiError> {
-    backend.output(parse_instance(&instance)?, query.node).await.map(Json)
+    backend.operator()?.output(parse_instance(&instance)?, query.node).await.map(Json)
 }
 
 #[derive(Deserialize)]
@@ -448,13 +436,13 @@ struct LogsQuery {
     lines: Option<u16>,
 }
 
-async fn logs<B: InspectBackend>(
-    State(backend): State<Arc<B>>,
+async fn logs(
+    State(backend): State<Arc<dyn Backend>>,
     Path(instance): Path<String>,
     Query(query): Query<LogsQuery>,
 ) -> Result<Json<LogsView>, ApiError> {
     let line_count = query.lines.unwrap_or(LogsView::DEFAULT_LINE_COUNT).clamp(1, LogsView::MAX_LINE_COUNT);
-    backend.logs(parse_instance(&instance)?, query.node, line_count).await.map(Json)
+    backend.operator()?.logs(parse_instance(&instance)?, query.node, line_count).await.map(Json)
 }
 
 fn parse_instance(instance: &str) -> Result<InstanceId, ApiError> {
@@ -463,34 +451,31 @@ fn parse_instance(instance: &str) -> Result<InstanceId, ApiError> {
     })
 }
 
-async fn shim<B: LocalBackend>(
-    State(backend): State<Arc<B>>,
-    Json(call): Json<ShimCall>,
-) -> Result<Json<ShimView>, ApiError> {
-    backend.shim(call).await.map(Json)
+async fn shim(State(backend): State<Arc<dyn Backend>>, Json(call): Json<ShimCall>) -> Result<Json<ShimView>, ApiError> {
+    backend.operator()?.shim(call).await.map(Json)
 }
 
-async fn members<B: LocalBackend>(State(backend): State<Arc<B>>) -> Result<Json<MembersView>, ApiError> {
-    backend.members().map(Json)
+async fn members(State(backend): State<Arc<dyn Backend>>) -> Result<Json<MembersView>, ApiError> {
+    backend.operator()?.members().map(Json)
 }
 
-async fn rekey<B: LocalBackend>(
-    State(backend): State<Arc<B>>,
+async fn rekey(
+    State(backend): State<Arc<dyn Backend>>,
     Json(request): Json<RekeyRequest>,
 ) -> Result<Json<RekeyView>, ApiError> {
-    backend.rekey(request).await.map(Json)
+    backend.operator()?.rekey(request).await.map(Json)
 }
 
-async fn shutdown<B: LocalBackend>(
-    State(backend): State<Arc<B>>,
+async fn shutdown(
+    State(backend): State<Arc<dyn Backend>>,
     Json(request): Json<ShutdownRequest>,
 ) -> Result<Json<()>, ApiError> {
-    backend.shutdown(request.what).await.map(Json)
+    backend.operator()?.shutdown(request.what).await.map(Json)
 }
 
 /// Handles a webhook. Every message only means "fetch the source". If no webhook secret is configured, the body is not
 /// even read.
-async fn receive_webhook<B: WebhookBackend>(State(backend): State<Arc<B>>, request: Request) -> Response {
+async fn receive_webhook(State(backend): State<Arc<dyn Backend>>, request: Request) -> Response {
     let verification_result = verify_webhook(&*backend, request).await;
     backend.webhooks().record_outcome(verification_result, Instant::now(), backend.wall_ms());
     match verification_result {
@@ -508,7 +493,7 @@ async fn receive_webhook<B: WebhookBackend>(State(backend): State<Arc<B>>, reque
     }
 }
 
-async fn verify_webhook<B: WebhookBackend>(backend: &B, request: Request) -> Result<(), WebhookRefusal> {
+async fn verify_webhook(backend: &dyn Backend, request: Request) -> Result<(), WebhookRefusal> {
     backend.webhooks().check_rate_limit(Instant::now())?;
     let secret = backend.webhook_secret().await.map_err(|error| {
         tracing::error!("webhooks are refused: {error}");
@@ -523,10 +508,10 @@ async fn verify_webhook<B: WebhookBackend>(backend: &B, request: Request) -> Res
     webhook::verify(&secret, &request_parts.headers, &body.map_err(|_| WebhookRefusal::TooLarge)?).map(|_| ())
 }
 
-async fn join<B: AuthBackend>(State(backend): State<Arc<B>>, body: Bytes) -> Result<Vec<u8>, ApiError> {
+async fn join(State(backend): State<Arc<dyn Backend>>, body: Bytes) -> Result<Vec<u8>, ApiError> {
     backend.join(body.to_vec()).await
 }
 
-async fn ca_certificate<B: AuthBackend>(State(backend): State<Arc<B>>) -> String {
+async fn ca_certificate(State(backend): State<Arc<dyn Backend>>) -> String {
     backend.ca_certificate()
 }

@@ -1,8 +1,8 @@
 //! The routes for monitoring systems. They also answer without a quorum.
 
+use crate::Backend;
 use crate::error::ApiError;
 use crate::report::metrics;
-use crate::transport::backend::{ClusterBackend, OperateBackend, StatusBackend};
 use crate::transport::cache;
 use crate::types::NotifyTestView;
 use axum::Json;
@@ -11,20 +11,18 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use std::sync::Arc;
 
-pub async fn metrics<B: StatusBackend>(State(backend): State<Arc<B>>) -> Result<Response, ApiError> {
+pub async fn metrics(State(backend): State<Arc<dyn Backend>>) -> Result<Response, ApiError> {
     Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], cache::metrics(&backend).await?).into_response())
 }
 
 /// This route needs no token, so it reveals nothing but the quorum, and computes no status.
-pub async fn healthz<B: ClusterBackend>(State(backend): State<Arc<B>>) -> (StatusCode, &'static str) {
+pub async fn healthz(State(backend): State<Arc<dyn Backend>>) -> (StatusCode, &'static str) {
     match backend.leadership().leader {
         Some(_) => (StatusCode::OK, "ok\n"),
         None => (StatusCode::SERVICE_UNAVAILABLE, "no quorum\n"),
     }
 }
 
-pub async fn test_notifications<B: OperateBackend>(
-    State(backend): State<Arc<B>>,
-) -> Result<Json<NotifyTestView>, ApiError> {
-    backend.test_notifications().await.map(Json)
+pub async fn test_notifications(State(backend): State<Arc<dyn Backend>>) -> Result<Json<NotifyTestView>, ApiError> {
+    backend.operator()?.test_notifications().await.map(Json)
 }

@@ -1,16 +1,16 @@
 //! The routes that create, list and revoke tokens.
 
+use crate::Backend;
 use crate::error::{ApiError, ErrorCode};
 use crate::transport::access::Caller;
-use crate::transport::backend::{AuthBackend, ClusterBackend};
 use crate::types::{ListedToken, TokenRequest, TokenRoleName, TokenView, TokensView};
 use axum::Json;
 use axum::extract::{Extension, Path, State};
 use hafen_state::{Feature, StoredTokenRole, TokenCommand};
 use std::sync::Arc;
 
-pub async fn create<B: AuthBackend>(
-    State(backend): State<Arc<B>>,
+pub async fn create(
+    State(backend): State<Arc<dyn Backend>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<TokenRequest>,
 ) -> Result<Json<TokenView>, ApiError> {
@@ -24,10 +24,10 @@ pub async fn create<B: AuthBackend>(
                 .hint("or leave out `--name`"));
         }
     }
-    backend.create_token(request, caller).await.map(Json)
+    backend.operator()?.create_token(request, caller).await.map(Json)
 }
 
-pub async fn list<B: ClusterBackend>(State(backend): State<Arc<B>>) -> Json<TokensView> {
+pub async fn list(State(backend): State<Arc<dyn Backend>>) -> Json<TokensView> {
     let (state, now_ms) = (backend.state(), backend.log_clock_ms());
     let mut tokens = Vec::new();
     for (id, token) in state.tokens.iter().filter(|(_, token)| token.expires_ms > now_ms) {
@@ -50,8 +50,8 @@ pub async fn list<B: ClusterBackend>(State(backend): State<Arc<B>>) -> Json<Toke
 }
 
 /// Returns the remaining tokens.
-pub async fn revoke<B: ClusterBackend>(
-    State(backend): State<Arc<B>>,
+pub async fn revoke(
+    State(backend): State<Arc<dyn Backend>>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
 ) -> Result<Json<TokensView>, ApiError> {

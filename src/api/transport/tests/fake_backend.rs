@@ -1,6 +1,7 @@
 //! The backend behind the routes in these tests.
 
 use super::*;
+use async_trait::async_trait;
 
 /// A simulated daemon that answers with fixed values and remembers the proposed commands.
 pub struct FakeBackend {
@@ -39,6 +40,15 @@ fn unsupported<T>() -> Result<T, ApiError> {
     Err(ApiError::new(ErrorCode::Internal, "not in this test"))
 }
 
+impl Backend for FakeBackend {
+    fn operator(&self) -> Result<&dyn OperatorBackend, ApiError> {
+        Ok(self)
+    }
+}
+
+impl OperatorBackend for FakeBackend {}
+
+#[async_trait]
 impl ClusterBackend for FakeBackend {
     fn node(&self) -> NodeId {
         "n1".into()
@@ -84,6 +94,7 @@ impl StatusBackend for FakeBackend {
     }
 }
 
+#[async_trait]
 impl InspectBackend for FakeBackend {
     async fn why(&self, resource: ResourceId, why_not_node: Option<NodeId>) -> Result<WhyView, ApiError> {
         let resource = format!("{resource} not on {}", why_not_node.map(|node| node.to_string()).unwrap_or_default());
@@ -106,17 +117,16 @@ impl InspectBackend for FakeBackend {
     async fn blame_lines(&self, _: std::collections::BTreeSet<String>) -> Vec<crate::types::LineCommit> {
         Vec::new()
     }
-    async fn output(&self, _instance: InstanceId, _: Option<NodeId>) -> Result<OutputView, ApiError> {
-        unsupported()
+    async fn check(&self, request: CheckRequest) -> Result<CheckView, ApiError> {
+        let warnings = request.files.into_iter().map(|file| file.path).collect();
+        Ok(CheckView { plan: Some(PlanView { warnings, ..PlanView::default() }), ..CheckView::default() })
     }
-    async fn logs(&self, _: InstanceId, _: Option<NodeId>, _: u16) -> Result<LogsView, ApiError> {
+    async fn history(&self, _limit: usize) -> Result<HistoryView, ApiError> {
         unsupported()
-    }
-    async fn export(&self) -> Result<Vec<u8>, ApiError> {
-        Ok(vec![0, 255])
     }
 }
 
+#[async_trait]
 impl OperateBackend for FakeBackend {
     async fn continue_alone(&self, _by: String, _reason: String) -> Result<(), ApiError> {
         Ok(())
@@ -133,13 +143,19 @@ impl OperateBackend for FakeBackend {
     async fn fence_check(&self, _request: FenceCheckRequest) -> Result<FenceCheckView, ApiError> {
         unsupported()
     }
+    async fn output(&self, _instance: InstanceId, _: Option<NodeId>) -> Result<OutputView, ApiError> {
+        unsupported()
+    }
+    async fn logs(&self, _: InstanceId, _: Option<NodeId>, _: u16) -> Result<LogsView, ApiError> {
+        unsupported()
+    }
+    async fn export(&self) -> Result<Vec<u8>, ApiError> {
+        Ok(vec![0, 255])
+    }
 }
 
+#[async_trait]
 impl DeployBackend for FakeBackend {
-    async fn check(&self, request: CheckRequest) -> Result<CheckView, ApiError> {
-        let warnings = request.files.into_iter().map(|file| file.path).collect();
-        Ok(CheckView { plan: Some(PlanView { warnings, ..PlanView::default() }), ..CheckView::default() })
-    }
     async fn diff(&self, _request: CheckRequest) -> Result<DiffView, ApiError> {
         unsupported()
     }
@@ -158,15 +174,10 @@ impl DeployBackend for FakeBackend {
     async fn revert(&self, _: crate::types::RevertRequest, _: Caller) -> Result<EditOutcome, ApiError> {
         unsupported()
     }
-    async fn history(&self, _limit: usize) -> Result<HistoryView, ApiError> {
-        unsupported()
-    }
 }
 
+#[async_trait]
 impl AuthBackend for FakeBackend {
-    async fn create_token(&self, _request: TokenRequest, _caller: Caller) -> Result<TokenView, ApiError> {
-        unsupported()
-    }
     async fn authenticate_bearer(&self, token: &str) -> Result<Caller, AuthError> {
         let access = match token {
             "viewer" => Access::Viewer,
@@ -188,6 +199,7 @@ impl AuthBackend for FakeBackend {
     }
 }
 
+#[async_trait]
 impl WebhookBackend for FakeBackend {
     fn notify_git_source_changed(&self) {
         self.fetch_request_count.fetch_add(1, Ordering::SeqCst);
@@ -200,6 +212,7 @@ impl WebhookBackend for FakeBackend {
     }
 }
 
+#[async_trait]
 impl GuestBackend for FakeBackend {
     async fn open_console(
         &self,
@@ -214,6 +227,7 @@ impl GuestBackend for FakeBackend {
     }
 }
 
+#[async_trait]
 impl LocalBackend for FakeBackend {
     async fn shim(&self, _call: ShimCall) -> Result<ShimView, ApiError> {
         unsupported()
@@ -227,8 +241,12 @@ impl LocalBackend for FakeBackend {
     async fn shutdown(&self, _kind: ShutdownKind) -> Result<(), ApiError> {
         Ok(())
     }
+    async fn create_token(&self, _request: TokenRequest, _caller: Caller) -> Result<TokenView, ApiError> {
+        unsupported()
+    }
 }
 
+#[async_trait]
 impl crate::transport::backend::UpgradeBackend for FakeBackend {
     async fn installed_program(&self, _node: &NodeId) -> crate::types::InstalledProgram {
         crate::types::InstalledProgram::Running

@@ -11,8 +11,8 @@ use crate::error::{CliError, Exit};
 use crate::input::manifest_dir;
 use crate::print::changes::{self, Detail};
 use crate::print::{diagnostics, term};
-use hafen_api::differences;
 use hafen_api::types::{CheckRequest, DiffView, FileText};
+use hafen_api::{differences, endpoints};
 use hafen_manifest::{self as manifest, SourceFile, SourceTree};
 use hafen_model::git::files::is_manifest;
 use hafen_model::{ManifestListing, Revision};
@@ -99,7 +99,7 @@ async fn compare(args: &DiffArgs, context: &CliContext) -> Result<DiffView, CliE
         };
         files.push(FileText { path: file.path, text });
     }
-    Ok(context.client()?.post("/v1/diff", &CheckRequest { files }).await?)
+    Ok(context.client()?.call_with(endpoints::DIFF, &CheckRequest { files }).await?)
 }
 
 /// Compares a commit with another one, or with the working tree if `to` is `None`.

@@ -10,6 +10,7 @@ use crate::error::{CliError, CliErrorKind, Exit};
 use crate::input::offline::{self, LineNumbers, OfflineArgs};
 use crate::print::changes::Detail;
 use crate::print::{diagnostics, term};
+use hafen_api::endpoints;
 use hafen_api::types::{CheckRequest, CheckView, FailOn, FileText, PlanView};
 
 use std::path::{Path, PathBuf};
@@ -92,7 +93,9 @@ pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError
     }
     let check_result: CheckView = match &args.remote {
         Some(remote) => remote::request_plan(Path::new("."), remote)?,
-        None => context.client()?.post("/v1/plan", &CheckRequest { files: read_manifests(&args.path)? }).await?,
+        None => {
+            context.client()?.call_with(endpoints::PLAN, &CheckRequest { files: read_manifests(&args.path)? }).await?
+        }
     };
     for diagnostic in &check_result.diagnostics {
         diagnostics::print_without_source_line(diagnostic);

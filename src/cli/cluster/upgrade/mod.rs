@@ -8,9 +8,9 @@ mod steps;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::Client;
-use hafen_api::client::{ClientError, escape};
+use hafen_api::client::ClientError;
 use hafen_api::types::{InstalledProgram, NodeProgramView, StatusView, UpgradeView};
+use hafen_api::{Client, endpoints};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use steps::{Recovery, RecoveryProgress, Restart};
@@ -72,7 +72,7 @@ pub async fn run(args: &UpgradeArgs, context: &CliContext) -> Result<Exit, CliEr
 }
 
 async fn finish(client: &Client) -> Result<UpgradeView, CliError> {
-    let view: UpgradeView = match client.post("/v1/upgrade/finish", &()).await {
+    let view: UpgradeView = match client.call(endpoints::FINISH_UPGRADE).await {
         Err(ClientError::BadAnswer(_)) => {
             return Err(CliError::new(CliErrorKind::Unsafe, "the daemon of this node still runs the previous version")
                 .hint("run `hafen upgrade` first"));
@@ -87,7 +87,7 @@ async fn restart_daemons(client: &Client, version: &str, args: &UpgradeArgs) -> 
     let mut previous_versions = BTreeMap::new();
     loop {
         let view = read_programs(client, version).await?;
-        let status: StatusView = client.get("/v1/status", &[]).await?;
+        let status: StatusView = client.call(endpoints::STATUS).await?;
         let Some(Restart { node, is_manual }) = steps::next_restart(&view, &status, &previous_versions)? else {
             if previous_versions.is_empty() {
                 term::print_stderr("every daemon runs the program that is installed on its node");
@@ -105,7 +105,7 @@ async fn restart_daemons(client: &Client, version: &str, args: &UpgradeArgs) -> 
             term::print_stderr(&format!("{node}: run `systemctl restart hafen` there; waiting for that"));
         } else {
             term::print_stderr(&format!("{node}: restarting hafen"));
-            client.post::<()>(&format!("/v1/upgrade/restart/{}", escape(&node)), &()).await?;
+            client.call(endpoints::RESTART_DAEMON.argument(&node)).await?;
         }
         wait_until_back(client, &node, &status, args).await?;
         term::print_stderr(&format!("{node}: healthy"));
@@ -115,10 +115,10 @@ async fn restart_daemons(client: &Client, version: &str, args: &UpgradeArgs) -> 
 }
 
 async fn read_programs(client: &Client, version: &str) -> Result<UpgradeView, CliError> {
-    match client.get("/v1/upgrade", &[]).await {
+    match client.call(endpoints::UPGRADE).await {
         // The daemon of this node is from before this route.
         Err(ClientError::BadAnswer(_)) => {
-            Ok(steps::programs_by_version(&client.get("/v1/status", &[]).await?, version))
+            Ok(steps::programs_by_version(&client.call(endpoints::STATUS).await?, version))
         }
         result => Ok(result?),
     }
@@ -130,7 +130,7 @@ async fn wait_until_back(client: &Client, node: &str, before: &StatusView, args:
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         // This node's own daemon does not answer while it restarts.
-        let status = client.get::<StatusView>("/v1/status", &[]).await.ok();
+        let status = client.call(endpoints::STATUS).await.ok();
         let (kind, obstacle) = match recovery.observe(status.as_ref(), started_at.elapsed()) {
             RecoveryProgress::Done => return Ok(()),
             RecoveryProgress::Fenced => (CliErrorKind::Failed, "it was fenced, or has rebooted".to_owned()),

@@ -5,6 +5,7 @@ mod dashboard;
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
+use hafen_api::endpoints;
 
 const ALERT_RULES: &str = include_str!("rules.yaml");
 
@@ -31,7 +32,7 @@ pub async fn run(args: &MetricsArgs, context: &CliContext) -> Result<Exit, CliEr
     } else if args.dashboard {
         term::print_json(&dashboard::dashboard())?;
     } else {
-        term::print(&String::from_utf8_lossy(&context.client()?.bytes("/metrics").await?))?;
+        term::print(&String::from_utf8_lossy(&context.client()?.bytes(endpoints::METRICS.path()).await?))?;
     }
     Ok(Exit::Ok)
 }

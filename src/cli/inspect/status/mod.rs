@@ -8,8 +8,8 @@ pub use text::{describe_verdict, format_text};
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat};
-use hafen_api::Client;
 use hafen_api::types::{Health, StatusView};
+use hafen_api::{Client, endpoints};
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -66,14 +66,14 @@ pub async fn run(args: &StatusArgs, context: &CliContext) -> Result<Exit, CliErr
     };
     let client = context.client()?;
     if let Some(file) = &args.export {
-        let bytes = client.bytes("/v1/export").await?;
+        let bytes = client.bytes(endpoints::EXPORT.path()).await?;
         std::fs::write(file, bytes).map_err(|error| CliError::write_failed(file, error))?;
         return Ok(Exit::Ok);
     }
     if args.watch {
         return watch(&client, format).await;
     }
-    let status: StatusView = client.get("/v1/status", &[]).await?;
+    let status: StatusView = client.call(endpoints::STATUS).await?;
     if let Some(revision) = &args.revision {
         return report_if_revision_is_target(&status, revision);
     }
@@ -92,7 +92,7 @@ fn print_status(status: &StatusView, format: OutputFormat) -> Result<(), CliErro
 async fn watch(client: &Client, format: OutputFormat) -> Result<Exit, CliError> {
     let clear_screen_sequence = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
     loop {
-        match client.get::<StatusView>("/v1/status", &[]).await {
+        match client.call(endpoints::STATUS).await {
             Ok(status) => {
                 term::print(clear_screen_sequence)?;
                 print_status(&status, format)?;

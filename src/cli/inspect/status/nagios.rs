@@ -3,8 +3,8 @@
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
-use hafen_api::single_line;
 use hafen_api::types::{Health, MembershipView, OverviewView, StatusView};
+use hafen_api::{endpoints, single_line};
 
 // Monitoring systems give the exit codes their own meanings.
 const WARNING: Exit = Exit::NegativeResult;
@@ -23,8 +23,8 @@ pub async fn run(context: &CliContext) -> Result<Exit, CliError> {
 /// Returns the status, and the names of the resources that are down.
 async fn read_status(context: &CliContext) -> Result<(StatusView, Vec<String>), CliError> {
     let client = context.client()?;
-    let status = client.get("/v1/status", &[]).await?;
-    let overview: OverviewView = client.get("/v1/overview", &[]).await?;
+    let status = client.call(endpoints::STATUS).await?;
+    let overview: OverviewView = client.call(endpoints::OVERVIEW).await?;
     Ok((status, overview.map.rows.into_iter().filter(|row| row.is_down()).map(|row| row.name).collect()))
 }
 

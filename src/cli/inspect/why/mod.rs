@@ -11,7 +11,7 @@ use crate::error::{CliError, Exit};
 use crate::input::offline::{LineNumbers, OfflineArgs};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::client::escape;
+use hafen_api::endpoints;
 use hafen_api::report::verdicts;
 use hafen_api::types::{EventWhyView, FileWhyView, WhyView};
 use hafen_model::{NodeId, ResourceId, Spec};
@@ -62,7 +62,7 @@ pub async fn run(args: &WhyArgs, context: &CliContext) -> Result<Exit, CliError>
         None if resource.starts_with('/') => return explain_file(args, resource, context).await,
         None => {
             let query: Vec<_> = args.not.iter().map(|node| ("not", node.clone())).collect();
-            context.client()?.get(&format!("/v1/why/{}", escape(resource)), &query).await?
+            context.client()?.call(endpoints::WHY.argument(resource).query(&query)).await?
         }
     };
     match args.format.output {
@@ -73,7 +73,7 @@ pub async fn run(args: &WhyArgs, context: &CliContext) -> Result<Exit, CliError>
 }
 
 async fn explain_event(args: &WhyArgs, index: u64, context: &CliContext) -> Result<Exit, CliError> {
-    let view: EventWhyView = context.client()?.get(&format!("/v1/events/{index}/why"), &[]).await?;
+    let view: EventWhyView = context.client()?.call(endpoints::WHY_EVENT.argument(&index.to_string())).await?;
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => term::print(&format_event_causes(&view))?,
@@ -82,7 +82,7 @@ async fn explain_event(args: &WhyArgs, index: u64, context: &CliContext) -> Resu
 }
 
 async fn explain_file(args: &WhyArgs, path: &str, context: &CliContext) -> Result<Exit, CliError> {
-    let view: FileWhyView = context.client()?.get(&format!("/v1/files/{}/why", escape(path)), &[]).await?;
+    let view: FileWhyView = context.client()?.call(endpoints::WHY_FILE.argument(path)).await?;
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => term::print(&format_file_sets(&view))?,

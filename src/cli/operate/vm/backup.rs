@@ -4,6 +4,7 @@ use super::operate_and_watch;
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
+use hafen_api::endpoints;
 use hafen_api::types::{GuestBackupView, Operation, StatusView};
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ pub struct BackupArgs {
 
 pub async fn run(args: &BackupArgs, context: &CliContext) -> Result<Exit, CliError> {
     let name = &args.resource;
-    let previous_backup = backups_of(&context.client()?.get("/v1/status", &[]).await?, name).last;
+    let previous_backup = backups_of(&context.client()?.call(endpoints::STATUS).await?, name).last;
     let operation = Operation::BackUpGuest { resource: name.clone() };
     let is_done = |status: &StatusView| args.no_wait || !backups_of(status, name).in_progress;
     let backups = backups_of(&operate_and_watch(context, operation, args.timeout, is_done).await?, name);

@@ -3,10 +3,9 @@
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
-use hafen_api::Client;
-use hafen_api::client::escape;
 use hafen_api::transport::guest_console::CONSOLE_ID_HEADER;
 use hafen_api::types::compat::ConsoleId;
+use hafen_api::{Client, endpoints};
 use nix::sys::termios::{self, SetArg, Termios};
 use std::io::{IsTerminal, Read, Write};
 use tokio::sync::mpsc;
@@ -58,7 +57,8 @@ pub async fn run(args: &VmConsoleArgs, context: &CliContext) -> Result<Exit, Cli
         return Err(CliError::usage("`--screen` writes VNC data, which a terminal cannot show")
             .hint("open the VNC console in the web console: `hafen login`"));
     }
-    let mut response = client.open(&format!("/v1/guests/{}/console?screen={}", escape(name), args.screen)).await?;
+    let endpoint = endpoints::OPEN_CONSOLE.argument(name).query(&[("screen", args.screen.to_string())]);
+    let mut response = client.open(endpoint.path()).await?;
     let id = response.headers().get(CONSOLE_ID_HEADER).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
     let node = ConsoleId::parse(&id).map_or("", |id| id.node);
     term::print_stderr(&format!("connected to {name} on {node}; press Ctrl-] to disconnect"));
@@ -83,7 +83,7 @@ pub async fn run(args: &VmConsoleArgs, context: &CliContext) -> Result<Exit, Cli
 
 /// Sends standard input to an open console. Returns when the user closes the console.
 async fn forward_input(args: &VmConsoleArgs, client: &Client, console_id: &str) -> Result<(), CliError> {
-    let path = format!("/v1/consoles/{console_id}");
+    let path = endpoints::SEND_KEYS.argument(console_id).path().to_owned();
     let mut input = read_stdin_in_background();
     while let Some(mut bytes) = input.recv().await {
         // VNC is a binary protocol, in which the escape key has no special meaning.

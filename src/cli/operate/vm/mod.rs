@@ -11,6 +11,7 @@ use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::progress::ProgressLine;
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
+use hafen_api::endpoints;
 use hafen_api::types::{DiskView, GuestView, GuestsView, Operation, OperationView, StatusView};
 use hafen_model::spec::guest::SizeMib;
 use std::io::IsTerminal;
@@ -160,7 +161,7 @@ impl DiskArgs {
 /// Without a terminal, `--yes` is required only for an adopted disk (one that hafen did not create), so that existing
 /// scripts keep working.
 async fn confirm_disk_destruction(context: &CliContext, name: &str) -> Result<(), CliError> {
-    let status: StatusView = context.client()?.get("/v1/status", &[]).await?;
+    let status: StatusView = context.client()?.call(endpoints::STATUS).await?;
     // Only a disk that no manifest names any more can be destroyed. For any other disk, skip the prompt: the daemon
     // refuses the request and says why.
     let Some(disk) = status.disks.iter().find(|disk| disk.name == name && disk.kept_since_ms.is_some()) else {
@@ -182,7 +183,7 @@ async fn wait_until_disk_destroyed(context: &CliContext, name: &str, timeout: Du
     let deadline = Instant::now() + timeout;
     let mut progress_line = ProgressLine::new();
     loop {
-        let status: StatusView = client.get("/v1/status", &[]).await?;
+        let status: StatusView = client.call(endpoints::STATUS).await?;
         let Some(disk) = status.disks.iter().find(|disk| disk.name == name && disk.size_mib.is_some()) else {
             return Ok(());
         };
@@ -209,10 +210,10 @@ async fn operate_and_watch(
 ) -> Result<StatusView, CliError> {
     let client = context.client()?;
     let deadline = Instant::now() + timeout;
-    let response: OperationView = client.post("/v1/operate", &basic_request(operation, "")).await?;
+    let response: OperationView = client.call_with(endpoints::OPERATE, &basic_request(operation, "")).await?;
     term::print_stderr(&response.summary);
     loop {
-        let status: StatusView = client.get("/v1/status", &[]).await?;
+        let status: StatusView = client.call(endpoints::STATUS).await?;
         if Some(status.index) >= response.index && (is_done(&status) || Instant::now() >= deadline) {
             return Ok(status);
         }
@@ -226,7 +227,7 @@ async fn print_guests_or_disks(
     format: &OutputFormatArgs,
     format_text: impl Fn(&GuestsView, u64) -> String,
 ) -> Result<Exit, CliError> {
-    let StatusView { guests, disks, now_ms, .. } = context.client()?.get("/v1/status", &[]).await?;
+    let StatusView { guests, disks, now_ms, .. } = context.client()?.call(endpoints::STATUS).await?;
     let view = GuestsView { guests, disks, ..GuestsView::default() };
     match format.output {
         OutputFormat::Json => term::print_json(&view)?,

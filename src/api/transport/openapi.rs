@@ -1,10 +1,9 @@
-//! The OpenAPI document of the API. It joins the table of routes with their descriptions and the schemas of the types.
+//! The OpenAPI document of the API. It joins the table of routes with the schemas of the types.
 
-mod routes;
-
-use super::access::{Access, Route};
+use super::access::Access;
+use super::endpoints::body::{Body, BodyType};
+use super::endpoints::{Parameter, Route, RouteDescription};
 use crate::error::ErrorView;
-use routes::{Body, Parameter, describe};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Value, json};
@@ -14,8 +13,9 @@ pub fn document() -> Value {
     settings.definitions_path = "/components/schemas".into();
     let mut generator = settings.into_generator();
     let mut paths = json!({});
-    for (route, method, path, access) in Route::TABLE {
-        paths[path][method.as_str().to_lowercase()] = operation(route, path, access, &mut generator);
+    for &route in Route::ALL {
+        let RouteDescription { method, path, .. } = route.describe();
+        paths[path][method.as_str().to_lowercase()] = operation(route, &mut generator);
     }
     json!({
         "openapi": "3.1.0",
@@ -29,9 +29,10 @@ pub fn document() -> Value {
     })
 }
 
-fn operation(route: Route, path: &str, access: Access, generator: &mut SchemaGenerator) -> Value {
-    let description = describe(route);
-    let mut error_content = content(Body::json::<ErrorView>(), generator);
+fn operation(route: Route, generator: &mut SchemaGenerator) -> Value {
+    let description = route.describe();
+    let RouteDescription { path, access, .. } = description;
+    let mut error_content = content(ErrorView::BODY, generator);
     // A malformed request is refused in plain text before it reaches its handler.
     error_content["text/plain"] = json!({});
     let success_code = if route == Route::Webhook { "202" } else { "200" };
@@ -102,14 +103,13 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_route_of_the_schema() {
-        let mut routes = Route::TABLE;
-        routes.sort_by_key(|(_, _, path, access)| (*access, *path));
+        let mut routes: Vec<RouteDescription> = Route::ALL.iter().map(|route| route.describe()).collect();
+        routes.sort_by_key(|route| (route.access, route.path));
         let mut table = "| route | query | access | purpose |\n|---|---|---|---|\n".to_owned();
-        for (route, method, path, access) in routes {
-            let description = describe(route);
-            let query: Vec<&str> = description.query.iter().map(|(name, ..)| *name).collect();
+        for RouteDescription { method, path, query, access, summary, .. } in routes {
+            let query: Vec<&str> = query.iter().map(|(name, ..)| *name).collect();
             let (query, access) = (query.join(", "), access_label(access));
-            table += &format!("| `{method} {path}` | {query} | {access} | {} |\n", description.summary);
+            table += &format!("| `{method} {path}` | {query} | {access} | {summary} |\n");
         }
         crate::testing::expect_page_to_end_with("api.md", &table);
     }
