@@ -4,7 +4,7 @@
 use super::PreparedOperation;
 use super::names::{assigned_instances, find_stopped_by_manifest, member_resources, resolve_node, resolve_resource};
 use crate::error::{ApiError, ErrorCode};
-use crate::report::overview::operation_that_ends_override;
+use crate::report::remedies::operation_that_ends_override;
 use crate::report::text::button_label_and_cli_command;
 use crate::types::compat::override_label;
 use crate::types::{OperateRequest, WaitFor};

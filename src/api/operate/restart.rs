@@ -5,7 +5,8 @@
 
 use super::state_after_commands;
 use crate::report::hosts::missing_cdrom_finding;
-use crate::report::verdicts::{verdict_views, why_command_hint};
+use crate::report::remedies::why_command_hint;
+use crate::report::verdicts::verdict_views;
 use crate::types::Verdict;
 use hafen_model::ResourceId;
 use hafen_plan::{self as plan, DryRun};

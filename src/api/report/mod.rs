@@ -17,7 +17,7 @@ pub mod overview;
 pub mod planned;
 pub(crate) mod problems;
 pub mod redaction;
-mod remedies;
+pub mod remedies;
 pub mod secrets;
 pub mod status;
 pub mod text;

@@ -2,14 +2,12 @@
 //!
 //! The status, `hafen why` and the steps of the overview all get their advice for an instance from here.
 
-use super::overview::operation_that_ends_override;
-use super::problems::text::{cleanup_command_hint, start_node_hint};
-use super::text::{button_label_and_cli_command, join_names};
-use crate::types::Operation;
+use super::text::{button_label_and_cli_command, join_names, resource_of};
+use crate::types::{Operation, ProblemKind};
 use hafen_model::compat::ProblemWithFix;
 use hafen_model::{Kind, Origin, ResourceId, Spec};
 use hafen_plan::{MissingAgent, ObstacleHint, Remedy, Setting};
-use hafen_state::State;
+use hafen_state::{ClaimKey, Override, OverrideKind, OverrideScope, State};
 
 /// The next step for the operator, with each command in backticks. None if no command ends the override of the remedy.
 pub(super) fn describe_remedy(spec: &Spec, state: &State, remedy: &Remedy) -> Option<String> {
@@ -42,6 +40,42 @@ pub(super) fn describe_remedy(spec: &Spec, state: &State, remedy: &Remedy) -> Op
         }
         Remedy::RepairDisk(hint) => hint.to_string(),
     })
+}
+
+/// Where the cause of a failed instance may be. The sentence in the status and the steps of the overview both follow it.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum FailureAdvice<'a> {
+    /// The previous files have been tried, so a rollback is no help.
+    ReadLogs,
+    /// The cause is known and is on the node, so no change in git helps.
+    RunFix(&'a str),
+    ReadOutput,
+}
+
+impl<'a> FailureAdvice<'a> {
+    pub fn of(problem: &'a ProblemKind) -> Self {
+        match problem {
+            ProblemKind::InstanceFailed { has_previous_config: true, .. } => Self::ReadLogs,
+            ProblemKind::InstanceFailed { fix_command: Some(command), .. } => Self::RunFix(command),
+            _ => Self::ReadOutput,
+        }
+    }
+
+    pub fn describe(self, instance: &str, key: &ClaimKey, origin: Option<&Origin>) -> String {
+        let (resource, node) = (&key.instance.resource, &key.node);
+        let cleanup = cleanup_command_hint(resource);
+        let read_output = format!("read `hafen output {instance} --node {node}`");
+        match (self, origin) {
+            (Self::ReadLogs, _) => format!(
+                "read `hafen logs {resource} --node {node}`. If the cause is in git, push a fix. Otherwise {cleanup}"
+            ),
+            (Self::RunFix(command), _) => run_fix_hint(command, node.as_str(), resource),
+            (Self::ReadOutput, Some(origin)) => {
+                format!("{read_output}. If the cause is in the manifest ({origin}), push a fix. Otherwise {cleanup}")
+            }
+            (Self::ReadOutput, None) => format!("{read_output}, {cleanup}"),
+        }
+    }
 }
 
 /// The operation that carries out a remedy, or that follows the operator's own work. None if there is none.
@@ -89,7 +123,7 @@ pub(super) fn repair_nodes_hint(resource: &ResourceId, nodes: &[MissingAgent]) -
 }
 
 /// The advice to run a command that lets these nodes run a resource again.
-pub(super) fn run_fix_hint(command: &str, node_names: &str, resource: &ResourceId) -> String {
+fn run_fix_hint(command: &str, node_names: &str, resource: &ResourceId) -> String {
     format!("run `{command}` on {node_names}, then `hafen cleanup {resource}`")
 }
 
@@ -98,5 +132,48 @@ fn setting_as_yaml(setting: Setting) -> &'static str {
         Setting::Started => "targetRole: Started",
         Setting::Managed => "managed: true",
         Setting::NoMaintenance => "maintenance: false",
+    }
+}
+
+/// The advice to run `hafen cleanup`, for a resource that a failure keeps from running.
+pub(super) fn cleanup_command_hint(resource: &ResourceId) -> String {
+    format!("fix the cause, then run `hafen cleanup {resource}`")
+}
+
+/// The advice for a node that is needed and is not in the cluster.
+pub(super) fn start_node_hint(node: &str) -> String {
+    format!("power on {node} and run `systemctl start hafen` there")
+}
+
+/// The advice for a lost node that the cluster cannot prove to be off.
+pub(super) fn confirm_off_hint(node: &str) -> String {
+    format!("make sure that {node} is powered off, then run `hafen fence confirm {node} --reason 'unplugged it'`")
+}
+
+pub(super) fn join_hint(node: &str) -> String {
+    format!("run `hafen token` here, and `hafen join` with an empty data directory on {node}")
+}
+
+/// The advice for a problem for which no better step is known.
+pub fn why_command_hint(instance: &str) -> String {
+    format!("`hafen why {}`", resource_of(instance))
+}
+
+/// The operation that ends an override. None if there is no such operation.
+pub fn operation_that_ends_override(override_: &Override) -> Option<Operation> {
+    let mut node = None;
+    let mut resource = None;
+    match &override_.scope {
+        OverrideScope::Cluster => {}
+        OverrideScope::Node(name) => node = Some(name.to_string()),
+        OverrideScope::Resource(name) => resource = Some(name.to_string()),
+    }
+    match override_.kind {
+        OverrideKind::Drain => Some(Operation::Undrain { node: node? }),
+        OverrideKind::Move { .. } | OverrideKind::Ban { .. } => Some(Operation::Unmove { resource: resource? }),
+        OverrideKind::Maintenance => Some(Operation::EndMaintenance { node, resource }),
+        OverrideKind::Stop => Some(Operation::Start { resource: resource? }),
+        OverrideKind::Suspend => Some(Operation::Resume),
+        OverrideKind::Disarm | OverrideKind::Shutdown | OverrideKind::Fence | OverrideKind::TestFence { .. } => None,
     }
 }

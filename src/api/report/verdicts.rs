@@ -4,13 +4,12 @@
 //! verdict says whether an instance is as desired, has an action in progress, waits, or is blocked.
 
 pub use super::problems::degrading_problems;
-pub use super::problems::text::why_command_hint;
 pub use super::why::resource::{mark_as_outdated, why_view};
 
-use super::problems::text::{cleanup_command_hint, confirm_off_hint};
 use super::remedies::describe_remedy;
 use super::status::blockers;
 use super::text::join_names;
+use crate::report::remedies::{cleanup_command_hint, confirm_off_hint, why_command_hint};
 use crate::types::{HeldUp, Verdict, VerdictView};
 use hafen_model::compat::{FailureText, QUOTED_OUTPUT_SEPARATOR};
 use hafen_model::{InstanceId, Kind, NodeId, Reason, Spec};

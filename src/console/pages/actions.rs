@@ -5,6 +5,7 @@ use super::widgets::{MAX_LIST_ITEMS_SHOWN, editor_url, error_box, link, plan_sum
 use crate::previous_page::PreviousPage;
 use hafen_api::report::overview::commit_steps::rollback_label;
 use hafen_api::report::overview::fence_test_steps::{fence_test_command, fence_test_label};
+use hafen_api::report::remedies::operation_that_ends_override;
 use hafen_api::report::text::button_label_and_cli_command;
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation, PlanView, StepAction, StepView};
@@ -158,7 +159,7 @@ pub fn has_stop_override(cached_status: &CachedStatus, name: &str) -> bool {
         .state
         .overrides
         .values()
-        .filter_map(hafen_api::report::overview::operation_that_ends_override)
+        .filter_map(operation_that_ends_override)
         .any(|operation| operation == Operation::Start { resource: name.to_owned() })
 }
 

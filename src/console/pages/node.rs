@@ -10,7 +10,7 @@ use super::widgets::{
     page_header_with_icon, render_backticks_as_code, section, service_url,
 };
 use hafen_api::report::is_lost;
-use hafen_api::report::overview::operation_that_ends_override;
+use hafen_api::report::remedies::operation_that_ends_override;
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::compat::{ClusterComponent, component_label};
 use hafen_api::types::{AttemptOutcome, FencingView, LevelView, MapRow, Mark, MembershipView, NodeView, Operation};

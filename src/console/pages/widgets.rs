@@ -3,7 +3,7 @@
 use super::actions::ConsoleAction;
 use super::edit::EditQuery;
 use hafen_api::ApiError;
-use hafen_api::report::overview::operation_that_ends_override;
+use hafen_api::report::remedies::operation_that_ends_override;
 use hafen_api::report::text::{
     actions_with_time_estimates, button_label_and_cli_command, describe_impact, format_duration, parse_file_and_line,
 };

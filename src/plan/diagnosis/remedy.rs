@@ -5,7 +5,8 @@
 //! diagnosis names the one before. So a failure or an override that does not matter is never blamed.
 
 use super::verdicts::nodes_banned_only_by_failures;
-use crate::explain::obstacles::{missing_agents_of, obstacle_hint};
+use crate::explain::obstacles::missing_agents_of;
+use crate::explain::wording::obstacle_hint;
 use crate::index::{NodeIdx, ResourceIdx};
 use crate::place::assign::assign;
 use crate::place::context::PlanContext;

@@ -14,6 +14,9 @@ pub mod situation;
 pub mod suggestions;
 pub mod timeline;
 pub mod unplaced;
+pub(crate) mod wording;
+
+pub use wording::describe_override;
 
 use super::order;
 use super::place::assign::assign;
@@ -31,6 +34,7 @@ use hafen_state::{Override, State};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use wording::{describe_effect, describe_score_source};
 
 /// Why a resource is where it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -306,94 +310,6 @@ fn remove_cancelled_stickiness(score_parts: &mut Vec<(NodeIdx, Score, ScoreSourc
     score_parts.retain(|(node, _, source)| {
         !matches!(source, ScoreSource::Stickiness) || stickiness_by_node[node] != Score::ZERO
     });
-}
-
-/// Describes one part of a node's score for the operator. The text is shown beside the node's name, sometimes without
-/// the score.
-fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, score: Score) -> String {
-    let effect = describe_effect(score);
-    match source {
-        ScoreSource::Unavailable(UnavailableReason::Maintenance) => "nothing starts here during the maintenance".into(),
-        ScoreSource::Unavailable(unavailability) => format!("the node {}", describe_unavailability(unavailability)),
-        ScoreSource::NotOptedIn => "not selected by any Location (`symmetric: false`)".into(),
-        ScoreSource::Location(name) => format!("{effect} by Location {name}"),
-        ScoreSource::Stickiness => "already placed here (stickiness)".into(),
-        ScoreSource::Override(override_entry) => {
-            let action = if score.is_never() { "banned" } else { "moved here" };
-            format!("{action} by {}", describe_override(override_entry))
-        }
-        ScoreSource::FailureThreshold(fail_count) => {
-            format!("{} (failure threshold reached)", describe_failures(*fail_count))
-        }
-        ScoreSource::StartFailed { was_migration: true, .. } => "a live migration to this node failed".into(),
-        ScoreSource::StartFailed { was_migration: false, .. } => "start failed".into(),
-        ScoreSource::MovedAfterFailure => "failed here (onFail: Move)".into(),
-        ScoreSource::NotInstalled("") => "the agent or its software is not installed".into(),
-        ScoreSource::NotInstalled(probe_text) => format!("cannot run here: {}", describe_probe(probe_text, node)),
-        ScoreSource::FilesInvalid(reason) if score.is_never() => {
-            format!("the config files cannot be used here: {reason}")
-        }
-        ScoreSource::FilesInvalid(reason) => {
-            format!("avoided, because the config files cannot be prepared on {node}: {reason}")
-        }
-        ScoreSource::RejoinAwaitsPrimary => "the replica is not in sync, and `rejoin` needs a primary".into(),
-        ScoreSource::Diverged => {
-            "the replica may have writes that the primary lacks; waiting for `hafen rejoin`".into()
-        }
-        ScoreSource::DiskBusy(disk_busy_reason) => disk_busy_reason.to_string(),
-        ScoreSource::DiskReplicaUnusable(disk, problem) => format!("the local copy of disk {disk} {problem}"),
-        ScoreSource::PromotionScoreFromSyncStatus => "promotion score (from the replica's sync state)".into(),
-        ScoreSource::Capacity => "not enough free capacity".into(),
-        ScoreSource::ColocatedWith(Some(name)) => format!("{effect} by Colocation {name}"),
-        ScoreSource::ColocatedWith(None) if score.is_never() => "the previous group member is not placed here".into(),
-        ScoreSource::ColocatedWith(None) => "runs with the previous group member".into(),
-        ScoreSource::PromotionScore(Some(name)) => format!("promotion score (attribute {name})"),
-        ScoreSource::PromotionScore(None) => "no promotion score".into(),
-        ScoreSource::PromotionBanned(reason) => format!("not promotable: {reason}"),
-        ScoreSource::Dependant(Some(name)) => format!("{effect} by a dependent resource (Colocation {name})"),
-        ScoreSource::Dependant(None) => format!("{effect} by the other members of its group"),
-    }
-}
-
-fn describe_effect(score: Score) -> &'static str {
-    match score.cmp(&Score::ZERO) {
-        Ordering::Less if score.is_never() => "excluded",
-        Ordering::Less => "avoided",
-        Ordering::Equal => "allowed",
-        Ordering::Greater => "preferred",
-    }
-}
-
-/// Why a node can run nothing. The text follows the node's name, as in "n1 is a witness".
-pub(crate) fn describe_unavailability(unavailability: &UnavailableReason<'_>) -> String {
-    match unavailability {
-        UnavailableReason::NoNodeDocument => "has no Node document".into(),
-        UnavailableReason::Witness => "is a witness".into(),
-        UnavailableReason::NotOnline(NodeAvailability::Suspect) => "does not respond".into(),
-        UnavailableReason::NotOnline(NodeAvailability::Joining) => "is still joining".into(),
-        UnavailableReason::NotOnline(NodeAvailability::Absent | NodeAvailability::Online) => "is offline".into(),
-        UnavailableReason::Drained(override_entry) => format!("is drained by {}", describe_override(override_entry)),
-        UnavailableReason::Standby(resource) => format!("is in standby, because {resource} failed there"),
-        UnavailableReason::Maintenance => "is in maintenance".into(),
-        UnavailableReason::ToBeFenced => "is about to be fenced".into(),
-        UnavailableReason::RemoteNodeDisconnected => "is not connected".into(),
-        UnavailableReason::Remote => "is a remote node and cannot run this resource".into(),
-    }
-}
-
-/// A number of failures, such as "failed 3 times".
-pub(crate) fn describe_failures(fail_count: u32) -> String {
-    if fail_count == 1 { "failed once".to_owned() } else { format!("failed {fail_count} times") }
-}
-
-/// What a probe has found on a node, for readers on any node. The command that fixes it is left to the advice.
-pub(crate) fn describe_probe(probe_text: &str, node: &NodeId) -> String {
-    compat::with_node_name(ProblemWithFix::parse(probe_text).problem, node)
-}
-
-/// Who set an override, and their reason if they gave one.
-pub fn describe_override(override_entry: &Override) -> String {
-    hafen_model::reason::operator_and_reason(&override_entry.by, &override_entry.reason)
 }
 
 /// The manifest line that causes a part of a score.

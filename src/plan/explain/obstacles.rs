@@ -9,9 +9,8 @@
 //! Deliberately absent: the choice of a node (see `assign`).
 
 use crate::diagnosis::nodes_banned_only_by_failures;
-use crate::explain::{
-    describe_failures, describe_override, describe_probe, describe_unavailability, origin_of_score_source,
-};
+use crate::explain::origin_of_score_source;
+use crate::explain::wording::{describe_obstacle, obstacle_hint};
 use crate::index::{NodeIdx, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::evictions::solve_placement;
@@ -283,107 +282,6 @@ fn to_obstacle(
         origin: origin.cloned(),
         hint: obstacle_hint(resource, node, source, origin),
         cause,
-    }
-}
-
-fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &ScoreSource<'_>) -> String {
-    match source {
-        ScoreSource::Unavailable(unavailability) => format!("{node} {}", describe_unavailability(unavailability)),
-        ScoreSource::NotOptedIn => {
-            format!("no Location selects {node} for {resource}, and the cluster has `symmetric: false`")
-        }
-        ScoreSource::Location(location) => format!("Location {location} does not allow {resource} on {node}"),
-        ScoreSource::Override(override_entry) => {
-            format!("{resource} is banned from {node} by {}", describe_override(override_entry))
-        }
-        ScoreSource::FailureThreshold(fail_count) => format!("{resource} {} on {node}", describe_failures(*fail_count)),
-        ScoreSource::StartFailed { was_migration: true, .. } => {
-            format!("a live migration of {resource} to {node} has failed")
-        }
-        ScoreSource::StartFailed { was_migration: false, .. } => {
-            format!("an earlier start of {resource} on {node} has failed")
-        }
-        ScoreSource::MovedAfterFailure => format!("{resource} failed on {node} (onFail: Move)"),
-        ScoreSource::NotInstalled("") => format!("the agent of {resource} or its software is not installed on {node}"),
-        ScoreSource::NotInstalled(text) => format!("{node} cannot run {resource}: {}", describe_probe(text, node)),
-        ScoreSource::Diverged => format!("{resource} on {node} may have writes that the primary lacks"),
-        ScoreSource::DiskBusy(disk_busy_reason) => disk_busy_reason.to_string(),
-        ScoreSource::RejoinAwaitsPrimary => format!("{resource} on {node} is not in sync, and no replica is promoted"),
-        ScoreSource::DiskReplicaUnusable(disk, problem) => format!("the copy of disk {disk} on {node} {problem}"),
-        ScoreSource::Capacity => format!("{node} does not have enough free capacity for {resource}"),
-        ScoreSource::ColocatedWith(Some(colocation)) | ScoreSource::Dependant(Some(colocation)) => {
-            format!("Colocation {colocation} does not allow {resource} on {node}")
-        }
-        ScoreSource::PromotionScore(_) | ScoreSource::PromotionBanned(_) => {
-            format!("{resource} cannot be promoted on {node}")
-        }
-        ScoreSource::ColocatedWith(None)
-        | ScoreSource::Dependant(None)
-        | ScoreSource::FilesInvalid(_)
-        | ScoreSource::PromotionScoreFromSyncStatus
-        | ScoreSource::Stickiness => format!("{resource} must run with the rest of its group"),
-    }
-}
-
-pub(crate) fn obstacle_hint(
-    resource: &ResourceId,
-    node: &NodeId,
-    source: &ScoreSource<'_>,
-    origin: Option<&Origin>,
-) -> ObstacleHint {
-    let advice = match source {
-        ScoreSource::NotOptedIn | ScoreSource::Location(_) | ScoreSource::Capacity => {
-            return ObstacleHint::ChangeManifests(origin.cloned());
-        }
-        ScoreSource::Unavailable(unavailability) => unavailability_hint(node, unavailability),
-        ScoreSource::Override(override_entry) => {
-            // The override may be on the group or clone of the resource.
-            let moved_name = if let OverrideScope::Resource(name) = &override_entry.scope { name } else { resource };
-            format!("`hafen move {moved_name} --clear` removes the override")
-        }
-        ScoreSource::FailureThreshold(_) | ScoreSource::StartFailed { .. } | ScoreSource::MovedAfterFailure => {
-            format!("read `hafen output {resource} --node {node}`, fix the cause, then run `hafen cleanup {resource}`")
-        }
-        ScoreSource::NotInstalled(probe_text) => match ProblemWithFix::parse(probe_text).command {
-            Some(command) => format!("run `{command}` on {node}, then `hafen cleanup {resource}`"),
-            None => format!("install the agent and its software on {node}, then `hafen cleanup {resource}`"),
-        },
-        ScoreSource::Diverged => format!("`hafen rejoin {resource} --on {node}` discards those writes"),
-        ScoreSource::DiskBusy(DiskBusyReason::InUse { user, .. }) => {
-            format!("`hafen vm reboot {user}` restarts {user} with the disks in its manifest")
-        }
-        ScoreSource::DiskBusy(DiskBusyReason::BeingDestroyed(_)) | ScoreSource::DiskReplicaUnusable(..) => {
-            "`hafen vm disk list`".to_owned()
-        }
-        ScoreSource::RejoinAwaitsPrimary => format!("`hafen why {resource}`"),
-        ScoreSource::PromotionScore(_) | ScoreSource::PromotionBanned(_) => {
-            format!("`hafen why {resource}` shows the details")
-        }
-        ScoreSource::ColocatedWith(_)
-        | ScoreSource::Dependant(_)
-        | ScoreSource::FilesInvalid(_)
-        | ScoreSource::PromotionScoreFromSyncStatus
-        | ScoreSource::Stickiness => format!("`hafen why {resource} --not {node}` shows the details"),
-    };
-    ObstacleHint::Other(advice)
-}
-
-fn unavailability_hint(node: &NodeId, unavailability: &UnavailableReason<'_>) -> String {
-    match unavailability {
-        UnavailableReason::NoNodeDocument => format!("add a Node document for {node}, then git push"),
-        UnavailableReason::Witness => {
-            format!("{node} has `role: Witness` in its Node document; a witness runs no resources")
-        }
-        UnavailableReason::NotOnline(_) | UnavailableReason::ToBeFenced => {
-            "`hafen status` shows which nodes are online".to_owned()
-        }
-        UnavailableReason::Drained(_) => format!("`hafen undrain {node}` lets {node} run resources again"),
-        UnavailableReason::Standby(resource) => format!("`hafen cleanup {resource} --node {node}` ends the standby"),
-        UnavailableReason::RemoteNodeDisconnected => {
-            format!("run `hafen why` on the connection resource of {node} to see why it is not connected")
-        }
-        UnavailableReason::Remote => "run the resource on a cluster node, not on a remote node".to_owned(),
-        UnavailableReason::Maintenance => format!("`hafen maintenance off --node {node}` ends the maintenance"),
     }
 }
 

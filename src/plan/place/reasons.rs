@@ -5,7 +5,7 @@
 //!
 //! Deliberately absent: the list of all contributions to a score (see `explain`).
 
-use crate::explain::{describe_override, describe_unavailability};
+use crate::explain::wording::{describe_override, describe_unavailability};
 use crate::index::{IndexVec, NodeIdx, PlacementUnitIdx, ResourceIdx};
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::nodes::UnavailableReason;

@@ -8,11 +8,12 @@ pub(crate) mod losses;
 pub mod map;
 mod steps;
 
-pub use steps::{OperationToCommandsFn, operation_that_ends_override};
+pub use steps::OperationToCommandsFn;
 
 use super::planned::plan_view;
 use super::problems;
 use super::text::{actions_with_time_estimates, button_label_and_cli_command, resource_of};
+use crate::report::remedies::operation_that_ends_override;
 use crate::types::{OverviewView, PlanView, StatusView};
 use hafen_state::{Override, State};
 use std::collections::BTreeSet;

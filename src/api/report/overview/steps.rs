@@ -1,7 +1,7 @@
 //! Suggests what an operator can do about a problem. Each operation is tried with the planner before it is suggested.
 
 use crate::report::planned::predict;
-use crate::report::remedies::{remedy_operation, remedy_origin};
+use crate::report::remedies::{FailureAdvice, remedy_operation, remedy_origin};
 use crate::report::text::{button_label_and_cli_command, describe_impact_except, resource_of};
 use crate::types::{
     Impact, OperateRequest, Operation, PlanView, ProblemKind, StatusView, StepView, TrialView, Verdict,
@@ -17,25 +17,6 @@ const AFTER_FIX_PREFACE: &str = "Use this after you have fixed the cause. ";
 /// Returns the commands that a request would become, or None if it would be refused. The caller provides this, because
 /// reports do not depend on `operate`.
 pub type OperationToCommandsFn<'a> = &'a dyn Fn(&OperateRequest) -> Option<Vec<Command>>;
-
-/// The operation that ends an override. None if there is no such operation.
-pub fn operation_that_ends_override(override_: &Override) -> Option<Operation> {
-    let mut node = None;
-    let mut resource = None;
-    match &override_.scope {
-        OverrideScope::Cluster => {}
-        OverrideScope::Node(name) => node = Some(name.to_string()),
-        OverrideScope::Resource(name) => resource = Some(name.to_string()),
-    }
-    match override_.kind {
-        OverrideKind::Drain => Some(Operation::Undrain { node: node? }),
-        OverrideKind::Move { .. } | OverrideKind::Ban { .. } => Some(Operation::Unmove { resource: resource? }),
-        OverrideKind::Maintenance => Some(Operation::EndMaintenance { node, resource }),
-        OverrideKind::Stop => Some(Operation::Start { resource: resource? }),
-        OverrideKind::Suspend => Some(Operation::Resume),
-        OverrideKind::Disarm | OverrideKind::Shutdown | OverrideKind::Fence | OverrideKind::TestFence { .. } => None,
-    }
-}
 
 /// Suggests steps with which an operator can solve a problem.
 pub(super) struct RemedyAdviser<'a> {
@@ -54,14 +35,12 @@ impl RemedyAdviser<'_> {
                 return self.remedies_for_blocked_instance(instance);
             }
             let resource = resource_of(instance);
-            let mut steps = match problem {
-                // The cause is known and is on the node, so no change in git helps.
-                ProblemKind::InstanceFailed { fix_command: Some(_), .. } => Vec::from_iter(self.retry_step(resource)),
-                // The previous files have been tried, so a rollback is no help.
-                ProblemKind::InstanceFailed { has_previous_config: true, .. } => {
+            let mut steps = match FailureAdvice::of(problem) {
+                FailureAdvice::RunFix(_) => Vec::from_iter(self.retry_step(resource)),
+                FailureAdvice::ReadLogs => {
                     [self.retry_step(resource), self.edit_step(resource)].into_iter().flatten().collect()
                 }
-                _ => self.remedies_for_failed_resource(resource),
+                FailureAdvice::ReadOutput => self.remedies_for_failed_resource(resource),
             };
             if let ProblemKind::InstanceFailed { drained_standby: Some(node), .. } = problem {
                 let preface = format!("Use this if {node} is ready to run {resource}. ");

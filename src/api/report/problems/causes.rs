@@ -7,8 +7,8 @@
 //! Invariant: an instance that only waits for a root cause is listed in the problem of that cause. It gets no problem
 //! of its own.
 
-use super::text::cleanup_command_hint;
 use super::{ProblemDetector, replicas};
+use crate::report::remedies::cleanup_command_hint;
 use crate::report::text::resource_of;
 use crate::types::{
     HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind, ResourceView, Verdict,

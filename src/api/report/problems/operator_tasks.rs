@@ -66,7 +66,33 @@ impl ProblemDetector<'_> {
             | ProblemKind::FencingUntested { .. }
             | ProblemKind::RolledBack { .. }
             | ProblemKind::Alarm { needs_ack: true, .. } => Some(Prevents::Health),
-            _ => None,
+            ProblemKind::NodeLagging(_)
+            | ProblemKind::NodeRebooted { .. }
+            | ProblemKind::PairAlone { .. }
+            | ProblemKind::LinksDown { .. }
+            | ProblemKind::InstanceWaiting { .. }
+            | ProblemKind::NotPromoted { .. }
+            | ProblemKind::NoFirstPrimary { .. }
+            | ProblemKind::ConfigFiles { .. }
+            | ProblemKind::AgentMissing { .. }
+            | ProblemKind::UpdateStalled { .. }
+            | ProblemKind::BackendDown { .. }
+            | ProblemKind::AllBackendsDown { .. }
+            | ProblemKind::CertificateExpired { .. }
+            | ProblemKind::ReplicaBehind { .. }
+            | ProblemKind::NoReplica { .. }
+            | ProblemKind::NoCurrentReplica { .. }
+            | ProblemKind::DeviceUnusable { .. }
+            | ProblemKind::BackupFailed { .. }
+            | ProblemKind::MediaChangeFailed { .. }
+            | ProblemKind::CannotDecrypt { .. }
+            | ProblemKind::TargetUnconfirmed { .. }
+            | ProblemKind::NoGoodTarget { .. }
+            | ProblemKind::ForgeUnreachable { .. }
+            | ProblemKind::ReceiverFailing { .. }
+            | ProblemKind::DiskFaulty { .. }
+            | ProblemKind::Condition { .. }
+            | ProblemKind::Alarm { needs_ack: false, .. } => None,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::ProblemDetector;
 use super::connections::CauseAndStep;
-use super::text::{confirm_off_hint, join_hint, start_node_hint};
+use crate::report::remedies::{confirm_off_hint, join_hint, start_node_hint};
 use crate::types::{NoLeaderCause, ProblemKind};
 use hafen_model::NodeId;
 use hafen_state::pair::TieObstacle;

@@ -6,7 +6,10 @@
 use super::connections::{CauseAndStep, describe_missing_leader, describe_port, describe_unprobed_lag};
 use super::subject::subject;
 use crate::format::format_timestamp;
-use crate::report::remedies::{repair_nodes_hint, run_fix_hint};
+use crate::report::remedies::{
+    FailureAdvice, cleanup_command_hint, confirm_off_hint, join_hint, repair_nodes_hint, start_node_hint,
+    why_command_hint,
+};
 use crate::report::secrets::REKEY_ADVICE;
 use crate::report::text::{join_first_names, join_names};
 use crate::types::compat::{resource_of, without_details};
@@ -56,21 +59,6 @@ pub fn title(kind: &ProblemKind) -> String {
         | ProblemKind::ConfigFiles { message, .. } => without_details(message).to_owned(),
         _ => describe(kind).summary,
     }
-}
-
-/// The advice to run `hafen cleanup`, for a resource that a failure keeps from running.
-pub fn cleanup_command_hint(resource: &ResourceId) -> String {
-    format!("fix the cause, then run `hafen cleanup {resource}`")
-}
-
-/// The advice for a node that is needed and is not in the cluster.
-pub fn start_node_hint(node: &str) -> String {
-    format!("power on {node} and run `systemctl start hafen` there")
-}
-
-/// The advice for a lost node that the cluster cannot prove to be off.
-pub fn confirm_off_hint(node: &str) -> String {
-    format!("make sure that {node} is powered off, then run `hafen fence confirm {node} --reason 'unplugged it'`")
 }
 
 /// The parts of the text of a problem.
@@ -138,13 +126,7 @@ fn describe(kind: &ProblemKind) -> Description {
         }
 
         ProblemKind::InstanceFailed {
-            instance,
-            key,
-            failure,
-            has_previous_config,
-            origin,
-            drained_standby,
-            fix_command,
+            instance, key, failure, has_previous_config, origin, drained_standby, ..
         } => {
             let summary = match failure {
                 InstanceFailure::Action { action, nodes, outcome } => {
@@ -157,26 +139,14 @@ fn describe(kind: &ProblemKind) -> Description {
                 InstanceFailure::Other { message } => format!("{} failed on {}: {message}", key.instance, key.node),
             };
             let resource = &key.instance.resource;
-            let node = &key.node;
+            let mut next_step = FailureAdvice::of(kind).describe(instance, key, origin.as_ref());
             if *has_previous_config {
                 return Description::new(format!(
                     "{resource} failed with its new config, and also with the previous one"
                 ))
                 .detail(without_full_stop(&summary))
-                .next_step(format!(
-                    "read `hafen logs {resource} --node {node}`. If the cause is in git, push a fix. Otherwise {}",
-                    cleanup_command_hint(resource)
-                ));
+                .next_step(next_step);
             }
-            let read_step = format!("read `hafen output {instance} --node {node}`");
-            let mut next_step = match (fix_command, origin) {
-                (Some(command), _) => run_fix_hint(command, node.as_str(), resource),
-                (None, Some(origin)) => format!(
-                    "{read_step}. If the cause is in the manifest ({origin}), push a fix. Otherwise {}",
-                    cleanup_command_hint(resource)
-                ),
-                (None, None) => format!("{read_step}, {}", cleanup_command_hint(resource)),
-            };
             if let Some(node) = drained_standby {
                 next_step += &format!(". To let {resource} try {node}, run `hafen undrain {node}`");
             }
@@ -341,10 +311,6 @@ fn describe(kind: &ProblemKind) -> Description {
     }
 }
 
-pub fn join_hint(node: &str) -> String {
-    format!("run `hafen token` here, and `hafen join` with an empty data directory on {node}")
-}
-
 fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
     let confirm_step = confirm_off_hint(node);
     match loss {
@@ -423,11 +389,6 @@ fn describe_missing_agent(resource: &ResourceId, node: &NodeId, probe_text: &str
     Description::new(format!("{resource} cannot fail over to {node}"))
         .detail(compat::with_node_name(detail, node))
         .next_step(next_step)
-}
-
-/// The advice for a problem for which no better step is known.
-pub fn why_command_hint(instance: &str) -> String {
-    format!("`hafen why {}`", resource_of(instance))
 }
 
 /// Removes the full stop at the end of an agent's output, so that more text can follow on the same line.

@@ -1,7 +1,7 @@
 //! Builds the resource table of the status. It has one row for each instance on each of its nodes.
 
 use super::StatusInput;
-use crate::report::problems::text::cleanup_command_hint;
+use crate::report::remedies::cleanup_command_hint;
 use crate::report::verdicts::ACTION_IN_PROGRESS;
 use crate::types::{HeldUp, InstancePhase, NodeView, ResourceView, Verdict, VerdictView};
 use hafen_model::compat::FailureText;

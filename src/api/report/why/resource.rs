@@ -2,8 +2,9 @@
 
 use crate::error::{ApiError, ErrorCode};
 use crate::report::problems::{self, problems_of_running_resources};
+use crate::report::remedies::why_command_hint;
 use crate::report::text::resource_of;
-use crate::report::verdicts::{verdict_view, verdict_views, why_command_hint};
+use crate::report::verdicts::{verdict_view, verdict_views};
 use crate::types::{Contribution, HeldUp, Otherwise, OtherwiseChange, Verdict, VerdictView, WhyInstance, WhyView};
 use hafen_model::compat::{FailureText, with_node_name};
 use hafen_model::text::suggest;

@@ -4,7 +4,7 @@ use crate::inspect::history::format_utc_date;
 use crate::inspect::status::{describe_verdict, short_revision};
 use crate::print::{balancers, problems, term};
 use hafen_api::report::events::EventLine;
-use hafen_api::report::verdicts::why_command_hint;
+use hafen_api::report::remedies::why_command_hint;
 use hafen_api::types::{
     ChainLink, Contribution, EventWhyView, FileWhyView, LineCommit, Otherwise, ProblemView, Verdict, WhyInstance,
     WhyView,
