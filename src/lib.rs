@@ -16,7 +16,8 @@
 //! | run a node | [`reconcile::Node`], [`state::State`], [`state::port::Log`], [`files::Job`], [`guest::Work`] |
 //! | handle secrets and signatures | [`agent::secrets`], [`model::secrets`], [`model::git::signing`] |
 //!
-//! The paths that these had in earlier releases work too. Everything else is internal: it is public only so that the
+//! The names that these had in earlier releases work too; CHANGELOG.md lists the exceptions. Stored types and enums
+//! gain fields and variants, so use `..` and `_` with them. Everything else is internal: it is public only so that the
 //! crates can use each other, and may change in any release.
 
 #[doc(hidden)]

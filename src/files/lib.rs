@@ -48,3 +48,7 @@ pub const MAX_TEMPLATE_BYTES: usize = 256 << 10;
 pub const MAX_TOTAL_TEMPLATE_BYTES: usize = 16 << 20;
 /// The most files in one file set. Every start of the service compares them all with the disk.
 pub const MAX_FILES_PER_SET: usize = 1_000;
+
+// The names that earlier releases used.
+#[doc(hidden)]
+pub use self::{FileHost as Machine, FileJobResult as Done, JobKind as Errand, ServiceActivity as Usage};

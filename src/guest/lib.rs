@@ -24,6 +24,7 @@ mod error;
 mod host;
 mod lifecycle;
 mod migration;
+mod previous_names;
 mod reconcile;
 
 pub use backup::{BackupError, BackupHost, BackupProgress, ThawOutcome};
@@ -33,6 +34,8 @@ pub use host::{
     DrbdDiskState, DrbdPeer, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest, GuestPeerResponse,
     GuestStartKind, GuestVolume, LibvirtRequest, MigrationProgress, VolumeCreationStage, VolumeInfo,
 };
+#[doc(hidden)]
+pub use previous_names::*;
 
 use hafen_model::spec::guest::Guest;
 use hafen_model::{ActionKind, AgentRequest, DiskId, ExecStatus, NodeId, ResourceId};

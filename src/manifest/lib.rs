@@ -307,3 +307,7 @@ fn parse_files(files: &[&SourceFile], report: &mut FindingReport) -> Vec<(usize,
     }
     documents
 }
+
+// The names that earlier releases used.
+#[doc(hidden)]
+pub use self::{LoadedManifests as Loaded, load_for_purpose as load_for};

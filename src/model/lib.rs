@@ -20,6 +20,7 @@ pub mod map_as_list;
 pub mod notify;
 pub mod open_enum;
 pub mod planted;
+mod previous_names;
 pub mod reason;
 pub mod scenario;
 pub mod secrets;
@@ -46,6 +47,8 @@ pub use id::{
     ResourceId, Revision,
 };
 pub use keys::{HeartbeatKey, Keyring, KeyringVersion};
+#[doc(hidden)]
+pub use previous_names::*;
 pub use reason::{Reason, UpdateObstacle};
 pub use secrets::{
     AgeSecret, SecretFile, SecretRef, SecretRefs, SopsDocument, SopsRecipient, SopsSecret, SopsText, SopsValue,

@@ -180,3 +180,7 @@ pub fn comparable_params(params: &BTreeMap<String, String>, secrets: &SecretRefs
     let secrets = secrets.iter().map(|(name, secret)| (name.clone(), secret.comparison_key()));
     params.iter().map(|(name, text)| (name.clone(), text.clone())).chain(secrets).collect()
 }
+
+// The names that earlier releases used.
+#[doc(hidden)]
+pub use self::{comparable_params as comparable, encrypted_placeholder as sealed};

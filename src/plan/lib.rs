@@ -27,6 +27,7 @@ mod operator_stops;
 mod order;
 mod pacemaker;
 mod place;
+mod previous_names;
 mod target_checks;
 #[cfg(test)]
 mod testing;
@@ -60,6 +61,8 @@ pub use place::fencing::FenceDecision;
 pub use place::promotion::promotion_attribute_name;
 pub use place::runnable::mark_unsupported_resources;
 pub use place::unfinished_moves::is_override_needed_to_finish_moves;
+#[doc(hidden)]
+pub use previous_names::*;
 pub use target_checks::{TargetProposal, TargetRefusal, WaivedChecks, check_target};
 pub use voters::next_voters;
 
@@ -82,7 +85,3 @@ pub enum InstanceVerdict {
 
 #[cfg(test)]
 mod tests;
-
-// Aliases for programs that were written against released versions, which used these names.
-#[doc(hidden)]
-pub use {DryRun as Dream, situation as standing};

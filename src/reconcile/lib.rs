@@ -45,6 +45,7 @@ mod node;
 mod ops;
 mod output;
 mod pair;
+mod previous_names;
 mod probes;
 mod problems;
 mod proposals;
@@ -59,6 +60,8 @@ pub use hafen_state::node_local::{
 pub use log_progress::{LogLag, ProgressSnapshot};
 pub use node::Node;
 pub use pair::{CONFIRMATION_LIFETIME, DiskAccessResult, PairEffect, PairEvent};
+#[doc(hidden)]
+pub use previous_names::*;
 pub use retired::RetirementReason;
 
 use hafen_files::{FileJobResult, Job};

@@ -28,6 +28,7 @@ mod hooks;
 mod maintenance;
 mod pack;
 mod pack_parts;
+mod previous_names;
 mod process;
 mod read;
 pub mod receive;
@@ -41,6 +42,8 @@ pub use edit::{CommitHeader, FileEdit};
 pub use error::{FileProblem, FileProblemKind, SourceError};
 pub use pack::MAX_PACK_BYTES;
 pub use pack_parts::{MAX_PACK_PART_BYTES, PackDownloadProgress};
+#[doc(hidden)]
+pub use previous_names::*;
 pub use read::{CommitInfo, ManifestReadLimits};
 pub use repo::Repo;
 pub use signatures::{RevisionSignatureRules, SignaturePolicy, SignatureStatus, Signer};

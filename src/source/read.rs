@@ -58,7 +58,7 @@ pub struct CommitInfo {
     pub unix_seconds: i64,
 }
 
-type FileContentResult = Result<Option<Vec<u8>>, SourceError>;
+pub(crate) type FileContentResult = Result<Option<Vec<u8>>, SourceError>;
 
 impl Repo {
     /// The manifests below `subdir` (empty for all), sorted by path. Paths are relative to the root of the repository.

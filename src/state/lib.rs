@@ -46,6 +46,7 @@ pub mod notifications;
 mod overrides;
 pub mod pair;
 pub mod port;
+mod previous_names;
 pub mod query;
 mod refusal;
 mod sessions;
@@ -103,6 +104,8 @@ pub use nodes::types::{
 };
 pub use nodes::watchdog::{WatchdogEvidenceError, is_watchdog};
 pub use overrides::{COMPLETED_MOVE_ACTOR, Override, OverrideKind, OverrideScope};
+#[doc(hidden)]
+pub use previous_names::*;
 pub use refusal::Refusal;
 pub use sessions::{Session, SessionChange, Sessions};
 pub use storage::document::{StateDocument, StateDocumentError};

@@ -23,6 +23,7 @@ mod equivalence;
 mod findings;
 mod healthy;
 mod outage;
+mod previous_names;
 mod scenario;
 mod simulation;
 mod survey;
@@ -33,6 +34,8 @@ pub use connectivity::{Connectivity, FailedComponents, UnfenceableReason, connec
 pub use findings::{check_availability_requirements, find_availability_violations};
 pub use healthy::healthy_state;
 pub use outage::{DurationSum, OutageBound, WorstCaseOutage, worst_case_outages};
+#[doc(hidden)]
+pub use previous_names::*;
 pub use scenario::{ScenarioResult, run_scenario};
 pub use simulation::{FaultIgnoredReason, FaultSimulation, SimulationEvent, SimulationEventKind, SimulationResult};
 pub use survey::{

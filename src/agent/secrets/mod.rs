@@ -13,9 +13,12 @@
 pub mod encrypt;
 mod error;
 pub mod inspect;
+mod previous_names;
 pub(crate) mod sops;
 
 pub use error::{DecryptError, InvalidSecret, KeyError, KeyFileProblem, SecretError, SecretFileError, SopsValueError};
+#[doc(hidden)]
+pub use previous_names::*;
 
 use age::secrecy::ExposeSecret;
 use age::x25519::Identity;

@@ -9,7 +9,7 @@ pub use super::why::resource::{mark_as_outdated, why_view};
 use super::remedies::describe_remedy;
 use super::status::blockers;
 use super::text::join_names;
-use crate::report::remedies::{cleanup_command_hint, confirm_off_hint, why_command_hint};
+use crate::report::remedies::{cleanup_command_hint, confirm_off_hint};
 use crate::types::{HeldUp, Verdict, VerdictView};
 use hafen_model::compat::{FailureText, QUOTED_OUTPUT_SEPARATOR};
 use hafen_model::{InstanceId, Kind, NodeId, Reason, Spec};

@@ -181,3 +181,7 @@ async fn run_blocking<T: Send + 'static>(
     let backend = Arc::clone(backend);
     tokio::task::spawn_blocking(move || work(&*backend)).await.map_err(ApiError::internal)
 }
+
+// The names that earlier releases used.
+#[doc(hidden)]
+pub use CachedStatus as Present;

@@ -209,6 +209,20 @@ fn is_key_of_type(key_type: &str, base64_key: &str) -> bool {
         && bytes.len() > length + 4
 }
 
+// The names that earlier releases used.
+#[doc(hidden)]
+pub use self::{MAX_SIGNATURE_RULES as MAX_RULES, SignedPathMatcher as Covered};
+
+#[deprecated = "use `check_pattern`"]
+pub fn pattern_fault(pattern: &str) -> Option<(String, &'static str)> {
+    check_pattern(pattern).err().map(|error| (error.to_string(), error.help()))
+}
+
+#[deprecated = "use `check_ssh_signer`"]
+pub fn ssh_signer_fault(line: &str) -> Option<String> {
+    check_ssh_signer(line).err().map(|error| error.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -24,15 +24,12 @@ use crate::InstanceVerdict;
 use crate::index::{NodeIdx, PlacementUnitIdx, ResourceIdx};
 use crate::place::context::{PlacementUnit, PlanContext};
 use crate::place::evictions::solve_placement;
-use crate::place::nodes::{NodeAvailability, UnavailableReason};
 use crate::place::order_edges::order_edges;
 use crate::place::placer::Placer;
 use crate::place::score::{ScoreSource, visit_score_parts};
-use hafen_model::compat::{self, ProblemWithFix};
 use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Role, Score, Spec, Strength};
-use hafen_state::{Override, State};
+use hafen_state::State;
 use serde::{Deserialize, Serialize};
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use wording::{describe_effect, describe_score_source};
 

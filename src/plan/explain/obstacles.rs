@@ -14,12 +14,11 @@ use crate::explain::wording::{describe_obstacle, obstacle_hint};
 use crate::index::{NodeIdx, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::evictions::solve_placement;
-use crate::place::nodes::UnavailableReason;
 use crate::place::order_edges::order_edges;
 use crate::place::score::{ScoreSource, has_several_eligible_nodes, visit_score_parts};
-use hafen_model::compat::{FailureText, ProblemWithFix};
+use hafen_model::compat::FailureText;
 use hafen_model::{MonitorResult, NodeId, Origin, ResourceId, Spec};
-use hafen_state::{DiskBusyReason, OverrideScope, State};
+use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 

@@ -8,7 +8,7 @@ use crate::types::{
 };
 use hafen_model::{InstanceId, Kind, Origin};
 use hafen_plan::{self as plan, Remedy};
-use hafen_state::{ClaimKey, Command, Override, OverrideKind, OverrideScope, State};
+use hafen_state::{ClaimKey, Command, State};
 use std::collections::BTreeSet;
 
 const IF_CAUSED_BY_COMMIT_PREFACE: &str = "Use this if a recent commit has caused the problem. ";

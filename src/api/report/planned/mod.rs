@@ -304,6 +304,10 @@ pub(crate) fn estimate_view(estimate: TimeEstimate) -> EstimateView {
     EstimateView { ms: estimate.ms, basis }
 }
 
+// The names that earlier releases used.
+#[doc(hidden)]
+pub use unplaced_instances as unplaced;
+
 #[cfg(test)]
 mod tests {
     use super::*;
