@@ -110,8 +110,8 @@ conformance-random: ## plan random clusters beside crm_simulate: SEEDS=500 FROM=
 	$(CARGO) build --locked --example conformance_random
 	./target/debug/examples/conformance_random $(or $(SEEDS),500) $(or $(FROM),1) $(or $(KIND),all)
 
-sim: deps-build ## simulate clusters under faults: SEEDS=1000 FROM=1; prints the faults that the first broken promise needs
-	$(CARGO) run --locked --profile sim --package hafen-sim -- run --seeds $(or $(SEEDS),1000) --from $(or $(FROM),1)
+sim: deps-build ## simulate clusters under faults: SEEDS=1000 new ones, or FROM=1; prints the faults that the first broken promise needs
+	$(CARGO) run --locked --profile sim --package hafen-sim -- run --seeds $(or $(SEEDS),1000) --from $(or $(FROM),$(shell shuf -i 1-800000000000 -n 1))
 
 mutants: deps-build ## plant every known fault in the code, and check that the simulator or a test finds it
 	$(CARGO) test --locked --lib --features hafen-sim/mutants --target-dir target/mutants \

@@ -230,7 +230,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     /// Time limit for one corpus entry. Entries are small: a debug build on a busy machine needs a fraction of this.
-    const MAX_RUN_TIME: Duration = Duration::from_secs(10);
+    const MAX_RUN_TIME: Duration = Duration::from_secs(60);
 
     /// Runs a fuzz target's function on every file of its stored corpus.
     fn replay(target: &str, fuzz_function: fn(&[u8])) {

@@ -5,15 +5,11 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::checks::join_count;
-use crate::lab::{Lab, Node, Output, Probe, ProbeKind, services};
+use crate::lab::{Lab, Node, Output, Probe, ProbeKind, ProbeReport, services};
 use crate::manifests::{Manifests, quickstart};
 
 /// The virtual address of the quickstart.
 pub const VIP: &str = "10.77.0.100";
-
-/// A gap shorter than this proves that the web server was not restarted, because its agent sleeps for a second when it
-/// stops the server. The benchmarks measure how short gaps really are; a machine that runs tests may be busy.
-pub const MAX_UNDISTURBED_GAP: Duration = Duration::from_millis(900);
 
 /// How long a test waits for a condition. It is enough for everything except a start of MariaDB, on a busy machine with
 /// two cores.
@@ -80,7 +76,18 @@ impl Cluster {
 
     /// A cluster that runs the quickstart. Its web server already answers.
     pub fn quickstart() -> Self {
-        let cluster = Self::with(3, &quickstart());
+        Self::serving(&quickstart())
+    }
+
+    /// Like [`Self::quickstart`], but only the end of a process can reveal that the web server has died.
+    pub fn quickstart_with_hourly_monitor() -> Self {
+        let mut manifests = quickstart();
+        crate::manifests::edit(&mut manifests, "web.yaml", "interval: 10s, timeout: 30s", "interval: 1h, timeout: 30s");
+        Self::serving(&manifests)
+    }
+
+    fn serving(manifests: &Manifests) -> Self {
+        let cluster = Self::with(3, manifests);
         cluster.lab.wait_until(WAIT_TIMEOUT, "all nodes vote", || {
             cluster.status("n1").is_some_and(|s| s["voters"].as_array().is_some_and(|voters| voters.len() == 3))
         });
@@ -171,6 +178,11 @@ impl Cluster {
     /// The longest time for which the web server of the quickstart does not answer while `action` runs. Fails if two
     /// nodes hold its address at the same time.
     pub fn longest_outage_during(&self, action: impl FnOnce(&Probe)) -> Duration {
+        self.probe_during(action).longest_gap()
+    }
+
+    /// Like [`Self::longest_outage_during`], with all that the client has seen.
+    pub fn probe_during(&self, action: impl FnOnce(&Probe)) -> ProbeReport {
         let vip_observer = self.lab.watch_vip(VIP);
         let probe = self.lab.probe(&format!("{VIP}:80"), ProbeKind::Http);
         std::thread::sleep(Duration::from_millis(200));
@@ -185,7 +197,7 @@ impl Cluster {
             holder_history.holders
         );
         assert!(report.answered() > 0, "nobody ever answered");
-        report.longest_gap()
+        report
     }
 
     /// The name of another node that is up.

@@ -98,6 +98,7 @@ pub struct EndlessStreamMarker;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ListenerLimits {
     pub max_handshakes: usize,
+    pub handshake_timeout: Duration,
     pub max_anonymous_connections: usize,
     pub idle_timeout: Duration,
     pub response_timeout: Duration,
@@ -107,6 +108,7 @@ pub(super) struct ListenerLimits {
 pub async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, router: Router, shutdown: CancellationToken) {
     let limits = ListenerLimits {
         max_handshakes: MAX_CONCURRENT_TLS_HANDSHAKES,
+        handshake_timeout: HANDSHAKE_TIMEOUT,
         max_anonymous_connections: MAX_ANONYMOUS_CONNECTIONS,
         idle_timeout: ANONYMOUS_IDLE_TIMEOUT,
         response_timeout: ANONYMOUS_RESPONSE_TIMEOUT,
@@ -157,7 +159,7 @@ pub(super) async fn serve_with_limits(
         let shutdown = shutdown.clone();
         connections.spawn(async move {
             let tls_connection = tokio::select! {
-                tls_connection = accept_tls(stream, address, &acceptor, &slots) => tls_connection,
+                tls_connection = accept_tls(stream, address, &acceptor, &slots, limits.handshake_timeout) => tls_connection,
                 () = handshake_token.cancelled() => {
                     debug!(%address, "aborted a TLS handshake: too many are open");
                     None
@@ -191,11 +193,12 @@ async fn accept_tls(
     address: SocketAddr,
     acceptor: &TlsAcceptor,
     slots: &ConnectionSlots,
+    timeout: Duration,
 ) -> Option<(ServerTlsStream, PeerCert, OwnedSemaphorePermit)> {
     if let Err(error) = stream.set_nodelay(true) {
         debug!(%address, %error, "failed to set TCP_NODELAY");
     }
-    let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+    let stream = match tokio::time::timeout(timeout, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
             debug!(%address, %error, "TLS handshake failed");

@@ -295,7 +295,7 @@ impl PeerClients {
 
     /// The port of a peer, and its links in the order in which to try them. Links that are up come first. Ties go to
     /// links without a recent failure, and then to the lower link number.
-    fn links_by_preference(&self, node: &NodeId) -> Option<(u16, Vec<(usize, reqwest::Client)>)> {
+    pub(crate) fn links_by_preference(&self, node: &NodeId) -> Option<(u16, Vec<(usize, reqwest::Client)>)> {
         let now = clock::time_since_boot();
         let links_by_peer = self.read_table();
         let peer = links_by_peer.get(node)?;

@@ -2,53 +2,24 @@
 
 use super::*;
 use expect_test::{expect, expect_file};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
-/// The number of seeds in every test run; `make sim` runs more.
-const SEED_COUNT: u64 = 3_000;
-/// After this time, a slow machine stops early, but it always runs at least a hundredth of the seeds.
-const MAX_DURATION: Duration = Duration::from_secs(30);
+/// A debug build is slow. `.ci/run` continues with an optimised one, and `make sim` searches new seeds.
+const SEED_COUNT: u64 = 150;
 
 #[test]
 fn clusters_stay_safe_under_faults_and_recover_when_they_end() {
-    let next_seed = AtomicU64::new(1);
-    let failing_seed = AtomicU64::new(u64::MAX);
-    let started_at = Instant::now();
-    let notified_clone_op_count = AtomicU64::new(0);
-    let reload_count = AtomicU64::new(0);
-    std::thread::scope(|scope| {
-        for _ in 0..2 {
-            scope.spawn(|| {
-                loop {
-                    let seed = next_seed.fetch_add(1, Ordering::Relaxed);
-                    let is_out_of_time = started_at.elapsed() > MAX_DURATION && seed > SEED_COUNT / 100;
-                    if seed >= SEED_COUNT || is_out_of_time || failing_seed.load(Ordering::Relaxed) != u64::MAX {
-                        return;
-                    }
-                    match run(&Schedule::from_seed(seed)) {
-                        Ok(stats) => {
-                            notified_clone_op_count.fetch_add(stats.notified_clone_op_count, Ordering::Relaxed);
-                            reload_count.fetch_add(stats.reload_count, Ordering::Relaxed);
-                        }
-                        Err(_) => _ = failing_seed.fetch_min(seed, Ordering::Relaxed),
-                    }
-                }
-            });
-        }
-    });
-    let finished_seed_count = next_seed.into_inner().min(SEED_COUNT);
-    let failing_seed = failing_seed.into_inner();
-    if failing_seed != u64::MAX {
-        let violation = run(&Schedule::from_seed(failing_seed)).expect_err("the same seed gives the same result");
-        panic!("seed {failing_seed}: {violation}\nagain: hafen sim replay {failing_seed}");
+    let mut notified_clone_op_count = 0;
+    let mut reload_count = 0;
+    for seed in 1..=SEED_COUNT {
+        let stats = match run(&Schedule::from_seed(seed)) {
+            Ok(stats) => stats,
+            Err(violation) => panic!("seed {seed}: {violation}\nagain: hafen sim replay {seed}"),
+        };
+        notified_clone_op_count += stats.notified_clone_op_count;
+        reload_count += stats.reload_count;
     }
-    let notified_clone_op_count = notified_clone_op_count.into_inner();
-    let reload_count = reload_count.into_inner();
-    assert!(
-        finished_seed_count < 500 || (notified_clone_op_count > finished_seed_count / 4 && reload_count > 0),
-        "too few clone notifications or reloads were simulated"
-    );
+    assert!(notified_clone_op_count > SEED_COUNT / 4, "only {notified_clone_op_count} clone notifications");
+    assert!(reload_count > 0, "no reload was simulated");
 }
 
 fn trace_texts(lines: Vec<TraceLine>) -> Vec<String> {

@@ -27,6 +27,8 @@ const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
 /// A connection without an answer after this time has failed. It is much shorter than the second after which TCP
 /// repeats its first packet.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
+/// A server that has answered nothing for this long is gone, even on a busy host.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProbeKind {
@@ -43,6 +45,8 @@ pub struct ConnectionResult {
     pub finished_at: Instant,
     /// The name of the node that answered; `None` without an answer.
     pub responder: Option<String>,
+    /// Whether the connection was refused or closed without an answer. A timeout may only mean that the host is busy.
+    pub was_refused: bool,
 }
 
 /// A running prober.
@@ -100,7 +104,28 @@ impl Drop for Probe {
     }
 }
 
+impl std::fmt::Display for ProbeReport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "answers of {:?}, {} refused, longest gap {:?}",
+            self.responders(),
+            self.refused(),
+            self.longest_gap()
+        )
+    }
+}
+
 impl ProbeReport {
+    /// Whether the server was neither stopped nor moved. A stopped server refuses connections, however fast it is back.
+    pub fn is_undisturbed(&self) -> bool {
+        self.refused() == 0 && self.responders().len() == 1 && self.longest_gap() < SILENCE_TIMEOUT
+    }
+
+    fn refused(&self) -> usize {
+        self.answers.iter().filter(|answer| answer.was_refused).count()
+    }
+
     /// The longest time between two answers, or from the last answer to the end if that is longer. Zero without any
     /// answer.
     pub fn longest_gap(&self) -> Duration {
@@ -183,13 +208,20 @@ fn probe_until_stopped(
             next_connect_at += CONNECT_INTERVAL;
             match connect(address) {
                 Ok(socket) => open.push(OpenConnection { socket, opened_at: now, is_connected: false }),
-                Err(_) => answers.push(ConnectionResult { opened_at: now, finished_at: now, responder: None }),
+                Err(_) => answers.push(ConnectionResult {
+                    opened_at: now,
+                    finished_at: now,
+                    responder: None,
+                    was_refused: true,
+                }),
             }
         }
         wait_for_any(&open, next_connect_at.saturating_duration_since(Instant::now()));
         let mut still_open = Vec::with_capacity(open.len());
         for mut connection in open {
-            let responder = match advance(&mut connection, kind) {
+            let progress = advance(&mut connection, kind);
+            let was_refused = matches!(progress, ConnectionProgress::Failed);
+            let responder = match progress {
                 ConnectionProgress::Waiting if connection.opened_at.elapsed() < ANSWER_TIMEOUT => {
                     still_open.push(connection);
                     continue;
@@ -197,7 +229,12 @@ fn probe_until_stopped(
                 ConnectionProgress::Waiting | ConnectionProgress::Failed => None,
                 ConnectionProgress::Answered(responder) => Some(responder),
             };
-            let answer = ConnectionResult { opened_at: connection.opened_at, finished_at: Instant::now(), responder };
+            let answer = ConnectionResult {
+                opened_at: connection.opened_at,
+                finished_at: Instant::now(),
+                responder,
+                was_refused,
+            };
             if answer.responder.is_some() {
                 *latest.lock().expect("no holder panics") = Some(answer.clone());
             }

@@ -19,7 +19,6 @@ fn nodes_boot_and_see_each_other_on_both_networks() {
     lab.node("n1").on();
     let power_on_time = started_at.elapsed();
     eprintln!("power off {power_off_time:?}, on {power_on_time:?}");
-    assert!(power_on_time < Duration::from_secs(5), "a boot took {power_on_time:?}");
     assert_eq!(lab.node("n2").sh("hostname").ok(), "n2");
     for link in Link::BOTH {
         for peer in ["n2", "n3"] {

@@ -119,7 +119,7 @@ async fn proposal_results_match_the_log_under_random_faults() {
     let clients: Vec<_> = (0..CLIENT_COUNT)
         .map(|client_number| tokio::spawn(run_client(cluster.clone(), client_number, should_stop.clone())))
         .collect();
-    let mut rng = FaultRng(u64::from(std::process::id()));
+    let mut rng = FaultRng(super::seed());
     for _ in 0..FAULT_COUNT {
         inject_fault(&cluster, &mut rng).await;
     }

@@ -241,7 +241,7 @@ async fn members_can_be_added_changed_and_removed() {
     wait_until("its absence", || !cluster.view(leader_name.as_str()).members.contains_key(other_node)).await;
     leader.propose(marker_command("still")).await.expect("commits");
     let quorum_ack_age = leader.watch_view().borrow().quorum_ack_age;
-    assert!(quorum_ack_age.is_some_and(|quorum_ack_age| quorum_ack_age < Duration::from_secs(5)), "{quorum_ack_age:?}");
+    assert!(quorum_ack_age.is_some_and(|quorum_ack_age| quorum_ack_age < super::WAIT_TIMEOUT), "{quorum_ack_age:?}");
     cluster.stop_all().await;
 }
 

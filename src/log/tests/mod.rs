@@ -272,3 +272,8 @@ impl LogTestCluster {
         .await;
     }
 }
+
+/// The same in every run, unless `SEED` is set.
+fn seed() -> u64 {
+    std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number"))
+}

@@ -254,8 +254,7 @@ async fn random_step(cluster: &LogTestCluster, members: &mut Vec<&'static str>, 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_joins_replacements_and_crashes_keep_one_log() {
     const STEPS: usize = 10;
-    let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number"));
-    let mut rng = FaultRng(seed);
+    let mut rng = FaultRng(super::seed());
     let mut members = THREE_NODES.to_vec();
     let cluster = LogTestCluster::grown_from_single_voter(&members).await;
     for step in 0..STEPS {

@@ -8,16 +8,14 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 #[tokio::test]
 async fn stuck_handshakes_do_not_block_members() {
     let n1 = init_cluster("n1", clock::wall_ms());
-    let (address, _shutdown) = listen(&n1, SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let (address, _shutdown) = listen_with_limits(&n1, WITHOUT_TIMEOUTS).await;
     let clients = peer_clients(&join_member(&n1, "n2"), "n1", &[FIRST_LINK_IP], address.port());
     let mut stuck_connections = Vec::new();
-    for _ in 0..listener::MAX_CONCURRENT_TLS_HANDSHAKES {
+    for _ in 0..LOW_LIMITS.max_handshakes {
         stuck_connections.push(TcpStream::connect(address).await.unwrap());
     }
-    let started_at = Instant::now();
     assert!(request_client_name(&clients, "n1").await.is_ok(), "a new connection of a member");
     assert!(is_closed(&mut stuck_connections[0]).await, "the oldest made room");
-    assert!(started_at.elapsed() < listener::HANDSHAKE_TIMEOUT / 2, "nobody waited for anybody");
     assert!(request_client_name(&clients, "n1").await.is_ok(), "the member's connection lives on");
 }
 
@@ -28,13 +26,21 @@ async fn is_closed(stream: &mut (impl AsyncRead + Unpin)) -> bool {
 /// Low limits, so that the tests are quick.
 const LOW_LIMITS: ListenerLimits = ListenerLimits {
     max_handshakes: 8,
+    handshake_timeout: listener::HANDSHAKE_TIMEOUT,
     max_anonymous_connections: 4,
     idle_timeout: Duration::from_millis(400),
     response_timeout: Duration::from_millis(800),
 };
 
-/// Like `listen`, with [`LOW_LIMITS`]. `/stuck` never answers; `/drip` and `/follow` send one byte and then nothing.
-async fn listen_with_limits(identity: &NodeIdentity) -> (SocketAddr, CancellationToken) {
+/// With these limits, a connection is closed only to make room.
+const WITHOUT_TIMEOUTS: ListenerLimits = ListenerLimits {
+    handshake_timeout: Duration::from_secs(3600),
+    idle_timeout: Duration::from_secs(3600),
+    ..LOW_LIMITS
+};
+
+/// Like `listen`, with these limits. `/stuck` never answers; `/drip` and `/follow` send one byte and then nothing.
+async fn listen_with_limits(identity: &NodeIdentity, limits: ListenerLimits) -> (SocketAddr, CancellationToken) {
     let listener = TcpListener::bind(SocketAddr::new(FIRST_LINK_IP, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     let stalled_body = || {
@@ -49,7 +55,7 @@ async fn listen_with_limits(identity: &NodeIdentity) -> (SocketAddr, Cancellatio
         .route("/follow", get(move || async move { (axum::Extension(EndlessStreamMarker), stalled_body()) }));
     let shutdown = CancellationToken::new();
     let tls = tls::server_config(identity).unwrap();
-    tokio::spawn(listener::serve_with_limits(LOW_LIMITS, listener, tls, router, shutdown.clone()));
+    tokio::spawn(listener::serve_with_limits(limits, listener, tls, router, shutdown.clone()));
     (address, shutdown)
 }
 
@@ -65,18 +71,25 @@ async fn connect_anonymously(
 }
 
 #[tokio::test]
-async fn idle_anonymous_connections_block_no_member_and_are_closed() {
+async fn idle_anonymous_connections_block_no_member() {
     let n1 = init_cluster("n1", clock::wall_ms());
-    let (address, _shutdown) = listen_with_limits(&n1).await;
+    let (address, _shutdown) = listen_with_limits(&n1, WITHOUT_TIMEOUTS).await;
     let mut idle_connections = Vec::new();
     for _ in 0..LOW_LIMITS.max_anonymous_connections {
         idle_connections.push(connect_anonymously(&n1, address).await);
     }
-    let started_at = Instant::now();
     let clients = peer_clients(&join_member(&n1, "n2"), "n1", &[FIRST_LINK_IP], address.port());
     assert!(request_client_name(&clients, "n1").await.is_ok(), "a new connection of a member");
     assert!(is_closed(&mut connect_anonymously(&n1, address).await).await, "there is no room for another stranger");
-    assert!(started_at.elapsed() < LOW_LIMITS.idle_timeout, "this machine is too slow for this test");
+}
+
+#[tokio::test]
+async fn idle_anonymous_connections_are_closed() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen_with_limits(&n1, LOW_LIMITS).await;
+    let started_at = Instant::now();
+    let connections = (0..LOW_LIMITS.max_anonymous_connections).map(|_| connect_anonymously(&n1, address));
+    let mut idle_connections = futures_util::future::join_all(connections).await;
     for stream in &mut idle_connections {
         assert!(is_closed(stream).await);
     }
@@ -91,7 +104,7 @@ async fn idle_anonymous_connections_block_no_member_and_are_closed() {
 #[tokio::test]
 async fn anonymous_requests_time_out_unless_the_response_is_endless() {
     let n1 = init_cluster("n1", clock::wall_ms());
-    let (address, _shutdown) = listen_with_limits(&n1).await;
+    let (address, _shutdown) = listen_with_limits(&n1, LOW_LIMITS).await;
     let connection_lifetime = async |path: &str| {
         let mut stream = connect_anonymously(&n1, address).await;
         stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: n1\r\n\r\n").as_bytes()).await.unwrap();
@@ -129,7 +142,7 @@ async fn an_anonymous_client_gets_few_streams_and_small_headers() {
 #[tokio::test]
 async fn a_body_that_is_announced_and_not_sent_gets_an_answer() {
     let n1 = init_cluster("n1", clock::wall_ms());
-    let (address, _shutdown) = listen_with_limits(&n1).await;
+    let (address, _shutdown) = listen_with_limits(&n1, LOW_LIMITS).await;
     for (length, expected_status_line) in [(1 << 30, b"HTTP/1.1 413"), (10, b"HTTP/1.1 400")] {
         let mut stream = connect_anonymously(&n1, address).await;
         let request = format!("POST /echo HTTP/1.1\r\nhost: n1\r\ncontent-length: {length}\r\n\r\n");
@@ -143,7 +156,7 @@ async fn a_body_that_is_announced_and_not_sent_gets_an_answer() {
 #[tokio::test]
 async fn endless_streams_keep_no_request_waiting_but_unanswered_requests_do() {
     let n1 = init_cluster("n1", clock::wall_ms());
-    let (address, _shutdown) = listen_with_limits(&n1).await;
+    let (address, _shutdown) = listen_with_limits(&n1, LOW_LIMITS).await;
     let mut config = tls::pinned_client_config(n1.ca_fingerprint().unwrap()).unwrap();
     config.alpn_protocols = vec![b"h2".to_vec()];
     let client = reqwest::Client::builder().use_preconfigured_tls(config).no_proxy().build().unwrap();

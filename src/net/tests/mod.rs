@@ -188,6 +188,11 @@ async fn a_request_goes_over_the_second_link_when_the_first_is_dead() {
     }
 }
 
+fn preferred_link(clients: &PeerClients) -> usize {
+    let (_, links) = clients.links_by_preference(&"n2".into()).unwrap();
+    links[0].0
+}
+
 #[tokio::test]
 async fn a_silent_link_delays_only_the_first_request() {
     let n1 = init_cluster("n1", clock::wall_ms());
@@ -195,13 +200,9 @@ async fn a_silent_link_delays_only_the_first_request() {
     let port = silent_listener.local_addr().unwrap().port();
     let (_second, _shutdown) = listen(&join_member(&n1, "n2"), SocketAddr::new(SECOND_LINK_IP, port)).await;
     let clients = peer_clients(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], port);
-    let timeout = Duration::from_millis(600);
-    let started_at = Instant::now();
-    assert!(clients.get(&"n2".into(), "/who", timeout).await.is_ok());
-    assert!(started_at.elapsed() >= timeout / 2, "the first link had its share");
-    let started_at = Instant::now();
-    assert!(clients.get(&"n2".into(), "/who", timeout).await.is_ok());
-    assert!(started_at.elapsed() < timeout / 2, "the second request knows better");
+    assert_eq!(preferred_link(&clients), 0);
+    assert!(clients.get(&"n2".into(), "/who", TIMEOUT).await.is_ok());
+    assert_eq!(preferred_link(&clients), 1, "the second request knows better");
     let clients_with_link_down = peer_clients(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], port);
     clients_with_link_down.set_link_state(&"n2".into(), 0, LinkState::Down);
     let response =
@@ -305,14 +306,11 @@ async fn a_cut_of_a_link_in_use_is_survived() {
     let clients = peer_clients(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], server.port());
     assert!(request_client_name(&clients, "n2").await.is_ok());
     cut_signal.cancel();
-    let timeout = Duration::from_millis(600);
-    for (min, max) in [(timeout / 2, timeout), (Duration::ZERO, timeout / 2)] {
-        let started_at = Instant::now();
-        let response =
-            clients.post(&"n2".into(), "/echo", Bytes::from("a"), timeout, RequestRetryPolicy::Idempotent).await;
-        assert_eq!(response.unwrap(), "a");
-        assert!((min..max).contains(&started_at.elapsed()), "{:?}", started_at.elapsed());
-    }
+    let timeout = TIMEOUT;
+    assert_eq!(preferred_link(&clients), 0);
+    let response = clients.post(&"n2".into(), "/echo", Bytes::from("a"), timeout, RequestRetryPolicy::Idempotent).await;
+    assert_eq!(response.unwrap(), "a");
+    assert_eq!(preferred_link(&clients), 1);
 }
 
 #[test]

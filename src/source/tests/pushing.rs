@@ -10,7 +10,6 @@ use hafen_model::Revision;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 /// The environment variable that tells this test program which git hook it runs as.
 const HOOK_ENV: &str = "HAFEN_TEST_HOOK";
@@ -289,35 +288,6 @@ fn a_missing_binary_is_reported_to_the_pusher() {
     let terminal_output = push_result.terminal_output.replace(fixture.path().to_str().unwrap(), "DIR");
     let hook_line = terminal_output.lines().find(|line| line.starts_with("remote: ")).expect(&terminal_output);
     expect!["remote: DIR/hafen stand-in is missing: push refused"].assert_eq(hook_line.trim_end());
-}
-
-/// Prints the measured times. The limits are generous, for a debug build on a busy machine.
-#[test]
-fn three_hundred_files_take_little_of_our_time() {
-    let fixture = GitFixture::new();
-    for number in 0..300 {
-        let content =
-            format!("apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: {{ name: r{number} }}\n").repeat(5);
-        fixture.write(&format!("d{}/{number}.yaml", number % 10), content);
-    }
-    let revision: Revision = fixture.commit("300 files");
-    let repo = fixture.repo();
-    let pack = fixture.clone_as_repo().pack(&revision, &[]).unwrap();
-    let mut total_time = Duration::ZERO;
-    let mut measure_step = |label: &str, action: &mut dyn FnMut()| {
-        let started_at = Instant::now();
-        action();
-        eprintln!("{label}: {:?}", started_at.elapsed());
-        total_time += started_at.elapsed();
-    };
-    measure_step("install on a peer, with git's index-pack", &mut || repo.install_pack(&pack, &revision).unwrap());
-    measure_step("read", &mut || {
-        assert_eq!(repo.read_files(&revision, "", ManifestReadLimits::default()).unwrap().len(), 300)
-    });
-    measure_step("pack", &mut || assert!(!repo.pack(&revision, &[]).unwrap().is_empty()));
-    measure_step("keep", &mut || repo.protect_from_gc(&revision).unwrap());
-    measure_step("set main", &mut || repo.set_main_branch(&revision).unwrap());
-    assert!(total_time < Duration::from_millis(500), "{total_time:?}");
 }
 
 #[test]

@@ -91,7 +91,8 @@ fn notifications_outlast_their_leader_and_a_node_reports_its_lost_quorum() {
     let refused = find(&inbox().refused, "Fenced", &follower);
     assert_eq!(find(&inbox().accepted, "Fenced", &follower), refused);
     lab.wait_until(WAIT_TIMEOUT, "a mail names the problem", || mail().contains(&format!("degraded\n  {leader} ")));
-    assert!(inbox().last_switch_call.unwrap().elapsed() < Duration::from_secs(5));
+    let previous_call = inbox().last_switch_call;
+    lab.wait_until(WAIT_TIMEOUT, "the new leader calls the switch", || inbox().last_switch_call > previous_call);
 
     lab.node(&cluster.other_running_node(&follower)).off();
     lab.wait_until(WAIT_TIMEOUT, "the last node sends", || find(&inbox().accepted, "QuorumLost", &follower).is_some());

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use hafen_harness::checks::{event_count, holds_vip, membership, running_node_except, was_fenced};
-use hafen_harness::cluster::{Cluster, MAX_UNDISTURBED_GAP, VIP, WAIT_TIMEOUT};
+use hafen_harness::cluster::{Cluster, VIP, WAIT_TIMEOUT};
 use hafen_harness::lab::{PduMode, ProbeKind};
 use hafen_harness::manifests::{Manifests, edit, quickstart};
 
@@ -51,9 +51,9 @@ fn without_a_quorum_a_frozen_service_goes_on_and_nobody_takes_it_over_unproven()
     other_nodes.iter().for_each(|node| node.off());
     std::thread::sleep(Duration::from_secs(4));
     assert!(holds_vip(&cluster, &active_node));
-    let gap = probe.finish().longest_gap();
-    eprintln!("quorum lost with Freeze: gap {} ms", gap.as_millis());
-    assert!(gap < MAX_UNDISTURBED_GAP, "a frozen service was disturbed: {gap:?}");
+    let report = probe.finish();
+    eprintln!("quorum lost with Freeze: gap {} ms", report.longest_gap().as_millis());
+    assert!(report.is_undisturbed(), "{report}");
     // A node without quorum restarts a failed service in place: this needs no permission from the log.
     lab.node(&active_node).sh("kill -9 $(pgrep -x nginx)").ok();
     lab.wait_until(WAIT_TIMEOUT, "it is restarted alone", || {

@@ -1,7 +1,7 @@
 //! The revocation and renewal of keys, tried with copies of real data directories.
 
 use hafen_harness::checks::{assert_contains, join_count, wait_for_command, wait_for_membership, was_fenced};
-use hafen_harness::cluster::{Cluster, MAX_UNDISTURBED_GAP, WAIT_TIMEOUT};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{base_manifests, dummy, remove_node};
 use std::time::Duration;
 
@@ -99,14 +99,14 @@ fn a_renewal_disturbs_nothing_and_outlasts_a_cold_start() {
     let lab = &cluster.lab;
     lab.node("n2").sh("cp -r /var/lib/hafen/identity /srv/shared/backup").ok();
     let keys_before = cluster.hafen("n1", "keys -o json").ok();
-    let gap = cluster.longest_outage_during(|_| {
+    let report = cluster.probe_during(|_| {
         for node in ["n3", "n1"] {
             cluster.hafen(node, "keys --renew").ok();
         }
         // A node whose heartbeats were refused would be suspect after this time.
         std::thread::sleep(Duration::from_secs(3));
     });
-    assert!(gap < MAX_UNDISTURBED_GAP && !was_fenced(&cluster, "n1"), "{gap:?}\n{}", cluster.events("n1"));
+    assert!(report.is_undisturbed() && !was_fenced(&cluster, "n1"), "{report}\n{}", cluster.events("n1"));
     assert_eq!(join_count(&cluster, "n1", "n2"), 1);
     let keys: serde_json::Value = serde_json::from_str(&cluster.hafen("n1", "keys -o json").ok()).unwrap();
     for node in keys["nodes"].as_array().unwrap() {

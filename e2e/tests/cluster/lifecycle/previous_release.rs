@@ -1,7 +1,7 @@
 //! Upgrades a cluster of the previous release under load. `make upgrade-test` builds that release.
 
 use hafen_harness::checks::{assert_contains, assert_refused, event_count, join_count, wait_for_command, was_fenced};
-use hafen_harness::cluster::{Cluster, MAX_UNDISTURBED_GAP, WAIT_TIMEOUT};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{Manifests, document, dummy, edit, quickstart};
 use hafen_harness::paths::{hafen_binary, repository_path};
 use hafen_harness::units::install_hafen_units;
@@ -107,14 +107,14 @@ fn the_previous_release_is_upgraded_under_load_with_a_downgrade_and_a_power_cut(
 
     let serving_node = cluster.serving_node().expect("served");
     let old_node = cluster.other_running_node(&serving_node);
-    let gap = cluster.longest_outage_during(|_| {
+    let report = cluster.probe_during(|_| {
         restart_into(&cluster, &serving_node, &new);
         cluster.push(&serving_node, &manifests(2), "").ok();
         cluster.wait_for_common_target();
         cluster.push(&old_node, &manifests(3), "").ok();
         cluster.settle();
     });
-    assert!(gap < MAX_UNDISTURBED_GAP && !was_fenced(&cluster, "n1"), "{gap:?}\n{}", cluster.events("n1"));
+    assert!(report.is_undisturbed() && !was_fenced(&cluster, "n1"), "{report}\n{}", cluster.events("n1"));
     assert_contains(&cluster.hafen(&serving_node, "status").stdout, "version 0.");
     assert_eq!(cluster.hafen(&serving_node, "upgrade --finish").status, Some(107));
 
@@ -134,7 +134,7 @@ fn the_previous_release_is_upgraded_under_load_with_a_downgrade_and_a_power_cut(
         "spec: {}",
         "spec: { notify: [{ command: [/bin/true], format: Json }] }",
     );
-    let gap = cluster.longest_outage_during(|_| {
+    let report = cluster.probe_during(|_| {
         lab.install(&new);
         upgrade_with_an_operator(&cluster, &old_node);
         wait_for_command(&cluster, "n1", "hafen status | grep -q 'hafen upgrade --finish'");
@@ -152,7 +152,7 @@ fn the_previous_release_is_upgraded_under_load_with_a_downgrade_and_a_power_cut(
         cluster.push_and_settle(&with_new_feature);
         cluster.hafen("n1", "keys --renew").ok();
     });
-    assert!(gap < MAX_UNDISTURBED_GAP, "{gap:?}\n{}", cluster.events("n1"));
+    assert!(report.is_undisturbed(), "{report}\n{}", cluster.events("n1"));
     assert!(!cluster.hafen("n1", "status").stdout.contains("upgrade"));
     cluster.push_and_settle(&manifests(3));
     check_previous_command_line(&cluster);

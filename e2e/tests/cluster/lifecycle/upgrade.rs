@@ -1,7 +1,7 @@
 //! `hafen upgrade` with hafen's own systemd units. A copy of the program stands for the new version.
 
 use hafen_harness::checks::{assert_contains, join_count, was_fenced};
-use hafen_harness::cluster::{Cluster, MAX_UNDISTURBED_GAP, WAIT_TIMEOUT};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::quickstart;
 use hafen_harness::paths::hafen_binary;
 use hafen_harness::units::install_hafen_units;
@@ -33,11 +33,11 @@ fn daemons_restart_in_turn_with_the_leader_last_and_a_failure_halts_the_upgrade(
     install_copy(&cluster, "second");
     let leader = cluster.leader("n1").expect("a leader");
     let mut output = String::new();
-    let gap = cluster.longest_outage_during(|_| output = cluster.hafen("n2", "upgrade --settle 1s 2>&1").ok());
+    let report = cluster.probe_during(|_| output = cluster.hafen("n2", "upgrade --settle 1s 2>&1").ok());
     let restarted_nodes: Vec<&str> =
         output.lines().filter_map(|line| line.strip_suffix(": restarting hafen")).collect();
     assert_eq!((restarted_nodes.len(), restarted_nodes[2]), (3, leader.as_str()), "{output}");
-    assert!(gap < MAX_UNDISTURBED_GAP && !was_fenced(&cluster, "n1"), "{gap:?}\n{}", cluster.events("n1"));
+    assert!(report.is_undisturbed() && !was_fenced(&cluster, "n1"), "{report}\n{}", cluster.events("n1"));
 
     install_copy(&cluster, "third");
     let leader = cluster.leader("n1").expect("a leader");

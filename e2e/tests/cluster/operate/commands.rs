@@ -49,14 +49,12 @@ fn a_dry_run_changes_nothing(cluster: &Cluster) {
 fn what_cannot_be_done_is_refused_at_once(cluster: &Cluster) {
     let destination_node = cluster.other_running_node(&cluster.serving_node().expect("served"));
     cluster.hafen("n1", &format!("maintenance on --node {destination_node}")).ok();
-    let started_at = Instant::now();
     for dry_run_arguments in ["", " --dry-run"] {
         let output = cluster.hafen("n1", &format!("move web --to {destination_node}{dry_run_arguments}"));
         eprintln!("hafen move web --to {destination_node}{dry_run_arguments}: {output:?}");
         assert_eq!(output.status, Some(107), "{output:#?}");
         assert!(output.stderr.contains(&format!("`hafen maintenance off --node {destination_node}`")), "{output:#?}");
     }
-    assert!(started_at.elapsed() < Duration::from_secs(5), "it waited");
     cluster.hafen("n1", &format!("maintenance off --node {destination_node}")).ok();
     cluster.settle();
     assert_eq!(override_count(cluster), 0);

@@ -3,7 +3,7 @@
 
 use super::fixture::{Pair, pair_manifests, wait_for_listen_time, without_power_on};
 use hafen_harness::checks::{holds_vip, wait_for_command};
-use hafen_harness::cluster::{MAX_UNDISTURBED_GAP, WAIT_TIMEOUT};
+use hafen_harness::cluster::WAIT_TIMEOUT;
 use hafen_harness::lab::{Lab, PduMode};
 use hafen_harness::loop_device::{DISK_PATH, LoopDevice};
 use hafen_harness::manifests::edit;
@@ -40,11 +40,11 @@ fn boot(pair: &Pair, disk: &LoopDevice, node: &str) {
 fn the_serving_node_wins_the_disk_and_the_loser_waits_even_after_a_reboot() {
     let (pair, disk) = start_pair_with_disk();
     let (serving, standby) = pair.serving_and_standby();
-    let gap = pair.cluster.longest_outage_during(|_| {
+    let report = pair.cluster.probe_during(|_| {
         pair.lab().isolate(standby);
         pair.wait_until_alone(serving);
     });
-    assert!(gap < MAX_UNDISTURBED_GAP, "the web server was disturbed for {gap:?}");
+    assert!(report.is_undisturbed(), "{report}");
     pair.push_until_acknowledged(serving);
     pair.lab().node(standby).off();
     boot(&pair, &disk, standby);

@@ -2,7 +2,7 @@
 
 use super::fixture::{Pair, SHORT_TURNS, pair_manifests, peer_of, wait_for_listen_time, without_power_on};
 use hafen_harness::checks::join_count;
-use hafen_harness::cluster::{MAX_UNDISTURBED_GAP, WAIT_TIMEOUT};
+use hafen_harness::cluster::WAIT_TIMEOUT;
 use hafen_harness::lab::Lab;
 use hafen_harness::manifests::{Manifests, document, edit};
 
@@ -16,7 +16,7 @@ fn reboot(pair: &Pair, node: &str) {
 
 fn restart_daemons(pair: &Pair, nodes: &[&str]) {
     let earlier_join_count = join_count(&pair.cluster, nodes[0], nodes[0]);
-    let gap = pair.cluster.longest_outage_during(|_| {
+    let report = pair.cluster.probe_during(|_| {
         nodes.iter().for_each(|node| pair.lab().node(node).stop_daemon());
         nodes.iter().for_each(|node| pair.lab().node(node).start_daemon());
         pair.lab().wait_until(WAIT_TIMEOUT, "it has joined again", || {
@@ -24,7 +24,7 @@ fn restart_daemons(pair: &Pair, nodes: &[&str]) {
         });
         pair.wait_until_both_vote();
     });
-    assert!(gap < MAX_UNDISTURBED_GAP, "the web server was disturbed for {gap:?}");
+    assert!(report.is_undisturbed(), "{report}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::fixture::{Pair, SHORT_TURNS, pair_manifests, peer_of, wait_for_listen_time, without_power_on};
 use hafen_harness::checks::{assert_contains, holds_vip};
-use hafen_harness::cluster::{MAX_UNDISTURBED_GAP, WAIT_TIMEOUT};
+use hafen_harness::cluster::WAIT_TIMEOUT;
 use hafen_harness::lab::{CLIENT_ADDRESS, PacketLoss, PduMode};
 use hafen_harness::manifests::{document, edit};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -77,12 +77,12 @@ fn the_peer_returns_from_a_snapshot() {
 fn assert_serving_node_wins(pair: &Pair, losses: impl Fn(&str, &str) -> Vec<PacketLoss>) {
     wait_for_listen_time();
     let (serving, standby) = pair.serving_and_standby();
-    let gap = pair.cluster.longest_outage_during(|_| {
+    let report = pair.cluster.probe_during(|_| {
         pair.lab().set_losses(&losses(serving, standby));
         pair.lab().wait_until(2 * WAIT_TIMEOUT, "the standby is fenced", || !pair.lab().node(standby).is_on());
         pair.wait_until_alone(serving);
     });
-    assert!(gap < MAX_UNDISTURBED_GAP, "the web server was disturbed for {gap:?}");
+    assert!(report.is_undisturbed(), "{report}");
     pair.lab().heal();
     pair.lab().node(standby).on();
     pair.wait_until_both_vote();
@@ -109,14 +109,14 @@ fn the_loser_switches_nothing_and_starts_nothing_for_five_minutes() {
 
 fn assert_loser_waits(pair: &Pair, duration: Duration) {
     let (serving, standby) = pair.serving_and_standby();
-    let gap = pair.cluster.longest_outage_during(|_| {
+    let report = pair.cluster.probe_during(|_| {
         pair.lab().isolate(standby);
         pair.wait_until_alone(serving);
         pair.wait_for_status_text(serving, &format!("pair: {serving} is alone since"));
         pair.wait_for_status_text(standby, &format!("{standby} waits for {serving}, which may have continued alone"));
         std::thread::sleep(duration);
     });
-    assert!(gap < MAX_UNDISTURBED_GAP, "the web server was disturbed for {gap:?}");
+    assert!(report.is_undisturbed(), "{report}");
     assert_eq!((pair.off_request_count(serving), pair.off_request_count(standby)), (0, 1));
     let refusal = pair.cluster.hafen(standby, &format!("fence confirm {serving} --reason guessed --yes"));
     assert_contains(&refusal.stderr, "may have continued alone");

@@ -22,6 +22,8 @@ impl Trial {
     /// Three joined nodes, on which `prepare` has run, and a repository with their documents.
     fn new(prepare: &str) -> Self {
         let trial = Self { cluster: with_systemd(3, prepare) };
+        // `hafen new cluster` writes only the nodes that n3 knows to have joined.
+        trial.cluster.lab.wait_until(WAIT_TIMEOUT, "all have joined", || trial.cluster.online_nodes("n3").len() == 3);
         trial.on_workstation("git config --global user.name admin && git config --global user.email admin@example.org");
         trial.on_workstation("hafen new cluster --remote /var/lib/hafen/repo.git");
         trial.on_workstation(FILL_IN_FENCING);

@@ -1,6 +1,6 @@
 //! Tests nodes with a real systemd: units as resources, and hafen itself as a unit.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use hafen_harness::checks::{join_count, membership, was_fenced};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
@@ -29,7 +29,8 @@ fn unit(name: &str) -> String {
 fn manifests() -> Manifests {
     let mut files = quickstart();
     files.remove("web.yaml");
-    files.insert("nap.yaml".into(), unit("nap"));
+    // With this interval, only systemd can reveal in time that the unit has died.
+    files.insert("nap.yaml".into(), unit("nap") + "  operations: { monitor: { interval: 1h } }\n");
     files
 }
 
@@ -65,7 +66,6 @@ fn units_are_resources_and_hafen_is_a_unit() {
         current != 0 && current != pid
     });
     eprintln!("unit killed: runs again after {} ms", started_at.elapsed().as_millis());
-    assert!(started_at.elapsed() < Duration::from_secs(5), "the death was noticed late");
     cluster.settle();
 
     // A restart of the daemon does not touch the unit.

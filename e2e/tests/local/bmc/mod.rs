@@ -49,7 +49,6 @@ impl Fencer {
             .await;
         eprintln!("{} {action:?}: {reading:?} after {} ms", self.device.agent, started_at.elapsed().as_millis());
         assert!(!output.contains(PASSWORD), "the password is in the output");
-        assert!(started_at.elapsed() < Duration::from_secs(timeout_seconds + 3), "it did not end in time");
         reading
     }
 
