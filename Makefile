@@ -4,7 +4,7 @@ CARGO ?= cargo
 # e2e/deps.sh installs Rust and cargo's tools into these directories if they are missing.
 export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/nextest-lab/bin:$(CURDIR)/target/deny-lab/bin
 
-.PHONY: help deps build dist verify fix agents test demo db-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
+.PHONY: help deps build dist verify fix agents test test-all pack-test demo db-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
@@ -37,6 +37,12 @@ test: ## all tests, or those whose names contain ONLY=WORD; without root, those 
 	@$(if $(ONLY),:,echo "On two cores the first run builds for about 8 minutes, and the tests take about 15." >&2)
 	@./e2e/deps.sh test
 	@./e2e/test.sh $(ONLY)
+
+test-all: ## every long suite, or SUITES="db-test chaos"; continues an interrupted run (as root, hours)
+	@./e2e/test-all.sh $(SUITES)
+
+pack-test: deps-build ## a node catches up on more git objects than one answer can hold (a minute)
+	$(CARGO) test --locked --workspace --lib a_node_gets_past_the_longest_answer -- --ignored
 
 demo: ## three nodes, one push, one power cut; without root too
 	@./e2e/tools/demo/run.sh

@@ -5,5 +5,6 @@ mod bmc;
 mod ci;
 mod entry_points;
 mod rootless;
+mod test_all;
 mod tree;
 mod validate;

@@ -284,7 +284,7 @@ fn parts_of_another_or_a_damaged_pack_are_dropped() {
 }
 
 #[test]
-#[ignore = "takes a minute: more than one answer between nodes can hold"]
+#[ignore = "takes a minute: make pack-test"]
 fn a_node_gets_past_the_longest_answer() {
     let fixture = GitFixture::new();
     let (sender, [_, second_commit]) = large_repo(&fixture, hafen_net::peers::MAX_RESPONSE_BYTES + (20 << 20));

@@ -1,0 +1,54 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 1 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    outputs:
+      suites: ${{ steps.list.outputs.suites }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - id: list
+        run: echo "suites=$(e2e/test-all.sh --list | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+
+  # Each suite is a job, because together they come close to GitHub's limit of six hours.
+  test-all:
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: ${{ fromJSON(needs.list.outputs.suites) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      # ci.yml has the reasons for these.
+      image: debian:12
+      options: --privileged --init --volume /tmp
+    steps:
+      - name: Install git and make
+        run: apt-get update -qq && apt-get install -qq -y --no-install-recommends ca-certificates git make
+      - uses: actions/checkout@v4
+        with:
+          # `make upgrade-test` builds the previous release.
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Run the suite
+        env:
+          SUITES: ${{ matrix.suite }}
+        run: |
+          git config --global --add safe.directory "$PWD"
+          make deps test-all
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: ${{ matrix.suite }}
+          path: target/test-all
