@@ -94,16 +94,16 @@ fuzz: ## feed the parsers what nobody would write: SECONDS=180 for each target (
 chaos: deps-test build ## break a real cluster in every way at once for MINUTES=15 (SEED=, NODES=2, 3 or 5; as root)
 	./target/debug/chaos --minutes $(or $(MINUTES),15) $(if $(SEED),--seed $(SEED)) $(if $(NODES),--nodes $(NODES))
 
-bench: deps-bench ## measure outages, cold start, pushes and the cost at rest (ONLY=balancer; release build, as root)
-	$(CARGO) test --locked --release --bench benchmarks $(ONLY) -- --nocapture --test-threads=1
+bench: deps-bench ## measure outages, cold start, pushes and the cost at rest (ONLY=balancer; dist build, as root)
+	$(CARGO) test --locked --profile dist --bench benchmarks $(ONLY) -- --nocapture --test-threads=1
 
-bench-growth: ## measure how the time of commands grows with the number of resources (release build)
-	$(CARGO) build --locked --release --bin hafen --example plan_bench
-	./target/release/examples/plan_bench growth
+bench-growth: ## measure how the time of commands grows with the number of resources (dist build)
+	$(CARGO) build --locked --profile dist --bin hafen --example plan_bench
+	./target/dist/examples/plan_bench growth
 
-bench-plan: ## measure the planner over many sizes, beside crm_simulate where that is installed (release build)
-	$(CARGO) build --locked --release --bin hafen --example plan_bench
-	./target/release/examples/plan_bench
+bench-plan: ## measure the planner over many sizes, beside crm_simulate where that is installed (dist build)
+	$(CARGO) build --locked --profile dist --bin hafen --example plan_bench
+	./target/dist/examples/plan_bench
 
 conformance: ## plan imported clusters directly and by way of their manifests: CTS=DIR holds the cases (not part of test)
 	@test -d "$(CTS)/cases" || { echo "make conformance CTS=DIR: DIR/cases holds CIBs" >&2; exit 64; }
