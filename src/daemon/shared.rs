@@ -72,8 +72,6 @@ pub(super) struct Daemon {
     pub(super) dampening: Arc<Mutex<Dampening>>,
     /// Whether an operator asked this node to leave the cluster permanently.
     pub(super) is_leaving_permanently: AtomicBool,
-    /// Ends the daemon like SIGTERM.
-    pub(super) restart_request: tokio::sync::Notify,
 }
 
 impl Daemon {
@@ -94,7 +92,6 @@ impl Daemon {
             consoles: Default::default(),
             dampening: Arc::default(),
             is_leaving_permanently: AtomicBool::new(false),
-            restart_request: tokio::sync::Notify::new(),
         }
     }
     pub fn log(&self) -> &RaftLog<PeerTransport> {

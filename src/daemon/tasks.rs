@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -20,6 +21,8 @@ static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 #[derive(Clone, Default)]
 pub(crate) struct Tasks {
     pub shutdown: CancellationToken,
+    /// Ends the daemon like SIGTERM, so that systemd starts it again.
+    pub restart_request: Arc<Notify>,
     crashed: Arc<Mutex<BTreeSet<&'static str>>>,
 }
 
@@ -32,6 +35,17 @@ impl Tasks {
     /// Starts a task that continues during the shutdown.
     pub fn spawn_uninterrupted(&self, name: &'static str, task: impl Future + Send + 'static) {
         tokio::spawn(self.clone().supervise(name, task.map(drop).boxed()));
+    }
+
+    /// Starts a task without which services would be stopped, or not recovered. Its panic restarts the daemon.
+    pub fn spawn_vital(&self, name: &'static str, task: impl Future + Send + 'static) {
+        let tasks = self.clone();
+        tokio::spawn(async move {
+            tasks.clone().supervise(name, task.map(drop).boxed()).await;
+            if tasks.crashed().contains(name) {
+                tasks.restart_request.notify_one();
+            }
+        });
     }
 
     /// The task is boxed, so that tokio's code for tasks is compiled only once.
@@ -73,6 +87,19 @@ fn next_multiple(elapsed: Duration, interval: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn only_the_panic_of_a_vital_task_asks_for_a_restart() {
+        let tasks = Tasks::default();
+        tasks.spawn_vital("short", async {});
+        tasks.spawn("faulty", async { panic!("a bug") });
+        while tasks.crashed().is_empty() {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(tasks.restart_request.notified().now_or_never(), None);
+        tasks.spawn_vital("vital", async { panic!("a bug") });
+        tasks.restart_request.notified().await;
+    }
 
     #[tokio::test]
     async fn a_panic_is_reported_and_a_shutdown_is_not() {

@@ -143,10 +143,11 @@ pub(crate) async fn run(
                 NodeEvent::ProcessDied { instance: exit.instance }
             }
             changed = contact_changes.changed() => {
-                if changed.is_ok() {
-                    contact_changes.borrow_and_update();
-                    inputs.peers.update_link_states(&inputs.heartbeats.contacts());
+                if changed.is_err() {
+                    tracing::error!("the thread of the heartbeats has crashed");
+                    return LoopExit::ServicesMayRun;
                 }
+                inputs.peers.update_link_states(&inputs.heartbeats.contacts());
                 heartbeat_contacts_event(&inputs.heartbeats)
             }
             () = idle_poll_timer.sleep_until(next_idle_poll_at) => heartbeat_contacts_event(&inputs.heartbeats),

@@ -106,10 +106,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let agent_outputs = AgentOutputs::default();
     let (log_requests, log_request_receiver) = mpsc::unbounded_channel();
     // An error halts the log, which ends the daemon with that error.
-    tasks.spawn_uninterrupted(
-        "tie-breaker",
-        pair::serve_log_requests(log.clone(), log_request_receiver, event_sender.clone()),
-    );
+    tasks.spawn_vital("tie-breaker", pair::serve_log_requests(log.clone(), log_request_receiver, event_sender.clone()));
     let executor = EffectExecutor {
         tasks: tasks.clone(),
         log: log.clone(),
@@ -204,10 +201,7 @@ fn serve_network(daemon: &Arc<Daemon>, data_dir: &Path, listeners: Vec<TcpListen
     let router = routes::node_routes(daemon.clone()).merge(crate::serve::viewer::remote_routes(daemon.clone()));
     let tasks = daemon.parts.tasks.clone();
     let serve_listener = move |listener| {
-        tasks.spawn_uninterrupted(
-            "listener",
-            net::serve(listener, tls_config.clone(), router.clone(), tasks.shutdown.clone()),
-        );
+        tasks.spawn_vital("listener", net::serve(listener, tls_config.clone(), router.clone(), tasks.shutdown.clone()));
     };
     for listener in listeners {
         serve_listener(listener);
@@ -242,7 +236,7 @@ fn spawn_background_tasks(
     tasks.spawn("exclusion", recover::report_exclusion_by_recovery(daemon.clone(), exclusion_notices));
     tasks.spawn("awaited nodes", retired::show_nodes_awaited_at_startup(daemon.clone()));
     tasks.spawn("disk rollbacks", retired::forward_disk_rollback_reports(daemon.clone(), events.clone()));
-    tasks.spawn(
+    tasks.spawn_vital(
         "leases",
         lease_rounds::confirm_leadership_periodically(log.clone(), heartbeats.clone(), events.clone()),
     );
@@ -362,7 +356,7 @@ async fn shut_down_on_signal(daemon: Arc<Daemon>) {
     tokio::select! {
         _ = sigterm.recv() => {}
         _ = sigint.recv() => {}
-        () = daemon.restart_request.notified() => {}
+        () = tasks.restart_request.notified() => {}
     }
     // Let the reconciler announce the restart first, so that the cluster does not treat it as a node failure.
     if events.send(reconcile::NodeEvent::Restart).is_ok() {

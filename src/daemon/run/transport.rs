@@ -1,4 +1,4 @@
-//! Connects the Raft log to the network. Its requests use any of the links to each node, and it reads the heartbeats.
+//! Connects the Raft log to the network. Its requests use any of the links to each node.
 
 use crate::compat::NodeExclusionReason;
 use hafen_log::{RpcKind, Transport, TransportError};

@@ -53,7 +53,7 @@ pub(crate) struct ReadJournal;
 impl PeerCall for ReadJournal {
     const PATH: &str = "/node/journal/{resource}/{lines}";
     const METHOD: PeerMethod = PeerMethod::Get;
-    /// The timeout for another node's journal. Each of two links gets half of it, and the client's timeout is 10 s.
+    /// Each of two links gets half of this, and the client's timeout is 10 s.
     const TIMEOUT: Duration = Duration::from_secs(8);
     type Request = (ResourceId, u16);
     type Response = Result<Vec<LogLine>, String>;

@@ -119,7 +119,7 @@ impl PeerCall for RestartDaemon {
         let installed = ReportProgram::answer(daemon, ()).await;
         if let InstalledProgram::Replaced { version, can_restart: true } = &installed {
             tracing::info!(%version, "restarting for `hafen upgrade`");
-            daemon.restart_request.notify_one();
+            daemon.parts.tasks.restart_request.notify_one();
         }
         installed
     }
