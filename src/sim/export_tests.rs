@@ -2,7 +2,7 @@
 
 use crate::schedule::Schedule;
 use crate::world::Sim;
-use hafen_model::{ManifestListing, Spec};
+use hafen_model::{InstanceDefinition, ManifestListing, ResourceId, Spec};
 use hafen_state::{State, StateDocument};
 
 const SEED_COUNT: u64 = 60;
@@ -23,6 +23,9 @@ fn a_state_and_its_export_give_the_same_plan() {
             let json = StateDocument::export(state, &ManifestListing::default()).unwrap().to_json();
             let exported_state = StateDocument::parse(&json).unwrap().to_state(spec);
             assert_eq!(plan(spec, &exported_state), plan(spec, state), "seed {seed}, entry {:?}", state.index);
+            for name in state.primaries.keys().filter(|name| !spec.resources.contains_key(*name)) {
+                assert_eq!(last_definition(&exported_state, name), last_definition(state, name), "seed {seed}");
+            }
             step_count += hafen_plan::order(spec, state).steps().count();
             exports_with_sections += usize::from(json.contains("\"sections\""));
         }
@@ -32,4 +35,9 @@ fn a_state_and_its_export_give_the_same_plan() {
 
 fn plan(spec: &Spec, state: &State) -> String {
     format!("{:?}\n{:?}", hafen_plan::assign(spec, state), hafen_plan::order(spec, state))
+}
+
+/// By this a later commit recognises a removed database under another name.
+fn last_definition<'a>(state: &'a State, name: &ResourceId) -> Option<&'a InstanceDefinition> {
+    Some(state.definitions.get(&state.primaries[name].definition?)?)
 }

@@ -292,12 +292,12 @@ pub struct State {
 /// What a state describes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StateOrigin {
-    /// A cluster of hafen, or its export. Nothing can tell the two apart, so they get the same plans.
+    /// A cluster of hafen, or its export. No rule can tell the two apart.
     #[default]
     Cluster,
     /// A cluster of Pacemaker.
     Cib,
-    /// A cluster that is derived from manifests alone. Its nodes report no watchdogs, so these are assumed to work.
+    /// A cluster with manifests that are not deployed. Nobody has armed their watchdogs, so these are assumed to work.
     Hypothetical,
 }
 

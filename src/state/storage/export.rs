@@ -15,8 +15,8 @@ use crate::{DiskRecord, FileReports, PrimaryRecord, State, StateDocument, StateD
 use hafen_model::spec::guest::{Guest, GuestSpecs};
 use hafen_model::text::redact::{REDACTED, SecretRedactor};
 use hafen_model::{
-    AgentRef, AgentTraits, Balancing, DiskId, FileSets, LogIndex, ManifestListing, MonitorDepths, Pair, ResourceId,
-    Revision, Spec, UpdatePolicy,
+    AgentRef, AgentTraits, Balancing, DiskId, FileSets, InstanceDefinition, LogIndex, ManifestListing, MonitorDepths,
+    Pair, ResourceId, Revision, Spec, UpdatePolicy,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -40,8 +40,7 @@ const FREE_TEXT_FIELDS: [&str; 12] = [
 ];
 
 /// Names of maps whose keys and values come from people or agents.
-const USER_DEFINED_MAP_FIELDS: [&str; 5] =
-    ["params", "distrusted", "attributes", "permanentAttributes", "permanent_attributes"];
+const USER_DEFINED_MAP_FIELDS: [&str; 4] = ["params", "attributes", "permanentAttributes", "permanent_attributes"];
 
 /// The target that a cluster follows, with its manifests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +79,9 @@ pub struct ExportedTarget {
     /// Which replicas have the newest data.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub primaries: BTreeMap<ResourceId, PrimaryRecord>,
+    /// The last definitions of those `primaries` that were removed from git. They may return under another name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub removed_definitions: BTreeMap<ResourceId, InstanceDefinition>,
     /// The settings of each `VirtualMachine` beyond those that every resource has.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub guests: BTreeMap<ResourceId, Arc<Guest>>,
@@ -119,6 +121,12 @@ impl ExportedTarget {
         spec.cluster.pair = self.pair.clone();
         state.file_reports = self.file_reports.clone();
         state.primaries = self.primaries.clone();
+        for (name, definition) in &self.removed_definitions {
+            let digest = state.store_definition(definition.clone());
+            if let Some(record) = state.primaries.get_mut(name) {
+                record.definition = Some(digest);
+            }
+        }
         state.started_guests = self.started_guests.clone();
         state.disks = self.disks.clone();
         state.updates = self.updates.clone();
@@ -146,7 +154,17 @@ impl StateDocument {
     /// Fails if redacting a secret has changed a string with a fixed syntax, so that the document cannot be parsed
     /// again.
     pub fn export(state: &State, documents: &ManifestListing) -> Result<Self, StateDocumentError> {
-        let mut document = Self::from_state(state);
+        let params = state.definitions.values().flat_map(|definition| &definition.resource.params);
+        let devices = state.spec().into_iter().flat_map(|spec| spec.devices.values());
+        let all_params = params.chain(devices.flat_map(|device| &device.params));
+        let fields = all_params.map(|(name, text)| (name.as_str(), text.as_str())).chain(documents.fields());
+        let redactor = SecretRedactor::from_fields(fields);
+        // These texts have no field name by which `redact_json` could find them.
+        let mut state = state.clone();
+        for reason in state.distrusted_devices.values_mut().flat_map(BTreeMap::values_mut) {
+            *reason = redactor.redact_field("reason", reason);
+        }
+        let mut document = Self::from_state(&state);
         document.target = state.target.as_ref().zip(state.spec()).map(|(target, spec)| ExportedTarget {
             revision: target.revision.clone(),
             accepted_at: target.accepted_at,
@@ -162,20 +180,16 @@ impl StateDocument {
             files: spec.files.for_planner(),
             file_reports: state.file_reports.clone(),
             primaries: state.primaries.clone(),
+            removed_definitions: removed_definitions(&state, spec),
             guests: spec.guests.all.clone(),
             started_guests: state.started_guests.clone(),
             disks: state.disks.clone(),
-            sections: ExportedSections::new(state, spec),
+            sections: ExportedSections::new(&state, spec),
             documents: documents.redacted(),
         });
         if document.target.is_some() {
             document.origin = None;
         }
-        let params = state.definitions.values().flat_map(|definition| &definition.resource.params);
-        let devices = state.spec().into_iter().flat_map(|spec| spec.devices.values());
-        let all_params = params.chain(devices.flat_map(|device| &device.params));
-        let fields = all_params.map(|(name, text)| (name.as_str(), text.as_str())).chain(documents.fields());
-        let redactor = SecretRedactor::from_fields(fields);
         document.redact_encrypted_secrets();
         let mut document_json = serde_json::to_value(&document)?;
         redact_json(&mut document_json, "", JsonTextOrigin::Field, &redactor);
@@ -194,6 +208,9 @@ impl StateDocument {
         if let Some(target) = &mut self.target {
             for resource in target.spec.resources.values_mut() {
                 secrets.extend(resource.secrets.values_mut());
+            }
+            for definition in target.removed_definitions.values_mut() {
+                secrets.extend(definition.resource.secrets.values_mut());
             }
             for device in target.spec.devices.values_mut() {
                 secrets.extend(device.secrets.values_mut());
@@ -229,6 +246,16 @@ impl StateDocument {
             }
         }
     }
+}
+
+fn removed_definitions(state: &State, spec: &Spec) -> BTreeMap<ResourceId, InstanceDefinition> {
+    let mut definitions = BTreeMap::new();
+    for (name, record) in state.primaries.iter().filter(|(name, _)| !spec.resources.contains_key(*name)) {
+        if let Some(definition) = record.definition.and_then(|digest| state.definitions.get(&digest)) {
+            definitions.insert(name.clone(), InstanceDefinition::clone(definition));
+        }
+    }
+    definitions
 }
 
 /// Replaces each redacted parameter with its value in the manifests, if redacting that value gives the same text.
@@ -268,7 +295,7 @@ fn redact_json(value: &mut Value, name: &str, origin: JsonTextOrigin, redactor: 
             }
         }
         Value::Object(fields) => {
-            let origin = if origin == JsonTextOrigin::UserDefinedMap || USER_DEFINED_MAP_FIELDS.contains(&name) {
+            let origin = if USER_DEFINED_MAP_FIELDS.contains(&name) {
                 JsonTextOrigin::UserDefinedMap
             } else {
                 JsonTextOrigin::Field

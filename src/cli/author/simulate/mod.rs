@@ -23,7 +23,7 @@ use crate::input::offline::{LineNumbers, OfflineArgs};
 use crate::print::term;
 use hafen_api::report::planned::simulation as view;
 use hafen_model::Spec;
-use hafen_state::State;
+use hafen_state::{State, StateOrigin};
 use hafen_whatif::{self as whatif, FaultSimulation};
 use std::path::{Path, PathBuf};
 
@@ -106,9 +106,19 @@ pub fn run(args: &SimulateArgs) -> Result<Exit, CliError> {
     Ok(Exit::from_yes_or_no(text::can_everything_run(&view)))
 }
 
+/// What the nodes of an export have said about their watchdogs holds only for the fencing that is deployed.
+fn read_cluster_from_file(args: &SimulateArgs) -> Result<Option<(Spec, State)>, CliError> {
+    let Some((spec, mut state)) = args.offline.read(&args.path, LineNumbers::Needed)? else { return Ok(None) };
+    let is_deployed = state.spec().is_some_and(|target| target.nodes == spec.nodes && target.devices == spec.devices);
+    if state.origin == StateOrigin::Cluster && !is_deployed {
+        state.origin = StateOrigin::Hypothetical;
+    }
+    Ok(Some((spec, state)))
+}
+
 fn run_scenario_suite(args: &SimulateArgs, dir: &Path) -> Result<Exit, CliError> {
     let (spec, scenarios) = suite::read_spec_and_scenarios(&args.path, dir)?;
-    let (spec, state) = match args.offline.read(&args.path, LineNumbers::Needed)? {
+    let (spec, state) = match read_cluster_from_file(args)? {
         Some(spec_and_state) => spec_and_state,
         None => {
             let state = whatif::healthy_state(&spec);
@@ -126,7 +136,7 @@ fn run_scenario_suite(args: &SimulateArgs, dir: &Path) -> Result<Exit, CliError>
 }
 
 fn report_worst_case_outages(args: &SimulateArgs) -> Result<Exit, CliError> {
-    let spec = match args.offline.read(&args.path, LineNumbers::Needed)? {
+    let spec = match read_cluster_from_file(args)? {
         Some((spec, _)) => spec,
         None => manifests::read_spec(&args.path)?,
     };
@@ -148,7 +158,7 @@ fn print_as_json_or_text(
 
 /// Reads the manifests, and the state in which the simulation begins.
 fn read_spec_and_state(args: &SimulateArgs) -> Result<(Spec, State), CliError> {
-    if let Some(spec_and_state) = args.offline.read(&args.path, LineNumbers::Needed)? {
+    if let Some(spec_and_state) = read_cluster_from_file(args)? {
         return Ok(spec_and_state);
     }
     let spec = manifests::read_spec(&args.path)?;
