@@ -293,6 +293,8 @@ fn read_agent_catalogue(names: &std::collections::BTreeSet<String>) -> hafen_mod
 
 /// Runs an async command to its end on the current thread.
 fn block_on<T>(command: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+    // As a trait object, all commands share one copy of the runtime's code.
+    let command: std::pin::Pin<Box<dyn Future<Output = _> + '_>> = Box::pin(command);
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
 }
 

@@ -299,7 +299,8 @@ impl StateDocument {
         if api_version != API_VERSION || kind != KIND {
             return Err(StateDocumentError::Kind { api_version, kind });
         }
-        let document: Self = serde_json::from_str(text)?;
+        // Sections are read from bytes too, so the parsers of the types in both are compiled only once.
+        let document: Self = serde_json::from_slice(text.as_bytes())?;
         if let Some(target) = &document.target {
             target.check_sections()?;
         }
