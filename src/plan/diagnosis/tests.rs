@@ -56,7 +56,7 @@ fn the_members_of_a_cloned_group_name_the_member_that_cannot_run() {
     cluster.add_clone("storage-all", "storage");
     cluster.probe_all().set_probe("lvm", "n1", MonitorResult::NotInstalled);
     assert!(matches!(reason_for(&mut cluster, "lvm"), Reason::NoNode { .. }));
-    assert_eq!(reason_for(&mut cluster, "fs").prerequisite(), Some(instance_id("lvm")));
+    assert_eq!(reason_for(&mut cluster, "fs:0").prerequisite().map(|instance| instance.resource), Some("lvm".into()));
     cluster.state.assignment.clear();
     cluster.state.origin = hafen_state::StateOrigin::Cib;
     assert_eq!(reason_for(&mut cluster, "dlm").prerequisite(), Some(instance_id("lvm")));
