@@ -34,6 +34,8 @@ pub enum PduMode {
     Sticks,
     /// Executes each request, but only [`LATE_RESPONSE_DELAY`] after it arrives.
     Late,
+    /// Executes an `off` only when the test has changed the mode, and other requests at once.
+    DelaysOff,
 }
 
 /// How the two PDUs supply a machine.
@@ -143,6 +145,9 @@ fn serve_connection(lab_state: &LabState, pdu: &Pdu, mut stream: UnixStream) {
     while pdu.mode() == PduMode::Late && received_at.elapsed() < LATE_RESPONSE_DELAY && !lab_state.is_closing() {
         thread::sleep(CLOSING_POLL_INTERVAL);
     }
+    while pdu.mode() == PduMode::DelaysOff && line.starts_with("off ") && !lab_state.is_closing() {
+        thread::sleep(CLOSING_POLL_INTERVAL);
+    }
     let text = execute_request(lab_state, pdu, line.trim()).unwrap_or_else(|error| format!("error: {error}"));
     lab_state.note(&format!("{} answered: {text}", pdu.name));
     // Ignore a failed write: the client may have given up, but the power was switched.
@@ -180,13 +185,13 @@ fn execute_request(lab_state: &LabState, pdu: &Pdu, line: &str) -> Result<String
             Ok("ok".into())
         }
         (PduMode::Sticks, Request::On | Request::Off | Request::Reboot) => Ok("ok".into()),
-        (PduMode::Works | PduMode::Fails | PduMode::Hangs | PduMode::Late, Request::On) => {
+        (PduMode::Works | PduMode::Fails | PduMode::Hangs | PduMode::Late | PduMode::DelaysOff, Request::On) => {
             switch_outlet(lab_state, pdu, plug, &[true])
         }
-        (PduMode::Works | PduMode::Fails | PduMode::Hangs | PduMode::Late, Request::Off) => {
+        (PduMode::Works | PduMode::Fails | PduMode::Hangs | PduMode::Late | PduMode::DelaysOff, Request::Off) => {
             switch_outlet(lab_state, pdu, plug, &[false])
         }
-        (PduMode::Works | PduMode::Fails | PduMode::Hangs | PduMode::Late, Request::Reboot) => {
+        (PduMode::Works | PduMode::Fails | PduMode::Hangs | PduMode::Late | PduMode::DelaysOff, Request::Reboot) => {
             switch_outlet(lab_state, pdu, plug, &[false, true])
         }
     }

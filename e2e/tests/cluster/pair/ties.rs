@@ -150,10 +150,13 @@ fn a_power_off_that_outlasts_a_turn_switches_both_off_and_loses_nothing() {
     let pair = Pair::start(&without_power_on(pair_manifests("delay: 1s")));
     wait_for_listen_time();
     pair.push_until_acknowledged("n2");
-    pair.set_pdus(PduMode::Late);
+    pair.set_pdus(PduMode::DelaysOff);
     pair.lab().isolate("n1");
-    pair.lab().wait_until(WAIT_TIMEOUT, "both are off", || pair.lab().nodes().iter().all(|node| !node.is_on()));
+    pair.lab().wait_until(WAIT_TIMEOUT, "both fence", || {
+        pair.off_request_count("n1") > 0 && pair.off_request_count("n2") > 0
+    });
     pair.set_pdus(PduMode::Works);
+    pair.lab().wait_until(WAIT_TIMEOUT, "both are off", || pair.lab().nodes().iter().all(|node| !node.is_on()));
     pair.lab().heal();
     pair.lab().node("n1").on();
     pair.lab().node("n2").on();
