@@ -135,6 +135,6 @@ fn handles_secrets_and_signatures() {
     let values = agent::secrets::open_all(&[("password".to_owned(), secret)].into(), &key_file).unwrap();
     assert_eq!(values["password"].as_str(), "hush");
 
-    assert!(model::signing::Covered::new(&["db/**".to_owned()]).has(b"db/a.yaml"));
+    assert_eq!(model::signing::pattern_fault("db/**"), None);
     assert!(model::signing::ssh_signer_fault("no key").is_some());
 }
