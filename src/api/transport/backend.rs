@@ -115,7 +115,8 @@ pub trait OperateBackend: ClusterBackend {
 pub trait DeployBackend: ClusterBackend {
     /// Compares manifests with the target.
     async fn diff(&self, request: CheckRequest) -> BackendResult<DiffView>;
-    /// Like [`InspectBackend::check`], for a revision that is being pushed. `refusal` in the answer says why a push would be refused.
+    /// Like [`InspectBackend::check`], for a revision that is being pushed. `refusal` in the answer says why a push
+    /// would be refused.
     async fn check_push(&self, request: PushRequest) -> BackendResult<CheckView>;
     /// Makes a revision of the local repository the target.
     async fn push(&self, request: PushRequest, caller: Caller) -> BackendResult<PushView>;

@@ -85,8 +85,8 @@ pub(crate) struct CheckFileSets;
 impl PeerCall for CheckFileSets {
     const PATH: &str = "/node/files/try";
     const METHOD: PeerMethod = PeerMethod::Post(RequestRetryPolicy::Never);
-    /// How long to wait for a node's result. It is longer than [`FILE_CHECK_TIME_BUDGET`], so that the node can finish its
-    /// last check. The user's `git push` waits even longer.
+    /// How long to wait for a node's result. It is longer than [`FILE_CHECK_TIME_BUDGET`], so that the node can finish
+    /// its last check. The user's `git push` waits even longer.
     const TIMEOUT: Duration = Duration::from_secs(30);
     const MAX_REQUEST_BYTES: usize = hafen_model::git::files::MAX_TOTAL_BYTES as usize;
     type Request = CheckFileSetsRequest;

@@ -33,8 +33,8 @@ impl PeerCall for QueryGuest {
     const PATH: &str = "/node/guests/ask";
     const METHOD: PeerMethod = PeerMethod::Post(RequestRetryPolicy::Never);
     /// The timeout of a request to another node about a guest. It is long, because the destination of a migration must
-    /// query libvirt and DRBD first. If copying a CD-ROM image takes even longer, the next attempt finds the image already
-    /// there.
+    /// query libvirt and DRBD first. If copying a CD-ROM image takes even longer, the next attempt finds the image
+    /// already there.
     const TIMEOUT: Duration = Duration::from_secs(60);
     type Request = GuestQueryRequest;
     type Response = GuestPeerResponse;

@@ -171,8 +171,8 @@ pub(crate) struct ReadAgentOutput;
 impl PeerCall for ReadAgentOutput {
     const PATH: &str = "/node/output/{instance}";
     const METHOD: PeerMethod = PeerMethod::Get;
-    /// The timeout for fetching agent output from another node. It is short, because a user is waiting and the other node
-    /// may be dead.
+    /// The timeout for fetching agent output from another node. It is short, because a user is waiting and the other
+    /// node may be dead.
     const TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
     type Request = InstanceId;
     type Response = Result<OutputView, NoOutputMessage>;

@@ -104,8 +104,8 @@ fn is_run_by_systemd() -> bool {
     std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == std::process::id().to_string())
 }
 
-/// Begins the restart of this daemon if that is safe. Returns what is installed in any case. A daemon that has restarted
-/// runs the installed program, so a repeated request restarts nothing.
+/// Begins the restart of this daemon if that is safe. Returns what is installed in any case. A daemon that has
+/// restarted runs the installed program, so a repeated request restarts nothing.
 pub(crate) struct RestartDaemon;
 
 impl PeerCall for RestartDaemon {

@@ -1,5 +1,5 @@
-//! Lists the sections of a state and of a spec. This drives writing, reading, exporting, and the refusal of a commit that
-//! the cluster cannot store yet.
+//! Lists the sections of a state and of a spec. This drives writing, reading, exporting, and the refusal of a commit
+//! that the cluster cannot store yet.
 //!
 //! The patterns have no `..`, so a new field does not compile until it is listed here.
 
