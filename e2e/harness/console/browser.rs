@@ -76,9 +76,13 @@ impl<'a> Browser<'a> {
         self.call("/goog/cdp/execute", json!({ "cmd": command, "params": params }))
     }
 
+    fn try_run(&self, script: &str) -> Result<Value, String> {
+        self.try_call("/execute/sync", json!({ "script": script, "args": [] }))
+    }
+
     #[track_caller]
     pub fn run(&self, script: &str) -> Value {
-        self.call("/execute/sync", json!({ "script": script, "args": [] }))
+        self.try_run(script).expect("the script runs")
     }
 
     /// Repeats `step` until it succeeds, because the page may still be loading or changing. Panics after the time
@@ -101,13 +105,34 @@ impl<'a> Browser<'a> {
         self.try_call("/element", json!({ "using": "css selector", "value": selector }))
     }
 
-    #[track_caller]
-    fn act_on_element(&self, selector: &str, action: &str, body: Value) {
-        self.retry_until_success(|| {
-            let element = self.find(selector)?;
-            let id = element.as_object().and_then(|only| only.values().next()?.as_str()).expect("an element has an id");
-            self.try_call(&format!("/element/{id}/{action}"), body.clone())
-        });
+    fn act_on_element(&self, selector: &str, action: &str, body: Value) -> Result<Value, String> {
+        let element = self.find(selector)?;
+        let id = element.as_object().and_then(|only| only.values().next()?.as_str()).expect("an element has an id");
+        self.try_call(&format!("/element/{id}/{action}"), body)
+    }
+
+    /// The driver finds the position of an element first, and then clicks there. If a live update moves the element in
+    /// between, it reports success for a click on something else. Such a click is cancelled here, and is an error.
+    fn try_click(&self, selector: &str) -> Result<(), String> {
+        self.try_run(&format!(
+            "window.hasClickMissed = false
+             window.checkClick = event => {{
+               if (!event.isTrusted || event.target.closest({selector:?})) return
+               window.hasClickMissed = true
+               event.preventDefault()
+               event.stopImmediatePropagation()
+             }}
+             addEventListener('click', window.checkClick, {{ capture: true, once: true }})"
+        ))?;
+        let click_result = self.act_on_element(selector, "click", json!({}));
+        // This fails if the click has led to another page, which is still loading.
+        let has_missed =
+            self.try_run("removeEventListener('click', window.checkClick, true); return window.hasClickMissed");
+        click_result?;
+        if has_missed == Ok(Value::Bool(true)) {
+            return Err(format!("{selector} has moved during the click"));
+        }
+        Ok(())
     }
 
     /// Opens a URL, which may be relative to the current page. Unsaved changes in a form are dropped without a prompt.
@@ -147,12 +172,12 @@ impl<'a> Browser<'a> {
 
     #[track_caller]
     pub fn click(&self, selector: &str) {
-        self.act_on_element(&format!("{selector}:not(:disabled)"), "click", json!({}));
+        self.retry_until_success(|| self.try_click(&format!("{selector}:not(:disabled)")));
     }
 
     #[track_caller]
     pub fn press(&self, selector: &str, keys: &str) {
-        self.act_on_element(selector, "value", json!({ "text": keys }));
+        self.retry_until_success(|| self.act_on_element(selector, "value", json!({ "text": keys })));
     }
 
     /// Selects a word in a text field, and types `replacement` over it.
@@ -185,10 +210,7 @@ impl<'a> Browser<'a> {
     #[track_caller]
     pub fn wait_for_text(&self, selector: &str, part: &str) -> String {
         self.retry_until_success(|| {
-            let text = self.try_call(
-                "/execute/sync",
-                json!({ "script": format!("return document.querySelector({selector:?}).textContent"), "args": [] }),
-            )?;
+            let text = self.try_run(&format!("return document.querySelector({selector:?}).textContent"))?;
             text.as_str()
                 .filter(|text| text.contains(part))
                 .map(str::to_owned)

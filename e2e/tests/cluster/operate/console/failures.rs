@@ -61,6 +61,8 @@ pub fn fences_a_node_and_looks_back(console: &Console<'_>) {
     wait_for_command(cluster, "n1", "hafen overview --at 999999 | grep 'web-server.*running on n2'");
     let index_before = console.status()["index"].clone();
     cluster.lab.node("n2").set_daemon_command("sleep infinity");
+    // The end of the move changes the headline at about this time, which shifts the table. Do not leave that to chance.
+    browser.run("addEventListener('mousedown', () => document.body.style.paddingTop = '50px', { once: true })");
     browser.click("[data-node=n2] summary");
     browser.click(&link_to_action("[data-node=n2]", "fence"));
     browser.wait_for_text("#act", "cannot be undone");
