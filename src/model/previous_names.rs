@@ -43,6 +43,11 @@ impl SignatureRule {
     renamed_methods! {
         covered => path_matcher(self: &Self) -> SignedPathMatcher;
     }
+
+    #[deprecated = "use `path_matcher`"]
+    pub fn covers(&self, path: &[u8]) -> bool {
+        self.path_matcher().matches(path)
+    }
 }
 
 impl SignedPathMatcher {

@@ -213,6 +213,11 @@ fn is_key_of_type(key_type: &str, base64_key: &str) -> bool {
 #[doc(hidden)]
 pub use self::{MAX_SIGNATURE_RULES as MAX_RULES, SignedPathMatcher as Covered};
 
+#[deprecated = "use `SignedPathMatcher`"]
+pub fn matches(pattern: &str, path: &[u8]) -> bool {
+    SignedPathMatcher::new([&pattern.to_owned()]).matches(path)
+}
+
 #[deprecated = "use `check_pattern`"]
 pub fn pattern_fault(pattern: &str) -> Option<(String, &'static str)> {
     check_pattern(pattern).err().map(|error| (error.to_string(), error.help()))

@@ -137,4 +137,12 @@ fn handles_secrets_and_signatures() {
 
     assert_eq!(model::signing::pattern_fault("db/**"), None);
     assert!(model::signing::ssh_signer_fault("no key").is_some());
+    assert!(model::signing::matches("db/", b"db/main.yaml") && !model::signing::matches("*.yaml", b"db/main.yaml"));
+    let rule = model::signing::SignatureRule {
+        paths: vec!["db/**".to_owned()],
+        require: Default::default(),
+        signers: Default::default(),
+        origin: model::Origin { file: "cluster.yaml".into(), line: 1, column: 1 },
+    };
+    assert!(rule.covers(b"db/main.yaml") && !rule.covers(b"web.yaml"));
 }
