@@ -4,7 +4,7 @@
 //! `TTTTTTTT-MMMMMMMM-SSSSSSSS`. Each input has its own part, so that a refusal can say which of them changed. The id
 //! is neither secret nor a signature: it only protects users from surprises, not the cluster from attackers.
 
-use crate::{Digest, Revision, Spec};
+use crate::{Cluster, Digest, Revision, Scoring, Spec};
 use std::fmt;
 use std::str::FromStr;
 
@@ -41,25 +41,8 @@ impl PlanId {
     /// Computes the id of a plan from its inputs. `cluster_state` is the serialized form of everything in the state
     /// that can influence a plan.
     pub fn compute(target: Option<&Revision>, spec: &Spec, cluster_state: &[u8]) -> Self {
-        // Line numbers do not change a plan. Metadata of agents is left out too, because it depends on the machine that
-        // reads the manifests.
-        let stripped_spec = Spec { origins: Default::default(), agents: Default::default(), ..spec.clone() };
-        let mut manifests = postcard::to_stdvec(&stripped_spec).expect("plain data always serialises");
-        if !spec.depths.is_empty() {
-            manifests = postcard::to_extend(&spec.depths, manifests).expect("plain data always serialises");
-        }
-        manifests.extend(spec.files.sets.values().flat_map(|file_set| file_set.inputs_digest.0));
-        if !spec.guests.all.is_empty() {
-            manifests = postcard::to_extend(&spec.guests, manifests).expect("plain data always serialises");
-        }
-        if spec.setting_of_level_4().is_some() || spec.cluster.pair.is_some() {
-            let settings =
-                (&spec.updates, &spec.balancing, &spec.cluster.pair, &spec.cluster.notify, &spec.cluster.tls);
-            manifests = postcard::to_extend(&settings, manifests).expect("plain data always serialises");
-        }
-
         let target = short_digest(target.map_or("", Revision::as_str).as_bytes());
-        Self { target, manifests: short_digest(&manifests), cluster_state: short_digest(cluster_state) }
+        Self { target, manifests: short_digest(&serialize_manifests(spec)), cluster_state: short_digest(cluster_state) }
     }
 
     /// The first input that differs between this plan and the plan made now. Returns `None` if all inputs are equal.
@@ -109,6 +92,76 @@ impl<'de> serde::Deserialize<'de> for PlanId {
     }
 }
 
+/// Everything in a spec that can influence a plan. A newer field is appended only if it is set, so that nodes of
+/// different versions compute the same id. The patterns have no `..`, so that a new field is not forgotten.
+fn serialize_manifests(spec: &Spec) -> Vec<u8> {
+    let Spec {
+        cluster,
+        depths,
+        files,
+        guests,
+        updates,
+        balancing,
+        // The spec's own serialization has the other fields.
+        nodes: _,
+        devices: _,
+        resources: _,
+        groups: _,
+        clones: _,
+        bundles: _,
+        orders: _,
+        colocations: _,
+        locations: _,
+        tickets: _,
+        origins: _,
+        agents: _,
+    } = spec;
+    let Cluster {
+        scoring,
+        pair,
+        notify,
+        tls,
+        name: _,
+        detection: _,
+        fencing: _,
+        quorum_loss: _,
+        join_grace: _,
+        max_removals: _,
+        symmetric: _,
+        source: _,
+        placement: _,
+        watchdog: _,
+        survive: _,
+        signatures: _,
+        confirmation: _,
+        change_windows: _,
+        drift_policy: _,
+    } = cluster;
+
+    let mut bytes = Vec::new();
+    // Line numbers do not change a plan. Metadata of agents is left out too, because it depends on the machine that
+    // reads the manifests.
+    append(&mut bytes, &Spec { origins: Default::default(), agents: Default::default(), ..spec.clone() });
+    if !depths.is_empty() {
+        append(&mut bytes, depths);
+    }
+    bytes.extend(files.sets.values().flat_map(|file_set| file_set.inputs_digest.0));
+    if !guests.all.is_empty() {
+        append(&mut bytes, guests);
+    }
+    if spec.setting_of_level_4().is_some() || pair.is_some() {
+        append(&mut bytes, &(updates, balancing, pair, notify, tls));
+    }
+    if *scoring != Scoring::default() {
+        append(&mut bytes, scoring);
+    }
+    bytes
+}
+
+fn append(bytes: &mut Vec<u8>, value: &impl serde::Serialize) {
+    bytes.extend(postcard::to_stdvec(value).expect("plain data always serialises"));
+}
+
 fn short_digest(bytes: &[u8]) -> ShortDigest {
     let [a, b, c, d, ..] = Digest::of(bytes).0;
     [a, b, c, d]
@@ -125,6 +178,15 @@ fn parse_short_digest(text: &str) -> Result<ShortDigest, ()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_change_of_the_scoring_changes_the_id() {
+        let mut spec = Spec::new(Cluster::new("shop"));
+        let previous_id = PlanId::compute(None, &spec, &[]);
+        spec.cluster.scoring = Scoring::Pacemaker;
+        let id = PlanId::compute(None, &spec, &[]);
+        assert_eq!(previous_id.first_changed_input(&id), Some(ChangedPlanInput::Manifests));
+    }
 
     #[test]
     fn an_id_round_trips_and_names_the_changed_input() {
