@@ -88,102 +88,64 @@ pub enum ApiVersion {
     V1alpha1,
 }
 
-/// Defines the type of each document's `kind` field, as an enum with a single variant. Deserialization then rejects any
-/// other kind, and the JSON schema shows the kind as a constant.
-macro_rules! kinds {
-    ($($marker:ident = $name:ident),* $(,)?) => {$(
-        #[doc = concat!("`kind: ", stringify!($name), "`.")]
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-        pub enum $marker {
-            #[default]
-            $name,
+/// Declares each document with the name of its schema and the type of its `kind` field. That type is an enum with a
+/// single variant, so deserialization rejects any other kind, and the JSON schema shows the kind as a constant.
+macro_rules! documents {
+    ($($schema:literal: $document:ty, $marker:ident = $name:ident;)*) => {
+        $(
+            #[doc = concat!("`kind: ", stringify!($name), "`.")]
+            #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+            pub enum $marker {
+                #[default]
+                $name,
+            }
+        )*
+
+        /// The name and the schema of every document, for `schemas/output-NAME.json` and `hafen schema`.
+        pub fn schemas() -> Vec<(&'static str, schemars::Schema)> {
+            vec![$(($schema, schemars::schema_for!($document)),)*]
         }
-    )*};
+    };
 }
 
-kinds!(
-    StatusKind = Status,
-    EventsKind = Events,
-    PlanKind = Plan,
-    DiffKind = Diff,
-    CheckKind = Check,
-    WhyKind = Why,
-    EventWhyKind = EventWhy,
-    FileWhyKind = FileWhy,
-    HistoryKind = History,
-    OperationKind = Operation,
-    FenceKindMarker = Fence,
-    FenceCheckKind = FenceCheck,
-    TokenKind = Token,
-    TokensKind = Tokens,
-    CommentKind = Comment,
-    PushKind = Push,
-    OutputKind = Output,
-    LogsKind = Logs,
-    ErrorKind = Error,
-    SimulationKind = Simulation,
-    SurvivalKind = Survival,
-    SuiteKind = Suite,
-    OutagesKind = Outages,
-    KeyKind = Key,
-    RenderedKind = Rendered,
-    FormattedKind = Formatted,
-    OverviewKind = Overview,
-    LossesKind = Losses,
-    LoginKind = Login,
-    SessionsKind = Sessions,
-    GuestsKind = Guests,
-    TextKind = Text,
-    EditKind = Edit,
-    MembersKind = Members,
-    RekeyKind = Rekey,
-    NotificationsKind = Notifications,
-    NotifyTestKind = NotifyTest,
-    KeysKind = Keys,
-    UpgradeKind = Upgrade,
-);
-
-/// The name and the schema of every document, for `schemas/output-NAME.json` and `hafen schema`.
-pub fn schemas() -> Vec<(&'static str, schemars::Schema)> {
-    vec![
-        ("status", schemars::schema_for!(StatusView)),
-        ("events", schemars::schema_for!(EventsView)),
-        ("plan", schemars::schema_for!(PlanView)),
-        ("diff", schemars::schema_for!(DiffView)),
-        ("check", schemars::schema_for!(CheckView)),
-        ("history", schemars::schema_for!(HistoryView)),
-        ("why", schemars::schema_for!(WhyView)),
-        ("why-event", schemars::schema_for!(EventWhyView)),
-        ("why-file", schemars::schema_for!(FileWhyView)),
-        ("operation", schemars::schema_for!(OperationView)),
-        ("fence", schemars::schema_for!(FenceView)),
-        ("fence-check", schemars::schema_for!(FenceCheckView)),
-        ("token", schemars::schema_for!(TokenView)),
-        ("tokens", schemars::schema_for!(TokensView)),
-        ("comment", schemars::schema_for!(CommentView)),
-        ("key", schemars::schema_for!(KeyView)),
-        ("push", schemars::schema_for!(PushView)),
-        ("output", schemars::schema_for!(OutputView)),
-        ("logs", schemars::schema_for!(LogsView)),
-        ("simulation", schemars::schema_for!(SimulationView)),
-        ("survival", schemars::schema_for!(SurvivalView)),
-        ("formatted", schemars::schema_for!(FormattedView)),
-        ("rendered", schemars::schema_for!(RenderedView)),
-        ("suite", schemars::schema_for!(SuiteView)),
-        ("outages", schemars::schema_for!(OutagesView)),
-        ("overview", schemars::schema_for!(OverviewView)),
-        ("losses", schemars::schema_for!(LossesView)),
-        ("login", schemars::schema_for!(LoginView)),
-        ("sessions", schemars::schema_for!(SessionsView)),
-        ("guests", schemars::schema_for!(GuestsView)),
-        ("text", schemars::schema_for!(TextView)),
-        ("edit", schemars::schema_for!(EditView)),
-        ("members", schemars::schema_for!(MembersView)),
-        ("rekey", schemars::schema_for!(RekeyView)),
-        ("notifications", schemars::schema_for!(NotificationsView)),
-        ("notify-test", schemars::schema_for!(NotifyTestView)),
-        ("keys", schemars::schema_for!(KeysView)),
-        ("upgrade", schemars::schema_for!(UpgradeView)),
-        ("error", schemars::schema_for!(super::error::ErrorView)),
-    ]
+documents! {
+    "status": StatusView, StatusKind = Status;
+    "events": EventsView, EventsKind = Events;
+    "plan": PlanView, PlanKind = Plan;
+    "diff": DiffView, DiffKind = Diff;
+    "check": CheckView, CheckKind = Check;
+    "history": HistoryView, HistoryKind = History;
+    "why": WhyView, WhyKind = Why;
+    "why-event": EventWhyView, EventWhyKind = EventWhy;
+    "why-file": FileWhyView, FileWhyKind = FileWhy;
+    "operation": OperationView, OperationKind = Operation;
+    "fence": FenceView, FenceKindMarker = Fence;
+    "fence-check": FenceCheckView, FenceCheckKind = FenceCheck;
+    "token": TokenView, TokenKind = Token;
+    "tokens": TokensView, TokensKind = Tokens;
+    "comment": CommentView, CommentKind = Comment;
+    "key": KeyView, KeyKind = Key;
+    "push": PushView, PushKind = Push;
+    "output": OutputView, OutputKind = Output;
+    "logs": LogsView, LogsKind = Logs;
+    "simulation": SimulationView, SimulationKind = Simulation;
+    "survival": SurvivalView, SurvivalKind = Survival;
+    "formatted": FormattedView, FormattedKind = Formatted;
+    "rendered": RenderedView, RenderedKind = Rendered;
+    "suite": SuiteView, SuiteKind = Suite;
+    "outages": OutagesView, OutagesKind = Outages;
+    "overview": OverviewView, OverviewKind = Overview;
+    "losses": LossesView, LossesKind = Losses;
+    "login": LoginView, LoginKind = Login;
+    "sessions": SessionsView, SessionsKind = Sessions;
+    "guests": GuestsView, GuestsKind = Guests;
+    "text": TextView, TextKind = Text;
+    "edit": EditView, EditKind = Edit;
+    "members": MembersView, MembersKind = Members;
+    "rekey": RekeyView, RekeyKind = Rekey;
+    "notifications": NotificationsView, NotificationsKind = Notifications;
+    "notify-test": NotifyTestView, NotifyTestKind = NotifyTest;
+    "keys": KeysView, KeysKind = Keys;
+    "upgrade": UpgradeView, UpgradeKind = Upgrade;
+    "error": super::error::ErrorView, ErrorKind = Error;
 }
