@@ -1,8 +1,8 @@
 //! Builds the API views of guests and their disks, and describes how a commit would affect them.
 
 use super::problems;
-use crate::report::status::describe_start_after_failure;
-use crate::types::{BackupView, DiskView, GuestBackupView, GuestState, GuestView, Problem, ProblemKind, ResourceView};
+use crate::report::text::describe_start_after_failure;
+use crate::types::{BackupView, DiskView, GuestBackupView, GuestState, GuestView, Problem, ResourceView};
 use crate::{ApiError, ErrorCode};
 use hafen_model::spec::guest::{DiskLocation, Guest};
 use hafen_model::{DiskId, NodeId, ResourceId, Spec};
@@ -90,25 +90,6 @@ fn backup_view(record: &GuestRecord) -> GuestBackupView {
         in_progress: record.is_backup_requested || record.running_backup.is_some(),
         failure: failure.map(|error| error.unwrap_or("it was aborted, because the guest moved or stopped").to_owned()),
     }
-}
-
-/// The backups that have failed, and the CD-ROMs that could not be changed. An aborted backup is only repeated.
-pub(crate) fn guest_problems(spec: &Spec, state: &State) -> Vec<ProblemKind> {
-    let mut problems = Vec::new();
-    for (name, guest) in &spec.guests.all {
-        let Some(record) = state.guest_record(name) else { continue };
-        if let Some(error) = record.failed_backup.as_ref().and_then(|failed| failed.error.clone())
-            && guest.backup.is_some()
-        {
-            problems.push(ProblemKind::BackupFailed { guest: name.clone(), error });
-        }
-        if let Some(error) = record.media_error.clone()
-            && state.started_guests.get(name).is_some_and(|started| guest.cdroms_to_insert(started).is_some())
-        {
-            problems.push(ProblemKind::MediaChangeFailed { guest: name.clone(), error });
-        }
-    }
-    problems
 }
 
 /// Warns of guests that a backup has frozen, and whose agent has not confirmed the thaw.

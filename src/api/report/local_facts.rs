@@ -4,7 +4,7 @@ use super::balancers::{balancer_problems, certificate_warnings};
 use super::keys::key_warnings;
 use super::libraries::{DeletedLibraryReports, deleted_library_warnings};
 use super::redaction::{redact_message, redact_output};
-use super::status::UnreplicatedLocalState;
+use super::status_input::UnreplicatedLocalState;
 use super::upgrade::unfinished_upgrade_warning;
 use super::verdicts::degrading_problems;
 use crate::types::{LinkView, ProblemKind};

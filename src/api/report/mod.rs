@@ -1,8 +1,10 @@
 //! Turns the cluster's state into what people read: status, overview, plans and explanations. This module does no I/O.
 //!
-//! This module builds on `types`, and imports neither `operate` nor `transport`.
+//! This module builds on `types`, and imports neither `operate` nor `transport`. Imports within it run one way: `text`
+//! and `remedies` come first, then `problems`, `verdicts` and `guests`, and last `status`, `overview` and `why`.
 
 pub mod balancers;
+mod blockers;
 pub mod events;
 pub mod guests;
 pub mod history;
@@ -20,6 +22,7 @@ pub mod redaction;
 pub mod remedies;
 pub mod secrets;
 pub mod status;
+mod status_input;
 pub mod text;
 mod updates;
 pub mod upgrade;

@@ -2,8 +2,11 @@
 
 pub use crate::types::compat::resource_of;
 
-use crate::types::{EstimateBasis, EstimateView, Impact, Operation, PlanView, PlannedAction, TimedAction};
+use crate::types::{
+    EstimateBasis, EstimateView, Impact, Operation, PlanView, PlannedAction, ResourceView, TimedAction,
+};
 use hafen_model::Role;
+use hafen_state::Phase;
 use std::collections::BTreeSet;
 
 /// How many names of a long list a sentence shows. The others become "and 2 more".
@@ -259,4 +262,12 @@ pub fn parse_file_and_line(location: &str) -> Option<(&str, u32)> {
     let (file, line) = file_and_line.rsplit_once(':')?;
     column.parse::<u32>().ok()?;
     Some((file, line.parse().ok()?))
+}
+
+/// A start after a failure is no problem of the status, but it may take minutes. None for any other row.
+pub(crate) fn describe_start_after_failure(row: &ResourceView) -> Option<String> {
+    if row.fail_count == 0 || !row.has_phase(Phase::Starting) {
+        return None;
+    }
+    Some(format!("{} has failed, and is starting. Next: run `hafen logs {}`", row.instance, row.resource()))
 }

@@ -6,8 +6,8 @@
 pub use super::problems::degrading_problems;
 pub use super::why::resource::{mark_as_outdated, why_view};
 
+use super::blockers;
 use super::remedies::describe_remedy;
-use super::status::blockers;
 use super::text::join_names;
 use crate::report::remedies::{cleanup_command_hint, confirm_off_hint};
 use crate::types::{HeldUp, Verdict, VerdictView};

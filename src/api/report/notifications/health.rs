@@ -3,7 +3,7 @@
 //! Problems are compared by their subjects. Their texts would cause a notification at each retry.
 
 use crate::report::problems::subject::subject;
-use crate::report::status::describe_start_after_failure;
+use crate::report::text::describe_start_after_failure;
 use crate::single_line;
 use crate::types::{Health, StatusView};
 use hafen_model::text::excerpt::shorten;

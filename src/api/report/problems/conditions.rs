@@ -19,7 +19,7 @@ pub fn degrading_problems(state: &State, now_ms: u64) -> Vec<ProblemKind> {
         problems.extend(replicas::settled_replica_problems(spec, state, now_ms));
         problems.extend(disabled_or_untested_fencing(spec, state));
         problems.extend(missing_recipients(spec, state));
-        problems.extend(crate::report::guests::guest_problems(spec, state));
+        problems.extend(guest_problems(spec, state));
         problems.extend(failing_receivers(spec, state));
     }
     problems.extend(unreachable_git_server_problem(state));
@@ -80,6 +80,25 @@ fn failing_receivers(spec: &Spec, state: &State) -> Vec<ProblemKind> {
     for receiver in spec.cluster.notify.receivers.keys() {
         if let Some(error) = state.notifications.outbox.lasting_error(receiver) {
             problems.push(ProblemKind::ReceiverFailing { receiver: receiver.clone(), error: error.to_owned() });
+        }
+    }
+    problems
+}
+
+/// The backups that have failed, and the CD-ROMs that could not be changed. An aborted backup is only repeated.
+fn guest_problems(spec: &Spec, state: &State) -> Vec<ProblemKind> {
+    let mut problems = Vec::new();
+    for (name, guest) in &spec.guests.all {
+        let Some(record) = state.guest_record(name) else { continue };
+        if let Some(error) = record.failed_backup.as_ref().and_then(|failed| failed.error.clone())
+            && guest.backup.is_some()
+        {
+            problems.push(ProblemKind::BackupFailed { guest: name.clone(), error });
+        }
+        if let Some(error) = record.media_error.clone()
+            && state.started_guests.get(name).is_some_and(|started| guest.cdroms_to_insert(started).is_some())
+        {
+            problems.push(ProblemKind::MediaChangeFailed { guest: name.clone(), error });
         }
     }
     problems

@@ -18,7 +18,7 @@ pub(crate) mod text;
 pub use conditions::degrading_problems;
 pub(crate) use conditions::is_ready_for_fence_test;
 
-use super::status::StatusInput;
+use super::status_input::StatusInput;
 use super::updates::update_problem;
 use crate::types::{DeviceView, DiskView, FencingView, MembershipView, NodeView, Problem, ProblemKind, ResourceView};
 use hafen_model::{ResourceId, Spec};

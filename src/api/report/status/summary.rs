@@ -3,9 +3,8 @@
 use super::StatusInput;
 use crate::report::problems;
 use crate::report::problems::causes::{are_all_links_down, is_lost};
-use crate::report::text::join_names;
+use crate::report::text::{describe_start_after_failure, join_names};
 use crate::types::{AttemptOutcome, FencingView, Health, MembershipView, NodeView, Problem, ResourceView, StatusView};
-use hafen_state::Phase;
 
 /// How many overrides the summary names. Further ones are only counted.
 const MAX_OVERRIDES_NAMED: usize = 3;
@@ -77,14 +76,6 @@ pub fn summary_details(status: &StatusView) -> String {
         details += &format!(" (also: {})", remarks.join(", "));
     }
     details
-}
-
-/// A start after a failure is no problem of the status, but it may take minutes. None for any other row.
-pub(crate) fn describe_start_after_failure(row: &ResourceView) -> Option<String> {
-    if row.fail_count == 0 || !row.has_phase(Phase::Starting) {
-        return None;
-    }
-    Some(format!("{} has failed, and is starting. Next: run `hafen logs {}`", row.instance, row.resource()))
 }
 
 /// Names the nodes whose silence may explain the loss of the quorum.

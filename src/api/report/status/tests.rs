@@ -5,15 +5,21 @@ use crate::report::overview::overview;
 use crate::report::problems::ALARM_DEGRADES_HEALTH_FOR_MS;
 use crate::report::verdicts;
 use crate::testing::{MEMBER_BOOT, claim, db_on_n1, drain_override, member, state_with_target};
-use crate::types::{FenceKind, FenceRequest, Health, LevelView, ProblemKind, TrustView, Verdict};
+use crate::types::{FenceKind, FenceRequest, Health, LevelView, ProblemKind, TrustView, Verdict, VerdictView};
 use expect_test::expect;
-use hafen_model::{ActionKind, AttemptId, BootId, Digest, InstanceDefinition, LogIndex, Reason};
+use hafen_model::{
+    ActionKind, AttemptId, BootId, DeviceId, Digest, InstanceDefinition, InstanceId, LogIndex, NodeId, Reason,
+};
 use hafen_plan as plan;
 use hafen_plan::InstanceVerdict::{Act, Blocked, Keep, Wait};
+use hafen_state::node_local::{DeviceCheckResult, UncommittedInstancePhase};
+use hafen_state::port::Leadership;
 use hafen_state::testing::{TestCluster, claim_key};
 use hafen_state::{
-    Alarm, ClaimFailure, FailureKind, FenceOutcome, FencingLevelVerificationKey, Phase, PowerOnAfterFenceState,
+    Alarm, ClaimFailure, FailureKind, FenceOutcome, FencingLevelVerificationKey, Membership, Phase,
+    PowerOnAfterFenceState,
 };
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) const NOW_MS: u64 = 100 * 3600 * 1000;
