@@ -125,6 +125,7 @@ pub fn renumber(options: &RenumberOptions) -> Result<LocalNodeConfig, ApiError> 
 
 /// Runs the daemon until it ends.
 pub fn run(options: &RunOptions) -> Result<DaemonExit, ApiError> {
+    tasks::record_panics();
     let runtime = build_runtime()?;
     let options = options.clone();
     // Spawn the main task on the worker threads, where the tasks that wake it run too. If it ran on the calling thread,

@@ -1,6 +1,7 @@
 //! Runs the daemon's background tasks, and notices when one of them panics.
 //!
 //! Such a task is reported and not restarted: it may have left its work half done, and would probably panic again.
+//! [`record_panics`] covers the threads and tasks that other crates start.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -16,6 +17,8 @@ use tokio_util::sync::CancellationToken;
 /// Waking up costs an idle daemon more than its polls, so all intervals count from this moment. Tasks with intervals of
 /// 250 ms, 1 s and 2 s then wake up together.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+static PANIC_LOCATIONS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// All clones of this value share one state.
 #[derive(Clone, Default)]
@@ -59,6 +62,19 @@ impl Tasks {
     pub fn crashed(&self) -> BTreeSet<&'static str> {
         lock(&self.crashed).clone()
     }
+}
+
+/// From now on, every panic in this process appears in [`panic_locations`].
+pub(crate) fn record_panics() {
+    let previous_hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        lock(&PANIC_LOCATIONS).extend(panic.location().map(ToString::to_string));
+        previous_hook(panic);
+    }));
+}
+
+pub(crate) fn panic_locations() -> BTreeSet<String> {
+    lock(&PANIC_LOCATIONS).clone()
 }
 
 /// Runs `round` at once, and then once in each interval.
@@ -116,6 +132,17 @@ mod tests {
         tasks.shutdown.cancel();
         assert_eq!(all_ended.recv().await, None);
         assert_eq!(tasks.crashed(), ["faulty"].into());
+    }
+
+    #[tokio::test]
+    async fn the_panic_of_any_thread_or_task_is_recorded() {
+        record_panics();
+        let (thread_line, thread) = (line!(), std::thread::spawn(|| panic!("a bug")));
+        let (task_line, task) = (line!(), tokio::spawn(async { panic!("a bug") }));
+        assert!(thread.join().is_err() && task.await.is_err());
+        for line in [thread_line, task_line] {
+            assert!(panic_locations().iter().any(|location| location.starts_with(&format!("{}:{line}:", file!()))));
+        }
     }
 
     #[test]

@@ -14,6 +14,9 @@ use hafen_state::node_local::DeviceCheckResult;
 use hafen_state::pair::TieObstacle;
 use std::collections::{BTreeMap, BTreeSet};
 
+const CRASH_ADVICE: &str =
+    "run `systemctl restart hafen` there, which stops no service, and report the error in `journalctl -u hafen`";
+
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct LocalFacts {
     pub node: NodeId,
@@ -25,6 +28,8 @@ pub struct LocalFacts {
     pub device_checks: BTreeMap<DeviceId, DeviceCheckResult>,
     pub unreplicated_state: UnreplicatedLocalState,
     pub crashed_tasks: BTreeSet<&'static str>,
+    /// Where in its source the daemon has panicked. That may have ended a thread, or only one request.
+    pub panic_locations: BTreeSet<String>,
     /// One message for each topic, such as a git server that cannot be read.
     pub daemon_problems: BTreeMap<&'static str, String>,
     pub reconciler_problems: Vec<String>,
@@ -53,17 +58,18 @@ impl LocalFacts {
     }
 
     fn crash_problem(&self, task: &str) -> ProblemKind {
-        let message = format!(
-            "the task `{task}` of hafen on {} has crashed; run `systemctl restart hafen` there, which stops no service, \
-             and report the error in `journalctl -u hafen`",
-            self.node
-        );
+        let message = format!("the task `{task}` of hafen on {} has crashed; {CRASH_ADVICE}", self.node);
         ProblemKind::Condition { message }
     }
 
     /// Risks that do not degrade the cluster's health.
     pub fn warnings(&self, state: &State, wall_ms: u64) -> Vec<String> {
         let mut warnings = self.secret_file_warnings.clone();
+        if self.crashed_tasks.is_empty()
+            && let Some(location) = self.panic_locations.first()
+        {
+            warnings.push(format!("a part of hafen on {} has crashed at {location}; {CRASH_ADVICE}", self.node));
+        }
         warnings.extend(self.target_warnings.iter().cloned());
         warnings.extend(certificate_warnings(&self.proxy_reports, wall_ms));
         warnings.extend(deleted_library_warnings(state, &self.deleted_libraries));
@@ -83,6 +89,7 @@ impl LocalFacts {
             log_clock_ms: _,
             links: _,
             crashed_tasks: _,
+            panic_locations: _,
             daemon_problems: _,
             clock_warnings: _,
             service_warnings: _,
@@ -113,6 +120,15 @@ impl LocalFacts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_panic_outside_the_named_tasks_is_a_warning() {
+        let panic_locations = ["watch.rs:1:2".to_owned()].into();
+        let facts = LocalFacts { node: "n2".into(), panic_locations, ..LocalFacts::default() };
+        assert!(
+            facts.warnings(&State::default(), 0)[0].starts_with("a part of hafen on n2 has crashed at watch.rs:1:2")
+        );
+    }
 
     #[test]
     fn a_crashed_task_is_a_problem_that_viewers_see_too() {

@@ -4,6 +4,7 @@
 use super::{outputs, rekey, shims};
 use crate::deploy::git::GitError;
 use crate::deploy::{check, compare, edit, history, push, revert};
+use crate::tasks::panic_locations;
 use async_trait::async_trait;
 use hafen_api::transport::backend::{
     Backend, ClusterBackend, DeployBackend, EditOutcome, GuestBackend, GuestConsoleKind, InspectBackend, LocalBackend,
@@ -165,6 +166,7 @@ impl StatusBackend for Daemon {
             device_checks: Arc::unwrap_or_clone(status.device_checks),
             unreplicated_state: self.unreplicated_state(),
             crashed_tasks: self.parts.tasks.crashed(),
+            panic_locations: panic_locations(),
             reconciler_problems: status.problem_messages,
             clock_warnings: status.clock_warnings,
             service_warnings: [self.parts.agent_outputs.warnings(), self.runner().health_warnings()].concat(),
