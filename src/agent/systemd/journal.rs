@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_journal_that_is_missing_or_hangs_is_an_error() {
+    async fn a_journal_that_is_missing_or_hangs_is_not_waited_for() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("journalctl");
         let read = async |timeout| read_entries(path.to_str().unwrap(), "a.service", 1, &[], timeout).await;
@@ -224,5 +224,7 @@ mod tests {
         std::fs::write(&path, "#!/bin/sh\ntrap '' TERM\nexec sleep 2\n").unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
         assert_eq!(read(Duration::from_millis(100)).await, Err(UnitLogError::TimedOut));
+        let task_count = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        assert_ne!(task_count, 0, "it waited until the program was killed");
     }
 }

@@ -10,6 +10,9 @@ use hafen::model::{FencingDevice, SecretRef};
 
 use emulator::{Emulator, PASSWORD, USER, system};
 
+/// Killing an agent takes about a second.
+const KILL_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// Runs fencing actions on one device, and holds the folder for its secrets.
 struct Fencer {
     runner: AgentRunner,
@@ -37,16 +40,16 @@ impl Fencer {
 
     async fn run_action(&self, action: FenceAgentAction, timeout_seconds: u64) -> FenceDeviceResult {
         let started_at = Instant::now();
-        let FenceReport { reading, output, .. } = self
-            .runner
-            .fence(FenceAgentRequest {
-                device_id: "bmc".into(),
-                device: self.device.clone(),
-                target: "n1".into(),
-                action,
-                timeout: Duration::from_secs(timeout_seconds),
-            })
-            .await;
+        let timeout = Duration::from_secs(timeout_seconds);
+        let request = FenceAgentRequest {
+            device_id: "bmc".into(),
+            device: self.device.clone(),
+            target: "n1".into(),
+            action,
+            timeout,
+        };
+        let report = tokio::time::timeout(timeout + KILL_TIMEOUT, self.runner.fence(request)).await;
+        let FenceReport { reading, output, .. } = report.expect("the agent is killed after its timeout");
         eprintln!("{} {action:?}: {reading:?} after {} ms", self.device.agent, started_at.elapsed().as_millis());
         assert!(!output.contains(PASSWORD), "the password is in the output");
         reading
