@@ -3,6 +3,8 @@ SHELL := /bin/bash
 CARGO ?= cargo
 # e2e/deps.sh installs Rust and cargo's tools into these directories if they are missing.
 export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/nextest-lab/bin:$(CURDIR)/target/deny-lab/bin
+# Property tests get the same cases in every run, so that a failure can be repeated. Set another seed to try new ones.
+export PROPTEST_RNG_SEED ?= 1
 
 .PHONY: help deps build dist verify fix agents test test-all pack-test demo db-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
@@ -65,12 +67,15 @@ pair-test: deps-test ## the slow tests of a pair: twenty power cuts, a crash at 
 balancer-test: deps-test ## the slow tests of Balancers: updates, moves and power cuts under load (ONLY=planned; as root, half an hour)
 	$(CARGO) test --locked --workspace --test cluster balancer::$(ONLY) -- --ignored --nocapture --test-threads=1
 
-PREVIOUS_RELEASE = 6fec0e7
+PREVIOUS_RELEASE = 344c330 6fec0e7
 
-upgrade-test: deps-test ## build the previous release, and upgrade a cluster of it under load (PREVIOUS_RELEASE=344c330; as root, ten minutes)
+upgrade-test: deps-test ## build the last two releases, and upgrade a cluster of each under load (PREVIOUS_RELEASE=6fec0e7; as root, ten minutes)
+	@for release in $(PREVIOUS_RELEASE); do $(MAKE) upgrade-test-from-$$release || exit; done
+
+upgrade-test-from-%:
 	rm -rf target/previous-release/source
 	mkdir -p target/previous-release/source
-	set -o pipefail; git archive $(PREVIOUS_RELEASE) | tar -x --touch -C target/previous-release/source
+	set -o pipefail; git archive $* | tar -x --touch -C target/previous-release/source
 	$(CARGO) build --locked --manifest-path target/previous-release/source/Cargo.toml --target-dir target/previous-release --bin hafen
 	$(CARGO) test --locked --workspace --test cluster lifecycle::previous_release:: -- --ignored --nocapture
 

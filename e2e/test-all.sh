@@ -25,6 +25,9 @@ SUITES=(
 )
 NAMES=("${SUITES[@]%% *}")
 
+# These would select a part of a suite or another program, and that must not count as a pass.
+unset MAKEFLAGS BAR BIN DB FROM HAFEN KEEP MINUTES NODES ONLY PAIR ROUNDS SEED WATCHDOG
+
 # Identifies the contents of all files that git does not ignore, committed or not.
 source_tree() {
     local index=$PWD/target/test-all/index.$$
@@ -35,10 +38,10 @@ run_suite() { # NAME ARGUMENT...
     local name=$1 started_at=$SECONDS result=passed
     echo "$name: running; its output is in $RESULTS/$name.log"
     echo interrupted >"$RESULTS/$name.result"
-    # A variable such as ONLY or ROUNDS would select a part of the suite, and that must not count as the whole.
-    env -u MAKEFLAGS -u ONLY -u DB -u ROUNDS -u MINUTES make "$@" >"$RESULTS/$name.log" 2>&1 </dev/null || result=FAILED
+    make "$@" >"$RESULTS/$name.log" 2>&1 </dev/null || result=FAILED
     if [ "$(source_tree)" != "$TREE" ]; then
-        echo "error: a source file has changed during $name; run \`make test-all\` again" >&2
+        echo "error: these files have changed during $name; run \`make test-all\` again" >&2
+        git diff-tree -r --name-status "$TREE" "$(source_tree)" >&2
         exit 1
     fi
     echo "$result $(((SECONDS - started_at + 59) / 60))" >"$RESULTS/$name.result"

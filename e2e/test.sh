@@ -7,8 +7,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 CARGO=${CARGO:-cargo}
 TARGETS=(--locked --workspace --lib --bins --tests)
-# Property tests get the same cases in every run, so that a failure can be repeated. Set another seed to try new ones.
-export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 
 reasons=()
 filters=()

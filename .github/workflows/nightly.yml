@@ -28,7 +28,6 @@ jobs:
       matrix:
         suite: ${{ fromJSON(needs.list.outputs.suites) }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
     container:
       # ci.yml has the reasons for these.
       image: debian:12
@@ -42,6 +41,8 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - name: Run the suite
+        # A timeout of the job would skip the upload of the logs.
+        timeout-minutes: 180
         env:
           SUITES: ${{ matrix.suite }}
         run: |
@@ -51,4 +52,8 @@ jobs:
         if: failure()
         with:
           name: ${{ matrix.suite }}
-          path: target/test-all
+          path: |
+            target/test-all
+            /tmp/hafen-chaos.*
+            /var/tmp/hafen-*/run/*.console
+            /var/tmp/hafen-*/run/*.log

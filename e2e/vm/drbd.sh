@@ -212,7 +212,7 @@ case_existing_image() {
     push "Add a guest with an existing image"
     settle
     destination=$OTHER
-    hafen move erp --to "n$destination" 2>/dev/null
+    hafen move erp --to "n$destination"
     settle
     [ "$ACTIVE" = "$destination" ] || fail "the guest has not moved to n$destination"
     on_each "1 2" sync

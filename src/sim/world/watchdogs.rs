@@ -87,7 +87,7 @@ mod tests {
     use hafen_model::planted::{Planted, plant};
 
     #[test]
-    fn counting_a_lease_during_maintenance_violates_an_invariant() {
+    fn planted_counting_of_a_lease_during_maintenance_violates_an_invariant() {
         let text = include_str!("../cases/maintenance-ends-while-cut-off.txt");
         plant(Some(Planted::MaintenanceTimeCountsAsEvidence));
         let result = crate::script::play(text);
