@@ -45,6 +45,14 @@ impl PlanId {
         Self { target, manifests: short_digest(&serialize_manifests(spec)), cluster_state: short_digest(cluster_state) }
     }
 
+    /// The id if the manifests change `scoring`. Version 0.3 leaves that field out, and its ids must stay valid in a
+    /// cluster that merely has it set.
+    pub fn with_changed_scoring(self, scoring: Scoring) -> Self {
+        let mut bytes = self.manifests.to_vec();
+        append(&mut bytes, &scoring);
+        Self { manifests: short_digest(&bytes), ..self }
+    }
+
     /// The first input that differs between this plan and the plan made now. Returns `None` if all inputs are equal.
     pub fn first_changed_input(&self, current: &Self) -> Option<ChangedPlanInput> {
         if self.target != current.target {
@@ -117,10 +125,12 @@ fn serialize_manifests(spec: &Spec) -> Vec<u8> {
         agents: _,
     } = spec;
     let Cluster {
-        scoring,
         pair,
         notify,
         tls,
+        // See `with_changed_scoring`.
+        scoring: _,
+        // These are serialized with the spec.
         name: _,
         detection: _,
         fencing: _,
@@ -152,9 +162,6 @@ fn serialize_manifests(spec: &Spec) -> Vec<u8> {
     if spec.setting_of_level_4().is_some() || pair.is_some() {
         append(&mut bytes, &(updates, balancing, pair, notify, tls));
     }
-    if *scoring != Scoring::default() {
-        append(&mut bytes, scoring);
-    }
     bytes
 }
 
@@ -178,15 +185,6 @@ fn parse_short_digest(text: &str) -> Result<ShortDigest, ()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_change_of_the_scoring_changes_the_id() {
-        let mut spec = Spec::new(Cluster::new("shop"));
-        let previous_id = PlanId::compute(None, &spec, &[]);
-        spec.cluster.scoring = Scoring::Pacemaker;
-        let id = PlanId::compute(None, &spec, &[]);
-        assert_eq!(previous_id.first_changed_input(&id), Some(ChangedPlanInput::Manifests));
-    }
 
     #[test]
     fn an_id_round_trips_and_names_the_changed_input() {

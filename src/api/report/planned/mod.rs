@@ -87,7 +87,11 @@ pub fn predict(current_state: &State, commands: Vec<Command>, at_ms: u64) -> Res
 
 /// The id of the plan for this spec and state.
 pub fn plan_id(spec: &Spec, state: &State) -> PlanId {
-    PlanId::compute(state.target.as_ref().map(|target| &target.revision), spec, &plan::situation(state))
+    let id = PlanId::compute(state.target.as_ref().map(|target| &target.revision), spec, &plan::situation(state));
+    if state.spec().is_some_and(|deployed| deployed.cluster.scoring != spec.cluster.scoring) {
+        return id.with_changed_scoring(spec.cluster.scoring);
+    }
+    id
 }
 
 struct PlanViewBuilder<'a> {
@@ -311,8 +315,20 @@ pub use unplaced_instances as unplaced;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hafen_model::{Promotable, Strength};
+    use crate::testing::state_with_target;
+    use hafen_model::{Promotable, Scoring, Strength};
     use hafen_state::testing::TestCluster;
+
+    #[test]
+    fn only_a_change_of_the_scoring_is_part_of_the_id() {
+        let mut cluster = TestCluster::new(&["n1"]);
+        let plain_spec = cluster.spec.clone();
+        let plain_id = plan_id(&plain_spec, &state_with_target(&cluster));
+        cluster.spec.cluster.scoring = Scoring::Pacemaker;
+        let state = state_with_target(&cluster);
+        assert_eq!(plan_id(&cluster.spec, &state), plain_id);
+        assert_ne!(plan_id(&plain_spec, &state), plain_id);
+    }
 
     #[test]
     fn a_service_that_needs_a_primary_is_a_problem_only_after_the_clone_has_started() {
