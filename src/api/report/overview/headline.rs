@@ -67,6 +67,10 @@ pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, pla
 fn lost_node_headline(status: &StatusView, node: &str, problem: &Problem, plan: &PlanView) -> Headline {
     if let Some(recovery) = recovery_headline(plan) {
         Headline { statement: format!("{node} is lost. {}", recovery.statement), ..recovery }
+    } else if problem.waiting.is_empty()
+        && let Some(outage) = status.detected_problems.iter().find(|other| other.kind.is_missing_primary())
+    {
+        Headline::without_estimate(format!("{node} is lost, and {}", problems::text::title(&outage.kind)))
     } else if problem.waiting.is_empty() && status.resources.iter().all(|row| row.is_settled()) {
         Headline::without_estimate(format!("{node} is lost. No service is down because of it"))
     } else {

@@ -178,6 +178,16 @@ fn a_suspect_that_is_heard_is_not_called_silent() {
 }
 
 #[test]
+fn a_database_without_a_primary_is_in_the_headline_of_a_lost_node() {
+    let mut state = healthy_state();
+    state.nodes.insert("n2".into(), member(Membership::Suspect));
+    let mut status = status_of(&state, DEFAULT_CONTEXT);
+    let problem = ProblemKind::NoCurrentReplica { resource: "db".into(), newest_data_on: None, candidate: "n1".into() };
+    status.detected_problems.push(problem.into());
+    expect!["n2 is lost, and db has no primary"].assert_eq(&overview(&state, &status, &|_| None).verdict);
+}
+
+#[test]
 fn the_overview_offers_to_confirm_only_a_node_that_nothing_proves_off() {
     let mut state = healthy_state();
     state.nodes.insert("n2".into(), member(Membership::Suspect));
