@@ -427,6 +427,9 @@ async fn output(
     Path(instance): Path<String>,
     Query(query): Query<OutputQuery>,
 ) -> Result<Json<OutputView>, ApiError> {
+    if let Some(node) = &query.node {
+        operate::resolve_node(&backend.state(), node.as_str())?;
+    }
     backend.operator()?.output(parse_instance(&instance)?, query.node).await.map(Json)
 }
 

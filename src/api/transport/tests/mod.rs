@@ -205,6 +205,13 @@ async fn an_unknown_node_is_no_such_object_with_the_nearest_name() {
 }
 
 #[tokio::test]
+async fn the_output_of_an_unknown_node_is_no_such_object() {
+    let (_dir, client, _) = start_server(FakeBackend::new(db_on_n1(Membership::Online))).await;
+    let error = client.get::<OutputView>("/v1/output/db", &[("node", "n9".into())]).await.unwrap_err();
+    assert!(matches!(&error, ClientError::Refused(error) if error.code == ErrorCode::NoSuchObject), "{error:?}");
+}
+
+#[tokio::test]
 async fn a_refusal_of_the_state_machine_keeps_its_message() {
     let mut fake_backend = FakeBackend::new(db_on_n1(Membership::Online));
     let state_refusal = Refusal::NotAllowed { reason: "n1 is still heard".into() };
