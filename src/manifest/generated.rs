@@ -21,7 +21,8 @@ pub(super) fn new_document(kind: Kind, name: &str, spec: &Json, span: SourceSpan
 
 /// The `spec` of a document. Returns `None` if it is malformed, which the schema check reports later.
 pub(super) fn parse_spec<T: serde::de::DeserializeOwned>(root: &YamlNode) -> Option<T> {
-    serde_json::from_value(to_json(root.get("spec")?)).ok()
+    // `document` uses the same deserializer, so the code for each type is compiled only once.
+    serde_path_to_error::deserialize(to_json(root.get("spec")?)).ok()
 }
 
 /// Copies these fields of a written document's `spec` into a generated document, with their source spans. A written

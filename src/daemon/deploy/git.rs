@@ -20,7 +20,9 @@ pub(crate) async fn run_git<T: Send + 'static>(
     work: impl FnOnce(&Repo) -> Result<T, SourceError> + Send + 'static,
 ) -> Result<T, GitError> {
     let repo = repo.clone();
-    match tokio::task::spawn_blocking(move || work(&repo)).await {
+    // With the box, tokio's code for tasks is compiled once for each type of result, and not for each caller.
+    let task: Box<dyn FnOnce() -> Result<T, SourceError> + Send> = Box::new(move || work(&repo));
+    match tokio::task::spawn_blocking(task).await {
         Ok(result) => result.map_err(GitError::Source),
         Err(error) => Err(GitError::Aborted(error)),
     }

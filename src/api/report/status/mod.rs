@@ -21,7 +21,7 @@ use super::problems::{self, ProblemDetector};
 use super::updates::update_view;
 use crate::clock::estimate_log_clock_ms;
 use crate::types::{
-    AlarmView, ApiVersion, GroupView, LinkView, OverrideView, SignatureView, StatusKind, StatusView, TargetView, compat,
+    AlarmView, ApiVersion, GroupView, OverrideView, SignatureView, StatusKind, StatusView, TargetView, compat,
 };
 use hafen_model::{ResourceId, Spec};
 use hafen_state::{State, Target};

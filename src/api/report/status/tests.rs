@@ -5,7 +5,9 @@ use crate::report::overview::overview;
 use crate::report::problems::ALARM_DEGRADES_HEALTH_FOR_MS;
 use crate::report::verdicts;
 use crate::testing::{MEMBER_BOOT, claim, db_on_n1, drain_override, member, state_with_target};
-use crate::types::{FenceKind, FenceRequest, Health, LevelView, ProblemKind, TrustView, Verdict, VerdictView};
+use crate::types::{
+    FenceKind, FenceRequest, Health, LevelView, LinkView, ProblemKind, TrustView, Verdict, VerdictView,
+};
 use expect_test::expect;
 use hafen_model::{
     ActionKind, AttemptId, BootId, DeviceId, Digest, InstanceDefinition, InstanceId, LogIndex, NodeId, Reason,
