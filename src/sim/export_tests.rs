@@ -5,7 +5,8 @@ use crate::world::Sim;
 use hafen_model::{InstanceDefinition, ManifestListing, ResourceId, Spec};
 use hafen_state::{State, StateDocument};
 
-const SEED_COUNT: u64 = 60;
+/// `tests` runs the seeds below these.
+const SEEDS: std::ops::RangeInclusive<u64> = 61..=120;
 /// Neighbouring states differ little, and an export takes longer than a step of the simulation.
 const STATES_PER_SEED: usize = 12;
 
@@ -13,7 +14,7 @@ const STATES_PER_SEED: usize = 12;
 fn a_state_and_its_export_give_the_same_plan() {
     let mut step_count = 0;
     let mut exports_with_sections = 0;
-    for seed in 1..=SEED_COUNT {
+    for seed in SEEDS {
         let schedule = Schedule::from_seed(seed);
         let mut sim = Sim::new(&schedule);
         sim.schedule_faults(&schedule);

@@ -4,7 +4,7 @@ use super::*;
 use expect_test::{expect, expect_file};
 
 /// A debug build is slow. `.ci/run` continues with an optimised one, and `make sim` searches new seeds.
-const SEED_COUNT: u64 = 150;
+const SEED_COUNT: u64 = 60;
 
 #[test]
 fn clusters_stay_safe_under_faults_and_recover_when_they_end() {
