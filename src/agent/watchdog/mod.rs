@@ -163,10 +163,11 @@ impl Watchdog {
     }
 
     /// Allows petting until `deadline`, measured on `CLOCK_BOOTTIME`. The deadline is not extended if it cannot be
-    /// written to [`PET_DEADLINE_FILE`].
+    /// written to [`PET_DEADLINE_FILE`]. It also applies to a device that is armed afterwards.
     pub fn pet_until(&self, deadline: Duration) {
         let mut state = self.shared.lock();
         if state.device.is_none() {
+            state.pet_deadline = deadline;
             return;
         }
         let previous_deadline = std::mem::replace(&mut state.pet_deadline, deadline);
@@ -265,10 +266,9 @@ impl SharedWatchdogState {
         if let Some(index) = state.unstoppable_devices.iter().position(|device| device.path == path) {
             let device = state.unstoppable_devices.remove(index);
             state.device = Some(device);
-            state.pet_deadline = time_since_boot() + PET_TIME_AFTER_REARMING;
+            state.pet_deadline = state.pet_deadline.max(time_since_boot() + PET_TIME_AFTER_REARMING);
         } else if let Some(device) = new_device {
             state.device = Some(device);
-            state.pet_deadline = Duration::ZERO;
         }
         let result = self
             .configure(&mut state, Some(timeout))

@@ -108,6 +108,20 @@ fn a_daemon_pets_no_longer_than_the_one_before_it_was_allowed_to() {
 }
 
 #[test]
+fn a_deadline_from_before_the_arming_applies_unless_a_release_followed_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = create_device_file(dir.path());
+    let driver = FakeWatchdogDriver::new(false);
+    let watchdog = driver.start_watchdog(dir.path());
+    watchdog.pet_until(time_since_boot() + Duration::from_secs(600));
+    arm(&watchdog, &path).unwrap();
+    assert!(driver.is_petted());
+    assert_eq!(release(&watchdog), None);
+    arm(&watchdog, &path).unwrap();
+    assert!(!driver.is_petted());
+}
+
+#[test]
 fn a_device_that_can_be_stopped_is_stopped_and_forgotten() {
     let dir = tempfile::tempdir().unwrap();
     let path = create_device_file(dir.path());

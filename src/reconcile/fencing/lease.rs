@@ -252,6 +252,14 @@ impl Lease {
         // Arm only with a fresh lease. Otherwise the node would have to stop its services at once. Do not wait for this
         // node's `Join`, because services from a previous daemon process may already be running.
         if can_arm && self.is_fresh(cx, timing) && !cx.is_boot_fenced() {
+            // The device runs as soon as it is open, and a busy daemon may take longer than its timeout to learn that.
+            if !self.is_armed()
+                && !self.must_reset
+                && let Some(renewed_at) = self.renewed_at
+            {
+                out.emit(Effect::PetWatchdog { until: renewed_at + timing.max_watchdog_pet_duration() });
+                self.petted_until = None;
+            }
             self.timing = Some(timing);
             self.is_watchdog_closed = false;
             self.watchdog = WatchdogState::Arming { path: path.clone(), timeout };

@@ -111,6 +111,8 @@ pub struct SimHost {
     pub falsely_fenced_boot: Option<u64>,
     /// The watchdog of the machine, if it is armed.
     pub watchdog: Option<SimWatchdog>,
+    /// The last deadline for pets, by the monotonic clock. It also applies to a watchdog that is armed later.
+    pub pet_deadline: Duration,
     /// Whether the machine stays off instead of booting again by itself.
     pub stays_off: bool,
     /// Distinguishes this machine from earlier machines with the same node name. The cluster assigns it when the
@@ -187,6 +189,7 @@ impl SimHost {
             heartbeats_by_peer: BTreeMap::new(),
             falsely_fenced_boot: None,
             watchdog: None,
+            pet_deadline: Duration::ZERO,
             stays_off: false,
             machine_number: 0,
             exclusion: None,

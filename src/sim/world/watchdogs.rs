@@ -27,13 +27,13 @@ impl Sim {
         self.last_unique_id += 1;
         self.hosts[host].watchdog =
             Some(SimWatchdog { timeout, petted_until_ms: u64::MAX, pet_request_id: self.last_unique_id });
-        let monotonic_now = self.hosts[host].monotonic_clock(self.now_ms);
-        self.pet_watchdog(host, monotonic_now);
+        self.pet_watchdog(host, self.hosts[host].pet_deadline);
         self.enqueue(5, SimEvent::WatchdogArmed { host, daemon_id, watchdog_info });
     }
 
     /// Pets the watchdog until the time `until`.
     pub fn pet_watchdog(&mut self, host: usize, until: Duration) {
+        self.hosts[host].pet_deadline = until;
         self.last_unique_id += 1;
         let pet_request_id = self.last_unique_id;
         let boot_count = self.hosts[host].boot_count;

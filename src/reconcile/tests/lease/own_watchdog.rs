@@ -5,6 +5,19 @@ use crate::problems::LocalProblem;
 use expect_test::expect;
 
 #[test]
+fn the_lease_covers_the_time_until_the_node_learns_that_its_watchdog_is_armed() {
+    let mut cluster = WatchdogCluster::new();
+    cluster.withdraw_watchdog_report("n2");
+    for sent_at_ms in (0..=1_500).step_by(100) {
+        let mut driver = cluster.start_node("n2");
+        driver.step(1_500, NodeEvent::LeaseRenewed { sent_at: clock_at(sent_at_ms) });
+        let arm_index = driver.effects.iter().position(|effect| matches!(effect, Effect::ArmWatchdog { .. })).unwrap();
+        driver.effects.truncate(arm_index);
+        assert_eq!(driver.petted_until_ms(), Some(sent_at_ms + 3_500));
+    }
+}
+
+#[test]
 fn low_lease_stops_all_services_and_the_idle_node_is_not_reset() {
     let mut driver = WatchdogCluster::new().start_node("n2").with_armed_watchdog();
     driver.hear_peers(100, &["n1", "n3"]);
