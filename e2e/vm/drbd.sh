@@ -4,7 +4,7 @@
 #
 # The guest (e2e/harness/guests/writer.s) numbers its writes, checks each block, and tells this machine of every write that was
 # acknowledged and of the last write that it finds when it boots. After each case both copies must be equal.
-# usage: drbd.sh [CASE]...    ROUNDS=10   HAFEN=program (target/debug/hafen)   PAIR=1   KEEP=1 leaves the machines running
+# usage: drbd.sh [CASE]...    ROUNDS=10   HAFEN=program (target/release/hafen)   PAIR=1   KEEP=1 leaves the machines running
 set -euo pipefail
 cd "$(dirname "$0")"
 export VM_DIR=${VM_DIR:-/var/tmp/hafen-drbd} VM_NS=${VM_NS:-hafen-drbd} VM_KIND=
@@ -94,7 +94,7 @@ join_witness() {
 case_install() {
     local i
     rm -rf "$RUN/m" "$RUN/witness" "$RUN/witness.log"
-    strip -o "$RUN/hafen" "${HAFEN:-../../target/debug/hafen}"
+    strip -o "$RUN/hafen" "${HAFEN:-../../target/release/hafen}"
     ../harness/guests/writer.sh "$RUN/writer.img"
     vm_payload "$RUN/hafen" "$RUN/writer.img" drbd/{at-boot,erp.res}
     for i in 1 2; do vm_start $i '' fresh; done

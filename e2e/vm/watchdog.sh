@@ -12,13 +12,13 @@
 #   hangs   its network is cut, and a stop hangs: its watchdog ends it (the last: the service would not move back)
 # With PAIR=1 only n1 and n3 run, as a pair with a shared disk. The bar is then 20 s, because the tie comes first.
 #   link    only in a pair: the link to n1 is cut; the machine wins the disk, which renews its lease, and it serves on
-# usage: watchdog.sh [link|cut|frozen|fenced|hangs]...    HAFEN=program (target/debug/hafen)   WATCHDOG=i6300esb|softdog   PAIR=1
+# usage: watchdog.sh [link|cut|frozen|fenced|hangs]...    HAFEN=program (target/release/hafen)   WATCHDOG=i6300esb|softdog   PAIR=1
 set -u
 cd "$(dirname "$0")" || exit 1
 ./image.sh || exit 1
 # shellcheck source=e2e/vm/lib.sh
 . ./lib.sh
-HAFEN=${HAFEN:-../../target/debug/hafen} WATCHDOG=${WATCHDOG:-i6300esb} VIP=$NET.100
+HAFEN=${HAFEN:-../../target/release/hafen} WATCHDOG=${WATCHDOG:-i6300esb} VIP=$NET.100
 if [ -n "${PAIR:-}" ]; then
     JOINING=(3) BAR=${BAR:-20} ROLE=Voter PAIR_FIELD="pair: { disk: /run/pair-disk, ping: [$NET.254] }"
 else
