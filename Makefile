@@ -40,7 +40,7 @@ agents: deps-test ## write the snapshot of agents' metadata from the packages in
 	$(CARGO) test --quiet --package hafen-agent --lib write_the_snapshot_of_agents -- --ignored
 
 test: ## all tests, or those whose names contain ONLY=WORD; without root, those with real clusters are skipped
-	@$(if $(ONLY),:,echo "On two cores the first run builds for about 8 minutes, and the tests take about 15." >&2)
+	@$(if $(ONLY),:,echo "On two cores the first run builds for about 8 minutes, and the tests take 15 to 30." >&2)
 	@./e2e/deps.sh test
 	@./e2e/test.sh $(ONLY)
 
