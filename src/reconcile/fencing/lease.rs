@@ -449,8 +449,11 @@ fn reset_cause(cx: &Context, services: &LocalServices<'_>) -> Option<ResetCause>
         return Some(ResetCause::QuorumLost);
     }
     // Fencing of this node is requested, but its watchdog is its only fencing device, so it must reset itself. This
-    // also applies to a leader, which never misses its own heartbeats.
-    let is_suspect = cx.own_node_state().is_some_and(|node| node.membership == Membership::Suspect);
+    // also applies to a leader, which never misses its own heartbeats. After a reboot, the first lease can arrive while
+    // this node's copy of the log still ends with the request for its previous boot.
+    let is_suspect = cx
+        .own_node_state()
+        .is_some_and(|node| node.membership == Membership::Suspect && node.incarnation.boot == cx.incarnation().boot);
     if is_suspect && cx.state.fence_request_reason(cx.node()).is_some() {
         return Some(ResetCause::FenceRequested);
     }

@@ -18,6 +18,24 @@ fn the_lease_covers_the_time_until_the_node_learns_that_its_watchdog_is_armed() 
 }
 
 #[test]
+fn a_request_for_fencing_resets_only_the_boot_that_is_suspect() {
+    for (suspect_boot, petted_until_ms) in [(incarnation("n2").boot, 0), (hafen_model::BootId::new("previous"), 3_500)]
+    {
+        let mut cluster = WatchdogCluster::new();
+        cluster.suspect("n2");
+        cluster.apply(Command::SetOverride {
+            scope: hafen_state::OverrideScope::Node("n2".into()),
+            kind: hafen_state::OverrideKind::Fence,
+            by: "ann".into(),
+            reason: "hangs".into(),
+            expires_ms: None,
+        });
+        cluster.state.nodes.get_mut("n2").unwrap().incarnation.boot = suspect_boot;
+        assert_eq!(cluster.start_node("n2").with_armed_watchdog().petted_until_ms(), Some(petted_until_ms));
+    }
+}
+
+#[test]
 fn low_lease_stops_all_services_and_the_idle_node_is_not_reset() {
     let mut driver = WatchdogCluster::new().start_node("n2").with_armed_watchdog();
     driver.hear_peers(100, &["n1", "n3"]);
