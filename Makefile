@@ -18,7 +18,7 @@ deps-%:
 build: deps-build ## build the program and the tools (debug)
 	$(CARGO) build --locked --workspace
 
-# For emulated machines, in which a debug build stalls for longer than a lease lasts.
+# For emulated machines, in which a debug build stalls for seconds.
 release: deps-build
 	$(CARGO) build --locked --release
 
