@@ -270,7 +270,10 @@ impl Node {
 
     fn run_services(&mut self) {
         self.file_sets.update(&self.cx);
-        self.probes.run(&self.cx, &self.ops, &self.file_sets, &mut self.out);
+        // Services move here once they are probed, and could not be recovered if this node were lost.
+        if !self.lease.is_watchdog_report_expected(&self.cx) {
+            self.probes.run(&self.cx, &self.ops, &self.file_sets, &mut self.out);
+        }
         self.run_ready_steps();
         self.file_sets.run(&self.cx, &self.ops, &mut self.out);
         self.ops.run_post_maintenance_monitors(&self.cx, &mut self.out);

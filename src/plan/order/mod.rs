@@ -16,6 +16,7 @@ pub mod graph;
 pub mod instance_plans;
 mod notifications;
 mod orphans;
+mod planned_stops;
 mod remote;
 mod replacements;
 mod soft_edges;
@@ -34,14 +35,15 @@ use crate::place::nodes::NodeAvailability;
 use crate::place::order_edges::order_edges;
 use hafen_model::{OrderStrength, Reason, Spec};
 use hafen_state::{ClaimKey, State};
+use std::collections::BTreeSet;
 
 /// Computes the actions that lead from what runs to the committed assignment. Every node runs this.
 pub fn order(spec: &Spec, state: &State) -> Graph {
     build_graph(&PlanContext::new(spec, state), Coordination::ThroughLog)
 }
 
-/// Like [`order`], but no step notifies the replicas of a clone or waits for their checks. Used for predictions, and by
-/// a node that acts without the cluster.
+/// Like [`order`], but no step notifies the replicas of a clone or waits for other nodes' checks. Used for
+/// predictions, and by a node that acts without the cluster.
 pub fn order_without_notifications(spec: &Spec, state: &State) -> Graph {
     build_graph(&PlanContext::new(spec, state), Coordination::Omitted)
 }
@@ -51,7 +53,7 @@ pub fn order_steps_with_context(ctx: &PlanContext<'_>) -> Graph {
     build_graph(ctx, Coordination::Omitted)
 }
 
-/// Whether steps wait for the other replicas of their clone: for notifications, and for the checks of a switchover.
+/// Whether steps wait for other nodes: for notifications, for the checks of a switchover, and for probes before a stop.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Coordination {
     ThroughLog,
@@ -91,6 +93,7 @@ fn build_graph(ctx: &PlanContext<'_>, coordination: Coordination) -> Graph {
     builder.add_soft_edges(&soft_edges);
     if coordination == Coordination::ThroughLog {
         builder.delay_unapproved_switchovers(&orderings);
+        builder.delay_planned_stops_until_probed();
         builder.add_clone_notification_edges();
     }
     builder.graph.step_graph.dedup_edges();
@@ -183,6 +186,19 @@ impl StepGraphBuilder<'_, '_> {
                 Some(_) => {}
             }
         }
+    }
+
+    /// Adds a step and all that come before it to `visited_steps`. Returns those that are new.
+    fn visit_with_predecessors(&self, step: StepIdx, visited_steps: &mut BTreeSet<StepIdx>) -> Vec<StepIdx> {
+        let mut new_steps = Vec::new();
+        let mut unvisited_steps = vec![step];
+        while let Some(step) = unvisited_steps.pop() {
+            if visited_steps.insert(step) {
+                new_steps.push(step);
+                unvisited_steps.extend(self.graph.step_graph.predecessors(step).map(|(predecessor, _)| predecessor));
+            }
+        }
+        new_steps
     }
 
     fn stop_step_of(&self, key: &ClaimKey) -> Option<StepIdx> {

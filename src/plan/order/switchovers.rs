@@ -49,12 +49,9 @@ impl StepGraphBuilder<'_, '_> {
         {
             first_steps.extend(self.instance_steps.iter().filter(|step| step.node == node).cloned());
         }
-        let mut unvisited_steps: Vec<StepIdx> = first_steps.iter().map(|step| step.vertex).collect();
         let mut steps = BTreeSet::new();
-        while let Some(step) = unvisited_steps.pop() {
-            if steps.insert(step) {
-                unvisited_steps.extend(self.graph.step_graph.predecessors(step).map(|(predecessor, _)| predecessor));
-            }
+        for step in first_steps {
+            self.visit_with_predecessors(step.vertex, &mut steps);
         }
         steps.retain(|vertex| {
             let step = &self.graph.step_graph[*vertex].step;

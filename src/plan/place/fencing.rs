@@ -16,8 +16,11 @@
 
 use crate::InstanceVerdict;
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
+use crate::order::instance_plans::plan_instances;
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use crate::place::nodes::{FenceMethod, NodeAvailability, NodeInfo};
+use crate::place::order_edges::order_edges;
 use crate::place::score::has_other_eligible_node;
 use hafen_model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason};
 use hafen_state::event::describe_suspicion;
@@ -201,7 +204,7 @@ fn fencing_reason(ctx: &PlanContext<'_>, node_dependants: &NodeDependants<'_>, n
     ))
 }
 
-/// Resources with an instance that should start.
+/// Resources with an instance that should start or restart.
 fn resources_waiting_to_start(
     ctx: &PlanContext<'_>,
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
@@ -214,6 +217,15 @@ fn resources_waiting_to_start(
             ctx.claims_of(resource, id.number).iter().any(|live_claim| live_claim.key.node == assigned.node);
         if !has_claim_there && ctx.resources[resource].is_managed {
             resources_to_start.insert(resource);
+        }
+    }
+    let mut unprobed_nodes = ctx.resources.iter().flat_map(|resource_info| &resource_info.unprobed_nodes);
+    if !ctx.quirks.has(Quirk::AssumesPendingActionsSucceed) && unprobed_nodes.any(|node| ctx.nodes[*node].is_unclean())
+    {
+        for instance_plan in &plan_instances(ctx, &order_edges(ctx)).instances {
+            if instance_plan.is_stopping() && placements.get(instance_plan.id).is_some_and(Option::is_some) {
+                resources_to_start.extend(instance_plan.resource);
+            }
         }
     }
     resources_to_start

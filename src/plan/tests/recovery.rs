@@ -373,7 +373,7 @@ fn a_renamed_resource_waits_for_the_stop_under_its_old_name() {
 fn changed_parameters_restart_the_resource() {
     let mut cluster = two_nodes();
     cluster.add_resources(&["a"]).add_running(&["a@n1"]).resource_mut("a").params.insert("x".into(), "1".into());
-    assert_eq!(cluster.steps_text(), "!Probe a@n2, Start a@n1, !Stop a@n1");
+    assert_eq!(cluster.steps_text(), "!Probe a@n2, Start a@n1, Stop a@n1");
     assert_eq!(cluster.run_plan(), "Stop a@n1, Start a@n1");
 }
 

@@ -130,6 +130,14 @@ impl Lease {
         matches!(self.watchdog, WatchdogState::Armed { .. })
     }
 
+    /// Whether nothing could prove this node off yet, but its watchdog is about to be reported.
+    pub fn is_watchdog_report_expected(&self, cx: &Context) -> bool {
+        cx.state.has_only_watchdog_fencing(cx.node())
+            && committed_watchdog_report(cx).is_none()
+            && wanted_watchdog(cx).is_some()
+            && (self.is_armed() || self.last_arm_error.is_none())
+    }
+
     /// The age of the newest acknowledged heartbeat, if it is older than `selfStopAfter`. Returns `None` if the lease
     /// is fresh or the watchdog is not armed.
     pub fn age_if_expiring(&self, cx: &Context) -> Option<Duration> {
@@ -463,6 +471,7 @@ fn reset_cause(cx: &Context, services: &LocalServices<'_>) -> Option<ResetCause>
 fn fences_on_quorum_loss(cx: &Context, claim: &Claim) -> bool {
     let definition = cx.state.definitions.get(&claim.definition);
     definition.is_some_and(|definition| definition.resource.quorum_loss == QuorumLoss::Fence)
+        && cx.holds(claim)
         && cx.quorum_loss_scope.includes(&cx.state, claim)
 }
 

@@ -108,6 +108,36 @@ fn quorum_loss_fence_stops_petting_immediately() {
 }
 
 #[test]
+fn a_claim_of_the_previous_boot_is_no_reason_for_a_reset_without_quorum() {
+    let mut test_cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    test_cluster.add_resources(&["a"]);
+    test_cluster.spec.devices.values_mut().for_each(|device| device.agent = "watchdog".into());
+    test_cluster.resource_mut("a").quorum_loss = QuorumLoss::Fence;
+    let mut cluster = WatchdogCluster::from_cluster(&test_cluster);
+    cluster.state.nodes.get_mut("n2").unwrap().incarnation.boot = BootId::new("previous");
+    cluster.state.claims.get_mut(&claim_key("a@n2")).unwrap().incarnation.boot = BootId::new("previous");
+    let mut driver = cluster.start_node("n2").with_armed_watchdog();
+    driver.hear_peers(2_000, &[]);
+    driver.step(2_200, NodeEvent::LeaseRenewed { sent_at: clock_at(2_150) });
+    assert_eq!(driver.petted_until_ms(), Some(5_650));
+}
+
+#[test]
+fn a_node_probes_only_once_its_watchdog_is_reported_or_has_failed() {
+    let mut cluster = WatchdogCluster::new();
+    cluster.state.probes.clear();
+    assert!(cluster.start_node("n3").last_op(ActionKind::Probe).is_some());
+
+    cluster.withdraw_watchdog_report("n3");
+    for (result, does_probe) in [(Ok(watchdog_info()), false), (Err(WatchdogFailure("no device".into())), true)] {
+        let mut driver = cluster.start_node("n3");
+        driver.step(0, NodeEvent::LeaseRenewed { sent_at: clock_at(0) });
+        driver.step(0, NodeEvent::WatchdogArmed(result));
+        assert_eq!(driver.last_op(ActionKind::Probe).is_some(), does_probe);
+    }
+}
+
+#[test]
 fn a_boot_that_was_proven_off_resets_itself() {
     let mut cluster = WatchdogCluster::new();
     let mut driver = cluster.start_node("n2").with_armed_watchdog();
