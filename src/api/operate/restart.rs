@@ -21,6 +21,13 @@ pub fn restart_obstacle(state: &State, resource: &ResourceId, stop_commands: &[C
     if let Some(finding) = members.iter().find_map(|member| missing_cdrom_finding(state, member)) {
         return Some(finding);
     }
+    for member in &members {
+        if let Some(node) = state.first_unprobed_node(member).filter(|node| !state.is_online(node)) {
+            return Some(format!(
+                "{member} would not start again: {node} is lost, and may be running it. Next: `hafen fence {node}`"
+            ));
+        }
+    }
 
     let mut dry_run = DryRun::new(spec, &state_after_commands(state, stop_commands).ok()?);
     dry_run.finish();
@@ -58,6 +65,16 @@ mod tests {
     fn obstacle_for(cluster: &TestCluster, name: &str) -> Option<String> {
         let stop = prepare_operation(cluster, Operation::Stop { resource: name.into() }).expect("it can be stopped");
         restart_obstacle(&state_with_target(cluster), &name.into(), &stop.commands)
+    }
+
+    #[test]
+    fn a_lost_node_that_has_not_probed_the_service_is_an_obstacle() {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["a"]).add_running(&["a@n1"]).suspect("n3").store_definitions();
+        assert_eq!(obstacle_for(&cluster, "a"), None);
+        cluster.remove_probe("a", "n3");
+        expect!["a would not start again: n3 is lost, and may be running it. Next: `hafen fence n3`"]
+            .assert_eq(&obstacle_for(&cluster, "a").unwrap());
     }
 
     #[test]

@@ -75,6 +75,10 @@ pub struct PendingCloneNotification {
 }
 
 impl StepKind {
+    pub(crate) fn takes_service_away(&self) -> bool {
+        matches!(self, Self::Stop | Self::Demote | Self::MigrateTo)
+    }
+
     /// The agent operation of this step, if it is one of those that clones are notified of: start, stop, promote or
     /// demote.
     pub fn operation(&self) -> Option<ActionKind> {

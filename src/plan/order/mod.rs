@@ -35,7 +35,6 @@ use crate::place::nodes::NodeAvailability;
 use crate::place::order_edges::order_edges;
 use hafen_model::{OrderStrength, Reason, Spec};
 use hafen_state::{ClaimKey, State};
-use std::collections::BTreeSet;
 
 /// Computes the actions that lead from what runs to the committed assignment. Every node runs this.
 pub fn order(spec: &Spec, state: &State) -> Graph {
@@ -55,14 +54,14 @@ pub fn order_steps_with_context(ctx: &PlanContext<'_>) -> Graph {
 
 /// Whether steps wait for other nodes: for notifications, for the checks of a switchover, and for probes before a stop.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Coordination {
+pub enum Coordination {
     ThroughLog,
     Omitted,
 }
 
 fn build_graph(ctx: &PlanContext<'_>, coordination: Coordination) -> Graph {
     let orderings = order_edges(ctx);
-    let instance_plans = plan_instances(ctx, &orderings);
+    let instance_plans = plan_instances(ctx, &orderings, coordination);
     let mut builder = StepGraphBuilder {
         ctx,
         instance_plans: &instance_plans,
@@ -186,19 +185,6 @@ impl StepGraphBuilder<'_, '_> {
                 Some(_) => {}
             }
         }
-    }
-
-    /// Adds a step and all that come before it to `visited_steps`. Returns those that are new.
-    fn visit_with_predecessors(&self, step: StepIdx, visited_steps: &mut BTreeSet<StepIdx>) -> Vec<StepIdx> {
-        let mut new_steps = Vec::new();
-        let mut unvisited_steps = vec![step];
-        while let Some(step) = unvisited_steps.pop() {
-            if visited_steps.insert(step) {
-                new_steps.push(step);
-                unvisited_steps.extend(self.graph.step_graph.predecessors(step).map(|(predecessor, _)| predecessor));
-            }
-        }
-        new_steps
     }
 
     fn stop_step_of(&self, key: &ClaimKey) -> Option<StepIdx> {

@@ -1,21 +1,44 @@
-//! Keeps a healthy service running until every node has probed it, if it is only to move or to restart.
+//! Keeps a healthy service running until every node has probed it, if it is only to move, restart or change its name.
 //!
-//! Its next start needs these probes, and a lost node may never deliver them. The services that would stop for its sake
-//! wait too. Nothing waits that a recovery, a shutdown or the start of another service depends on.
+//! Its next start needs these probes, and a lost node may never deliver them. The services that would stop for its sake,
+//! or must run with it, wait too. Nothing waits that a recovery, a shutdown or the start of another service depends on.
+//! A switchover does not wait either, because the checks of its replicas would get old.
 
-use crate::index::{NodeIdx, ResourceIdx};
+use crate::index::{NodeIdx, PlacementUnitIdx, ResourceIdx, StepIdx};
 use crate::order::graph::StepKind;
 use crate::order::{InstanceStep, StepGraphBuilder};
-use crate::place::nodes::NodeAvailability;
 use hafen_model::Reason;
 use hafen_state::OverrideKind;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The steps that can be reached from each step.
+#[derive(Default)]
+struct StepLinks(BTreeMap<StepIdx, Vec<StepIdx>>);
+
+impl StepLinks {
+    fn add(&mut self, from: StepIdx, to: StepIdx) {
+        self.0.entry(from).or_default().push(to);
+    }
+
+    /// Adds `step` and all that can be reached from it to `visited_steps`. Returns those that are new.
+    fn visit(&self, step: StepIdx, visited_steps: &mut BTreeSet<StepIdx>) -> Vec<StepIdx> {
+        let mut new_steps = Vec::new();
+        let mut unvisited_steps = vec![step];
+        while let Some(step) = unvisited_steps.pop() {
+            if visited_steps.insert(step) {
+                new_steps.push(step);
+                unvisited_steps.extend(self.0.get(&step).into_iter().flatten());
+            }
+        }
+        new_steps
+    }
+}
 
 impl StepGraphBuilder<'_, '_> {
     pub(super) fn delay_planned_stops_until_probed(&mut self) {
         let mut delayed_stops = Vec::new();
         for step in self.instance_steps.iter().filter(|step| step.kind == StepKind::Stop) {
-            if let Some(resource) = self.instance_plans.instances[step.instance].resource
+            if let Some(resource) = self.resource_started_after(step)
                 && let Some(node) = self.node_with_awaited_probe(resource)
             {
                 delayed_stops.push((step.vertex, resource, node));
@@ -24,49 +47,110 @@ impl StepGraphBuilder<'_, '_> {
         if delayed_stops.is_empty() {
             return;
         }
+        let mut needed_steps = StepLinks::default();
+        for (earlier_step, later_step) in self.graph.step_graph.edges() {
+            needed_steps.add(later_step, earlier_step);
+        }
+        self.link_colocated_steps(&mut needed_steps);
         let mut visited_steps = BTreeSet::new();
-        for step in self.instance_steps.iter().filter(|step| self.is_urgent(step)) {
-            self.visit_with_predecessors(step.vertex, &mut visited_steps);
+        for step in self.urgent_steps() {
+            needed_steps.visit(step, &mut visited_steps);
         }
         for (stop, resource, node) in delayed_stops {
             // One probe is enough for each step, because the next plan waits for the next one.
-            for step in self.visit_with_predecessors(stop, &mut visited_steps) {
-                if matches!(self.graph.step_graph[step].step.kind, StepKind::Stop | StepKind::Demote) {
+            for step in needed_steps.visit(stop, &mut visited_steps) {
+                if self.graph.step_graph[step].step.kind.takes_service_away() {
                     self.wait_for_probe(resource, node, step);
                 }
             }
         }
     }
 
+    /// The resource as which the instance of this step runs next. None: it stays stopped.
+    fn resource_started_after(&self, step: &InstanceStep) -> Option<ResourceIdx> {
+        let ctx = self.ctx;
+        let instance_plan = &self.instance_plans.instances[step.instance];
+        match instance_plan.resource {
+            Some(resource) => instance_plan.assigned.is_some().then_some(resource),
+            None => {
+                let resource =
+                    *ctx.resource_indexes.get(ctx.state.renamed_to(ctx.spec, &instance_plan.id.resource)?)?;
+                // The new name has no assignment until the leader has planned.
+                ctx.resources[resource].stop_reason.is_none().then_some(resource)
+            }
+        }
+    }
+
     /// A node that has not probed the resource. A probe that waits itself does not count, since it may wait for a stop.
     fn node_with_awaited_probe(&self, resource: ResourceIdx) -> Option<NodeIdx> {
-        let ctx = self.ctx;
-        for &node in &ctx.resources[resource].unprobed_nodes {
-            if ctx.nodes[node].availability != NodeAvailability::Online {
-                return Some(node);
-            }
+        if let Some(node) = self.ctx.lost_node_without_probe(resource) {
+            return Some(node);
         }
-        let graph = &self.graph.step_graph;
-        for &(node, probe) in &self.probes_by_resource[resource] {
-            if graph[probe].blocker.is_none() && graph.predecessors(probe).next().is_none() {
-                return Some(node);
-            }
-        }
-        None
+        let mut probes = self.probes_by_resource[resource].iter();
+        probes.find(|(_, probe)| self.graph.has_no_blocker_or_predecessor(*probe)).map(|(node, _)| *node)
     }
 
-    fn is_urgent(&self, step: &InstanceStep) -> bool {
-        let instance_plan = &self.instance_plans.instances[step.instance];
-        let Some(resource) = instance_plan.resource else { return true };
-        if matches!(step.kind, StepKind::Stop | StepKind::Demote) {
-            return instance_plan.assigned.is_none() || !self.may_keep_running(step);
+    /// Services that must run together leave their node together. Of two that must stay apart, one arrives only if the
+    /// other leaves.
+    fn link_colocated_steps(&self, needed_steps: &mut StepLinks) {
+        let mut steps_by_unit: BTreeMap<PlacementUnitIdx, Vec<&InstanceStep>> = BTreeMap::new();
+        for step in &self.instance_steps {
+            if let Some(resource) = self.instance_plans.instances[step.instance].resource {
+                steps_by_unit.entry(self.ctx.placement_unit_of[resource]).or_default().push(step);
+            }
         }
-        step.kind == StepKind::Start
-            && instance_plan.claims.is_empty()
-            && self.ctx.resources[resource].unprobed_nodes.is_empty()
+        for colocation in self.ctx.colocation_edges().iter().filter(|colocation| colocation.is_mandatory()) {
+            let Some(own_steps) = steps_by_unit.get(&colocation.dependant) else { continue };
+            let Some(partner_steps) = steps_by_unit.get(&colocation.colocated_with) else { continue };
+            for own in own_steps {
+                for partner in partner_steps.iter().filter(|partner| partner.node == own.node) {
+                    let is_linked = match (own.kind.takes_service_away(), partner.kind.takes_service_away()) {
+                        (true, true) => true,
+                        (true, false) | (false, true) => colocation.score.is_never(),
+                        (false, false) => false,
+                    };
+                    if is_linked {
+                        needed_steps.add(own.vertex, partner.vertex);
+                        needed_steps.add(partner.vertex, own.vertex);
+                    }
+                }
+            }
+        }
     }
 
-    /// Whether it does no harm to delay this stop or demotion.
+    fn urgent_steps(&self) -> Vec<StepIdx> {
+        let waiting_steps = self.steps_after_unprobed_starts();
+        let mut urgent_steps = Vec::new();
+        for step in &self.instance_steps {
+            let is_urgent = if step.kind.takes_service_away() {
+                !self.may_keep_running(step)
+            } else {
+                self.instance_plans.instances[step.instance].claims.is_empty() && !waiting_steps.contains(&step.vertex)
+            };
+            if is_urgent {
+                urgent_steps.push(step.vertex);
+            }
+        }
+        urgent_steps
+    }
+
+    /// The starts that wait for a probe, and all steps that wait for them.
+    fn steps_after_unprobed_starts(&self) -> BTreeSet<StepIdx> {
+        let mut later_steps = StepLinks::default();
+        for (earlier_step, later_step) in self.graph.step_graph.edges() {
+            later_steps.add(earlier_step, later_step);
+        }
+        let mut steps = BTreeSet::new();
+        for step in self.instance_steps.iter().filter(|step| step.kind == StepKind::Start) {
+            let resource = self.instance_plans.instances[step.instance].resource;
+            if resource.is_some_and(|resource| !self.ctx.resources[resource].unprobed_nodes.is_empty()) {
+                later_steps.visit(step.vertex, &mut steps);
+            }
+        }
+        steps
+    }
+
+    /// Whether it does no harm to delay this stop, demotion or migration.
     fn may_keep_running(&self, instance_step: &InstanceStep) -> bool {
         let ctx = self.ctx;
         let step = &self.graph.step_graph[instance_step.vertex].step;
@@ -75,14 +159,22 @@ impl StepGraphBuilder<'_, '_> {
         if !ctx.state.is_instance_running_and_idle(&step.key.instance)
             || !claim.after.iter().all(|instance| ctx.state.is_instance_running_and_idle(instance))
             || evacuation.is_some_and(|kind| *kind != OverrideKind::Drain)
+            || self.graph.switchovers.contains(&step.key.instance.resource)
         {
+            return false;
+        }
+        if matches!(step.reason, Reason::Draining { .. }) {
+            return true;
+        }
+        if self.resource_started_after(instance_step).is_none() {
             return false;
         }
         if let Reason::Follows { other } = &step.reason {
             let Some(&other) = ctx.resource_indexes.get(other) else { return false };
-            return self.instance_plans.of_resource(other).any(|plan| plan.is_stopping() || plan.is_demoted());
+            return ctx.lost_node_without_probe(other).is_some()
+                || self.instance_plans.of_resource(other).any(|plan| plan.is_stopping() || plan.is_demoted());
         }
         step.reason.is_update()
-            || matches!(step.reason, Reason::BetterNode { .. } | Reason::Draining { .. } | Reason::Override { .. })
+            || matches!(step.reason, Reason::BetterNode { .. } | Reason::Override { .. } | Reason::Removed)
     }
 }

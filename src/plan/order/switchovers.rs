@@ -6,7 +6,6 @@
 use crate::InstanceVerdict;
 use crate::index::{NodeIdx, ResourceIdx, StepIdx};
 use crate::order::StepGraphBuilder;
-use crate::order::graph::StepKind;
 use crate::place::context::PlanContext;
 use crate::place::order_edges::OrderEdge;
 use hafen_model::planted::{Planted, planted};
@@ -25,7 +24,7 @@ impl StepGraphBuilder<'_, '_> {
             let Some(&resource) = ctx.resource_indexes.get(name) else { continue };
             let Some(&node) = ctx.node_indexes.get(&primary.node) else { continue };
             let loses_role =
-                self.steps_of(resource).iter().any(|step| step.node == node && takes_service_away(&step.kind));
+                self.steps_of(resource).iter().any(|step| step.node == node && step.kind.takes_service_away());
             if !loses_role || is_failover(ctx, orderings, primary, resource, node) {
                 continue;
             }
@@ -49,20 +48,19 @@ impl StepGraphBuilder<'_, '_> {
         {
             first_steps.extend(self.instance_steps.iter().filter(|step| step.node == node).cloned());
         }
+        let mut unvisited_steps: Vec<StepIdx> = first_steps.iter().map(|step| step.vertex).collect();
         let mut steps = BTreeSet::new();
-        for step in first_steps {
-            self.visit_with_predecessors(step.vertex, &mut steps);
+        while let Some(step) = unvisited_steps.pop() {
+            if steps.insert(step) {
+                unvisited_steps.extend(self.graph.step_graph.predecessors(step).map(|(predecessor, _)| predecessor));
+            }
         }
         steps.retain(|vertex| {
             let step = &self.graph.step_graph[*vertex].step;
-            takes_service_away(&step.kind) && self.ctx.state.claims.get(&step.key).is_some_and(Claim::is_running)
+            step.kind.takes_service_away() && self.ctx.state.claims.get(&step.key).is_some_and(Claim::is_running)
         });
         steps
     }
-}
-
-fn takes_service_away(kind: &StepKind) -> bool {
-    matches!(kind, StepKind::Stop | StepKind::Demote | StepKind::MigrateTo)
 }
 
 /// Whether nobody has asked for a switchover, and the primary moves because a service next to it, such as its address or

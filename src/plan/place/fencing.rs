@@ -16,8 +16,8 @@
 
 use crate::InstanceVerdict;
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
+use crate::order::Coordination;
 use crate::order::instance_plans::plan_instances;
-use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use crate::place::nodes::{FenceMethod, NodeAvailability, NodeInfo};
 use crate::place::order_edges::order_edges;
@@ -219,10 +219,8 @@ fn resources_waiting_to_start(
             resources_to_start.insert(resource);
         }
     }
-    let mut unprobed_nodes = ctx.resources.iter().flat_map(|resource_info| &resource_info.unprobed_nodes);
-    if !ctx.quirks.has(Quirk::AssumesPendingActionsSucceed) && unprobed_nodes.any(|node| ctx.nodes[*node].is_unclean())
-    {
-        for instance_plan in &plan_instances(ctx, &order_edges(ctx)).instances {
+    if ctx.resources.indexes().any(|resource| ctx.lost_node_without_probe(resource).is_some()) {
+        for instance_plan in &plan_instances(ctx, &order_edges(ctx), Coordination::Omitted).instances {
             if instance_plan.is_stopping() && placements.get(instance_plan.id).is_some_and(Option::is_some) {
                 resources_to_start.extend(instance_plan.resource);
             }

@@ -363,6 +363,15 @@ impl PlanContext<'_> {
             || self.state.primary_to_fence_despite_maintenance(self.resources[resource].id).is_some()
     }
 
+    /// A node that must be proven off before the resource can start, because it can no longer probe it.
+    pub fn lost_node_without_probe(&self, resource: ResourceIdx) -> Option<NodeIdx> {
+        if self.quirks.has(Quirk::AssumesPendingActionsSucceed) {
+            return None;
+        }
+        let mut unprobed_nodes = self.resources[resource].unprobed_nodes.iter().copied();
+        unprobed_nodes.find(|node| self.nodes[*node].availability == NodeAvailability::Suspect)
+    }
+
     /// The reason to show for a failed claim that only an operator can resolve.
     pub fn blocked_reason(&self, failure: &ClaimFailure, node: NodeIdx) -> Reason {
         let node_id = self.nodes[node].id;

@@ -135,7 +135,7 @@ impl Lease {
         cx.state.has_only_watchdog_fencing(cx.node())
             && committed_watchdog_report(cx).is_none()
             && wanted_watchdog(cx).is_some()
-            && (self.is_armed() || self.last_arm_error.is_none())
+            && self.last_arm_error.is_none()
     }
 
     /// The age of the newest acknowledged heartbeat, if it is older than `selfStopAfter`. Returns `None` if the lease
@@ -177,6 +177,7 @@ impl Lease {
         self.disarm_error = None;
         let lease_inequality = self.timing.unwrap_or(LeaseTiming::DEFAULT).inequality(device_info.timeout);
         if lease_inequality.holds() {
+            self.last_arm_error = None;
             self.watchdog = WatchdogState::Armed { timeout, device_info };
         } else {
             let reason = format!("its timeout does not fit the lease: {lease_inequality}");
