@@ -8,10 +8,12 @@
 //! negative sum is never promoted, so without any score no replica is. The others are ranked by this sum plus the score
 //! of their node; then replicas that are promoted already come first, then lower numbers.
 
+use crate::InstanceVerdict;
 use crate::index::{CloneIdx, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::bundles::location_selects_bundle_replica;
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{PlacementUnit, PlanContext};
+use crate::place::fencing::unclean_node_verdict;
 use crate::place::placer::preferences::{ColocatedPreferenceEffect, ColocationWalk};
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::score::{PromotionBan, ScoreSource, add_scores, score_delta};
@@ -23,6 +25,7 @@ use std::cmp::Reverse;
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct PromotionCandidate {
     is_being_promoted: Reverse<bool>,
+    is_start_blocked: bool,
     score: Reverse<Score>,
     is_promoted_now: Reverse<bool>,
     replica_number: u32,
@@ -51,6 +54,7 @@ impl<'a> Placer<'_, 'a> {
             }
             candidates.push(PromotionCandidate {
                 is_being_promoted: Reverse(is_being_promoted(self.ctx, clone, node)),
+                is_start_blocked: is_start_blocked(self.ctx, clone, node),
                 score: Reverse(score),
                 is_promoted_now: Reverse(is_currently_promoted(self.ctx, clone, instance)),
                 replica_number: instance.number.unwrap_or(0),
@@ -323,6 +327,22 @@ fn is_being_promoted(ctx: &PlanContext<'_>, clone: CloneIdx, node: NodeIdx) -> b
         let name = ctx.resources[*member].id;
         ctx.spec.files.hafen_chooses_primary(name) && ctx.state.node_being_promoted(name) == Some(ctx.nodes[node].id)
     })
+}
+
+/// Whether a replica must start first, and a lost node that cannot be fenced prevents that. The replicas that are in sync
+/// then rank higher. An agent's own scores are not overruled, because a lower one may mean missing writes.
+fn is_start_blocked(ctx: &PlanContext<'_>, clone: CloneIdx, node: NodeIdx) -> bool {
+    for &member in &ctx.clones[clone].members {
+        let resource_info = &ctx.resources[member];
+        if let Some(lost_node) = ctx.lost_node_without_probe(member)
+            && ctx.spec.files.hafen_chooses_primary(resource_info.id)
+            && resource_info.claim_on(node).is_none_or(|live_claim| live_claim.is_ending())
+            && matches!(unclean_node_verdict(ctx, lost_node), InstanceVerdict::Blocked(_))
+        {
+            return true;
+        }
+    }
+    false
 }
 
 /// Whether a replica is promoted now on the node where it is placed. With Pacemaker's scoring, being promoted on any

@@ -66,6 +66,20 @@ fn add_promotable_clone(cluster: &mut TestCluster) {
 }
 
 #[test]
+fn a_replica_replaces_a_failed_primary_whose_start_is_blocked_by_a_lost_node() {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    add_promotable_clone(&mut cluster);
+    let file_set = hafen_model::FileSet { promotable: true, unit: Some("db".into()), ..Default::default() };
+    let id = hafen_model::FileSetId::Resource("db".into());
+    std::sync::Arc::make_mut(&mut cluster.spec.files).sets.insert(id, file_set);
+    cluster.add_promoted("db:0@n1").add_running(&["db:1@n2"]).add_failure("db:0@n1", FailureKind::TimedOut);
+    cluster.suspect("n3").remove_probe("db", "n3");
+    assert_eq!(cluster.placement_text(), "db:0@n1* db:1@n2", "n3 is about to be fenced");
+    cluster.set_fencing_levels("n3", 0);
+    assert_eq!(cluster.placement_text(), "db:0@n1 db:1@n2*");
+}
+
+#[test]
 fn the_best_promotion_score_is_promoted() {
     let mut cluster = two_nodes();
     add_promotable_clone(&mut cluster);
