@@ -83,7 +83,7 @@ upgrade-test-from-%:
 	$(CARGO) build --locked --manifest-path target/previous-release/source/Cargo.toml --target-dir target/previous-release --bin hafen
 	$(CARGO) test --locked --workspace --test cluster lifecycle::previous_release:: -- --ignored --nocapture
 
-drbd-test: release ## DRBD in virtual machines, with a witness and as a pair: power cuts, moves and cut links (ROUNDS=10; as root, an hour)
+drbd-test: release ## DRBD in virtual machines, with a witness and as a pair: power cuts, moves and cut links (ROUNDS=10; as root, one to two hours)
 	@./e2e/vm/drbd.sh
 	@PAIR=1 ./e2e/vm/drbd.sh
 	@./e2e/vm/drbd-agent.sh
