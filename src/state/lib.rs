@@ -82,7 +82,7 @@ pub use data::guest_records::{
 };
 pub use data::guests::DiskBusyReason;
 pub use data::primaries::{PrimaryRecord, PromoteIfTiming, ReplicaBehindReason};
-pub use data::switchovers::{Switchover, SwitchoverStep};
+pub use data::switchovers::{Switchover, SwitchoverPlan, SwitchoverStep};
 pub use deploy::outbox::{
     CommitStatusEntry, CommitStatusOutbox, MAX_COMMIT_STATUS_CHARS, StatusDeliveryFailure, StatusDeliveryState,
 };

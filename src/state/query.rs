@@ -138,16 +138,17 @@ impl State {
     /// Only nodes that may run resources have to report, and only if they have joined and are neither `Left` nor proven
     /// off. A live claim on a node counts as a report, because the limits include it.
     pub fn first_unprobed_node(&self, resource: &ResourceId) -> Option<&NodeId> {
-        for (name, node) in &self.nodes {
-            let must_report = match node.membership {
-                Membership::Joining | Membership::Online | Membership::Suspect => node.may_run_resources(),
-                Membership::Fenced | Membership::Left => false,
-            };
-            if must_report && !self.is_probed(resource, name) && self.claim_on(resource, name).is_none() {
-                return Some(name);
-            }
-        }
-        None
+        self.nodes.keys().find(|node| self.awaits_probe(resource, node))
+    }
+
+    /// The rule of [`Self::first_unprobed_node`] for one node.
+    pub fn awaits_probe(&self, resource: &ResourceId, name: &NodeId) -> bool {
+        let Some(node) = self.nodes.get(name) else { return false };
+        let must_report = match node.membership {
+            Membership::Joining | Membership::Online | Membership::Suspect => node.may_run_resources(),
+            Membership::Fenced | Membership::Left => false,
+        };
+        must_report && !self.is_probed(resource, name) && self.claim_on(resource, name).is_none()
     }
 
     pub fn is_online(&self, node: &NodeId) -> bool {

@@ -8,7 +8,7 @@ use crate::report::hosts::missing_cdrom_finding;
 use crate::report::remedies::why_command_hint;
 use crate::report::verdicts::verdict_views;
 use crate::types::Verdict;
-use hafen_model::ResourceId;
+use hafen_model::{NodeId, ResourceId};
 use hafen_plan::{self as plan, DryRun};
 use hafen_state::{Command, OverrideKind, OverrideScope, State};
 
@@ -21,16 +21,20 @@ pub fn restart_obstacle(state: &State, resource: &ResourceId, stop_commands: &[C
     if let Some(finding) = members.iter().find_map(|member| missing_cdrom_finding(state, member)) {
         return Some(finding);
     }
-    for member in &members {
-        if let Some(node) = state.first_unprobed_node(member).filter(|node| !state.is_online(node)) {
+
+    let mut dry_run = DryRun::new(spec, &state_after_commands(state, stop_commands).ok()?);
+    dry_run.finish();
+    let stopped_resources = state.claims.keys().map(|key| &key.instance.resource).filter(|resource| {
+        spec.resources.contains_key(*resource) && dry_run.state.claims_of(resource).next().is_none()
+    });
+    for stopped_resource in members.iter().copied().chain(stopped_resources) {
+        if let Some(node) = lost_node_without_probe(state, stopped_resource) {
             return Some(format!(
-                "{member} would not start again: {node} is lost, and may be running it. Next: `hafen fence {node}`"
+                "{stopped_resource} would not start again: {node} is lost, and may be running it. Next: `hafen fence {node}`"
             ));
         }
     }
 
-    let mut dry_run = DryRun::new(spec, &state_after_commands(state, stop_commands).ok()?);
-    dry_run.finish();
     let mut restarted_state = dry_run.state;
     let scope = OverrideScope::Resource(resource.clone());
     restarted_state.overrides.retain(|_, entry| !(entry.scope == scope && entry.kind == OverrideKind::Stop));
@@ -52,6 +56,11 @@ pub fn restart_obstacle(state: &State, resource: &ResourceId, stop_commands: &[C
     Some(format!("{instance} would not start again: {}. Next: {next_step}", view.reason))
 }
 
+/// The dry run does not show this obstacle, because it assumes that fencing works.
+fn lost_node_without_probe<'a>(state: &'a State, resource: &ResourceId) -> Option<&'a NodeId> {
+    state.nodes.keys().find(|node| !state.is_online(node) && state.awaits_probe(resource, node))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -70,11 +79,15 @@ mod tests {
     #[test]
     fn a_lost_node_that_has_not_probed_the_service_is_an_obstacle() {
         let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
-        cluster.add_resources(&["a"]).add_running(&["a@n1"]).suspect("n3").store_definitions();
+        cluster.add_resources(&["a", "disk", "other"]).add_order("disk", "a");
+        cluster.add_running(&["disk@n1", "a@n1", "other@n1"]).suspect("n3").store_definitions();
         assert_eq!(obstacle_for(&cluster, "a"), None);
+        cluster.remove_probe("a", "n2");
         cluster.remove_probe("a", "n3");
         expect!["a would not start again: n3 is lost, and may be running it. Next: `hafen fence n3`"]
             .assert_eq(&obstacle_for(&cluster, "a").unwrap());
+        assert_eq!(obstacle_for(&cluster, "disk"), obstacle_for(&cluster, "a"));
+        assert_eq!(obstacle_for(&cluster, "other"), None);
     }
 
     #[test]

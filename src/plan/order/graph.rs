@@ -8,7 +8,7 @@
 use crate::InstanceVerdict;
 use crate::index::{Idx, StepIdx};
 use hafen_model::{ActionKind, Epoch, InstanceId, NodeId, Reason, ResourceId, Role};
-use hafen_state::ClaimKey;
+use hafen_state::{ClaimKey, SwitchoverPlan};
 use petgraph::Direction;
 use petgraph::graph::{DiGraph, NodeIndex};
 use petgraph::visit::EdgeRef;
@@ -226,7 +226,24 @@ pub struct Graph {
     /// Pairs of a step and its alternative predecessors. The step needs at least one of them.
     pub alternative_predecessors: Vec<(StepIdx, Vec<StepIdx>)>,
     /// The resources whose healthy primary is demoted or stopped once the log has approved that.
-    pub switchovers: BTreeSet<ResourceId>,
+    pub switchovers: BTreeMap<ResourceId, SwitchoverPlan>,
+}
+
+/// Adds `step` and all that `next_steps` leads to from it to `visited_steps`. Returns those that are new.
+pub(super) fn visit_steps<Steps: Iterator<Item = StepIdx>>(
+    step: StepIdx,
+    visited_steps: &mut BTreeSet<StepIdx>,
+    next_steps: impl Fn(StepIdx) -> Steps,
+) -> Vec<StepIdx> {
+    let mut new_steps = Vec::new();
+    let mut unvisited_steps = vec![step];
+    while let Some(step) = unvisited_steps.pop() {
+        if visited_steps.insert(step) {
+            new_steps.push(step);
+            unvisited_steps.extend(next_steps(step));
+        }
+    }
+    new_steps
 }
 
 /// How strongly a step depends on a step before it.

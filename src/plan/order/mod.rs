@@ -2,7 +2,8 @@
 //!
 //! The [`Graph`] of actions is built from the spec and the committed state. First `instance_plans` decides what happens
 //! to each claim, and `steps` turns these decisions into steps. Then the edges are added: within one instance, for
-//! clone limits, probes and fencing, for order constraints, and for notifications. Last, each instance gets a verdict.
+//! clone limits, probes and fencing, for order constraints, and for notifications. The stop of a healthy service also
+//! waits for what its next start needs (`planned_stops`, `switchovers`). Last, each instance gets a verdict.
 //!
 //! Invariants: the same input gives the same graph; there is no step on a node that is not Online; a start comes after
 //! every mandatory predecessor that is going to start, and is blocked if one neither runs nor is going to.
@@ -91,8 +92,8 @@ fn build_graph(ctx: &PlanContext<'_>, coordination: Coordination) -> Graph {
     }
     builder.add_soft_edges(&soft_edges);
     if coordination == Coordination::ThroughLog {
-        builder.delay_unapproved_switchovers(&orderings);
-        builder.delay_planned_stops_until_probed();
+        let steps_awaiting_probes = builder.delay_planned_stops_until_probed();
+        builder.delay_unapproved_switchovers(&orderings, &steps_awaiting_probes);
         builder.add_clone_notification_edges();
     }
     builder.graph.step_graph.dedup_edges();

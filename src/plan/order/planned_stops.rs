@@ -2,10 +2,9 @@
 //!
 //! Its next start needs these probes, and a lost node may never deliver them. The services that would stop for its sake,
 //! or must run with it, wait too. Nothing waits that a recovery, a shutdown or the start of another service depends on.
-//! A switchover does not wait either, because the checks of its replicas would get old.
 
 use crate::index::{NodeIdx, PlacementUnitIdx, ResourceIdx, StepIdx};
-use crate::order::graph::StepKind;
+use crate::order::graph::{StepKind, visit_steps};
 use crate::order::{InstanceStep, StepGraphBuilder};
 use hafen_model::Reason;
 use hafen_state::OverrideKind;
@@ -20,22 +19,14 @@ impl StepLinks {
         self.0.entry(from).or_default().push(to);
     }
 
-    /// Adds `step` and all that can be reached from it to `visited_steps`. Returns those that are new.
     fn visit(&self, step: StepIdx, visited_steps: &mut BTreeSet<StepIdx>) -> Vec<StepIdx> {
-        let mut new_steps = Vec::new();
-        let mut unvisited_steps = vec![step];
-        while let Some(step) = unvisited_steps.pop() {
-            if visited_steps.insert(step) {
-                new_steps.push(step);
-                unvisited_steps.extend(self.0.get(&step).into_iter().flatten());
-            }
-        }
-        new_steps
+        visit_steps(step, visited_steps, |step| self.0.get(&step).into_iter().flatten().copied())
     }
 }
 
 impl StepGraphBuilder<'_, '_> {
-    pub(super) fn delay_planned_stops_until_probed(&mut self) {
+    /// Returns the steps that wait.
+    pub(super) fn delay_planned_stops_until_probed(&mut self) -> BTreeSet<StepIdx> {
         let mut delayed_stops = Vec::new();
         for step in self.instance_steps.iter().filter(|step| step.kind == StepKind::Stop) {
             if let Some(resource) = self.resource_started_after(step)
@@ -45,7 +36,7 @@ impl StepGraphBuilder<'_, '_> {
             }
         }
         if delayed_stops.is_empty() {
-            return;
+            return BTreeSet::new();
         }
         let mut needed_steps = StepLinks::default();
         for (earlier_step, later_step) in self.graph.step_graph.edges() {
@@ -56,14 +47,27 @@ impl StepGraphBuilder<'_, '_> {
         for step in self.urgent_steps() {
             needed_steps.visit(step, &mut visited_steps);
         }
+        // A later stop waits anyway. Its other dependants must not stop for its sake meanwhile.
+        for (earlier_step, later_step) in self.graph.step_graph.edges() {
+            if self.takes_service_away(earlier_step) && self.takes_service_away(later_step) {
+                needed_steps.add(earlier_step, later_step);
+            }
+        }
+        let mut delayed_steps = BTreeSet::new();
         for (stop, resource, node) in delayed_stops {
             // One probe is enough for each step, because the next plan waits for the next one.
             for step in needed_steps.visit(stop, &mut visited_steps) {
-                if self.graph.step_graph[step].step.kind.takes_service_away() {
+                if self.takes_service_away(step) {
                     self.wait_for_probe(resource, node, step);
+                    delayed_steps.insert(step);
                 }
             }
         }
+        delayed_steps
+    }
+
+    fn takes_service_away(&self, step: StepIdx) -> bool {
+        self.graph.step_graph[step].step.kind.takes_service_away()
     }
 
     /// The resource as which the instance of this step runs next. None: it stays stopped.
@@ -159,20 +163,21 @@ impl StepGraphBuilder<'_, '_> {
         if !ctx.state.is_instance_running_and_idle(&step.key.instance)
             || !claim.after.iter().all(|instance| ctx.state.is_instance_running_and_idle(instance))
             || evacuation.is_some_and(|kind| *kind != OverrideKind::Drain)
-            || self.graph.switchovers.contains(&step.key.instance.resource)
         {
             return false;
         }
         if matches!(step.reason, Reason::Draining { .. }) {
             return true;
         }
-        if self.resource_started_after(instance_step).is_none() {
-            return false;
-        }
+        let Some(resource) = self.resource_started_after(instance_step) else { return false };
         if let Reason::Follows { other } = &step.reason {
             let Some(&other) = ctx.resource_indexes.get(other) else { return false };
             return ctx.lost_node_without_probe(other).is_some()
                 || self.instance_plans.of_resource(other).any(|plan| plan.is_stopping() || plan.is_demoted());
+        }
+        if step.kind == StepKind::Demote && self.steps_of(resource).iter().any(|other| other.kind == StepKind::Promote)
+        {
+            return true;
         }
         step.reason.is_update()
             || matches!(step.reason, Reason::BetterNode { .. } | Reason::Override { .. } | Reason::Removed)

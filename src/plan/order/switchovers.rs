@@ -6,15 +6,20 @@
 use crate::InstanceVerdict;
 use crate::index::{NodeIdx, ResourceIdx, StepIdx};
 use crate::order::StepGraphBuilder;
+use crate::order::graph::visit_steps;
 use crate::place::context::PlanContext;
 use crate::place::order_edges::OrderEdge;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{InstanceId, Reason};
-use hafen_state::{Claim, ClaimKey, OverrideKind};
+use hafen_state::{Claim, ClaimKey, OverrideKind, SwitchoverPlan};
 use std::collections::BTreeSet;
 
 impl StepGraphBuilder<'_, '_> {
-    pub(super) fn delay_unapproved_switchovers(&mut self, orderings: &[OrderEdge]) {
+    pub(super) fn delay_unapproved_switchovers(
+        &mut self,
+        orderings: &[OrderEdge],
+        steps_awaiting_probes: &BTreeSet<StepIdx>,
+    ) {
         let ctx = self.ctx;
         if planted(Planted::SwitchoverTrustsOldCheck) {
             return;
@@ -23,13 +28,18 @@ impl StepGraphBuilder<'_, '_> {
             let Some(primary) = ctx.state.primary_needing_switchover(name) else { continue };
             let Some(&resource) = ctx.resource_indexes.get(name) else { continue };
             let Some(&node) = ctx.node_indexes.get(&primary.node) else { continue };
-            let loses_role =
-                self.steps_of(resource).iter().any(|step| step.node == node && step.kind.takes_service_away());
-            if !loses_role || is_failover(ctx, orderings, primary, resource, node) {
+            let mut primary_steps = self.steps_of(resource);
+            primary_steps.retain(|step| step.node == node && step.kind.takes_service_away());
+            if primary_steps.is_empty() || is_failover(ctx, orderings, primary, resource, node) {
                 continue;
             }
-            self.graph.switchovers.insert(name.clone());
-            if ctx.state.switchovers.get(name).is_some_and(|switchover| switchover.is_approved) {
+            let awaits_probes = primary_steps.iter().all(|step| steps_awaiting_probes.contains(&step.vertex));
+            let plan = if awaits_probes { SwitchoverPlan::AfterProbes } else { SwitchoverPlan::AfterApproval };
+            self.graph.switchovers.insert(name.clone(), plan);
+            // The wait for probes may be long, so it must not hold up the other services of a drained node.
+            if let Some(switchover) = ctx.state.switchovers.get(name)
+                && (switchover.is_approved || (awaits_probes && switchover.is_postponed))
+            {
                 continue;
             }
             for step in self.steps_of_switchover(resource, node) {
@@ -48,12 +58,10 @@ impl StepGraphBuilder<'_, '_> {
         {
             first_steps.extend(self.instance_steps.iter().filter(|step| step.node == node).cloned());
         }
-        let mut unvisited_steps: Vec<StepIdx> = first_steps.iter().map(|step| step.vertex).collect();
+        let predecessors_of = |step| self.graph.step_graph.predecessors(step).map(|(predecessor, _)| predecessor);
         let mut steps = BTreeSet::new();
-        while let Some(step) = unvisited_steps.pop() {
-            if steps.insert(step) {
-                unvisited_steps.extend(self.graph.step_graph.predecessors(step).map(|(predecessor, _)| predecessor));
-            }
+        for step in first_steps {
+            visit_steps(step.vertex, &mut steps, predecessors_of);
         }
         steps.retain(|vertex| {
             let step = &self.graph.step_graph[*vertex].step;

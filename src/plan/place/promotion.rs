@@ -7,6 +7,7 @@
 //! `master-RESOURCE`, −1 where there is none), plus locations and colocations for the role Promoted. A replica with a
 //! negative sum is never promoted, so without any score no replica is. The others are ranked by this sum plus the score
 //! of their node; then replicas that are promoted already come first, then lower numbers.
+//! Where hafen chooses the primary itself, a replica whose start waits for a lost node ranks below those in sync.
 
 use crate::InstanceVerdict;
 use crate::index::{CloneIdx, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};

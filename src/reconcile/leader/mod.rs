@@ -227,7 +227,7 @@ impl LeaderDuties {
 fn switchover_commands(cx: &Context) -> Vec<Command> {
     let mut commands = Vec::new();
     for resource in cx.state.primaries.keys() {
-        if let Some(step) = cx.state.next_switchover_step(resource, cx.graph.switchovers.contains(resource)) {
+        if let Some(step) = cx.state.next_switchover_step(resource, cx.graph.switchovers.get(resource).copied()) {
             commands.push(Command::Switchover {
                 leader: cx.incarnation().clone(),
                 seen_index: cx.state.index,

@@ -88,6 +88,77 @@ fn every_planned_move_arrives_if_replication_works() {
     }
 }
 
+/// Two services run after the primary. One of them has a new parameter, which the lost node n3 has not probed.
+fn sim_with_unprobed_dependant() -> Sim {
+    let mut sim = converged_sim(WITHOUT_ROLLBACK);
+    for name in ["address", "client"] {
+        add_resource(&mut sim.spec, name, &format!("/run/{name}"));
+        sim.spec.add_order("pgs", name).first.action = OrderAction::Promote;
+    }
+    sim.spec.add_colocation("address", "pgs", Strength::Required, 1).with.role = Some(Role::Promoted);
+    sim.spec.locations.insert("client".into(), location_on("client", &["n2"]));
+    sim.push();
+    run_for(&mut sim, 5_000);
+    sim.inject_fault(Fault::DeviceMisbehaves { host: 2, behavior: SimulatedBehavior::Fails, duration_ms: FOREVER_MS });
+    sim.power_off_permanently(2);
+    run_for(&mut sim, 5_000);
+    sim.spec.resources.get_mut("address").unwrap().params.insert("netmask".into(), "24".into());
+    sim.push();
+    run_for(&mut sim, 2_000);
+    sim
+}
+
+fn run_and_expect_no_outage(sim: &mut Sim, request: Request) {
+    for _ in 0..120 {
+        run_for(sim, 100);
+        assert_eq!(primary_host(sim), Some(0), "{request:?}");
+        assert!(sim.hosts[0].services.contains_key("/run/address"), "{request:?}");
+        assert!(sim.hosts[1].services.contains_key("/run/client"), "{request:?}");
+    }
+}
+
+fn confirm_that_n3_is_off(sim: &mut Sim) {
+    let boot = sim.newest_state().nodes["n3"].incarnation.boot.clone();
+    let command = Command::ConfirmOff { node: "n3".into(), boot, by: "ann".into(), reason: String::new() };
+    assert!(sim.submit_as_operator(vec![command]));
+}
+
+#[test]
+fn a_switchover_waits_for_a_lost_node_and_then_checks_the_replicas_again() {
+    let prepared = sim_with_unprobed_dependant();
+    for request in [Request::Move, Request::Ban, Request::Drain, Request::Commit] {
+        for does_replication_break in [false, true] {
+            for_each_seed(&prepared, 2, |sim, _| {
+                submit(sim, request);
+                run_and_expect_no_outage(sim, request);
+                if does_replication_break {
+                    sim.inject_fault(Fault::ReplicasLag { duration_ms: 60_000, does_sync_check_hang: false });
+                    sim.write_to_databases();
+                }
+                confirm_that_n3_is_off(sim);
+                run_for(sim, 12_000);
+                let expected_host = if does_replication_break { 0 } else { 1 };
+                assert_eq!(primary_host(sim), Some(expected_host), "{request:?}");
+                assert!(sim.hosts[expected_host].services.contains_key("/run/address"), "{request:?}");
+            });
+        }
+    }
+}
+
+#[test]
+fn a_waiting_switchover_is_cancelled_if_replication_breaks() {
+    let prepared = sim_with_unprobed_dependant();
+    for request in [Request::Move, Request::Ban, Request::Drain] {
+        for_each_seed(&prepared, 1, |sim, _| {
+            submit(sim, request);
+            run_and_expect_no_outage(sim, request);
+            sim.inject_fault(Fault::ReplicasLag { duration_ms: 60_000, does_sync_check_hang: false });
+            run_and_expect_no_outage(sim, request);
+            assert!(sim.newest_state().overrides.is_empty(), "{request:?} is not cancelled");
+        });
+    }
+}
+
 #[test]
 fn the_previous_primary_returns_after_a_failed_promotion_only_if_that_had_no_effect() {
     let mut outcomes = Vec::new();

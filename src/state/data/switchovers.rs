@@ -26,8 +26,18 @@ pub struct Switchover {
     pub passed: BTreeSet<NodeId>,
     pub failed: BTreeSet<NodeId>,
     pub is_approved: bool,
+    /// The plan has had to wait since the checks, so they must be repeated.
+    pub is_postponed: bool,
     /// The last log entry at which a check was open or had just failed. The leader must have seen it.
     pub changed_at: LogIndex,
+}
+
+/// When the plan demotes or stops a healthy primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SwitchoverPlan {
+    AfterApproval,
+    /// A node must first probe a service that moves or restarts with the primary. That can take any time.
+    AfterProbes,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +46,8 @@ pub enum SwitchoverStep {
     Begin,
     /// Lets the nodes carry out the plan.
     Approve,
+    /// Waits for probes. A replica that falls out of sync meanwhile still cancels the requests.
+    Postpone,
     /// Ends the moves and drains for which no replica is left.
     CancelRequests,
     /// The primary stays, so the results must not count for a later switchover.
@@ -88,23 +100,24 @@ impl State {
         })
     }
 
-    /// What the leader must propose for this resource. The assignment must be up to date, and `is_planned` says whether
-    /// it demotes or stops the primary.
-    pub fn next_switchover_step(&self, resource: &ResourceId, is_planned: bool) -> Option<SwitchoverStep> {
+    /// What the leader must propose for this resource. The assignment must be up to date, and `plan` is None if it keeps
+    /// the primary.
+    pub fn next_switchover_step(&self, resource: &ResourceId, plan: Option<SwitchoverPlan>) -> Option<SwitchoverStep> {
         let Some(switchover) = self.switchovers.get(resource) else {
-            return is_planned.then_some(SwitchoverStep::Begin);
+            return plan.is_some().then_some(SwitchoverStep::Begin);
         };
         let primary = self.primary_needing_switchover(resource)?;
         if !switchover.pending.is_empty() || self.oldest_unconfirmed_sync_failure(primary).is_some() {
-            None
-        } else if !self.failed_switchover_requests(switchover, primary).is_empty() {
-            Some(SwitchoverStep::CancelRequests)
-        } else if !is_planned {
-            Some(SwitchoverStep::End)
-        } else if !switchover.is_approved {
-            Some(SwitchoverStep::Approve)
-        } else {
-            None
+            return None;
+        }
+        if !self.failed_switchover_requests(switchover, primary).is_empty() {
+            return Some(SwitchoverStep::CancelRequests);
+        }
+        match plan {
+            None => Some(SwitchoverStep::End),
+            Some(SwitchoverPlan::AfterProbes) => (!switchover.is_postponed).then_some(SwitchoverStep::Postpone),
+            Some(SwitchoverPlan::AfterApproval) if switchover.is_postponed => Some(SwitchoverStep::Begin),
+            Some(SwitchoverPlan::AfterApproval) => (!switchover.is_approved).then_some(SwitchoverStep::Approve),
         }
     }
 
@@ -153,13 +166,26 @@ impl State {
     ) -> Result<(), Refusal> {
         let primary = self.primary_needing_switchover(resource).ok_or(Refusal::StaleObservation)?.clone();
         let has_changed = self.switchovers.get(resource).is_some_and(|switchover| switchover.changed_at > seen_index);
-        if has_changed || self.next_switchover_step(resource, step != SwitchoverStep::End) != Some(step) {
+        let plan = match step {
+            SwitchoverStep::End => None,
+            SwitchoverStep::Postpone => Some(SwitchoverPlan::AfterProbes),
+            SwitchoverStep::Begin | SwitchoverStep::Approve | SwitchoverStep::CancelRequests => {
+                Some(SwitchoverPlan::AfterApproval)
+            }
+        };
+        if has_changed || self.next_switchover_step(resource, plan) != Some(step) {
             return Err(Refusal::StaleObservation);
         }
         match step {
             SwitchoverStep::Begin => self.begin_switchover(ctx, resource),
             SwitchoverStep::Approve => {
                 self.switchovers.entry(resource.clone()).and_modify(|switchover| switchover.is_approved = true);
+            }
+            SwitchoverStep::Postpone => {
+                if let Some(switchover) = self.switchovers.get_mut(resource) {
+                    switchover.is_approved = false;
+                    switchover.is_postponed = true;
+                }
             }
             SwitchoverStep::CancelRequests => self.cancel_switchover_requests(ctx, &primary),
             SwitchoverStep::End => {

@@ -1,7 +1,7 @@
 //! When the planned demotion of a primary is approved.
 
 use super::*;
-use crate::SwitchoverStep;
+use crate::{SwitchoverPlan, SwitchoverStep};
 
 impl StateFixture {
     pub(in crate::tests) fn switchover_command(&self, step: SwitchoverStep) -> Command {
@@ -14,7 +14,7 @@ impl StateFixture {
     }
 
     fn next_step(&self) -> Option<SwitchoverStep> {
-        self.state.next_switchover_step(&"drbd".into(), true)
+        self.state.next_switchover_step(&"drbd".into(), Some(SwitchoverPlan::AfterApproval))
     }
 }
 
