@@ -8,7 +8,7 @@ use crate::report::hosts::missing_cdrom_finding;
 use crate::report::remedies::why_command_hint;
 use crate::report::verdicts::verdict_views;
 use crate::types::Verdict;
-use hafen_model::{NodeId, ResourceId};
+use hafen_model::ResourceId;
 use hafen_plan::{self as plan, DryRun};
 use hafen_state::{Command, OverrideKind, OverrideScope, State};
 
@@ -24,17 +24,9 @@ pub fn restart_obstacle(state: &State, resource: &ResourceId, stop_commands: &[C
 
     let mut dry_run = DryRun::new(spec, &state_after_commands(state, stop_commands).ok()?);
     dry_run.finish();
-    let stopped_resources = state.claims.keys().map(|key| &key.instance.resource).filter(|resource| {
-        spec.resources.contains_key(*resource) && dry_run.state.claims_of(resource).next().is_none()
-    });
-    for stopped_resource in members.iter().copied().chain(stopped_resources) {
-        if let Some(node) = lost_node_without_probe(state, stopped_resource) {
-            return Some(format!(
-                "{stopped_resource} would not start again: {node} is lost, and may be running it. Next: `hafen fence {node}`"
-            ));
-        }
+    if let Some(obstacle) = lost_node_obstacle(state, &members, &dry_run.state) {
+        return Some(obstacle);
     }
-
     let mut restarted_state = dry_run.state;
     let scope = OverrideScope::Resource(resource.clone());
     restarted_state.overrides.retain(|_, entry| !(entry.scope == scope && entry.kind == OverrideKind::Stop));
@@ -56,9 +48,41 @@ pub fn restart_obstacle(state: &State, resource: &ResourceId, stop_commands: &[C
     Some(format!("{instance} would not start again: {}. Next: {next_step}", view.reason))
 }
 
-/// The dry run does not show this obstacle, because it assumes that fencing works.
-fn lost_node_without_probe<'a>(state: &'a State, resource: &ResourceId) -> Option<&'a NodeId> {
-    state.nodes.keys().find(|node| !state.is_online(node) && state.awaits_probe(resource, node))
+/// Finds a service that the restart stops, and that a lost node has not probed. The dry run that has led to
+/// `stopped_state` does not show this obstacle, because it assumes that fencing works.
+fn lost_node_obstacle(state: &State, members: &[&ResourceId], stopped_state: &State) -> Option<String> {
+    let mut stopped_resources = members.to_vec();
+    for key in state.claims.keys().filter(|key| state.assignment.contains_key(&key.instance)) {
+        if stopped_state.claims_of(&key.instance.resource).next().is_none() {
+            stopped_resources.push(&key.instance.resource);
+        }
+    }
+    // A start needs the new primary, so it would end the wait of a switchover.
+    for (primary, _) in state.switchovers.iter().filter(|(_, switchover)| switchover.is_postponed) {
+        let dependants = running_dependants(state, primary);
+        if dependants.iter().any(|dependant| stopped_resources.contains(dependant)) {
+            stopped_resources.extend(dependants);
+        }
+    }
+    for resource in stopped_resources {
+        if let Some(node) = state.nodes.keys().find(|node| !state.is_online(node) && state.awaits_probe(resource, node))
+        {
+            return Some(format!(
+                "{resource} would not start again: {node} is lost, and may be running it. Next: `hafen fence {node}`"
+            ));
+        }
+    }
+    None
+}
+
+fn running_dependants<'a>(state: &'a State, resource: &ResourceId) -> Vec<&'a ResourceId> {
+    let mut dependants = Vec::new();
+    for (key, claim) in &state.claims {
+        if claim.after.iter().any(|instance| instance.resource == *resource) {
+            dependants.push(&key.instance.resource);
+        }
+    }
+    dependants
 }
 
 #[cfg(test)]

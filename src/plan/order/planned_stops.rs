@@ -5,6 +5,7 @@
 
 use crate::index::{NodeIdx, PlacementUnitIdx, ResourceIdx, StepIdx};
 use crate::order::graph::{StepKind, visit_steps};
+use crate::order::switchovers::is_switchover_requested;
 use crate::order::{InstanceStep, StepGraphBuilder};
 use hafen_model::Reason;
 use hafen_state::OverrideKind;
@@ -166,20 +167,26 @@ impl StepGraphBuilder<'_, '_> {
         {
             return false;
         }
-        if matches!(step.reason, Reason::Draining { .. }) {
+        // A drain or ban can wait even if it leaves no node for this instance, as for a replica.
+        let resource = self.instance_plans.instances[instance_step.instance].resource;
+        let is_move_or_ban = matches!(step.reason, Reason::Override { .. })
+            && resource.is_some_and(|resource| ctx.resources[resource].stop_reason.is_none());
+        if is_move_or_ban || matches!(step.reason, Reason::Draining { .. }) {
             return true;
         }
-        let Some(resource) = self.resource_started_after(instance_step) else { return false };
+        if self.resource_started_after(instance_step).is_none() {
+            return false;
+        }
         if let Reason::Follows { other } = &step.reason {
             let Some(&other) = ctx.resource_indexes.get(other) else { return false };
             return ctx.lost_node_without_probe(other).is_some()
                 || self.instance_plans.of_resource(other).any(|plan| plan.is_stopping() || plan.is_demoted());
         }
-        if step.kind == StepKind::Demote && self.steps_of(resource).iter().any(|other| other.kind == StepKind::Promote)
-        {
-            return true;
+        // If only the agent's scores ask for another primary, the current one may be unable to serve.
+        if step.kind == StepKind::Demote && matches!(step.reason, Reason::BetterNode { .. }) {
+            return ctx.spec.files.hafen_chooses_primary(&step.key.instance.resource)
+                || is_switchover_requested(ctx, &step.key);
         }
-        step.reason.is_update()
-            || matches!(step.reason, Reason::BetterNode { .. } | Reason::Override { .. } | Reason::Removed)
+        step.reason.is_update() || matches!(step.reason, Reason::BetterNode { .. } | Reason::Removed)
     }
 }

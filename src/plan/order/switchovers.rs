@@ -30,16 +30,25 @@ impl StepGraphBuilder<'_, '_> {
             let Some(&node) = ctx.node_indexes.get(&primary.node) else { continue };
             let mut primary_steps = self.steps_of(resource);
             primary_steps.retain(|step| step.node == node && step.kind.takes_service_away());
-            if primary_steps.is_empty() || is_failover(ctx, orderings, primary, resource, node) {
+            if primary_steps.is_empty() {
                 continue;
+            }
+            let switchover = ctx.state.switchovers.get(name);
+            let is_postponed = switchover.is_some_and(|switchover| switchover.is_postponed);
+            if is_failover(ctx, orderings, primary, resource, node) {
+                // A postponed request has had its checks. Its record stays, or it would look like a new request.
+                if is_postponed {
+                    self.graph.switchovers.insert(name.clone(), SwitchoverPlan::AfterProbes);
+                }
+                if is_postponed || !is_switchover_requested(ctx, primary) {
+                    continue;
+                }
             }
             let awaits_probes = primary_steps.iter().all(|step| steps_awaiting_probes.contains(&step.vertex));
             let plan = if awaits_probes { SwitchoverPlan::AfterProbes } else { SwitchoverPlan::AfterApproval };
             self.graph.switchovers.insert(name.clone(), plan);
             // The wait for probes may be long, so it must not hold up the other services of a drained node.
-            if let Some(switchover) = ctx.state.switchovers.get(name)
-                && (switchover.is_approved || (awaits_probes && switchover.is_postponed))
-            {
+            if (awaits_probes && is_postponed) || switchover.is_some_and(|switchover| switchover.is_approved) {
                 continue;
             }
             for step in self.steps_of_switchover(resource, node) {
@@ -71,8 +80,12 @@ impl StepGraphBuilder<'_, '_> {
     }
 }
 
-/// Whether nobody has asked for a switchover, and the primary moves because a service next to it, such as its address or
-/// its disk, has failed. A `promoteIf` may then fail although the replica has all writes.
+pub(super) fn is_switchover_requested(ctx: &PlanContext<'_>, primary: &ClaimKey) -> bool {
+    ctx.state.overrides.values().any(|override_| ctx.state.is_switchover_request(override_, primary))
+}
+
+/// Whether the primary moves because a service next to it, such as its address or its disk, has failed. A `promoteIf` may
+/// then fail although the replica has all writes.
 fn is_failover(
     ctx: &PlanContext<'_>,
     orderings: &[OrderEdge],
@@ -80,9 +93,6 @@ fn is_failover(
     resource: ResourceIdx,
     node: NodeIdx,
 ) -> bool {
-    if ctx.state.overrides.values().any(|override_| ctx.state.is_switchover_request(override_, primary)) {
-        return false;
-    }
     orderings.iter().any(|ordering| {
         (ordering.first == resource
             && is_down_after_failure(ctx, ordering.then, node)

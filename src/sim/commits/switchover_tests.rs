@@ -119,7 +119,7 @@ fn run_and_expect_no_outage(sim: &mut Sim, request: Request) {
 
 fn confirm_that_n3_is_off(sim: &mut Sim) {
     let boot = sim.newest_state().nodes["n3"].incarnation.boot.clone();
-    let command = Command::ConfirmOff { node: "n3".into(), boot, by: "ann".into(), reason: String::new() };
+    let command = Command::ConfirmOff { node: "n3".into(), boot, by: "ann".into(), reason: "unplugged".into() };
     assert!(sim.submit_as_operator(vec![command]));
 }
 
@@ -136,10 +136,14 @@ fn a_switchover_waits_for_a_lost_node_and_then_checks_the_replicas_again() {
                     sim.write_to_databases();
                 }
                 confirm_that_n3_is_off(sim);
-                run_for(sim, 12_000);
-                let expected_host = if does_replication_break { 0 } else { 1 };
-                assert_eq!(primary_host(sim), Some(expected_host), "{request:?}");
-                assert!(sim.hosts[expected_host].services.contains_key("/run/address"), "{request:?}");
+                if !does_replication_break {
+                    return run_in_small_steps(sim, |sim| sim.hosts[1].services.contains_key("/run/address"));
+                }
+                for _ in 0..120 {
+                    run_for(sim, 100);
+                    assert_eq!(primary_host(sim), Some(0), "{request:?}");
+                }
+                assert!(sim.hosts[0].services.contains_key("/run/address"), "{request:?}");
             });
         }
     }

@@ -27,6 +27,7 @@ pub struct Switchover {
     pub failed: BTreeSet<NodeId>,
     pub is_approved: bool,
     /// The plan has had to wait since the checks, so they must be repeated.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_postponed: bool,
     /// The last log entry at which a check was open or had just failed. The leader must have seen it.
     pub changed_at: LogIndex,
