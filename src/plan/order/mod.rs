@@ -87,6 +87,7 @@ fn build_graph(ctx: &PlanContext<'_>, coordination: Coordination) -> Graph {
     let mut soft_edges = builder.orphan_stop_edges();
     builder.wait_for_exclusive_objects(&mut soft_edges);
     builder.collect_capacity_edges(&mut soft_edges);
+    builder.collect_replica_restart_edges(&mut soft_edges);
     for ordering in orderings.iter().filter(|ordering| ordering.strength == OrderStrength::Serialize) {
         builder.collect_serialize_edges(ordering, &mut soft_edges);
     }

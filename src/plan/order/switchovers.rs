@@ -6,7 +6,8 @@
 use crate::InstanceVerdict;
 use crate::index::{NodeIdx, ResourceIdx, StepIdx};
 use crate::order::StepGraphBuilder;
-use crate::order::graph::visit_steps;
+use crate::order::graph::{EdgeStrength, StepKind, visit_steps};
+use crate::order::soft_edges::SoftEdge;
 use crate::place::context::PlanContext;
 use crate::place::order_edges::OrderEdge;
 use hafen_model::planted::{Planted, planted};
@@ -15,6 +16,24 @@ use hafen_state::{Claim, ClaimKey, OverrideKind, SwitchoverPlan};
 use std::collections::BTreeSet;
 
 impl StepGraphBuilder<'_, '_> {
+    /// A replica that must restart before its promotion stops only after the demotion of the primary. It would miss
+    /// writes otherwise, and no replica could be promoted.
+    pub(super) fn collect_replica_restart_edges(&self, soft_edges: &mut Vec<SoftEdge>) {
+        let ctx = self.ctx;
+        for name in ctx.state.primaries.keys().filter(|name| ctx.spec.files.has_promote_if(name)) {
+            let Some((primary, _)) = ctx.state.serving_primary(name) else { continue };
+            let Some(&demotion) = self.graph.vertex_by_step.get(&(StepKind::Demote, primary.clone())) else { continue };
+            let Some(&resource) = ctx.resource_indexes.get(name) else { continue };
+            for promotion in self.steps_of(resource).iter().filter(|step| step.kind == StepKind::Promote) {
+                if let Some(stop) = self.find_step(promotion.instance, &StepKind::Stop, promotion.node)
+                    && ctx.state.claim_on(name, ctx.nodes[promotion.node].id).is_some_and(Claim::is_running)
+                {
+                    soft_edges.push(SoftEdge::new(demotion, stop, EdgeStrength::Required));
+                }
+            }
+        }
+    }
+
     pub(super) fn delay_unapproved_switchovers(
         &mut self,
         orderings: &[OrderEdge],

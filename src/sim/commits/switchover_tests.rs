@@ -150,6 +150,24 @@ fn a_switchover_waits_for_a_lost_node_and_then_checks_the_replicas_again() {
 }
 
 #[test]
+fn a_replica_that_restarts_during_a_switchover_is_promoted() {
+    let mut prepared = sim_with_unprobed_dependant();
+    prepared.spec.resources.get_mut("pg").unwrap().params.insert("port".into(), "5433".into());
+    prepared.push();
+    run_for(&mut prepared, 2_000);
+    for request in [Request::Move, Request::Drain] {
+        for_each_seed(&prepared, 2, |sim, _| {
+            submit(sim, request);
+            run_and_expect_no_outage(sim, request);
+            confirm_that_n3_is_off(sim);
+            run_in_small_steps(sim, |sim| primary_host(sim).is_none());
+            run_in_small_steps(sim, |sim| primary_host(sim).is_some());
+            assert_eq!(primary_host(sim), Some(1), "{request:?}");
+        });
+    }
+}
+
+#[test]
 fn a_waiting_switchover_is_cancelled_if_replication_breaks() {
     let prepared = sim_with_unprobed_dependant();
     for request in [Request::Move, Request::Ban, Request::Drain] {
