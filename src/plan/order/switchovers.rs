@@ -1,7 +1,7 @@
 //! Delays the demotion or stop of a healthy primary until its replicas were checked again (`state::switchovers`).
 //!
 //! The steps that lead up to it wait too. So clients notice nothing of a switchover that is cancelled, and `promoteIf`
-//! can use the address of the service.
+//! can use the address of the service. If the next primary must restart, it does so after the demotion.
 
 use crate::InstanceVerdict;
 use crate::index::{NodeIdx, ResourceIdx, StepIdx};

@@ -47,12 +47,12 @@ pub enum SwitchoverStep {
     Begin,
     /// Lets the nodes carry out the plan.
     Approve,
-    /// Waits for probes. A replica that falls out of sync meanwhile still cancels the requests.
-    Postpone,
     /// Ends the moves and drains for which no replica is left.
     CancelRequests,
     /// The primary stays, so the results must not count for a later switchover.
     End,
+    /// Waits for probes. A replica that falls out of sync meanwhile still cancels the requests.
+    Postpone,
 }
 
 impl Switchover {
