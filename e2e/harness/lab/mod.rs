@@ -338,11 +338,17 @@ impl Lab {
         self.events().iter().for_each(|line| eprintln!("{line}"));
         for node in self.nodes() {
             let logs = node.logs();
-            let skipped_line_count = logs.lines().count().saturating_sub(LOG_TAIL_LINES);
+            let lines = Vec::from_iter(logs.lines().filter(|line| !is_verbose_log_line(line)));
+            let skipped_line_count = lines.len().saturating_sub(LOG_TAIL_LINES);
             eprintln!("--- {} ({}), last {LOG_TAIL_LINES} lines", node.name(), if node.is_on() { "on" } else { "off" });
-            logs.lines().skip(skipped_line_count).for_each(|line| eprintln!("{line}"));
+            eprintln!("{}", lines[skipped_line_count..].join("\n"));
         }
     }
+}
+
+/// A daemon writes hundreds of these each second, which would hide what has happened.
+fn is_verbose_log_line(line: &str) -> bool {
+    matches!(line.split_whitespace().nth(1), Some("TRACE" | "DEBUG"))
 }
 
 impl Drop for Lab {

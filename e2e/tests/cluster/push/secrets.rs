@@ -215,6 +215,10 @@ fn no_log_output_or_file_has_a_secret() {
              https://10.77.0.12:7443{path}"
         )
     };
+    // n2 may apply the entries later than n1, which has made the tokens.
+    lab.wait_until(WAIT_TIMEOUT, "n2 knows the last token", || {
+        !n1.sh(&curl_command(&tokens[2], "GET", "/v1/status", "")).stdout.contains("the token is unknown")
+    });
     let drain = r#"{"operation":{"operation":"drain","node":"n3"},"reason":"fence it"}"#;
     let refusal = outputs.run(n1, &curl_command(&tokens[0], "POST", "/v1/operate", drain));
     assert!(refusal.contains("needs an operator token"), "{refusal}");
