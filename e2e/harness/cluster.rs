@@ -142,6 +142,13 @@ impl Cluster {
         self.restart_daemon_after(name, &script);
     }
 
+    /// Fills the small disk of a node with the file `filler`. The log of the node loses its reserve to it.
+    pub fn fill_disk_and_reserve(&self, name: &str) {
+        let script = "cd /var/lib/hafen && fallocate --punch-hole -o $(stat -c %s log.redb) -l 1G log.redb && \
+                      ! cat /dev/zero >>filler";
+        self.lab.node(name).sh(script).ok();
+    }
+
     /// The output of `hafen status -o json` on a node; `None` if it does not answer.
     pub fn status(&self, node: &str) -> Option<Value> {
         let node = self.lab.node(node);

@@ -1,7 +1,7 @@
 //! A record on disk of the operations that run on this node. After a restart, the daemon reads it to find the programs
 //! that are still running.
 //!
-//! Each action except monitors and probes has a file `DATA_DIR/journal/…` while it runs. The file has two lines: a line
+//! Each action except monitors and probes has a file `RUN_DIR/journal/…` while it runs. The file has two lines: a line
 //! of JSON that describes the operation, written before the program starts, and the program's own `/proc` line (process
 //! id, start time). The child writes the second line itself before it executes the program.
 //! [`OperationJournal::terminate_interrupted_operations`] ends the operations of earlier runs of the daemon, waits for
@@ -10,8 +10,8 @@
 //! Invariants: no program runs whose process id is not in its file (a child whose daemon dies before that line is
 //! complete dies with it). hafen ends a process only if its id *and* its start time match the file, on the same boot.
 //!
-//! The files are not synced to disk: the journal must outlive the daemon, not the machine. After a power cut nothing
-//! runs, and the remaining files belong to an earlier boot.
+//! The journal must outlive the daemon, not the machine. So it is in `/run`, where a full or stalled disk cannot keep an
+//! agent from running.
 
 use super::leftovers::LeftoverProcesses;
 use super::process::pidfd_open;

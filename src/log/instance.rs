@@ -2,8 +2,8 @@
 
 use super::admission::RaftParticipationGate;
 use super::elections::ElectionControl;
+use super::elections::heartbeats::send_heartbeats;
 use super::error::LogError;
-use super::heartbeats::send_heartbeats;
 use super::membership::finish_interrupted_voter_changes;
 use super::network::{RaftConnector, Transport};
 use super::raft::{LogView, RaftLogInner};
@@ -55,16 +55,21 @@ impl<T: Transport> RaftLogInner<T> {
         self.instance.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts Raft from the stored log and the published state. A failure halts the log.
-    pub(super) async fn start_instance(&self) -> Result<(), LogError> {
-        let state_machine = LogStateMachine::new(self.snapshot_file.clone(), self.publisher.clone(), self.halt.clone());
-        let state_machine_ended = state_machine.watch_end();
-        let network = RaftConnector {
+    pub(super) fn connector(&self) -> RaftConnector<T> {
+        RaftConnector {
             transport: self.transport.clone(),
             request_codec: self.request_codec,
             participation_gate: self.participation_gate.clone(),
             config: self.config,
-        };
+            latencies: self.store.latencies().clone(),
+        }
+    }
+
+    /// Starts Raft from the stored log and the published state. A failure halts the log.
+    pub(super) async fn start_instance(&self) -> Result<(), LogError> {
+        let state_machine = LogStateMachine::new(self.snapshot_file.clone(), self.publisher.clone(), self.halt.clone());
+        let state_machine_ended = state_machine.watch_end();
+        let network = self.connector();
         let own_id = self.participation_gate.own_id;
         let start = Raft::new(own_id, self.openraft_config.clone(), network, self.store.clone(), state_machine);
         let raft = match self.runtime.spawn(start).await {
@@ -106,7 +111,15 @@ impl<T: Transport> RaftLogInner<T> {
         let state = self.publisher.state.subscribe();
         tasks.spawn_on(halt_on_panic(halt.clone(), send_heartbeats(raft.clone(), *config)), runtime);
         tasks.spawn_on(
-            halt_on_panic(halt.clone(), gate.elections.clone().stand_after_timeouts(raft.clone(), *config, state)),
+            halt_on_panic(
+                halt.clone(),
+                gate.elections.clone().stand_after_timeouts(
+                    raft.clone(),
+                    *config,
+                    state,
+                    self.store.latencies().clone(),
+                ),
+            ),
             runtime,
         );
         tasks.spawn_on(

@@ -33,7 +33,7 @@
 //! - `network` sends RPCs over a [`Transport`]. `requests` answers them, after `validate` has checked them.
 //! - `floors` and `admission` detect disks that lost data, and newer generations. `admission::round` decides how long a
 //!   starting node waits for the others, and `reverted` reports such a disk to the other nodes.
-//! - `elections` decides when this node may stand for election, and `heartbeats` when it sends heartbeats as leader.
+//! - `elections` decides when this node stands for election, and how it keeps and confirms its lead.
 //! - `recover` continues a cluster with one node. `pause` does that for a pair without an operator, and `sole_voter`
 //!   keeps two nodes apart that have both done so.
 //! - `types` and `error` have the types for openraft and the errors.
@@ -42,7 +42,6 @@ mod admission;
 mod elections;
 mod error;
 mod floors;
-mod heartbeats;
 mod instance;
 mod log_file;
 mod membership;
@@ -64,6 +63,7 @@ mod validate;
 mod tests;
 
 pub use admission::AwaitedMembers;
+pub use elections::latency::SustainedLatencies;
 pub use error::{LogError, MembershipError, RaftRequestError};
 pub use log_file::is_open;
 pub use network::{RpcKind, Transport, TransportError};

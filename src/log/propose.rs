@@ -114,7 +114,8 @@ impl<T: Transport> RaftLog<T> {
     /// voter needs no acknowledgement.
     fn can_propose(&self, view: &LogView) -> bool {
         let leadership = &view.leadership;
-        let stale_after = self.inner.config.election_max * MAX_ELECTION_TIMEOUTS_WITHOUT_QUORUM;
+        let stale_after = self.inner.config.election_max * MAX_ELECTION_TIMEOUTS_WITHOUT_QUORUM
+            + self.inner.store.latencies().election_timeout_extension();
         leadership.is_self && (leadership.voters.len() == 1 || view.quorum_ack_age.is_none_or(|age| age <= stale_after))
     }
 

@@ -15,6 +15,7 @@ use super::reverted::DiskRollbackReport;
 use super::snapshot::SnapshotFile;
 use super::store::{HaltSignal, RaftLogStore};
 use super::types::RaftNode;
+use crate::SustainedLatencies;
 use crate::admission::AwaitedMembers;
 use crate::state_machine::{LogStateMachine, StatePublisher};
 use hafen_model::planted::{Planted, planted};
@@ -39,7 +40,7 @@ const UNUSED_SNAPSHOT_TIMEOUT_MS: u64 = 30_000;
 pub struct LogConfig {
     /// How often a leader sends a heartbeat. Keep it well below `election_max`.
     pub heartbeat_interval: Duration,
-    /// Timeout of one append request, after which it is sent again.
+    /// An append request without an answer is sent again after this time.
     pub append_timeout: Duration,
     /// The minimum time that a voter without a leader waits before it stands for election. The wait begins when the
     /// lease of the old leader (`election_max`) has expired.
@@ -61,7 +62,7 @@ pub struct LogConfig {
 }
 
 impl LogConfig {
-    /// The settings for a local network. They tolerate fsyncs of about 10 ms.
+    /// The settings for a local network. Slow disks and links extend them (`elections::latency`).
     ///
     /// A lost leader has a successor after at most 1,240 ms (620 + 620 ms). That is before `suspectAfter` of the
     /// default profile has passed. A leader that reads "off" has one at most 650 ms after its last request. One
@@ -92,7 +93,7 @@ impl LogConfig {
     };
 
     fn to_openraft(self, cluster: &str) -> Result<openraft::Config, LogError> {
-        // hafen has its own timers, in `heartbeats`, `elections` and `network`. Of openraft's times, only the largest
+        // hafen has its own timers, in `elections` and `network`. Of openraft's times, only the largest
         // matters: it is the lease of a leader. The others are as long as openraft allows, because it wakes up once in
         // 1.5 heartbeat intervals.
         let leader_lease_ms = saturating_ms(self.election_max);
@@ -272,14 +273,18 @@ impl<T: Transport> RaftLog<T> {
         self.inner.participation_gate.elections.stand_after_leader_lease(&raft, self.inner.config).await;
     }
 
-    /// Asks a majority of the voters whether this node leads at this moment. False: it does not lead, or too few voters
-    /// answered in time.
-    ///
-    /// A voter that confirms has seen no newer leader up to its answer. So a later leader can only have committed
-    /// entries after this call began.
-    pub async fn confirm_leadership(&self) -> bool {
-        let Ok(raft) = self.inner.raft() else { return false };
-        self.inner.participation_gate.may_participate() && raft.get_read_log_id().await.is_ok()
+    /// Tries to become the leader in place of a live one. This only affects availability too.
+    pub async fn replace_leader(&self) {
+        let inner = &self.inner;
+        let Ok(raft) = inner.raft() else { return };
+        inner.participation_gate.elections.replace_leader(&raft, inner.config, inner.store.latencies()).await;
+    }
+
+    pub fn sustained_latencies(&self) -> SustainedLatencies {
+        let mut latencies = self.inner.store.latencies().sustained();
+        let view = self.inner.view.borrow();
+        latencies.round_trips.retain(|peer, _| view.leadership.is_self && view.members.contains_key(peer));
+        latencies
     }
 
     pub fn identity(&self) -> &LogIdentity {

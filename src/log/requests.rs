@@ -58,6 +58,15 @@ impl<T: Transport> RaftLog<T> {
                 let (_, id) = inner.request_codec.unframe::<u64>(kind, &body)?;
                 encode_response(&inner.participation_gate.answer_acked_position_query(id))
             }
+            RpcKind::Term => {
+                let (floors, ()) = inner.request_codec.unframe(kind, &body)?;
+                inner.participation_gate.merge_and_check_acked_positions(&floors).await?;
+                // The previous machine of this name may have voted in a later term.
+                if !inner.participation_gate.has_own_join_entry() {
+                    return Err(RaftRequestError::NotCaughtUpAfterJoin);
+                }
+                encode_response(&inner.store.position().term)
+            }
             RpcKind::Reverted => {
                 let (_, report) = inner.request_codec.unframe::<DiskRollbackReport>(kind, &body)?;
                 inner.disk_rollback_reports.send_modify(|reports| {

@@ -12,6 +12,7 @@
 use super::error::LogError;
 use super::raft::LogIdentity;
 use super::types::{LogId, RaftEntry, StorageError, TypeConfig, Vote};
+use crate::elections::latency::LatencyTracker;
 use crate::floors::{AckedPositionTracker, LogPosition};
 use crate::log_file::{EncodedEntry, LoadedLog, LogFile, catch_redb_panic};
 use hafen_state::Command;
@@ -204,6 +205,7 @@ pub(super) struct RaftLogStore {
     queue: LogFileQueue,
     cache: Arc<Mutex<LogCache>>,
     floors: AckedPositionTracker,
+    latencies: LatencyTracker,
     path: Arc<PathBuf>,
     /// Why this log may only be read, if an earlier start recorded a reason.
     permanent_halt_reason: Option<LogError>,
@@ -225,6 +227,7 @@ impl RaftLogStore {
         let (closed_sender, closed) = watch::channel(());
         let thread_halt = halt.clone();
         let floors = log_file.floors().clone();
+        let latencies = log_file.latencies().clone();
         let path = Arc::new(log_file.path().to_path_buf());
         std::thread::Builder::new()
             .name("raft-store".to_owned())
@@ -236,7 +239,7 @@ impl RaftLogStore {
         let (_, snapshot_end) = watch::channel(None);
         let queue = LogFileQueue { jobs, halt: halt.clone() };
         let cache = Arc::new(Mutex::new(cache));
-        Ok(Self { queue, cache, floors, path, permanent_halt_reason, snapshot_end, closed })
+        Ok(Self { queue, cache, floors, latencies, path, permanent_halt_reason, snapshot_end, closed })
     }
 
     /// Sets the channel that reports the last entry in a durable snapshot. Entries up to that one may be purged.
@@ -260,6 +263,16 @@ impl RaftLogStore {
     /// The tracker of what each voter must have on its disk. Its changes are written with the next transaction.
     pub(super) fn floors(&self) -> AckedPositionTracker {
         self.floors.clone()
+    }
+
+    pub(super) fn latencies(&self) -> &LatencyTracker {
+        &self.latencies
+    }
+
+    /// Runs a job on the thread of the file, before all later writes.
+    #[cfg(test)]
+    pub(super) fn queue_job(&self, job: impl FnOnce(&mut LogFile) + Send + 'static) {
+        self.queue.send(job).expect("the file is open");
     }
 
     /// Why this log must not be used again, if an earlier start recorded a reason.

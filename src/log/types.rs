@@ -23,7 +23,7 @@ openraft::declare_raft_types!(
         Entry = openraft::Entry<TypeConfig>,
         SnapshotData = SerdeBytes,
         Responder = openraft::impls::OneshotResponder<TypeConfig>,
-        AsyncRuntime = openraft::TokioRuntime,
+        AsyncRuntime = crate::network::runtime::RuntimeWithLongTimeouts,
 );
 
 pub(super) type RaftEntry = openraft::Entry<TypeConfig>;

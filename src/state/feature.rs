@@ -125,6 +125,8 @@ pub enum Feature {
     Replacements,
     /// A planned move of a primary needs a new `promoteIf`.
     Switchovers,
+    /// A leader confirms its lead by asking the voters for their term.
+    TermRequests,
 }
 
 impl Feature {
@@ -184,7 +186,11 @@ impl Feature {
             | Self::SkippedRaftHeartbeats
             | Self::StartEndsBan
             | Self::StickyRestarts => 4,
-            Self::MaintenanceRefusesFencing | Self::MeasuredTurns | Self::Replacements | Self::Switchovers => 5,
+            Self::MaintenanceRefusesFencing
+            | Self::MeasuredTurns
+            | Self::Replacements
+            | Self::Switchovers
+            | Self::TermRequests => 5,
         }
     }
 }

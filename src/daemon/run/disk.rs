@@ -1,6 +1,6 @@
 //! Warns when the disk with the data directory is nearly full.
 //!
-//! On a full disk the Raft log halts until the daemon is restarted, so operators need a warning before that happens.
+//! On a full disk the Raft log lives on its reserve, and halts at its next snapshot. So operators need a warning.
 //! The node checks its disk every 30 seconds, and shows the warning in its own `hafen status`.
 
 use crate::shared::Daemon;

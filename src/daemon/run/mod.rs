@@ -6,6 +6,7 @@ pub(crate) mod effects;
 pub(crate) mod event_loop;
 pub(crate) mod fencing;
 mod guests;
+mod latency;
 pub(crate) mod lease_rounds;
 mod outage_file;
 pub(crate) mod pair;
@@ -246,6 +247,7 @@ fn spawn_background_tasks(
     tasks.spawn("check of the target", recheck::follow_target(daemon.clone()));
     tasks.spawn("deleted libraries", deleted_libraries::collect_periodically(daemon.clone()));
     tasks.spawn("guests", guests::look_after_guests(daemon.clone()));
+    tasks.spawn("latencies", latency::watch_latencies(daemon.clone()));
     tasks.spawn("free space", disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
 
     let (local_revision_sender, local_revision) = watch::channel(None);

@@ -87,9 +87,12 @@ impl Transport for PeerTransport {
         // Raft's own requests are idempotent, so they may be retried. A forwarded proposal must not be retried, because
         // it could create two log entries.
         let retry_policy = match kind {
-            RpcKind::Append | RpcKind::Vote | RpcKind::Snapshot | RpcKind::AckedPositionQuery | RpcKind::Reverted => {
-                RequestRetryPolicy::Idempotent
-            }
+            RpcKind::Append
+            | RpcKind::Vote
+            | RpcKind::Snapshot
+            | RpcKind::AckedPositionQuery
+            | RpcKind::Reverted
+            | RpcKind::Term => RequestRetryPolicy::Idempotent,
             RpcKind::Forward => RequestRetryPolicy::Never,
         };
         let path = format!("/node/raft/{}?machine={}", kind.as_str(), self.machine_number);

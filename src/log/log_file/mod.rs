@@ -14,7 +14,9 @@
 //! committed transaction. redb cannot tell that from an unfinished write, and returns to the previous transaction.
 
 mod record;
+mod reserve;
 
+use crate::elections::latency::LatencyTracker;
 use crate::error::LogError;
 use crate::floors::{AckedLogPositions, AckedPositionTracker};
 use crate::raft::LogIdentity;
@@ -22,6 +24,7 @@ use crate::types::{LogId, RaftEntry, Vote};
 use openraft::RaftLogId as _;
 use record::{decode_record, encode_record};
 use redb::{Database, Durability, ReadableDatabase as _, TableDefinition};
+use reserve::DiskReserve;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -30,6 +33,7 @@ use std::ops::RangeInclusive;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::time::Instant;
 
 /// Name of the log file in the data directory.
 pub(super) const LOG_FILE: &str = "log.redb";
@@ -66,6 +70,11 @@ pub(super) struct LogFile {
     is_commit_index_unsaved: bool,
     /// The minimum that each voter must have on its disk. Changes are written with the next transaction.
     floors: AckedPositionTracker,
+    latencies: LatencyTracker,
+    reserve: DiskReserve,
+    /// Makes the disk slow.
+    #[cfg(test)]
+    pub(super) write_delay: Duration,
     /// Locks the data directory while the file is open.
     _lock: File,
 }
@@ -153,6 +162,10 @@ impl LogFile {
             committed: None,
             is_commit_index_unsaved: false,
             floors: AckedPositionTracker::default(),
+            latencies: LatencyTracker::default(),
+            reserve: DiskReserve::default(),
+            #[cfg(test)]
+            write_delay: Duration::ZERO,
             _lock: lock,
         };
         log_file.create_tables()?;
@@ -231,6 +244,10 @@ impl LogFile {
 
     pub(super) fn floors(&self) -> &AckedPositionTracker {
         &self.floors
+    }
+
+    pub(super) fn latencies(&self) -> &LatencyTracker {
+        &self.latencies
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -384,7 +401,12 @@ impl LogFile {
         if let Some(floors) = &floors {
             pending_meta.push((ACKED_POSITIONS_KEY, self.encode_meta(ACKED_POSITIONS_KEY, floors)?));
         }
+        let started_at = Instant::now();
+        #[cfg(test)]
+        std::thread::sleep(self.write_delay);
         commit_durably(&self.db, change, &pending_meta).map_err(|error| self.redb_error(error))?;
+        self.latencies.record_write(started_at.elapsed());
+        self.reserve.renew(&self.path);
         self.is_commit_index_unsaved = false;
         if let Some(floors) = floors {
             self.floors.mark_saved(&floors);
@@ -475,6 +497,7 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), LogError> {
 /// earlier start.
 fn rewrite_log_file(dir: &Path) -> Result<(), LogError> {
     let copy_path = dir.join(TEMP_LOG_COPY_FILE);
+    reserve::release(&dir.join(LOG_FILE));
     if let Err(error) = replace_with_copy(&dir.join(LOG_FILE), &copy_path) {
         // The unfinished copy would only occupy space on a full disk. An error here does not matter.
         let _ = std::fs::remove_file(&copy_path);

@@ -10,6 +10,7 @@ mod pairs;
 mod recover;
 mod replacements;
 mod reverted;
+mod timing;
 
 use super::error::RaftRequestError;
 use super::network::{RpcKind, Transport, TransportError};
@@ -86,6 +87,10 @@ struct InMemoryNetwork {
     nodes: Mutex<BTreeMap<NodeId, RaftLog<InMemoryTransport>>>,
     /// Nodes that are cut off from all others.
     isolated: Mutex<BTreeSet<NodeId>>,
+    /// Pairs of nodes that cannot reach each other.
+    cut_links: Mutex<BTreeSet<BTreeSet<NodeId>>>,
+    /// The delay of every request, and of every answer.
+    link_delay: Mutex<Duration>,
     /// The delay of a vote request.
     vote_delay: Mutex<Duration>,
     /// Append requests arrive, but their answers are lost.
@@ -105,7 +110,8 @@ struct InMemoryTransport {
 impl InMemoryTransport {
     fn can_reach(&self, peer: &NodeId) -> bool {
         let isolated_nodes = self.network.isolated.lock().expect("lock");
-        !isolated_nodes.contains(&self.from) && !isolated_nodes.contains(peer)
+        let is_cut = self.network.cut_links.lock().expect("lock").contains(&[self.from.clone(), peer.clone()].into());
+        !is_cut && !isolated_nodes.contains(&self.from) && !isolated_nodes.contains(peer)
     }
 }
 
@@ -134,11 +140,17 @@ impl Transport for InMemoryTransport {
             | RpcKind::Snapshot
             | RpcKind::Forward
             | RpcKind::AckedPositionQuery
+            | RpcKind::Term
             | RpcKind::Reverted => Duration::ZERO,
         };
+        let link_delay = *self.network.link_delay.lock().expect("lock");
         let response = tokio::time::timeout(timeout, async {
-            tokio::time::sleep(delay).await;
-            node.handle(kind, body).await
+            tokio::time::sleep(delay + link_delay).await;
+            let response = node.handle(kind, body).await;
+            if !link_delay.is_zero() {
+                tokio::time::sleep(link_delay).await;
+            }
+            response
         })
         .await;
         if kind == RpcKind::Append && *self.network.drops_append_responses.lock().expect("lock") {

@@ -38,7 +38,11 @@ fn disk_that_is_full_or_read_only_stops_its_node_with_words_and_loses_nothing() 
         cluster.status(&victim).is_some_and(|status| status["problems"].to_string().contains("nearly full"))
     });
 
-    node.sh(&format!("dd if=/dev/zero of={DATA_DIR}/fill bs=64k; true"));
+    node.sh(&format!("! cat /dev/zero >{DATA_DIR}/filler")).ok();
+    for _ in 0..20 {
+        cluster.hafen(&victim, "token").ok();
+    }
+    cluster.fill_disk_and_reserve(&victim);
     // The log file still has some free space inside. Fill it with entries of 60 KB.
     let long_reason = "\"$(head -c 60000 /dev/zero | tr '\\0' x)\"";
     let daemon_log = repeat_until_daemon_ends(&cluster, &node, || {
@@ -53,7 +57,7 @@ fn disk_that_is_full_or_read_only_stops_its_node_with_words_and_loses_nothing() 
     assert_ne!(output.status, Some(0));
     // The daemon may have joined before it ended because of the full disk, so count its joins.
     let join_count_before = join_count(&cluster, &queried_node, &victim);
-    node.sh(&format!("rm {DATA_DIR}/fill")).ok();
+    node.sh(&format!("rm {DATA_DIR}/filler")).ok();
     node.start_daemon();
     lab.wait_until(WAIT_TIMEOUT, "with room it is back", || {
         membership(&cluster, &queried_node, &victim).as_deref() == Some("Online")

@@ -133,7 +133,7 @@ fn a_node_whose_disk_is_full_stops_acknowledging_and_says_so_while_the_others_go
     let victim = leader.as_str();
     let node = cluster.lab.node(victim);
     cluster.move_data_to_small_disk(victim, 60);
-    node.sh("dd if=/dev/zero of=/var/lib/hafen/filler bs=64k 2>/dev/null; true");
+    cluster.fill_disk_and_reserve(victim);
     let other_node = cluster.other_running_node(victim);
     // Push until the disk is full.
     for number in 0..40 {

@@ -19,13 +19,18 @@
 //! Deliberately absent: pre-vote, which openraft 0.9 lacks. A voter that is cut off raises its term with each
 //! candidacy, and causes one election when it returns.
 
-use super::heartbeats::timeout_extension;
+mod confirmation;
+pub(crate) mod heartbeats;
+pub(crate) mod latency;
+
 use super::instance::Raft;
 use super::raft::LogConfig;
 use super::types::RaftNode;
 use hafen_model::{LogIndex, NodeId};
 use hafen_state::State;
 use hafen_timer::Timer;
+use heartbeats::timeout_extension;
+use latency::LatencyTracker;
 use openraft::ServerState;
 use openraft::metrics::RaftServerMetrics;
 use std::sync::Arc;
@@ -35,6 +40,10 @@ use tokio::time::Instant;
 
 /// How much later than this node another voter may have received the last request of the leader.
 const LEASE_END_MARGIN: Duration = Duration::from_millis(30);
+
+/// A voter that replaces a live leader stands this often. Its first candidacy makes the leader step down, and the other
+/// voters refuse the next ones until that leader's lease has ended.
+const TAKEOVER_CANDIDACY_COUNT: u32 = 6;
 
 /// Controls when this voter stands for election. All clones of this value share one state.
 #[derive(Clone)]
@@ -98,7 +107,13 @@ impl ElectionControl {
     }
 
     /// Stands for election whenever the timeout has passed without news from a leader or a candidate, until Raft ends.
-    pub(super) async fn stand_after_timeouts(self, raft: Raft, config: LogConfig, state: watch::Receiver<Arc<State>>) {
+    pub(super) async fn stand_after_timeouts(
+        self,
+        raft: Raft,
+        config: LogConfig,
+        state: watch::Receiver<Arc<State>>,
+        latencies: LatencyTracker,
+    ) {
         let mut conditions = self.watch_conditions();
         let mut server_metrics = raft.server_metrics();
         let mut timer = Timer::default();
@@ -120,6 +135,7 @@ impl ElectionControl {
                 random = random_fraction();
             }
             let mut deadline = election_deadline(config, vote, allowed_since, random);
+            deadline += latency_extension(&latencies, vote).mul_f64(1.0 + random);
             let leader = leader_name(&server_metrics.borrow());
             if let Some(leader) = leader {
                 deadline += timeout_extension(&state.borrow(), &leader);
@@ -152,6 +168,18 @@ impl ElectionControl {
         self.stand_if_unchanged(raft, vote).await;
     }
 
+    /// Stands for election although there is a leader, and again before any other voter would.
+    pub(super) async fn replace_leader(&self, raft: &Raft, config: LogConfig, latencies: &LatencyTracker) {
+        for _ in 0..TAKEOVER_CANDIDACY_COUNT {
+            let is_leader = raft.server_metrics().borrow().state == ServerState::Leader;
+            let may_stand = self.conditions.borrow().may_stand();
+            if is_leader || !may_stand || raft.trigger().elect().await.is_err() {
+                return;
+            }
+            tokio::time::sleep(config.election_min * 2 / 3 + latencies.election_timeout_extension()).await;
+        }
+    }
+
     /// Returns whether this node has stood for election.
     async fn stand_if_unchanged(&self, raft: &Raft, vote: VoteStatus) -> bool {
         if self.read_vote(raft).await != Some(vote) || !self.conditions.borrow().may_stand() {
@@ -178,6 +206,14 @@ impl ElectionControl {
             VoteStatus { voted_for, renewed_at: state.vote_last_modified(), is_sole_voter, has_seen_newer_log }
         });
         status.await.ok()
+    }
+}
+
+fn latency_extension(latencies: &LatencyTracker, vote: VoteStatus) -> Duration {
+    match vote.voted_for {
+        _ if vote.is_sole_voter => Duration::ZERO,
+        VotedFor::Leader => latencies.leader_timeout_extension(),
+        VotedFor::Itself | VotedFor::OtherCandidate => latencies.election_timeout_extension(),
     }
 }
 

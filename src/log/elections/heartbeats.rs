@@ -1,7 +1,7 @@
 //! Raft's heartbeats, which are append requests without entries. openraft's own timer for them is switched off.
 
-use super::instance::Raft;
-use super::raft::LogConfig;
+use crate::instance::Raft;
+use crate::raft::LogConfig;
 use hafen_model::NodeId;
 use hafen_state::{Feature, State};
 use hafen_timer::Timer;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 const MAX_SKIP_TIME: Duration = Duration::from_millis(900);
 
 /// Sends heartbeats whenever this node leads, until Raft ends.
-pub(super) async fn send_heartbeats(raft: Raft, config: LogConfig) {
+pub(crate) async fn send_heartbeats(raft: Raft, config: LogConfig) {
     let mut metrics = raft.server_metrics();
     let mut timer = Timer::default();
     loop {

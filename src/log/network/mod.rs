@@ -4,13 +4,16 @@
 //! `recover`), the log position that each voter has acknowledged as far as the sender knows (see `floors`), and the
 //! request itself. The last two are encoded with postcard. This node sends Raft's own requests only after the startup
 //! check of its disk has passed (`admission`). A frame of another cluster, generation or format is refused without
-//! decoding it. The sole voter of a pair uses another format byte (`sole_voter`). An answer is plain postcard. This
-//! module never retries: Raft does, after a short back-off.
+//! decoding it. The sole voter of a pair uses another format byte (`sole_voter`). An answer is plain postcard. Raft
+//! retries a failed request after a short back-off. This module only repeats one whose answer is late.
+
+pub(crate) mod runtime;
 
 use super::admission::RaftParticipationGate;
 use super::error::RaftRequestError;
 use super::raft::{LogConfig, LogIdentity};
 use super::types::{LogId, RaftNode, SerdeBytes, Snapshot, SnapshotMeta, TypeConfig, Vote, short_digest};
+use crate::elections::latency::LatencyTracker;
 use crate::floors::{AckedLogPosition, AckedLogPositions};
 use crate::validate::check_one_leader_per_term;
 use hafen_model::NodeId;
@@ -21,6 +24,7 @@ use openraft::{OptionalSend, RaftLogId as _};
 use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::time::Duration;
+use tokio::time::Instant;
 use tokio_util::bytes::Bytes;
 
 /// The maximum size of a snapshot request, which is sent in one body. A real state has a few MiB at most.
@@ -30,6 +34,8 @@ pub(super) const MAX_SNAPSHOT_BYTES: usize = 64 << 20;
 pub(super) const MAX_RPC_BYTES: usize = 4 << 20;
 /// Timeout for sending, fsyncing and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of an append or a vote. It has room for a distant peer, and for two writes of 2 s on either of two links.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long Raft waits before it contacts an unreachable peer again. It doubles with each failure.
 const FIRST_BACKOFF: Duration = Duration::from_millis(25);
 const FRAME_FORMAT: u8 = 2;
@@ -53,11 +59,13 @@ pub enum RpcKind {
     AckedPositionQuery,
     /// Reports that the sender's disk lost data or was restored from a backup.
     Reverted,
+    /// Asks for the term on the receiver's disk (`elections::confirmation`).
+    Term,
 }
 
 impl RpcKind {
-    pub const ALL: [Self; 6] =
-        [Self::Append, Self::Vote, Self::Snapshot, Self::Forward, Self::AckedPositionQuery, Self::Reverted];
+    pub const ALL: [Self; 7] =
+        [Self::Append, Self::Vote, Self::Snapshot, Self::Forward, Self::AckedPositionQuery, Self::Reverted, Self::Term];
 
     /// The last segment of the route.
     pub fn as_str(self) -> &'static str {
@@ -68,6 +76,7 @@ impl RpcKind {
             Self::Forward => "forward",
             Self::AckedPositionQuery => "known",
             Self::Reverted => "reverted",
+            Self::Term => "term",
         }
     }
 
@@ -75,7 +84,9 @@ impl RpcKind {
     pub fn max_bytes(self) -> usize {
         match self {
             Self::Snapshot => MAX_SNAPSHOT_BYTES,
-            Self::Append | Self::Vote | Self::Forward | Self::AckedPositionQuery | Self::Reverted => MAX_RPC_BYTES,
+            Self::Append | Self::Vote | Self::Forward | Self::AckedPositionQuery | Self::Reverted | Self::Term => {
+                MAX_RPC_BYTES
+            }
         }
     }
 }
@@ -218,6 +229,7 @@ pub(super) struct RaftConnector<T> {
     pub(super) request_codec: RaftRequestCodec,
     pub(super) participation_gate: RaftParticipationGate,
     pub(super) config: LogConfig,
+    pub(super) latencies: LatencyTracker,
 }
 
 impl<T: Transport> RaftNetworkFactory<TypeConfig> for RaftConnector<T> {
@@ -231,6 +243,7 @@ impl<T: Transport> RaftNetworkFactory<TypeConfig> for RaftConnector<T> {
             peer_id,
             peer: node.name.clone(),
             config: self.config,
+            latencies: self.latencies.clone(),
         }
     }
 }
@@ -243,9 +256,45 @@ pub(super) struct RaftPeerConnection<T> {
     peer_id: u64,
     peer: NodeId,
     config: LogConfig,
+    latencies: LatencyTracker,
 }
 
 impl<T: Transport> RaftPeerConnection<T> {
+    /// The term on the peer's disk.
+    pub(super) async fn ask_for_term(&self) -> Result<u64, Unreachable> {
+        self.call_with_repeats(RpcKind::Term, &(), self.config.append_timeout).await
+    }
+
+    /// Sends a request that may arrive several times. A late answer can mean a slow peer, for which the first request
+    /// waits, or a broken connection, which the repeated ones get around.
+    async fn call_with_repeats<Q: Serialize, A: for<'de> Deserialize<'de>>(
+        &self,
+        kind: RpcKind,
+        request: &Q,
+        interval: Duration,
+    ) -> Result<A, Unreachable> {
+        tokio::select! {
+            result = self.call(kind, request, RESPONSE_TIMEOUT) => result,
+            response = self.repeat_until_answered(kind, request, interval) => Ok(response),
+        }
+    }
+
+    async fn repeat_until_answered<Q: Serialize, A: for<'de> Deserialize<'de>>(
+        &self,
+        kind: RpcKind,
+        request: &Q,
+        interval: Duration,
+    ) -> A {
+        let mut sent_at = Instant::now();
+        loop {
+            tokio::time::sleep_until(sent_at + interval).await;
+            sent_at = Instant::now();
+            if let Ok(response) = self.call(kind, request, interval).await {
+                return response;
+            }
+        }
+    }
+
     async fn call<Q: Serialize, A: for<'de> Deserialize<'de>>(
         &self,
         kind: RpcKind,
@@ -274,10 +323,11 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
         rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        let timeout = self.config.append_timeout;
-        // After a `NetworkError`, openraft sends the request again without a pause.
-        let result = tokio::time::timeout(timeout, self.call(RpcKind::Append, &rpc, timeout)).await;
-        let response = result.map_err(|elapsed| NetworkError::new(&elapsed))??;
+        let sent_at = Instant::now();
+        let response = self.call_with_repeats(RpcKind::Append, &rpc, self.config.append_timeout).await?;
+        if rpc.entries.is_empty() {
+            self.latencies.record_heartbeat(&self.peer, sent_at.elapsed());
+        }
         if let AppendEntriesResponse::HigherVote(vote) = &response {
             check_one_leader_per_term(&rpc.vote, vote).map_err(|error| Unreachable::new(&error))?;
         }
@@ -297,7 +347,16 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, _: RPCOption) -> Result<VoteResponse<u64>, RpcError> {
-        let response: VoteResponse<u64> = self.call(RpcKind::Vote, &rpc, self.config.election_min).await?;
+        let sent_at = Instant::now();
+        let response: VoteResponse<u64> = tokio::select! {
+            response = self.call(RpcKind::Vote, &rpc, RESPONSE_TIMEOUT) => {
+                let response = response?;
+                // Only this duration is a latency. That of a repeated request includes an outage.
+                self.latencies.record_vote(sent_at.elapsed());
+                response
+            }
+            response = self.repeat_until_answered(RpcKind::Vote, &rpc, self.config.election_min) => response,
+        };
         if response.last_log_id > rpc.last_log_id {
             self.participation_gate.elections.record_newer_log();
         }
