@@ -84,9 +84,17 @@ impl WatchdogTimeouts {
 }
 
 impl LeaseTiming {
-    /// The default times, with a lease of 12 s. The services of a lost node then start elsewhere within 15 s, even if
-    /// only its watchdog fences it.
+    /// The default times. The lease outlasts a network gap of 2.5 s and the election after it, and the watchdog outlasts
+    /// a pause of that length.
     pub const DEFAULT: Self = Self {
+        lease_ttl: Duration::from_secs(19),
+        self_stop_after: Duration::from_millis(6500),
+        timeout: Duration::from_secs(4),
+        ..Self::SHORT
+    };
+
+    /// The defaults beside a written `leaseTtl`. Releases up to 0.3.0 had only these, so it may have no room for more.
+    pub const SHORT: Self = Self {
         lease_ttl: Duration::from_secs(12),
         self_stop_after: Duration::from_millis(1500),
         stop_budget: Duration::from_secs(2),

@@ -346,8 +346,8 @@ fn resolve_forge_report_settings(cluster_name: &str, raw: &RawReport) -> ForgeSt
 
 /// The Cluster's `watchdog` settings (the lease duration and related timeouts), with defaults filled in.
 pub fn lease_timing(cluster: &RawCluster) -> LeaseTiming {
-    let defaults = LeaseTiming::DEFAULT;
-    let Some(raw) = &cluster.watchdog else { return defaults };
+    let Some(raw) = &cluster.watchdog else { return LeaseTiming::DEFAULT };
+    let defaults = if raw.lease_ttl.is_some() { LeaseTiming::SHORT } else { LeaseTiming::DEFAULT };
     LeaseTiming {
         lease_ttl: duration_or_default(raw.lease_ttl, defaults.lease_ttl),
         self_stop_after: duration_or_default(raw.self_stop_after, defaults.self_stop_after),

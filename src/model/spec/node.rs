@@ -166,9 +166,9 @@ pub struct FailureDetection {
 }
 
 impl FailureDetection {
-    /// The default, meant for LANs. A time-out of 1.5 s tolerates short stalls of a busy machine.
+    /// The default. A pause or a network gap of 2.5 s passes unnoticed. The early power check keeps power cuts fast.
     pub const DEFAULT: Self =
-        Self { heartbeat: Duration::from_millis(100), suspect_after: Duration::from_millis(1500) };
+        Self { heartbeat: Duration::from_millis(100), suspect_after: Duration::from_millis(3500) };
     pub const FAST: Self = Self { heartbeat: Duration::from_millis(50), suspect_after: Duration::from_millis(400) };
 }
 

@@ -11,6 +11,9 @@ impl Spec {
     pub fn with_voters(nodes: &[&str]) -> Self {
         let mut spec = Self::new(Cluster::new("test"));
         spec.cluster.fencing.max_fences = 3;
+        // Short timeouts let the short faults of a test have consequences.
+        spec.cluster.detection.suspect_after = Duration::from_millis(1500);
+        spec.cluster.watchdog = crate::LeaseTiming::SHORT;
         spec.add_nodes(nodes, NodeRole::Voter);
         spec
     }

@@ -209,7 +209,7 @@ impl Sim {
         let monotonic_now = machine.monotonic_clock(self.now_ms);
         let heartbeat_interval = Duration::from_millis(HEARTBEAT_INTERVAL_MS);
         let incarnation = hafen_model::Incarnation { boot: self.boot_id(host), counter: daemon_start_count };
-        let stall_threshold = FailureDetection::DEFAULT.suspect_after / 2;
+        let stall_threshold = self.spec.cluster.detection.suspect_after / 2;
         let mut heartbeat_table =
             HeartbeatTable::new(machine.name.clone(), incarnation, heartbeat_interval, stall_threshold, monotonic_now);
         let peers: BTreeMap<NodeId, usize> = self.hosts.iter().map(|host| (host.name.clone(), 1)).collect();

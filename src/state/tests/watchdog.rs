@@ -6,7 +6,7 @@ use std::time::Duration;
 fn watchdog_report() -> WatchdogReport {
     let watchdog_info =
         WatchdogInfo { identity: "i6300ESB".into(), timeout: Duration::from_secs(3), kind: WatchdogKind::Hardware };
-    WatchdogReport { device: watchdog_info, timing: LeaseTiming::DEFAULT }
+    WatchdogReport { device: watchdog_info, timing: LeaseTiming::SHORT }
 }
 
 impl StateFixture {
@@ -154,7 +154,7 @@ fn a_watchdog_that_proves_nothing_is_refused_with_the_reason() {
         report.device.timeout = long_timeout;
         fixture.apply_ok(StateFixture::watchdog_command(Some(report)));
     });
-    let inequality = Box::new(LeaseTiming::DEFAULT.inequality(long_timeout));
+    let inequality = Box::new(LeaseTiming::SHORT.inequality(long_timeout));
     assert_eq!(error, WatchdogEvidenceError::LeaseTooShort { node: "n3".into(), inequality });
 
     let error = evidence_error_after(|fixture| {

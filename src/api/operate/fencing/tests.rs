@@ -139,7 +139,7 @@ fn a_node_with_only_a_watchdog_is_fenced_without_an_attempt_if_that_is_armed() {
         hint: power it off manually, then run `hafen fence confirm n2 --reason TEXT`"#]]
     .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Fence, None)));
 
-    let timing = LeaseTiming::DEFAULT;
+    let timing = LeaseTiming::SHORT;
     let device = WatchdogInfo { identity: "iTCO_wdt".into(), kind: WatchdogKind::Hardware, timeout: timing.timeout };
     cluster.state.nodes.get_mut("n2").unwrap().watchdog = Some(WatchdogReport { device, timing });
     let request = prepare_fence(&cluster, "n2", FenceKind::Fence, None).unwrap();

@@ -125,7 +125,7 @@ documents! {
 
     /// The timing of failure detection: either a `profile`, or `heartbeat` and `suspectAfter`.
     struct RawDetection {
-        /// A preset for both times. Default sends a heartbeat every 100ms and suspects a node after 1500ms; Fast uses
+        /// A preset for both times. Default sends a heartbeat every 100ms and suspects a node after 3500ms; Fast uses
         /// 50ms and 400ms.
         profile: Option<Profile>,
         /// How often each node sends a heartbeat.
@@ -157,13 +157,14 @@ documents! {
 
     /// The timing of fencing by watchdog. These times bound how long an isolated node can keep running its resources.
     struct RawWatchdog {
-        /// How long after its last acknowledged heartbeat a node counts as off; default 12s.
+        /// How long after its last acknowledged heartbeat a node counts as off; default 19s.
         lease_ttl: Option<RawDuration>,
-        /// A node whose heartbeats were not acknowledged for this long stops its resources; default 1500ms.
+        /// A node whose heartbeats were not acknowledged for this long stops its resources; default 6500ms, or 1500ms
+        /// if `leaseTtl` is set.
         self_stop_after: Option<RawDuration>,
         /// How long an isolated node may take to stop its resources before it lets the watchdog reset it; default 2s.
         stop_budget: Option<RawDuration>,
-        /// The timeout of the watchdog, in whole seconds; default 3s.
+        /// The timeout of the watchdog, in whole seconds; default 4s, or 3s if `leaseTtl` is set.
         timeout: Option<RawDuration>,
         /// The time from the watchdog's expiry until the machine has really stopped; default 1s.
         reset_latency: Option<RawDuration>,
