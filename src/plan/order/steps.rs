@@ -8,7 +8,7 @@ use crate::order::instance_plans::ClaimDisposition;
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::LiveClaim;
 use crate::place::nodes::NodeAvailability;
-use crate::place::score::{ScoreSource, visit_score_parts};
+use crate::place::score::{ScoreSource, may_retry_despite, visit_score_parts};
 use hafen_model::{ActionKind, AgentRef, MultipleActive, Reason, Role};
 use hafen_state::{Claim, ClaimKey, FailureKind, Feature, Phase};
 
@@ -302,8 +302,7 @@ impl StepGraphBuilder<'_, '_> {
     fn is_banned(&self, resource: ResourceIdx, node: NodeIdx) -> bool {
         let mut is_banned = !self.ctx.nodes[node].is_available();
         visit_score_parts(self.ctx, resource, &mut |scored_node, delta, source| {
-            let is_retry_due =
-                matches!(source, ScoreSource::StartFailed { retry_ms, .. } if retry_ms <= self.ctx.state.now_ms);
+            let is_retry_due = may_retry_despite(self.ctx, resource, scored_node, &source);
             is_banned |= scored_node == node
                 && delta.is_never()
                 && !is_retry_due

@@ -53,6 +53,10 @@ pub enum Quirk {
     /// A start does not wait for an unrelated resource to give up capacity, an address or a device.
     StartsWaitOnlyForConstraints,
 
+    /// A node on which a resource has reached its failure threshold stays banned, even if no other node is left.
+    FailureThresholdIsFinal,
+    /// A stop does not wait for the fencing of a lost node on which a dependent resource may run.
+    StopsIgnoreLostDependants,
     /// Remote nodes, bundles and the other things that hafen cannot run are probed and used.
     RunsUnsupportedResources,
     /// A member of a cloned group that is banned from every node stops the members before it too.
@@ -105,6 +109,8 @@ impl Quirks {
             | Quirk::StickyOnlyWhileActive
             | Quirk::FencesInMaintenance
             | Quirk::StartsWaitOnlyForConstraints
+            | Quirk::FailureThresholdIsFinal
+            | Quirk::StopsIgnoreLostDependants
             | Quirk::NoOrderFromPromotedColocation => self.is_transition_preview,
             Quirk::RunsUnsupportedResources
             | Quirk::BannedMemberStopsClonedGroup

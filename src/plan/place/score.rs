@@ -13,7 +13,9 @@ use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use crate::place::nodes::UnavailableReason;
 use hafen_model::{Discovery, DiskId, Role, Score, Strength};
-use hafen_state::{DiskBusyReason, DiskUnusableReason, Override, OverrideKind, ReplicaBehindReason};
+use hafen_state::{
+    DiskBusyReason, DiskUnusableReason, OperationHistory, Override, OverrideKind, Phase, ReplicaBehindReason,
+};
 use std::fmt;
 
 /// The cause of one contribution to a node score or a promotion score.
@@ -89,7 +91,7 @@ impl fmt::Display for PromotionBan {
 #[derive(Debug, Clone)]
 pub struct BaseScores {
     pub scores: NodeScores,
-    /// Like `scores`, but without the bans for failed starts that may be retried now. None: there is no such ban.
+    /// Like `scores`, but without the bans for failures that may be retried now. None: there is no such ban.
     pub scores_allowing_start_retry: Option<NodeScores>,
     /// The next retry of a failed start: node and time in milliseconds.
     pub next_start_retry: Option<(NodeIdx, u64)>,
@@ -104,14 +106,14 @@ pub fn base_scores(ctx: &PlanContext<'_>, resource: ResourceIdx) -> BaseScores {
     let mut next_start_retry: Option<(NodeIdx, u64)> = None;
     visit_score_parts(ctx, resource, &mut |node, delta, source| {
         scores[node] += delta;
-        if let ScoreSource::StartFailed { retry_ms, .. } = source {
-            if retry_ms <= ctx.state.now_ms {
-                is_retry_due = true;
-                return;
-            }
-            if next_start_retry.is_none_or(|(_, earliest_ms)| retry_ms < earliest_ms) {
-                next_start_retry = Some((node, retry_ms));
-            }
+        if may_retry_despite(ctx, resource, node, &source) {
+            is_retry_due = true;
+            return;
+        }
+        if let ScoreSource::StartFailed { retry_ms, .. } = source
+            && next_start_retry.is_none_or(|(_, earliest_ms)| retry_ms < earliest_ms)
+        {
+            next_start_retry = Some((node, retry_ms));
         }
         scores_allowing_start_retry[node] += delta;
     });
@@ -120,6 +122,42 @@ pub fn base_scores(ctx: &PlanContext<'_>, resource: ResourceIdx) -> BaseScores {
         scores_allowing_start_retry: is_retry_due.then_some(scores_allowing_start_retry),
         next_start_retry,
     }
+}
+
+/// Whether this is a ban for failures whose back-off has passed, so that it yields if no other node is left.
+pub fn may_retry_despite(
+    ctx: &PlanContext<'_>,
+    resource: ResourceIdx,
+    node: NodeIdx,
+    source: &ScoreSource<'_>,
+) -> bool {
+    match source {
+        ScoreSource::StartFailed { retry_ms, .. } => *retry_ms <= ctx.state.now_ms,
+        ScoreSource::FailureThreshold(_) | ScoreSource::MovedAfterFailure => {
+            let mut records = ctx.resources[resource].history.iter().filter(|(other, _)| *other == node);
+            retries_beyond_threshold(ctx, resource)
+                && records.all(|(_, record)| record.next_try_ms() <= ctx.state.now_ms)
+        }
+        _ => false,
+    }
+}
+
+/// Failures without a timeout last until a cleanup, so their resource is meant to wait for an operator.
+fn retries_beyond_threshold(ctx: &PlanContext<'_>, resource: ResourceIdx) -> bool {
+    let resource_info = &ctx.resources[resource];
+    !resource_info.spec.failure.timeout.is_zero()
+        && resource_info.contained_resources.is_empty()
+        && !ctx.quirks.has(Quirk::FailureThresholdIsFinal)
+}
+
+/// Whether the resource was started on this node after its failures there. It then stays when the failures on another
+/// node expire.
+fn is_retry_under_way_or_done(ctx: &PlanContext<'_>, resource: ResourceIdx, node: NodeIdx) -> bool {
+    let Some(live_claim) = ctx.resources[resource].claim_on(node) else { return false };
+    let has_recovered = ctx.state.history.get(live_claim.key).is_some_and(OperationHistory::has_recovered);
+    retries_beyond_threshold(ctx, resource)
+        && live_claim.claim.failure.is_none()
+        && (live_claim.claim.phase == Phase::Starting || has_recovered)
 }
 
 /// Calls `sink` with every part of a resource's score on every node.
@@ -293,13 +331,16 @@ fn visit_failure_bans<'a>(
     }
     for (node, record) in resource_info.history.iter().filter(|(_, record)| ctx.is_failure_unexpired(resource, record))
     {
+        if record.fail_count > 0 && is_retry_under_way_or_done(ctx, resource, *node) {
+            continue;
+        }
         fail_counts[*node] = fail_counts[*node].saturating_add(record.fail_count);
         if record.moved {
             sink(*node, Score::NEVER, ScoreSource::MovedAfterFailure);
         }
         if record.start_failed {
-            let source =
-                ScoreSource::StartFailed { retry_ms: record.retry_ms, was_migration: record.is_migration_ban() };
+            let retry_ms = if retries_beyond_threshold(ctx, resource) { record.next_try_ms() } else { record.retry_ms };
+            let source = ScoreSource::StartFailed { retry_ms, was_migration: record.is_migration_ban() };
             sink(*node, Score::NEVER, source);
         }
     }

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 /// further failure, up to [`MAX_START_RETRY_PAUSE_MS`]. Pacemaker does not retry by itself in this case.
 const MIN_START_RETRY_PAUSE_MS: u64 = 10_000;
 const MAX_START_RETRY_PAUSE_MS: u64 = 600_000;
+/// The longest pause for a service that has no other node left.
+const MAX_LAST_RESORT_PAUSE_MS: u64 = 30_000;
 
 /// The last results of an instance on a node. Kept after its claim has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,8 +75,29 @@ impl OperationHistory {
     /// Bans the node for a while after a failed start.
     pub(super) fn ban_after_failed_start(&mut self, now_ms: u64) {
         self.start_failed = true;
-        let backoff_ms = MIN_START_RETRY_PAUSE_MS.saturating_mul(1 << self.fail_count.saturating_sub(1).min(10));
-        self.retry_ms = now_ms.saturating_add(backoff_ms.min(MAX_START_RETRY_PAUSE_MS));
+        self.retry_ms = now_ms.saturating_add(self.backoff_ms().min(MAX_START_RETRY_PAUSE_MS));
+    }
+
+    fn backoff_ms(&self) -> u64 {
+        MIN_START_RETRY_PAUSE_MS.saturating_mul(1 << self.fail_count.saturating_sub(1).min(10))
+    }
+
+    /// When the instance is tried on this node despite its failures, if no other node is left.
+    pub fn next_try_ms(&self) -> u64 {
+        let latest_ms = self.last_failure_ms.saturating_add(MAX_LAST_RESORT_PAUSE_MS);
+        if self.is_migration_ban() {
+            self.retry_ms
+        } else if self.start_failed {
+            self.retry_ms.min(latest_ms)
+        } else {
+            self.last_failure_ms.saturating_add(self.backoff_ms()).min(latest_ms)
+        }
+    }
+
+    /// Whether the last reported operation has succeeded, or has found the instance running.
+    pub fn has_recovered(&self) -> bool {
+        const RUNNING_PROMOTED: ExecStatus = ExecStatus::Exited(8);
+        !self.start_failed && matches!(self.last_status, ExecStatus::Exited(0) | RUNNING_PROMOTED)
     }
 
     /// Creates a record with this last operation and no failures.

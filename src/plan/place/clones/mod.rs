@@ -79,7 +79,7 @@ impl Placer<'_, '_> {
             return instances;
         }
         let mut own_scores = self.clone_base_scores(clone);
-        if !self.has_allowed_node(&own_scores)
+        if (!self.has_allowed_node(&own_scores) || self.has_failed_everywhere(clone, &own_scores))
             && let Some(scores_allowing_start_retry) =
                 self.base_scores[first_member].scores_allowing_start_retry.clone()
         {
@@ -114,6 +114,18 @@ impl Placer<'_, '_> {
             self.record_capacity_shortage(unit, &free_node_scores, placed_count < self.ctx.clones[clone].max_instances);
         }
         instances
+    }
+
+    /// Whether the clone lacks replicas, and has recently failed on the nodes that are left too. The cause was then not
+    /// in the banned nodes, so they are retried even after the first replica has recovered.
+    fn has_failed_everywhere(&self, clone: CloneIdx, scores: &NodeScores) -> bool {
+        let clone_info = &self.ctx.clones[clone];
+        let [member] = clone_info.members[..] else { return false };
+        let history = &self.ctx.resources[member].history;
+        let has_failed_on = |node| history.iter().any(|(other, record)| *other == node && record.fail_count > 0);
+        self.allowed_nodes(scores).all(has_failed_on)
+            && self.allowed_nodes(scores).count() < clone_info.max_instances
+            && !self.ctx.quirks.has(Quirk::FailureThresholdIsFinal)
     }
 
     /// The stickiness of one replica: the sum over its members. The resource inside a bundle's container is left out,
