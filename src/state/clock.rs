@@ -61,6 +61,7 @@ impl State {
             self.finish_override(ctx, override_, text);
         }
         self.end_overdue_fence_attempts(ctx);
+        self.expire_fencings_for_failed_stops();
         let mut history = std::mem::take(&mut self.history);
         history.retain(|key, instance_history| {
             self.failure_expiry_ms(key, instance_history).is_none_or(|expiry_ms| expiry_ms > now_ms)
@@ -107,6 +108,7 @@ impl State {
                 expiry_times_ms.extend(self.fencing_pause_end_ms(name));
             }
         }
+        expiry_times_ms.extend(self.fenced_for_stop_until_ms.values());
         expiry_times_ms.extend(self.rollout.next_tick_ms(self.now_ms));
         expiry_times_ms.into_iter().min()
     }

@@ -127,6 +127,10 @@ pub enum Feature {
     Switchovers,
     /// A leader confirms its lead by asking the voters for their term.
     TermRequests,
+    /// A failed stop fences for an instance that was found running too, and again after the failure timeout.
+    FailedStopsFreeServices,
+    /// A start or a stop that two crashes of the daemon have interrupted has failed.
+    InterruptionsCountAsFailures,
 }
 
 impl Feature {
@@ -190,7 +194,9 @@ impl Feature {
             | Self::MeasuredTurns
             | Self::Replacements
             | Self::Switchovers
-            | Self::TermRequests => 5,
+            | Self::TermRequests
+            | Self::FailedStopsFreeServices
+            | Self::InterruptionsCountAsFailures => 5,
         }
     }
 }

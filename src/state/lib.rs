@@ -280,6 +280,9 @@ pub struct State {
     /// How long each node of a pair needs for one call of its peer's slowest fencing device. Stored since format 5.
     #[serde(skip)]
     pub fencing_latencies: BTreeMap<NodeId, std::time::Duration>,
+    /// When each entry of `fenced_for_stop` expires. Stored since format 5.
+    #[serde(skip)]
+    pub fenced_for_stop_until_ms: BTreeMap<ResourceId, u64>,
     /// True if the online nodes are not a majority. Only a state that was read from a JSON document for offline
     /// planning can have this flag, because a live cluster commits nothing without a quorum. It is never stored.
     #[serde(skip)]

@@ -16,6 +16,7 @@ use crate::order::soft_edges::SoftEdge;
 use crate::order::{InstanceStep, StepGraphBuilder};
 use crate::pacemaker::quirks::Quirk;
 use crate::pacemaker::restarts::dependant_blocks_stop;
+use crate::place::fencing::unclean_node_verdict;
 use crate::place::order_edges::{InstancePairing, OrderEdge, group_requirement_alternatives};
 use hafen_model::{OrderAction, OrderStrength, Reason, Role};
 use std::collections::BTreeMap;
@@ -69,6 +70,7 @@ impl StepGraphBuilder<'_, '_> {
         let instance_plans = self.instance_plans;
         if propagates_restart {
             self.block_stops_of_required_resource(ordering);
+            self.wait_for_lost_dependants(ordering);
         }
         let mut then_steps = self.steps_of(ordering.then);
         then_steps.sort_by_key(|then| StepPairingKey::new(ordering, instance_plans, then.instance, then.node));
@@ -152,6 +154,31 @@ impl StepGraphBuilder<'_, '_> {
                     unstoppable_reasons.get(&StepPairingKey::new(ordering, instance_plans, first.instance, first.node))
             {
                 self.block_step(first.vertex, InstanceVerdict::Blocked(reason.clone()));
+            }
+        }
+    }
+
+    /// Makes the stop of a resource wait while a lost node is being fenced on which an instance may still need it. It
+    /// does not wait for a node that cannot be fenced, because its other dependants would be down meanwhile.
+    fn wait_for_lost_dependants(&mut self, ordering: &OrderEdge) {
+        let ctx = self.ctx;
+        if ctx.quirks.has(Quirk::StopsIgnoreLostDependants) || !ctx.justifies_fencing(ordering.then) {
+            return;
+        }
+        let reverse_kind = step_kind_for_order_action(ordering.first_action.opposite());
+        for dependant in &ctx.resources[ordering.then].claims {
+            let is_being_fenced = ctx.nodes[dependant.node].is_unclean()
+                && matches!(unclean_node_verdict(ctx, dependant.node), InstanceVerdict::Wait(_));
+            if !is_being_fenced {
+                continue;
+            }
+            for first in self.steps_of(ordering.first) {
+                if first.kind.counts_as_stop_or_demote(&reverse_kind)
+                    && dependant.claim.after.contains(self.instance_plans.instances[first.instance].id)
+                    && !self.graph.step_graph[first.vertex].is_running
+                {
+                    self.wait_for_fencing(dependant.node, first.vertex);
+                }
             }
         }
     }

@@ -14,6 +14,7 @@
 //!
 //! Deliberately absent: the judgement of evidence. `State::apply` decides whether an attempt succeeded and counts.
 
+use super::context::LiveClaim;
 use crate::InstanceVerdict;
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
 use crate::order::Coordination;
@@ -136,8 +137,8 @@ pub fn nodes_to_prove_off(
 
 /// For each node, the claims and starts that depend on it. They decide whether a lost node must be fenced.
 struct NodeDependants<'a> {
-    /// For each unclean node: one of its claims that another node could take over, if it has any.
-    claim_that_can_fail_over: IndexVec<NodeIdx, Option<&'a ClaimKey>>,
+    /// For each unclean node: one of its claims that another node could take over or must wait for.
+    awaited_claim: IndexVec<NodeIdx, Option<&'a ClaimKey>>,
     /// For each node: one resource that cannot start until the node has reported whether the resource runs there.
     resource_awaiting_probe: IndexVec<NodeIdx, Option<ResourceIdx>>,
     /// How many claims the node holds.
@@ -148,19 +149,19 @@ impl<'a> NodeDependants<'a> {
     fn new(ctx: &PlanContext<'a>, placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>) -> Self {
         let node_count = ctx.nodes.len();
         let mut node_dependants = Self {
-            claim_that_can_fail_over: IndexVec::filled(None, node_count),
+            awaited_claim: IndexVec::filled(None, node_count),
             resource_awaiting_probe: IndexVec::filled(None, node_count),
             claim_counts: IndexVec::filled(0, node_count),
         };
         for (resource, resource_info) in ctx.resources.iter_enumerated() {
             for live_claim in &resource_info.claims {
                 node_dependants.claim_counts[live_claim.node] += 1;
-                if node_dependants.claim_that_can_fail_over[live_claim.node].is_none()
+                if node_dependants.awaited_claim[live_claim.node].is_none()
                     && ctx.nodes[live_claim.node].is_unclean()
                     && ctx.justifies_fencing(resource)
-                    && has_other_eligible_node(ctx, resource, live_claim.node)
+                    && (has_other_eligible_node(ctx, resource, live_claim.node) || needs_other_node(ctx, live_claim))
                 {
-                    node_dependants.claim_that_can_fail_over[live_claim.node] = Some(live_claim.key);
+                    node_dependants.awaited_claim[live_claim.node] = Some(live_claim.key);
                 }
             }
         }
@@ -174,6 +175,17 @@ impl<'a> NodeDependants<'a> {
         }
         node_dependants
     }
+}
+
+/// Whether an instance was started after a service on another node, which therefore may not stop before it.
+fn needs_other_node(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> bool {
+    for instance in &live_claim.claim.after {
+        let mut claims = ctx.state.claims_of(&instance.resource);
+        if claims.any(|(key, _)| key.instance == *instance && key.node != live_claim.key.node) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Why a node must be proven off; None: nothing depends on it.
@@ -194,7 +206,7 @@ fn fencing_reason(ctx: &PlanContext<'_>, node_dependants: &NodeDependants<'_>, n
     {
         return Some("the node was confirmed off, but still sends heartbeats".into());
     }
-    if let Some(key) = node_dependants.claim_that_can_fail_over[node] {
+    if let Some(key) = node_dependants.awaited_claim[node] {
         return Some(format!("{}; it may still run services, such as {}", suspicion_reason, key.instance));
     }
     let resource = node_dependants.resource_awaiting_probe[node]?;

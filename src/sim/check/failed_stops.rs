@@ -16,6 +16,14 @@ impl Sim {
             {
                 self.check_fence_after_failed_stop(state_before, node);
             }
+            Command::Tick { elapsed_ms, wall_ms, .. } => {
+                let latest_time_ms = (state_before.now_ms + elapsed_ms).max(*wall_ms);
+                for (resource, expiry_ms) in &state_before.fenced_for_stop_until_ms {
+                    if *expiry_ms <= latest_time_ms {
+                        self.checker.boots_fenced_for_failed_stop.remove(resource);
+                    }
+                }
+            }
             Command::Release { key, .. } => {
                 _ = self.checker.boots_fenced_for_failed_stop.remove(&key.instance.resource)
             }

@@ -8,6 +8,7 @@
 //! - the result of a monitor or probe never ends a claim.
 
 use super::MAX_AGENT_OUTPUT_CHARS;
+use crate::Feature;
 use crate::apply::{ApplyContext, truncate};
 use crate::overrides::reason_suffix;
 use crate::{
@@ -15,7 +16,7 @@ use crate::{
 };
 use hafen_model::compat::FailureText;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, ExecStatus, InstanceDefinition, MonitorResult, OnFail, OpName, Role};
+use hafen_model::{ActionKind, ExecStatus, InstanceDefinition, MonitorResult, NodeId, OnFail, OpName, Role};
 
 impl State {
     pub(crate) fn apply_report(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) -> Result<(), Refusal> {
@@ -59,6 +60,46 @@ impl State {
         }
         self.update_migration(ctx, report, &previous_claim, failure_kind);
         Ok(())
+    }
+
+    /// Fails the starts and stops that the last two daemons of a node have not finished. A daemon that keeps crashing
+    /// would repeat them for ever. Call it before the next daemon takes over the claims.
+    pub(crate) fn fail_repeatedly_interrupted_operations(&mut self, ctx: &mut ApplyContext<'_>, node_name: &NodeId) {
+        let Some(node) = self.nodes.get(node_name) else { return };
+        if !self.has(Feature::InterruptionsCountAsFailures) || node.restarting {
+            return;
+        }
+        let mut reports = Vec::new();
+        for (key, claim) in self.claims_on(node_name) {
+            let action = match (claim.phase, &claim.failure) {
+                (Phase::Starting, None) => ActionKind::Start,
+                // Only the recovery of a failed service is worth the fencing that follows.
+                (Phase::Stopping, Some(failure))
+                    if matches!(failure.action, ActionKind::Start | ActionKind::Monitor) =>
+                {
+                    ActionKind::Stop
+                }
+                _ => continue,
+            };
+            if claim.changed_at == node.joined_at && !self.is_unmanaged_on(&key.instance.resource, node_name) {
+                reports.push(OperationReport {
+                    key: key.clone(),
+                    epoch: claim.epoch,
+                    incarnation: claim.incarnation.clone(),
+                    action,
+                    status: ExecStatus::Failed,
+                    reading: None,
+                    began: claim.changed_at,
+                    duration_ms: 0,
+                    text: "the daemon has ended twice during it".to_owned(),
+                });
+            }
+        }
+        for report in &reports {
+            if self.apply_report(ctx, report).is_ok() {
+                self.limit_fencing_for_failed_stop(&report.key);
+            }
+        }
     }
 
     /// Moves a claim to the phase that follows a successful operation.
@@ -125,6 +166,7 @@ impl State {
     fn record_unexecuted_operation(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) {
         let key = &report.key;
         let now_ms = self.now_ms;
+        let may_fence = self.is_started_or_adopted(key);
         let failure_message = failure_text(report, FailureKind::NotRun);
         ctx.emit_claim_event(EventKind::Failed, key, failure_event_text(report, FailureKind::NotRun));
         let history =
@@ -154,7 +196,7 @@ impl State {
                     .definitions
                     .get(&claim.definition)
                     .map(|definition| on_fail_policy(definition, report.action, claim.role));
-                let needs_fencing = had_failed && on_fail == Some(OnFail::Fence) && !claim.found_by_probe;
+                let needs_fencing = had_failed && on_fail == Some(OnFail::Fence) && may_fence;
                 claim.failure = Some(ClaimFailure { fence: needs_fencing, ..failure });
             }
             ActionKind::Promote | ActionKind::Demote => claim.phase = Phase::Running,
@@ -175,6 +217,7 @@ impl State {
     fn record_failure(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport, kind: FailureKind) {
         let key = &report.key;
         let now_ms = self.now_ms;
+        let may_fence = self.is_started_or_adopted(key);
         let Some(claim) = self.claims.get_mut(key) else { return };
         let definition = self.definitions.get(&claim.definition);
         let on_fail =
@@ -192,8 +235,7 @@ impl State {
         }
         let mut failure = ClaimFailure::new(report.action, kind, ctx.at_ms, failure_message);
         if report.action == ActionKind::Stop {
-            // A node is never fenced for an instance that was merely found running there.
-            failure.fence = on_fail == OnFail::Fence && !claim.found_by_probe;
+            failure.fence = on_fail == OnFail::Fence && may_fence;
             failure.blocked = !failure.fence;
             claim.failure = Some(failure);
             claim.changed_at = ctx.index;
@@ -223,11 +265,12 @@ impl State {
             OnFail::Stop => history.stopped = true,
             OnFail::Demote => history.demoted = true,
             OnFail::Standby => history.standby = true,
-            OnFail::Fence => failure.fence = !claim.found_by_probe,
+            OnFail::Fence => failure.fence = may_fence,
             OnFail::Move => history.moved = true,
         }
         claim.failure = Some(failure.clone());
         claim.changed_at = ctx.index;
+        self.fence_for_blocked_recovery(key);
         if matches!(report.action, ActionKind::MigrateTo | ActionKind::MigrateFrom) {
             self.fail_other_migration_claim(ctx, key, &failure);
         }
@@ -338,7 +381,7 @@ fn failure_event_text(report: &OperationReport, kind: FailureKind) -> String {
 }
 
 /// The `onFail` policy that the manifest sets for this action and role.
-fn on_fail_policy(definition: &InstanceDefinition, action: ActionKind, role: Role) -> OnFail {
+pub(crate) fn on_fail_policy(definition: &InstanceDefinition, action: ActionKind, role: Role) -> OnFail {
     let operation = definition.resource.operations.get(&OpName::for_action(action, role));
     operation.map_or(OnFail::Restart, |operation| operation.on_fail)
 }

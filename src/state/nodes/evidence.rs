@@ -330,6 +330,7 @@ impl State {
         self.record_fencing_for_failed_stop(node_name);
         for key in &ended_claims {
             self.record_promotion_with_unknown_outcome(key);
+            self.fence_for_blocked_recovery(key);
             let Some(claim) = self.claims.remove(key) else { continue };
             if claim.phase.is_migrating() {
                 self.invalidate_migration_probes(key, claim.phase);

@@ -2,15 +2,79 @@
 //! fencing helps nowhere.
 //!
 //! Invariants:
-//! - failed stops of one resource fence at most one node, until a stop succeeds, the resource changes or it is cleaned
-//!   up;
+//! - failed stops of one resource fence at most one node, until a stop succeeds, the resource changes, it is cleaned
+//!   up, or its failure timeout has passed;
 //! - a failed operation never fences a node without which the others have no quorum.
 
+use crate::claims::reports::on_fail_policy;
 use crate::{ClaimFailure, ClaimKey, Feature, State};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, NodeId, Spec};
+use hafen_model::{ActionKind, NodeId, OnFail, Spec};
 
 impl State {
+    /// Whether the claim is for the service itself, so that its failures may fence the node. An instance that was found
+    /// in a failed state, or beside another one, more likely shows a wrong manifest or a node that is not set up.
+    pub(crate) fn is_started_or_adopted(&self, key: &ClaimKey) -> bool {
+        let Some(claim) = self.claims.get(key) else { return false };
+        if !claim.found_by_probe {
+            return true;
+        }
+        let mut claims = self.claims_of(&key.instance.resource);
+        self.has(Feature::FailedStopsFreeServices)
+            && self.assignment.contains_key(&key.instance)
+            && claims.all(|(other, _)| other == key || other.instance != key.instance)
+            && claim
+                .failure
+                .as_ref()
+                .is_none_or(|failure| !matches!(failure.action, ActionKind::Probe | ActionKind::Stop))
+    }
+
+    /// Called when the instance of this claim has failed or is lost. An instance that was found on another node and
+    /// could not be stopped there did no harm so far, but now blocks the recovery. So that node is fenced.
+    pub(crate) fn fence_for_blocked_recovery(&mut self, failed_key: &ClaimKey) {
+        let was_started = self.claims.get(failed_key).is_some_and(|claim| !claim.found_by_probe);
+        if !self.has(Feature::FailedStopsFreeServices) || !was_started {
+            return;
+        }
+        let claims = self.claims_of(&failed_key.instance.resource);
+        let keys = Vec::from_iter(claims.map(|(key, _)| key.clone()).filter(|key| key.instance == failed_key.instance));
+        for key in &keys {
+            if self.node_fenced_for_failed_stop(key).is_none()
+                && !self.is_unmanaged_on(&key.instance.resource, &key.node)
+                && let Some(claim) = self.claims.get_mut(key)
+                && claim.found_by_probe
+                && let Some(definition) = self.definitions.get(&claim.definition)
+                && on_fail_policy(definition, ActionKind::Stop, claim.role) == OnFail::Fence
+                && let Some(failure) = &mut claim.failure
+                && failure.action == ActionKind::Stop
+                && failure.blocked
+            {
+                failure.blocked = false;
+                failure.fence = true;
+            }
+        }
+    }
+
+    /// Forgets the fencings for failed stops whose failure timeout has passed. A later hang is a new incident.
+    pub(crate) fn expire_fencings_for_failed_stops(&mut self) {
+        let Some(spec) = self.spec_if_has(Feature::FailedStopsFreeServices).cloned() else { return };
+        let now_ms = self.now_ms;
+        let previous_expiries = std::mem::take(&mut self.fenced_for_stop_until_ms);
+        for name in Vec::from_iter(self.fenced_for_stop.keys().cloned()) {
+            let timeout_ms =
+                spec.resources.get(&name).map_or(0, |resource| resource.failure.timeout.as_millis() as u64);
+            if timeout_ms == 0 {
+                continue;
+            }
+            let expiry_ms = previous_expiries.get(&name).copied().unwrap_or(now_ms.saturating_add(timeout_ms));
+            if expiry_ms > now_ms {
+                self.fenced_for_stop_until_ms.insert(name, expiry_ms);
+            } else {
+                self.fenced_for_stop.remove(&name);
+            }
+        }
+    }
+
     /// Blocks a claim whose failed stop would fence a second node for the same resource.
     pub(crate) fn limit_fencing_for_failed_stop(&mut self, key: &ClaimKey) {
         if !self.has(Feature::FailedStopFencingLimits) || planted(Planted::FailedStopFencesAgain) {
@@ -47,8 +111,10 @@ impl State {
         for (key, claim) in &self.claims {
             if key.node == *node && claim.failure.as_ref().is_some_and(is_failed_stop_requiring_fence) {
                 self.fenced_for_stop.insert(key.instance.resource.clone(), node.clone());
+                self.fenced_for_stop_until_ms.remove(&key.instance.resource);
             }
         }
+        self.expire_fencings_for_failed_stops();
     }
 
     pub fn may_fence_for_failure(&self, node: &NodeId) -> bool {

@@ -57,6 +57,7 @@ impl State {
                 return Ok(());
             }
             self.check_node_may_rejoin(node_name, node, incarnation)?;
+            self.fail_repeatedly_interrupted_operations(ctx, node_name);
             self.clean_up_previous_daemon_run(ctx, node_name, incarnation);
         }
         let has_open_attempt = self.open_fence_attempt(node_name).is_some();
