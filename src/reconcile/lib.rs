@@ -247,6 +247,8 @@ pub enum Effect {
     DisarmWatchdog,
     /// The leader is silent and reads "off". Stand for election as soon as the other voters would grant a vote.
     StandForElection,
+    /// The leader is alive, but does not reach every node. Try to take its place.
+    ReplaceLeader,
     /// Send the status of a commit to a forge. `number` identifies the status in the outbox, which is the state's queue
     /// of statuses to send.
     SendCommitStatus {

@@ -15,6 +15,7 @@ use crate::file_sets::FileSetScheduler;
 use crate::guests::GuestScheduler;
 use crate::isolation::{self, QuorumChange, QuorumLossHandler};
 use crate::leader::LeaderDuties;
+use crate::leader::takeover::LeadTakeover;
 use crate::lifecycle::Lifecycle;
 use crate::log_progress::LogProgressTracker;
 use crate::ops::{InstanceOperations, OpResultToForward, StepBlockers};
@@ -53,6 +54,7 @@ pub struct Node {
     lifecycle: Lifecycle,
     log_progress: LogProgressTracker,
     leader: LeaderDuties,
+    lead_takeover: LeadTakeover,
 
     // These components run the services on this node.
     ops: InstanceOperations,
@@ -92,6 +94,7 @@ impl Node {
             lifecycle: Lifecycle::default(),
             log_progress: LogProgressTracker::default(),
             leader: LeaderDuties::default(),
+            lead_takeover: LeadTakeover::default(),
             ops: InstanceOperations::default(),
             probes: ProbeTracker::default(),
             reprobes: Reprobes::default(),
@@ -204,6 +207,7 @@ impl Node {
             self.ops.propose_reports(&mut self.out);
         } else {
             self.lifecycle.leave_if_requested(&self.cx, &self.ops, &mut self.out);
+            self.lead_takeover.run(&self.cx, &self.log_progress, &mut self.out);
             self.run_fencing();
             self.run_services();
         }
@@ -309,7 +313,7 @@ impl Node {
             NodeEvent::ProposalAnswered { id, result } => self.on_proposal_answered(id, result),
             NodeEvent::OpFinished { op, outcome } => self.on_op_finished(op, outcome),
             NodeEvent::FenceFinished { attempt, outcome } => self.fence_executor.on_fence_finished(attempt, outcome),
-            NodeEvent::SwitchedOn { attempt, error } => self.fence_executor.on_switched_on(attempt, error),
+            NodeEvent::SwitchedOn { attempt, error } => self.fence_executor.on_switched_on(attempt, error, now),
             NodeEvent::DeviceChecked { device, reading } => {
                 if let Some(node) = self.device_checks.silent_node_being_checked(&device) {
                     self.silent_nodes.on_check_finished(node, &device, &reading);

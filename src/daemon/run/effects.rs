@@ -148,6 +148,10 @@ impl EffectExecutor {
                 let log = self.log.clone();
                 self.spawn(async move { log.stand_for_election_early().await });
             }
+            Effect::ReplaceLeader => {
+                let log = self.log.clone();
+                self.spawn(async move { log.replace_leader().await });
+            }
             Effect::DisarmWatchdog => {
                 let events = self.events.clone();
                 self.watchdog.release(move |failure| {

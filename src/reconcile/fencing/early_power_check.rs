@@ -96,7 +96,10 @@ impl SilentNodes {
         let heartbeat_interval = cx.failure_detection().heartbeat;
         for (name, node) in &cx.state.nodes {
             let boot = &node.incarnation.boot;
-            let Some(duration) = cx.contacts.age(name, boot) else { continue };
+            let Some(duration) = cx.contacts.age(name, boot) else {
+                self.note_readings_of_unheard_node(cx, name, node, device_checks);
+                continue;
+            };
             let Some(missed) = MissedHeartbeats::after_silence(duration, heartbeat_interval) else { continue };
             if node.restarting || !(can_suspect_as_leader(cx, name) || is_successor_of(cx, name)) {
                 continue;
@@ -121,6 +124,19 @@ impl SilentNodes {
             }
             self.silence_periods.insert(name.clone(), silence);
         }
+    }
+
+    /// A node that was not heard since a cold start gets `joinGrace` to boot, but not if the scheduled checks find it
+    /// without power.
+    fn note_readings_of_unheard_node(&mut self, cx: &Context, name: &NodeId, node: &NodeState, checks: &DeviceChecks) {
+        let Some(document) = &node.document else { return };
+        if name == cx.node() || !can_suspect_as_leader(cx, name) || cx.elapsed(cx.started_at) <= cx.suspect_after() {
+            return;
+        }
+        let mut silence = SilencePeriod::new(node.incarnation.boot.clone(), Duration::MAX);
+        let devices_reading_off = document.devices.keys().filter(|device| checks.has_read_off(&cx.state, device, name));
+        silence.devices_reading_off = devices_reading_off.cloned().collect();
+        self.silence_periods.insert(name.clone(), silence);
     }
 
     fn may_check_after_single_miss(&self, cx: &Context, name: &NodeId, boot: &BootId) -> bool {

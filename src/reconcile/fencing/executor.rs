@@ -17,9 +17,22 @@ const SWITCH_ON_TIMEOUT: Duration = Duration::from_secs(60);
 /// the result.
 const TIME_TO_COMMIT_RESULT: Duration = Duration::from_secs(1);
 
+/// The pauses before a failed switch-on is repeated. They end after five minutes, because somebody may have begun to
+/// work on the machine by then.
+const SWITCH_ON_RETRY_PAUSES_S: [u64; 6] = [5, 10, 20, 40, 80, 160];
+
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FenceExecutor {
     executions: BTreeMap<AttemptId, ExecutionStage>,
+    switch_on_retries: BTreeMap<AttemptId, SwitchOnRetries>,
+}
+
+/// The repetitions of a failed switch-on. The log learns of their success when the node joins.
+#[derive(Debug, Clone, Default)]
+struct SwitchOnRetries {
+    started_count: usize,
+    /// None while one is running.
+    next_at: Option<Duration>,
 }
 
 /// How far this node has got with one fencing attempt. `is_proposed` says whether the result was sent to the log.
@@ -36,8 +49,31 @@ impl FenceExecutor {
         self.executions.insert(attempt, ExecutionStage::Fenced { outcome, is_proposed: false });
     }
 
-    pub fn on_switched_on(&mut self, attempt: AttemptId, error: Option<String>) {
-        self.executions.insert(attempt, ExecutionStage::SwitchedOn { error, is_proposed: false });
+    pub fn on_switched_on(&mut self, attempt: AttemptId, error: Option<String>, now: Duration) {
+        let started_count = self.switch_on_retries.remove(&attempt).unwrap_or_default().started_count;
+        if error.is_some()
+            && let Some(&pause_s) = SWITCH_ON_RETRY_PAUSES_S.get(started_count)
+        {
+            let next_at = Some(now + Duration::from_secs(pause_s));
+            self.switch_on_retries.insert(attempt, SwitchOnRetries { started_count, next_at });
+        }
+        if started_count == 0 {
+            self.executions.insert(attempt, ExecutionStage::SwitchedOn { error, is_proposed: false });
+        }
+    }
+
+    fn retry_switch_ons(&mut self, cx: &Context, out: &mut Output) {
+        for (attempt_id, mut retries) in std::mem::take(&mut self.switch_on_retries) {
+            if retries.next_at.is_some_and(|next_at| next_at <= cx.now) {
+                let Some(attempt) = cx.state.attempts.get(&attempt_id) else { continue };
+                if !may_repeat_switch_on(cx, attempt) {
+                    continue;
+                }
+                retries = SwitchOnRetries { started_count: retries.started_count + 1, next_at: None };
+                out.emit(switch_on_effect(cx, attempt_id, attempt));
+            }
+            self.switch_on_retries.insert(attempt_id, retries);
+        }
     }
 
     /// Forgets a finished switch-off or switch-on, because the log has accepted or refused its report.
@@ -59,6 +95,7 @@ impl FenceExecutor {
     /// Starts the switch-offs and switch-ons that the fencing attempts assign to this node, and proposes the results of
     /// finished ones.
     pub fn run(&mut self, cx: &Context, out: &mut Output) {
+        self.retry_switch_ons(cx, out);
         for (&attempt_id, attempt) in &cx.state.attempts {
             if attempt.outcome.is_none() && attempt.executor == *cx.incarnation() {
                 self.fence(cx, attempt_id, attempt, out);
@@ -101,12 +138,7 @@ impl FenceExecutor {
             Some(ExecutionStage::Fencing | ExecutionStage::SwitchingOn | ExecutionStage::SwitchedOn { .. }) => return,
         }
         self.executions.insert(attempt_id, ExecutionStage::SwitchingOn);
-        out.emit(Effect::SwitchOn {
-            attempt: attempt_id,
-            target: attempt.node.clone(),
-            devices: existing_devices(cx, attempt),
-            timeout: SWITCH_ON_TIMEOUT,
-        });
+        out.emit(switch_on_effect(cx, attempt_id, attempt));
     }
 
     fn propose_result(&mut self, cx: &Context, attempt: AttemptId, out: &mut Output) {
@@ -124,6 +156,20 @@ impl FenceExecutor {
             Some(_) | None => {}
         }
     }
+}
+
+fn switch_on_effect(cx: &Context, attempt_id: AttemptId, attempt: &FenceAttempt) -> Effect {
+    let devices = existing_devices(cx, attempt);
+    Effect::SwitchOn { attempt: attempt_id, target: attempt.node.clone(), devices, timeout: SWITCH_ON_TIMEOUT }
+}
+
+/// Whether the node is still off because of this attempt, and no operator has taken charge of it.
+fn may_repeat_switch_on(cx: &Context, attempt: &FenceAttempt) -> bool {
+    let Some(node) = cx.state.nodes.get(&attempt.node) else { return false };
+    node.membership == Membership::Fenced
+        && node.incarnation.boot == attempt.boot
+        && !cx.is_isolated()
+        && !cx.state.is_node_in_maintenance(&attempt.node)
 }
 
 /// Whether this node must switch the fenced node on again. The node that switched it off does that, or the leader if

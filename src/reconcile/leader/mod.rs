@@ -8,6 +8,7 @@ mod health;
 mod membership;
 mod peer_leases;
 mod suspicions;
+pub(crate) mod takeover;
 mod trial;
 
 use crate::context::Context;

@@ -385,6 +385,14 @@ impl Sim {
         })
     }
 
+    /// A host stands for election although there is a leader, which ends that leader's term in any case.
+    pub(super) fn replace_leader(&mut self, host: usize) {
+        self.drop_leader();
+        if self.would_win_election(host) {
+            self.become_leader(host);
+        }
+    }
+
     fn become_leader(&mut self, leader: usize) {
         self.log.term += 1;
         self.log.leader = Some(leader);

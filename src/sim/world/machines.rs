@@ -63,6 +63,8 @@ pub struct SimHost {
     pub power_off_ms: u64,
     /// Until when the fencing devices of this host read its power, but refuse to switch it off.
     pub refuses_off_until_ms: u64,
+    /// Until when its fencing devices refuse to switch it on.
+    pub refuses_on_until_ms: u64,
     /// Until when the whole machine is suspended, including its services. After that it continues as if nothing had
     /// happened.
     pub machine_paused_until_ms: u64,
@@ -165,6 +167,7 @@ impl SimHost {
             device_latency_ms: 0,
             power_off_ms: 0,
             refuses_off_until_ms: 0,
+            refuses_on_until_ms: 0,
             machine_paused_until_ms: 0,
             daemon_stalled_until_ms: 0,
             disk_stalled_until_ms: 0,
@@ -532,6 +535,7 @@ impl Sim {
             Effect::PetWatchdog { until } => self.pet_watchdog(host, until),
             // The simulated log holds its elections at random times, which include the earliest one.
             Effect::StandForElection => {}
+            Effect::ReplaceLeader => self.replace_leader(host),
             Effect::DisarmWatchdog => self.hosts[host].watchdog = None,
             Effect::Pair(effect) => self.perform_pair_effect(host, daemon_id, effect),
             Effect::Log { key, text } => self.trace_detail(|| format!("n{host_number} notes {key:?}: {text}")),

@@ -216,8 +216,13 @@ impl DeviceChecks {
     /// the node's current boot, and never "off" for a running node.
     pub fn is_trusted_for_silent_node(&self, state: &State, name: &DeviceId, target: &NodeId) -> bool {
         self.devices.get(name).is_some_and(|schedule| schedule.has_reported_power_on(state, target))
-            && !state.previously_distrusted.contains(name)
-            && !state.unreliable_fence_devices().contains_key(name)
+            && was_always_trusted(state, name)
+    }
+
+    /// Whether a scheduled check has read "off" for this node, and no heartbeat has contradicted that.
+    pub fn has_read_off(&self, state: &State, name: &DeviceId, target: &NodeId) -> bool {
+        let reading = self.devices.get(name).and_then(|schedule| schedule.unconfirmed_off_reading.as_ref());
+        reading.is_some_and(|reading| reading.check.target == *target) && was_always_trusted(state, name)
     }
 
     /// Whether the device has ever read "on" within this time.
@@ -493,6 +498,10 @@ impl PowerCheckResult {
         let Some(node) = state.nodes.get(target) else { return true };
         node.incarnation.boot != *boot || matches!(node.membership, Membership::Fenced | Membership::Left)
     }
+}
+
+fn was_always_trusted(state: &State, device: &DeviceId) -> bool {
+    !state.previously_distrusted.contains(device) && !state.unreliable_fence_devices().contains_key(device)
 }
 
 fn verdict_severity(verdict: &FenceDeviceCheckVerdict) -> u8 {

@@ -1,0 +1,72 @@
+//! Moves the lead to a voter that reaches every node, if the leader does not.
+//!
+//! A node that has lost only its link to the leader is not suspect, because the others hear it. But it gets no entries
+//! of the log, so it can neither start nor recover a service, and its watchdog lease ends.
+
+use crate::Effect;
+use crate::context::Context;
+use crate::log_progress::LogProgressTracker;
+use crate::output::Output;
+use hafen_model::{LeaseTiming, NodeId};
+use std::time::Duration;
+
+/// The pause between two takeovers by one node. Links that come and go must not keep the cluster electing.
+const TAKEOVER_PAUSE: Duration = Duration::from_secs(30);
+/// The first heartbeats after a gap still report that gap, so the reports must last for this many intervals.
+const CONFIRMING_HEARTBEAT_COUNT: u32 = 5;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LeadTakeover {
+    needed_since: Option<Duration>,
+    last_tried_at: Option<Duration>,
+}
+
+impl LeadTakeover {
+    pub fn run(&mut self, cx: &Context, log_progress: &LogProgressTracker, out: &mut Output) {
+        if !log_progress.is_up_to_date(cx) || !should_take_over(cx) {
+            self.needed_since = None;
+            return;
+        }
+        let needed_since = *self.needed_since.get_or_insert(cx.now);
+        if cx.elapsed(needed_since) >= cx.failure_detection().heartbeat * CONFIRMING_HEARTBEAT_COUNT
+            && self.last_tried_at.is_none_or(|tried_at| cx.elapsed(tried_at) >= TAKEOVER_PAUSE)
+        {
+            self.last_tried_at = Some(cx.now);
+            out.log("standing for election, because this node reaches all others and the leader does not");
+            out.emit(Effect::ReplaceLeader);
+        }
+    }
+}
+
+fn should_take_over(cx: &Context) -> bool {
+    let Some(leader) = &cx.leadership.leader else { return false };
+    if cx.leadership.is_self || cx.is_leaving() || cx.has_recently_stalled() || !cx.hears(leader) {
+        return false;
+    }
+    if reaches_all_heard_nodes(cx, leader) || could_election_end_leases(cx) {
+        return false;
+    }
+    let mut voters = cx.leadership.voters.iter().filter(|voter| cx.state.is_online(voter) && cx.hears(voter));
+    voters.find(|voter| reaches_all_heard_nodes(cx, voter)) == Some(cx.node()) && hears_all_online_nodes(cx)
+}
+
+fn could_election_end_leases(cx: &Context) -> bool {
+    let mut reports = cx.state.nodes.values().filter_map(|node| node.watchdog.as_ref());
+    reports.any(|report| report.timing.self_stop_after < LeaseTiming::DEFAULT.self_stop_after)
+}
+
+fn hears_all_online_nodes(cx: &Context) -> bool {
+    cx.state.nodes.keys().all(|name| !cx.state.is_online(name) || cx.hears(name))
+}
+
+/// Whether heartbeats pass both ways between `node` and each online node that this node hears.
+fn reaches_all_heard_nodes(cx: &Context, node: &NodeId) -> bool {
+    let mut others =
+        cx.state.nodes.keys().filter(|other| *other != node && cx.state.is_online(other) && cx.hears(other));
+    others.all(|other| !reports_silence(cx, node, other) && !reports_silence(cx, other, node))
+}
+
+fn reports_silence(cx: &Context, reporter: &NodeId, sender: &NodeId) -> bool {
+    let Some(node) = cx.state.nodes.get(reporter) else { return false };
+    cx.contacts.count_voters_unheard_by(reporter, &node.incarnation.boot, &[sender], cx.suspect_after()) > 0
+}
