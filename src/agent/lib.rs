@@ -50,6 +50,7 @@ mod systemd;
 mod tests;
 mod watchdog;
 
+pub use address::links::LinkWatcher;
 pub use catalogue::{Catalogue, read_catalogue};
 pub use exit_watcher::ProcessDeath;
 pub use fence::{FenceAgentAction, FenceAgentRequest, FenceDeviceResult, FenceReport};

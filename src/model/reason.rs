@@ -80,6 +80,8 @@ pub enum Reason {
     RestartRequested,
     /// The action waits until the replicas of this resource have run their `promoteIf` again. This is never stored.
     AwaitsSyncCheck { resource: ResourceId },
+    /// Clients cannot reach the instance on this node. Stored since format 5.
+    LinkDown { node: NodeId },
 }
 
 /// Why no further instance of a clone begins its update.
@@ -155,6 +157,7 @@ impl fmt::Display for Reason {
             Self::Placed => f.write_str("best eligible node"),
             Self::BetterNode { from } => write!(f, "{from} is no longer the best eligible node"),
             Self::NodeLost { node } => write!(f, "{node} is lost"),
+            Self::LinkDown { node } => write!(f, "{node} has lost its link"),
             Self::Draining { node } => write!(f, "{node} is drained"),
             Self::Override { by, reason } => write!(f, "requested by {}", operator_and_reason(by, reason)),
             Self::Threshold { node, failures: 1 } => write!(f, "failed once on {node}"),

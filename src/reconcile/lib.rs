@@ -22,6 +22,7 @@
 //! - `ops`: operations under claims. `probes`: what runs here without a claim. `agent_call`: the request for an agent.
 //! - `file_sets`: rendered configuration files. `sync_checks`: whether a replica may be promoted. `guests`: guests and
 //!   their disks.
+//! - `observations`: lost links and failing health checks.
 //! - `leader`: what only the leader proposes. `fencing`: fencing attempts, device checks and the watchdog.
 //! - `pair`: how one of two nodes continues without the other.
 //! - `isolation`: a node without a quorum. `retired`: a node that is no longer a part of the cluster. `local_stops`:
@@ -42,6 +43,7 @@ mod lifecycle;
 mod local_stops;
 mod log_progress;
 mod node;
+mod observations;
 mod ops;
 mod output;
 mod pair;
@@ -59,6 +61,7 @@ pub use hafen_state::node_local::{
 };
 pub use log_progress::{LogLag, ProgressSnapshot};
 pub use node::Node;
+pub use observations::LostLinks;
 pub use pair::{CONFIRMATION_LIFETIME, DiskAccessResult, PairEffect, PairEvent};
 #[doc(hidden)]
 pub use previous_names::*;
@@ -72,7 +75,7 @@ use hafen_model::{
 use hafen_plan::Graph;
 use hafen_state::port::{Applied, Leadership, ProposeError};
 use hafen_state::{ClaimKey, Command, FenceOutcome, NodeJoinInfo, State};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -166,6 +169,10 @@ pub enum NodeEvent {
     Recovering { generation: u64 },
     /// An event for the tie-breaker of a pair.
     Pair(PairEvent),
+    /// All network interfaces that have no carrier now.
+    LostLinks(LostLinks),
+    /// All resources whose last health check on this node has failed.
+    FailingChecks(BTreeSet<ResourceId>),
     /// Time has passed.
     Tick,
     /// This daemon must restart, while its services keep running. The node announces that in the log, then emits

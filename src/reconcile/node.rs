@@ -18,6 +18,7 @@ use crate::leader::LeaderDuties;
 use crate::leader::takeover::LeadTakeover;
 use crate::lifecycle::Lifecycle;
 use crate::log_progress::LogProgressTracker;
+use crate::observations::ObservationReporter;
 use crate::ops::{InstanceOperations, OpResultToForward, StepBlockers};
 use crate::output::Output;
 use crate::pair::quorum_loss::{QuorumLossScope, is_pair_without_leader};
@@ -63,6 +64,7 @@ pub struct Node {
     file_sets: FileSetScheduler,
     sync_checks: SyncChecks,
     guests: GuestScheduler,
+    observations: ObservationReporter,
 
     // These components fence other nodes.
     fence_executor: FenceExecutor,
@@ -101,6 +103,7 @@ impl Node {
             file_sets: FileSetScheduler::default(),
             sync_checks: SyncChecks::default(),
             guests: GuestScheduler::default(),
+            observations: ObservationReporter::default(),
             fence_executor: FenceExecutor::default(),
             device_checks: DeviceChecks::default(),
             silent_nodes: SilentNodes::default(),
@@ -166,6 +169,7 @@ impl Node {
                 self.device_checks.next_due(cx.now),
                 self.file_sets.next_due(cx.now),
                 self.guests.next_due(),
+                self.observations.next_due(cx.now),
             ]);
         }
         let earliest_due_at = due_times.into_iter().flatten().min()?;
@@ -273,6 +277,7 @@ impl Node {
     }
 
     fn run_services(&mut self) {
+        self.observations.run(&self.cx, &mut self.out);
         self.file_sets.update(&self.cx);
         // Services move here once they are probed, and could not be recovered if this node were lost.
         if !self.lease.is_watchdog_report_expected(&self.cx) {
@@ -356,6 +361,8 @@ impl Node {
                     self.lease.renew(renewed_at, now);
                 }
             }
+            NodeEvent::LostLinks(links) => self.observations.set_lost_links(links, now),
+            NodeEvent::FailingChecks(resources) => self.observations.set_failing_checks(resources),
             NodeEvent::Tick => {}
             NodeEvent::Restart => self.lifecycle.request_restart(now),
             NodeEvent::Stop => {
@@ -470,6 +477,7 @@ impl Node {
                 | ProposalTag::Watchdog
                 | ProposalTag::DiskWin
                 | ProposalTag::FencingLatency
+                | ProposalTag::Observations
                 | ProposalTag::FileReport(_)
                 | ProposalTag::InSync(_)
                 | ProposalTag::Announce(..)

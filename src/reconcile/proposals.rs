@@ -39,6 +39,7 @@ pub(crate) enum ProposalTag {
     /// The number of this node's win of the shared disk.
     DiskWin,
     FencingLatency,
+    Observations,
     /// An operation under a claim.
     Op(ClaimKey),
     Probe(ResourceId),
@@ -69,6 +70,7 @@ impl ProposalTag {
             | Self::Watchdog
             | Self::DiskWin
             | Self::FencingLatency
+            | Self::Observations
             | Self::FileReport(_)
             | Self::InSync(_)
             | Self::Announce(..)

@@ -308,6 +308,9 @@ impl State {
                 self.check_leader(leader)?;
                 self.apply_switchover_step(ctx, *seen_index, resource, *step)
             }
+            Command::Observations { node, incarnation, observations } => {
+                self.apply_observations(ctx, node, incarnation, observations)
+            }
             Command::FencingLatency { node, incarnation, latency } => {
                 self.apply_fencing_latency(node, incarnation, *latency)
             }

@@ -131,6 +131,8 @@ pub enum Feature {
     FailedStopsFreeServices,
     /// A start or a stop that two crashes of the daemon have interrupted has failed.
     InterruptionsCountAsFailures,
+    /// Nodes report lost links and failing health checks.
+    Observations,
 }
 
 impl Feature {
@@ -196,7 +198,8 @@ impl Feature {
             | Self::Switchovers
             | Self::TermRequests
             | Self::FailedStopsFreeServices
-            | Self::InterruptionsCountAsFailures => 5,
+            | Self::InterruptionsCountAsFailures
+            | Self::Observations => 5,
         }
     }
 }

@@ -98,6 +98,7 @@ pub use nodes::admission::{AdmittedNode, StoredToken, StoredTokenRole};
 pub use nodes::devices::MAX_REASON_CHARS as MAX_DEVICE_ERROR_CHARS;
 pub use nodes::feature_level::needs_finished_upgrade;
 pub use nodes::fencing::FENCING_RETRY_PAUSE_MS;
+pub use nodes::observations::{LinkFault, LinkFaultKind, NodeObservations};
 pub use nodes::types::{
     BootWithDiskRollback, FenceAttempt, FencingLevelVerification, FencingLevelVerificationKey, Leader, Membership,
     NodeState, PowerOnAfterFenceState, StoredNodeManifest, Suspicion, UnusableDevice, WatchdogReport,
@@ -283,6 +284,9 @@ pub struct State {
     /// When each entry of `fenced_for_stop` expires. Stored since format 5.
     #[serde(skip)]
     pub fenced_for_stop_until_ms: BTreeMap<ResourceId, u64>,
+    /// What each node has last reported about its links and health checks. Stored since format 5.
+    #[serde(skip)]
+    pub observations: BTreeMap<NodeId, NodeObservations>,
     /// True if the online nodes are not a majority. Only a state that was read from a JSON document for offline
     /// planning can have this flag, because a live cluster commits nothing without a quorum. It is never stored.
     #[serde(skip)]

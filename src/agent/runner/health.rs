@@ -1,22 +1,27 @@
 //! Adds a resource's health check to its actions.
 //!
 //! A start, promotion or reload succeeds only when the check has passed. A monitor fails when the check has failed
-//! several times in a row. Probes and stops ignore the check, so its failure never shows that a service is stopped. A
-//! check that cannot be run changes no outcome, and is reported as a warning.
+//! several times in a row, unless it fails on all instances. Probes and stops ignore the check, so its failure never
+//! shows that a service is stopped. A check that cannot be run changes no outcome, and is reported as a warning.
 
 use super::roles::FAILED_PROMOTED;
 use super::{AgentRunner, RunnerInner};
 use crate::health::{self, DELAY_AFTER_RELOAD, HealthCheckResult, RETRY_INTERVAL, WhyNotRun};
 use hafen_model::{
-    ActionKind, AgentOutcome, AgentRequest, ExecStatus, FileSets, HealthCheck, InstanceId, MonitorResult, duration,
+    ActionKind, AgentOutcome, AgentRequest, ExecStatus, FileSets, HealthCheck, InstanceId, MonitorResult, ResourceId,
+    duration,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
 /// The instances whose last health check did not pass.
 #[derive(Default)]
-pub(super) struct HealthRecords(Mutex<BTreeMap<InstanceId, HealthRecord>>);
+pub(super) struct HealthRecords {
+    records: Mutex<BTreeMap<InstanceId, HealthRecord>>,
+    /// The resources whose check fails on all nodes. It fails none of their monitors.
+    failing_everywhere: Mutex<BTreeSet<ResourceId>>,
+}
 
 #[derive(Default)]
 struct HealthRecord {
@@ -33,6 +38,10 @@ impl HealthRecords {
         let mut record = records.remove(instance).unwrap_or_default();
         match result {
             HealthCheckResult::Passed => return 0,
+            // Count anew, because the instances will not recover at the same moment.
+            HealthCheckResult::Failed(_) if self.is_failing_everywhere(&instance.resource) => {
+                record = HealthRecord { failures: 1, why_not_run: None };
+            }
             HealthCheckResult::Failed(_) => record = HealthRecord { failures: record.failures + 1, why_not_run: None },
             HealthCheckResult::NotRun(why) => record.why_not_run = Some(why.clone()),
         }
@@ -41,12 +50,16 @@ impl HealthRecords {
         failures
     }
 
+    fn is_failing_everywhere(&self, resource: &ResourceId) -> bool {
+        self.failing_everywhere.lock().unwrap_or_else(PoisonError::into_inner).contains(resource)
+    }
+
     fn clear(&self, instance: &InstanceId) {
         self.lock().remove(instance);
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<InstanceId, HealthRecord>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -55,6 +68,17 @@ impl AgentRunner {
     /// so that fixing a wrong check ends the outage at once, and not at the timeout of the action.
     pub fn set_deployed_health_checks(&self, file_sets: Arc<FileSets>) {
         *self.inner.deployed_file_sets.lock().unwrap_or_else(PoisonError::into_inner) = Some(file_sets);
+    }
+
+    /// The resources whose last health check on this node has failed.
+    pub fn failing_checks(&self) -> BTreeSet<ResourceId> {
+        let records = self.inner.health_records.lock();
+        let failing_records = records.iter().filter(|(_, record)| record.failures > 0);
+        failing_records.map(|(instance, _)| instance.resource.clone()).collect()
+    }
+
+    pub fn set_checks_failing_everywhere(&self, resources: BTreeSet<ResourceId>) {
+        *self.inner.health_records.failing_everywhere.lock().unwrap_or_else(PoisonError::into_inner) = resources;
     }
 
     /// One warning for each instance on this node whose health check cannot be run. No warning quotes a program.
@@ -123,13 +147,14 @@ impl RunnerInner {
     /// Runs the check once. Returns why the monitor fails, if it does.
     async fn check_health_for_monitor(&self, request: &AgentRequest, check: &HealthCheck) -> Option<String> {
         let result = health::run(&check.method, check.timeout).await;
+        let is_failing_everywhere = self.health_records.is_failing_everywhere(&request.instance.resource);
         let failures = self.health_records.record(&request.instance, &result);
         let HealthCheckResult::Failed(reason) = result else { return None };
         let times = if failures == 1 { String::new() } else { format!(" {failures} times in a row") };
         let failure = format!("the health check {} failed{times}: {reason}", check.method);
-        if failures < check.failures {
+        if failures < check.failures || is_failing_everywhere {
             let why = self.redact_output(request, failure, Vec::new());
-            tracing::warn!(resource = %request.instance, why, "unhealthy, but below the limit of failures");
+            tracing::warn!(resource = %request.instance, why, "unhealthy, but not restarted yet");
             return None;
         }
         Some(failure)

@@ -51,6 +51,17 @@ pub enum ProblemKind {
         peer: NodeId,
         next_step: Option<String>,
     },
+    /// A network interface that addresses or guests need has no link.
+    InterfaceDown {
+        node: String,
+        interface: String,
+        /// Those that still run on the node.
+        unreachable: Vec<String>,
+    },
+    /// The health check of a resource fails on all nodes, which therefore keep running it.
+    CheckFailsEverywhere {
+        resource: String,
+    },
     /// Some links to an online node are down.
     LinksDown {
         node: String,

@@ -173,6 +173,9 @@ pub(crate) async fn run(
             watchdog_lease_start = Some(sent_at);
             events.push(NodeEvent::LeaseRenewed { sent_at });
         }
+        if events.iter().any(|event| matches!(event, NodeEvent::OpFinished { .. })) {
+            events.push(NodeEvent::FailingChecks(executor.runner.failing_checks()));
+        }
         let has_new_state = events.iter().any(|event| matches!(event, NodeEvent::Committed(_)));
         if has_new_state {
             let state = log.state();
@@ -187,6 +190,7 @@ pub(crate) async fn run(
             if let Some(spec) = state.spec() {
                 executor.runner.set_deployed_health_checks(spec.files.clone());
             }
+            executor.runner.set_checks_failing_everywhere(state.resources_failing_check_everywhere());
             executor.runner.set_managed_mounts(ManagedMounts::of(&state, node.name()));
             executor.runner.set_served_elsewhere(gated_resources_served_elsewhere(&state, node.name()));
         }

@@ -8,6 +8,7 @@ pub(crate) mod fencing;
 mod guests;
 mod latency;
 pub(crate) mod lease_rounds;
+mod links;
 mod outage_file;
 pub(crate) mod pair;
 pub(crate) mod port_probes;
@@ -248,6 +249,7 @@ fn spawn_background_tasks(
     tasks.spawn("deleted libraries", deleted_libraries::collect_periodically(daemon.clone()));
     tasks.spawn("guests", guests::look_after_guests(daemon.clone()));
     tasks.spawn("latencies", latency::watch_latencies(daemon.clone()));
+    tasks.spawn("links", links::watch_links(daemon.clone()));
     tasks.spawn("free space", disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
 
     let (local_revision_sender, local_revision) = watch::channel(None);

@@ -328,6 +328,7 @@ pub fn origin_of_score_source<'a>(
         }
         ScoreSource::Stickiness
         | ScoreSource::FailureThreshold(_)
+        | ScoreSource::LinkFault
         | ScoreSource::Capacity
         | ScoreSource::MovedAfterFailure
         | ScoreSource::StartFailed { .. } => spec.origin(Kind::Resource, resource.as_str()),

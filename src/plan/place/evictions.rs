@@ -8,6 +8,7 @@
 //! Packing is NP-hard, so the search is limited: it packs the waiting instances once, and then evicts instances from
 //! one node at a time.
 
+use super::placer::links::{LinkBans, place_avoiding_lost_links};
 use crate::index::{IndexVec, NodeIdx, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::capacity::ColocationSearchScope;
@@ -33,8 +34,18 @@ pub fn solve_placement<'ctx, 'a>(
     orderings: &[OrderEdge],
     explained_unit: Option<PlacementUnitIdx>,
 ) -> Placer<'ctx, 'a> {
-    let mut search = EvictionSearch { ctx, orderings, explained_unit, tries_left: MAX_ALTERNATIVE_PLACEMENTS };
-    let placer = Placer::new(ctx, explained_unit);
+    place_avoiding_lost_links(ctx, |link_bans| place_within_capacity(ctx, orderings, link_bans, explained_unit))
+}
+
+fn place_within_capacity<'ctx, 'a>(
+    ctx: &'ctx PlanContext<'a>,
+    orderings: &[OrderEdge],
+    link_bans: &LinkBans,
+    explained_unit: Option<PlacementUnitIdx>,
+) -> Placer<'ctx, 'a> {
+    let mut search =
+        EvictionSearch { ctx, orderings, link_bans, explained_unit, tries_left: MAX_ALTERNATIVE_PLACEMENTS };
+    let placer = Placer::new(ctx, explained_unit).with_link_bans(link_bans);
     let uses_reservations = ctx.uses_capacity && !ctx.quirks.has(Quirk::NoCapacityReservations);
     if !uses_reservations || planted(Planted::MovedServiceEvicts) {
         return search.run_placer(placer, &[]);
@@ -45,7 +56,8 @@ pub fn solve_placement<'ctx, 'a>(
     if best_placement.units_lacking_capacity().is_empty() {
         return best_placement;
     }
-    let packed_reservations = Placer::new(ctx, None).reserve_for_remaining_resources(&current_reservations);
+    let packed_reservations =
+        Placer::new(ctx, None).with_link_bans(link_bans).reserve_for_remaining_resources(&current_reservations);
     let packed_placement =
         search.repeat_until_stable(search.place_with_reservations(&packed_reservations), packed_reservations);
     if packed_placement.should_replace_placement(&best_placement) {
@@ -68,13 +80,14 @@ pub fn solve_placement<'ctx, 'a>(
 struct EvictionSearch<'ctx, 'a, 'l> {
     ctx: &'ctx PlanContext<'a>,
     orderings: &'l [OrderEdge],
+    link_bans: &'l LinkBans,
     explained_unit: Option<PlacementUnitIdx>,
     tries_left: usize,
 }
 
 impl<'ctx, 'a> EvictionSearch<'ctx, 'a, '_> {
     fn place_with_reservations(&self, reservations: &[Reservation]) -> Placer<'ctx, 'a> {
-        self.run_placer(Placer::new(self.ctx, self.explained_unit), reservations)
+        self.run_placer(Placer::new(self.ctx, self.explained_unit).with_link_bans(self.link_bans), reservations)
     }
 
     fn run_placer(&self, mut placer: Placer<'ctx, 'a>, reservations: &[Reservation]) -> Placer<'ctx, 'a> {

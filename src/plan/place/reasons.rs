@@ -147,6 +147,7 @@ impl Exclusion {
             ScoreSource::MovedAfterFailure => "failed with `onFail` set to Move on".to_owned(),
             ScoreSource::RejoinAwaitsPrimary => "`rejoin` needs a primary to sync the replica on".to_owned(),
             ScoreSource::Diverged => "waiting for `hafen rejoin`, because the replica has diverged on".to_owned(),
+            ScoreSource::LinkFault => "its network link is down or unstable on".to_owned(),
             ScoreSource::Capacity => "not enough free capacity on".to_owned(),
             ScoreSource::ColocatedWith(Some(name)) | ScoreSource::Dependant(Some(name)) => {
                 format!("Colocation {name} excludes")
@@ -242,6 +243,9 @@ pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: ResourceIdx, current_
     if node_info.is_unclean() {
         return Reason::NodeLost { node: node_info.id.clone() };
     }
+    if node_info.is_available() && ctx.state.is_link_down(ctx.resources[resource].id, node_info.id) {
+        return Reason::LinkDown { node: node_info.id.clone() };
+    }
     let mut reason = Reason::BetterNode { from: node_info.id.clone() };
     let mut has_reason = false;
     visit_score_parts(ctx, resource, &mut |node, delta, source| {
@@ -268,6 +272,7 @@ pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: ResourceIdx, current_
             | ScoreSource::FilesInvalid(_)
             | ScoreSource::RejoinAwaitsPrimary
             | ScoreSource::Diverged
+            | ScoreSource::LinkFault
             | ScoreSource::DiskBusy(_)
             | ScoreSource::DiskReplicaUnusable(..)
             | ScoreSource::PromotionScoreFromSyncStatus

@@ -33,6 +33,8 @@ pub enum ScoreSource<'a> {
         was_migration: bool,
     },
     MovedAfterFailure,
+    /// The network interface of an address or a guest has no link, or had none a moment ago.
+    LinkFault,
     /// A probe found that the resource's agent is not installed on the node. Holds the probe's message.
     NotInstalled(&'a str),
     /// The resource's files are invalid on the node. Holds the error that the node reported.

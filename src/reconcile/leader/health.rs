@@ -65,6 +65,9 @@ impl ClusterHealth<'_> {
                 problems.push((instance.clone(), problem));
             }
         }
+        for resource in state.resources_failing_check_everywhere() {
+            problems.push((InstanceId::plain(resource), "its health check fails on all nodes".to_owned()));
+        }
         problems
     }
 }

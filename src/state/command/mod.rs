@@ -498,6 +498,12 @@ pub enum Command {
         incarnation: Incarnation,
         latency: std::time::Duration,
     },
+    /// Replaces what this node has reported about its links and health checks.
+    Observations {
+        node: NodeId,
+        incarnation: Incarnation,
+        observations: crate::NodeObservations,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -584,7 +590,7 @@ impl Command {
             | Self::Guest(_)
             | Self::ReplicationLost { .. }
             | Self::ReplicationRestored { .. } => 4,
-            Self::Switchover { .. } | Self::FencingLatency { .. } => 5,
+            Self::Switchover { .. } | Self::FencingLatency { .. } | Self::Observations { .. } => 5,
             Self::Advance { to, .. } => match to {
                 Phase::Reloading => 2,
                 Phase::Starting

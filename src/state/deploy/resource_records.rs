@@ -79,6 +79,7 @@ impl State {
             token_details: _,
             keys: _,
             fencing_latencies: _,
+            observations: _,
             fenced_for_stop_until_ms: _,
             without_quorum: _,
             origin: _,

@@ -8,5 +8,6 @@ pub(crate) mod failure_fencing;
 pub(crate) mod feature_level;
 pub(crate) mod fencing;
 pub(crate) mod members;
+pub(crate) mod observations;
 pub(crate) mod types;
 pub(crate) mod watchdog;

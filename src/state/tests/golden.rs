@@ -317,9 +317,16 @@ fn format5_sample() -> (Entry, State) {
     let mut fixture = super::replicas::replicated_cluster();
     fixture.state.feature_level = 5;
     let latency = std::time::Duration::from_secs(8);
+    let link_fault = crate::LinkFault { kind: crate::LinkFaultKind::Down, resources: ["db".into()].into() };
+    let observations = crate::NodeObservations {
+        link_faults: [("eth0".into(), link_fault)].into(),
+        failing_checks: ["db".into()].into(),
+    };
+    fixture.state.fenced_for_stop_until_ms.insert("db".into(), 600_000);
     let commands = vec![
         fixture.switchover_command(crate::SwitchoverStep::Begin),
         Command::FencingLatency { node: "n1".into(), incarnation: incarnation("n1", 1, 1), latency },
+        Command::Observations { node: "n1".into(), incarnation: incarnation("n1", 1, 1), observations },
     ];
     for command in &commands {
         fixture.apply_ok(command.clone());

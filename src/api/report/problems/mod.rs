@@ -83,6 +83,7 @@ impl ProblemDetector<'_> {
     pub fn detect(&self) -> Vec<Problem> {
         let mut problem_kinds = Vec::new();
         problem_kinds.extend(self.rebooted_nodes());
+        problem_kinds.extend(self.observed_faults());
         problem_kinds.extend(self.sole_voter());
         problem_kinds.extend(self.missing_agents());
         problem_kinds.extend(self.failed_fencing_problem());
@@ -117,6 +118,26 @@ impl ProblemDetector<'_> {
     fn rebooted_nodes(&self) -> Vec<ProblemKind> {
         let rebooted_nodes = self.nodes.iter().filter(|node| self.input.has_rebooted(&node.name));
         rebooted_nodes.map(|node| ProblemKind::NodeRebooted { node: node.name.clone() }).collect()
+    }
+
+    fn observed_faults(&self) -> Vec<ProblemKind> {
+        let state = self.input.state;
+        let mut problems = Vec::new();
+        for (node, observations) in state.observations.iter().filter(|(node, _)| state.is_online(node)) {
+            for (interface, resources) in observations.down_links() {
+                let running = resources.iter().filter(|resource| state.claim_on(resource, node).is_some());
+                let unreachable = running.map(ToString::to_string).collect();
+                problems.push(ProblemKind::InterfaceDown {
+                    node: node.to_string(),
+                    interface: interface.clone(),
+                    unreachable,
+                });
+            }
+        }
+        for resource in state.resources_failing_check_everywhere() {
+            problems.push(ProblemKind::CheckFailsEverywhere { resource: resource.to_string() });
+        }
+        problems
     }
 
     fn missing_agents(&self) -> Vec<ProblemKind> {

@@ -70,6 +70,8 @@ impl ProblemDetector<'_> {
             | ProblemKind::NodeRebooted { .. }
             | ProblemKind::PairAlone { .. }
             | ProblemKind::LinksDown { .. }
+            | ProblemKind::InterfaceDown { .. }
+            | ProblemKind::CheckFailsEverywhere { .. }
             | ProblemKind::InstanceWaiting { .. }
             | ProblemKind::NotPromoted { .. }
             | ProblemKind::NoFirstPrimary { .. }

@@ -14,6 +14,8 @@ pub(crate) fn subject(problem: &ProblemKind) -> String {
         }
         Kind::NodeLagging(lag) => format!("lag {}", lag.node),
         Kind::PairAlone { peer, .. } => format!("vote {peer}"),
+        Kind::InterfaceDown { node, interface, .. } => format!("interface {node} {interface}"),
+        Kind::CheckFailsEverywhere { resource } => format!("check {resource}"),
         Kind::LinksDown { node, .. } => format!("links {node}"),
         Kind::InstanceFailed { instance, .. }
         | Kind::InstanceBlocked { instance, .. }

@@ -119,6 +119,18 @@ fn describe(kind: &ProblemKind) -> Description {
             next_step: next_step.clone(),
             ..Description::new(format!("{node} is alone")).detail(format!("{peer} has no vote and cannot take over"))
         },
+        ProblemKind::InterfaceDown { node, interface, unreachable } => {
+            let description = Description::new(format!("{node} has no link on {interface}"));
+            if unreachable.is_empty() {
+                description.detail("check the cable and the switch port".to_owned())
+            } else {
+                description.detail(format!("clients cannot reach {}", unreachable.join(", ")))
+            }
+        }
+        ProblemKind::CheckFailsEverywhere { resource } => {
+            Description::new(format!("the health check of {resource} fails on all nodes"))
+                .detail("it keeps running; look at its `health`, and at what it depends on".to_owned())
+        }
         ProblemKind::LinksDown { node, links } => {
             let links: Vec<String> = links.iter().map(ToString::to_string).collect();
             let (noun, verb) = if links.len() == 1 { ("link", "is") } else { ("links", "are") };

@@ -50,6 +50,7 @@ fn redact_reason(reason: &mut Reason) -> bool {
         | Reason::BetterNode { .. }
         | Reason::NodeLost { .. }
         | Reason::Draining { .. }
+        | Reason::LinkDown { .. }
         | Reason::Override { .. }
         | Reason::Threshold { .. }
         | Reason::Recover { .. }

@@ -44,6 +44,7 @@ pub fn redacted_state(original: &State) -> State {
         switchovers: _,
         replacements: _,
         fencing_latencies: _,
+        observations: _,
         fenced_for_stop_until_ms: _,
         last_attempt: _,
         verified_fencing_levels: _,

@@ -15,6 +15,7 @@
 
 pub mod breakdown;
 pub mod colocation_scores;
+pub mod links;
 pub mod preferences;
 
 use crate::index::{CloneIdx, ColocationIdx, IndexVec, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};

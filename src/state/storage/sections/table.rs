@@ -61,6 +61,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         switchovers,
         replacements,
         fencing_latencies,
+        observations,
         fenced_for_stop_until_ms,
         // Formats 1 and 2 store these by position. No field may be added to them.
         feature_level: _,
@@ -140,6 +141,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         row("switchovers", Feature::Switchovers, Export::AsSection, Value(switchovers)),
         row("fencing_latencies", Feature::MeasuredTurns, Export::Omitted, Value(fencing_latencies)),
         row("replacements", Feature::Replacements, Export::AsSection, Value(replacements)),
+        row("observations", Feature::Observations, Export::AsSection, Value(observations)),
         row(
             "fenced_for_stop_until_ms",
             Feature::FailedStopsFreeServices,

@@ -1,5 +1,7 @@
 //! Relates a floating address to the network interfaces of this node.
 
+pub(crate) mod links;
+
 use hafen_model::Resource;
 use nix::sys::socket::SockaddrStorage;
 use std::net::IpAddr;

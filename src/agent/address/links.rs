@@ -1,0 +1,111 @@
+//! Finds the network interfaces that floating addresses and guests need, and that have no link.
+
+use super::{InterfaceAddress, interface_addresses};
+use hafen_model::{ResourceId, Spec};
+use nix::sys::socket::{AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::path::Path;
+use std::{fs, io};
+use tokio::io::unix::AsyncFd;
+
+const INTERFACES_DIR: &str = "/sys/class/net";
+
+pub struct LinkWatcher {
+    /// The kernel announces changes of links and addresses here.
+    netlink: AsyncFd<OwnedFd>,
+    /// The interface in whose subnet each floating address was last seen. NetworkManager and systemd-networkd remove
+    /// the addresses of an interface that has lost its link.
+    known_interfaces: BTreeMap<IpAddr, String>,
+}
+
+impl LinkWatcher {
+    pub fn new() -> io::Result<Self> {
+        use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR, RTMGRP_LINK};
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let netlink = socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkRoute)?;
+        let groups = RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR;
+        bind(netlink.as_raw_fd(), &NetlinkAddr::new(0, groups.unsigned_abs()))?;
+        Ok(Self { netlink: AsyncFd::new(netlink)?, known_interfaces: BTreeMap::new() })
+    }
+
+    /// Returns when a link or an address may have changed since the last call.
+    pub async fn changed(&self) -> io::Result<()> {
+        self.netlink.readable().await?.clear_ready();
+        // The contents do not matter, and so neither do the messages that a full buffer has dropped.
+        while let Ok(_) | Err(nix::Error::ENOBUFS) = recv(self.netlink.as_raw_fd(), &mut [0], MsgFlags::empty()) {}
+        Ok(())
+    }
+
+    /// The interfaces without a link, each with the resources that would need it on this node.
+    pub fn lost_links(&mut self, spec: &Spec) -> BTreeMap<String, BTreeSet<ResourceId>> {
+        let local_addresses = interface_addresses().unwrap_or_default();
+        let mut users: BTreeMap<String, BTreeSet<ResourceId>> = BTreeMap::new();
+        for (name, resource) in &spec.resources {
+            let Some(address) = resource.floating_address() else { continue };
+            let interface =
+                resource.params.get("nic").cloned().or_else(|| self.interface_for(address, &local_addresses));
+            if let Some(interface) = interface {
+                // An address with a label is on `eth0:label`.
+                let interface = interface.split(':').next().unwrap_or_default();
+                users.entry(interface.to_owned()).or_default().insert(name.clone());
+            }
+        }
+        for (name, guest) in &spec.guests.all {
+            for bridge in &guest.bridges {
+                users.entry(bridge.clone()).or_default().insert(name.clone());
+            }
+        }
+        users.retain(|interface, _| has_lost_link(Path::new(INTERFACES_DIR), interface));
+        users
+    }
+
+    /// The interface that has this address, or else the one with the smallest subnet that contains it.
+    fn interface_for(&mut self, address: IpAddr, local_addresses: &[InterfaceAddress]) -> Option<String> {
+        let candidates = local_addresses.iter().rev().filter(|local| local.is_in_same_subnet(address));
+        if let Some(local) = candidates.max_by_key(|local| (local.address == address, local.netmask)) {
+            self.known_interfaces.insert(address, local.interface.clone());
+        }
+        self.known_interfaces.get(&address).cloned()
+    }
+}
+
+/// A bridge has a carrier while any guest runs, so its uplinks count instead. An unknown interface has lost nothing.
+fn has_lost_link(interfaces_dir: &Path, interface: &str) -> bool {
+    let Ok(ports) = fs::read_dir(interfaces_dir.join(interface).join("brif")) else {
+        return lacks_carrier(&interfaces_dir.join(interface));
+    };
+    let mut uplink_dirs = Vec::from_iter(ports.flatten().map(|port| interfaces_dir.join(port.file_name())));
+    uplink_dirs.retain(|dir| !dir.join("tun_flags").exists());
+    !uplink_dirs.is_empty() && uplink_dirs.iter().all(|dir| lacks_carrier(dir))
+}
+
+fn lacks_carrier(interface_dir: &Path) -> bool {
+    match fs::read_to_string(interface_dir.join("carrier")) {
+        Ok(carrier) => carrier.trim() == "0",
+        // This is the answer for an interface that is set down.
+        Err(error) => error.kind() == io::ErrorKind::InvalidInput,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bridge_has_lost_its_link_when_all_its_uplinks_have() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = vec![("eth0/carrier", "0\n"), ("eth1/carrier", "1\n"), ("vnet0/carrier", "1\n")];
+        files.extend([("vnet0/tun_flags", ""), ("private/brif/vnet0", ""), ("cut/brif/vnet0", "")]);
+        files.extend([("cut/brif/eth0", ""), ("redundant/brif/eth0", ""), ("redundant/brif/eth1", "")]);
+        for (name, text) in files {
+            let path = dir.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        let mut interfaces = vec!["eth0", "eth1", "private", "cut", "redundant", "unknown"];
+        interfaces.retain(|interface| has_lost_link(dir.path(), interface));
+        assert_eq!(interfaces, ["eth0", "cut"]);
+    }
+}

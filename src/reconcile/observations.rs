@@ -1,0 +1,89 @@
+//! Reports lost links and failing health checks to the log. A link is reported with delays, so that neither a short gap
+//! nor a flapping link causes a series of moves.
+
+use crate::context::Context;
+use crate::output::Output;
+use crate::proposals::ProposalTag;
+use hafen_model::ResourceId;
+use hafen_state::{Command, Feature, LinkFault, LinkFaultKind, NodeObservations};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// A link is down when it has had no carrier for this long in all. A gap of 2.5 s moves nothing.
+const LINK_DOWN_AFTER: Duration = Duration::from_millis(2_800);
+/// The losses of a link are forgotten when it has had a carrier for this long.
+const LINK_STABLE_AFTER: Duration = Duration::from_secs(30);
+
+/// The network interfaces without a carrier, each with the resources that need it on this node.
+pub type LostLinks = BTreeMap<String, BTreeSet<ResourceId>>;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ObservationReporter {
+    unstable_links: BTreeMap<String, UnstableLink>,
+    failing_checks: BTreeSet<ResourceId>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct UnstableLink {
+    resources: BTreeSet<ResourceId>,
+    is_lost: bool,
+    changed_at: Duration,
+    /// The time without a carrier before `changed_at`.
+    previous_downtime: Duration,
+}
+
+impl UnstableLink {
+    /// When the link counts as down if it stays lost, or as stable if it stays up.
+    fn settles_at(&self) -> Duration {
+        let delay =
+            if self.is_lost { LINK_DOWN_AFTER.saturating_sub(self.previous_downtime) } else { LINK_STABLE_AFTER };
+        self.changed_at + delay
+    }
+}
+
+impl ObservationReporter {
+    pub fn set_lost_links(&mut self, lost_links: LostLinks, now: Duration) {
+        for (interface, link) in &mut self.unstable_links {
+            if link.is_lost && !lost_links.contains_key(interface) {
+                link.previous_downtime += now.saturating_sub(link.changed_at);
+                link.is_lost = false;
+                link.changed_at = now;
+            }
+        }
+        for (interface, resources) in lost_links {
+            let link = self.unstable_links.entry(interface).or_default();
+            link.resources = resources;
+            if !link.is_lost {
+                link.is_lost = true;
+                link.changed_at = now;
+            }
+        }
+    }
+
+    pub fn set_failing_checks(&mut self, resources: BTreeSet<ResourceId>) {
+        self.failing_checks = resources;
+    }
+
+    pub fn next_due(&self, now: Duration) -> Option<Duration> {
+        self.unstable_links.values().map(UnstableLink::settles_at).filter(|settles_at| *settles_at > now).min()
+    }
+
+    /// Proposes the observations if they differ from the committed ones.
+    pub fn run(&mut self, cx: &Context, out: &mut Output) {
+        self.unstable_links.retain(|_, link| link.is_lost || cx.now < link.settles_at());
+        let mut link_faults = BTreeMap::new();
+        for (interface, link) in &self.unstable_links {
+            let kind = if cx.now < link.settles_at() { LinkFaultKind::Unstable } else { LinkFaultKind::Down };
+            link_faults.insert(interface.clone(), LinkFault { kind, resources: link.resources.clone() });
+        }
+        let observations = NodeObservations { link_faults, failing_checks: self.failing_checks.clone() };
+        let is_committed =
+            observations == *cx.state.observations.get(cx.node()).unwrap_or(&NodeObservations::default());
+        // A proposal that waits for a quorum would be outdated when it is committed.
+        if !is_committed && cx.state.has(Feature::Observations) && !cx.is_isolated() && cx.leadership.leader.is_some() {
+            let command =
+                Command::Observations { node: cx.node().clone(), incarnation: cx.incarnation().clone(), observations };
+            out.propose_unless_pending(ProposalTag::Observations, command);
+        }
+    }
+}

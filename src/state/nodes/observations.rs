@@ -1,0 +1,86 @@
+//! What a node sees without an operation having failed: interfaces without a link, and health checks that do not pass.
+//! Whether that calls for an action depends on what the other nodes see.
+
+use crate::apply::ApplyContext;
+use crate::{EventKind, Refusal, State};
+use hafen_model::{Incarnation, NodeId, ResourceId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeObservations {
+    /// By the name of the network interface.
+    pub link_faults: BTreeMap<String, LinkFault>,
+    /// The resources whose last health check on this node has failed.
+    pub failing_checks: BTreeSet<ResourceId>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkFault {
+    pub kind: LinkFaultKind,
+    /// The addresses and guests that clients reach through the interface, or would reach if they ran on this node.
+    pub resources: BTreeSet<ResourceId>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkFaultKind {
+    /// The link was lost a moment ago, or is back only for a short time. No resource moves to the node.
+    Unstable,
+    /// The resources also leave the node.
+    Down,
+}
+
+impl NodeObservations {
+    /// The interfaces whose link is down, with their resources.
+    pub fn down_links(&self) -> impl Iterator<Item = (&String, &BTreeSet<ResourceId>)> {
+        let faults = self.link_faults.iter().filter(|(_, fault)| fault.kind == LinkFaultKind::Down);
+        faults.map(|(interface, fault)| (interface, &fault.resources))
+    }
+}
+
+impl State {
+    pub(crate) fn apply_observations(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        node: &NodeId,
+        incarnation: &Incarnation,
+        observations: &NodeObservations,
+    ) -> Result<(), Refusal> {
+        self.check_current_daemon_run(node, incarnation)?;
+        let previous = self.observations.remove(node).unwrap_or_default();
+        for (interface, _) in observations.down_links() {
+            if previous.down_links().all(|(other, _)| other != interface) {
+                ctx.emit_event(EventKind::Failed, Some(node), None, format!("{node} has lost its link on {interface}"));
+            }
+        }
+        if *observations != NodeObservations::default() {
+            self.observations.insert(node.clone(), observations.clone());
+        }
+        Ok(())
+    }
+
+    /// Whether clients cannot reach the resource on this node.
+    pub fn is_link_down(&self, resource: &ResourceId, node: &NodeId) -> bool {
+        let Some(observations) = self.observations.get(node) else { return false };
+        observations.down_links().any(|(_, resources)| resources.contains(resource))
+    }
+
+    /// The resources that run on several nodes, and fail their health check on all of them. The cause is then a
+    /// dependency or the check itself, so a restart would only add an outage.
+    pub fn resources_failing_check_everywhere(&self) -> BTreeSet<ResourceId> {
+        let mut resources = BTreeSet::new();
+        for resource in self.observations.values().flat_map(|observations| &observations.failing_checks) {
+            let claims =
+                self.claims_of(resource).filter(|(key, claim)| claim.is_running() && self.is_online(&key.node));
+            let nodes: BTreeSet<&NodeId> = claims.map(|(key, _)| &key.node).collect();
+            if nodes.len() > 1 && nodes.iter().all(|node| self.is_check_failing(resource, node)) {
+                resources.insert(resource.clone());
+            }
+        }
+        resources
+    }
+
+    fn is_check_failing(&self, resource: &ResourceId, node: &NodeId) -> bool {
+        self.observations.get(node).is_some_and(|observations| observations.failing_checks.contains(resource))
+    }
+}
