@@ -1,7 +1,7 @@
 //! A record on disk of the operations that run on this node. After a restart, the daemon reads it to find the programs
 //! that are still running.
 //!
-//! Each action except monitors and probes has a file `RUN_DIR/journal/…` while it runs. The file has two lines: a line
+//! Each action except monitors and probes has a file `DATA_DIR/journal/…` while it runs. The file has two lines: a line
 //! of JSON that describes the operation, written before the program starts, and the program's own `/proc` line (process
 //! id, start time). The child writes the second line itself before it executes the program.
 //! [`OperationJournal::terminate_interrupted_operations`] ends the operations of earlier runs of the daemon, waits for
@@ -10,8 +10,8 @@
 //! Invariants: no program runs whose process id is not in its file (a child whose daemon dies before that line is
 //! complete dies with it). hafen ends a process only if its id *and* its start time match the file, on the same boot.
 //!
-//! The journal must outlive the daemon, not the machine. So it is in `/run`, where a full or stalled disk cannot keep an
-//! agent from running.
+//! The files are not synced to disk: the journal must outlive the daemon, not the machine. After a power cut nothing
+//! runs, and the remaining files belong to an earlier boot.
 
 use super::leftovers::LeftoverProcesses;
 use super::process::pidfd_open;
@@ -100,6 +100,9 @@ impl JournalPolicy {
 /// Records each running operation in a file, so that a restarted daemon can find and kill its process.
 pub struct OperationJournal {
     dir: PathBuf,
+    /// Takes the entries while the disk of `dir` is full. `dir` stays the first choice, because an earlier release looks
+    /// only there after a downgrade.
+    fallback_dir: Option<PathBuf>,
     boot_id: String,
     next_sequence_number: AtomicU64,
 }
@@ -125,7 +128,12 @@ impl OperationJournal {
     pub fn open(dir: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&dir)?;
         let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
-        Ok(Self { dir, boot_id, next_sequence_number: AtomicU64::new(0) })
+        Ok(Self { dir, fallback_dir: None, boot_id, next_sequence_number: AtomicU64::new(0) })
+    }
+
+    pub fn with_fallback_dir(self, dir: PathBuf) -> io::Result<Self> {
+        fs::create_dir_all(&dir)?;
+        Ok(Self { fallback_dir: Some(dir), ..self })
     }
 
     /// The kernel's id of the present boot.
@@ -150,12 +158,19 @@ impl OperationJournal {
     pub fn begin(&self, operation: JournalledOperation) -> io::Result<(OpenJournalEntry, File)> {
         let header = serde_json::to_string(&JournalHeader { boot_id: self.boot_id.clone(), operation })
             .map_err(io::Error::other)?;
+        match (self.create_entry(&self.dir, &header), &self.fallback_dir) {
+            (Err(_), Some(fallback_dir)) => self.create_entry(fallback_dir, &header),
+            (result, _) => result,
+        }
+    }
+
+    fn create_entry(&self, dir: &Path, header: &str) -> io::Result<(OpenJournalEntry, File)> {
         loop {
             let sequence_number = self.next_sequence_number.fetch_add(1, Ordering::Relaxed);
-            let path = self.dir.join(format!("{}-{sequence_number}.json", std::process::id()));
+            let path = dir.join(format!("{}-{sequence_number}.json", std::process::id()));
             match OpenOptions::new().append(true).create_new(true).open(&path) {
                 Ok(mut file) => {
-                    writeln!(file, "{header}")?;
+                    writeln!(file, "{header}").inspect_err(|_| remove_entry_file(&path))?;
                     return Ok((OpenJournalEntry { path }, file));
                 }
                 // An earlier run of the daemon had the same process id and left this file, which happens mostly in
@@ -169,13 +184,15 @@ impl OperationJournal {
     /// Ends all operations of earlier runs of the daemon in parallel and waits for their end. Call it before the first
     /// [`Self::begin`]. Processes that an operation on an instance left behind are noted in `leftovers`.
     pub async fn terminate_interrupted_operations(&self, leftovers: &LeftoverProcesses) -> Vec<InterruptedOperation> {
-        let mut paths: Vec<PathBuf> = match fs::read_dir(&self.dir) {
-            Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
-            Err(error) => {
-                tracing::error!(directory = %self.dir.display(), %error, "failed to read hafen's operation journal");
-                return Vec::new();
+        let mut paths = Vec::new();
+        for dir in self.fallback_dir.iter().chain([&self.dir]) {
+            match fs::read_dir(dir) {
+                Ok(entries) => paths.extend(entries.flatten().map(|entry| entry.path())),
+                Err(error) => {
+                    tracing::error!(directory = %dir.display(), %error, "failed to read hafen's operation journal");
+                }
             }
-        };
+        }
         paths.sort();
         let interrupted_operations =
             futures_util::future::join_all(paths.iter().map(|path| self.terminate_operation_of_entry(path, leftovers)))

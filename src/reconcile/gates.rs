@@ -28,9 +28,11 @@ pub(crate) fn gate_for_action(state: &State, key: &ClaimKey, kind: ActionKind) -
     let balancer = spec.balancing.balancer_of_address(resource);
     let working_balancer = balancer.filter(|name| state.claim_on(name, &key.node).is_some_and(Claim::is_running));
     let migration = state.active_migration(&key.instance);
+    // No connection can finish over a lost link.
+    let is_unreachable = state.is_link_down(resource, &key.node);
     Some(ActionGate {
         gate: gate.clone(),
-        is_urgent: has_failed || is_uncommitted_stop || working_balancer != balancer,
+        is_urgent: has_failed || is_unreachable || is_uncommitted_stop || working_balancer != balancer,
         balancer_nodes: balancer_nodes(spec, state, resource).into_iter().map(|node| addresses(spec, node)).collect(),
         balancer: working_balancer.cloned(),
         source_addresses: migration.map(|(source, _)| addresses(spec, &source.node)).unwrap_or_default(),

@@ -13,11 +13,14 @@
 //! - `commits`, `files` and `guests` add clusters with changing manifests, rendered files and virtual machines.
 //! - `pair` adds clusters of two nodes, of which one may continue alone.
 //! - `check` has one file per invariant. `mutants` lists deliberate errors, and the checkers that must find them.
+//! - `availability` checks what clients see while a fault lasts.
 //! - `shrink` finds fewer faults that cause the same violation.
 //! - `script` runs scenarios that are written as sentences. `command` is the command line.
 //!
 //! Deliberately absent: Raft's own messages (`log` simulates their result), real processes (`e2e/`), git.
 
+#[cfg(test)]
+mod availability;
 mod check;
 pub mod command;
 mod commits;

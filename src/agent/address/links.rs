@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::Path;
 use std::{fs, io};
+use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 const INTERFACES_DIR: &str = "/sys/class/net";
@@ -21,13 +22,16 @@ pub struct LinkWatcher {
 }
 
 impl LinkWatcher {
+    #[allow(unsafe_code, reason = "tokio has no safe way to watch a file descriptor")]
     pub fn new() -> io::Result<Self> {
         use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR, RTMGRP_LINK};
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let netlink = socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkRoute)?;
         let groups = RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR;
         bind(netlink.as_raw_fd(), &NetlinkAddr::new(0, groups.unsigned_abs()))?;
-        Ok(Self { netlink: AsyncFd::new(netlink)?, known_interfaces: BTreeMap::new() })
+        // SAFETY: the AsyncFd owns the descriptor, so the descriptor stays open as long as the AsyncFd exists.
+        let netlink = unsafe { AsyncFd::register_with_interest(netlink, Interest::READABLE) }?;
+        Ok(Self { netlink, known_interfaces: BTreeMap::new() })
     }
 
     /// Returns when a link or an address may have changed since the last call.

@@ -161,9 +161,13 @@ impl AgentRunner {
         let scratch_dir = config.scratch_dir();
         fs::create_dir_all(&scratch_dir)
             .map_err(|source| AgentError::CreateDir { path: scratch_dir.clone(), source })?;
-        let journal_dir = config.run_dir.join("journal");
+        let journal_dir = config.data_dir.join("journal");
         let journal = OperationJournal::open(journal_dir.clone())
             .map_err(|source| AgentError::CreateDir { path: journal_dir, source })?;
+        let fallback_dir = config.run_dir.join("journal");
+        let journal = journal
+            .with_fallback_dir(fallback_dir.clone())
+            .map_err(|source| AgentError::CreateDir { path: fallback_dir, source })?;
         let boot_id = journal.boot_id().to_owned();
         let leftovers_dir = config.run_dir.join("leftovers");
         let leftovers = LeftoverProcesses::open(leftovers_dir.clone(), boot_id.clone(), &config.socket)

@@ -242,6 +242,15 @@ async fn an_action_whose_caller_went_away_runs_to_its_end() {
 }
 
 #[tokio::test]
+async fn an_action_runs_although_the_data_directory_takes_no_journal_entry() {
+    let fixture = RunnerFixture::new();
+    fixture.write_agent("fine", "true");
+    fs::remove_dir(fixture.dir.path().join("data/journal")).unwrap();
+    let outcome = fixture.run(ActionKind::Start, &InstanceId::plain("fine"), &resource("ocf:test:fine", &[])).await;
+    assert_eq!(outcome.status, ExecStatus::Exited(0));
+}
+
+#[tokio::test]
 async fn an_agent_gets_its_secrets_and_they_are_redacted_in_its_output() {
     let fixture = RunnerFixture::new();
     fixture.write_agent(

@@ -18,10 +18,8 @@ async fn cluster_with_roles() -> (LogTestCluster, NodeId, Vec<&'static str>) {
         feature_level: FEATURE_LEVEL,
         recipient: None,
     };
-    let commands = vec![
-        Command::Join { node: "n1".into(), incarnation, join_info },
-        Command::RaiseFeatureLevel { level: FEATURE_LEVEL },
-    ];
+    let commands =
+        vec![Command::Join { node: "n1".into(), incarnation, join_info }, Command::RaiseLevel { level: FEATURE_LEVEL }];
     cluster.node("n1").propose(commands).await.expect("commits");
     assert_eq!(cluster.state("n1").feature_level, FEATURE_LEVEL);
     cluster.wait_for_same_state(&NODES).await;

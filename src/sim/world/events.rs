@@ -223,6 +223,12 @@ impl Sim {
             SimEvent::FenceDone { host, daemon_id, attempt, target, report } => {
                 self.finish_fence_attempt(host, daemon_id, attempt, target, report);
             }
+            SimEvent::PowerOn { host, daemon_id, attempt, target }
+                if self.now_ms < self.hosts[target].refuses_on_until_ms =>
+            {
+                let error = Some("the device refuses".to_owned());
+                self.deliver_event(host, daemon_id, NodeEvent::SwitchedOn { attempt, error });
+            }
             SimEvent::PowerOn { host, daemon_id, attempt, target } => {
                 self.power_on(target);
                 self.deliver_event(host, daemon_id, NodeEvent::SwitchedOn { attempt, error: None });

@@ -6,6 +6,7 @@ use hafen_harness::checks::{assert_contains, assert_refused, wait_for_command, w
 use hafen_harness::cluster::WAIT_TIMEOUT;
 use hafen_harness::console::browser::Browser;
 use hafen_harness::console::{create_login_link, sign_in};
+use hafen_harness::lab::{Cable, Link};
 use hafen_harness::manifests::edit;
 use std::time::SystemTime;
 
@@ -27,6 +28,16 @@ fn assert_unsafe(shop: &Shop, arguments: &str, reason: &str) {
     let output = shop.cluster.hafen("n3", arguments);
     assert_contains(&output.stderr, reason);
     assert_eq!(output.status, Some(107));
+}
+
+#[test]
+fn the_address_leaves_a_pulled_cable() {
+    let shop = Shop::new(&shop_manifests(3));
+    let node = shop.address_node();
+    shop.cluster.lab.node(&node).set_cable(Link::Eth0, Cable::Pulled);
+    wait_until_served(&shop);
+    assert_contains(&shop.cluster.hafen(&node, "status").stdout, &format!("{node} has no link on eth0"));
+    assert!(!was_fenced(&shop.cluster, &node));
 }
 
 fn check_power_cuts(backend_count: usize) {

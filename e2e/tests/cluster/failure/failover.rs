@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use hafen_harness::checks::event_count;
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
-use hafen_harness::lab::{Link, PacketLoss, PduMode};
+use hafen_harness::lab::{Cable, Link, PacketLoss, PduMode};
 use hafen_harness::manifests::{Manifests, quickstart};
 
 /// Cuts the power of a node, and returns the longest time for which clients got no answer.
@@ -150,7 +150,7 @@ fn the_cut_of_one_link_is_noticed_by_the_status_and_by_nobody_else() {
             cluster.lab.wait_until(WAIT_TIMEOUT, "the status shows the link as down", || is_down() == Some(true));
             eprintln!("{link:?} of {active_node} was cut, shown after {} ms", cut_at.elapsed().as_millis());
             // Wait longer than the time after which a silent node is suspected.
-            std::thread::sleep(Duration::from_millis(2500));
+            std::thread::sleep(Duration::from_millis(4500));
         });
         eprintln!("longest gap with {link:?} cut: {} ms", report.longest_gap().as_millis());
         assert!(report.is_undisturbed(), "{report}");
@@ -164,6 +164,48 @@ fn the_cut_of_one_link_is_noticed_by_the_status_and_by_nobody_else() {
         });
     }
     assert_eq!(cluster.serving_node(), Some(active_node));
+}
+
+#[test]
+fn a_service_leaves_the_pulled_cable_of_its_clients() {
+    let cluster = Cluster::quickstart();
+    let active_node = cluster.serving_node().expect("served");
+    let outage = cluster.longest_outage_during(|_| {
+        cluster.lab.node(&active_node).set_cable(Link::Eth0, Cable::Pulled);
+        cluster.lab.wait_until(WAIT_TIMEOUT, "another node serves", || {
+            cluster.serving_node().is_some_and(|node| node != active_node)
+        });
+    });
+    eprintln!("outage: {} ms", outage.as_millis());
+    assert_eq!(event_count(&cluster, &active_node, "FenceStarted"), 0);
+}
+
+#[test]
+fn a_check_that_fails_on_all_nodes_stops_no_instance() {
+    let mut manifests = hafen_harness::manifests::base_manifests();
+    let service = "apiVersion: hafen/v1alpha1
+kind: Resource
+metadata: { name: api }
+spec:
+  agent: ocf:heartbeat:Dummy
+  health: { command: [test, '!', -e, /srv/shared/down, -a, '!', -e, /run/down] }
+  operations: { monitor: { interval: 1s } }
+---
+apiVersion: hafen/v1alpha1
+kind: Clone
+metadata: { name: apis }
+spec: { resource: api }";
+    manifests.insert("api.yaml".into(), service.into());
+    let cluster = Cluster::with(3, &manifests);
+    let (lab, n1) = (&cluster.lab, cluster.lab.node("n1"));
+    lab.wait_until(WAIT_TIMEOUT, "all instances run", || event_count(&cluster, "n1", "Started") == 3);
+    n1.sh("touch /srv/shared/down").ok();
+    lab.wait_until(WAIT_TIMEOUT, "the check has failed often", || n1.logs().matches("unhealthy, but").count() >= 5);
+    assert!(cluster.hafen("n1", "status").stdout.contains("the health check of api fails on all nodes"));
+    assert_eq!(event_count(&cluster, "n1", "Stopped"), 0);
+
+    n1.sh("touch /run/down; rm /srv/shared/down").ok();
+    lab.wait_until(WAIT_TIMEOUT, "the one that still fails is stopped", || event_count(&cluster, "n1", "Stopped") > 0);
 }
 
 #[test]

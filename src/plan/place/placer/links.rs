@@ -4,7 +4,8 @@
 //! the ban holds only as far as nothing stops or loses its role for it, so it is tried against a placement without it.
 
 use super::Placer;
-use crate::place::context::{NodeIdx, PlacementUnitIdx, PlanContext, ResourceIdx};
+use crate::index::{NodeIdx, PlacementUnitIdx, ResourceIdx};
+use crate::place::context::PlanContext;
 use crate::place::score::{ScoreSource, add_scores};
 use hafen_model::Score;
 use hafen_state::LinkFaultKind;

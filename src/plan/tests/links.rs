@@ -1,0 +1,44 @@
+//! Addresses on nodes that have lost their link.
+
+use super::*;
+use hafen_state::{LinkFault, LinkFaultKind};
+
+fn lose_link(cluster: &mut TestCluster, node: &str, addresses: &[&str]) {
+    let fault =
+        LinkFault { kind: LinkFaultKind::Down, resources: addresses.iter().map(|name| (*name).into()).collect() };
+    cluster.state.observations.entry(node.into()).or_default().link_faults.insert("eth0".into(), fault);
+}
+
+/// Adds a service on n1 with the constraints of `address`.
+fn add_service(cluster: &mut TestCluster, service: &str, address: &str) {
+    cluster.add_resources(&[service, address]);
+    cluster.add_order(address, service);
+    cluster.spec.add_colocation(address, service, Strength::Required, 1);
+    cluster.resource_mut(service).stickiness = 1_000_000;
+    cluster.add_running(&[&format!("{service}@n1"), &format!("{address}@n1")]);
+}
+
+#[test]
+fn a_service_follows_its_address_unless_no_eligible_node_has_a_link() {
+    let mut cluster = two_nodes();
+    add_service(&mut cluster, "a", "a-ip");
+    add_service(&mut cluster, "b", "b-ip");
+    cluster.add_location("b", "n1", Strength::Required, 1);
+    lose_link(&mut cluster, "n1", &["a-ip", "b-ip"]);
+    assert_eq!(cluster.placement_text(), "a@n2 a-ip@n2 b@n1 b-ip@n1");
+    lose_link(&mut cluster, "n2", &["a-ip", "b-ip"]);
+    assert_eq!(cluster.placement_text(), "a@n1 a-ip@n1 b@n1 b-ip@n1");
+}
+
+#[test]
+fn the_promoted_role_follows_its_address_only_to_a_replica_that_may_be_promoted() {
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["db", "ip"]);
+    cluster.add_clone("dbs", "db").promotable = Some(hafen_model::Promotable { max: 1, per_node: 1 });
+    cluster.spec.add_colocation("ip", "dbs", Strength::Required, 1).with.role = Some(Role::Promoted);
+    cluster.add_promoted("db:0@n1").add_running(&["db:1@n2", "ip@n1"]).set_attribute("n1", "master-db", "1000");
+    lose_link(&mut cluster, "n1", &["ip"]);
+    assert!(cluster.placement_text().ends_with("ip@n1"), "{}", cluster.placement_text());
+    cluster.set_attribute("n2", "master-db", "10");
+    assert!(cluster.placement_text().ends_with("ip@n2"), "{}", cluster.placement_text());
+}

@@ -1,0 +1,232 @@
+use super::*;
+use crate::faults::{FOREVER_MS, Fault};
+use ActionKind::{Monitor, Probe, Start, Stop};
+use SimulatedBehavior::{Fails, Hangs};
+use std::time::Duration;
+
+const ALL: [usize; 3] = [0, 1, 2];
+const HICCUP_MS: u64 = 2_500;
+
+fn crash_of(service: usize) -> Fault {
+    Fault::ServiceDies { resource: SERVICES[service].into() }
+}
+
+fn next_host(host: usize) -> usize {
+    (host + 1) % NODES.len()
+}
+
+#[test]
+fn a_lost_node_costs_only_its_own_service_a_short_time() {
+    let duration_ms = FOREVER_MS;
+    for (spec, limit_s) in [(spec_with_defaults(), 12), (spec_with_watchdogs(), 25)] {
+        for_each_node(spec, |clients, host| {
+            let original = clients.sim.clone();
+            for fault in [
+                Fault::PowerCut { host, duration_ms },
+                Fault::DaemonStalled { host, duration_ms },
+                Fault::Isolated { host, duration_ms },
+            ] {
+                clients.sim.clone_from(&original);
+                clients.sim.inject_fault(fault);
+                clients.expect_recovery(&[host], limit_s);
+            }
+        });
+    }
+}
+
+#[test]
+fn a_pause_a_network_gap_and_a_restarted_daemon_disturb_nothing() {
+    for spec in [spec_with_defaults(), spec_with_watchdogs()] {
+        for_each_node(spec, |clients, host| {
+            let gap = |host| Fault::Isolated { host, duration_ms: HICCUP_MS };
+            for faults in [
+                vec![Fault::DaemonStalled { host, duration_ms: HICCUP_MS }],
+                vec![gap(host)],
+                ALL.map(gap).to_vec(),
+                vec![Fault::DaemonRestart { host }],
+            ] {
+                for fault in faults {
+                    clients.sim.inject_fault(fault);
+                }
+                clients.expect_others_undisturbed(&[], 12_000);
+            }
+            assert_eq!(clients.sim.stats.fence_attempt_count, 0);
+        });
+    }
+}
+
+#[test]
+fn a_service_leaves_a_pulled_cable_but_not_for_a_short_gap() {
+    for_each_node(spec_with_defaults(), |clients, host| {
+        clients.set_pulled_cables(&[host]);
+        clients.expect_others_undisturbed(&[], HICCUP_MS);
+        clients.set_pulled_cables(&[]);
+        clients.expect_others_undisturbed(&[], 35_000);
+        clients.set_pulled_cables(&[host]);
+        clients.expect_recovery(&[host], 5);
+    });
+}
+
+#[test]
+fn nothing_moves_while_the_switch_of_all_nodes_reboots() {
+    for_each_node(spec_with_defaults(), |clients, host| {
+        for (hosts, duration_ms) in [(&[host][..], 1_000), (&ALL, 20_000), (&[host], 5_000), (&[], 35_000)] {
+            clients.set_pulled_cables(hosts);
+            clients.expect_others_undisturbed(&[], duration_ms);
+        }
+    });
+}
+
+#[test]
+fn a_flapping_link_causes_one_move_even_without_stickiness() {
+    let mut spec = spec_with_defaults();
+    for resource in spec.resources.values_mut() {
+        resource.stickiness = 0;
+    }
+    for_each_node(spec, |clients, host| {
+        let start_count = clients.sim.stats.start_count;
+        for hosts in [&[host][..], &[]].repeat(10) {
+            clients.set_pulled_cables(hosts);
+            clients.expect_others_undisturbed(&[host], 2_000);
+        }
+        assert_eq!(clients.sim.stats.start_count, start_count + 1);
+    });
+}
+
+#[test]
+fn a_node_without_its_link_to_another_one_still_recovers_its_service() {
+    for spec in [spec_with_defaults(), spec_with_watchdogs()] {
+        for_each_node(spec, |clients, host| {
+            let other_host = next_host(host);
+            let cut = Fault::LinkCut { host, other_host, cuts_both_directions: true, duration_ms: FOREVER_MS };
+            clients.sim.inject_fault(cut);
+            clients.expect_others_undisturbed(&[], 10_000);
+            clients.sim.inject_fault(crash_of(host));
+            clients.expect_recovery(&[host], 3);
+        });
+    }
+}
+
+#[test]
+fn a_service_is_back_30_s_after_its_dependency_and_stays_when_its_failures_expire() {
+    for_each_node(spec_with_defaults(), |clients, service| {
+        for host in ALL {
+            clients.break_actions(service, host, &[Start], Fails);
+        }
+        clients.sim.inject_fault(crash_of(service));
+        clients.expect_others_undisturbed(&[service], 100_000);
+        for host in &mut clients.sim.hosts {
+            host.permanent_action_faults.clear();
+        }
+        clients.expect_recovery(&[service], 32);
+        if service == 0 {
+            clients.expect_others_undisturbed(&[], 600_000);
+        }
+    });
+}
+
+#[test]
+fn all_replicas_are_back_after_their_dependency() {
+    let mut spec = spec_with_defaults();
+    spec.add_clone("webs", SERVICES[0]);
+    let mut sim = settled_sim(spec, |_| {});
+    let mut clients = Clients { sim: &mut sim, pulled_cables: BTreeSet::new() };
+    for host in ALL {
+        clients.break_actions(0, host, &[Start, Monitor], Fails);
+    }
+    clients.expect_others_undisturbed(&[0], 100_000);
+    for host in &mut clients.sim.hosts {
+        host.permanent_action_faults.clear();
+    }
+    clients.expect_recovery(&[0], 32);
+    assert_eq!(clients.hosts_running(0), ALL);
+}
+
+#[test]
+fn a_second_hang_fences_again_after_the_failure_timeout() {
+    let mut spec = spec_with_defaults();
+    for resource in spec.resources.values_mut() {
+        resource.failure.timeout = Duration::from_secs(20);
+    }
+    for_each_node(spec, |clients, service| {
+        for _ in 0..2 {
+            let host = clients.hosts_running(service)[0];
+            clients.break_actions(service, host, &[Monitor, Stop], Fails);
+            clients.expect_recovery(&ALL, 25);
+            clients.sim.hosts[host].permanent_action_faults.clear();
+        }
+    });
+}
+
+#[test]
+fn an_adopted_service_that_hangs_fences_its_node() {
+    let mut sim = settled_sim(spec_with_defaults(), |sim| {
+        run_for(sim, 1_000);
+        let definition = hafen_state::query::definition_of(&sim.spec, &SERVICES[0].into()).unwrap();
+        let service_id = sim.spec_service_id(&SERVICES[0].into()).unwrap();
+        sim.hosts[0].services.insert(service_id, crate::world::agents::RunningService::new(definition.into()));
+    });
+    assert!(sim.newest_state().claims.values().any(|claim| claim.found_by_probe));
+    let mut clients = Clients { sim: &mut sim, pulled_cables: BTreeSet::new() };
+    clients.break_actions(0, 0, &[Monitor, Stop], Fails);
+    clients.expect_recovery(&[0], 20);
+}
+
+#[test]
+fn a_broken_standby_is_fenced_only_when_it_blocks_a_recovery() {
+    for_each_node(spec_with_defaults(), |clients, service| {
+        let standby = next_host(service);
+        clients.break_actions(service, standby, &[Probe, Monitor, Stop], Fails);
+        clients.sim.inject_fault(Fault::DaemonRestart { host: standby });
+        clients.expect_others_undisturbed(&[], 15_000);
+        clients.sim.inject_fault(crash_of(service));
+        clients.expect_recovery(&[service, standby], 20);
+    });
+}
+
+#[test]
+fn a_service_leaves_a_node_whose_daemon_never_finishes_its_start() {
+    for_each_node(spec_with_defaults(), |clients, host| {
+        clients.break_actions(host, host, &[Start], Hangs);
+        clients.sim.inject_fault(crash_of(host));
+        for _ in 0..5 {
+            clients.expect_others_undisturbed(&[host], 4_000);
+            clients.sim.inject_fault(Fault::DaemonKilled { host, duration_ms: 500 });
+        }
+        clients.expect_recovery(&[host], 0);
+        assert_ne!(clients.hosts_running(host), [host]);
+    });
+}
+
+#[test]
+fn a_cold_start_does_not_wait_for_a_node_that_reads_off() {
+    for_each_node(spec_with_defaults(), |clients, host| {
+        clients.sim.power_off_permanently(host);
+        clients.sim.inject_fault(Fault::AllPowerCut { duration_ms: 1_000 });
+        clients.expect_recovery(&ALL, 35);
+    });
+}
+
+#[test]
+fn a_refused_switch_on_is_repeated() {
+    for_each_node(spec_with_defaults(), |clients, host| {
+        clients.sim.hosts[host].refuses_on_until_ms = clients.sim.now_ms + 20_000;
+        clients.sim.inject_fault(Fault::DaemonKilled { host, duration_ms: FOREVER_MS });
+        clients.expect_recovery(&[host], 25);
+        assert!(clients.sim.newest_state().is_online(&NODES[host].into()));
+    });
+}
+
+#[test]
+fn storage_stops_only_after_the_lost_node_of_its_client_is_fenced() {
+    let mut spec = spec_with_defaults();
+    spec.add_order(SERVICES[1], SERVICES[0]);
+    spec.add_location(SERVICES[0], NODES[0], Strength::Required, 1);
+    let mut sim = settled_sim(spec, |sim| sim.hosts[0].device_latency_ms = DEVICE_LATENCY_MS);
+    sim.inject_fault(Fault::DaemonStalled { host: 0, duration_ms: FOREVER_MS });
+    run_for(&mut sim, 3_000);
+    let scope = hafen_state::OverrideScope::Resource(SERVICES[1].into());
+    sim.inject_fault(Fault::Override { scope, kind: hafen_state::OverrideKind::Stop, duration_ms: FOREVER_MS });
+    crate::testing::run_in_small_steps(&mut sim, |sim| sim.hosts[1].services.is_empty());
+    assert!(sim.hosts[0].services.is_empty());
+}
