@@ -277,7 +277,10 @@ impl<T: Transport> RaftLog<T> {
     pub async fn replace_leader(&self) {
         let inner = &self.inner;
         let Ok(raft) = inner.raft() else { return };
-        inner.participation_gate.elections.replace_leader(&raft, inner.config, inner.store.latencies()).await;
+        let affordable_extension = crate::elections::affordable_extension(&inner.publisher.state.borrow());
+        if inner.store.latencies().election_timeout_extension() <= affordable_extension {
+            inner.participation_gate.elections.replace_leader(&raft, inner.config, inner.store.latencies()).await;
+        }
     }
 
     pub fn sustained_latencies(&self) -> SustainedLatencies {

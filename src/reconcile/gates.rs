@@ -27,8 +27,9 @@ pub(crate) fn gate_for_action(state: &State, key: &ClaimKey, kind: ActionKind) -
     let is_uncommitted_stop = kind == ActionKind::Stop && claim.is_none_or(|claim| claim.phase != Phase::Stopping);
     let balancer = spec.balancing.balancer_of_address(resource);
     let working_balancer = balancer.filter(|name| state.claim_on(name, &key.node).is_some_and(Claim::is_running));
-    let migration = state.active_migration(&key.instance);
-    // No connection can finish over a lost link.
+    // No connection can finish over a lost link, or be forwarded to it.
+    let migration =
+        state.active_migration(&key.instance).filter(|(source, _)| !state.is_link_down(resource, &source.node));
     let is_unreachable = state.is_link_down(resource, &key.node);
     Some(ActionGate {
         gate: gate.clone(),

@@ -96,11 +96,11 @@ impl State {
         }
         for (key, instance_history) in &self.history {
             expiry_times_ms.extend(self.failure_expiry_ms(key, instance_history));
-            let awaits_retry = instance_history.fail_count > 0
-                && !instance_history.has_recovered()
-                && instance_history.next_try_ms() > self.now_ms;
+            let awaits_retry =
+                instance_history.fail_count > 0 && (instance_history.start_failed || !instance_history.has_recovered());
             if awaits_retry && self.current_definition(&key.instance.resource).is_some() {
-                expiry_times_ms.push(instance_history.next_try_ms());
+                let retry_times_ms = [instance_history.retry_ms, instance_history.next_try_ms()];
+                expiry_times_ms.extend(retry_times_ms.into_iter().filter(|retry_ms| *retry_ms > self.now_ms));
             }
         }
         for (name, node) in &self.nodes {

@@ -133,6 +133,8 @@ pub enum Feature {
     InterruptionsCountAsFailures,
     /// Nodes report lost links and failing health checks.
     Observations,
+    /// A failed start is retried after 30 s at most.
+    ShortStartBackoff,
 }
 
 impl Feature {
@@ -199,7 +201,8 @@ impl Feature {
             | Self::TermRequests
             | Self::FailedStopsFreeServices
             | Self::InterruptionsCountAsFailures
-            | Self::Observations => 5,
+            | Self::Observations
+            | Self::ShortStartBackoff => 5,
         }
     }
 }

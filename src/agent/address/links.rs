@@ -42,6 +42,11 @@ impl LinkWatcher {
         Ok(())
     }
 
+    /// Takes over what a previous daemon has found out about an address.
+    pub fn remember_interface(&mut self, address: IpAddr, interface: &str) {
+        self.known_interfaces.entry(address).or_insert_with(|| interface.to_owned());
+    }
+
     /// The interfaces without a link, each with the resources that would need it on this node.
     pub fn lost_links(&mut self, spec: &Spec) -> BTreeMap<String, BTreeSet<ResourceId>> {
         let local_addresses = interface_addresses().unwrap_or_default();

@@ -27,6 +27,8 @@ pub(super) struct HealthRecords {
 struct HealthRecord {
     /// The number of failures since the check last passed.
     failures: u32,
+    /// Set if the check has failed while it failed on all nodes. Such a failure is not counted.
+    is_excused: bool,
     /// Set if the last check could not be run.
     why_not_run: Option<WhyNotRun>,
 }
@@ -40,9 +42,11 @@ impl HealthRecords {
             HealthCheckResult::Passed => return 0,
             // Count anew, because the instances will not recover at the same moment.
             HealthCheckResult::Failed(_) if self.is_failing_everywhere(&instance.resource) => {
-                record = HealthRecord { failures: 1, why_not_run: None };
+                record = HealthRecord { is_excused: true, ..HealthRecord::default() };
             }
-            HealthCheckResult::Failed(_) => record = HealthRecord { failures: record.failures + 1, why_not_run: None },
+            HealthCheckResult::Failed(_) => {
+                record = HealthRecord { failures: record.failures + 1, ..HealthRecord::default() }
+            }
             HealthCheckResult::NotRun(why) => record.why_not_run = Some(why.clone()),
         }
         let failures = record.failures;
@@ -73,7 +77,7 @@ impl AgentRunner {
     /// The resources whose last health check on this node has failed.
     pub fn failing_checks(&self) -> BTreeSet<ResourceId> {
         let records = self.inner.health_records.lock();
-        let failing_records = records.iter().filter(|(_, record)| record.failures > 0);
+        let failing_records = records.iter().filter(|(_, record)| record.failures > 0 || record.is_excused);
         failing_records.map(|(instance, _)| instance.resource.clone()).collect()
     }
 
@@ -147,12 +151,11 @@ impl RunnerInner {
     /// Runs the check once. Returns why the monitor fails, if it does.
     async fn check_health_for_monitor(&self, request: &AgentRequest, check: &HealthCheck) -> Option<String> {
         let result = health::run(&check.method, check.timeout).await;
-        let is_failing_everywhere = self.health_records.is_failing_everywhere(&request.instance.resource);
         let failures = self.health_records.record(&request.instance, &result);
         let HealthCheckResult::Failed(reason) = result else { return None };
-        let times = if failures == 1 { String::new() } else { format!(" {failures} times in a row") };
+        let times = if failures <= 1 { String::new() } else { format!(" {failures} times in a row") };
         let failure = format!("the health check {} failed{times}: {reason}", check.method);
-        if failures < check.failures || is_failing_everywhere {
+        if failures < check.failures {
             let why = self.redact_output(request, failure, Vec::new());
             tracing::warn!(resource = %request.instance, why, "unhealthy, but not restarted yet");
             return None;

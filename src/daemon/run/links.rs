@@ -2,7 +2,8 @@
 
 use crate::shared::Daemon;
 use hafen_agent::LinkWatcher;
-use hafen_reconcile::NodeEvent;
+use hafen_model::NodeId;
+use hafen_reconcile::{LostLinks, NodeEvent};
 use hafen_state::State;
 use std::io;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ async fn report_lost_links(daemon: &Daemon) -> io::Result<()> {
     let spec_digest = |state: &State| state.target.as_ref().map(|target| target.spec);
     loop {
         let state = states.borrow().clone();
-        let lost_links = state.spec().map(|spec| watcher.lost_links(spec)).unwrap_or_default();
+        let lost_links = find_lost_links(&mut watcher, &state, &daemon.node_config().name);
         let checked_spec = spec_digest(&state);
         drop(state);
         if daemon.parts.events.send(NodeEvent::LostLinks(lost_links)).is_err() {
@@ -37,4 +38,14 @@ async fn report_lost_links(daemon: &Daemon) -> io::Result<()> {
             _ = states.wait_for(|state| spec_digest(state) != checked_spec) => {}
         }
     }
+}
+
+fn find_lost_links(watcher: &mut LinkWatcher, state: &State, node: &NodeId) -> LostLinks {
+    let Some(spec) = state.spec() else { return LostLinks::new() };
+    for (interface, fault) in state.observations.get(node).iter().flat_map(|observations| &observations.link_faults) {
+        for address in fault.resources.iter().filter_map(|name| spec.resources.get(name)?.floating_address()) {
+            watcher.remember_interface(address, interface);
+        }
+    }
+    watcher.lost_links(spec)
 }

@@ -45,6 +45,9 @@ const LEASE_END_MARGIN: Duration = Duration::from_millis(30);
 /// voters refuse the next ones until that leader's lease has ended.
 const TAKEOVER_CANDIDACY_COUNT: u32 = 6;
 
+/// A candidate with an old log waits longer after each refusal, up to this many.
+const MAX_FUTILE_CANDIDACY_COUNT: u32 = 8;
+
 /// Controls when this voter stands for election. All clones of this value share one state.
 #[derive(Clone)]
 pub(super) struct ElectionControl {
@@ -120,6 +123,7 @@ impl ElectionControl {
         let mut allowed_since = Instant::now();
         let mut previous_vote = None;
         let mut random = 0.0;
+        let mut futile_candidacy_count: u32 = 0;
         loop {
             let can_be_elected = |state: ServerState| matches!(state, ServerState::Follower | ServerState::Candidate);
             if server_metrics.wait_for(|metrics| can_be_elected(metrics.state)).await.is_err() {
@@ -135,7 +139,13 @@ impl ElectionControl {
                 random = random_fraction();
             }
             let mut deadline = election_deadline(config, vote, allowed_since, random);
-            deadline += latency_extension(&latencies, vote).mul_f64(1.0 + random);
+            deadline += latency_extension(&latencies, vote, &state.borrow()).mul_f64(1.0 + random);
+            if vote.voted_for == VotedFor::Leader {
+                futile_candidacy_count = 0;
+            } else if vote.has_seen_newer_log {
+                // The voter with the newer log may be slow. It cannot win while this node keeps raising the term.
+                deadline += config.election_max * 4 * futile_candidacy_count.min(MAX_FUTILE_CANDIDACY_COUNT);
+            }
             let leader = leader_name(&server_metrics.borrow());
             if let Some(leader) = leader {
                 deadline += timeout_extension(&state.borrow(), &leader);
@@ -154,6 +164,7 @@ impl ElectionControl {
                 tokio::time::sleep(config.heartbeat_interval).await;
             }
             if self.stand_if_unchanged(&raft, vote).await {
+                futile_candidacy_count += u32::from(vote.has_seen_newer_log);
                 // A sole voter has no timeout. It must not stand again while it still stores its vote.
                 tokio::time::sleep(config.election_min).await;
             }
@@ -209,10 +220,15 @@ impl ElectionControl {
     }
 }
 
-fn latency_extension(latencies: &LatencyTracker, vote: VoteStatus) -> Duration {
+/// By how much an election may be delayed without ending the watchdog leases.
+pub(super) fn affordable_extension(state: &State) -> Duration {
+    state.shortest_lease().map_or(Duration::MAX, |lease| lease / 4)
+}
+
+fn latency_extension(latencies: &LatencyTracker, vote: VoteStatus, state: &State) -> Duration {
     match vote.voted_for {
         _ if vote.is_sole_voter => Duration::ZERO,
-        VotedFor::Leader => latencies.leader_timeout_extension(),
+        VotedFor::Leader => latencies.leader_timeout_extension().min(affordable_extension(state)),
         VotedFor::Itself | VotedFor::OtherCandidate => latencies.election_timeout_extension(),
     }
 }

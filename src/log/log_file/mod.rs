@@ -33,7 +33,7 @@ use std::ops::RangeInclusive;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::time::Instant;
+use tokio::time::Instant;
 
 /// Name of the log file in the data directory.
 pub(super) const LOG_FILE: &str = "log.redb";
@@ -405,7 +405,7 @@ impl LogFile {
         #[cfg(test)]
         std::thread::sleep(self.write_delay);
         commit_durably(&self.db, change, &pending_meta).map_err(|error| self.redb_error(error))?;
-        self.latencies.record_write(started_at.elapsed());
+        self.latencies.record_write(started_at);
         self.reserve.renew(&self.path);
         self.is_commit_index_unsaved = false;
         if let Some(floors) = floors {

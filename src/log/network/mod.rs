@@ -17,7 +17,7 @@ use crate::elections::latency::LatencyTracker;
 use crate::floors::{AckedLogPosition, AckedLogPositions};
 use crate::validate::check_one_leader_per_term;
 use hafen_model::NodeId;
-use openraft::error::{Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{OptionalSend, RaftLogId as _};
@@ -285,6 +285,8 @@ impl<T: Transport> RaftPeerConnection<T> {
         request: &Q,
         interval: Duration,
     ) -> A {
+        // A request over a new connection takes three round trips.
+        let mut interval = interval.max(self.latencies.round_trip(&self.peer) * 3);
         let mut sent_at = Instant::now();
         loop {
             tokio::time::sleep_until(sent_at + interval).await;
@@ -292,6 +294,8 @@ impl<T: Transport> RaftPeerConnection<T> {
             if let Ok(response) = self.call(kind, request, interval).await {
                 return response;
             }
+            // Spare a peer that stays slow.
+            interval += interval / 16;
         }
     }
 
@@ -326,7 +330,7 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
         let sent_at = Instant::now();
         let response = self.call_with_repeats(RpcKind::Append, &rpc, self.config.append_timeout).await?;
         if rpc.entries.is_empty() {
-            self.latencies.record_heartbeat(&self.peer, sent_at.elapsed());
+            self.latencies.record_heartbeat(&self.peer, sent_at);
         }
         if let AppendEntriesResponse::HigherVote(vote) = &response {
             check_one_leader_per_term(&rpc.vote, vote).map_err(|error| Unreachable::new(&error))?;
@@ -352,7 +356,7 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
             response = self.call(RpcKind::Vote, &rpc, RESPONSE_TIMEOUT) => {
                 let response = response?;
                 // Only this duration is a latency. That of a repeated request includes an outage.
-                self.latencies.record_vote(sent_at.elapsed());
+                self.latencies.record_vote(sent_at);
                 response
             }
             response = self.repeat_until_answered(RpcKind::Vote, &rpc, self.config.election_min) => response,

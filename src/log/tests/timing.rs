@@ -58,6 +58,19 @@ async fn a_lost_leader_is_replaced_if_writes_take_a_second_on_one_or_on_both_nod
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_slow_voter_with_the_longer_log_is_elected() {
+    let (cluster, leader, followers) = cluster_with_roles().await;
+    let slow_log = cluster.node(followers[0]);
+    cluster.isolate(followers[1]);
+    slow_log.inner.store.queue_job(|file| file.write_delay = Duration::from_secs(1));
+    propose_until_committed(&slow_log).await;
+    cluster.stop(leader.as_str()).await;
+    cluster.reconnect_all();
+    propose_until_committed(&slow_log).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lost_leader_is_replaced_with_a_round_trip_of_300_ms() {
     let (cluster, leader, followers) = cluster_with_roles().await;
     *cluster.network.link_delay.lock().expect("lock") = Duration::from_millis(150);

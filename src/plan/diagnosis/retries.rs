@@ -22,7 +22,7 @@ pub(super) fn retried_start(state: &State, instance: &InstanceId, next_node: &No
     if has_run_since && *node != next_node {
         return None;
     }
-    Some(Reason::Backoff { node: (*node).clone(), until_ms: failed_start.next_try_ms() })
+    Some(Reason::Backoff { node: (*node).clone(), until_ms: failed_start.retry_ms })
 }
 
 /// Lets the instances that need a retried resource wait for it. They have a node only during each try, so they would

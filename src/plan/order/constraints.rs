@@ -16,7 +16,7 @@ use crate::order::soft_edges::SoftEdge;
 use crate::order::{InstanceStep, StepGraphBuilder};
 use crate::pacemaker::quirks::Quirk;
 use crate::pacemaker::restarts::dependant_blocks_stop;
-use crate::place::fencing::unclean_node_verdict;
+use crate::place::fencing::is_being_fenced;
 use crate::place::order_edges::{InstancePairing, OrderEdge, group_requirement_alternatives};
 use hafen_model::{OrderAction, OrderStrength, Reason, Role};
 use std::collections::BTreeMap;
@@ -167,13 +167,11 @@ impl StepGraphBuilder<'_, '_> {
         }
         let reverse_kind = step_kind_for_order_action(ordering.first_action.opposite());
         for dependant in &ctx.resources[ordering.then].claims {
-            let is_being_fenced = ctx.nodes[dependant.node].is_unclean()
-                && matches!(unclean_node_verdict(ctx, dependant.node), InstanceVerdict::Wait(_));
-            if !is_being_fenced {
+            if !is_being_fenced(ctx, dependant.node) {
                 continue;
             }
             for first in self.steps_of(ordering.first) {
-                if first.kind.counts_as_stop_or_demote(&reverse_kind)
+                if (first.kind.counts_as_stop_or_demote(&reverse_kind) || first.kind == StepKind::Stop)
                     && dependant.claim.after.contains(self.instance_plans.instances[first.instance].id)
                     && !self.graph.step_graph[first.vertex].is_running
                 {

@@ -8,7 +8,7 @@ use crate::order::instance_plans::ClaimDisposition;
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::LiveClaim;
 use crate::place::nodes::NodeAvailability;
-use crate::place::score::{ScoreSource, may_retry_despite, visit_score_parts};
+use crate::place::score::{may_retry_despite, visit_score_parts};
 use hafen_model::{ActionKind, AgentRef, MultipleActive, Reason, Role};
 use hafen_state::{Claim, ClaimKey, FailureKind, Feature, Phase};
 

@@ -368,6 +368,15 @@ fn fence_level_under_test(ctx: &PlanContext<'_>, node: &NodeId) -> Option<usize>
     })
 }
 
+/// Whether a node is unclean, and a way to prove it off is under way or has not been tried yet.
+pub fn is_being_fenced(ctx: &PlanContext<'_>, node: NodeIdx) -> bool {
+    let node_info = &ctx.nodes[node];
+    let level_count = node_info.document.map_or(0, |document| document.fencing.len());
+    let has_untried_level =
+        node_info.needs_fence_attempt() && (1..level_count).contains(&fence_attempts_against(ctx, node).count());
+    has_untried_level || (node_info.is_unclean() && matches!(unclean_node_verdict(ctx, node), InstanceVerdict::Wait(_)))
+}
+
 /// The verdict for instances on an unclean node.
 pub fn unclean_node_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> InstanceVerdict {
     let node_info = &ctx.nodes[node];

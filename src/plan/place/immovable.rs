@@ -183,7 +183,7 @@ impl Placer<'_, '_> {
         if !self.ctx.resources[resource].history.iter().any(|(_, record)| record.is_migration_ban()) {
             return None;
         }
-        let mut scores = self.ctx.zero_scores();
+        let mut scores = self.link_ban_scores(resource);
         let mut has_waived_ban = false;
         visit_score_parts(self.ctx, resource, &mut |node, delta, source| {
             if self.ctx.is_migration_ban_ignored(resource, node, &source) {

@@ -341,8 +341,8 @@ fn visit_failure_bans<'a>(
             sink(*node, Score::NEVER, ScoreSource::MovedAfterFailure);
         }
         if record.start_failed {
-            let retry_ms = if retries_beyond_threshold(ctx, resource) { record.next_try_ms() } else { record.retry_ms };
-            let source = ScoreSource::StartFailed { retry_ms, was_migration: record.is_migration_ban() };
+            let source =
+                ScoreSource::StartFailed { retry_ms: record.retry_ms, was_migration: record.is_migration_ban() };
             sink(*node, Score::NEVER, source);
         }
     }

@@ -42,3 +42,14 @@ fn the_promoted_role_follows_its_address_only_to_a_replica_that_may_be_promoted(
     cluster.set_attribute("n2", "master-db", "10");
     assert!(cluster.placement_text().ends_with("ip@n2"), "{}", cluster.placement_text());
 }
+
+#[test]
+fn a_lost_link_outweighs_an_avoided_node_but_not_one_where_the_start_has_failed() {
+    let mut cluster = two_nodes();
+    add_service(&mut cluster, "a", "a-ip");
+    cluster.add_location("a", "n2", Strength::Avoid, 50);
+    lose_link(&mut cluster, "n1", &["a-ip"]);
+    assert_eq!(cluster.placement_text(), "a@n2 a-ip@n2");
+    cluster.add_history("a@n2", 1).start_failed = true;
+    assert_eq!(cluster.placement_text(), "a@n1 a-ip@n1");
+}

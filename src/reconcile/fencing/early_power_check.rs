@@ -134,7 +134,7 @@ impl SilentNodes {
             return;
         }
         let mut silence = SilencePeriod::new(node.incarnation.boot.clone(), Duration::MAX);
-        let devices_reading_off = document.devices.keys().filter(|device| checks.has_read_off(&cx.state, device, name));
+        let devices_reading_off = document.devices.keys().filter(|device| checks.has_read_off(cx, device, name));
         silence.devices_reading_off = devices_reading_off.cloned().collect();
         self.silence_periods.insert(name.clone(), silence);
     }

@@ -64,7 +64,7 @@ impl FenceExecutor {
 
     fn retry_switch_ons(&mut self, cx: &Context, out: &mut Output) {
         for (attempt_id, mut retries) in std::mem::take(&mut self.switch_on_retries) {
-            if retries.next_at.is_some_and(|next_at| next_at <= cx.now) {
+            if retries.next_at.is_some_and(|next_at| next_at <= cx.now) && !cx.is_isolated() {
                 let Some(attempt) = cx.state.attempts.get(&attempt_id) else { continue };
                 if !may_repeat_switch_on(cx, attempt) {
                     continue;
@@ -168,7 +168,6 @@ fn may_repeat_switch_on(cx: &Context, attempt: &FenceAttempt) -> bool {
     let Some(node) = cx.state.nodes.get(&attempt.node) else { return false };
     node.membership == Membership::Fenced
         && node.incarnation.boot == attempt.boot
-        && !cx.is_isolated()
         && !cx.state.is_node_in_maintenance(&attempt.node)
 }
 

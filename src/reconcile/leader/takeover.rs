@@ -51,8 +51,7 @@ fn should_take_over(cx: &Context) -> bool {
 }
 
 fn could_election_end_leases(cx: &Context) -> bool {
-    let mut reports = cx.state.nodes.values().filter_map(|node| node.watchdog.as_ref());
-    reports.any(|report| report.timing.self_stop_after < LeaseTiming::DEFAULT.self_stop_after)
+    cx.state.shortest_lease().is_some_and(|lease| lease < LeaseTiming::DEFAULT.self_stop_after)
 }
 
 fn hears_all_online_nodes(cx: &Context) -> bool {

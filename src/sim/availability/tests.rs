@@ -140,6 +140,7 @@ fn all_replicas_are_back_after_their_dependency() {
     }
     clients.expect_recovery(&[0], 32);
     assert_eq!(clients.hosts_running(0), ALL);
+    clients.expect_others_undisturbed(&[], 600_000);
 }
 
 #[test]

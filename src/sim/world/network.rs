@@ -6,7 +6,7 @@
 use super::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
 use hafen_heartbeat::contacts::HeartbeatTable;
 use hafen_heartbeat::datagram::Heartbeat;
-use hafen_model::{BootId, FailureDetection, NodeId};
+use hafen_model::{BootId, NodeId};
 use hafen_reconcile::{ContactSnapshot, NodeEvent, ProgressSnapshot, RetirementReason};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! The history of an instance on a node: its last operation, its failures, and the bans that follow from them.
 
 use crate::OperationReport;
+use crate::{Feature, State};
 use hafen_model::{ActionKind, ExecStatus};
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +37,12 @@ pub struct OperationHistory {
     pub standby: bool,
 }
 
+impl State {
+    pub(super) fn max_start_retry_pause_ms(&self) -> u64 {
+        if self.has(Feature::ShortStartBackoff) { MAX_LAST_RESORT_PAUSE_MS } else { MAX_START_RETRY_PAUSE_MS }
+    }
+}
+
 impl OperationHistory {
     /// Stores the result of an operation that ended at `at_ms`.
     pub(super) fn record_operation(&mut self, report: &OperationReport, at_ms: u64) {
@@ -46,9 +53,9 @@ impl OperationHistory {
     }
 
     /// Counts a start that could not be run here as a failed start, so that another node is tried.
-    pub(super) fn record_unexecuted_start(&mut self, now_ms: u64) {
+    pub(super) fn record_unexecuted_start(&mut self, now_ms: u64, max_pause_ms: u64) {
         self.fail_count = self.fail_count.saturating_add(1);
-        self.ban_after_failed_start(now_ms);
+        self.ban_after_failed_start(now_ms, max_pause_ms);
     }
 
     /// Bans the instance from this node after a migration to the node failed. The ban lasts twice as long as the
@@ -73,9 +80,9 @@ impl OperationHistory {
     }
 
     /// Bans the node for a while after a failed start.
-    pub(super) fn ban_after_failed_start(&mut self, now_ms: u64) {
+    pub(super) fn ban_after_failed_start(&mut self, now_ms: u64, max_pause_ms: u64) {
         self.start_failed = true;
-        self.retry_ms = now_ms.saturating_add(self.backoff_ms().min(MAX_START_RETRY_PAUSE_MS));
+        self.retry_ms = now_ms.saturating_add(self.backoff_ms().min(max_pause_ms));
     }
 
     fn backoff_ms(&self) -> u64 {
@@ -84,20 +91,15 @@ impl OperationHistory {
 
     /// When the instance is tried on this node despite its failures, if no other node is left.
     pub fn next_try_ms(&self) -> u64 {
-        let latest_ms = self.last_failure_ms.saturating_add(MAX_LAST_RESORT_PAUSE_MS);
-        if self.is_migration_ban() {
-            self.retry_ms
-        } else if self.start_failed {
-            self.retry_ms.min(latest_ms)
-        } else {
-            self.last_failure_ms.saturating_add(self.backoff_ms()).min(latest_ms)
-        }
+        let after_backoff_ms = self.last_failure_ms.saturating_add(self.backoff_ms().min(MAX_LAST_RESORT_PAUSE_MS));
+        if self.start_failed { after_backoff_ms.max(self.retry_ms) } else { after_backoff_ms }
     }
 
-    /// Whether the last reported operation has succeeded, or has found the instance running.
+    /// Whether the last reported operation has shown no fault of the service.
     pub fn has_recovered(&self) -> bool {
         const RUNNING_PROMOTED: ExecStatus = ExecStatus::Exited(8);
-        !self.start_failed && matches!(self.last_status, ExecStatus::Exited(0) | RUNNING_PROMOTED)
+        !self.is_migration_ban()
+            && matches!(self.last_status, ExecStatus::NotRun | ExecStatus::Exited(0) | RUNNING_PROMOTED)
     }
 
     /// Creates a record with this last operation and no failures.

@@ -166,6 +166,7 @@ impl State {
     fn record_unexecuted_operation(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) {
         let key = &report.key;
         let now_ms = self.now_ms;
+        let max_pause_ms = self.max_start_retry_pause_ms();
         let may_fence = self.is_started_or_adopted(key);
         let failure_message = failure_text(report, FailureKind::NotRun);
         ctx.emit_claim_event(EventKind::Failed, key, failure_event_text(report, FailureKind::NotRun));
@@ -178,7 +179,7 @@ impl State {
         let failure = ClaimFailure::new(report.action, FailureKind::NotRun, ctx.at_ms, failure_message);
         match report.action {
             ActionKind::Start => {
-                history.record_unexecuted_start(now_ms);
+                history.record_unexecuted_start(now_ms, max_pause_ms);
                 // If the claim has not changed since it was granted, nothing has run, so it is simply removed.
                 // Otherwise the daemon may have begun the start before it restarted, and the instance must be stopped.
                 if claim.granted_at == claim.changed_at {
@@ -217,6 +218,7 @@ impl State {
     fn record_failure(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport, kind: FailureKind) {
         let key = &report.key;
         let now_ms = self.now_ms;
+        let max_pause_ms = self.max_start_retry_pause_ms();
         let may_fence = self.is_started_or_adopted(key);
         let Some(claim) = self.claims.get_mut(key) else { return };
         let definition = self.definitions.get(&claim.definition);
@@ -231,7 +233,7 @@ impl State {
         history.last_failure_ms = now_ms;
         history.last_failure = failure_message.clone();
         if matches!(report.action, ActionKind::Start | ActionKind::MigrateFrom) && on_fail != OnFail::Ignore {
-            history.ban_after_failed_start(now_ms);
+            history.ban_after_failed_start(now_ms, max_pause_ms);
         }
         let mut failure = ClaimFailure::new(report.action, kind, ctx.at_ms, failure_message);
         if report.action == ActionKind::Stop {
@@ -270,9 +272,10 @@ impl State {
         }
         claim.failure = Some(failure.clone());
         claim.changed_at = ctx.index;
-        self.fence_for_blocked_recovery(key);
         if matches!(report.action, ActionKind::MigrateTo | ActionKind::MigrateFrom) {
             self.fail_other_migration_claim(ctx, key, &failure);
+        } else if !matches!(on_fail, OnFail::Block | OnFail::Stop) {
+            self.fence_for_blocked_recovery(key);
         }
     }
 }

@@ -186,6 +186,7 @@ impl State {
         let Some(spec) = self.spec() else { return BTreeSet::new() };
         let mut unhealthy_names: BTreeSet<ResourceId> =
             self.members_of_lasting_halts(spec).into_iter().cloned().collect();
+        unhealthy_names.extend(self.resources_failing_check_everywhere());
         for (name, resource) in &spec.resources {
             let is_running = self.has_claims(name) && self.claims_of(name).all(|(_, claim)| claim.is_running());
             if resource.target_role != TargetRole::Stopped && !is_running {

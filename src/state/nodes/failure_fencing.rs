@@ -66,7 +66,13 @@ impl State {
             if timeout_ms == 0 {
                 continue;
             }
-            let expiry_ms = previous_expiries.get(&name).copied().unwrap_or(now_ms.saturating_add(timeout_ms));
+            // The incident lasts while the next node has trouble with the resource too.
+            let has_trouble = self.claims_of(&name).any(|(_, claim)| !claim.is_running());
+            let expiry_ms = previous_expiries
+                .get(&name)
+                .copied()
+                .filter(|_| !has_trouble)
+                .unwrap_or(now_ms.saturating_add(timeout_ms));
             if expiry_ms > now_ms {
                 self.fenced_for_stop_until_ms.insert(name, expiry_ms);
             } else {

@@ -70,8 +70,9 @@ impl State {
     pub fn resources_failing_check_everywhere(&self) -> BTreeSet<ResourceId> {
         let mut resources = BTreeSet::new();
         for resource in self.observations.values().flat_map(|observations| &observations.failing_checks) {
-            let claims =
-                self.claims_of(resource).filter(|(key, claim)| claim.is_running() && self.is_online(&key.node));
+            let claims = self.claims_of(resource).filter(|(key, claim)| {
+                claim.is_running() && self.is_online(&key.node) && !self.is_unmanaged_on(resource, &key.node)
+            });
             let nodes: BTreeSet<&NodeId> = claims.map(|(key, _)| &key.node).collect();
             if nodes.len() > 1 && nodes.iter().all(|node| self.is_check_failing(resource, node)) {
                 resources.insert(resource.clone());

@@ -94,6 +94,12 @@ impl State {
         self.spec().map_or(LeaseTiming::DEFAULT, |spec| spec.cluster.watchdog)
     }
 
+    /// After how long without a leader the first node with a watchdog stops its services.
+    pub fn shortest_lease(&self) -> Option<std::time::Duration> {
+        let reports = self.nodes.values().filter_map(|node| node.watchdog.as_ref());
+        reports.map(|report| report.timing.self_stop_after).min()
+    }
+
     /// The watchdog device of the first fencing level of this node that has only watchdogs. The levels come from the
     /// node's stored `Node` manifest, or from the target if none is stored.
     pub fn watchdog_device_of(&self, name: &NodeId) -> Option<DeviceId> {

@@ -4,7 +4,7 @@
 //! the ban holds only as far as nothing stops or loses its role for it, so it is tried against a placement without it.
 
 use super::Placer;
-use crate::index::{NodeIdx, PlacementUnitIdx, ResourceIdx};
+use crate::index::{NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::score::{ScoreSource, add_scores};
 use hafen_model::Score;
@@ -33,7 +33,14 @@ pub fn place_avoiding_lost_links<'ctx, 'a>(
                 return without_bans;
             }
         }
-        bans.retain(|resource, _| !units.contains(&ctx.placement_unit_of[*resource]));
+        for (&resource, nodes) in
+            bans.iter_mut().filter(|(resource, _)| units.contains(&ctx.placement_unit_of[**resource]))
+        {
+            // To stay is better than to move to another node without a link.
+            let can_stay = nodes.iter().any(|node| is_placed_on(ctx, resource, *node));
+            nodes.retain(|node| can_stay && !is_placed_on(ctx, resource, *node));
+        }
+        bans.retain(|_, nodes| !nodes.is_empty());
     }
     without_bans
 }
@@ -63,10 +70,12 @@ fn is_placed_on(ctx: &PlanContext<'_>, resource: ResourceIdx, node: NodeIdx) -> 
 impl Placer<'_, '_> {
     pub fn with_link_bans(mut self, bans: &LinkBans) -> Self {
         for (&resource, nodes) in bans {
-            let mut deltas = self.ctx.zero_scores();
-            for &node in nodes {
-                deltas[node] = Score::NEVER;
+            for banned_resource in self.with_followed_primitives(resource) {
+                self.link_bans.entry(banned_resource).or_default().extend(nodes);
             }
+        }
+        for resource in Vec::from_iter(self.link_bans.keys().copied()) {
+            let deltas = self.link_ban_scores(resource);
             self.record_score_deltas(self.ctx.placement_unit_of[resource], &deltas, &ScoreSource::LinkFault);
             let base_scores = &mut self.base_scores[resource];
             for scores in base_scores.scores_allowing_start_retry.iter_mut().chain([&mut base_scores.scores]) {
@@ -76,13 +85,54 @@ impl Placer<'_, '_> {
         self
     }
 
+    pub fn link_ban_scores(&self, resource: ResourceIdx) -> NodeScores {
+        let mut scores = self.ctx.zero_scores();
+        for &node in self.link_bans.get(&resource).into_iter().flatten() {
+            scores[node] = Score::NEVER;
+        }
+        scores
+    }
+
+    /// A resource, and the uncloned ones on whose node it must run. As a preference, its ban would not move them to a
+    /// node that they avoid.
+    fn with_followed_primitives(&self, resource: ResourceIdx) -> BTreeSet<ResourceIdx> {
+        let mut resources = BTreeSet::from([resource]);
+        let mut unvisited = vec![resource];
+        while let Some(dependant) = unvisited.pop() {
+            for &edge in &self.colocations_as_dependant[self.ctx.placement_unit_of[dependant]] {
+                let colocation = &self.colocations[edge];
+                let followed = colocation.colocated_with_resource;
+                let is_same_node = colocation.score.is_infinite() && colocation.node_label.is_none();
+                if is_same_node
+                    && colocation.has_influence
+                    && self.ctx.resources[followed].clone.is_none()
+                    && resources.insert(followed)
+                {
+                    unvisited.push(followed);
+                }
+            }
+        }
+        resources
+    }
+
+    /// Whether the unit is only placed as the retry of a failure. A move for that would be repeated with every retry.
+    fn is_placed_as_retry(&self, unit: PlacementUnitIdx) -> bool {
+        let mut nodes = self.placements[unit]
+            .iter()
+            .flatten()
+            .filter(|instance| !instance.is_immovable)
+            .filter_map(|instance| instance.node);
+        nodes.any(|node| self.unit_base_scores(unit)[node].is_never())
+    }
+
     /// The placement units that have fewer running or fewer promoted instances than in the other placement.
     fn units_with_less_than(&self, other: &Self) -> BTreeSet<PlacementUnitIdx> {
         let mut units = BTreeSet::new();
         for unit in self.ctx.units.indexes() {
             let (running, promoted) = self.running_and_promoted_counts(unit);
             let (other_running, other_promoted) = other.running_and_promoted_counts(unit);
-            if running < other_running || promoted < other_promoted {
+            let is_risked = other_running > 0 && self.is_placed_as_retry(unit) && !other.is_placed_as_retry(unit);
+            if running < other_running || promoted < other_promoted || is_risked {
                 units.insert(unit);
             }
         }

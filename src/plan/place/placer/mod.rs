@@ -87,6 +87,8 @@ impl PlacedInstance {
 pub struct Placer<'ctx, 'a> {
     pub ctx: &'ctx PlanContext<'a>,
     pub base_scores: IndexVec<ResourceIdx, BaseScores>,
+    /// The bans for lost links that are a part of `base_scores`.
+    pub link_bans: links::LinkBans,
     pub colocations: IndexVec<ColocationIdx, ColocationEdge<'a>>,
     /// For each placement unit: the colocations that place it relative to another unit, in the order in which they
     /// apply.
@@ -151,6 +153,7 @@ impl<'ctx, 'a> Placer<'ctx, 'a> {
             used_capacity: IndexVec::filled(BTreeMap::new(), ctx.nodes.len()),
             reservations: Reservations::default(),
             capacity_shortages: BTreeMap::new(),
+            link_bans: links::LinkBans::new(),
             emptiest_node: None,
             score_breakdown: explained_unit.map(ScoreBreakdown::new),
         }

@@ -35,6 +35,8 @@ const MAX_CONCURRENT_CHECKS: usize = 2;
 /// booted. The exact delay is a hash of the node's and the device's names, so that not all nodes ask one device at the
 /// same moment.
 const MAX_FIRST_CHECK_DELAY: Duration = Duration::from_secs(10);
+/// After this time, a node that has read "off" may have been switched on.
+const MAX_OFF_READING_AGE: Duration = Duration::from_secs(15);
 /// A device that failed its check is asked again after this time at the latest, because somebody may be repairing it.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(60);
 
@@ -220,9 +222,11 @@ impl DeviceChecks {
     }
 
     /// Whether a scheduled check has read "off" for this node, and no heartbeat has contradicted that.
-    pub fn has_read_off(&self, state: &State, name: &DeviceId, target: &NodeId) -> bool {
+    pub fn has_read_off(&self, cx: &Context, name: &DeviceId, target: &NodeId) -> bool {
         let reading = self.devices.get(name).and_then(|schedule| schedule.unconfirmed_off_reading.as_ref());
-        reading.is_some_and(|reading| reading.check.target == *target) && was_always_trusted(state, name)
+        reading.is_some_and(|reading| {
+            reading.check.target == *target && cx.elapsed(reading.check.started_at) <= MAX_OFF_READING_AGE
+        }) && was_always_trusted(&cx.state, name)
     }
 
     /// Whether the device has ever read "on" within this time.
