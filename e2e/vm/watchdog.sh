@@ -5,12 +5,12 @@
 # this machine, in network namespaces, and they alone vote: an emulated machine is some thirty times slower, and would
 # lead now and then.
 # Each loss is timed from outside: when the address answers from elsewhere, and when the machine ended. The bar for
-# the takeover is 15 s; a machine that still held the service when another took over would be a failure of everything.
+# the takeover is 22 s; a machine that still held the service when another took over would be a failure of everything.
 #   cut     its network is cut; it lets go of everything in time, and resets itself once it learns that it was given up
 #   frozen  its daemon stands still (SIGSTOP): its watchdog ends it
 #   fenced  `hafen fence n3` asks for it: its watchdog ends it, and the command waits for that
 #   hangs   its network is cut, and a stop hangs: its watchdog ends it (the last: the service would not move back)
-# With PAIR=1 only n1 and n3 run, as a pair with a shared disk. The bar is then 20 s, because the tie comes first.
+# With PAIR=1 only n1 and n3 run, as a pair with a shared disk. The bar is then 29 s, because the tie comes first.
 #   link    only in a pair: the link to n1 is cut; the machine wins the disk, which renews its lease, and it serves on
 # usage: watchdog.sh [link|cut|frozen|fenced|hangs]...    HAFEN=program (target/release/hafen)   WATCHDOG=i6300esb|softdog   PAIR=1
 set -u
@@ -20,9 +20,9 @@ cd "$(dirname "$0")" || exit 1
 . ./lib.sh
 HAFEN=${HAFEN:-../../target/release/hafen} WATCHDOG=${WATCHDOG:-i6300esb} VIP=$NET.100
 if [ -n "${PAIR:-}" ]; then
-    JOINING=(3) BAR=${BAR:-20} ROLE=Voter PAIR_FIELD="pair: { disk: /run/pair-disk, ping: [$NET.254] }"
+    JOINING=(3) BAR=${BAR:-29} ROLE=Voter PAIR_FIELD="pair: { disk: /run/pair-disk, ping: [$NET.254] }"
 else
-    JOINING=(2 4 3) BAR=${BAR:-15} ROLE=Agent PAIR_FIELD=
+    JOINING=(2 4 3) BAR=${BAR:-22} ROLE=Agent PAIR_FIELD=
 fi
 CASES=("$@")
 [ ${#CASES[@]} -gt 0 ] || CASES=(cut frozen fenced hangs)

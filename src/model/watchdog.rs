@@ -193,8 +193,8 @@ mod tests {
         let inequality = LeaseTiming::DEFAULT.inequality(LeaseTiming::DEFAULT.timeout_in_whole_seconds());
         assert!(inequality.holds());
         expect![[r#"
-            (1s500ms selfStopAfter + 2s stopBudget + 2 x 3s watchdog timeout + 1s resetLatency) x (1 + 0.1%) + 1s margin = 11s511ms,
-            within 12s leaseTtl x (1 - 0.1%) = 11s988ms"#]].assert_eq(&inequality.to_string().replace(", ", ",\n"));
+            (6s500ms selfStopAfter + 2s stopBudget + 2 x 4s watchdog timeout + 1s resetLatency) x (1 + 0.1%) + 1s margin = 18s518ms,
+            within 19s leaseTtl x (1 - 0.1%) = 18s981ms"#]].assert_eq(&inequality.to_string().replace(", ", ",\n"));
     }
 
     #[test]

@@ -112,9 +112,12 @@ impl Context {
         // The first state of a new daemon is no change, because the other nodes already use its times.
         let is_first_state = self.state.nodes.is_empty();
         let previous = self.configured_detection();
+        let had_target = self.state.target.is_some();
         self.state = state;
         let next = self.configured_detection();
-        if next != previous && !is_first_state {
+        // The default `suspectAfter` only stands in for that of the first commit.
+        let has_changed = if had_target { next != previous } else { next.heartbeat != previous.heartbeat };
+        if has_changed && !is_first_state {
             self.detection_change =
                 Some(DetectionChange::begin(previous, next, self.detection_change, self.now, self.state.index));
         }

@@ -9,8 +9,9 @@ use crate::survey::{ClusterComponent, JobRunner, SurveyOptions, survey};
 use crate::unplaced::UnplacedResource;
 use hafen_manifest::codes::Code;
 use hafen_manifest::{LoadedManifests, Waived};
-use hafen_model::{Diagnostic, Kind, Origin, ResourceId, Severity, Spec, duration};
+use hafen_model::{Diagnostic, FailureDetection, Kind, LeaseTiming, Origin, ResourceId, Severity, Spec, duration};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The maximum number of component losses that the findings list. One loss that the cluster does not survive is enough
 /// to refuse the manifests, and `hafen simulate` lists all of them.
@@ -134,30 +135,47 @@ fn check_max_outages(spec: &Spec) -> Vec<Diagnostic> {
         return Vec::new();
     }
     let mut diagnostics = Vec::new();
-    for outage in worst_case_outages(spec) {
+    let previous_outages = std::cell::LazyCell::new(|| worst_case_outages(&with_previous_default_timeouts(spec)));
+    for (index, outage) in worst_case_outages(spec).iter().enumerate() {
         let Some(max_outage) = spec.resources.get(&outage.resource).and_then(|resource| resource.max_outage) else {
             continue;
         };
-        let exceeds_limit = match outage.longest() {
-            OutageBound::Bounded(sum) => sum.total() > max_outage,
-            OutageBound::Unbounded(_) => true,
-        };
-        if exceeds_limit {
+        if exceeds(outage.longest(), max_outage) {
+            let was_accepted = !exceeds(previous_outages[index].longest(), max_outage);
             let name = outage.resource.as_str();
             let max_outage = duration::format(max_outage);
             let message =
                 format!("{name} may be down for longer than its `maxOutage` of {max_outage}: {}", outage.longest());
             let help = "reduce the longest timeouts or intervals in the sum, or raise `maxOutage`".to_owned();
-            diagnostics.push(new_diagnostic(
-                Code::MaxOutageExceeded,
-                spec.origin(Kind::Resource, name),
-                name,
-                message,
-                help,
-            ));
+            let mut diagnostic =
+                new_diagnostic(Code::MaxOutageExceeded, spec.origin(Kind::Resource, name), name, message, help);
+            if was_accepted {
+                diagnostic.severity = Severity::Warning;
+            }
+            diagnostics.push(diagnostic);
         }
     }
     diagnostics
+}
+
+fn exceeds(bound: &OutageBound, max_outage: Duration) -> bool {
+    match bound {
+        OutageBound::Bounded(sum) => sum.total() > max_outage,
+        OutageBound::Unbounded(_) => true,
+    }
+}
+
+/// The spec with the shorter defaults of releases up to 0.3.0. What they accepted must not become an error.
+fn with_previous_default_timeouts(spec: &Spec) -> Spec {
+    let mut spec = spec.clone();
+    let cluster = &mut spec.cluster;
+    if cluster.detection.suspect_after == FailureDetection::DEFAULT.suspect_after {
+        cluster.detection.suspect_after = Duration::from_millis(1500);
+    }
+    if cluster.watchdog.lease_ttl == LeaseTiming::DEFAULT.lease_ttl {
+        cluster.watchdog.lease_ttl = LeaseTiming::SHORT.lease_ttl;
+    }
+    spec
 }
 
 fn new_diagnostic(code: Code, origin: Option<&Origin>, name: &str, message: String, help: String) -> Diagnostic {
@@ -241,5 +259,21 @@ mod tests {
         expect![[r#"
             `survive: 1` is not met: web cannot run, even when nothing has failed: n1 cannot run web: this version of hafen cannot run `lsb:web` (all.yaml:13:19); n2 cannot run web: this version of hafen cannot run `lsb:web` (all.yaml:18:19); n3 cannot run web: this version of hafen cannot run `lsb:web` (all.yaml:23:19)
         "#]].assert_eq(&error_messages("fence_apc", "lsb:web"));
+    }
+
+    #[test]
+    fn a_max_outage_that_only_the_longer_defaults_exceed_is_a_warning() {
+        let mut spec = Spec::with_voters(&["n1", "n2", "n3"]);
+        for (name, operation) in &mut spec.add_resource("db").operations {
+            operation.timeout = Duration::from_millis(100);
+            if *name == hafen_model::OpName::Monitor {
+                operation.interval = Duration::from_millis(100);
+            }
+        }
+        spec.cluster.detection = FailureDetection::DEFAULT;
+        for (max_outage_s, severity) in [(61, Some(Severity::Error)), (62, Some(Severity::Warning)), (64, None)] {
+            spec.resources.get_mut("db").unwrap().max_outage = Some(Duration::from_secs(max_outage_s));
+            assert_eq!(check_max_outages(&spec).first().map(|finding| finding.severity), severity, "{max_outage_s}");
+        }
     }
 }

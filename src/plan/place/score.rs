@@ -156,7 +156,8 @@ fn retries_beyond_threshold(ctx: &PlanContext<'_>, resource: ResourceIdx) -> boo
 /// node expire.
 fn is_retry_under_way_or_done(ctx: &PlanContext<'_>, resource: ResourceIdx, node: NodeIdx) -> bool {
     let Some(live_claim) = ctx.resources[resource].claim_on(node) else { return false };
-    let has_recovered = ctx.state.history.get(live_claim.key).is_some_and(OperationHistory::has_recovered);
+    // A replica may have failed here under several numbers, and its own record may be the first to expire.
+    let has_recovered = ctx.state.history.get(live_claim.key).is_none_or(OperationHistory::has_recovered);
     retries_beyond_threshold(ctx, resource)
         && live_claim.claim.failure.is_none()
         && (live_claim.claim.phase == Phase::Starting || has_recovered)

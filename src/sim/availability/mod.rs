@@ -5,6 +5,7 @@
 
 mod tests;
 
+use crate::faults::Fault;
 use crate::testing::{for_each_seed, run_for, settled_sim};
 use crate::world::Sim;
 use crate::world::agents::{ServiceId, SimulatedBehavior};
@@ -44,13 +45,25 @@ fn spec_with_watchdogs() -> Spec {
     spec
 }
 
-/// Runs a scenario several times. The node that it gets is the leader in a third of them.
-fn for_each_node(spec: Spec, scenario: impl Fn(&mut Clients<'_>, usize)) {
-    let sim = settled_sim(spec, |sim| {
+fn settled_cluster(spec: Spec, prepare: impl FnOnce(&mut Sim)) -> Sim {
+    settled_sim(spec, |sim| {
         for host in &mut sim.hosts {
             host.device_latency_ms = DEVICE_LATENCY_MS;
         }
-    });
+        prepare(sim);
+        run_for(sim, 5_000);
+        // The service of a node that has joined late has started elsewhere.
+        for (host, service) in SERVICES.into_iter().enumerate() {
+            if sim.newest_state().claim_on(&service.into(), &NODES[host].into()).is_none() {
+                sim.inject_fault(Fault::Move { resource: service.into(), host });
+            }
+        }
+    })
+}
+
+/// Runs a scenario several times. The node that it gets is the leader in a third of them.
+fn for_each_node(spec: Spec, scenario: impl Fn(&mut Clients<'_>, usize)) {
+    let sim = settled_cluster(spec, |_| {});
     let mut hosts = (0..NODES.len()).cycle();
     for_each_seed(&sim, SEED_COUNT, |sim, _| {
         sim.enable_trace();

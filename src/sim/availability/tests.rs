@@ -1,5 +1,5 @@
 use super::*;
-use crate::faults::{FOREVER_MS, Fault};
+use crate::faults::FOREVER_MS;
 use ActionKind::{Monitor, Probe, Start, Stop};
 use SimulatedBehavior::{Fails, Hangs};
 use std::time::Duration;
@@ -129,7 +129,7 @@ fn a_service_is_back_30_s_after_its_dependency_and_stays_when_its_failures_expir
 fn all_replicas_are_back_after_their_dependency() {
     let mut spec = spec_with_defaults();
     spec.add_clone("webs", SERVICES[0]);
-    let mut sim = settled_sim(spec, |_| {});
+    let mut sim = settled_cluster(spec, |_| {});
     let mut clients = Clients { sim: &mut sim, pulled_cables: BTreeSet::new() };
     for host in ALL {
         clients.break_actions(0, host, &[Start, Monitor], Fails);
@@ -161,7 +161,7 @@ fn a_second_hang_fences_again_after_the_failure_timeout() {
 
 #[test]
 fn an_adopted_service_that_hangs_fences_its_node() {
-    let mut sim = settled_sim(spec_with_defaults(), |sim| {
+    let mut sim = settled_cluster(spec_with_defaults(), |sim| {
         run_for(sim, 1_000);
         let definition = hafen_state::query::definition_of(&sim.spec, &SERVICES[0].into()).unwrap();
         let service_id = sim.spec_service_id(&SERVICES[0].into()).unwrap();
@@ -223,7 +223,7 @@ fn storage_stops_only_after_the_lost_node_of_its_client_is_fenced() {
     let mut spec = spec_with_defaults();
     spec.add_order(SERVICES[1], SERVICES[0]);
     spec.add_location(SERVICES[0], NODES[0], Strength::Required, 1);
-    let mut sim = settled_sim(spec, |sim| sim.hosts[0].device_latency_ms = DEVICE_LATENCY_MS);
+    let mut sim = settled_cluster(spec, |_| {});
     sim.inject_fault(Fault::DaemonStalled { host: 0, duration_ms: FOREVER_MS });
     run_for(&mut sim, 3_000);
     let scope = hafen_state::OverrideScope::Resource(SERVICES[1].into());

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The shortest pause before a failed start or move is tried again on the same node. The pause doubles after each
 /// further failure, up to [`MAX_START_RETRY_PAUSE_MS`]. Pacemaker does not retry by itself in this case.
 const MIN_START_RETRY_PAUSE_MS: u64 = 10_000;
-const MAX_START_RETRY_PAUSE_MS: u64 = 600_000;
+pub(super) const MAX_START_RETRY_PAUSE_MS: u64 = 600_000;
 /// The longest pause for a service that has no other node left.
 const MAX_LAST_RESORT_PAUSE_MS: u64 = 30_000;
 

@@ -97,7 +97,7 @@ fn suspicion_commands(node: &mut Node, contacts: ContactSnapshot) -> Vec<Command
 
 #[test]
 fn daemon_that_announced_its_restart_may_be_silent_for_longer() {
-    let short_silence = contacts_with_silent_n2(Duration::from_secs(3), 5, None);
+    let short_silence = contacts_with_silent_n2(Duration::from_secs(5), 5, None);
     let mut leader = start_node("n1", "a", three_node_state());
     assert!(matches!(suspicion_commands(&mut leader, short_silence.clone()).as_slice(), [Command::Suspect { .. }]));
 
@@ -148,15 +148,15 @@ fn suspicion_times_ms(is_n3_heard: bool) -> Vec<u64> {
             |command: &Command| matches!(command, Command::Suspect { node, .. } if node.as_str() == "n2");
         proposed_commands(&effects).iter().any(is_suspicion_of_n2)
     };
-    (200..3_000).step_by(200).filter(|ms| suspects_n2_at(ms)).collect()
+    (200..7_000).step_by(200).filter(|ms| suspects_n2_at(ms)).collect()
 }
 
 #[test]
 fn node_that_heard_only_the_previous_boot_of_the_leader_is_not_suspected_at_once() {
     let first_suspicion_ms = suspicion_times_ms(true).first().copied();
-    // In the first 1.5 s, n1 has just started, so n2 need not have heard it. After that, n2 must repeat its report for
+    // In the first 3.5 s, n1 has just started, so n2 need not have heard it. After that, n2 must repeat its report for
     // a while.
-    assert!(first_suspicion_ms.is_some_and(|ms| ms >= 2_200), "{first_suspicion_ms:?}");
+    assert!(first_suspicion_ms.is_some_and(|ms| ms >= 5_200), "{first_suspicion_ms:?}");
 }
 
 #[test]
@@ -254,12 +254,12 @@ fn default_poll_interval() -> Duration {
     idle_poll_interval(hafen_model::FailureDetection::DEFAULT.suspect_after)
 }
 
-/// How long after a stall of its own daemon the leader suspects the silent n2. `None` if it does not within 3 s.
+/// How long after a stall of its own daemon the leader suspects the silent n2. `None` if it does not within 5 s.
 fn suspicion_delay_after_stall(stall_duration: Duration) -> Option<Duration> {
     let mut leader = start_node("n1", "a", three_node_state());
     let mut now = START;
-    let mut silent_for = Duration::from_secs(3);
-    for pause in std::iter::once(stall_duration).chain(std::iter::repeat_n(default_poll_interval(), 6)) {
+    let mut silent_for = Duration::from_secs(5);
+    for pause in std::iter::once(stall_duration).chain(std::iter::repeat_n(default_poll_interval(), 10)) {
         now += pause;
         silent_for += pause;
         // The leader's earlier proposals are answered, so it can make further ones.
@@ -386,7 +386,7 @@ fn new_voter_does_not_cost_the_quorum_before_it_can_be_heard() {
         node.is_isolated()
     };
     assert!(!is_isolated_after(&mut node, &["n1"], 5_000), "the only voter has a quorum");
-    assert!(!is_isolated_after(&mut node, &["n1", "n2"], 1_400), "a new voter gets time to be heard");
+    assert!(!is_isolated_after(&mut node, &["n1", "n2"], 3_400), "a new voter gets time to be heard");
     assert!(is_isolated_after(&mut node, &["n1", "n2"], 400), "the new voter was not heard in time");
     assert!(is_isolated_after(&mut node, &["n1", "n2", "n3"], 400), "adding a voter does not restore a lost quorum");
 }
@@ -429,5 +429,5 @@ fn a_daemon_that_has_just_started_is_no_witness_against_a_node() {
         proposed_commands(&effects).iter().any(|command| matches!(command, Command::Suspect { .. }))
     };
     assert!(!suspects_n2(Duration::from_millis(50)));
-    assert!(suspects_n2(Duration::from_secs(2)));
+    assert!(suspects_n2(Duration::from_secs(4)));
 }

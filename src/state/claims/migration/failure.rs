@@ -192,7 +192,7 @@ impl State {
             failure.blocked = false;
         }
         if let Some(history) = self.history.get_mut(key) {
-            history.ban_after_failed_start(self.now_ms);
+            history.ban_after_failed_start(self.now_ms, crate::claims::history::MAX_START_RETRY_PAUSE_MS);
         }
     }
 
