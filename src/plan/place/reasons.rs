@@ -47,12 +47,15 @@ impl Placer<'_, '_> {
         if let Some((node, until_ms)) = self.base_scores[resource].next_start_retry {
             return Reason::Backoff { node: self.ctx.nodes[node].id.clone(), until_ms };
         }
+        // Its partner may be down only because of that, as a service is without its address.
+        let has_failed_everywhere = !self.has_allowed_node(&self.base_scores[resource].scores)
+            && self.ctx.resources[resource].history.iter().any(|(_, record)| record.fail_count > 0);
         for edge in self.colocations_as_dependant[unit]
             .iter()
             .map(|edge| self.colocations[*edge])
             .filter(|edge| edge.score.is_infinite())
         {
-            if !self.nodes_satisfying_colocation(&edge).contains(&true) {
+            if !has_failed_everywhere && !self.nodes_satisfying_colocation(&edge).contains(&true) {
                 let partner_id = self.ctx.resources[edge.colocated_with_resource].id;
                 return Reason::colocation_partner_missing(partner_id, ColocationPartnerState::RunsNowhere);
             }

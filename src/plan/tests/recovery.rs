@@ -523,3 +523,16 @@ fn a_halted_resource_is_not_placed() {
     cluster.add_resources(&["a", "b"]).state.halted.insert("a".into());
     assert_eq!(cluster.placement_text(), "b@n1");
 }
+
+#[test]
+fn a_service_goes_where_its_failed_address_is_retried_unless_it_runs() {
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["a", "ip"]);
+    cluster.spec.add_colocation("ip", "a", Strength::Required, 1);
+    cluster.add_history("ip@n2", 3);
+    cluster.state.now_ms += 30_000;
+    cluster.add_history("ip@n1", 3);
+    assert_eq!(cluster.placement_text(), "a@n2 ip@n2");
+    cluster.add_running(&["a@n1"]);
+    assert!(cluster.placement_text().starts_with("a@n1"));
+}

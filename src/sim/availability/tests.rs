@@ -1,3 +1,5 @@
+//! One test for each kind of lasting fault.
+
 use super::*;
 use crate::faults::FOREVER_MS;
 use ActionKind::{Monitor, Probe, Start, Stop};

@@ -116,7 +116,7 @@ impl Placer<'_, '_> {
             return;
         }
         let uses_pacemaker_rules = self.ctx.quirks.has(Quirk::ColocatedPreferenceScaling);
-        let next_scores = self.with_dependant_scores(colocation, factor, scores);
+        let next_scores = self.with_dependant_scores(walk.path[0], colocation, factor, scores);
         // Skip a preference that would make the score of every node negative.
         if preference_effect == ColocatedPreferenceEffect::Ranking
             || self.has_non_negative_node(&next_scores)
@@ -150,8 +150,16 @@ impl Placer<'_, '_> {
     }
 
     /// `scores` plus the scaled scores of the colocation's dependant.
-    fn with_dependant_scores(&self, colocation: &ColocationEdge<'_>, factor: f64, scores: &NodeScores) -> NodeScores {
-        let dependant_scores = if self.ctx.quirks.has(Quirk::ColocatedPreferenceScaling) {
+    fn with_dependant_scores(
+        &self,
+        placed_unit: PlacementUnitIdx,
+        colocation: &ColocationEdge<'_>,
+        factor: f64,
+        scores: &NodeScores,
+    ) -> NodeScores {
+        let dependant_scores = if let Some(retry_scores) = self.retry_scores_to_follow(placed_unit, colocation) {
+            Cow::Borrowed(retry_scores)
+        } else if self.ctx.quirks.has(Quirk::ColocatedPreferenceScaling) {
             self.scores_with_resolved_colocations(colocation.dependant)
         } else {
             self.unit_base_scores(colocation.dependant)
@@ -171,6 +179,19 @@ impl Placer<'_, '_> {
             };
         }
         next_scores
+    }
+
+    /// The nodes on which a dependant that has failed everywhere may be retried now. A unit that runs nowhere follows
+    /// them, or the dependant would be retried on one node only. A running unit does not move for a retry.
+    fn retry_scores_to_follow(&self, unit: PlacementUnitIdx, colocation: &ColocationEdge<'_>) -> Option<&NodeScores> {
+        let PlacementUnit::Primitive(dependant) = self.ctx.units[colocation.dependant] else { return None };
+        let base_scores = &self.base_scores[dependant];
+        let retry_scores = base_scores.scores_allowing_start_retry.as_ref()?;
+        let follows = self.ctx.resources[self.ctx.first_member_of_unit(unit)?].claims.is_empty()
+            && self.ctx.resources[dependant].stop_reason.is_none()
+            && !self.has_allowed_node(&base_scores.scores)
+            && !self.ctx.quirks.has(Quirk::FailureThresholdIsFinal);
+        follows.then_some(retry_scores)
     }
 
     fn count_unbanned_nodes(&self, scores: &NodeScores) -> usize {

@@ -243,10 +243,13 @@ pub fn running_services() -> Vec<Mistake> {
         .cause(&["san hangs in the kernel", "n2"])
         .dependants(&["san-user"])
         .repair(On("n2", "rm /run/san.hung")),
-        // A service has died as often as its threshold allows.
-        Mistake::new("irc", &[service("irc", FAST_MONITOR), only_on("irc", "n3")])
-            .once_running(On("n3", "rm /run/irc.runs"))
-            .cause(&["process of irc has vanished", "n3"]),
+        // A service has died as often as its threshold allows, and its failures never expire.
+        Mistake::new(
+            "irc",
+            &[service("irc", &format!("{FAST_MONITOR}, failure: {{ timeout: 0s }}")), only_on("irc", "n3")],
+        )
+        .once_running(On("n3", "rm /run/irc.runs"))
+        .cause(&["process of irc has vanished", "n3"]),
         // A running unit fails with the files of a new commit, which are rolled back.
         Mistake::new("motd", &[unit("motd", &format!("{files}, {RESTARTS}")), only_on("motd", "n2")])
             .before_push(On("n2", "install-unit motd '! grep poison /etc/motd.conf && sleep infinity'"))
