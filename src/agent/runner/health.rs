@@ -40,7 +40,7 @@ impl HealthRecords {
         let mut record = records.remove(instance).unwrap_or_default();
         match result {
             HealthCheckResult::Passed => return 0,
-            // Count anew, because the instances will not recover at the same moment.
+            // Count from zero again, because the instances will not recover at the same moment.
             HealthCheckResult::Failed(_) if self.is_failing_everywhere(&instance.resource) => {
                 record = HealthRecord { is_excused: true, ..HealthRecord::default() };
             }
