@@ -40,8 +40,10 @@ impl Samples {
 
     /// The duration that all samples have reached. Zero while there are only a few.
     fn sustained(&self) -> Duration {
-        let shortest = self.0.iter().map(|sample| sample.end - sample.start).min();
-        shortest.filter(|_| self.0.len() == KEPT_SAMPLE_COUNT).unwrap_or_default()
+        if self.0.len() < KEPT_SAMPLE_COUNT {
+            return Duration::ZERO;
+        }
+        self.0.iter().map(|sample| sample.end - sample.start).min().unwrap_or_default()
     }
 
     /// Follows the second longest sample, because a single stall must not delay the election after it.

@@ -68,11 +68,10 @@ impl State {
             }
             // The incident lasts while the next node has trouble with the resource too.
             let has_trouble = self.claims_of(&name).any(|(_, claim)| !claim.is_running());
-            let expiry_ms = previous_expiries
-                .get(&name)
-                .copied()
-                .filter(|_| !has_trouble)
-                .unwrap_or(now_ms.saturating_add(timeout_ms));
+            let expiry_ms = match previous_expiries.get(&name) {
+                Some(&expiry_ms) if !has_trouble => expiry_ms,
+                Some(_) | None => now_ms.saturating_add(timeout_ms),
+            };
             if expiry_ms > now_ms {
                 self.fenced_for_stop_until_ms.insert(name, expiry_ms);
             } else {
