@@ -311,6 +311,9 @@ impl State {
             Command::Observations { node, incarnation, observations } => {
                 self.apply_observations(ctx, node, incarnation, observations)
             }
+            Command::CorrectClock { leader, from_ms, to_ms } => {
+                self.apply_clock_correction(ctx, leader, *from_ms, *to_ms)
+            }
             Command::FencingLatency { node, incarnation, latency } => {
                 self.apply_fencing_latency(node, incarnation, *latency)
             }

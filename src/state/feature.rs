@@ -133,6 +133,8 @@ pub enum Feature {
     InterruptionsCountAsFailures,
     /// Nodes report lost links and failing health checks.
     Observations,
+    /// The agreed time follows a correction of most voters' clocks, also backwards.
+    ClockCorrections,
     /// A failed start is retried after 30 s at most.
     ShortStartBackoff,
 }
@@ -202,6 +204,7 @@ impl Feature {
             | Self::FailedStopsFreeServices
             | Self::InterruptionsCountAsFailures
             | Self::Observations
+            | Self::ClockCorrections
             | Self::ShortStartBackoff => 5,
         }
     }

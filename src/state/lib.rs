@@ -65,6 +65,7 @@ pub use claims::notices::{
     NotifiedOperationProgress,
 };
 pub use claims::types::{Assignment, Claim, ClaimFailure, ClaimKey, Phase, Probe, ProbeKey};
+pub use clock::NEVER_MS;
 pub use command::{
     AssignedPlacement, AssignmentChange, Command, Entry, FailureKind, FenceDeviceCheckVerdict, FenceOutcome,
     NodeJoinInfo, OperationReport, Precondition, ProbeReport, RequiredInstanceState,
@@ -139,7 +140,7 @@ pub struct State {
     pub generation: u64,
     /// The index of the last applied entry.
     pub index: LogIndex,
-    /// The cluster's shared clock, in ms since 1970. The `Tick` command advances it, and it never goes back. Expiry
+    /// The cluster's shared clock, in ms since 1970. `Tick` advances it, and only `CorrectClock` sets it back. Expiry
     /// times and rules with dates are compared with it, so a date takes effect with the next `Tick`. Evidence that a
     /// boot is off never depends on it.
     pub now_ms: u64,

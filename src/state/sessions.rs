@@ -2,6 +2,7 @@
 //! in the whole cluster.
 
 use super::Refusal;
+use crate::clock::ClockCorrection;
 use hafen_model::{Digest, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -74,6 +75,16 @@ impl Sessions {
         let valid_count = self.valid_sessions(now_ms).filter(|(_, session)| session.node == *node).count();
         self.by_secret.retain(|_, session| session.node != *node);
         valid_count
+    }
+
+    pub(crate) fn correct_times(&mut self, correction: ClockCorrection) {
+        for session in self.by_secret.values_mut() {
+            correction.shift(&mut session.created_ms);
+            correction.shift(&mut session.ends_ms);
+            if let Some(link_ends_ms) = &mut session.link_ends_ms {
+                correction.shift(link_ends_ms);
+            }
+        }
     }
 
     pub fn apply(&mut self, change: &SessionChange, now_ms: u64) -> Result<(), Refusal> {

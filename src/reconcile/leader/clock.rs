@@ -3,7 +3,7 @@
 
 use crate::context::Context;
 use crate::log_progress::LogProgressTracker;
-use hafen_state::Command;
+use hafen_state::{Command, Feature};
 use std::time::Duration;
 
 /// The leader advances the cluster's agreed time at least this often, so that the timestamps of failures are never far
@@ -12,12 +12,15 @@ const MAX_TICK_INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum time between two `Tick` commands. An expired deadline can stay in the state after a tick, and must not
 /// cause a flood of ticks.
 const MIN_TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long most clocks must contradict the agreed time before it follows them. NTP may be about to step them.
+const CORRECTION_DELAY: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct ClusterClock {
     last_tick: Option<LastTick>,
     /// Since when this leader has been waiting to learn the wall clocks of a majority of the voters.
     awaiting_voter_clocks_since: Option<Duration>,
+    contradicted_since: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -56,9 +59,33 @@ impl ClusterClock {
         }
         let elapsed_ms = self.time_since_last_tick(cx).as_millis() as u64;
         self.last_tick = Some(LastTick { term: cx.leadership.term, proposed_at: cx.now });
-        // If the majority's time is unknown, send 0. That has no effect, because the agreed time never goes back.
+        // If the majority's time is unknown, send 0. That has no effect, because a tick never sets the time back.
         let wall_ms = log_progress.majority_wall_ms(cx).unwrap_or(0);
         Some(Command::Tick { leader: cx.incarnation().clone(), elapsed_ms, wall_ms })
+    }
+
+    /// Returns a `CorrectClock` command if the clocks of most voters have shown another time for a while.
+    pub fn correct_if_wrong(&mut self, cx: &Context, log_progress: &LogProgressTracker) -> Option<Command> {
+        if !cx.state.has(Feature::ClockCorrections) || may_set_clock(cx) || cx.is_recovering() {
+            return None;
+        }
+        let from_ms = cx.state.now_ms;
+        let elapsed_ms = self.time_since_last_tick(cx).as_millis() as u64;
+        let wall_ms = log_progress.contradicting_wall_ms(cx, from_ms.saturating_add(elapsed_ms));
+        let Some(wall_ms) = wall_ms.filter(|wall_ms| cx.state.is_plausible_time(*wall_ms)) else {
+            self.contradicted_since = None;
+            return None;
+        };
+        if cx.elapsed(*self.contradicted_since.get_or_insert(cx.now)) < CORRECTION_DELAY {
+            return None;
+        }
+        self.contradicted_since = None;
+        // The next tick adds the elapsed time.
+        Some(Command::CorrectClock {
+            leader: cx.incarnation().clone(),
+            from_ms,
+            to_ms: wall_ms.saturating_sub(elapsed_ms),
+        })
     }
 
     fn is_due(&self, cx: &Context) -> bool {

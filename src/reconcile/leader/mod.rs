@@ -73,7 +73,7 @@ impl LeaderDuties {
             return;
         }
         let plan_commands = self.plan_assignment(cx);
-        let mut commands = Vec::new();
+        let mut commands = Vec::from_iter(self.clock.correct_if_wrong(cx, log_progress));
         // The deadline of a fencing attempt counts from the cluster's agreed time (the clock in the log), which may be
         // half a minute old. So advance that time before an attempt starts.
         if plan_commands.iter().any(|command| matches!(command, Command::FenceStart { .. })) {

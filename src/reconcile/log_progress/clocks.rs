@@ -53,6 +53,18 @@ impl LogProgressTracker {
         highest_value_reached_by_majority(cx.leadership.voters.iter().map(|voter| clocks.get(voter).copied()))
     }
 
+    /// The time on which the clocks of a majority of the voters agree, if it is far from `agreed_ms`.
+    pub fn contradicting_wall_ms(&self, cx: &Context, agreed_ms: u64) -> Option<u64> {
+        let wall_ms = self.majority_wall_ms(cx)?;
+        let is_near = |time_ms: u64| u128::from(time_ms.abs_diff(wall_ms)) <= MAX_CLOCK_SKEW.as_millis();
+        if is_near(agreed_ms) {
+            return None;
+        }
+        let mut clocks = self.wall_clocks(cx);
+        clocks.retain(|node, clock_ms| cx.leadership.voters.contains(node) && cx.hears(node) && is_near(*clock_ms));
+        cx.is_majority(clocks.len()).then_some(wall_ms)
+    }
+
     /// The clocks that are far from the median of all clocks.
     pub fn clock_skews(&self, cx: &Context) -> Vec<ClockSkew> {
         let mut nodes = Vec::new();

@@ -1,5 +1,5 @@
 //! Checks the agreed time, which is the cluster-wide clock in the log. It must never go back or run faster than real
-//! time, except that a new leader may set it once.
+//! time, except that a new leader may set it once, and that it follows a jump of most clocks.
 
 use super::Invariant;
 use crate::schedule::MAX_LINK_DELAY_MS;
@@ -18,16 +18,20 @@ impl Sim {
     pub(super) fn check_cluster_clock(&mut self, state_before: &State, state: &State) {
         let old_agreed_time_ms = state_before.now_ms;
         let new_agreed_time_ms = state.now_ms;
+        if new_agreed_time_ms == old_agreed_time_ms {
+            return;
+        }
+        let commands = &self.log.entries[state.index.0 as usize - 1].entry.commands;
+        if matches!(commands.first(), Some(Command::CorrectClock { .. })) {
+            self.checker.cluster_clock_offset_ms = None;
+            return self.check_voters_confirm_clock_jump(state_before, new_agreed_time_ms);
+        }
         if new_agreed_time_ms < old_agreed_time_ms {
             return self.report_violation(
                 Invariant::AgreedTime,
                 format!("the agreed time went back by {} ms", old_agreed_time_ms - new_agreed_time_ms),
             );
         }
-        if new_agreed_time_ms == old_agreed_time_ms {
-            return;
-        }
-        let commands = &self.log.entries[state.index.0 as usize - 1].entry.commands;
         let ends_tie = matches!(commands.as_slice(), [Command::Alone(_)]);
         let may_set_clock = ends_tie || state_before.leader.as_ref().is_none_or(|leader| leader.may_set_clock);
         let offset_ms = new_agreed_time_ms as i64 - self.now_ms as i64;

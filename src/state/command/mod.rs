@@ -504,6 +504,13 @@ pub enum Command {
         incarnation: Incarnation,
         observations: crate::NodeObservations,
     },
+    /// Sets the agreed time, because the clocks of most voters were corrected. Deadlines keep their remaining time.
+    CorrectClock {
+        leader: Incarnation,
+        /// The agreed time that the leader has seen.
+        from_ms: u64,
+        to_ms: u64,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -590,7 +597,10 @@ impl Command {
             | Self::Guest(_)
             | Self::ReplicationLost { .. }
             | Self::ReplicationRestored { .. } => 4,
-            Self::Switchover { .. } | Self::FencingLatency { .. } | Self::Observations { .. } => 5,
+            Self::Switchover { .. }
+            | Self::FencingLatency { .. }
+            | Self::Observations { .. }
+            | Self::CorrectClock { .. } => 5,
             Self::Advance { to, .. } => match to {
                 Phase::Reloading => 2,
                 Phase::Starting

@@ -4,6 +4,7 @@
 //! message carries all that is waiting, so the limit on messages delays notifications and loses none.
 
 use crate::apply::truncate;
+use crate::clock::ClockCorrection;
 use hafen_model::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -93,6 +94,13 @@ struct ReceiverRecord {
 }
 
 impl NotificationOutbox {
+    pub(crate) fn correct_times(&mut self, correction: ClockCorrection) {
+        for receiver in self.receivers.values_mut() {
+            correction.shift(&mut receiver.next_attempt_ms);
+            correction.shift(&mut receiver.burst_restored_ms);
+        }
+    }
+
     pub fn has_receivers(&self) -> bool {
         !self.receivers.is_empty()
     }

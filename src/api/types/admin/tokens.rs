@@ -64,7 +64,7 @@ pub struct TokenView {
 
 impl TokenView {
     /// The expiry of a token that lasts until it is revoked. It is a date, so that released versions can handle it.
-    pub const NEVER_MS: u64 = 253_370_764_800_000;
+    pub const NEVER_MS: u64 = hafen_state::NEVER_MS;
 }
 
 /// The valid tokens, without their secrets.

@@ -1,5 +1,10 @@
 //! The cluster's shared clock: how the `Tick` command advances it, and which records expire as it advances.
 
+mod correction;
+
+pub(crate) use correction::ClockCorrection;
+pub use correction::NEVER_MS;
+
 use crate::apply::ApplyContext;
 use crate::{ClaimKey, FENCING_RETRY_PAUSE_MS, FenceOutcome, Membership, OperationHistory, Refusal, State};
 use hafen_model::planted::{Planted, planted};
