@@ -225,7 +225,7 @@ impl QuorumLossHandler {
                 || !is_claim_certain
                 || !ops.has_unreported_failure(key)
                 || !self.may_restart(cx, key, claim)
-                || must_stop_without_quorum(cx, lease, claim)
+                || must_stop_without_quorum(cx, lease, key, claim)
             {
                 continue;
             }
@@ -271,7 +271,9 @@ impl QuorumLossHandler {
         let Some(spec) = cx.state.spec() else { return };
         let mut instances_to_stop = Vec::new();
         for (key, claim) in cx.local_claims() {
-            if self.may_be_running(key, claim, ops) && (cx.is_leaving() || must_stop_without_quorum(cx, lease, claim)) {
+            if self.may_be_running(key, claim, ops)
+                && (cx.is_leaving() || must_stop_without_quorum(cx, lease, key, claim))
+            {
                 instances_to_stop.push(key);
             }
         }
@@ -335,7 +337,7 @@ impl QuorumLossHandler {
         let was_restarting = self.restarting_instances.remove(key) == Some(claim.epoch);
         let may_run = cx.is_isolated()
             && !cx.is_leaving()
-            && !must_stop_without_quorum(cx, lease, claim)
+            && !must_stop_without_quorum(cx, lease, key, claim)
             && cx.state.definitions.contains_key(&claim.definition);
         if *succeeded && was_restarting && may_run {
             self.uncommitted_ops.insert(key.clone(), (claim.epoch, UncommittedInstancePhase::Starting));
@@ -411,8 +413,8 @@ fn has_maintenance_override(state: &State) -> bool {
 }
 
 /// Whether an instance may not run without a quorum.
-fn must_stop_without_quorum(cx: &Context, lease: &Lease, claim: &Claim) -> bool {
-    if !cx.quorum_loss_scope.includes(&cx.state, claim) {
+fn must_stop_without_quorum(cx: &Context, lease: &Lease, key: &ClaimKey, claim: &Claim) -> bool {
+    if !cx.quorum_loss_scope.includes(&cx.state, key, claim) {
         return false;
     }
     // With an armed watchdog, everything must stop: once this node's lease has expired, other nodes may start all its

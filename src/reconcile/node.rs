@@ -21,6 +21,7 @@ use crate::log_progress::LogProgressTracker;
 use crate::observations::ObservationReporter;
 use crate::ops::{InstanceOperations, OpResultToForward, StepBlockers};
 use crate::output::Output;
+use crate::pair::late_replicas::LateReplicas;
 use crate::pair::quorum_loss::{QuorumLossScope, is_pair_without_leader};
 use crate::pair::{TieBreaker, TieBreakerInputs};
 use crate::probes::ProbeTracker;
@@ -63,6 +64,7 @@ pub struct Node {
     reprobes: Reprobes,
     file_sets: FileSetScheduler,
     sync_checks: SyncChecks,
+    late_replicas: LateReplicas,
     guests: GuestScheduler,
     observations: ObservationReporter,
 
@@ -102,6 +104,7 @@ impl Node {
             reprobes: Reprobes::default(),
             file_sets: FileSetScheduler::default(),
             sync_checks: SyncChecks::default(),
+            late_replicas: LateReplicas::new(now),
             guests: GuestScheduler::default(),
             observations: ObservationReporter::default(),
             fence_executor: FenceExecutor::default(),
@@ -118,6 +121,9 @@ impl Node {
     /// Takes over the last [`Node::outage_times`] of the previous daemon of this boot. Call it before the first step.
     pub fn inherit_outage(&mut self, times: OutageTimes) {
         self.cx.inherited_outage = times;
+        if let Some(since) = times.leader_lost_at.into_iter().chain(times.last_peer_contact_at).min() {
+            self.late_replicas = LateReplicas::new(since);
+        }
     }
 
     /// Handles an event and returns what the daemon must do. `now` is monotonic time. `wall_ms` is the wall clock, used
@@ -189,6 +195,7 @@ impl Node {
         let local_services = LocalServices { ops: &self.ops, isolation: &self.isolation, probes: &self.probes };
         self.lease.reconcile_watchdog(&self.cx, &local_services, &mut self.out);
         self.run_tie_breaker();
+        self.outdate_late_replicas();
 
         if self.cx.is_boot_fenced() {
             self.fenced_boot.stop_services(&self.cx, &self.ops, &mut self.out);
@@ -265,6 +272,23 @@ impl Node {
         self.tie_breaker.run(&self.cx, &inputs, &mut self.out);
     }
 
+    fn outdate_late_replicas(&mut self) {
+        let cx = &self.cx;
+        let has_applied_term = cx.state.leader.as_ref().is_some_and(|leader| leader.term == cx.leadership.term);
+        let is_log_current = has_applied_term
+            && cx.has_joined()
+            && !cx.is_isolated()
+            && self.log_progress.leader_lost_at().is_none()
+            && self.log_progress.is_up_to_date(cx);
+        self.late_replicas.run(
+            cx,
+            &self.sync_checks,
+            self.tie_breaker.attempt_began_at(),
+            is_log_current,
+            &mut self.out,
+        );
+    }
+
     fn run_fencing(&mut self) {
         self.fence_executor.run(&self.cx, &mut self.out);
         // An operator must be able to find out why the tie-breaker does not get on.
@@ -299,8 +323,12 @@ impl Node {
     }
 
     fn run_ready_steps(&mut self) {
-        let blockers =
-            StepBlockers { isolation: &self.isolation, file_sets: &self.file_sets, log_progress: &self.log_progress };
+        let blockers = StepBlockers {
+            isolation: &self.isolation,
+            file_sets: &self.file_sets,
+            log_progress: &self.log_progress,
+            late_replicas: &self.late_replicas,
+        };
         self.ops.run_ready_steps(&self.cx, &blockers, &mut self.out);
     }
 
@@ -543,7 +571,10 @@ impl Node {
     pub fn outage_times(&self) -> OutageTimes {
         let inherited = self.cx.inherited_outage;
         OutageTimes {
-            leader_lost_at: inherited.leader_lost_at.or(self.log_progress.leader_lost_at()),
+            leader_lost_at: inherited
+                .leader_lost_at
+                .or(self.late_replicas.unreported_since())
+                .or(self.log_progress.leader_lost_at()),
             tie_began_at: self.tie_breaker.tie_began_at().or(inherited.tie_began_at),
             last_peer_contact_at: self.tie_breaker.last_peer_contact_at(&self.cx),
         }

@@ -29,6 +29,7 @@ struct ReplicaSyncState {
     /// The latest run of `promoteIf`. It may still be running.
     last_run: Option<SyncCheckRun>,
     last_result: Option<SyncCheckResult>,
+    in_sync_until: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -57,10 +58,16 @@ impl SyncChecks {
         replica.record_result(in_sync == Some(true), now);
     }
 
+    /// When the check after the last successful one was due. Zero if none has succeeded.
+    pub fn in_sync_until(&self, resource: &ResourceId) -> Duration {
+        self.replicas.get(resource).map_or(Duration::ZERO, |replica| replica.in_sync_until)
+    }
+
     /// Starts the checks that are due, and proposes the results that differ from what the log says.
     pub fn run(&mut self, cx: &Context, ops: &mut InstanceOperations, out: &mut Output) {
         let state = &cx.state;
-        if state.primaries.is_empty() || cx.is_isolated() {
+        // In a pair, a passed check lets a replica be promoted after a long tie.
+        if state.primaries.is_empty() || (cx.is_isolated() && state.pair().is_none()) {
             return;
         }
         let Some(spec) = state.spec() else { return };
@@ -73,6 +80,9 @@ impl SyncChecks {
                 continue;
             };
             if claim.phase != Phase::Running || claim.failure.is_some() {
+                continue;
+            }
+            if claim.role == Role::Promoted && cx.is_isolated() {
                 continue;
             }
             if claim.role == Role::Promoted {
@@ -92,7 +102,11 @@ impl SyncChecks {
             let requested_at = requested_check(cx, resource).unwrap_or_default();
             replica.expire_run_and_result(min_valid_index, doubted_at.max(requested_at), timing, cx.now);
             replica.start_if_due(cx, resource, command, timing, out);
-            if let Some(result) = replica.last_result {
+            let Some(result) = replica.last_result else { continue };
+            if result.is_in_sync {
+                replica.in_sync_until = result.finished_at + timing.interval;
+            }
+            if !cx.is_isolated() {
                 report_result(cx, result, primary_key, primary, out);
             }
         }

@@ -314,6 +314,7 @@ impl State {
             Command::CorrectClock { leader, from_ms, to_ms } => {
                 self.apply_clock_correction(ctx, leader, *from_ms, *to_ms)
             }
+            Command::OutdateReplica { resource, node } => self.apply_outdate_replica(ctx, resource, node),
             Command::FencingLatency { node, incarnation, latency } => {
                 self.apply_fencing_latency(node, incarnation, *latency)
             }

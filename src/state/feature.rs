@@ -135,6 +135,10 @@ pub enum Feature {
     Observations,
     /// The agreed time follows a correction of most voters' clocks, also backwards.
     ClockCorrections,
+    /// A primary of a pair outlasts a tie, because a replica that wins it late counts as out of sync.
+    LateReplicasAreOutdated,
+    /// A replica that has rebooted is in sync until its primary shows that it has outlived the reboot.
+    RebootedReplicasStayInSync,
     /// A failed start is retried after 30 s at most.
     ShortStartBackoff,
 }
@@ -205,6 +209,8 @@ impl Feature {
             | Self::InterruptionsCountAsFailures
             | Self::Observations
             | Self::ClockCorrections
+            | Self::LateReplicasAreOutdated
+            | Self::RebootedReplicasStayInSync
             | Self::ShortStartBackoff => 5,
         }
     }

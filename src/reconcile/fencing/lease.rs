@@ -31,7 +31,7 @@ use crate::proposals::ProposalTag;
 use crate::{Effect, WatchdogFailure};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{DeviceId, LeaseTiming, QuorumLoss, WatchdogInfo};
-use hafen_state::{Claim, Command, Membership, NodeState, WatchdogReport};
+use hafen_state::{Claim, ClaimKey, Command, Membership, NodeState, WatchdogReport};
 use std::fmt;
 use std::time::Duration;
 
@@ -469,11 +469,11 @@ fn reset_cause(cx: &Context, services: &LocalServices<'_>) -> Option<ResetCause>
     None
 }
 
-fn fences_on_quorum_loss(cx: &Context, claim: &Claim) -> bool {
+fn fences_on_quorum_loss(cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
     let definition = cx.state.definitions.get(&claim.definition);
     definition.is_some_and(|definition| definition.resource.quorum_loss == QuorumLoss::Fence)
         && cx.holds(claim)
-        && cx.quorum_loss_scope.includes(&cx.state, claim)
+        && cx.quorum_loss_scope.includes(&cx.state, key, claim)
 }
 
 /// The committed report about this node's watchdog. While there is one, the leader may treat the expiry of this node's

@@ -11,6 +11,7 @@ use crate::file_sets::FileSetScheduler;
 use crate::isolation::QuorumLossHandler;
 use crate::log_progress::LogProgressTracker;
 use crate::output::Output;
+use crate::pair::late_replicas::LateReplicas;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, ExecStatus, NodeId};
 use hafen_plan::{Step, StepKind};
@@ -21,6 +22,7 @@ pub(crate) struct StepBlockers<'a> {
     pub isolation: &'a QuorumLossHandler,
     pub file_sets: &'a FileSetScheduler,
     pub log_progress: &'a LogProgressTracker,
+    pub late_replicas: &'a LateReplicas,
 }
 
 impl InstanceOperations {
@@ -43,6 +45,9 @@ impl InstanceOperations {
             if matches!(step.kind, StepKind::Start | StepKind::Promote)
                 && (has_uncommitted_ops || !blockers.log_progress.is_up_to_date(cx))
             {
+                continue;
+            }
+            if step.kind == StepKind::Promote && blockers.late_replicas.contains(&key.instance.resource) {
                 continue;
             }
             if step.kind != StepKind::Probe

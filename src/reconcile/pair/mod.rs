@@ -12,9 +12,10 @@
 //!
 //! `silence` decides whether the peer is lost. `turns` decides when a node may fence, and `power` and `ping` collect
 //! what moves its turn. `disk` has the shared disk, and `turn_timer` the wait for a bid. `quorum_loss` decides what a
-//! node must stop meanwhile.
+//! node must stop meanwhile, and `late_replicas` what it may not promote afterwards.
 
 mod disk;
+pub(crate) mod late_replicas;
 mod ping;
 mod power;
 pub(crate) mod quorum_loss;
@@ -127,6 +128,7 @@ pub(crate) struct TieBreaker {
     /// The tail that the last pause has read, and when.
     last_tail: Option<(LogTail, Duration)>,
     failed_levels: BTreeSet<u32>,
+    attempt_began_at: Option<Duration>,
     last_fencing_error: Option<String>,
     has_lost_bid: bool,
     turn_timer: TurnTimer,
@@ -215,6 +217,11 @@ impl TieBreaker {
         self.disk.lease_renewed_at()
     }
 
+    /// When the last attempt to break a tie began. None if it has failed.
+    pub fn attempt_began_at(&self) -> Option<Duration> {
+        self.attempt_began_at
+    }
+
     pub fn tie_began_at(&self) -> Option<Duration> {
         self.tie_began_at
     }
@@ -251,6 +258,7 @@ impl TieBreaker {
                 });
                 if self.decide(cx, inputs, out).is_some() {
                     self.stage = Stage::Pausing;
+                    self.attempt_began_at = Some(cx.now);
                     out.emit(Effect::Pair(PairEffect::PauseLog));
                 }
             }
@@ -520,6 +528,9 @@ impl TieBreaker {
     }
 
     fn resume(&mut self, cx: &Context, effect: PairEffect, out: &mut Output) {
+        if matches!(effect, PairEffect::ResumeLog) {
+            self.attempt_began_at = None;
+        }
         self.stage = Stage::Listening;
         self.next_try_at = self.next_try_at.max(cx.now + PAUSE_AFTER_RESUME);
         out.emit(Effect::Pair(effect));

@@ -1,11 +1,12 @@
 //! Decides to which services `quorumLoss` applies. In a pair, a lost peer is no reason to stop a service: the peer takes
 //! it over only after it has fenced this node. But a primary must stop after a while, because nobody can record that its
 //! replica falls behind, and the replica's node may still win the tie.
+//! A primary with `promoteIf` is exempt, because such a replica is not promoted (`late_replicas`).
 
 use crate::context::Context;
 use hafen_model::InstanceId;
 use hafen_model::planted::{Planted, planted};
-use hafen_state::{Claim, State};
+use hafen_state::{Claim, ClaimKey, State};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use std::time::Duration;
 pub(crate) enum QuorumLossScope {
     #[default]
     All,
-    /// The promoted replicas, and the services that are ordered after them.
+    /// The promoted replicas that must stop during a tie, and the services that are ordered after them.
     Primaries,
     Nothing,
 }
@@ -31,10 +32,10 @@ impl QuorumLossScope {
         }
     }
 
-    pub fn includes(self, state: &State, claim: &Claim) -> bool {
+    pub fn includes(self, state: &State, key: &ClaimKey, claim: &Claim) -> bool {
         match self {
             Self::All => true,
-            Self::Primaries => is_or_needs_primary(state, claim),
+            Self::Primaries => is_or_needs_primary(state, key, claim),
             Self::Nothing => false,
         }
     }
@@ -51,17 +52,22 @@ fn is_pair(cx: &Context) -> bool {
     cx.state.pair_peer(cx.node()).is_some() && cx.leadership.voters.len() <= 2
 }
 
-fn is_or_needs_primary(state: &State, claim: &Claim) -> bool {
+fn outlasts_ties(state: &State, key: &ClaimKey) -> bool {
+    state.primary_outlasting_ties(&key.instance.resource) == Some(&key.node)
+        && !planted(Planted::PairPrimaryStopsForStandby)
+}
+
+fn is_or_needs_primary(state: &State, key: &ClaimKey, claim: &Claim) -> bool {
     let mut seen_instances: BTreeSet<&InstanceId> = BTreeSet::new();
-    let mut unchecked_claims = vec![claim];
-    while let Some(claim) = unchecked_claims.pop() {
-        if claim.may_be_promoted() {
+    let mut unchecked_claims = vec![(key, claim)];
+    while let Some((key, claim)) = unchecked_claims.pop() {
+        if claim.may_be_promoted() && !outlasts_ties(state, key) {
             return true;
         }
         for instance in &claim.after {
             if seen_instances.insert(instance) {
                 let claims = state.claims_of(&instance.resource).filter(|(key, _)| key.instance == *instance);
-                unchecked_claims.extend(claims.map(|(_, claim)| claim));
+                unchecked_claims.extend(claims);
             }
         }
     }

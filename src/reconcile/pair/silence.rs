@@ -142,7 +142,7 @@ fn is_recent_heartbeat(cx: &Context, seq: u64) -> bool {
         && cx.heartbeat_interval().saturating_mul(sent_since) <= cx.suspect_after()
 }
 
-fn allowed_silence(cx: &Context, is_restarting: bool) -> Duration {
+pub(super) fn allowed_silence(cx: &Context, is_restarting: bool) -> Duration {
     if is_restarting { LISTEN_TIME.max(cx.suspect_after()) } else { cx.suspect_after() }
 }
 

@@ -117,7 +117,8 @@ impl Sim {
         {
             return;
         }
-        let mut services = self.hosts[host].services.iter();
+        // `check_replica_data` has the rule for a service with `promoteIf`.
+        let mut services = self.hosts[host].services.iter().filter(|(id, _)| !self.outlasts_ties(id));
         if let Some((id, _)) =
             services.find(|(_, service)| service.is_promoted && !service.is_outside_cluster_control())
         {

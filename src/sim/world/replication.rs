@@ -18,6 +18,9 @@ const MAX_WRITE_LOSS_MS: u64 = 15_000;
 /// The maximum period of writes that a failover may lose if the promoted replica's node was suspect, in ms. It is
 /// short, because the cluster marks such a replica as out of sync at once.
 const MAX_SUSPECT_WRITE_LOSS_MS: u64 = 2 * HEARTBEAT_INTERVAL_MS;
+/// The maximum period of writes that a failover may lose after a tie, in ms. It allows for an interval of `promoteIf`,
+/// the first turn of the second node, and its fencing.
+const MAX_TIE_WRITE_LOSS_MS: u64 = 50_000;
 
 /// The data of all replicated services.
 #[derive(Debug, Clone, Default)]
@@ -43,6 +46,8 @@ struct DatabaseReplica {
     detectable_replication_lag_ms: u64,
     /// How long this replica has missed writes while its node was suspect, in ms.
     lag_while_suspect_ms: u64,
+    /// How long this replica has missed writes of a primary that outlasts ties, in ms.
+    lag_during_tie_ms: u64,
     /// Whether this replica has missed more writes than a failover may lose, so that it must not be promoted.
     is_stale: bool,
     /// Whether this replica has writes that the new primary lacks. They must not be discarded until an operator allows
@@ -107,6 +112,7 @@ impl Sim {
         self.database_mut(service_id).last_write_number += 1;
         let last_write_number = self.database_mut(service_id).last_write_number;
         let can_primary_report = self.can_commit_without_delay(primary_host);
+        let is_tied = self.log.leader.is_none() && self.outlasts_ties(service_id);
         for host in 0..self.hosts.len() {
             if host == primary_host || self.is_replicating(service_id, host, primary_host) {
                 self.database_mut(service_id).replica_mut(host).catch_up(last_write_number);
@@ -123,8 +129,10 @@ impl Sim {
             };
             replica.lag_while_suspect_ms =
                 if can_primary_report && is_suspect { replica.lag_while_suspect_ms + HEARTBEAT_INTERVAL_MS } else { 0 };
+            replica.lag_during_tie_ms = if is_tied { replica.lag_during_tie_ms + HEARTBEAT_INTERVAL_MS } else { 0 };
             replica.is_stale |= replica.detectable_replication_lag_ms > MAX_WRITE_LOSS_MS
-                || replica.lag_while_suspect_ms > MAX_SUSPECT_WRITE_LOSS_MS;
+                || replica.lag_while_suspect_ms > MAX_SUSPECT_WRITE_LOSS_MS
+                || replica.lag_during_tie_ms > MAX_TIE_WRITE_LOSS_MS;
             // A replica that misses the first write of a new primary is stale until it catches up.
             replica.is_stale |= is_new_primary && last_write_number > 1;
         }
@@ -180,6 +188,13 @@ impl Sim {
             if replica.sync_check_hangs && replica.lags_until_ms > now_ms { 3_000 } else { self.rng.range(10, 1_200) };
         let event = Box::new(NodeEvent::SyncChecked { resource, in_sync: Some(is_in_sync) });
         self.enqueue(delay_ms, SimEvent::DeliverEvent { host, daemon_id, event });
+    }
+
+    /// Whether the primary of this service may keep running during a tie.
+    pub fn outlasts_ties(&self, service_id: &ServiceId) -> bool {
+        let state = self.newest_state();
+        let mut resources = state.primaries.keys().filter(|name| state.primary_outlasting_ties(name).is_some());
+        resources.any(|name| self.target_service_id(name).as_ref() == Some(service_id))
     }
 
     fn target_service_id(&self, resource: &ResourceId) -> Option<ServiceId> {

@@ -511,6 +511,11 @@ pub enum Command {
         from_ms: u64,
         to_ms: u64,
     },
+    /// The replica on this node of a pair has been without its primary for too long.
+    OutdateReplica {
+        resource: ResourceId,
+        node: NodeId,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.
@@ -600,6 +605,7 @@ impl Command {
             Self::Switchover { .. }
             | Self::FencingLatency { .. }
             | Self::Observations { .. }
+            | Self::OutdateReplica { .. }
             | Self::CorrectClock { .. } => 5,
             Self::Advance { to, .. } => match to {
                 Phase::Reloading => 2,

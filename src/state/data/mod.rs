@@ -1,5 +1,6 @@
 //! What the cluster knows about data on the nodes: replicas, disks of guests and rendered files.
 
+mod absent_replicas;
 pub(crate) mod accept_loss;
 pub(crate) mod disk_commands;
 pub(crate) mod disks;

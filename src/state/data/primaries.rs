@@ -66,6 +66,9 @@ pub struct PrimaryRecord {
     /// replication has worked since then (see `replication_loss`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replication_lost_at: Option<LogIndex>,
+    /// The replicas in `in_sync` that have rebooted, while nothing shows yet that the primary has outlived that.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub rebooted_replicas: BTreeSet<NodeId>,
 }
 
 impl PrimaryRecord {
@@ -397,6 +400,7 @@ impl State {
                 return Err(Refusal::StaleObservation);
             }
             primary_record.maybe_out_of_sync_since.remove(node);
+            primary_record.rebooted_replicas.remove(node);
             primary_record.current_until_ms.insert(node.clone(), last_check_ms);
         }
         if let Some(switchover) = self.switchovers.get_mut(resource) {
@@ -447,6 +451,9 @@ impl State {
             for node in
                 claimed_nodes.chain(&primary_record.in_sync).filter(|node| primary_record.node.as_ref() != Some(*node))
             {
+                if primary_record.rebooted_replicas.contains(node) && !is_failed_primary_left_running {
+                    continue;
+                }
                 let is_offline = !self.is_online(node) && !planted(Planted::SuspectStaysInSync);
                 let is_running = self.claim_on(resource, node).is_some_and(Claim::is_running);
                 if is_offline || is_failed_primary_left_running || (may_primary_accept_writes && !is_running) {
@@ -546,6 +553,7 @@ pub(super) fn mark_out_of_sync(
     resource: &ResourceId,
     node: &NodeId,
 ) {
+    primary_record.rebooted_replicas.remove(node);
     if primary_record.in_sync.remove(node) {
         let text = format!("replica {resource} on {node} is not in sync and cannot be promoted");
         ctx.emit_event(EventKind::InSync, Some(node), None, text);

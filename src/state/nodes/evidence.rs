@@ -107,6 +107,7 @@ impl State {
             Membership::Online | Membership::Joining | Membership::Suspect | Membership::Left => {}
             Membership::Fenced => return Err(Refusal::NothingToDo),
         }
+        self.review_replicas_after_reboot(ctx, node_name);
         self.mark_boot_ended(ctx, node_name, boot, &BootEndEvidence::Rebooted);
         Ok(())
     }
