@@ -181,6 +181,8 @@ pub enum NodeEvent {
     /// The host shuts down, or an operator wants this node to leave. The node is drained, then [`Effect::Exit`]
     /// follows.
     Stop,
+    /// Like `Stop`, but the host stays up, so services that are unmanaged or in maintenance keep running.
+    StopDaemon,
 }
 
 /// Something that the daemon must do.

@@ -8,7 +8,7 @@ use crate::problems::LocalProblem;
 use crate::proposals::ProposalTag;
 use hafen_model::BootId;
 use hafen_plan::StepKind;
-use hafen_state::{Command, Membership, OverrideKind, OverrideScope, Refusal};
+use hafen_state::{Command, Membership, OverrideKind, OverrideScope, Phase, Refusal};
 use std::time::Duration;
 
 /// How long the log may refuse this daemon's `Join` command before that is shown as a problem. A short refusal is
@@ -18,7 +18,7 @@ const SHOW_REFUSED_JOIN_AFTER: Duration = Duration::from_secs(10);
 const PROPOSED_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that is leaving without a quorum exits after this time, although its claims cannot be released.
 const LEAVE_TIMEOUT_WITHOUT_QUORUM: Duration = Duration::from_secs(30);
-/// A node that is leaving with a quorum exits anyway when it has run no operation for this long. Its remaining claims
+/// A node that is leaving with a quorum exits anyway when its drain has stood still for this long. Its remaining claims
 /// are stuck then, for example because a stop failed. A host that shuts down cannot wait for an operator.
 const STUCK_LEAVE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a leader that is shutting down may stay after it has released all its claims. It waits until its services
@@ -31,15 +31,21 @@ const RESTART_ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a daemon that restarts waits until its operations have ended.
 const RESTART_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A drain is blocked if it has stood still for this long.
+const BLOCKED_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The author of the maintenance that lasts while a daemon is stopped beside running services.
+const STOPPED_DAEMON_ACTOR: &str = "hafen.service";
+
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Lifecycle {
     has_proposed_join: bool,
     refused_join: Option<RefusedJoin>,
-    /// When an operation under a claim was last under way. Only updated while the node is leaving the cluster.
+    /// When the drain last made progress. Only updated while the node is leaving the cluster.
     last_busy_at: Duration,
     /// When this node released its last claim while it was leaving the cluster.
     drained_since: Option<Duration>,
-    /// When this node learned that its `Leave` is applied.
+    keeps_unmanaged_services: bool,
+    /// When this node learned that its `Leave`, or the maintenance in its place, is applied.
     left_at: Option<Duration>,
     pending_restart: Option<PendingRestart>,
     has_exited: bool,
@@ -124,31 +130,36 @@ impl Lifecycle {
         Some(LocalProblem::JoinRefused { node: cx.node().clone(), other_boot: refused_join.other_boot.clone() })
     }
 
+    pub fn keep_unmanaged_services(&mut self) {
+        self.keeps_unmanaged_services = true;
+    }
+
     /// Drains this node and proposes `Leave`, if it was asked to leave. Exits without `Leave` if that takes too long.
     pub fn leave_if_requested(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
         let scope = OverrideScope::Node(cx.node().clone());
-        let shutdown_override =
-            cx.state.overrides_of(&scope).find(|(_, entry)| matches!(entry.kind, OverrideKind::Shutdown));
-        if !cx.is_leaving() {
-            // This node is not leaving, so clear any `Shutdown` override. The previous daemon process may have proposed
-            // one that was committed only after this daemon had joined.
-            if let Some((id, _)) = shutdown_override {
+        let mut overrides = cx.state.overrides_of(&scope);
+        let Some(leaving_since) = cx.leaving_since else {
+            // The previous daemon's `Shutdown` override may have been committed only after this daemon had joined.
+            let leftover =
+                overrides.find(|(_, entry)| entry.kind == OverrideKind::Shutdown || entry.by == STOPPED_DAEMON_ACTOR);
+            if let Some((id, _)) = leftover {
                 out.propose_unless_pending(
                     ProposalTag::Shutdown,
                     Command::ClearOverride { id, by: cx.node().to_string() },
                 );
             }
             return;
+        };
+        let keeps_services = self.keeps_unmanaged_services && has_unmanaged_services(cx);
+        if keeps_services && cx.state.is_node_in_maintenance(cx.node()) {
+            return self.exit_in_maintenance(cx, ops, out);
         }
-        if shutdown_override.is_none() {
-            let command = Command::SetOverride {
-                scope: scope.clone(),
-                kind: OverrideKind::Shutdown,
-                by: cx.node().to_string(),
-                reason: "the daemon is stopping".into(),
-                expires_ms: None,
-            };
-            out.propose_unless_pending(ProposalTag::Shutdown, command);
+        if !overrides.any(|(_, entry)| entry.kind == OverrideKind::Shutdown) {
+            propose_own_override(cx, OverrideKind::Shutdown, cx.node().as_str(), "the daemon is stopping", out);
+        } else if keeps_services && cx.elapsed(self.last_busy_at.max(leaving_since)) > BLOCKED_DRAIN_TIMEOUT {
+            // A node with claims cannot leave. In maintenance it is not fenced, and closes its watchdog.
+            let reason = "the daemon is stopped, and unmanaged services still run";
+            propose_own_override(cx, OverrideKind::Maintenance, STOPPED_DAEMON_ACTOR, reason, out);
         } else if cx.local_claims().next().is_none() && ops.is_idle() {
             self.propose_leave(cx, out);
         }
@@ -157,9 +168,18 @@ impl Lifecycle {
 
     pub fn exit_if_leave_timed_out(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
         let Some(leaving_since) = cx.leaving_since else { return };
-        if !ops.is_idle() {
+        if ops.is_changing_services() || is_drain_waiting_for_others(cx) {
             self.last_busy_at = cx.now;
         } else if self.has_leave_timed_out(cx, leaving_since) {
+            self.exit_unclean(out);
+        }
+    }
+
+    fn exit_in_maintenance(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
+        let left_at = *self.left_at.get_or_insert(cx.now);
+        let is_watchdog_armed = cx.own_node_state().is_some_and(|node| node.watchdog.is_some());
+        let must_wait = (is_watchdog_armed || is_handing_over_vote(cx)) && cx.elapsed(left_at) < VOTE_HANDOVER_TIMEOUT;
+        if !must_wait && !ops.is_changing_services() {
             self.exit_unclean(out);
         }
     }
@@ -233,10 +253,34 @@ impl Lifecycle {
     }
 }
 
-/// Whether this node has left its pair, and the peer does not lead without it yet.
+fn propose_own_override(cx: &Context, kind: OverrideKind, by: &str, reason: &str, out: &mut Output) {
+    let scope = OverrideScope::Node(cx.node().clone());
+    let command = Command::SetOverride { scope, kind, by: by.into(), reason: reason.into(), expires_ms: None };
+    out.propose_unless_pending(ProposalTag::Shutdown, command);
+}
+
+/// A resource also counts as unmanaged for a moment after a maintenance.
+fn has_unmanaged_services(cx: &Context) -> bool {
+    cx.state.awaited_monitors.is_empty()
+        && cx.local_claims().any(|(key, _)| cx.state.is_unmanaged_on(&key.instance.resource, cx.node()))
+}
+
+/// Whether other nodes do something for which the stops on this node may wait.
+fn is_drain_waiting_for_others(cx: &Context) -> bool {
+    if cx.is_isolated() {
+        return false;
+    }
+    let mut claims = cx.state.claims.iter().filter(|(key, _)| key.node != *cx.node() && cx.state.is_online(&key.node));
+    !cx.state.switchovers.is_empty()
+        || claims.any(|(_, claim)| {
+            claim.failure.is_none() && matches!(claim.phase, Phase::Stopping | Phase::Demoting | Phase::MigratingFrom)
+        })
+}
+
+/// Whether this node has left its pair or is in maintenance, and the peer does not lead without it yet.
 fn is_handing_over_vote(cx: &Context) -> bool {
-    let has_left = cx.own_node_state().is_some_and(|node| node.membership == Membership::Left);
-    if !has_left || !cx.state.can_peer_take_vote(cx.node()) || !cx.state.must_give_up_vote(cx.node()) {
+    let is_suspect = cx.own_node_state().is_some_and(|node| node.membership == Membership::Suspect);
+    if is_suspect || !cx.state.can_peer_take_vote(cx.node()) || !cx.state.must_give_up_vote(cx.node()) {
         return false;
     }
     // Only a peer that leads is known to have the entry that takes this node's vote.

@@ -393,6 +393,11 @@ impl Node {
             NodeEvent::FailingChecks(resources) => self.observations.set_failing_checks(resources),
             NodeEvent::Tick => {}
             NodeEvent::Restart => self.lifecycle.request_restart(now),
+            NodeEvent::StopDaemon if self.retirement.is_retired() => self.lifecycle.request_restart(now),
+            NodeEvent::StopDaemon => {
+                self.lifecycle.keep_unmanaged_services();
+                self.cx.leaving_since.get_or_insert(now);
+            }
             NodeEvent::Stop => {
                 self.cx.leaving_since.get_or_insert(now);
             }

@@ -53,6 +53,17 @@ pub(super) async fn is_shutting_down(bus: &Connection) -> Result<bool, SystemdEr
     Ok(String::try_from(state).is_ok_and(|state| state == "stopping"))
 }
 
+/// A daemon that runs has finished its start job, so any job of its unit stops or restarts it.
+pub(super) async fn is_daemon_unit_stopping(bus: &Connection) -> Result<bool, SystemdError> {
+    Ok(pending_job_id(bus, &load_unit(bus, "hafen.service").await?).await? != 0)
+}
+
+pub(super) async fn queue_stop_job(bus: &Connection, unit: &str) -> Result<(), SystemdError> {
+    bus.call_method(Some(SYSTEMD_BUS_NAME), MANAGER_PATH, Some(MANAGER_INTERFACE), "StopUnit", &(unit, "replace"))
+        .await?;
+    Ok(())
+}
+
 /// The id of the job that systemd has queued for the unit, or 0 if there is none.
 pub(super) async fn pending_job_id(bus: &Connection, path: &OwnedObjectPath) -> Result<u32, SystemdError> {
     let reply = bus

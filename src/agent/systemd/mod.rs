@@ -30,8 +30,9 @@ pub use unit_state::UnusableUnit;
 
 use crate::exit_watcher::ProcessDeath;
 use dbus::{
-    MANAGER_INTERFACE, MANAGER_PATH, PROPERTIES_INTERFACE, SERVICE_INTERFACE, SYSTEMD_BUS_NAME, is_shutting_down,
-    load_unit, pending_job_id, reset_failed, subscribe_to_unit_changes,
+    MANAGER_INTERFACE, MANAGER_PATH, PROPERTIES_INTERFACE, SERVICE_INTERFACE, SYSTEMD_BUS_NAME,
+    is_daemon_unit_stopping, is_shutting_down, load_unit, pending_job_id, queue_stop_job, reset_failed,
+    subscribe_to_unit_changes,
 };
 use drop_in::DaemonReloadState;
 use error::SystemdError;
@@ -298,10 +299,17 @@ impl Systemd {
         if state.has_invalid_file() && state.active_state == "inactive" {
             return Ok((ExecStatus::Exited(0), String::new()));
         }
-        // During a shutdown of the host, systemd already has a stop job for this unit. That job waits for hafen, and
-        // hafen waits for this stop. The job mode `ignore-dependencies` breaks this deadlock: the unit then stops
-        // without waiting for hafen.
-        let job_mode = if is_shutting_down(&bus).await? { "ignore-dependencies" } else { "replace" };
+        // While systemd stops hafen, a stop job of this unit waits for hafen, and hafen waits for this stop. The job mode
+        // `ignore-dependencies` breaks this deadlock. It queues no stop of the unit's parts, so those must have their
+        // jobs already, as they have during a shutdown.
+        let job_mode = if is_shutting_down(&bus).await? {
+            "ignore-dependencies"
+        } else if is_daemon_unit_stopping(&bus).await? {
+            queue_stop_job(&bus, unit).await?;
+            "ignore-dependencies"
+        } else {
+            "replace"
+        };
         let job_result = self.run_job(&bus, "StopUnit", unit, job_mode).await?;
         // A failed unit stays `failed` after a stop. Its failure was already reported, so reset the state. Otherwise
         // the same failure would be counted again.

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Run the daemon in the foreground
 ///
 /// SIGTERM stops the daemon and leaves the resources running. The daemon manages them again when it restarts. `hafen
-/// agent --stop` drains the node first, as a shutdown of the machine does.
+/// agent --stop` drains the node first, as `systemctl stop hafen` (SIGUSR1) and a shutdown of the machine do.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen agent

@@ -14,6 +14,7 @@ pub(crate) mod pair;
 pub(crate) mod port_probes;
 pub(crate) mod proxy_reports;
 pub(crate) mod secret_files;
+mod signals;
 pub(crate) mod transport;
 
 use crate::deploy::{history, recheck, source_poller, sync};
@@ -48,9 +49,6 @@ use transport::{PeerTransport, RecoveryExclusionNotice};
 /// How many notifications about exited service processes may be queued for the event loop. The sender waits while the
 /// queue is full.
 const MAX_QUEUED_PROCESS_EXITS: usize = 256;
-/// How long to wait for the reconciler to exit after SIGTERM or SIGINT. The reconciler's own timeouts are shorter, so
-/// this timeout expires only if the reconciler hangs.
-const RECONCILER_EXIT_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long open requests and tasks may continue when the daemon shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
 
@@ -257,7 +255,7 @@ fn spawn_background_tasks(
     tasks.spawn("git gc", sync::collect_garbage(daemon.clone(), local_revision.clone()));
     tasks.spawn("git history", history::inspect_new_targets(daemon.clone(), local_revision));
     tasks.spawn("git source", source_poller::poll_git_source_forever(daemon.clone()));
-    tasks.spawn("signals", shut_down_on_signal(daemon.clone()));
+    tasks.spawn("signals", signals::shut_down_on_signal(daemon.clone()));
 }
 
 /// Keeps the members of the Raft log up to date. If a `hafen recover` is not committed yet, commits it first.
@@ -348,27 +346,4 @@ fn secrets_public_key() -> Option<String> {
             None
         }
     }
-}
-
-/// Ends the daemon after SIGTERM, SIGINT or a request of `hafen upgrade`, and leaves all services running. To leave the
-/// cluster, use `hafen agent --stop`.
-async fn shut_down_on_signal(daemon: Arc<Daemon>) {
-    use tokio::signal::unix::{SignalKind, signal};
-    let DaemonParts { events, tasks, .. } = &daemon.parts;
-    let mut sigterm = signal(SignalKind::terminate()).expect("this signal can be handled");
-    let mut sigint = signal(SignalKind::interrupt()).expect("this signal can be handled");
-    tokio::select! {
-        _ = sigterm.recv() => {}
-        _ = sigint.recv() => {}
-        () = tasks.restart_request.notified() => {}
-    }
-    // Let the reconciler announce the restart first, so that the cluster does not treat it as a node failure.
-    if events.send(reconcile::NodeEvent::Restart).is_ok() {
-        tokio::select! {
-            () = tokio::time::sleep(RECONCILER_EXIT_TIMEOUT) => {}
-            _ = sigterm.recv() => {}
-            _ = sigint.recv() => {}
-        }
-    }
-    tasks.shutdown.cancel();
 }

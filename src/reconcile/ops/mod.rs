@@ -92,6 +92,13 @@ impl InstanceOperations {
         self.current_ops.is_empty()
     }
 
+    /// Whether an operation other than a monitor or a probe is under way.
+    pub fn is_changing_services(&self) -> bool {
+        self.current_ops
+            .values()
+            .any(|op| !matches!(op.kind, ActionKind::Monitor | ActionKind::Probe) && op.report().is_none())
+    }
+
     /// Whether no operation on this instance is under way.
     pub fn is_instance_idle(&self, key: &ClaimKey) -> bool {
         !self.current_ops.contains_key(key)

@@ -1,0 +1,46 @@
+//! Ends the daemon on a signal. The unit sends SIGTERM for a restart, and SIGUSR1 for a stop.
+
+use crate::shared::{Daemon, DaemonParts};
+use hafen_reconcile::NodeEvent;
+use sd_notify::NotifyState;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// How long to wait for the reconciler to exit after SIGTERM or SIGINT. The reconciler's own timeouts are shorter, so
+/// this timeout expires only if the reconciler hangs.
+const RECONCILER_EXIT_TIMEOUT: Duration = Duration::from_secs(8);
+/// While the node is drained, the daemon asks systemd for more time at this interval.
+const EXTEND_TIMEOUT_INTERVAL: Duration = Duration::from_secs(10);
+const EXTENDED_TIMEOUT_USEC: u32 = 60_000_000;
+
+/// SIGTERM, SIGINT and a request of `hafen upgrade` leave all services running, also during a drain.
+pub(super) async fn shut_down_on_signal(daemon: Arc<Daemon>) {
+    let DaemonParts { events, tasks, .. } = &daemon.parts;
+    let mut sigterm = signal(SignalKind::terminate()).expect("this signal can be handled");
+    let mut sigint = signal(SignalKind::interrupt()).expect("this signal can be handled");
+    tokio::select! {
+        _ = sigterm.recv() => {}
+        _ = sigint.recv() => {}
+        () = tasks.restart_request.notified() => {}
+        () = drain_on_signal(&daemon) => {}
+    }
+    // Let the reconciler announce the restart first, so that the cluster does not treat it as a node failure.
+    if events.send(NodeEvent::Restart).is_ok() {
+        tokio::select! {
+            () = tokio::time::sleep(RECONCILER_EXIT_TIMEOUT) => {}
+            _ = sigterm.recv() => {}
+            _ = sigint.recv() => {}
+        }
+    }
+    tasks.shutdown.cancel();
+}
+
+/// Returns when the reconciler has ended after SIGUSR1. It limits the time of the drain itself.
+async fn drain_on_signal(daemon: &Daemon) {
+    signal(SignalKind::user_defined1()).expect("this signal can be handled").recv().await;
+    while daemon.parts.events.send(NodeEvent::StopDaemon).is_ok() {
+        let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(EXTENDED_TIMEOUT_USEC)]);
+        tokio::time::sleep(EXTEND_TIMEOUT_INTERVAL).await;
+    }
+}
