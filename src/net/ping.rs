@@ -1,10 +1,12 @@
-//! ICMP echo requests, with which a node of a pair finds out whether it still reaches a router. This needs a raw socket,
+//! ICMP echo requests, with which a node finds out whether it still reaches a router. This needs a raw socket,
 //! and so the capability `CAP_NET_RAW`.
 
 use socket2::{Domain, Protocol, Socket, Type};
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read as _};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
 
 /// A network may lose a packet, so several requests are sent. Together they take less than the default `suspectAfter`.
 const REQUEST_COUNT: u32 = 3;
@@ -16,20 +18,33 @@ const ECHO_REPLY_V6: u8 = 129;
 /// The type, the code and the checksum of an ICMP message. A reply repeats everything after them.
 const ICMP_HEADER_BYTES: usize = 4;
 
-/// Whether any of these addresses answers. They are asked at the same time.
+/// Whether any of these addresses answers.
 pub async fn reaches_any(addresses: Vec<IpAddr>) -> bool {
-    let mut pings = tokio::task::JoinSet::new();
-    for address in addresses {
-        pings.spawn_blocking(move || {
-            ping(address).inspect_err(|error| tracing::debug!(%address, %error, "ping failed"))
-        });
-    }
+    let mut pings = start_pings(&addresses);
     while let Some(result) = pings.join_next().await {
-        if matches!(result, Ok(Ok(()))) {
+        if matches!(result, Ok(Some(_))) {
             return true;
         }
     }
     false
+}
+
+/// Those of these addresses that do not answer.
+pub async fn silent_addresses(addresses: Vec<IpAddr>) -> BTreeSet<IpAddr> {
+    let answers = start_pings(&addresses).join_all().await;
+    addresses.into_iter().filter(|address| !answers.contains(&Some(*address))).collect()
+}
+
+/// Asks all addresses at the same time. Each task returns its address if that has answered.
+fn start_pings(addresses: &[IpAddr]) -> JoinSet<Option<IpAddr>> {
+    let mut pings = JoinSet::new();
+    for &address in addresses {
+        pings.spawn_blocking(move || {
+            ping(address).inspect_err(|error| tracing::debug!(%address, %error, "ping failed")).ok()?;
+            Some(address)
+        });
+    }
+    pings
 }
 
 fn ping(address: IpAddr) -> io::Result<()> {

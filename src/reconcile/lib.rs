@@ -133,7 +133,7 @@ pub enum NodeEvent {
     DeviceChecked { device: DeviceId, reading: PowerReading },
     /// An operator wants fencing devices checked now: those that can switch `node`, or all devices if `node` is `None`.
     CheckDevicesNow { node: Option<NodeId> },
-    /// A process of this instance has ended. Its monitor must run at once.
+    /// A process of this instance has ended, or its address is gone. Its monitor must run at once.
     ProcessDied { instance: InstanceId },
     /// A new snapshot of which nodes' heartbeats arrive.
     Contacts(ContactSnapshot),
@@ -169,7 +169,7 @@ pub enum NodeEvent {
     Recovering { generation: u64 },
     /// An event for the tie-breaker of a pair.
     Pair(PairEvent),
-    /// All network interfaces that have no carrier now.
+    /// All interfaces that have no carrier now, and all routers that do not answer.
     LostLinks(LostLinks),
     /// All resources whose last health check on this node has failed.
     FailingChecks(BTreeSet<ResourceId>),

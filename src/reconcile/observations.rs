@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::ResourceId;
-use hafen_state::{Command, Feature, LinkFault, LinkFaultKind, NodeObservations};
+use hafen_state::{ClientLink, Command, Feature, LinkFault, LinkFaultKind, NodeObservations};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ const LINK_DOWN_AFTER: Duration = Duration::from_millis(2_800);
 /// The losses of a link are forgotten when it has had a carrier for this long.
 const LINK_STABLE_AFTER: Duration = Duration::from_secs(30);
 
-/// The network interfaces without a carrier, each with the resources that need it on this node.
-pub type LostLinks = BTreeMap<String, BTreeSet<ResourceId>>;
+/// The interfaces without a carrier and the silent routers, each with the resources that need it on this node.
+pub type LostLinks = BTreeMap<ClientLink, BTreeSet<ResourceId>>;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ObservationReporter {
-    unstable_links: BTreeMap<String, UnstableLink>,
+    unstable_links: BTreeMap<ClientLink, UnstableLink>,
     failing_checks: BTreeSet<ResourceId>,
 }
 
@@ -43,15 +43,15 @@ impl UnstableLink {
 
 impl ObservationReporter {
     pub fn set_lost_links(&mut self, lost_links: LostLinks, now: Duration) {
-        for (interface, link) in &mut self.unstable_links {
-            if link.is_lost && !lost_links.contains_key(interface) {
+        for (id, link) in &mut self.unstable_links {
+            if link.is_lost && !lost_links.contains_key(id) {
                 link.previous_downtime += now.saturating_sub(link.changed_at);
                 link.is_lost = false;
                 link.changed_at = now;
             }
         }
-        for (interface, resources) in lost_links {
-            let link = self.unstable_links.entry(interface).or_default();
+        for (id, resources) in lost_links {
+            let link = self.unstable_links.entry(id).or_default();
             link.resources = resources;
             if !link.is_lost {
                 link.is_lost = true;
@@ -72,9 +72,9 @@ impl ObservationReporter {
     pub fn run(&mut self, cx: &Context, out: &mut Output) {
         self.unstable_links.retain(|_, link| link.is_lost || cx.now < link.settles_at());
         let mut link_faults = BTreeMap::new();
-        for (interface, link) in &self.unstable_links {
+        for (id, link) in &self.unstable_links {
             let kind = if cx.now < link.settles_at() { LinkFaultKind::Unstable } else { LinkFaultKind::Down };
-            link_faults.insert(interface.clone(), LinkFault { kind, resources: link.resources.clone() });
+            link_faults.insert(id.clone(), LinkFault { kind, resources: link.resources.clone() });
         }
         let observations = NodeObservations { link_faults, failing_checks: self.failing_checks.clone() };
         let is_committed =

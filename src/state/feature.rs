@@ -139,6 +139,10 @@ pub enum Feature {
     LateReplicasAreOutdated,
     /// A replica that has rebooted is in sync until its primary shows that it has outlived the reboot.
     RebootedReplicasStayInSync,
+    /// The Cluster may have `ping`.
+    Routers,
+    /// A FencingDevice may have `savedMemory`.
+    SavedMemory,
     /// A failed start is retried after 30 s at most.
     ShortStartBackoff,
 }
@@ -211,6 +215,8 @@ impl Feature {
             | Self::ClockCorrections
             | Self::LateReplicasAreOutdated
             | Self::RebootedReplicasStayInSync
+            | Self::Routers
+            | Self::SavedMemory
             | Self::ShortStartBackoff => 5,
         }
     }

@@ -99,7 +99,7 @@ pub use nodes::admission::{AdmittedNode, StoredToken, StoredTokenRole};
 pub use nodes::devices::MAX_REASON_CHARS as MAX_DEVICE_ERROR_CHARS;
 pub use nodes::feature_level::needs_finished_upgrade;
 pub use nodes::fencing::FENCING_RETRY_PAUSE_MS;
-pub use nodes::observations::{LinkFault, LinkFaultKind, NodeObservations};
+pub use nodes::observations::{ClientLink, LinkFault, LinkFaultKind, NodeObservations};
 pub use nodes::types::{
     BootWithDiskRollback, FenceAttempt, FencingLevelVerification, FencingLevelVerificationKey, Leader, Membership,
     NodeState, PowerOnAfterFenceState, StoredNodeManifest, Suspicion, UnusableDevice, WatchdogReport,

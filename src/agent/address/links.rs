@@ -1,7 +1,8 @@
-//! Finds the network interfaces that floating addresses and guests need, and that have no link.
+//! Finds the network interfaces that floating addresses and guests need, and that have no link or reach no router.
 
 use super::{InterfaceAddress, interface_addresses};
 use hafen_model::{ResourceId, Spec};
+use hafen_state::ClientLink;
 use nix::sys::socket::{AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -47,18 +48,58 @@ impl LinkWatcher {
         self.known_interfaces.entry(address).or_insert_with(|| interface.to_owned());
     }
 
-    /// The interfaces without a link, each with the resources that would need it on this node.
-    pub fn lost_links(&mut self, spec: &Spec) -> BTreeMap<String, BTreeSet<ResourceId>> {
+    /// The interfaces without a link and the routers without a replacement, each with the resources that would need it
+    /// on this node.
+    pub fn lost_links(
+        &mut self,
+        spec: &Spec,
+        silent_routers: &BTreeSet<IpAddr>,
+    ) -> BTreeMap<ClientLink, BTreeSet<ResourceId>> {
         let local_addresses = interface_addresses().unwrap_or_default();
+        let mut lost_links: BTreeMap<ClientLink, BTreeSet<ResourceId>> = BTreeMap::new();
+        for (interface, resources) in self.users_by_interface(spec, &local_addresses) {
+            let mut routers = spec.cluster.routers();
+            routers.retain(|router| {
+                self.interface_for(*router, &local_addresses).is_none_or(|other| without_label(&other) == interface)
+            });
+            if has_lost_link(Path::new(INTERFACES_DIR), &interface) {
+                lost_links.insert(ClientLink::Interface(interface), resources);
+            } else if routers.iter().all(|router| silent_routers.contains(router)) {
+                for router in routers {
+                    lost_links.entry(ClientLink::Router(router)).or_default().extend(resources.iter().cloned());
+                }
+            }
+        }
+        lost_links
+    }
+
+    /// The floating addresses that this node lacks, although it has their network.
+    pub fn missing_addresses<'a>(&self, spec: &'a Spec) -> BTreeSet<&'a ResourceId> {
+        let local_addresses = interface_addresses().unwrap_or_default();
+        let mut missing = BTreeSet::new();
+        for (name, resource) in &spec.resources {
+            let Some(address) = resource.floating_address() else { continue };
+            let has_network = resource.params.contains_key("nic")
+                || local_addresses.iter().any(|local| local.is_in_same_subnet(address));
+            if has_network && local_addresses.iter().all(|local| local.address != address) {
+                missing.insert(name);
+            }
+        }
+        missing
+    }
+
+    fn users_by_interface(
+        &mut self,
+        spec: &Spec,
+        local_addresses: &[InterfaceAddress],
+    ) -> BTreeMap<String, BTreeSet<ResourceId>> {
         let mut users: BTreeMap<String, BTreeSet<ResourceId>> = BTreeMap::new();
         for (name, resource) in &spec.resources {
             let Some(address) = resource.floating_address() else { continue };
             let interface =
-                resource.params.get("nic").cloned().or_else(|| self.interface_for(address, &local_addresses));
+                resource.params.get("nic").cloned().or_else(|| self.interface_for(address, local_addresses));
             if let Some(interface) = interface {
-                // An address with a label is on `eth0:label`.
-                let interface = interface.split(':').next().unwrap_or_default();
-                users.entry(interface.to_owned()).or_default().insert(name.clone());
+                users.entry(without_label(&interface).to_owned()).or_default().insert(name.clone());
             }
         }
         for (name, guest) in &spec.guests.all {
@@ -66,7 +107,7 @@ impl LinkWatcher {
                 users.entry(bridge.clone()).or_default().insert(name.clone());
             }
         }
-        users.retain(|interface, _| has_lost_link(Path::new(INTERFACES_DIR), interface));
+
         users
     }
 
@@ -78,6 +119,11 @@ impl LinkWatcher {
         }
         self.known_interfaces.get(&address).cloned()
     }
+}
+
+/// An address with a label is on `eth0:label`.
+fn without_label(interface: &str) -> &str {
+    interface.split(':').next().unwrap_or_default()
 }
 
 /// A bridge has a carrier while any guest runs, so its uplinks count instead. An unknown interface has lost nothing.

@@ -24,9 +24,13 @@ pub(super) enum FenceError {
     StillPoweredOn,
     #[error("the node powered off before the `off` command, so it may only be hibernated")]
     WentOffBeforeOffCommand,
-    #[error("the node was already off and may only be hibernated; powering it on to rule that out failed: {0}")]
+    #[error(
+        "the node was already off and may only be hibernated (see `savedMemory`); powering it on to rule that out failed: {0}"
+    )]
     HibernationWakeUpFailed(AgentFailure),
-    #[error("the node was already off and may only be hibernated; `on` was sent to rule that out, but had no effect")]
+    #[error(
+        "the node was already off and may only be hibernated (see `savedMemory`); `on` was sent to rule that out, but had no effect"
+    )]
     HibernationWakeUpHadNoEffect,
 }
 

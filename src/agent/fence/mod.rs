@@ -39,6 +39,8 @@ pub struct FenceAgentRequest {
     /// The time-out of the whole request, including retries. It starts after the device's `delay`, which applies only
     /// to [`FenceAgentAction::Off`].
     pub timeout: Duration,
+    /// Whether the manifests say that the node never resumes from saved memory.
+    pub is_saved_memory_ruled_out: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -108,14 +108,16 @@ impl<'a> FenceAgentSession<'a> {
         match self.run_agent_once(FenceAgentAction::Off).await {
             // `off` reports that the machine was off already, although it read on before. The machine may have been
             // hibernated in between, so its memory may still exist.
-            ExecStatus::Exited(0)
-                if self.request.device.may_preserve_ram_when_off() && self.agent_reported_already_off() =>
-            {
+            ExecStatus::Exited(0) if self.may_be_hibernated() && self.agent_reported_already_off() => {
                 FenceError::WentOffBeforeOffCommand.into()
             }
             ExecStatus::Exited(0) => self.verify_off().await,
             status => self.fence_result_for_failure(FenceAgentAction::Off, status),
         }
+    }
+
+    fn may_be_hibernated(&self) -> bool {
+        self.request.device.may_preserve_ram_when_off() && !self.request.is_saved_memory_ruled_out
     }
 
     /// Whether the last run reported that the machine was off already. All agents of ClusterLabs use this text.
@@ -127,7 +129,7 @@ impl<'a> FenceAgentSession<'a> {
     /// Otherwise the machine could later resume its services, after they were started elsewhere. Fails if the device
     /// never reports the power as on.
     async fn power_on_if_hibernated(&mut self, was_just_read_off: bool) -> Result<(), FenceDeviceResult> {
-        if !self.request.device.may_preserve_ram_when_off() {
+        if !self.may_be_hibernated() {
             return Ok(());
         }
         if !was_just_read_off && self.read_power().await != FenceDeviceResult::PoweredOff {

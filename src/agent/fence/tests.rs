@@ -63,7 +63,14 @@ fn request_for_n2(action: FenceAgentAction) -> FenceAgentRequest {
         retries: 1,
         ..FencingDevice::new("fence_test")
     };
-    FenceAgentRequest { device_id: "pdu".into(), device, target: "n2".into(), action, timeout: Duration::from_secs(20) }
+    FenceAgentRequest {
+        device_id: "pdu".into(),
+        device,
+        target: "n2".into(),
+        action,
+        is_saved_memory_ruled_out: false,
+        timeout: Duration::from_secs(20),
+    }
 }
 
 async fn run_request(dir: &Path, request: FenceAgentRequest, off_readings: &OffReadings) -> FenceReport {
@@ -123,6 +130,16 @@ async fn a_possibly_hibernated_machine_is_powered_on_before_it_is_fenced() {
         FenceDeviceResult::PoweredOff
     );
     assert_eq!(logged_calls(dir.path()), ["status n2", "on n2", "status n2", "off n2", "status n2"]);
+}
+
+#[tokio::test]
+async fn a_machine_without_saved_memory_is_not_powered_on() {
+    let dir = tempfile::tempdir().unwrap();
+    write_agent(dir.path(), "touch $D/isoff", ALL_ACTIONS);
+    fs::write(dir.path().join("isoff"), "").unwrap();
+    let request = FenceAgentRequest { is_saved_memory_ruled_out: true, ..request_for_n2(FenceAgentAction::Off) };
+    assert_eq!(run_request(dir.path(), request, &OffReadings::default()).await.reading, FenceDeviceResult::PoweredOff);
+    assert_eq!(logged_calls(dir.path()), ["off n2", "status n2"]);
 }
 
 /// The readings of a runner whose device has just read n2 as off. They do not expire during a test, however slow.

@@ -122,6 +122,7 @@ fn request(action: FenceAgentAction, timeout_ms: u64, params: &[(&str, &str)]) -
         device,
         target: "n2".into(),
         action,
+        is_saved_memory_ruled_out: false,
         timeout: Duration::from_millis(timeout_ms),
     }
 }

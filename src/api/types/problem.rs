@@ -52,9 +52,9 @@ pub enum ProblemKind {
         next_step: Option<String>,
     },
     /// A network interface that addresses or guests need has no link.
-    InterfaceDown {
-        node: String,
-        interface: String,
+    ClientLinkDown {
+        node: NodeId,
+        link: hafen_state::ClientLink,
         /// Those that still run on the node.
         unreachable: Vec<String>,
     },

@@ -201,10 +201,11 @@ impl EffectExecutor {
         timeout: Duration,
     ) -> FenceOutcome {
         let state = self.log.state();
-        let shared_devices = device_names::shared_devices(state.spec().map(Arc::as_ref)).await;
+        let driver = fencing::ConfiguredDriver { runner: &self.runner, spec: state.spec().map(Arc::as_ref) };
+        let shared_devices = device_names::shared_devices(driver.spec).await;
         match devices.iter().find_map(|(name, _)| shared_devices.get_key_value(name)) {
             Some((name, reason)) => FenceOutcome::Failed(format!("device {name} was not used: {reason}")),
-            None => fencing::switch_off(&self.runner, target, devices, timeout).await,
+            None => fencing::switch_off(&driver, target, devices, timeout).await,
         }
     }
 

@@ -6,7 +6,7 @@
 //! failure.
 
 use hafen_agent::{AgentRunner, FenceAgentAction, FenceAgentRequest, FenceDeviceResult, FenceReport};
-use hafen_model::{DeviceId, FencingDevice, NodeId, duration};
+use hafen_model::{DeviceId, FencingDevice, NodeId, Spec, duration};
 use hafen_reconcile::PowerReading;
 use hafen_state::FenceOutcome;
 use std::future::Future;
@@ -24,6 +24,20 @@ pub(crate) trait FenceDriver {
 impl FenceDriver for AgentRunner {
     async fn fence(&self, request: FenceAgentRequest) -> FenceReport {
         AgentRunner::fence(self, request).await
+    }
+}
+
+/// Adds `savedMemory` from the target to each request. The stored copy of a device lacks that field.
+pub(crate) struct ConfiguredDriver<'a> {
+    pub runner: &'a AgentRunner,
+    pub spec: Option<&'a Spec>,
+}
+
+impl FenceDriver for ConfiguredDriver<'_> {
+    async fn fence(&self, mut request: FenceAgentRequest) -> FenceReport {
+        request.is_saved_memory_ruled_out =
+            self.spec.is_some_and(|spec| spec.cluster.devices_without_saved_memory.contains(&request.device_id));
+        self.runner.fence(request).await
     }
 }
 
@@ -169,8 +183,14 @@ pub(crate) async fn check_device(
 ) -> PowerReading {
     let timeout = device.timeout;
     let max_attempts = device.retries + 1;
-    let request =
-        FenceAgentRequest { device_id: device_id.clone(), device, target, action: FenceAgentAction::Status, timeout };
+    let request = FenceAgentRequest {
+        device_id: device_id.clone(),
+        device,
+        target,
+        action: FenceAgentAction::Status,
+        is_saved_memory_ruled_out: false,
+        timeout,
+    };
     let mut last_error = String::new();
     for _ in 0..max_attempts {
         match driver.fence(request.clone()).await.reading {
@@ -199,6 +219,7 @@ async fn send_to_all_devices(
             device: device.clone(),
             target: target.clone(),
             action,
+            is_saved_memory_ruled_out: false,
             timeout: device.timeout.min(timeout),
         };
         async move { (device_id.clone(), driver.fence(request).await.reading) }

@@ -55,6 +55,9 @@ pub fn resolve(
     let (cluster_doc, raw_cluster) = tree.clusters().next()?;
     let mut cluster = resolve_cluster(&cluster_doc.name, raw_cluster);
     cluster.signatures = resolve_signature_rules(cluster_doc, raw_cluster, files);
+    for (doc, _) in tree.devices().filter(|(_, raw)| raw.saved_memory == Some(false)) {
+        cluster.devices_without_saved_memory.insert(DeviceId::new(doc.name.as_str()));
+    }
     let mut spec = Spec {
         nodes: tree.nodes().map(|(doc, raw)| (NodeId::new(doc.name.as_str()), resolve_node(doc, raw))).collect(),
         devices: tree.devices().map(|(doc, raw)| (DeviceId::new(doc.name.as_str()), resolve_device(raw))).collect(),
@@ -282,6 +285,7 @@ fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
             ping: raw.ping.iter().flatten().map(|address| address.0).collect(),
         }),
         notify: notify::notify_settings(raw),
+        ping: raw.ping.iter().flatten().map(|address| address.0).collect(),
         tls: raw.tls.as_ref().map(|raw| SiteCertificate {
             certificate_file: raw.certificate.file.clone(),
             key_file: raw.key.as_ref().unwrap_or(&raw.certificate).file.clone(),

@@ -128,6 +128,8 @@ fn serialize_manifests(spec: &Spec) -> Vec<u8> {
         pair,
         notify,
         tls,
+        ping,
+        devices_without_saved_memory,
         // See `with_changed_scoring`.
         scoring: _,
         // These are serialized with the spec.
@@ -161,6 +163,9 @@ fn serialize_manifests(spec: &Spec) -> Vec<u8> {
     }
     if spec.setting_of_level_4().is_some() || pair.is_some() {
         append(&mut bytes, &(updates, balancing, pair, notify, tls));
+    }
+    if !ping.is_empty() || !devices_without_saved_memory.is_empty() {
+        append(&mut bytes, &(ping, devices_without_saved_memory));
     }
     bytes
 }

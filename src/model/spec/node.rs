@@ -6,7 +6,7 @@ use crate::{
     DeviceId, ForgeStatusDestination, LeaseTiming, NodeId, Pair, QuorumLoss, ResourceId, SecretFile, SecretRefs,
 };
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -52,6 +52,12 @@ pub struct Cluster {
     /// This is stored in an extension section too.
     #[serde(skip)]
     pub tls: Option<SiteCertificate>,
+    /// The routers through which clients come. This is stored in an extension section too.
+    #[serde(skip)]
+    pub ping: Vec<IpAddr>,
+    /// The fencing devices with `savedMemory: false`. This is stored in an extension section too.
+    #[serde(skip)]
+    pub devices_without_saved_memory: BTreeSet<DeviceId>,
 }
 
 /// The site's own certificate for the console and the API. Both files are on every node, and may be the same file.
@@ -83,8 +89,15 @@ impl Cluster {
             scoring: Scoring::default(),
             pair: None,
             tls: None,
+            ping: Vec::new(),
+            devices_without_saved_memory: BTreeSet::new(),
             notify: NotifySettings::default(),
         }
+    }
+
+    /// The routers that the nodes ping, from `ping` and `pair.ping`.
+    pub fn routers(&self) -> Vec<IpAddr> {
+        self.ping.iter().chain(self.pair.iter().flat_map(|pair| &pair.ping)).copied().collect()
     }
 }
 

@@ -6,7 +6,7 @@ use hafen_state::{LinkFault, LinkFaultKind};
 fn lose_link(cluster: &mut TestCluster, node: &str, addresses: &[&str]) {
     let fault =
         LinkFault { kind: LinkFaultKind::Down, resources: addresses.iter().map(|name| (*name).into()).collect() };
-    cluster.state.observations.entry(node.into()).or_default().link_faults.insert("eth0".into(), fault);
+    cluster.state.observations.entry(node.into()).or_default().link_faults.insert("eth0".to_owned().into(), fault);
 }
 
 /// Adds a service on n1 with the constraints of `address`.

@@ -73,7 +73,10 @@ impl InstanceOperations {
             }
             ActionKind::Monitor => {
                 self.monitors.on_finished(cx, key, claim, outcome.monitor_result());
-                if !is_running_in_claimed_role(claim, outcome.monitor_result())
+                if self.has_vanished(cx, &finished_op) && self.address_repairs.try_begin(cx, key, claim) {
+                    out.log_instance(key, "was removed from its interface by another program, and is added again");
+                    self.run_action_without_commit(cx, key, claim, ActionKind::Start, out);
+                } else if !is_running_in_claimed_role(claim, outcome.monitor_result())
                     || finished_op.is_monitor_result_awaited(cx)
                 {
                     self.queue_report(&finished_op, finished_op.report_command(cx));
@@ -88,6 +91,13 @@ impl InstanceOperations {
             | ActionKind::Reload => self.queue_report(&finished_op, finished_op.report_command(cx)),
         }
         None
+    }
+
+    /// Whether a monitor misses an instance that has run under this daemon. The previous one may have stopped it.
+    fn has_vanished(&self, cx: &Context, monitor: &FinishedOp<'_>) -> bool {
+        let was_started_here = cx.own_node_state().is_some_and(|node| node.joined_at < monitor.claim.granted_at);
+        monitor.outcome.monitor_result() == MonitorResult::NotRunning
+            && (was_started_here || self.was_seen_running(&monitor.key))
     }
 
     /// Removes the finished operation and returns it with its claim. Returns `None` if the operation is unknown or this

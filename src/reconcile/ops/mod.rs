@@ -4,6 +4,7 @@
 //! An instance has only one operation at a time. When an operation has ended, its report is proposed until the log
 //! accepts or refuses it. Until then nothing else is done to that instance.
 
+mod address_repairs;
 mod completion;
 mod exec_retries;
 mod migrations;
@@ -21,6 +22,7 @@ use crate::isolation::QuorumLossHandler;
 use crate::output::Output;
 use crate::problems::LocalProblem;
 use crate::proposals::Proposals;
+use address_repairs::AddressRepairs;
 use exec_retries::AgentExecRetries;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, InstanceId, LogIndex, MonitorResult, OperationSettings};
@@ -37,6 +39,7 @@ pub(crate) struct InstanceOperations {
     monitors: Monitors,
     exec_retries: AgentExecRetries,
     migrations: Migrations,
+    address_repairs: AddressRepairs,
 }
 
 #[derive(Debug, Clone)]

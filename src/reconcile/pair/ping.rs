@@ -1,4 +1,4 @@
-//! Pings the addresses in `pair.ping`: at once when the peer falls silent, and regularly, so that a wrong address shows
+//! Pings the routers of a pair: at once when the peer falls silent, and regularly, so that a wrong address shows
 //! in the status before it matters.
 
 use super::PairEffect;
@@ -33,8 +33,8 @@ impl Pings {
             Some(ping.started_at) < needed_since || cx.elapsed(ping.started_at) >= PING_INTERVAL
         });
         if is_due && self.running.is_none() && !addresses.is_empty() {
-            self.running = Some(Ping { addresses: addresses.to_vec(), started_at: cx.now });
-            out.emit(Effect::Pair(PairEffect::Ping { addresses: addresses.to_vec() }));
+            self.running = Some(Ping { addresses: addresses.clone(), started_at: cx.now });
+            out.emit(Effect::Pair(PairEffect::Ping { addresses }));
         }
     }
 
@@ -60,9 +60,9 @@ impl Pings {
     }
 }
 
-fn configured_addresses(cx: &Context) -> &[IpAddr] {
-    match (cx.state.pair(), cx.state.pair_peer(cx.node())) {
-        (Some(pair), Some(_)) => &pair.ping,
-        _ => &[],
+fn configured_addresses(cx: &Context) -> Vec<IpAddr> {
+    match (cx.state.spec(), cx.state.pair_peer(cx.node())) {
+        (Some(spec), Some(_)) => spec.cluster.routers(),
+        _ => Vec::new(),
     }
 }

@@ -6,19 +6,51 @@ use crate::{EventKind, Refusal, State};
 use hafen_model::{Incarnation, NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeObservations {
-    /// By the name of the network interface.
-    pub link_faults: BTreeMap<String, LinkFault>,
+    pub link_faults: BTreeMap<ClientLink, LinkFault>,
     /// The resources whose last health check on this node has failed.
     pub failing_checks: BTreeSet<ResourceId>,
+}
+
+/// A part of the way from the clients to a node. It is stored as text, because JSON has no other keys.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum ClientLink {
+    Interface(String),
+    Router(IpAddr),
+}
+
+impl ClientLink {
+    pub fn describe_loss(&self, node: &NodeId) -> String {
+        match self {
+            Self::Interface(interface) => format!("{node} has no link on {interface}"),
+            Self::Router(address) => format!("{node} gets no answer from the router {address}"),
+        }
+    }
+}
+
+impl From<String> for ClientLink {
+    fn from(text: String) -> Self {
+        text.parse().map_or(Self::Interface(text), Self::Router)
+    }
+}
+
+impl From<ClientLink> for String {
+    fn from(link: ClientLink) -> Self {
+        match link {
+            ClientLink::Interface(name) => name,
+            ClientLink::Router(address) => address.to_string(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkFault {
     pub kind: LinkFaultKind,
-    /// The addresses and guests that clients reach through the interface, or would reach if they ran on this node.
+    /// The addresses and guests that clients reach through the link, or would reach if they ran on this node.
     pub resources: BTreeSet<ResourceId>,
 }
 
@@ -31,10 +63,10 @@ pub enum LinkFaultKind {
 }
 
 impl NodeObservations {
-    /// The interfaces whose link is down, with their resources.
-    pub fn down_links(&self) -> impl Iterator<Item = (&String, &BTreeSet<ResourceId>)> {
+    /// The links that are down, with their resources.
+    pub fn down_links(&self) -> impl Iterator<Item = (&ClientLink, &BTreeSet<ResourceId>)> {
         let faults = self.link_faults.iter().filter(|(_, fault)| fault.kind == LinkFaultKind::Down);
-        faults.map(|(interface, fault)| (interface, &fault.resources))
+        faults.map(|(link, fault)| (link, &fault.resources))
     }
 }
 
@@ -48,9 +80,9 @@ impl State {
     ) -> Result<(), Refusal> {
         self.check_current_daemon_run(node, incarnation)?;
         let previous = self.observations.remove(node).unwrap_or_default();
-        for (interface, _) in observations.down_links() {
-            if previous.down_links().all(|(other, _)| other != interface) {
-                ctx.emit_event(EventKind::Failed, Some(node), None, format!("{node} has lost its link on {interface}"));
+        for (link, _) in observations.down_links() {
+            if previous.down_links().all(|(other, _)| other != link) {
+                ctx.emit_event(EventKind::Failed, Some(node), None, link.describe_loss(node));
             }
         }
         if *observations != NodeObservations::default() {

@@ -319,7 +319,7 @@ fn format5_sample() -> (Entry, State) {
     let latency = std::time::Duration::from_secs(8);
     let link_fault = crate::LinkFault { kind: crate::LinkFaultKind::Down, resources: ["db".into()].into() };
     let observations = crate::NodeObservations {
-        link_faults: [("eth0".into(), link_fault)].into(),
+        link_faults: [("eth0".to_owned().into(), link_fault)].into(),
         failing_checks: ["db".into()].into(),
     };
     fixture.state.fenced_for_stop_until_ms.insert("db".into(), 600_000);

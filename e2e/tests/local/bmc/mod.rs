@@ -46,6 +46,7 @@ impl Fencer {
             device: self.device.clone(),
             target: "n1".into(),
             action,
+            is_saved_memory_ruled_out: false,
             timeout,
         };
         let report = tokio::time::timeout(timeout + KILL_TIMEOUT, self.runner.fence(request)).await;

@@ -124,14 +124,10 @@ impl ProblemDetector<'_> {
         let state = self.input.state;
         let mut problems = Vec::new();
         for (node, observations) in state.observations.iter().filter(|(node, _)| state.is_online(node)) {
-            for (interface, resources) in observations.down_links() {
+            for (link, resources) in observations.down_links() {
                 let running = resources.iter().filter(|resource| state.claim_on(resource, node).is_some());
                 let unreachable = running.map(ToString::to_string).collect();
-                problems.push(ProblemKind::InterfaceDown {
-                    node: node.to_string(),
-                    interface: interface.clone(),
-                    unreachable,
-                });
+                problems.push(ProblemKind::ClientLinkDown { node: node.clone(), link: link.clone(), unreachable });
             }
         }
         for resource in state.resources_failing_check_everywhere() {

@@ -70,7 +70,7 @@ impl ProblemDetector<'_> {
             | ProblemKind::NodeRebooted { .. }
             | ProblemKind::PairAlone { .. }
             | ProblemKind::LinksDown { .. }
-            | ProblemKind::InterfaceDown { .. }
+            | ProblemKind::ClientLinkDown { .. }
             | ProblemKind::CheckFailsEverywhere { .. }
             | ProblemKind::InstanceWaiting { .. }
             | ProblemKind::NotPromoted { .. }

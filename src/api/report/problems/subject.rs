@@ -14,7 +14,7 @@ pub(crate) fn subject(problem: &ProblemKind) -> String {
         }
         Kind::NodeLagging(lag) => format!("lag {}", lag.node),
         Kind::PairAlone { peer, .. } => format!("vote {peer}"),
-        Kind::InterfaceDown { node, interface, .. } => format!("interface {node} {interface}"),
+        Kind::ClientLinkDown { node, link, .. } => format!("link {node} {}", String::from(link.clone())),
         Kind::CheckFailsEverywhere { resource } => format!("check {resource}"),
         Kind::LinksDown { node, .. } => format!("links {node}"),
         Kind::InstanceFailed { instance, .. }

@@ -17,6 +17,7 @@ use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, ProblemView}
 use hafen_model::compat::{self, ProblemWithFix};
 use hafen_model::{NodeId, ResourceId, duration};
 use hafen_plan::MissingAgent;
+use hafen_state::ClientLink;
 use hafen_state::event::describe_suspicion;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -119,10 +120,18 @@ fn describe(kind: &ProblemKind) -> Description {
             next_step: next_step.clone(),
             ..Description::new(format!("{node} is alone")).detail(format!("{peer} has no vote and cannot take over"))
         },
-        ProblemKind::InterfaceDown { node, interface, unreachable } => {
-            let description = Description::new(format!("{node} has no link on {interface}"));
+        ProblemKind::ClientLinkDown { node, link, unreachable } => {
+            let next_step = match link {
+                ClientLink::Interface(name) => {
+                    format!("check the cable and the switch port; run `ip link show {name}` on {node}")
+                }
+                ClientLink::Router(address) => {
+                    format!("run `ping -c 1 {address}` on {node}, or fix `ping` in the Cluster")
+                }
+            };
+            let description = Description::new(link.describe_loss(node)).next_step(next_step);
             if unreachable.is_empty() {
-                description.detail("check the cable and the switch port".to_owned())
+                description
             } else {
                 description.detail(format!("clients cannot reach {}", unreachable.join(", ")))
             }
@@ -130,6 +139,7 @@ fn describe(kind: &ProblemKind) -> Description {
         ProblemKind::CheckFailsEverywhere { resource } => {
             Description::new(format!("the health check of {resource} fails on all nodes"))
                 .detail("it keeps running; look at its `health`, and at what it depends on".to_owned())
+                .next_step(format!("run `hafen logs {resource}`"))
         }
         ProblemKind::LinksDown { node, links } => {
             let links: Vec<String> = links.iter().map(ToString::to_string).collect();

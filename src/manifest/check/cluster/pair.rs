@@ -4,9 +4,11 @@ use crate::check::nodes::check_duration_not_zero;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use hafen_model::{FencingDevice, Kind, NodeDefinition, Pair, QuorumLoss, Spec};
+use std::net::IpAddr;
 
 pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
     let Some((doc, raw)) = tree.clusters().next() else { return };
+    check_ping_addresses(doc, &["ping"], &spec.cluster.ping, spec, report);
     let (Some(raw_pair), Some(pair)) = (&raw.pair, &spec.cluster.pair) else { return };
     check_duration_not_zero(doc, &["pair", "delay"], raw_pair.delay, report);
     if !check_two_voters(doc, spec, report) {
@@ -23,7 +25,7 @@ pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
             check_node_fencing(node_doc, node, pair, spec, report);
         }
     }
-    check_ping_addresses(doc, pair, spec, report);
+    check_ping_addresses(doc, &["pair", "ping"], &pair.ping, spec, report);
     check_disk(doc, pair, report);
     check_replicated_resources(tree, spec, report);
 }
@@ -64,14 +66,20 @@ fn check_node_fencing(doc: &ManifestDoc, node: &NodeDefinition, pair: &Pair, spe
     }
 }
 
-/// A node always reaches its own address, so it would go first even without a network.
-fn check_ping_addresses(doc: &ManifestDoc, pair: &Pair, spec: &Spec, report: &mut FindingReport) {
-    for (index, address) in pair.ping.iter().enumerate() {
+/// A node always reaches its own address, so that says nothing about its network.
+fn check_ping_addresses(
+    doc: &ManifestDoc,
+    path: &[&str],
+    addresses: &[IpAddr],
+    spec: &Spec,
+    report: &mut FindingReport,
+) {
+    for (index, address) in addresses.iter().enumerate() {
         let owner = spec.nodes.iter().find(|(_, node)| node.addresses.contains(address));
         if owner.is_some() || address.is_loopback() || address.is_unspecified() {
             let message = format!("a node reaches {address} even without a network");
             let help = "write the address of a router that the clients use".to_owned();
-            let span = doc.span(&["pair", "ping", &index.to_string()]);
+            let span = doc.span(&[path, &[&index.to_string()]].concat());
             report.add(Code::ContradictingFields, doc.file, span, message, Some(help));
         }
     }

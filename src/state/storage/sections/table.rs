@@ -178,6 +178,8 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
         pair,
         notify,
         tls,
+        ping,
+        devices_without_saved_memory,
         // Format 1 stores these by position.
         name: _,
         detection: _,
@@ -216,6 +218,11 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
         Row {
             setting: Some("`tls` in the Cluster"),
             ..row("tls", Feature::CustomCertificates, Export::Omitted, Value(tls))
+        },
+        Row { setting: Some("`ping` in the Cluster"), ..row("ping", Feature::Routers, Export::AsSection, Value(ping)) },
+        Row {
+            setting: Some("`savedMemory`"),
+            ..row("without_saved_memory", Feature::SavedMemory, Export::AsSection, Value(devices_without_saved_memory))
         },
         Row { setting: guests_setting, ..row("guests", guests_feature, Export::AsFields, Value(guests)) },
         Row { setting: files_setting, ..row("files", files_feature, Export::AsFields, Value(files)) },

@@ -1,0 +1,48 @@
+//! Decides whether a floating address that something else has removed is simply added again. A restart of
+//! systemd-networkd removes it, and a reported failure would also restart its service.
+
+use crate::context::Context;
+use hafen_model::{OnFail, OpName};
+use hafen_state::{Claim, ClaimKey};
+use std::time::Duration;
+
+/// An address that vanishes more often than this within [`REPAIR_WINDOW`] has failed.
+const MAX_REPAIRS: usize = 3;
+const REPAIR_WINDOW: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct AddressRepairs {
+    recent_repairs: Vec<(ClaimKey, Duration)>,
+}
+
+impl AddressRepairs {
+    /// Returns whether an instance that is not running may be started again under its claim, and counts that.
+    pub fn try_begin(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
+        self.recent_repairs.retain(|(_, began_at)| cx.elapsed(*began_at) < REPAIR_WINDOW);
+        let repair_count = self.recent_repairs.iter().filter(|(other, _)| other == key).count();
+        if repair_count >= MAX_REPAIRS || !is_restartable_address(cx, claim) || !belongs_only_here(cx, key) {
+            return false;
+        }
+        self.recent_repairs.push((key.clone(), cx.now));
+        true
+    }
+}
+
+fn is_restartable_address(cx: &Context, claim: &Claim) -> bool {
+    let Some(definition) = cx.state.definitions.get(&claim.definition) else { return false };
+    let resource = &definition.resource;
+    resource.floating_address().is_some()
+        && claim.is_running_and_idle()
+        && resource.operations.get(&OpName::Monitor).is_some_and(|monitor| monitor.on_fail == OnFail::Restart)
+}
+
+/// During a maintenance, an operator may have moved the address to another node.
+fn belongs_only_here(cx: &Context, key: &ClaimKey) -> bool {
+    let resource = &key.instance.resource;
+    let is_state_current = cx.has_joined() && !cx.is_isolated() && !cx.has_recently_stalled();
+    is_state_current
+        && cx.state.is_online(cx.node())
+        && !cx.state.is_unmanaged_on(resource, cx.node())
+        && cx.state.first_unprobed_node(resource).is_none()
+        && cx.state.claims_of(resource).count() == 1
+}
