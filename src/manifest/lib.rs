@@ -215,6 +215,7 @@ fn load_and_check(
         guests::check::check_spec(&tree, spec, &mut report);
         check::node_needs::check(&tree, spec, &mut report);
         check::cluster::pair::check(&tree, spec, &mut report);
+        check::fencing::power_cuts::check(&tree, spec, &mut report);
     }
     check::conflicts::check(&tree, spec.as_ref(), catalogue, &mut report);
     if let Some(spec) = &spec {

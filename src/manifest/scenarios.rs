@@ -38,6 +38,8 @@ fn scenario_step_faults(raw: &RawScenarioStep) -> Vec<ScenarioFault> {
     }
     faults.extend(names_to_ids(&raw.node_up).map(ScenarioFault::NodeUp));
     faults.extend(names_to_ids(&raw.node_down).map(ScenarioFault::NodeDown));
+    faults.extend(names_to_ids(&raw.power_cut).map(ScenarioFault::PowerCut));
+    faults.extend(names_to_ids(&raw.cable_pulled).map(ScenarioFault::CablePulled));
     faults.extend(raw.fail.iter().flatten().map(|failing_operation| {
         ScenarioFault::Fail(FailedOperation {
             resource: ResourceId::new(failing_operation.resource.0.as_str()),

@@ -9,7 +9,7 @@ use std::fmt;
 /// A fault or a repair that a simulation applies to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ScenarioFault {
-    /// The node loses its power and stays off.
+    /// The node crashes and stays down. Its BMC keeps working.
     NodeDown(NodeId),
     /// The node boots again.
     NodeUp(NodeId),
@@ -27,6 +27,10 @@ pub enum ScenarioFault {
     },
     /// An operation of a resource fails on a node.
     Fail(FailedOperation),
+    /// The node and its BMC lose their power.
+    PowerCut(NodeId),
+    /// The node loses the networks of all floating addresses and guests.
+    CablePulled(NodeId),
 }
 
 /// An operation that fails. A monitor fails at once if the resource runs on the node; any other operation fails each
@@ -48,7 +52,9 @@ impl fmt::Display for FailedOperation {
 impl fmt::Display for ScenarioFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NodeDown(node) => write!(f, "{node} loses power"),
+            Self::NodeDown(node) => write!(f, "{node} crashes"),
+            Self::PowerCut(node) => write!(f, "{node} loses power"),
+            Self::CablePulled(node) => write!(f, "{node} loses the clients' network"),
             Self::NodeUp(node) => write!(f, "{node} boots"),
             Self::DeviceDown(device) => write!(f, "{device} stops responding"),
             Self::DeviceUp(device) => write!(f, "{device} responds again"),

@@ -20,6 +20,8 @@ pub struct FailedComponents {
     pub devices: BTreeSet<DeviceId>,
     /// The failed networks, each identified by its position in the nodes' lists of addresses.
     pub links: BTreeSet<usize>,
+    /// The nodes without the clients' networks, each with the links that are among those networks.
+    pub pulled_cables: BTreeMap<NodeId, BTreeSet<usize>>,
 }
 
 /// How a lost node can be proven off.
@@ -135,7 +137,10 @@ struct Partition<'a> {
 fn largest_partition<'a>(spec: &'a Spec, failed: &FailedComponents) -> Partition<'a> {
     let powered_on = cluster_nodes(spec).filter(|(name, _)| !failed.nodes.contains(*name));
     let mut largest_so_far = Partition::default();
-    for (leader, _) in powered_on.clone().filter(|(_, node)| node.role.votes()) {
+    let mut voters = Vec::from_iter(powered_on.clone().filter(|(_, node)| node.role.votes()));
+    // In a pair, a node without its network cannot reach the fencing device of its peer, or goes last.
+    voters.sort_by_key(|(name, _)| failed.pulled_cables.contains_key(*name));
+    for (leader, _) in voters {
         let mut partition = Partition::default();
         for (name, node) in powered_on.clone() {
             if name == leader || share_working_link(spec, failed, leader, name) {
@@ -152,7 +157,10 @@ fn largest_partition<'a>(spec: &'a Spec, failed: &FailedComponents) -> Partition
 
 fn share_working_link(spec: &Spec, failed: &FailedComponents, a: &NodeId, b: &NodeId) -> bool {
     let shared_link_count = link_count(spec, a).min(link_count(spec, b));
-    shared_link_count == 0 || (0..shared_link_count).any(|link| !failed.links.contains(&link))
+    let is_pulled = |node, link| failed.pulled_cables.get(node).is_some_and(|links| links.contains(&link));
+    shared_link_count == 0
+        || (0..shared_link_count)
+            .any(|link| !failed.links.contains(&link) && !is_pulled(a, link) && !is_pulled(b, link))
 }
 
 fn link_count(spec: &Spec, node: &NodeId) -> usize {

@@ -18,6 +18,7 @@
 
 mod agents;
 mod blockers;
+mod client_links;
 mod connectivity;
 mod equivalence;
 mod findings;
@@ -30,6 +31,7 @@ mod survey;
 mod unplaced;
 
 pub use agents::mark_replicas_in_sync;
+pub use client_links::addresses_by_link;
 pub use connectivity::{Connectivity, FailedComponents, UnfenceableReason, connectivity_after};
 pub use findings::{check_availability_requirements, find_availability_violations};
 pub use healthy::healthy_state;

@@ -12,6 +12,7 @@
 
 use crate::agents::{SimulatedAttributes, SimulatedReplicas, unset_attributes};
 use crate::blockers::PlacementBlockerFinder;
+use crate::client_links;
 use crate::connectivity::{
     Connectivity, FailedComponents, FenceEvidenceSource, connectivity_after, fence_evidence_source,
     working_fence_levels,
@@ -122,6 +123,8 @@ pub struct SimulationResult {
     pub newly_unplaced: Vec<UnplacedResource>,
     /// The resources that were unplaced at the beginning and still are at the end.
     pub never_placed: Vec<UnplacedResource>,
+    /// The addresses and guests that run on a node that has lost their network.
+    pub unreachable: BTreeSet<ResourceId>,
     /// The nodes that were proven off during the steps.
     pub fenced: BTreeSet<NodeId>,
     /// The node attributes that Location rules read but nothing sets. Maps each attribute to the first Location that
@@ -141,6 +144,7 @@ pub struct FaultSimulation {
     initially_running: RunningResources,
     initially_unplaced: Vec<UnplacedResource>,
     fenced_nodes: BTreeSet<NodeId>,
+    unplugged_nodes: BTreeSet<NodeId>,
     replicas: SimulatedReplicas,
     attributes: SimulatedAttributes,
     boot_count: u64,
@@ -169,6 +173,7 @@ impl FaultSimulation {
             initially_running,
             initially_unplaced,
             fenced_nodes: BTreeSet::new(),
+            unplugged_nodes: BTreeSet::new(),
             replicas,
             attributes,
             boot_count: 1,
@@ -195,6 +200,7 @@ impl FaultSimulation {
             self.apply_fault(fault, &mut pending_failures);
         }
         self.update_membership(&mut events);
+        client_links::report_lost_links(&self.original_spec, &self.failed_components, &mut self.state);
         self.replicas.begin_step(&self.original_spec, &mut self.state);
         self.attributes.update(&self.original_spec, &mut self.state);
         for fault in faults {
@@ -242,6 +248,7 @@ impl FaultSimulation {
         SimulationResult {
             newly_unplaced,
             never_placed,
+            unreachable: client_links::unreachable_resources(&self.state),
             connectivity: self.connectivity.clone(),
             running,
             fenced: self.fenced_nodes.clone(),
@@ -254,8 +261,22 @@ impl FaultSimulation {
             ScenarioFault::NodeDown(node) => {
                 self.failed_components.nodes.insert(node.clone());
             }
+            ScenarioFault::PowerCut(node) => {
+                self.failed_components.nodes.insert(node.clone());
+                self.unplugged_nodes.insert(node.clone());
+                self.failed_components.devices.extend(self.original_spec.bmcs_of(node).cloned());
+            }
+            ScenarioFault::CablePulled(node) => {
+                let links = client_links::addresses_by_link(&self.original_spec).into_keys().collect();
+                self.failed_components.pulled_cables.insert(node.clone(), links);
+            }
             ScenarioFault::NodeUp(node) => {
                 self.failed_components.nodes.remove(node);
+                if self.unplugged_nodes.remove(node) {
+                    for bmc in self.original_spec.bmcs_of(node) {
+                        self.failed_components.devices.remove(bmc);
+                    }
+                }
                 self.boot(node);
             }
             ScenarioFault::DeviceDown(device) => {

@@ -30,6 +30,12 @@ pub struct SimulationView {
     /// input.
     #[serde(default)]
     pub notes: Vec<String>,
+    /// The addresses and guests that run on a node that has lost their network.
+    #[serde(default)]
+    pub unreachable: Vec<String>,
+    /// Outages after similar faults, which do not count for the result.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// One event of a simulation.
@@ -165,6 +171,9 @@ pub struct SurvivalView {
     /// The combinations of losses that leave a resource without an eligible node. A combination is left out if a part
     /// of it already has that effect.
     pub found: Vec<LossView>,
+    /// Outages after similar faults, which do not count for the result.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -363,6 +363,8 @@ impl<'a> ReferenceChecker<'a, '_> {
     fn check_scenario_step(&mut self, doc: &ManifestDoc, step_index: &str, step: &RawScenarioStep, link_count: usize) {
         let name_lists = [
             ("nodeDown", Kind::Node, &step.node_down),
+            ("powerCut", Kind::Node, &step.power_cut),
+            ("cablePulled", Kind::Node, &step.cable_pulled),
             ("nodeUp", Kind::Node, &step.node_up),
             ("deviceDown", Kind::FencingDevice, &step.device_down),
             ("deviceUp", Kind::FencingDevice, &step.device_up),

@@ -19,7 +19,11 @@ documents! {
 
     /// Faults that happen at the same time.
     struct RawScenarioStep {
-        /// These nodes lose power.
+        /// These nodes lose power, together with their BMCs.
+        power_cut: Option<Vec<RawName>>,
+        /// These nodes lose the networks of all floating addresses and guests, for the rest of the scenario.
+        cable_pulled: Option<Vec<RawName>>,
+        /// These nodes crash. Their BMCs keep working.
         node_down: Option<Vec<RawName>>,
         /// These nodes boot.
         node_up: Option<Vec<RawName>>,

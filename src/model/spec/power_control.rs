@@ -325,6 +325,27 @@ fn uses_switching_same_machine(
 }
 
 impl Spec {
+    /// The fencing devices that lose power together with this node.
+    pub fn bmcs_of(&self, node: &NodeId) -> impl Iterator<Item = &DeviceId> {
+        let devices = self.nodes.get(node).into_iter().flat_map(|node| node.fencing.iter().flatten());
+        devices.filter(|name| self.devices.get(*name).is_some_and(FencingDevice::controls_one_machine))
+    }
+
+    /// The nodes from which no other one takes over after a power cut, because each of their fencing levels has a BMC.
+    pub fn nodes_needing_their_bmc(&self) -> Vec<&NodeId> {
+        let mut names = Vec::new();
+        if !self.cluster.fencing.enabled || self.resource_nodes().count() < 2 {
+            return names;
+        }
+        for name in self.resource_nodes() {
+            let levels = &self.nodes[name].fencing;
+            if !levels.is_empty() && levels.iter().all(|level| self.bmcs_of(name).any(|bmc| level.contains(bmc))) {
+                names.push(name);
+            }
+        }
+        names
+    }
+
     /// Devices whose "off" proves nothing, with the reason. A push with such a device is refused. A commit that was
     /// accepted earlier stays in force, but an "off" from these devices does not count as evidence.
     ///

@@ -41,6 +41,7 @@ pub fn simulation_view(
         homes: placements,
         homeless: unplaced_views(spec, &result.newly_unplaced),
         homeless_before: unplaced_views(spec, &result.never_placed),
+        unreachable: result.unreachable.iter().map(ToString::to_string).collect(),
         notes: result
             .unset_attributes
             .iter()

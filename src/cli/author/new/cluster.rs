@@ -71,6 +71,9 @@ fn next_steps(members: &MembersView, dir: &Path, remote: &str) -> Vec<String> {
     let mut steps = Vec::from_iter(change_directory_step(dir));
     if needs_fencing(members) {
         steps.push("fill in the fencing devices in nodes.yaml; without them no service fails over".to_owned());
+        steps.push(
+            "enable the second fencing level at its end; without it none fails over after a pulled plug".to_owned(),
+        );
     }
     steps.push("add a service; `hafen new service --help` lists the recipes".to_owned());
     steps.push(commit_and_push_step("the cluster", Some(remote)));
@@ -95,7 +98,8 @@ pub(super) fn cluster_files(members: &MembersView) -> Vec<SourceFile> {
     for member in &members.members {
         let mut spec = format!("\n  addresses: {}\n", yaml_list(&member.addresses));
         if needs_fencing(members) {
-            spec += &format!("  fencing: [[{}]]\n", device_name(member));
+            let (bmc, second_device) = (device_name(member), second_level(members).0);
+            spec += &format!("  fencing: [[{bmc}]]\n  # fencing: [[{bmc}], [{second_device}]]\n");
         }
         documents.push(document("Node", &member.name, &spec));
         if needs_fencing(members) {
@@ -104,7 +108,7 @@ pub(super) fn cluster_files(members: &MembersView) -> Vec<SourceFile> {
     }
     vec![
         text_file("cluster.yaml", document("Cluster", &members.cluster, cluster_spec(members))),
-        text_file("nodes.yaml", header + &documents.join("---\n")),
+        text_file("nodes.yaml", header + &documents.join("---\n") + &second_level_comment(members)),
     ]
 }
 
@@ -114,6 +118,31 @@ fn cluster_spec(members: &MembersView) -> &'static str {
     } else {
         " {}\n"
     }
+}
+
+/// The name and the spec of a device that works after a power cut. A watchdog cannot break the tie of a pair.
+fn second_level(members: &MembersView) -> (&'static str, String) {
+    let [first, second] = members.members.as_slice() else { return ("watchdog", " { agent: watchdog }\n".to_owned()) };
+    let (first, second) = (yaml_text(&first.name), yaml_text(&second.name));
+    let spec = format!(
+        "\n  agent: fence_apc_snmp\n  params: {{ ip: pdu{PLACEHOLDER_DOMAIN} }}\n  \
+         targets: {{ {first}: \"1\", {second}: \"2\" }}\n"
+    );
+    ("pdu", spec)
+}
+
+fn second_level_comment(members: &MembersView) -> String {
+    if !needs_fencing(members) {
+        return String::new();
+    }
+    let (name, spec) = second_level(members);
+    let mut text = "\n# A BMC loses power together with its node. To survive a pulled plug, enable this device, and\n\
+                    # replace the `fencing` of each node by the line below it.\n# ---\n"
+        .to_owned();
+    for line in document("FencingDevice", name, &spec).lines() {
+        text += &format!("# {line}\n");
+    }
+    text
 }
 
 fn device_name(member: &MemberView) -> String {

@@ -47,11 +47,29 @@ fn a_new_cluster_is_valid_and_warns_of_its_fencing_stubs() {
     assert_eq!(finding_codes(&cluster_files(&["solo"])), [""; 0]);
 }
 
+/// Does what the comments in `nodes.yaml` ask for.
+fn filled_in_cluster_files(names: &[&str]) -> Vec<SourceFile> {
+    let mut files = cluster_files(names);
+    let text = files[1].text().unwrap().replace(".invalid", ".example.org");
+    let (nodes, second_device) = text.split_once("# ---").unwrap();
+    let nodes = nodes.replace("\n  fencing:", "\n  # previous:").replace("# fencing:", "fencing:");
+    files[1].bytes = format!("{nodes}---{}", second_device.replace("\n# ", "\n")).into_bytes();
+    files
+}
+
+#[test]
+fn a_new_cluster_warns_of_a_pulled_plug_until_its_second_level_is_enabled() {
+    for names in [&["no", "3"][..], &["alpha", "no", "3"]] {
+        let mut files = cluster_files(names);
+        files[1].bytes = files[1].text().unwrap().replace(".invalid", ".example.org").into_bytes();
+        assert_eq!(finding_codes(&files).iter().filter(|finding| finding.starts_with("HA0567")).count(), names.len());
+        assert_eq!(finding_codes(&filled_in_cluster_files(names)), [""; 0]);
+    }
+}
+
 #[test]
 fn every_recipe_is_valid_for_other_names_nodes_and_addresses() {
-    let mut base_files = cluster_files(&["alpha", "no", "3"]);
-    let nodes = base_files[1].text().unwrap().replace(".invalid", ".example.org");
-    base_files[1].bytes = nodes.into_bytes();
+    let base_files = filled_in_cluster_files(&["alpha", "no", "3"]);
     let recipients = Recipients { nodes: vec![RECIPIENT.to_owned()], people: Vec::new() };
     for recipe in Recipe::value_variants() {
         let all_nodes = if recipe.prefers_first_node() { vec!["alpha", "no", "3"] } else { vec![] };

@@ -33,9 +33,15 @@ fn failable_operation_names() -> String {
 /// The command-line options that inject faults. All faults happen at the same time.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct FaultArgs {
-    /// Simulate a power loss of this node
+    /// Simulate a crash of this node; its BMC keeps working
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     pub node_down: Vec<String>,
+    /// Simulate a power loss of this node, together with its BMC
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    pub power_cut: Vec<String>,
+    /// Simulate that this node loses the networks of all floating addresses and guests
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    pub cable_pulled: Vec<String>,
     /// Simulate a failing operation: a monitor fails once, immediately; a start, stop, promote or demote fails whenever
     /// it is tried
     #[arg(long, value_name = "RESOURCE:OPERATION@NODE")]
@@ -118,6 +124,14 @@ impl FaultArgs {
         for node in &self.node_down {
             ensure_cluster_member(spec, node)?;
             faults.push(ScenarioFault::NodeDown(node.as_str().into()));
+        }
+        for node in &self.power_cut {
+            ensure_cluster_member(spec, node)?;
+            faults.push(ScenarioFault::PowerCut(node.as_str().into()));
+        }
+        for node in &self.cable_pulled {
+            ensure_cluster_member(spec, node)?;
+            faults.push(ScenarioFault::CablePulled(node.as_str().into()));
         }
         for failing_operation in &self.fail {
             ensure_not_group_or_clone(spec, &failing_operation.resource)?;

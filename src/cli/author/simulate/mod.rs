@@ -15,6 +15,7 @@ mod survive;
 #[cfg(test)]
 mod tests;
 mod text;
+mod warnings;
 
 pub use survive::run_on_all_cores;
 
@@ -31,12 +32,14 @@ use std::path::{Path, PathBuf};
 ///
 /// Without `--state` the simulation begins with a healthy cluster: every node is online, every resource runs where it
 /// should, and agents and fencing devices work. The planner of the real cluster computes what happens. Nothing is
-/// changed. Exits 0 if every resource can still run (with `--suite`: if all scenarios pass), 1 if not or if the quorum
+/// changed. Exits 0 if every resource can still run and be reached (with `--suite`: if all scenarios pass), 1 if not or if the quorum
 /// is lost, 2 if an input cannot be read.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen simulate --node-down n1
   hafen simulate manifests/ --node-down n1 --device-down pdu-n1
+  hafen simulate --power-cut n1
+  hafen simulate --cable-pulled n1
   hafen simulate --fail db:monitor@n1 --state state.json
   hafen simulate --link-down 0 -o json
   hafen simulate --attribute pingd=0@n1
@@ -56,10 +59,10 @@ pub struct SimulateArgs {
     offline: OfflineArgs,
     /// Instead of single faults: run every Scenario in this directory, and compare each result with the expected
     /// one
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["survive", "node_down", "fail", "device_down", "link_down", "attribute"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["survive", "node_down", "power_cut", "cable_pulled", "fail", "device_down", "link_down", "attribute"])]
     suite: Option<PathBuf>,
     /// Instead of single faults: show the worst-case downtime of each service if it fails or its node is lost
-    #[arg(long, conflicts_with_all = ["suite", "survive", "node_down", "fail", "device_down", "link_down", "attribute"])]
+    #[arg(long, conflicts_with_all = ["suite", "survive", "node_down", "power_cut", "cable_pulled", "fail", "device_down", "link_down", "attribute"])]
     outages: bool,
     /// Output format
     #[arg(short = 'o', long = "output", value_enum, default_value = "text", value_name = "FORMAT")]
@@ -101,7 +104,8 @@ pub fn run(args: &SimulateArgs) -> Result<Exit, CliError> {
     let placement_before = whatif::RunningResources::from_state(&state);
     let mut simulation = FaultSimulation::new(&spec, state);
     let step_events = simulation.step(&faults);
-    let view = view::simulation_view(&spec, &[step_events], &placement_before, &simulation.result());
+    let mut view = view::simulation_view(&spec, &[step_events], &placement_before, &simulation.result());
+    view.warnings = warnings::of_crashes(&spec, &faults);
     print_as_json_or_text(args, &view, || text::format_simulation(&view))?;
     Ok(Exit::from_yes_or_no(text::can_everything_run(&view)))
 }

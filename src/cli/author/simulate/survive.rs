@@ -28,7 +28,7 @@ const MAX_LISTED_FAILURE_COMBINATIONS: usize = 8;
 pub struct SurviveArgs {
     /// Instead of single faults: simulate every combination of up to K failed nodes, racks, links and fencing devices
     #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=8),
-          conflicts_with_all = ["node_down", "fail", "device_down", "link_down", "attribute"])]
+          conflicts_with_all = ["node_down", "power_cut", "cable_pulled", "fail", "device_down", "link_down", "attribute"])]
     pub survive: Option<u8>,
     /// With `--survive`: only failures of these kinds of component
     #[arg(long, value_enum, value_delimiter = ',', requires = "survive", value_name = "KIND")]
@@ -146,6 +146,7 @@ fn survival_view(spec: &Spec, options: &SurveyOptions, survival: &SurvivalReport
         homeless_before: view::unplaced_views(spec, &survival.already_unplaced),
         without_quorum,
         found: harmful_losses,
+        warnings: super::warnings::of_survey(spec, options),
         ..SurvivalView::default()
     }
 }
@@ -191,6 +192,9 @@ pub fn format_text(survival: &SurvivalView) -> String {
         }
         text += &text::format_unplaced_resources(&loss.homeless, "  ");
         text.push('\n');
+    }
+    for warning in &survival.warnings {
+        text += &format!("{}: {warning}\n", term::style_warning("warning"));
     }
     let quantifier = if survival.survives { "any" } else { "every" };
     let tested_losses_text = match survival.survive {

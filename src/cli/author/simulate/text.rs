@@ -51,7 +51,7 @@ fn event_label(kind: StoryWord) -> String {
 
 /// Whether the cluster keeps its quorum, and every resource has a node at the end.
 pub fn can_everything_run(view: &SimulationView) -> bool {
-    view.quorum.kept && view.homeless.is_empty() && view.homeless_before.is_empty()
+    view.quorum.kept && view.homeless.is_empty() && view.homeless_before.is_empty() && view.unreachable.is_empty()
 }
 
 /// Formats a table of the resources that moved, with their final nodes. A last line counts the resources that stayed.
@@ -109,6 +109,16 @@ fn format_end_state(view: &SimulationView) -> String {
             term::style_error(UNPLACED_BEFORE_FAULTS_HEADING),
             format_unplaced_resources(&view.homeless_before, "  ")
         );
+    }
+    if !view.unreachable.is_empty() {
+        text += &format!(
+            "\n{}\n  {}\n",
+            term::style_error("running, but clients cannot reach"),
+            view.unreachable.join(", ")
+        );
+    }
+    for warning in &view.warnings {
+        text += &format!("\n{}: {warning}\n", term::style_warning("warning"));
     }
     for note in &view.notes {
         text += &format!("\n{}: {note}\n", term::style_warning("unknown"));

@@ -59,10 +59,6 @@ fn check_node_fencing(doc: &ManifestDoc, node: &NodeDefinition, pair: &Pair, spe
         let message = format!("the watchdog of `{}` cannot break a tie, because its peer cannot trigger it", doc.name);
         let help = "name a disk that both nodes share in `pair.disk`, or use a BMC or a power switch".to_owned();
         report.add(Code::PairCannotBreakTie, doc.file, doc.span(&["fencing"]), message, Some(help));
-    } else if devices.iter().all(|device| device.controls_one_machine()) {
-        let message = format!("only its BMC can fence `{}`, and a BMC loses power together with its node", doc.name);
-        let help = "add a second level with a power switch, as in `fencing: [[bmc], [pdu]]`".to_owned();
-        report.add(Code::PairOnlyBmc, doc.file, doc.span(&["fencing"]), message, Some(help));
     }
 }
 

@@ -4,6 +4,7 @@
 //! settings that weaken fencing, and devices that do not cut power or cannot read the power state.
 
 pub mod machines;
+pub mod power_cuts;
 pub mod redfish;
 
 use super::eligibility::NodeEligibility;

@@ -1,0 +1,68 @@
+//! Finds the floating addresses and guests whose clients a failed link or a pulled cable cuts off.
+
+use crate::connectivity::FailedComponents;
+use hafen_model::{NodeId, Resource, ResourceId, Spec};
+use hafen_state::{ClientLink, LinkFault, LinkFaultKind, State};
+use ipnet::IpNet;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The usual sizes of a subnet, for an address whose manifest has none.
+const DEFAULT_PREFIX_V4: u8 = 24;
+const DEFAULT_PREFIX_V6: u8 = 64;
+
+/// The floating addresses that are in the subnet of each link between the nodes.
+pub fn addresses_by_link(spec: &Spec) -> BTreeMap<usize, BTreeSet<ResourceId>> {
+    let mut addresses: BTreeMap<usize, BTreeSet<ResourceId>> = BTreeMap::new();
+    for (name, resource) in &spec.resources {
+        let Some(subnet) = subnet_of(resource) else { continue };
+        let mut node_addresses = spec.nodes.values().flat_map(|node| node.addresses.iter().enumerate());
+        if let Some((link, _)) = node_addresses.find(|(_, address)| subnet.contains(*address)) {
+            addresses.entry(link).or_default().insert(name.clone());
+        }
+    }
+    addresses
+}
+
+fn subnet_of(resource: &Resource) -> Option<IpNet> {
+    let address = resource.floating_address()?;
+    let default_prefix = if address.is_ipv4() { DEFAULT_PREFIX_V4 } else { DEFAULT_PREFIX_V6 };
+    let prefix = resource.params.get("cidr_netmask").and_then(|prefix| prefix.parse().ok());
+    IpNet::new(address, prefix.unwrap_or(default_prefix)).ok()
+}
+
+/// Adds what each node would report about its links.
+pub(crate) fn report_lost_links(spec: &Spec, failed: &FailedComponents, state: &mut State) {
+    let link = ClientLink::Interface("the clients' network".to_owned());
+    for observations in state.observations.values_mut() {
+        observations.link_faults.remove(&link);
+    }
+    for node in spec.nodes.keys() {
+        let resources = unreachable_on(spec, failed, node);
+        if !resources.is_empty() {
+            let fault = LinkFault { kind: LinkFaultKind::Down, resources };
+            state.observations.entry(node.clone()).or_default().link_faults.insert(link.clone(), fault);
+        }
+    }
+}
+
+fn unreachable_on(spec: &Spec, failed: &FailedComponents, node: &NodeId) -> BTreeSet<ResourceId> {
+    let mut resources = BTreeSet::new();
+    for link in &failed.links {
+        resources.extend(addresses_by_link(spec).remove(link).unwrap_or_default());
+    }
+    if failed.pulled_cables.contains_key(node) {
+        for (name, resource) in &spec.resources {
+            let has_bridge = spec.guests.all.get(name).is_some_and(|guest| !guest.bridges.is_empty());
+            if has_bridge || resource.floating_address().is_some() {
+                resources.insert(name.clone());
+            }
+        }
+    }
+    resources
+}
+
+/// The resources that run on a node that has lost their network.
+pub(crate) fn unreachable_resources(state: &State) -> BTreeSet<ResourceId> {
+    let keys = state.claims.keys().filter(|key| state.is_link_down(&key.instance.resource, &key.node));
+    keys.map(|key| key.instance.resource.clone()).collect()
+}
