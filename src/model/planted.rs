@@ -248,6 +248,10 @@ planted_faults! {
     NewKeyUsedAtOnce,
     /// A new heartbeat key enters the log while a member still accepts the key of a removed node.
     NewKeyPrecedesRevocation,
+    /// A node is suspect after a silence of 1.5 s, whatever `suspectAfter` says.
+    HiccupsAreFailures,
+    /// An address stays on a node without a link.
+    LostLinksAreIgnored,
     /// A primary stops because its standby is dead and cannot be fenced.
     PairPrimaryStopsForStandby,
     /// A replica that wins a tie late is promoted, although its primary has written alone.

@@ -166,6 +166,9 @@ impl Context {
     }
 
     pub fn suspect_after(&self) -> Duration {
+        if planted(Planted::HiccupsAreFailures) {
+            return Duration::from_millis(1_500);
+        }
         self.failure_detection().suspect_after
     }
 

@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::ResourceId;
+use hafen_model::planted::{Planted, planted};
 use hafen_state::{ClientLink, Command, Feature, LinkFault, LinkFaultKind, NodeObservations};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -80,7 +81,12 @@ impl ObservationReporter {
         let is_committed =
             observations == *cx.state.observations.get(cx.node()).unwrap_or(&NodeObservations::default());
         // A proposal that waits for a quorum would be outdated when it is committed.
-        if !is_committed && cx.state.has(Feature::Observations) && !cx.is_isolated() && cx.leadership.leader.is_some() {
+        if !is_committed
+            && !planted(Planted::LostLinksAreIgnored)
+            && cx.state.has(Feature::Observations)
+            && !cx.is_isolated()
+            && cx.leadership.leader.is_some()
+        {
             let command =
                 Command::Observations { node: cx.node().clone(), incarnation: cx.incarnation().clone(), observations };
             out.propose_unless_pending(ProposalTag::Observations, command);

@@ -19,7 +19,6 @@
 //!
 //! Deliberately absent: Raft's own messages (`log` simulates their result), real processes (`e2e/`), git.
 
-#[cfg(test)]
 mod availability;
 mod check;
 pub mod command;

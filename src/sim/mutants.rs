@@ -99,9 +99,17 @@ const EXPECTED_VIOLATIONS_BY_PAIR_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::WatchdogNodeIgnoresFenceRequest, &[I::Convergence]),
 ];
 
+/// The same for the bugs that show only while a fault lasts.
+const EXPECTED_VIOLATIONS_BY_AVAILABILITY_MUTANT: &[(Planted, &[Invariant])] = &[
+    (Planted::LostLinksAreIgnored, &[I::TimelyRecovery]),
+    (Planted::HiccupsAreFailures, &[I::HealthyServicesKeepRunning]),
+    (Planted::PairPrimaryStopsForStandby, &[I::HealthyServicesKeepRunning]),
+];
+
 /// Every bug that can be injected, with the invariants that it may violate.
 pub fn all_mutants() -> Vec<(Planted, &'static [Invariant])> {
-    [EXPECTED_VIOLATIONS_BY_MUTANT, EXPECTED_VIOLATIONS_BY_PAIR_MUTANT].concat()
+    [EXPECTED_VIOLATIONS_BY_MUTANT, EXPECTED_VIOLATIONS_BY_PAIR_MUTANT, EXPECTED_VIOLATIONS_BY_AVAILABILITY_MUTANT]
+        .concat()
 }
 
 /// The first violation that the checkers reported for an injected bug.
@@ -119,7 +127,13 @@ pub fn detect_mutant(fault: Planted, expected_invariants: &[Invariant], seed_cou
     super::clear_started_cluster_cache();
     plant(Some(fault));
     let needs_pair = EXPECTED_VIOLATIONS_BY_PAIR_MUTANT.iter().any(|(pair_fault, _)| *pair_fault == fault);
-    let first_seed = if needs_pair { crate::schedule::FIRST_SEED_OF_PAIRS_ONLY } else { 1 };
+    let first_seed = if needs_pair {
+        crate::schedule::FIRST_SEED_OF_PAIRS_ONLY
+    } else if EXPECTED_VIOLATIONS_BY_AVAILABILITY_MUTANT.iter().any(|(other, _)| *other == fault) {
+        crate::schedule::FIRST_SEED_OF_LASTING_FAULTS_ONLY
+    } else {
+        1
+    };
     let detection = (first_seed..first_seed + seed_count).find_map(|seed| {
         let violation = run(&Schedule::from_seed(seed)).err()?;
         let is_expected = expected_invariants.contains(&violation.invariant);

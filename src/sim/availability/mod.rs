@@ -1,156 +1,33 @@
-//! Checks the promises about availability: with the default timeouts and slow fencing devices, and while a fault lasts.
-//! The random schedules check progress only after their faults have ended.
-//!
-//! Each node has one service, and clients of all services look at the true state.
+//! Checks the promises about availability: with the default timeouts and slow devices, and while a fault lasts. The
+//! other schedules check progress only after their faults have ended.
 
+mod checks;
+mod schedule;
+#[cfg(test)]
 mod tests;
 
-use crate::faults::Fault;
-use crate::testing::{for_each_seed, run_for, settled_sim};
+pub use checks::SimClients;
+pub use schedule::lasting_fault_schedule;
+
 use crate::world::Sim;
-use crate::world::agents::{ServiceId, SimulatedBehavior};
-use hafen_model::{ActionKind, FailureDetection, LeaseTiming, OnFail, OpName, OperationSettings, Spec, Strength};
 use hafen_reconcile::{LostLinks, NodeEvent};
-use std::collections::BTreeSet;
+use hafen_state::ClientLink;
 
-const NODES: [&str; 3] = ["n1", "n2", "n3"];
-/// The service that prefers each node.
-const SERVICES: [&str; 3] = ["web", "db", "mail"];
-const SEED_COUNT: u64 = 6;
-const DEVICE_LATENCY_MS: u64 = 2_000;
-/// No service stops and starts again within this time.
-const REQUEST_INTERVAL_MS: u64 = 5;
-/// How long the clients go on after the time in which a service must be back.
-const STABLE_PERIOD_MS: u64 = 15_000;
+/// The resources that need the clients' cable.
+const ADDRESSES: [&str; 4] = ["web", "db", "mail", "vip"];
+/// A pause or a gap of this length must disturb nothing.
+const HICCUP_MS: u64 = 2_500;
 
-fn spec_with_defaults() -> Spec {
-    let mut spec = Spec::with_voters(&NODES);
-    spec.cluster.detection = FailureDetection::DEFAULT;
-    spec.cluster.watchdog = LeaseTiming::DEFAULT;
-    for (service, node) in SERVICES.into_iter().zip(NODES) {
-        let resource = spec.add_resource(service);
-        resource.stickiness = 100;
-        resource.operations.get_mut(&OpName::Monitor).unwrap().interval = OperationSettings::DEFAULT_INTERVAL;
-        resource.operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Fence;
-        spec.add_location(service, node, Strength::Preferred, 50);
-    }
-    spec
-}
-
-fn spec_with_watchdogs() -> Spec {
-    let mut spec = spec_with_defaults();
-    for node in NODES {
-        spec.use_watchdog(node);
-    }
-    spec
-}
-
-fn settled_cluster(spec: Spec, prepare: impl FnOnce(&mut Sim)) -> Sim {
-    settled_sim(spec, |sim| {
-        for host in &mut sim.hosts {
-            host.device_latency_ms = DEVICE_LATENCY_MS;
+impl Sim {
+    /// The nodes reach each other over another network.
+    pub fn set_cable_pulled(&mut self, host: usize, is_pulled: bool) {
+        self.hosts[host].is_cable_pulled = is_pulled;
+        let mut links = LostLinks::new();
+        if is_pulled {
+            links.insert(ClientLink::Interface("eth0".to_owned()), ADDRESSES.map(Into::into).into());
         }
-        prepare(sim);
-        run_for(sim, 5_000);
-        // The service of a node that has joined late has started elsewhere.
-        for (host, service) in SERVICES.into_iter().enumerate() {
-            if sim.newest_state().claim_on(&service.into(), &NODES[host].into()).is_none() {
-                sim.inject_fault(Fault::Move { resource: service.into(), host });
-            }
+        if self.is_daemon_responsive(host) {
+            self.step_daemon(host, [NodeEvent::LostLinks(links)]);
         }
-    })
-}
-
-/// Runs a scenario several times. The node that it gets is the leader in a third of them.
-fn for_each_node(spec: Spec, scenario: impl Fn(&mut Clients<'_>, usize)) {
-    let sim = settled_cluster(spec, |_| {});
-    let mut hosts = (0..NODES.len()).cycle();
-    for_each_seed(&sim, SEED_COUNT, |sim, _| {
-        sim.enable_trace();
-        let host = hosts.next().unwrap();
-        let mut clients = Clients { sim, pulled_cables: BTreeSet::new() };
-        assert_eq!(clients.hosts_running(host), [host]);
-        scenario(&mut clients, host);
-    });
-}
-
-/// Services are named by their index in [`SERVICES`].
-struct Clients<'a> {
-    sim: &'a mut Sim,
-    pulled_cables: BTreeSet<usize>,
-}
-
-impl Clients<'_> {
-    /// The affected services answer after `limit_s` at the latest, and from then on. The others are never stopped.
-    #[track_caller]
-    fn expect_recovery(&mut self, affected: &[usize], limit_s: u64) {
-        self.expect_others_undisturbed(affected, limit_s * 1_000);
-        for &service in affected {
-            assert!(self.is_answering(service), "{} is down after {limit_s} s\n{}", SERVICES[service], self.trace());
-        }
-        self.expect_others_undisturbed(&[], STABLE_PERIOD_MS);
-    }
-
-    /// All services but the affected ones stay where they run.
-    #[track_caller]
-    fn expect_others_undisturbed(&mut self, affected: &[usize], duration_ms: u64) {
-        let others = (0..SERVICES.len()).filter(|service| !affected.contains(service));
-        let placements = Vec::from_iter(others.map(|service| (service, self.hosts_running(service))));
-        for _ in 0..duration_ms / REQUEST_INTERVAL_MS {
-            run_for(self.sim, REQUEST_INTERVAL_MS);
-            for (service, hosts) in &placements {
-                assert_eq!(
-                    self.hosts_running(*service),
-                    *hosts,
-                    "{} was stopped\n{}",
-                    SERVICES[*service],
-                    self.trace()
-                );
-            }
-        }
-    }
-
-    fn is_answering(&self, service: usize) -> bool {
-        let failing_monitor = (self.service_id(service), ActionKind::Monitor);
-        self.hosts_running(service).into_iter().any(|host| {
-            let machine = &self.sim.hosts[host];
-            let is_connected = (0..NODES.len()).any(|other| other != host && self.sim.can_reach(other, host));
-            is_connected
-                && !self.pulled_cables.contains(&host)
-                && machine.machine_paused_until_ms <= self.sim.now_ms
-                && !machine.permanent_action_faults.contains_key(&failing_monitor)
-        })
-    }
-
-    fn service_id(&self, service: usize) -> ServiceId {
-        self.sim.spec_service_id(&SERVICES[service].into()).unwrap()
-    }
-
-    fn hosts_running(&self, service: usize) -> Vec<usize> {
-        self.sim.hosts_running(&self.service_id(service))
-    }
-
-    fn break_actions(&mut self, service: usize, host: usize, kinds: &[ActionKind], behavior: SimulatedBehavior) {
-        for &kind in kinds {
-            let key = (self.service_id(service), kind);
-            self.sim.hosts[host].permanent_action_faults.insert(key, behavior);
-        }
-    }
-
-    /// Pulls the clients' cable of exactly these hosts. The nodes reach each other over another network.
-    fn set_pulled_cables(&mut self, hosts: &[usize]) {
-        self.pulled_cables = hosts.iter().copied().collect();
-        for host in 0..NODES.len() {
-            let mut links = LostLinks::new();
-            if hosts.contains(&host) {
-                links.insert("eth0".to_owned(), SERVICES.map(Into::into).into());
-            }
-            self.sim.step_daemon(host, [NodeEvent::LostLinks(links)]);
-        }
-    }
-
-    fn trace(&self) -> String {
-        let lines = self.sim.trace().iter().filter(|line| line.level >= crate::TraceLevel::Step);
-        Vec::from_iter(lines.map(|line| format!("{} {}", line.at_ms, line.text))).join("\n")
     }
 }

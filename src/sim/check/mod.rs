@@ -95,6 +95,10 @@ pub enum Invariant {
     PairOutcome,
     /// An update keeps to `atOnce` and `atLeast`, and halts at a failure.
     RollingUpdates,
+    /// A service that can safely run does so within the stated time, also while a fault lasts.
+    TimelyRecovery,
+    /// A fault elsewhere stops no healthy service.
+    HealthyServicesKeepRunning,
     /// An idle cluster does nothing.
     QuietWhenIdle,
 }
@@ -129,6 +133,8 @@ impl fmt::Display for Invariant {
             Self::OneNodeAlone => "Alone",
             Self::PairOutcome => "Pair",
             Self::RollingUpdates => "Updates",
+            Self::TimelyRecovery => "Recovery",
+            Self::HealthyServicesKeepRunning => "Undisturbed",
             Self::QuietWhenIdle => "Rest",
         })
     }
@@ -342,6 +348,7 @@ impl Sim {
         self.check_action_uses_start_params(&action);
         self.check_action_has_quorum(&action);
         self.check_replica_data(host, request);
+        self.check_action_spares_healthy_service(host, request);
         self.check_config_unchanged_at_stop(host, request);
         if !action.is_isolated {
             self.check_replicas_were_notified(&action);

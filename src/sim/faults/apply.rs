@@ -201,6 +201,20 @@ impl Sim {
                 let destination_node = self.hosts[host].name.clone();
                 _ = self.set_override(OverrideScope::Resource(name), OverrideKind::Move { to: destination_node });
             }
+            Fault::ClientsWatch { duration_ms } => self.clients.watch_until_ms = self.now_ms + duration_ms,
+            Fault::CablePulled { host, duration_ms } => {
+                self.set_cable_pulled(host, true);
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::PlugCable(host)));
+            }
+            Fault::SlowDisks { write_ms, duration_ms } => {
+                self.extra_write_ms = write_ms;
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::EndSlowDisks));
+            }
+            Fault::SlowDevices { latency_ms } => {
+                for host in &mut self.hosts {
+                    host.device_latency_ms = latency_ms;
+                }
+            }
             Fault::RouterLost { host, duration_ms } => {
                 if let Some(pair) = &mut self.pair {
                     pair.router_lost_until_ms[host] = self.now_ms + duration_ms;

@@ -98,6 +98,14 @@ impl fmt::Display for Fault {
             Self::DeviceMisbehaves { host, behavior, duration_ms } => {
                 write!(f, "the devices of {} {behavior}{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
+            Self::ClientsWatch { duration_ms } => write!(f, "clients watch{}", FaultDurationSuffix(*duration_ms)),
+            Self::CablePulled { host, duration_ms } => {
+                write!(f, "{} loses the clients' cable{}", HostName(*host), FaultDurationSuffix(*duration_ms))
+            }
+            Self::SlowDisks { write_ms, duration_ms } => {
+                write!(f, "all disks need {write_ms} ms for a write{}", FaultDurationSuffix(*duration_ms))
+            }
+            Self::SlowDevices { latency_ms } => write!(f, "all fencing devices need {latency_ms} ms for a call"),
             Self::RouterLost { host, duration_ms } => {
                 write!(f, "{} loses its router{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }

@@ -230,6 +230,24 @@ pub enum Fault {
     LeaveRequested {
         host: usize,
     },
+    /// Clients use all services, and expect the promises about availability.
+    ClientsWatch {
+        duration_ms: u64,
+    },
+    /// The host loses the clients' network, but not the other nodes.
+    CablePulled {
+        host: usize,
+        duration_ms: u64,
+    },
+    /// Each write to a log takes this long.
+    SlowDisks {
+        write_ms: u64,
+        duration_ms: u64,
+    },
+    /// From now on, each call of a fencing device takes this long.
+    SlowDevices {
+        latency_ms: u64,
+    },
     /// The pings of a node of a pair get no answer.
     RouterLost {
         host: usize,
@@ -303,6 +321,9 @@ impl Fault {
             | Self::SnapshotRestored { duration_ms, .. }
             | Self::BecomesLearner { duration_ms, .. }
             | Self::TcpBlocked { duration_ms, .. }
+            | Self::ClientsWatch { duration_ms }
+            | Self::CablePulled { duration_ms, .. }
+            | Self::SlowDisks { duration_ms, .. }
             | Self::RouterLost { duration_ms, .. }
             | Self::SharedDiskMisbehaves { duration_ms, .. }
             | Self::PairChanged { duration_ms }
@@ -325,6 +346,7 @@ impl Fault {
             | Self::Cleanup
             | Self::RollingRestart { .. }
             | Self::OffConfirmed { .. }
+            | Self::SlowDevices { .. }
             | Self::SharedDiskWiped
             | Self::FenceRequested { .. }
             | Self::LeaveRequested { .. }

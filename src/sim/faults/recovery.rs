@@ -17,6 +17,8 @@ pub enum FaultRecoveryStep {
     RestoreTcp(Vec<(usize, usize)>),
     EndPacketLoss,
     EndSlowLinks(usize),
+    EndSlowDisks,
+    PlugCable(usize),
     FixDevices(usize),
     FixAgent(ServiceId),
     /// An operator removes an override.
@@ -54,6 +56,8 @@ impl Sim {
             }
             FaultRecoveryStep::RestoreTcp(links) => self.tcp_cut_links.retain(|link| !links.contains(link)),
             FaultRecoveryStep::EndPacketLoss => self.lossy_links.clear(),
+            FaultRecoveryStep::EndSlowDisks => self.extra_write_ms = 0,
+            FaultRecoveryStep::PlugCable(host) => self.set_cable_pulled(host, false),
             FaultRecoveryStep::EndSlowLinks(host) => self.hosts[host].extra_delay_ms = 0,
             FaultRecoveryStep::FixDevices(host) => self.hosts[host].device_behavior = SimulatedBehavior::Works,
             FaultRecoveryStep::FixAgent(service_id) => {

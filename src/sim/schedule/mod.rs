@@ -34,6 +34,10 @@ const MANIFEST_CHANGE_SCHEDULE_ONE_IN: u64 = 6;
 const PAIR_SCHEDULE_ONE_IN: u64 = 12;
 /// In one of this many seeds, the cluster has clones with `update`.
 const UPDATE_SCHEDULE_ONE_IN: u64 = 24;
+/// In one of this many seeds, clients watch a lasting fault.
+const LASTING_FAULT_SCHEDULE_ONE_IN: u64 = 24;
+/// From this seed up to [`FIRST_SEED_OF_UPDATES_ONLY`], they do so in every seed.
+pub const FIRST_SEED_OF_LASTING_FAULTS_ONLY: u64 = 850_000_000_000;
 /// From this seed up to [`FIRST_SEED_OF_PAIRS_ONLY`], every cluster has clones with `update`.
 pub const FIRST_SEED_OF_UPDATES_ONLY: u64 = 900_000_000_000;
 /// From this seed on, every cluster is a pair.
@@ -93,6 +97,11 @@ impl Schedule {
     }
 
     pub fn from_seed(seed: u64) -> Self {
+        if seed < FIRST_SEED_OF_UPDATES_ONLY
+            && (seed >= FIRST_SEED_OF_LASTING_FAULTS_ONLY || seed % LASTING_FAULT_SCHEDULE_ONE_IN == 10)
+        {
+            return super::availability::lasting_fault_schedule(seed);
+        }
         if seed < FIRST_SEED_OF_PAIRS_ONLY
             && (seed >= FIRST_SEED_OF_UPDATES_ONLY || seed % UPDATE_SCHEDULE_ONE_IN == 22)
         {

@@ -232,7 +232,7 @@ impl Sim {
             if self.log.acked_len[host] < entry_count && self.can_reach(leader, host) && self.is_log_participant(host) {
                 let stall_ms = self.hosts[host].disk_stalled_until_ms.saturating_sub(self.now_ms);
                 let travel_ms = if host == leader { 0 } else { self.message_delay_ms(leader, host) };
-                let write_ms = self.rng.range(1, 6) + stall_ms;
+                let write_ms = self.rng.range(1, 6) + stall_ms + self.extra_write_ms;
                 if self.drops_message(leader, host) && self.rng.one_in(2) {
                     continue;
                 }

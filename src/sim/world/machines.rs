@@ -74,6 +74,7 @@ pub struct SimHost {
     pub disk_stalled_until_ms: u64,
     /// The additional delay of all messages to and from this host, in ms.
     pub extra_delay_ms: u64,
+    pub is_cable_pulled: bool,
     /// The offset of this host's wall clock from the true time, in ms.
     pub clock_offset_ms: i64,
     /// The largest value that `clock_offset_ms` ever had. The clock check needs it, because other nodes may have
@@ -172,6 +173,7 @@ impl SimHost {
             daemon_stalled_until_ms: 0,
             disk_stalled_until_ms: 0,
             extra_delay_ms: 0,
+            is_cable_pulled: false,
             clock_offset_ms: 0,
             max_clock_offset_ms: 0,
             drift_ppm: rng.range(0, 2 * MAX_DRIFT_PPM) as i64 - MAX_DRIFT_PPM as i64,
@@ -415,6 +417,9 @@ impl Sim {
             host,
             [NodeEvent::FileSetsFound(file_set_ids), NodeEvent::CommittedWithGraph { state, graph }],
         );
+        if self.hosts[host].is_cable_pulled {
+            self.set_cable_pulled(host, true);
+        }
         self.enqueue(5, SimEvent::DeliverState { host, daemon_id });
     }
 

@@ -93,6 +93,9 @@ pub struct Sim {
     /// How many of the next proposals lose their reply, so that the proposer never learns the outcome.
     pub proposal_replies_to_lose: u32,
     pub log: SimLog,
+    /// How much longer than usual a write to a log takes, in ms.
+    pub extra_write_ms: u64,
+    pub clients: crate::availability::SimClients,
     pub forge: SimForge,
     /// None unless the first commit has `pair`.
     pub pair: Option<SimPair>,
@@ -156,6 +159,8 @@ impl Sim {
             event_queue: BTreeMap::new(),
             log: SimLog::new(hosts.len()),
             voters_changed_at_ms: 0,
+            extra_write_ms: 0,
+            clients: Default::default(),
             hosts,
             cut_links: BTreeMap::new(),
             tcp_cut_links: BTreeSet::new(),

@@ -150,6 +150,7 @@ impl Sim {
         }
         self.check_isolated_hosts();
         self.check_pair();
+        self.check_availability();
         self.check_blocked_node_becomes_suspect();
     }
 

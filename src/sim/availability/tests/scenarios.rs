@@ -4,10 +4,10 @@ use super::*;
 use crate::faults::FOREVER_MS;
 use ActionKind::{Monitor, Probe, Start, Stop};
 use SimulatedBehavior::{Fails, Hangs};
+use hafen_state::{OverrideKind, OverrideScope};
 use std::time::Duration;
 
 const ALL: [usize; 3] = [0, 1, 2];
-const HICCUP_MS: u64 = 2_500;
 
 fn crash_of(service: usize) -> Fault {
     Fault::ServiceDies { resource: SERVICES[service].into() }
@@ -20,7 +20,7 @@ fn next_host(host: usize) -> usize {
 #[test]
 fn a_lost_node_costs_only_its_own_service_a_short_time() {
     let duration_ms = FOREVER_MS;
-    for (spec, limit_s) in [(spec_with_defaults(), 12), (spec_with_watchdogs(), 25)] {
+    for (spec, limit_s) in [(ClusterKind::ThreeNodes.spec(), 12), (ClusterKind::Watchdogs.spec(), 25)] {
         for_each_node(spec, |clients, host| {
             let original = clients.sim.clone();
             for fault in [
@@ -38,7 +38,7 @@ fn a_lost_node_costs_only_its_own_service_a_short_time() {
 
 #[test]
 fn a_pause_a_network_gap_and_a_restarted_daemon_disturb_nothing() {
-    for spec in [spec_with_defaults(), spec_with_watchdogs()] {
+    for spec in [ClusterKind::ThreeNodes.spec(), ClusterKind::Watchdogs.spec()] {
         for_each_node(spec, |clients, host| {
             let gap = |host| Fault::Isolated { host, duration_ms: HICCUP_MS };
             for faults in [
@@ -59,7 +59,7 @@ fn a_pause_a_network_gap_and_a_restarted_daemon_disturb_nothing() {
 
 #[test]
 fn a_service_leaves_a_pulled_cable_but_not_for_a_short_gap() {
-    for_each_node(spec_with_defaults(), |clients, host| {
+    for_each_node(ClusterKind::ThreeNodes.spec(), |clients, host| {
         clients.set_pulled_cables(&[host]);
         clients.expect_others_undisturbed(&[], HICCUP_MS);
         clients.set_pulled_cables(&[]);
@@ -71,7 +71,7 @@ fn a_service_leaves_a_pulled_cable_but_not_for_a_short_gap() {
 
 #[test]
 fn nothing_moves_while_the_switch_of_all_nodes_reboots() {
-    for_each_node(spec_with_defaults(), |clients, host| {
+    for_each_node(ClusterKind::ThreeNodes.spec(), |clients, host| {
         for (hosts, duration_ms) in [(&[host][..], 1_000), (&ALL, 20_000), (&[host], 5_000), (&[], 35_000)] {
             clients.set_pulled_cables(hosts);
             clients.expect_others_undisturbed(&[], duration_ms);
@@ -81,7 +81,7 @@ fn nothing_moves_while_the_switch_of_all_nodes_reboots() {
 
 #[test]
 fn a_flapping_link_causes_one_move_even_without_stickiness() {
-    let mut spec = spec_with_defaults();
+    let mut spec = ClusterKind::ThreeNodes.spec();
     for resource in spec.resources.values_mut() {
         resource.stickiness = 0;
     }
@@ -97,7 +97,7 @@ fn a_flapping_link_causes_one_move_even_without_stickiness() {
 
 #[test]
 fn a_node_without_its_link_to_another_one_still_recovers_its_service() {
-    for spec in [spec_with_defaults(), spec_with_watchdogs()] {
+    for spec in [ClusterKind::ThreeNodes.spec(), ClusterKind::Watchdogs.spec()] {
         for_each_node(spec, |clients, host| {
             let other_host = next_host(host);
             let cut = Fault::LinkCut { host, other_host, cuts_both_directions: true, duration_ms: FOREVER_MS };
@@ -111,7 +111,7 @@ fn a_node_without_its_link_to_another_one_still_recovers_its_service() {
 
 #[test]
 fn a_service_is_back_30_s_after_its_dependency_and_stays_when_its_failures_expire() {
-    for_each_node(spec_with_defaults(), |clients, service| {
+    for_each_node(ClusterKind::ThreeNodes.spec(), |clients, service| {
         for host in ALL {
             clients.break_actions(service, host, &[Start], Fails);
         }
@@ -129,10 +129,10 @@ fn a_service_is_back_30_s_after_its_dependency_and_stays_when_its_failures_expir
 
 #[test]
 fn all_replicas_are_back_after_their_dependency() {
-    let mut spec = spec_with_defaults();
+    let mut spec = ClusterKind::ThreeNodes.spec();
     spec.add_clone("webs", SERVICES[0]);
     let mut sim = settled_cluster(spec, |_| {});
-    let mut clients = Clients { sim: &mut sim, pulled_cables: BTreeSet::new() };
+    let mut clients = Clients { sim: &mut sim };
     for host in ALL {
         clients.break_actions(0, host, &[Start, Monitor], Fails);
     }
@@ -147,7 +147,7 @@ fn all_replicas_are_back_after_their_dependency() {
 
 #[test]
 fn a_second_hang_fences_again_after_the_failure_timeout() {
-    let mut spec = spec_with_defaults();
+    let mut spec = ClusterKind::ThreeNodes.spec();
     for resource in spec.resources.values_mut() {
         resource.failure.timeout = Duration::from_secs(20);
     }
@@ -163,21 +163,21 @@ fn a_second_hang_fences_again_after_the_failure_timeout() {
 
 #[test]
 fn an_adopted_service_that_hangs_fences_its_node() {
-    let mut sim = settled_cluster(spec_with_defaults(), |sim| {
+    let mut sim = settled_cluster(ClusterKind::ThreeNodes.spec(), |sim| {
         run_for(sim, 1_000);
         let definition = hafen_state::query::definition_of(&sim.spec, &SERVICES[0].into()).unwrap();
         let service_id = sim.spec_service_id(&SERVICES[0].into()).unwrap();
         sim.hosts[0].services.insert(service_id, crate::world::agents::RunningService::new(definition.into()));
     });
     assert!(sim.newest_state().claims.values().any(|claim| claim.found_by_probe));
-    let mut clients = Clients { sim: &mut sim, pulled_cables: BTreeSet::new() };
+    let mut clients = Clients { sim: &mut sim };
     clients.break_actions(0, 0, &[Monitor, Stop], Fails);
     clients.expect_recovery(&[0], 20);
 }
 
 #[test]
 fn a_broken_standby_is_fenced_only_when_it_blocks_a_recovery() {
-    for_each_node(spec_with_defaults(), |clients, service| {
+    for_each_node(ClusterKind::ThreeNodes.spec(), |clients, service| {
         let standby = next_host(service);
         clients.break_actions(service, standby, &[Probe, Monitor, Stop], Fails);
         clients.sim.inject_fault(Fault::DaemonRestart { host: standby });
@@ -189,7 +189,7 @@ fn a_broken_standby_is_fenced_only_when_it_blocks_a_recovery() {
 
 #[test]
 fn a_service_leaves_a_node_whose_daemon_never_finishes_its_start() {
-    for_each_node(spec_with_defaults(), |clients, host| {
+    for_each_node(ClusterKind::ThreeNodes.spec(), |clients, host| {
         clients.break_actions(host, host, &[Start], Hangs);
         clients.sim.inject_fault(crash_of(host));
         for _ in 0..5 {
@@ -203,7 +203,7 @@ fn a_service_leaves_a_node_whose_daemon_never_finishes_its_start() {
 
 #[test]
 fn a_cold_start_does_not_wait_for_a_node_that_reads_off() {
-    for_each_node(spec_with_defaults(), |clients, host| {
+    for_each_node(ClusterKind::ThreeNodes.spec(), |clients, host| {
         clients.sim.power_off_permanently(host);
         clients.sim.inject_fault(Fault::AllPowerCut { duration_ms: 1_000 });
         clients.expect_recovery(&ALL, 35);
@@ -212,7 +212,7 @@ fn a_cold_start_does_not_wait_for_a_node_that_reads_off() {
 
 #[test]
 fn a_refused_switch_on_is_repeated() {
-    for_each_node(spec_with_defaults(), |clients, host| {
+    for_each_node(ClusterKind::ThreeNodes.spec(), |clients, host| {
         clients.sim.hosts[host].refuses_on_until_ms = clients.sim.now_ms + 20_000;
         clients.sim.inject_fault(Fault::DaemonKilled { host, duration_ms: FOREVER_MS });
         clients.expect_recovery(&[host], 25);
@@ -222,14 +222,85 @@ fn a_refused_switch_on_is_repeated() {
 
 #[test]
 fn storage_stops_only_after_the_lost_node_of_its_client_is_fenced() {
-    let mut spec = spec_with_defaults();
+    let mut spec = ClusterKind::ThreeNodes.spec();
     spec.add_order(SERVICES[1], SERVICES[0]);
     spec.add_location(SERVICES[0], NODES[0], Strength::Required, 1);
     let mut sim = settled_cluster(spec, |_| {});
     sim.inject_fault(Fault::DaemonStalled { host: 0, duration_ms: FOREVER_MS });
     run_for(&mut sim, 3_000);
-    let scope = hafen_state::OverrideScope::Resource(SERVICES[1].into());
-    sim.inject_fault(Fault::Override { scope, kind: hafen_state::OverrideKind::Stop, duration_ms: FOREVER_MS });
+    let scope = OverrideScope::Resource(SERVICES[1].into());
+    sim.inject_fault(Fault::Override { scope, kind: OverrideKind::Stop, duration_ms: FOREVER_MS });
     crate::testing::run_in_small_steps(&mut sim, |sim| sim.hosts[1].services.is_empty());
     assert!(sim.hosts[0].services.is_empty());
+}
+
+#[test]
+fn a_stopped_daemon_leaves_services_in_maintenance_running_and_is_not_fenced() {
+    for kind in [ClusterKind::ThreeNodes, ClusterKind::Watchdogs, ClusterKind::Pair] {
+        let settled = settled_sim(kind.spec(), |_| {});
+        let host = settled.answering_host(&"web".into()).unwrap();
+        let node = settled.hosts[host].name.clone();
+        for scope in [OverrideScope::Cluster, OverrideScope::Node(node), OverrideScope::Resource("web".into())] {
+            let mut sim = settled.clone();
+            sim.inject_fault(Fault::Override { scope, kind: OverrideKind::Maintenance, duration_ms: FOREVER_MS });
+            run_for(&mut sim, 3_000);
+            sim.step_daemon(host, [NodeEvent::StopDaemon]);
+            crate::testing::run_in_small_steps(&mut sim, |sim| sim.hosts[host].daemon.is_none());
+            // The simulated systemd would start it again.
+            crate::testing::run_in_small_steps(&mut sim, |sim| sim.hosts[host].daemon.is_some());
+            sim.inject_fault(Fault::DaemonKilled { host, duration_ms: 40_000 });
+            let mut clients = Clients { sim: &mut sim };
+            clients.expect_recovery(&[1, 2], 2);
+            clients.expect_others_undisturbed(&[], 35_000);
+            assert_eq!(clients.hosts_running(0), [host]);
+            assert_eq!((sim.stats.fence_attempt_count, sim.newest_state().overrides.len()), (0, 1));
+        }
+    }
+}
+
+#[test]
+fn a_removed_address_returns_without_its_service_unless_that_keeps_happening() {
+    let mut spec = ClusterKind::ThreeNodes.spec();
+    spec.add_order(SERVICES[0], SERVICES[1]);
+    let address = spec.resources.get_mut(SERVICES[0]).unwrap();
+    address.agent = "ocf:heartbeat:IPaddr2".parse().unwrap();
+    address.params.insert("ip".into(), "192.0.2.80".into());
+    let mut sim = settled_cluster(spec, |_| {});
+    let mut clients = Clients { sim: &mut sim };
+    for _ in 0..3 {
+        clients.sim.inject_fault(crash_of(0));
+        clients.expect_recovery(&[0], 1);
+    }
+    let start_count = clients.sim.stats.start_count;
+    clients.sim.inject_fault(crash_of(0));
+    clients.expect_recovery(&[0, 1], 5);
+    assert_eq!(sim.stats.start_count, start_count + 2);
+}
+
+#[test]
+fn the_agreed_time_follows_most_clocks_and_overrides_keep_their_duration() {
+    const HOUR_MS: i64 = 3_600_000;
+    let settled = settled_cluster(ClusterKind::ThreeNodes.spec(), |_| {});
+    for (hosts, jump_hours, expected_hours) in [(&ALL[..], -6, -6), (&[0, 1], 6, 6), (&[0], -6, 0), (&ALL, -200, 0)] {
+        let mut sim = settled.clone();
+        let start_ms = sim.newest_state().now_ms;
+        let (scope, kind) = (OverrideScope::Node("n1".into()), OverrideKind::Maintenance);
+        let expires_ms = Some(start_ms + 100_000);
+        assert!(sim.submit_as_operator(vec![hafen_state::Command::SetOverride {
+            scope,
+            kind,
+            by: "ann".into(),
+            reason: "work".into(),
+            expires_ms
+        }]));
+        for &host in hosts {
+            sim.inject_fault(Fault::ClockJumps { host, jump_ms: jump_hours * HOUR_MS });
+        }
+        run_for(&mut sim, 25_000);
+        let expected_ms = start_ms.saturating_add_signed(expected_hours * HOUR_MS);
+        assert!(sim.newest_state().now_ms.abs_diff(expected_ms) < 60_000, "{hosts:?} {jump_hours}");
+        assert!(sim.newest_state().is_node_in_maintenance(&"n1".into()));
+        run_for(&mut sim, 80_000);
+        assert!(!sim.newest_state().is_node_in_maintenance(&"n1".into()));
+    }
 }

@@ -1,0 +1,61 @@
+//! A replicated database after a time in which the log could record nothing.
+
+use super::*;
+use crate::faults::FOREVER_MS;
+use hafen_model::{QuorumLoss, found_by};
+
+fn primary(sim: &Sim) -> Option<usize> {
+    sim.answering_host(&"dir".into())
+}
+
+fn break_devices(sim: &mut Sim, host: usize, duration_ms: u64) {
+    sim.inject_fault(Fault::DeviceMisbehaves { host, behavior: SimulatedBehavior::Fails, duration_ms });
+}
+
+/// The checker `ReplicaData` reports a promotion without the writes of the tie.
+#[test]
+fn a_primary_outlasts_a_long_tie_and_its_replica_is_not_promoted_afterwards() {
+    let settled = settled_sim(ClusterKind::Pair.spec_with_database(), |_| {});
+    let host = primary(&settled).unwrap();
+    let standby = 1 - host;
+    for_each_seed(&settled, 24, |sim, rng| {
+        break_devices(sim, standby, FOREVER_MS);
+        break_devices(sim, host, *rng.pick(&[62_000, FOREVER_MS]));
+        let duration_ms = *rng.pick(&[62_000, 120_000]);
+        sim.inject_fault(Fault::LinkCut { host, other_host: standby, cuts_both_directions: true, duration_ms });
+        let duration_ms = rng.range(40_000, 62_000);
+        let faults_of_standby = [
+            Fault::Cleanup,
+            Fault::DaemonKilled { host: standby, duration_ms },
+            Fault::MachinePaused { host: standby, duration_ms },
+            Fault::PowerCut { host: standby, duration_ms },
+        ];
+        sim.inject_fault(rng.pick(&faults_of_standby).clone());
+        run_for(sim, 60_000);
+        let service_id = sim.spec_service_id(&"dir".into()).unwrap();
+        assert!(sim.hosts[host].services[&service_id].is_promoted);
+        sim.inject_fault(Fault::PowerCut { host, duration_ms: *rng.pick(&[1_000, 50_000]) });
+        run_for(sim, 90_000);
+        assert!(primary(sim).is_some(), "{:?}", sim.faults);
+    });
+}
+found_by!(
+    planted_late_replica,
+    PairLateReplicaStaysInSync,
+    a_primary_outlasts_a_long_tie_and_its_replica_is_not_promoted_afterwards
+);
+
+#[test]
+fn after_a_cold_start_the_replica_replaces_a_missing_primary_that_cannot_have_continued() {
+    for quorum_loss in [QuorumLoss::Stop, QuorumLoss::Freeze] {
+        let mut spec = ClusterKind::Witness.spec_with_database();
+        spec.resources.get_mut("dir").unwrap().quorum_loss = quorum_loss;
+        for_each_seed(&settled_sim(spec, |_| {}), 4, |sim, _| {
+            let host = primary(sim).unwrap();
+            sim.power_off_permanently(host);
+            sim.inject_fault(Fault::AllPowerCut { duration_ms: 1_000 });
+            run_for(sim, 40_000);
+            assert_eq!(primary(sim), (quorum_loss == QuorumLoss::Stop).then_some(1 - host));
+        });
+    }
+}
