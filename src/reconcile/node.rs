@@ -267,6 +267,7 @@ impl Node {
         let inputs = TieBreakerInputs {
             leaderless_since: self.log_progress.leader_lost_at(),
             device_checks: &self.device_checks,
+            has_lost_carrier: self.observations.has_lost_carrier(),
             is_exiting: self.cx.is_leaving() || self.lifecycle.is_restarting(),
         };
         self.tie_breaker.run(&self.cx, &inputs, &mut self.out);

@@ -65,6 +65,11 @@ impl ObservationReporter {
         self.failing_checks = resources;
     }
 
+    /// Whether an interface that addresses or guests need has no carrier.
+    pub fn has_lost_carrier(&self) -> bool {
+        self.unstable_links.iter().any(|(id, link)| link.is_lost && matches!(id, ClientLink::Interface(_)))
+    }
+
     pub fn next_due(&self, now: Duration) -> Option<Duration> {
         self.unstable_links.values().map(UnstableLink::settles_at).filter(|settles_at| *settles_at > now).min()
     }

@@ -326,6 +326,7 @@ fn an_agent_drops_its_own_timeouts_unless_the_manifest_sets_one() {
     let device = FencingDevice::new("fence_ipmilan");
     let target = "n2".into();
     let mut request = FenceAgentRequest {
+        is_saved_memory_ruled_out: false,
         device_id: "bmc".into(),
         device,
         target,

@@ -425,10 +425,8 @@ impl LocalServices<'_> {
     }
 
     /// This node's claims, except those whose instances it has already stopped.
-    fn unstopped_claims<'a>(&self, cx: &'a Context) -> Vec<&'a Claim> {
-        let unstopped_claims =
-            cx.local_claims().filter(|(key, claim)| !self.isolation.is_stopped_locally(key, claim, self.ops));
-        unstopped_claims.map(|(_, claim)| claim).collect()
+    fn unstopped_claims<'a>(&self, cx: &'a Context) -> Vec<(&'a ClaimKey, &'a Claim)> {
+        cx.local_claims().filter(|(key, claim)| !self.isolation.is_stopped_locally(key, claim, self.ops)).collect()
     }
 
     /// Whether a service may run here without a claim, for example because somebody started it by hand. That is
@@ -454,7 +452,9 @@ fn reset_cause(cx: &Context, services: &LocalServices<'_>) -> Option<ResetCause>
     if cx.is_boot_fenced() {
         return Some(ResetCause::BootFenced);
     }
-    if cx.is_isolated() && services.unstopped_claims(cx).into_iter().any(|claim| fences_on_quorum_loss(cx, claim)) {
+    if cx.is_isolated()
+        && services.unstopped_claims(cx).into_iter().any(|(key, claim)| fences_on_quorum_loss(cx, key, claim))
+    {
         return Some(ResetCause::QuorumLost);
     }
     // Fencing of this node is requested, but its watchdog is its only fencing device, so it must reset itself. This

@@ -96,7 +96,7 @@ impl InstanceOperations {
     /// Whether a monitor misses an instance that has run under this daemon. The previous one may have stopped it.
     fn has_vanished(&self, cx: &Context, monitor: &FinishedOp<'_>) -> bool {
         let was_started_here = cx.own_node_state().is_some_and(|node| node.joined_at < monitor.claim.granted_at);
-        monitor.outcome.monitor_result() == MonitorResult::NotRunning
+        monitor.outcome.monitor_result() == MonitorResult::Stopped
             && (was_started_here || self.was_seen_running(&monitor.key))
     }
 

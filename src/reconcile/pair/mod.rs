@@ -109,6 +109,8 @@ pub(crate) struct TieBreakerInputs<'a> {
     pub device_checks: &'a DeviceChecks,
     /// Whether this daemon is about to end, for a restart or for good.
     pub is_exiting: bool,
+    /// Whether this node has lost a network of its clients.
+    pub has_lost_carrier: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -301,7 +303,7 @@ impl TieBreaker {
             return None;
         }
         if tail.applied().pair_disk().is_some() {
-            let proof = self.proof_to_bid_for_now(cx, &tail, lost_since)?;
+            let proof = self.proof_to_bid_for_now(cx, inputs, &tail, lost_since)?;
             return Some(Decision::Bid { peer, proof });
         }
         if let Some(proof) = self.usable_confirmation(cx) {
@@ -335,7 +337,7 @@ impl TieBreaker {
             self.failed_levels.clear();
         }
         levels.retain(|level| !self.failed_levels.contains(&level.index));
-        let has_reached_any = self.pings.result_since(cx, self.preparing_since?);
+        let has_reached_any = self.has_network(cx, inputs);
         let turns = self.own_turns(cx, peer, has_reached_any != Some(false))?;
         if self.are_readings_outdated && !turns.may_begin_attempt(cx.now) {
             self.forget_power_readings();
@@ -373,6 +375,11 @@ impl TieBreaker {
         Some(level.clone().without_retries())
     }
 
+    /// None until a ping has ended that began after the peer fell silent.
+    fn has_network(&self, cx: &Context, inputs: &TieBreakerInputs<'_>) -> Option<bool> {
+        Some(self.pings.result_since(cx, self.preparing_since?)? && !inputs.has_lost_carrier)
+    }
+
     fn own_turns(&self, cx: &Context, peer: &NodeId, has_network: bool) -> Option<OwnTurns> {
         let mut first_turn = first_turn(cx, has_network);
         // A peer that is sure of its turn goes first. If it is unsure too, the names decide.
@@ -391,6 +398,7 @@ impl TieBreaker {
     fn proof_to_bid_for_now(
         &mut self,
         cx: &Context,
+        inputs: &TieBreakerInputs<'_>,
         tail: &LogTail,
         lost_since: Option<Duration>,
     ) -> Option<AloneProof> {
@@ -418,7 +426,7 @@ impl TieBreaker {
             self.obstacle = Some(TieObstacle::JoinGrace);
             return None;
         }
-        let has_reached_any = self.pings.result_since(cx, self.preparing_since?)?;
+        let has_reached_any = self.has_network(cx, inputs)?;
         if self.turn_timer.has_expired(turn_delay(cx, has_reached_any)) { Some(AloneProof::WonDisk) } else { None }
     }
 

@@ -132,7 +132,7 @@ impl Claim {
     }
 
     /// Whether the instance runs without a known failure, and no operation on it is in progress.
-    pub(crate) fn is_running_and_idle(&self) -> bool {
+    pub fn is_running_and_idle(&self) -> bool {
         self.phase == Phase::Running && self.failure.is_none()
     }
 }

@@ -304,3 +304,15 @@ fn the_agreed_time_follows_most_clocks_and_overrides_keep_their_duration() {
         assert!(!sim.newest_state().is_node_in_maintenance(&"n1".into()));
     }
 }
+
+#[test]
+fn a_node_of_a_pair_that_has_lost_all_cables_lets_its_peer_win() {
+    let settled = settled_sim(ClusterKind::Pair.spec(), |_| {});
+    for host in 0..2 {
+        let mut sim = settled.clone();
+        sim.set_cable_pulled(host, true);
+        sim.inject_fault(Fault::Isolated { host, duration_ms: FOREVER_MS });
+        run_for(&mut sim, 30_000);
+        assert_eq!(sim.hosts[1 - host].services.len(), SERVICES.len());
+    }
+}
