@@ -154,6 +154,7 @@ need() {
     bench)
         need test
         need_packages keepalived:/usr/sbin/keepalived wrk:/usr/bin/wrk
+        need_packages pacemaker:/usr/sbin/pacemakerd pacemaker-cli-utils:/usr/sbin/cibadmin corosync:/usr/sbin/corosync
         ;;
     rpm)
         need_packages rpm:/usr/bin/rpmbuild

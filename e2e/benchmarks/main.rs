@@ -2,11 +2,12 @@
 //! nothing broke.
 //!
 //! The numbers depend on the machine and its load, so compare ratios. Each outage includes the time of the lab's
-//! agents: nginx, IPaddr2, and a power switch that answers at once.
+//! agents: nginx, IPaddr2, and a power switch that answers at once, except in `faults`.
 
 mod balancer;
 mod cluster;
 mod console;
+mod faults;
 mod files;
 mod guests;
 mod measure;

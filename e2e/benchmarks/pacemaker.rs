@@ -1,33 +1,19 @@
 //! The quickstart under Pacemaker and Corosync, with their default settings, in the same kind of lab, and with the same
 //! links and agents.
 
-use std::path::Path;
 use std::time::Duration;
 
 use crate::cluster::push_resources;
-use crate::measure::{Memory, RUNS, TIME_AT_REST, cpu_time, measure_outage, percent_of_core, print_row};
+use crate::measure::{Memory, RUNS, TIME_AT_REST, cpu_time, percent_of_core};
 use hafen_harness::cluster::Cluster;
 use hafen_harness::lab::{Lab, Node, services};
 
 /// A new cluster waits 20 s before it elects its controller.
-const STEP_TIMEOUT: Duration = Duration::from_secs(180);
-const NOT_INSTALLED: &str = "Pacemaker is not measured: `apt-get install pacemaker pacemaker-cli-utils` installs it";
-
-#[test]
-fn bench_pacemaker() {
-    if !is_installed() {
-        return println!("{NOT_INSTALLED}");
-    }
-    print_row("Pacemaker: power cut of the active node", measure_power_cuts(3));
-    print_row("Pacemaker with two nodes: power cut of the active node", measure_power_cuts(2));
-}
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The speed of a shared machine varies by a third within minutes, so both clusters are measured at the same time.
 #[test]
 fn bench_at_rest_beside_pacemaker() {
-    if !is_installed() {
-        return println!("{NOT_INSTALLED}");
-    }
     let hafen = Cluster::quickstart();
     push_resources(&hafen, 3);
     let pacemaker = start_cluster(hafen.lab.start_another());
@@ -54,10 +40,6 @@ fn bench_at_rest_beside_pacemaker() {
     }
 }
 
-fn is_installed() -> bool {
-    ["pacemakerd", "corosync", "cibadmin"].iter().all(|program| Path::new("/usr/sbin").join(program).exists())
-}
-
 /// Starts Pacemaker, and gives it the quickstart.
 fn start_cluster(lab: Lab) -> Cluster {
     services::prepare_web(&lab);
@@ -68,7 +50,7 @@ fn start_cluster(lab: Lab) -> Cluster {
     Cluster { lab }
 }
 
-fn is_idle(queried_node: Node<'_>) -> bool {
+pub fn is_idle(queried_node: Node<'_>) -> bool {
     queried_node.sh("/opt/lab/pacemaker.sh rests").success()
 }
 
@@ -76,20 +58,6 @@ fn wait_until_idle_and_serving(cluster: &Cluster, queried_node: &str) {
     cluster.lab.wait_until(STEP_TIMEOUT, "the cluster rests", || {
         is_idle(cluster.lab.node(queried_node)) && cluster.serving_node().is_some()
     });
-}
-
-fn measure_power_cuts(node_count: usize) -> Vec<Duration> {
-    let cluster = start_cluster(Lab::new(node_count));
-    let mut gaps = Vec::new();
-    let mut queried_node = "n1".to_owned();
-    for _ in 0..RUNS {
-        wait_until_idle_and_serving(&cluster, &queried_node);
-        let victim = cluster.serving_node().expect("served");
-        queried_node = cluster.other_running_node(&victim);
-        let is_served_elsewhere = || cluster.serving_node().is_some_and(|node| node != victim);
-        gaps.push(measure_outage(&cluster, || cluster.lab.node(&victim).off(), is_served_elsewhere));
-    }
-    gaps
 }
 
 fn total_cpu_time(pids: &[i32]) -> Duration {

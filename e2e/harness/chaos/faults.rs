@@ -3,6 +3,7 @@
 //! Nothing here waits for the cluster. A fault does nothing if the thing it needs is gone, such as a node without power
 //! or a daemon that another fault killed.
 
+use crate::cluster::VIP;
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use nix::unistd::Pid;
 use super::manifests;
 use super::observer::Observer;
 use super::schedule::{AgentAction, AgentFault, DeviceFault, Devices, Fault};
-use crate::lab::{Lab, Link, Node, PacketLoss, PduMode, Relay};
+use crate::lab::{Cable, Lab, Link, Node, PacketLoss, PduMode, Relay};
 
 /// Time limit for a short command on a node.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,7 +29,7 @@ pub fn prepare(lab: &Lab) {
         let folder = format!("/srv/shared/chaos/{}.agents", node.name());
         node.sh(&format!("mkdir -p /usr/lib/ocf/resource.d && ln -sfn {folder} /usr/lib/ocf/resource.d/chaos")).ok();
     }
-    lab.set_daemon_command(&daemon_command());
+    lab.set_daemon_command_with_library("stall", &daemon_command());
 }
 
 /// The command that starts the daemon. It lets the chaos test change the daemon's wall clock, but not its monotonic
@@ -39,7 +40,7 @@ fn daemon_command() -> String {
     // Fail here: without the library, the report would count clock faults that never happened.
     let library = library.unwrap_or_else(|| panic!("{FAKETIME_LIBRARY} is missing: `make deps` installs it"));
     format!(
-        "env LD_PRELOAD={} DONT_FAKE_MONOTONIC=1 FAKETIME_CACHE_DURATION=1 \
+        "env LD_PRELOAD=/srv/shared/stall.so:{} DONT_FAKE_MONOTONIC=1 FAKETIME_CACHE_DURATION=1 \
          FAKETIME_TIMESTAMP_FILE=/srv/shared/.lab/$(hostname).clock hafen agent",
         library.display()
     )
@@ -114,6 +115,11 @@ impl<'r> Faults<'r> {
             }
             Fault::Clock { node, seconds } => set_clock(self.lab, self.node(node).name(), seconds),
             Fault::Devices { devices, behaviour } => self.set_devices(devices, Some(behaviour)),
+            Fault::PullCable { node } => self.node(node).set_cable(Link::Eth0, Cable::Pulled),
+            Fault::RemoveAddress { node } => self.run_on(node, &format!("ip address delete {VIP}/24 dev eth0")),
+            Fault::SlowDisk { node } => self.run_on(node, "touch /run/local-disk-is-slow"),
+            Fault::DrainDaemon { node } => drop(self.node(node).try_signal_daemon(Signal::SIGUSR1)),
+            Fault::AllClocks { seconds } => self.set_all_clocks(seconds),
             Fault::KillService { service } => self.kill_service(service),
             Fault::Agent { service, action, behaviour } => self.set_agent_fault(service, action, Some(behaviour)),
             Fault::NoAgents { node } => set_agents_available(self.lab, self.node(node).name(), false),
@@ -174,7 +180,15 @@ impl<'r> Faults<'r> {
             | Fault::OneWay { .. }
             | Fault::LoseNetwork { .. }
             | Fault::PacketLoss { .. } => self.apply_losses(),
-            Fault::Delay { .. } | Fault::KillService { .. } => {}
+            Fault::PullCable { node } => self.node(node).set_cable(Link::Eth0, Cable::Plugged),
+            Fault::SlowDisk { node } => self.run_on(node, "rm -f /run/local-disk-is-slow"),
+            Fault::DrainDaemon { node } => {
+                // The drain may still be under way.
+                self.node(node).sh_for("/opt/lab/stack.sh stop", 3 * COMMAND_TIMEOUT);
+                self.start_daemon(self.node(node));
+            }
+            Fault::AllClocks { .. } => self.set_all_clocks(0),
+            Fault::Delay { .. } | Fault::KillService { .. } | Fault::RemoveAddress { .. } => {}
         }
     }
 
@@ -214,6 +228,11 @@ impl<'r> Faults<'r> {
             | Fault::Clock { .. }
             | Fault::Devices { .. }
             | Fault::KillService { .. }
+            | Fault::PullCable { .. }
+            | Fault::RemoveAddress { .. }
+            | Fault::SlowDisk { .. }
+            | Fault::DrainDaemon { .. }
+            | Fault::AllClocks { .. }
             | Fault::NoAgents { .. }
             | Fault::Agent { .. } => return Vec::new(),
         };
@@ -221,6 +240,18 @@ impl<'r> Faults<'r> {
         let loss =
             |(from, to)| PacketLoss { from: node_name(from), to: node_name(to), link: None, percent: 100, only_tcp };
         pairs.into_iter().map(loss).collect()
+    }
+
+    fn run_on(&self, node: usize, command: &str) {
+        if self.node(node).is_up() {
+            self.node(node).sh_for(command, COMMAND_TIMEOUT);
+        }
+    }
+
+    fn set_all_clocks(&self, seconds: i64) {
+        for node in self.lab.nodes() {
+            set_clock(self.lab, node.name(), seconds);
+        }
     }
 
     fn apply_losses(&self) {

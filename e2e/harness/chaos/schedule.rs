@@ -92,6 +92,26 @@ pub enum Fault {
     NoAgents {
         node: usize,
     },
+    /// The node loses the carrier of the clients' network.
+    PullCable {
+        node: usize,
+    },
+    /// Another program removes the floating address from the node.
+    RemoveAddress {
+        node: usize,
+    },
+    /// Each sync of the daemon takes 0.4 s.
+    SlowDisk {
+        node: usize,
+    },
+    /// The daemon gets the signal of `systemctl stop`.
+    DrainDaemon {
+        node: usize,
+    },
+    /// The wall clocks of all nodes are wrong.
+    AllClocks {
+        seconds: i64,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -156,6 +176,11 @@ impl Fault {
             Self::KillService { .. } => "service killed",
             Self::Agent { .. } => "agent faulty",
             Self::NoAgents { .. } => "agents away",
+            Self::PullCable { .. } => "cable pulled",
+            Self::RemoveAddress { .. } => "address removed",
+            Self::SlowDisk { .. } => "disk slow",
+            Self::DrainDaemon { .. } => "daemon drained",
+            Self::AllClocks { .. } => "all clocks stepped",
         }
     }
 }
@@ -216,7 +241,7 @@ fn random_fault(rng: &mut Rng, nodes: usize, services: usize) -> Fault {
     let node = rng.below(nodes);
     let other_node = (node + 1 + rng.below(nodes - 1)) % nodes;
     let service = rng.below(services);
-    match rng.below(100) {
+    match rng.below(120) {
         0..=9 => Fault::KillDaemon { node },
         10..=12 => Fault::StopDaemon { node },
         13..=19 => Fault::PauseDaemon { node },
@@ -238,6 +263,11 @@ fn random_fault(rng: &mut Rng, nodes: usize, services: usize) -> Fault {
         },
         85..=88 => Fault::KillService { service },
         89..=91 => Fault::NoAgents { node },
+        92..=97 => Fault::PullCable { node },
+        98..=101 => Fault::RemoveAddress { node },
+        102..=106 => Fault::SlowDisk { node },
+        107..=109 => Fault::DrainDaemon { node },
+        110..=111 => Fault::AllClocks { seconds: rng.pick(&[-21_600, 21_600]) },
         _ => Fault::Agent {
             service,
             action: rng.pick(&[AgentAction::Start, AgentAction::Stop, AgentAction::Monitor, AgentAction::Promote]),

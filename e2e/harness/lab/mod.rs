@@ -110,11 +110,6 @@ impl Lab {
         Lab::start(nodes, init, Some(exclusive_guard))
     }
 
-    /// Starts a second lab of the same kind. The other constructors would wait for the end of this one.
-    pub fn start_another(&self) -> Lab {
-        Lab::start(self.lab_state.machines.len(), self.lab_state.init, None)
-    }
-
     fn start(nodes: usize, init: Init, exclusive_guard: Option<MutexGuard<'static, ()>>) -> Lab {
         wipe();
         let (dir, owner_lock) = make_lab_dir();
@@ -153,6 +148,16 @@ impl Lab {
             }
         });
         lab
+    }
+
+    /// Starts a second lab of the same kind. `new` would wait for the end of this one.
+    pub fn start_another(&self) -> Lab {
+        Lab::start(self.lab_state.machines.len(), self.lab_state.init, None)
+    }
+
+    /// Like `new`, without waiting for the end of the other labs of this process.
+    pub fn beside_others(nodes: usize) -> Lab {
+        Lab::start(nodes, Init::Plain, None)
     }
 
     /// The node called `name`. Panics if there is none.

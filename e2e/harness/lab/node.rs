@@ -155,8 +155,10 @@ impl<'lab> Node<'lab> {
 
     /// Pulls or plugs in a network cable.
     pub fn set_cable(&self, link: Link, cable: Cable) {
+        // While this lock is held, fencing cannot remove the port.
+        let mut running = self.running();
         self.machine.cables.lock().expect("no holder panics")[link.number()] = cable;
-        if self.is_on() {
+        if running.as_mut().is_some_and(|running| matches!(running.parent.try_wait(), Ok(None))) {
             self.lab_state.switch.set_cable(self.name(), link, cable);
         }
         self.lab_state.note(&format!("cable {} {link:?} {cable:?}", self.name()));

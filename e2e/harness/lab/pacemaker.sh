@@ -4,6 +4,7 @@
 #   pacemaker.sh run               both daemons, in the foreground
 #   pacemaker.sh rests             succeeds if all nodes are online and nothing is left to do
 #   pacemaker.sh configure CONF    the quickstart, with this configuration of nginx
+#   pacemaker.sh configure-faults  the same with the agent `Web`, and a power switch that needs 2 s for each call
 #   pacemaker.sh add-dummy         a third resource
 #
 # Resources are monitored as often as in hafen, and the fencing device as often as `pcs stonith create` sets it up.
@@ -20,6 +21,17 @@ primitive() {
 
 nodes=$(awk '$2 ~ /^n[0-9]$/ && !seen[$2]++ { printf "%s ", $2 }' /etc/hosts)
 
+# configure DEVICE_LATENCY SERVER_AGENT MONITOR_INTERVAL PARAMETER=VALUE...
+configure() {
+    crm_attribute --type rsc_defaults --name resource-stickiness --update 1
+    cibadmin --replace --scope resources --xml-text "<resources>
+        $(primitive pdu "class='stonith' type='fence_lab'" 60s "pcmk_host_list=${nodes% }" "latency=$1")
+        <group id='web'>
+        $(primitive web-ip "class='ocf' provider='heartbeat' type='IPaddr2'" 10s ip=10.77.0.100 cidr_netmask=24 nic=eth0)
+        $(primitive web-server "${@:2}")
+        </group></resources>"
+}
+
 case $1 in
 run)
     {
@@ -31,18 +43,15 @@ run)
     } >/etc/corosync/corosync.conf
     corosync -f &
     until corosync-cfgtool -s >/dev/null 2>&1; do sleep 0.1; done
-    exec pacemakerd ;;
+    # This is what pacemaker.service does.
+    until pacemakerd || [ $? = 100 ]; do sleep 1; done ;;
 rests)
     sleep 1
     crm_mon -1 | grep -qF "Online: [ $nodes]" && crmadmin -S "$(crmadmin -Dq)" 2>&1 | grep -q S_IDLE ;;
 configure)
-    crm_attribute --type rsc_defaults --name resource-stickiness --update 1
-    cibadmin --replace --scope resources --xml-text "<resources>
-        $(primitive pdu "class='stonith' type='fence_lab'" 60s "pcmk_host_list=${nodes% }")
-        <group id='web'>
-        $(primitive web-ip "class='ocf' provider='heartbeat' type='IPaddr2'" 10s ip=10.77.0.100 cidr_netmask=24 nic=eth0)
-        $(primitive web-server "class='ocf' provider='heartbeat' type='nginx'" 10s "configfile=$2")
-        </group></resources>" ;;
+    configure 0 "class='ocf' provider='heartbeat' type='nginx'" 10s "configfile=$2" ;;
+configure-faults)
+    configure 2 "class='ocf' provider='lab' type='Web'" 10s ;;
 add-dummy)
     cibadmin --create --scope resources --xml-text "$(primitive d0 "class='ocf' provider='heartbeat' type='Dummy'" 10s)" ;;
 esac

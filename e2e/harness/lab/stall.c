@@ -1,7 +1,8 @@
 /* Preloaded into a daemon, this lets its disks hang. A frozen file system would do that too, but a power cut of the
  * lab could not end the processes that wait for it.
  *
- * While /run/local-disk-hangs exists, no sync returns. While /run/shared-disk-hangs exists, no direct write begins. */
+ * While /run/local-disk-hangs exists, no sync returns. While /run/shared-disk-hangs exists, no direct write begins.
+ * While /run/local-disk-is-slow exists, each sync takes 0.4 s. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <sys/syscall.h>
@@ -11,13 +12,18 @@ static void wait_while_exists(const char *path) {
     while (access(path, F_OK) == 0) usleep(10000);
 }
 
-int fsync(int fd) {
+static void wait_for_local_disk(void) {
     wait_while_exists("/run/local-disk-hangs");
+    if (access("/run/local-disk-is-slow", F_OK) == 0) usleep(400000);
+}
+
+int fsync(int fd) {
+    wait_for_local_disk();
     return syscall(SYS_fsync, fd);
 }
 
 int fdatasync(int fd) {
-    wait_while_exists("/run/local-disk-hangs");
+    wait_for_local_disk();
     return syscall(SYS_fdatasync, fd);
 }
 

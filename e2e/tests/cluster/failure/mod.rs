@@ -4,5 +4,6 @@ mod chaos;
 mod daemon;
 mod disk;
 mod failover;
+mod links;
 mod quorum;
 mod recover;

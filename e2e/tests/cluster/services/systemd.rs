@@ -95,6 +95,24 @@ fn units_are_resources_and_hafen_is_a_unit() {
     assert_eq!(main_pid(&cluster, &host_node, "nap"), pid);
     cluster.settle();
 
+    // In maintenance, a stop of the daemon leaves the unit running.
+    cluster.hafen(&other_node, "maintenance on --reason test").ok();
+    lab.node(&host_node).sh("systemctl stop hafen && systemctl start hafen").ok();
+    cluster.hafen(&other_node, "maintenance off").ok();
+    cluster.settle();
+    assert_eq!(main_pid(&cluster, &host_node, "nap"), pid);
+
+    // Otherwise it moves the unit away, and the node leaves.
+    lab.node(&host_node).sh("systemctl stop hafen").ok();
+    assert_eq!(main_pid(&cluster, &host_node, "nap"), 0);
+    lab.wait_until(WAIT_TIMEOUT, "it has left", || {
+        membership(&cluster, &other_node, &host_node).as_deref() == Some("Left")
+    });
+    lab.node(&host_node).sh("systemctl start hafen").ok();
+    lab.wait_until(WAIT_TIMEOUT, "it is back", || cluster.online_nodes(&other_node).len() == 3);
+    cluster.settle();
+    cluster.hafen(&other_node, &format!("move nap --to {host_node} --reason test")).ok();
+
     // A shutdown of the host drains the node first. The node is then Left, and is not fenced.
     let node = lab.node(&host_node);
     let started_at = Instant::now();

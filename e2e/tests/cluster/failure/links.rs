@@ -1,0 +1,29 @@
+//! Faults between a floating address and its clients that leave the carrier alone.
+
+use hafen_harness::checks::assert_contains;
+use hafen_harness::cluster::{Cluster, VIP, WAIT_TIMEOUT};
+use hafen_harness::lab::CLIENT_ADDRESS;
+use hafen_harness::manifests::{edit, quickstart};
+
+#[test]
+fn an_address_returns_without_a_restart_and_follows_its_router() {
+    let mut manifests = quickstart();
+    edit(&mut manifests, "cluster.yaml", "spec: {}", &format!("spec: {{ ping: [{CLIENT_ADDRESS}] }}"));
+    edit(&mut manifests, "web.yaml", "interval: 10s", "interval: 1h");
+    let cluster = Cluster::with(3, &manifests);
+    let lab = &cluster.lab;
+    cluster.settle();
+    let name = cluster.serving_node().expect("it is served");
+    let node = lab.node(&name);
+
+    let pids = node.sh("pidof nginx").ok();
+    node.sh(&format!("ip address delete {VIP}/24 dev eth0")).ok();
+    lab.wait_until(WAIT_TIMEOUT, "the address is back", || cluster.serving_node().is_some());
+    cluster.settle();
+    assert_eq!(node.sh("pidof nginx").ok(), pids);
+
+    lab.cut(&name, "client");
+    lab.wait_until(WAIT_TIMEOUT, "another node serves", || cluster.serving_node().is_some());
+    let problem = format!("{name} gets no answer from the router {CLIENT_ADDRESS}");
+    assert_contains(&cluster.hafen(&name, "status").stdout, &problem);
+}
