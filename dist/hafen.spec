@@ -28,6 +28,7 @@ if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
     if systemctl -q is-active hafen.service; then
         echo "The previous version is still running. Install this one on every node, then run \`hafen upgrade\`."
+        echo "To stop it before that, run \`hafen agent --stop\`."
     fi
 fi
 

@@ -53,6 +53,8 @@ pub(crate) struct Context {
     pub inherited_outage: OutageTimes,
     /// When this node was asked to leave the cluster.
     pub leaving_since: Option<Duration>,
+    /// Whether only the daemon stops, so that services which cannot move may keep running.
+    pub does_host_stay_up: bool,
     /// The cluster's generation number after `hafen recover` was run on this node. Each recovery raises that number. 0:
     /// no recovery was run here.
     pub recovery_generation: u64,
@@ -78,6 +80,7 @@ impl Context {
             quorum_loss_scope: QuorumLossScope::All,
             inherited_outage: OutageTimes::default(),
             leaving_since: None,
+            does_host_stay_up: false,
             recovery_generation: 0,
         }
     }

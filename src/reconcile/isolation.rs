@@ -269,10 +269,11 @@ impl QuorumLossHandler {
             return;
         }
         let Some(spec) = cx.state.spec() else { return };
+        let must_stop_all = cx.is_leaving() && !cx.does_host_stay_up;
         let mut instances_to_stop = Vec::new();
         for (key, claim) in cx.local_claims() {
             if self.may_be_running(key, claim, ops)
-                && (cx.is_leaving() || must_stop_without_quorum(cx, lease, key, claim))
+                && (must_stop_all || must_stop_without_quorum(cx, lease, key, claim))
             {
                 instances_to_stop.push(key);
             }

@@ -2,6 +2,7 @@
 
 use crate::Effect;
 use crate::context::Context;
+use crate::fencing::lease::LocalServices;
 use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::problems::LocalProblem;
@@ -44,7 +45,7 @@ pub(crate) struct Lifecycle {
     last_busy_at: Duration,
     /// When this node released its last claim while it was leaving the cluster.
     drained_since: Option<Duration>,
-    keeps_unmanaged_services: bool,
+
     /// When this node learned that its `Leave`, or the maintenance in its place, is applied.
     left_at: Option<Duration>,
     pending_restart: Option<PendingRestart>,
@@ -130,11 +131,7 @@ impl Lifecycle {
         Some(LocalProblem::JoinRefused { node: cx.node().clone(), other_boot: refused_join.other_boot.clone() })
     }
 
-    pub fn keep_unmanaged_services(&mut self) {
-        self.keeps_unmanaged_services = true;
-    }
-
-    /// Drains this node and proposes `Leave`, if it was asked to leave. Exits without `Leave` if that takes too long.
+    /// Drains this node and proposes `Leave`, if it was asked to leave.
     pub fn leave_if_requested(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
         let scope = OverrideScope::Node(cx.node().clone());
         let mut overrides = cx.state.overrides_of(&scope);
@@ -150,7 +147,7 @@ impl Lifecycle {
             }
             return;
         };
-        let keeps_services = self.keeps_unmanaged_services && has_unmanaged_services(cx);
+        let keeps_services = cx.does_host_stay_up && has_immovable_services(cx);
         if keeps_services && cx.state.is_node_in_maintenance(cx.node()) {
             return self.exit_in_maintenance(cx, ops, out);
         }
@@ -158,19 +155,23 @@ impl Lifecycle {
             propose_own_override(cx, OverrideKind::Shutdown, cx.node().as_str(), "the daemon is stopping", out);
         } else if keeps_services && cx.elapsed(self.last_busy_at.max(leaving_since)) > BLOCKED_DRAIN_TIMEOUT {
             // A node with claims cannot leave. In maintenance it is not fenced, and closes its watchdog.
-            let reason = "the daemon is stopped, and unmanaged services still run";
+            let reason = "the daemon is stopped, and unmanaged or blocked services still run";
             propose_own_override(cx, OverrideKind::Maintenance, STOPPED_DAEMON_ACTOR, reason, out);
         } else if cx.local_claims().next().is_none() && ops.is_idle() {
             self.propose_leave(cx, out);
         }
-        self.exit_if_leave_timed_out(cx, ops, out);
     }
 
-    pub fn exit_if_leave_timed_out(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
+    /// Exits without `Leave` if that takes too long.
+    pub fn exit_if_leave_timed_out(&mut self, cx: &Context, services: &LocalServices<'_>, out: &mut Output) {
         let Some(leaving_since) = cx.leaving_since else { return };
-        if ops.is_changing_services() || is_drain_waiting_for_others(cx) {
+        if services.ops.is_changing_services() || is_drain_waiting_for_others(cx) {
             self.last_busy_at = cx.now;
         } else if self.has_leave_timed_out(cx, leaving_since) {
+            // The last node of a cluster has no quorum to leave with, and must not be reset for that.
+            if services.runs_nothing(cx) {
+                out.emit(Effect::DisarmWatchdog);
+            }
             self.exit_unclean(out);
         }
     }
@@ -259,10 +260,15 @@ fn propose_own_override(cx: &Context, kind: OverrideKind, by: &str, reason: &str
     out.propose_unless_pending(ProposalTag::Shutdown, command);
 }
 
-/// A resource also counts as unmanaged for a moment after a maintenance.
-fn has_unmanaged_services(cx: &Context) -> bool {
-    cx.state.awaited_monitors.is_empty()
-        && cx.local_claims().any(|(key, _)| cx.state.is_unmanaged_on(&key.instance.resource, cx.node()))
+fn has_immovable_services(cx: &Context) -> bool {
+    // A resource also counts as unmanaged for a moment after a maintenance.
+    if !cx.state.awaited_monitors.is_empty() {
+        return false;
+    }
+    cx.local_claims().any(|(key, claim)| {
+        cx.state.is_unmanaged_on(&key.instance.resource, cx.node())
+            || claim.failure.as_ref().is_some_and(|failure| failure.blocked)
+    })
 }
 
 /// Whether other nodes do something for which the stops on this node may wait.

@@ -207,7 +207,7 @@ impl Node {
             if self.cx.is_restarted_without_quorum() && !self.lifecycle.is_restarting() {
                 self.ops.run_monitors(&self.cx, &self.isolation, &mut self.out);
                 self.handle_quorum_loss();
-                self.lifecycle.exit_if_leave_timed_out(&self.cx, &self.ops, &mut self.out);
+                self.exit_if_leave_timed_out();
             }
             if planted(Planted::ActsBeforeJoin) {
                 self.run_ready_steps();
@@ -218,6 +218,7 @@ impl Node {
             self.ops.propose_reports(&mut self.out);
         } else {
             self.lifecycle.leave_if_requested(&self.cx, &self.ops, &mut self.out);
+            self.exit_if_leave_timed_out();
             self.lead_takeover.run(&self.cx, &self.log_progress, &mut self.out);
             self.run_fencing();
             self.run_services();
@@ -288,6 +289,11 @@ impl Node {
             is_log_current,
             &mut self.out,
         );
+    }
+
+    fn exit_if_leave_timed_out(&mut self) {
+        let local_services = LocalServices { ops: &self.ops, isolation: &self.isolation, probes: &self.probes };
+        self.lifecycle.exit_if_leave_timed_out(&self.cx, &local_services, &mut self.out);
     }
 
     fn run_fencing(&mut self) {
@@ -396,7 +402,7 @@ impl Node {
             NodeEvent::Restart => self.lifecycle.request_restart(now),
             NodeEvent::StopDaemon if self.retirement.is_retired() => self.lifecycle.request_restart(now),
             NodeEvent::StopDaemon => {
-                self.lifecycle.keep_unmanaged_services();
+                self.cx.does_host_stay_up |= !self.cx.is_leaving();
                 self.cx.leaving_since.get_or_insert(now);
             }
             NodeEvent::Stop => {

@@ -53,9 +53,17 @@ pub(super) async fn is_shutting_down(bus: &Connection) -> Result<bool, SystemdEr
     Ok(String::try_from(state).is_ok_and(|state| state == "stopping"))
 }
 
-/// A daemon that runs has finished its start job, so any job of its unit stops or restarts it.
-pub(super) async fn is_daemon_unit_stopping(bus: &Connection) -> Result<bool, SystemdError> {
-    Ok(pending_job_id(bus, &load_unit(bus, "hafen.service").await?).await? != 0)
+/// Whether hafen.service is being stopped, and is ordered after this unit, as it is after libvirtd.
+pub(super) async fn waits_for_daemon_stop(bus: &Connection, unit: &str) -> Result<bool, SystemdError> {
+    let path = load_unit(bus, "hafen.service").await?;
+    if pending_job_id(bus, &path).await? == 0 {
+        return Ok(false);
+    }
+    let body = (UNIT_INTERFACE, "After");
+    let reply = bus.call_method(Some(SYSTEMD_BUS_NAME), &path, Some(PROPERTIES_INTERFACE), "Get", &body).await?;
+    let value: OwnedVariant = reply.body().deserialize()?;
+    let units: Vec<String> = value.try_into().map_err(|error| SystemdError::InvalidProperty(Box::new(error)))?;
+    Ok(units.iter().any(|other| other == unit))
 }
 
 pub(super) async fn queue_stop_job(bus: &Connection, unit: &str) -> Result<(), SystemdError> {

@@ -53,7 +53,7 @@ fn write_drop_in(dir: &Path, unit: &str) -> io::Result<DropInWriteOutcome> {
 
 fn drop_in_text(unit: &str) -> String {
     let service = if unit.ends_with(".service") { "\n[Service]\nRestart=no\n" } else { "" };
-    format!("# Written by hafen, which runs this unit.\n[Unit]\nBefore=hafen.service\n{service}")
+    format!("# Written by hafen, which runs this unit.\n[Unit]\nBefore=hafen-shutdown.service\n{service}")
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
         assert!(matches!(write_drop_in(&dir, "nginx.service").unwrap(), DropInWriteOutcome::Changed));
         assert!(matches!(write_drop_in(&dir, "nginx.service").unwrap(), DropInWriteOutcome::Unchanged));
         let text = fs::read_to_string(dir.join(DROP_IN_FILE)).unwrap();
-        assert!(text.contains("Restart=no") && text.contains("Before=hafen.service"));
+        assert!(text.contains("Restart=no") && text.contains("Before=hafen-shutdown.service"));
         assert!(!drop_in_text("a.socket").contains("[Service]"));
     }
 

@@ -5,8 +5,10 @@
 //! being active, a [`ProcessDeath`] is sent.
 //!
 //! Before hafen starts a unit, it writes a drop-in below `/run/systemd/system` (gone at the next boot). `Restart=no`
-//! prevents that systemd and hafen both restart the unit. `Before=hafen.service` makes a shutdown of the host stop
-//! hafen first, and hafen then stops the unit at its place in the order. systemd would start a unit that is enabled at
+//! prevents that systemd and hafen both restart the unit. `Before=hafen-shutdown.service` makes a shutdown of the host
+//! drain the node first. An order before hafen.service would block all jobs of the unit during `systemctl stop hafen`.
+//!
+//! systemd would start a unit that is enabled at
 //! boot without asking the cluster. To keep the cluster from using such a node, a stopped unit that is enabled at boot
 //! is reported as not installed. If such an enabled unit does run, the output of its monitor contains a warning.
 //!
@@ -30,9 +32,8 @@ pub use unit_state::UnusableUnit;
 
 use crate::exit_watcher::ProcessDeath;
 use dbus::{
-    MANAGER_INTERFACE, MANAGER_PATH, PROPERTIES_INTERFACE, SERVICE_INTERFACE, SYSTEMD_BUS_NAME,
-    is_daemon_unit_stopping, is_shutting_down, load_unit, pending_job_id, queue_stop_job, reset_failed,
-    subscribe_to_unit_changes,
+    MANAGER_INTERFACE, MANAGER_PATH, PROPERTIES_INTERFACE, SERVICE_INTERFACE, SYSTEMD_BUS_NAME, is_shutting_down,
+    load_unit, pending_job_id, queue_stop_job, reset_failed, subscribe_to_unit_changes, waits_for_daemon_stop,
 };
 use drop_in::DaemonReloadState;
 use error::SystemdError;
@@ -299,12 +300,12 @@ impl Systemd {
         if state.has_invalid_file() && state.active_state == "inactive" {
             return Ok((ExecStatus::Exited(0), String::new()));
         }
-        // While systemd stops hafen, a stop job of this unit waits for hafen, and hafen waits for this stop. The job mode
+        // While systemd stops hafen, a stop job of this unit may wait for that, and hafen waits for this stop. The mode
         // `ignore-dependencies` breaks this deadlock. It queues no stop of the unit's parts, so those must have their
         // jobs already, as they have during a shutdown.
         let job_mode = if is_shutting_down(&bus).await? {
             "ignore-dependencies"
-        } else if is_daemon_unit_stopping(&bus).await? {
+        } else if waits_for_daemon_stop(&bus, unit).await? {
             queue_stop_job(&bus, unit).await?;
             "ignore-dependencies"
         } else {

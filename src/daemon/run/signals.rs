@@ -2,7 +2,6 @@
 
 use crate::shared::{Daemon, DaemonParts};
 use hafen_reconcile::NodeEvent;
-use sd_notify::NotifyState;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
@@ -10,9 +9,6 @@ use tokio::signal::unix::{SignalKind, signal};
 /// How long to wait for the reconciler to exit after SIGTERM or SIGINT. The reconciler's own timeouts are shorter, so
 /// this timeout expires only if the reconciler hangs.
 const RECONCILER_EXIT_TIMEOUT: Duration = Duration::from_secs(8);
-/// While the node is drained, the daemon asks systemd for more time at this interval.
-const EXTEND_TIMEOUT_INTERVAL: Duration = Duration::from_secs(10);
-const EXTENDED_TIMEOUT_USEC: u32 = 60_000_000;
 
 /// SIGTERM, SIGINT and a request of `hafen upgrade` leave all services running, also during a drain.
 pub(super) async fn shut_down_on_signal(daemon: Arc<Daemon>) {
@@ -36,11 +32,12 @@ pub(super) async fn shut_down_on_signal(daemon: Arc<Daemon>) {
     tasks.shutdown.cancel();
 }
 
-/// Returns when the reconciler has ended after SIGUSR1. It limits the time of the drain itself.
+/// Returns if the daemon outlives its drain, as that of an excluded node does to show its status.
 async fn drain_on_signal(daemon: &Daemon) {
     signal(SignalKind::user_defined1()).expect("this signal can be handled").recv().await;
-    while daemon.parts.events.send(NodeEvent::StopDaemon).is_ok() {
-        let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(EXTENDED_TIMEOUT_USEC)]);
-        tokio::time::sleep(EXTEND_TIMEOUT_INTERVAL).await;
+    let events = &daemon.parts.events;
+    if events.send(NodeEvent::StopDaemon).is_ok() {
+        events.closed().await;
+        tokio::time::sleep(RECONCILER_EXIT_TIMEOUT).await;
     }
 }

@@ -420,7 +420,7 @@ impl Lease {
 
 impl LocalServices<'_> {
     /// Whether it is certain that no service of the cluster runs on this node.
-    fn runs_nothing(&self, cx: &Context) -> bool {
+    pub fn runs_nothing(&self, cx: &Context) -> bool {
         self.unstopped_claims(cx).is_empty() && self.ops.is_idle() && !self.may_run_unclaimed_services(cx)
     }
 
