@@ -17,7 +17,7 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const PING_PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) async fn watch_links(daemon: Arc<Daemon>) {
-    let (sender, silent_routers) = watch::channel(BTreeSet::new());
+    let (sender, silent_routers) = watch::channel(reported_routers(&daemon.log().state()));
     let result = tokio::select! {
         result = report_changes(&daemon, silent_routers) => result,
         () = ping_routers(&daemon, sender) => Ok(()),
@@ -27,6 +27,19 @@ pub(crate) async fn watch_links(daemon: Arc<Daemon>) {
         let problem = format!("{node} cannot watch its network interfaces, so no address leaves a lost link: {error}");
         daemon.set_status_problem("links", Some(problem));
     }
+}
+
+/// The routers that were silent for any node. Until the first ping has ended, this node must not seem to be
+/// the only one that reaches them.
+fn reported_routers(state: &State) -> BTreeSet<IpAddr> {
+    let mut routers = BTreeSet::from_iter(routers_of(state));
+    routers.retain(|router| {
+        state
+            .observations
+            .values()
+            .any(|observations| observations.link_faults.contains_key(&ClientLink::Router(*router)))
+    });
+    routers
 }
 
 async fn ping_routers(daemon: &Daemon, silent_routers: watch::Sender<BTreeSet<IpAddr>>) {
@@ -86,7 +99,10 @@ fn check_links(
     let mut events = Vec::new();
     for resource in watcher.missing_addresses(spec) {
         // Without a link, the address could not be added again.
-        if lost_links.values().any(|resources| resources.contains(resource)) {
+        if lost_links
+            .iter()
+            .any(|(link, resources)| matches!(link, ClientLink::Interface(_)) && resources.contains(resource))
+        {
             continue;
         }
         for (key, _) in state.claims_of(resource).filter(|(key, _)| key.node == *node) {

@@ -9,6 +9,20 @@ use std::net::IpAddr;
 pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
     let Some((doc, raw)) = tree.clusters().next() else { return };
     check_ping_addresses(doc, &["ping"], &spec.cluster.ping, spec, report);
+    for (index, address) in spec.cluster.ping.iter().enumerate() {
+        if matches!(address, IpAddr::V6(address) if address.is_unicast_link_local()) {
+            let message = format!("the link-local address {address} does not say on which interface the router is");
+            let help = "write the router's address in the subnet of the floating addresses".to_owned();
+            report.add(
+                Code::ContradictingFields,
+                doc.file,
+                doc.span(&["ping", &index.to_string()]),
+                message,
+                Some(help),
+            );
+        }
+    }
+
     let (Some(raw_pair), Some(pair)) = (&raw.pair, &spec.cluster.pair) else { return };
     check_duration_not_zero(doc, &["pair", "delay"], raw_pair.delay, report);
     if !check_two_voters(doc, spec, report) {

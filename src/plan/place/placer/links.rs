@@ -8,7 +8,7 @@ use crate::index::{NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::score::{ScoreSource, add_scores};
 use hafen_model::Score;
-use hafen_state::LinkFaultKind;
+use hafen_state::{ClientLink, LinkFaultKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The nodes that each resource avoids.
@@ -49,7 +49,7 @@ fn link_bans(ctx: &PlanContext<'_>) -> LinkBans {
     let mut bans = LinkBans::new();
     for (node_name, observations) in &ctx.state.observations {
         let Some(&node) = ctx.node_indexes.get(node_name) else { continue };
-        for fault in observations.link_faults.values() {
+        for (_, fault) in observations.link_faults.iter().filter(|(link, _)| !is_dead_router(ctx, link)) {
             for &resource in fault.resources.iter().filter_map(|name| ctx.resource_indexes.get(name)) {
                 if fault.kind == LinkFaultKind::Down || !is_placed_on(ctx, resource, node) {
                     bans.entry(resource).or_default().push(node);
@@ -58,6 +58,20 @@ fn link_bans(ctx: &PlanContext<'_>) -> LinkBans {
         }
     }
     bans
+}
+
+/// A router that no node with a carrier reaches must not make those nodes as bad as one without.
+fn is_dead_router(ctx: &PlanContext<'_>, link: &ClientLink) -> bool {
+    if !matches!(link, ClientLink::Router(_)) {
+        return false;
+    }
+    for node in ctx.spec.resource_nodes().filter(|node| ctx.state.is_online(node)) {
+        let Some(observations) = ctx.state.observations.get(node) else { return false };
+        if !observations.link_faults.keys().any(|other| other == link || matches!(other, ClientLink::Interface(_))) {
+            return false;
+        }
+    }
+    true
 }
 
 fn is_placed_on(ctx: &PlanContext<'_>, resource: ResourceIdx, node: NodeIdx) -> bool {
