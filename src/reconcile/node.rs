@@ -92,6 +92,9 @@ enum CommandOutcome<'a> {
 
 impl Node {
     pub fn new(config: ReconcilerConfig, now: Duration) -> Self {
+        // Unless the previous daemon has left its times, a tie may have lasted since the boot.
+        let log_current_until = if config.incarnation.counter > 1 { Duration::ZERO } else { now };
+
         Self {
             cx: Context::new(config, now),
             out: Output::default(),
@@ -104,7 +107,7 @@ impl Node {
             reprobes: Reprobes::default(),
             file_sets: FileSetScheduler::default(),
             sync_checks: SyncChecks::default(),
-            late_replicas: LateReplicas::new(now),
+            late_replicas: LateReplicas::new(log_current_until),
             guests: GuestScheduler::default(),
             observations: ObservationReporter::default(),
             fence_executor: FenceExecutor::default(),
@@ -268,7 +271,7 @@ impl Node {
         let inputs = TieBreakerInputs {
             leaderless_since: self.log_progress.leader_lost_at(),
             device_checks: &self.device_checks,
-            has_lost_carrier: self.observations.has_lost_carrier(),
+            observations: &self.observations,
             is_exiting: self.cx.is_leaving() || self.lifecycle.is_restarting(),
         };
         self.tie_breaker.run(&self.cx, &inputs, &mut self.out);
@@ -278,6 +281,7 @@ impl Node {
         let cx = &self.cx;
         let has_applied_term = cx.state.leader.as_ref().is_some_and(|leader| leader.term == cx.leadership.term);
         let is_log_current = has_applied_term
+            && !self.tie_breaker.is_log_paused()
             && cx.has_joined()
             && !cx.is_isolated()
             && self.log_progress.leader_lost_at().is_none()

@@ -65,9 +65,11 @@ impl ObservationReporter {
         self.failing_checks = resources;
     }
 
-    /// Whether an interface that addresses or guests need has no carrier.
-    pub fn has_lost_carrier(&self) -> bool {
-        self.unstable_links.iter().any(|(id, link)| link.is_lost && matches!(id, ClientLink::Interface(_)))
+    /// The addresses and guests whose interface has no carrier now.
+    pub fn resources_without_carrier(&self) -> impl Iterator<Item = &ResourceId> {
+        let links =
+            self.unstable_links.iter().filter(|(id, link)| link.is_lost && matches!(id, ClientLink::Interface(_)));
+        links.flat_map(|(_, link)| &link.resources)
     }
 
     pub fn next_due(&self, now: Duration) -> Option<Duration> {

@@ -44,6 +44,7 @@ struct SyncCheckRun {
 struct SyncCheckResult {
     is_in_sync: bool,
     log_index_at_start: LogIndex,
+    started_at: Duration,
     finished_at: Duration,
     /// When the result last changed. All checks since then have had the same result.
     unchanged_since: Duration,
@@ -58,7 +59,7 @@ impl SyncChecks {
         replica.record_result(in_sync == Some(true), now);
     }
 
-    /// When the check after the last successful one was due. Zero if none has succeeded.
+    /// One interval after the start of the last successful check. Zero if none has succeeded.
     pub fn in_sync_until(&self, resource: &ResourceId) -> Duration {
         self.replicas.get(resource).map_or(Duration::ZERO, |replica| replica.in_sync_until)
     }
@@ -104,7 +105,7 @@ impl SyncChecks {
             replica.start_if_due(cx, resource, command, timing, out);
             let Some(result) = replica.last_result else { continue };
             if result.is_in_sync {
-                replica.in_sync_until = result.finished_at + timing.interval;
+                replica.in_sync_until = result.started_at + timing.interval;
             }
             if !cx.is_isolated() {
                 report_result(cx, result, primary_key, primary, out);
@@ -150,6 +151,7 @@ impl ReplicaSyncState {
         self.last_result = Some(SyncCheckResult {
             is_in_sync,
             log_index_at_start: run.log_index_at_start,
+            started_at: run.started_at,
             finished_at: now,
             unchanged_since,
         });

@@ -44,7 +44,13 @@ impl LateReplicas {
         is_log_current: bool,
         out: &mut Output,
     ) {
-        let tie_ended_at = attempt_began_at.filter(|began_at| *began_at >= self.log_current_until).unwrap_or(cx.now);
+        let tie_ended_at = match (attempt_began_at, cx.state.spec()) {
+            // A pause or a hanging disk can prolong an attempt beyond its timeout.
+            (Some(began_at), Some(spec)) if began_at >= self.log_current_until => {
+                began_at.max(cx.now.saturating_sub(spec.cluster.fencing.timeout))
+            }
+            _ => cx.now,
+        };
         self.resources.clear();
         for (resource, record) in &cx.state.primaries {
             let in_sync_until = self.log_current_until.max(sync_checks.in_sync_until(resource));

@@ -27,6 +27,7 @@ pub use disk::DiskAccessResult;
 
 use crate::context::Context;
 use crate::fencing::device_checks::DeviceChecks;
+use crate::observations::ObservationReporter;
 use crate::output::Output;
 use crate::problems::LocalProblem;
 use crate::{Effect, PowerReading};
@@ -109,8 +110,7 @@ pub(crate) struct TieBreakerInputs<'a> {
     pub device_checks: &'a DeviceChecks,
     /// Whether this daemon is about to end, for a restart or for good.
     pub is_exiting: bool,
-    /// Whether this node has lost a network of its clients.
-    pub has_lost_carrier: bool,
+    pub observations: &'a ObservationReporter,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -217,6 +217,10 @@ impl TieBreaker {
     /// Since when the shared disk has renewed the watchdog lease of this node.
     pub fn lease_renewed_at(&self) -> Option<Duration> {
         self.disk.lease_renewed_at()
+    }
+
+    pub fn is_log_paused(&self) -> bool {
+        !matches!(self.stage, Stage::Listening)
     }
 
     /// When the last attempt to break a tie began. None if it has failed.
@@ -377,7 +381,7 @@ impl TieBreaker {
 
     /// None until a ping has ended that began after the peer fell silent.
     fn has_network(&self, cx: &Context, inputs: &TieBreakerInputs<'_>) -> Option<bool> {
-        Some(self.pings.result_since(cx, self.preparing_since?)? && !inputs.has_lost_carrier)
+        Some(self.pings.result_since(cx, self.preparing_since?)? && !turns::has_lost_clients(cx, inputs.observations))
     }
 
     fn own_turns(&self, cx: &Context, peer: &NodeId, has_network: bool) -> Option<OwnTurns> {

@@ -6,6 +6,7 @@
 
 use crate::context::Context;
 use crate::fencing::device_checks::DeviceChecks;
+use crate::observations::ObservationReporter;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::TurnTiming;
@@ -42,6 +43,13 @@ impl OwnTurns {
         let is_second = self.first_turn % 2 == 1;
         if is_second { self.timing.length.saturating_mul(2) } else { self.timing.start_window }
     }
+}
+
+/// Whether this node lacks the carrier for a service of the node that goes first. If both do, their order stays.
+pub(super) fn has_lost_clients(cx: &Context, observations: &ObservationReporter) -> bool {
+    let is_first = cx.state.tie_break_turn(cx.node()).is_multiple_of(2);
+    let mut claims = observations.resources_without_carrier().flat_map(|resource| cx.state.claims_of(resource));
+    claims.any(|(key, _)| (key.node == *cx.node()) == is_first)
 }
 
 pub(super) fn breaks_ties_by_fencing(cx: &Context) -> bool {
