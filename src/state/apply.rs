@@ -12,7 +12,7 @@ use hafen_model::{Incarnation, InstanceId, LogIndex, NodeId, Reason};
 
 /// A proposer's clock counts as wrong if it differs from the cluster's shared clock (`State::now_ms`) by more than
 /// this. The shared clock itself can lag by half a minute in an idle cluster.
-const MAX_CLOCK_SKEW_MS: u64 = 60_000;
+pub(crate) const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 
 /// The index and time of the log entry that is being applied, and the list that collects its events.
 pub(super) struct ApplyContext<'a> {
@@ -78,7 +78,7 @@ impl State {
         self.index = index;
         // The clock has stood still during the tie. The winner is the next leader, whose first `Tick` would set it too.
         if matches!(entry.commands.as_slice(), [Command::Alone(_)]) {
-            self.now_ms = self.now_ms.max(entry.at_ms);
+            self.advance_clock_to(entry.at_ms);
         }
         let mut events = Vec::new();
         let mut ctx = ApplyContext { index, at_ms: self.entry_time_ms(entry.at_ms), events: &mut events };

@@ -288,6 +288,9 @@ pub struct State {
     /// What each node has last reported about its links and health checks. Stored since format 5.
     #[serde(skip)]
     pub observations: BTreeMap<NodeId, NodeObservations>,
+    /// How far the last `CorrectClock` has set the agreed time back. Stored since format 5.
+    #[serde(skip)]
+    pub clock_set_back_ms: u64,
     /// True if the online nodes are not a majority. Only a state that was read from a JSON document for offline
     /// planning can have this flag, because a live cluster commits nothing without a quorum. It is never stored.
     #[serde(skip)]

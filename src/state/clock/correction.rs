@@ -1,7 +1,7 @@
 //! Moves the agreed time after the nodes' clocks were corrected, together with the times that are compared with it.
 //! A correction therefore neither ends nor prolongs a maintenance, a token or a trial.
 
-use crate::apply::ApplyContext;
+use crate::apply::{ApplyContext, MAX_CLOCK_SKEW_MS};
 use crate::deploy::rollout::Trial;
 use crate::event::format_elapsed;
 use crate::{EventKind, Refusal, State};
@@ -9,6 +9,8 @@ use hafen_model::Incarnation;
 
 /// A hardware clock in the wrong time zone is off by less than this.
 const MAX_TIME_ZONE_ERROR_MS: u64 = 24 * 3_600_000;
+/// 1 December 2026. No cluster with this code has run before.
+const EARLIEST_TIME_MS: u64 = 1_796_083_200_000;
 /// A deadline from the year 9999 on means "never".
 pub const NEVER_MS: u64 = 253_370_764_800_000;
 
@@ -33,11 +35,18 @@ impl ClockCorrection {
 }
 
 impl State {
-    /// Whether the agreed time may be set to this time. Clocks that have lost their batteries show one from long before
-    /// the last push.
+    /// Whether the agreed time may be set to this time. Clocks that have lost their batteries show one from long ago.
     pub fn is_plausible_time(&self, time_ms: u64) -> bool {
-        let accepted_ms = self.target.iter().chain(&self.last_good).map(|target| target.accepted_ms).min();
-        time_ms.saturating_add(MAX_TIME_ZONE_ERROR_MS) >= accepted_ms.unwrap_or(0).min(self.now_ms)
+        time_ms >= EARLIEST_TIME_MS.min(self.now_ms.saturating_sub(MAX_TIME_ZONE_ERROR_MS))
+    }
+
+    /// Takes the time of a new leader. The jump is time that has passed, unless it undoes the last correction.
+    pub(crate) fn advance_clock_to(&mut self, wall_ms: u64) {
+        let uncorrected_ms = self.now_ms.saturating_add(self.clock_set_back_ms);
+        if self.clock_set_back_ms > 0 && wall_ms.saturating_add(MAX_CLOCK_SKEW_MS) >= uncorrected_ms {
+            self.correct_clock(uncorrected_ms.min(wall_ms).max(self.now_ms));
+        }
+        self.now_ms = self.now_ms.max(wall_ms);
     }
 
     pub(crate) fn apply_clock_correction(
@@ -51,19 +60,24 @@ impl State {
         if from_ms != self.now_ms {
             return Err(Refusal::StaleObservation);
         }
-        self.now_ms = to_ms;
+        self.correct_clock(to_ms);
         ctx.at_ms = to_ms;
-        let correction = ClockCorrection { from_ms, to_ms };
-        self.correct_times_of_nodes(correction);
-        self.correct_times_of_services(correction);
-        self.correct_times_of_commits(correction);
-        self.correct_times_of_operators(correction);
-
         let direction = if to_ms < from_ms { "back" } else { "forward" };
         let distance = format_elapsed(from_ms.abs_diff(to_ms));
         let text = format!("the cluster's time was set {direction} by {distance}, to the time of most nodes");
         ctx.emit_event(EventKind::Leader, None, None, text);
         Ok(())
+    }
+
+    fn correct_clock(&mut self, to_ms: u64) {
+        let from_ms = self.now_ms;
+        self.clock_set_back_ms = from_ms.saturating_sub(to_ms);
+        self.now_ms = to_ms;
+        let correction = ClockCorrection { from_ms, to_ms };
+        self.correct_times_of_nodes(correction);
+        self.correct_times_of_services(correction);
+        self.correct_times_of_commits(correction);
+        self.correct_times_of_operators(correction);
     }
 
     fn correct_times_of_nodes(&mut self, correction: ClockCorrection) {

@@ -27,7 +27,7 @@ impl State {
             && leader.may_set_clock
         {
             leader.may_set_clock = false;
-            self.now_ms = self.now_ms.max(wall_ms);
+            self.advance_clock_to(wall_ms);
         } else if planted(Planted::TimeFollowsClockJumps) {
             self.now_ms = wall_ms;
         } else if elapsed_ms > MAX_CLOCK_ADVANCE_MS {

@@ -81,6 +81,7 @@ impl State {
             fencing_latencies: _,
             observations: _,
             fenced_for_stop_until_ms: _,
+            clock_set_back_ms: _,
             without_quorum: _,
             origin: _,
         } = self;

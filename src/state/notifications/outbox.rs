@@ -139,7 +139,9 @@ impl NotificationOutbox {
             let missing = self.queue.iter().filter(|notification| notification.number > record.delivered_number);
             let is_urgent = missing.clone().any(|notification| notification.kind.is_about_fencing());
             let may_skip_pause = is_urgent && record.failure_count == 0;
-            if now_ms < record.next_attempt_ms && !may_skip_pause {
+            // A longer pause was counted from a time that has been corrected since.
+            let is_paused = (1..=2 * MESSAGE_INTERVAL_MS).contains(&record.next_attempt_ms.saturating_sub(now_ms));
+            if is_paused && !may_skip_pause {
                 continue;
             }
             let dropped_count = self.last_removed_number().saturating_sub(record.delivered_number);

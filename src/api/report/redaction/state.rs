@@ -46,6 +46,7 @@ pub fn redacted_state(original: &State) -> State {
         fencing_latencies: _,
         observations: _,
         fenced_for_stop_until_ms: _,
+        clock_set_back_ms: _,
         last_attempt: _,
         verified_fencing_levels: _,
         overrides: _,

@@ -63,6 +63,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         fencing_latencies,
         observations,
         fenced_for_stop_until_ms,
+        clock_set_back_ms,
         // Formats 1 and 2 store these by position. No field may be added to them.
         feature_level: _,
         generation: _,
@@ -141,6 +142,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         row("switchovers", Feature::Switchovers, Export::AsSection, Value(switchovers)),
         row("fencing_latencies", Feature::MeasuredTurns, Export::Omitted, Value(fencing_latencies)),
         row("replacements", Feature::Replacements, Export::AsSection, Value(replacements)),
+        row("clock_set_back_ms", Feature::ClockCorrections, Export::Omitted, Value(clock_set_back_ms)),
         row("observations", Feature::Observations, Export::AsSection, Value(observations)),
         row(
             "fenced_for_stop_until_ms",
