@@ -1,5 +1,6 @@
 //! Collects the effects and log commands that the modules of this crate produce during one call of `Node::step`.
 
+use crate::context::Context;
 use crate::proposals::{ProposalTag, Proposals};
 use crate::{Effect, OpId};
 use hafen_model::AgentRequest;
@@ -48,9 +49,9 @@ impl Output {
     }
 
     /// Turns the queued commands into [`Effect::Propose`]. Commands that only the leader may propose are valid only in
-    /// the Raft term `term`.
-    pub fn flush_proposals(&mut self, term: u64) {
-        let effects = self.proposals.flush(term);
+    /// the current Raft term.
+    pub fn flush_proposals(&mut self, cx: &Context) {
+        let effects = self.proposals.flush(cx.leadership.term, || cx.graph.ready(cx.node()).count() as u32);
         self.effects.extend(effects);
     }
 

@@ -24,6 +24,12 @@ const MAX_REFUSAL_BACKOFF: Duration = Duration::from_secs(5);
 /// The maximum number of proposed log entries that wait for their commit. Further commands are batched into the next
 /// entry, so that they share one fsync.
 const MAX_ENTRIES_IN_FLIGHT: usize = 4;
+/// Every node plans anew after each entry, at a cost that grows with the number of services. So a node that runs many
+/// steps at once collects their commands for a time that grows too, and the number of entries stays about the same.
+const BATCH_TIME_PER_READY_STEP: Duration = Duration::from_millis(1);
+const MAX_BATCH_TIME: Duration = Duration::from_millis(500);
+/// With fewer ready steps, no command waits.
+const MIN_READY_STEPS_FOR_BATCHES: u32 = 32;
 
 /// What a proposed command is about. Only one command with the same tag is pending at a time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,6 +92,8 @@ pub(crate) struct Proposals {
     queued_commands: Vec<(Command, ProposalTag)>,
     in_flight: BTreeMap<ProposalId, Vec<ProposalTag>>,
     proposal_count: u64,
+    /// Until when the commands about steps are collected for the next entry.
+    batch_ends_at: Option<Duration>,
     /// The results of committed proposals whose log entries this node has not applied yet. Each result is handled once
     /// its entry is applied.
     unapplied_proposal_results: BTreeMap<ProposalId, Applied>,
@@ -110,6 +118,7 @@ impl Proposals {
     /// Removes the retry delays and backoffs that have expired.
     pub fn expire_delays(&mut self) {
         self.retry_at.take_if(|at| *at <= self.now);
+        self.batch_ends_at.take_if(|at| *at <= self.now);
         self.leader_retry_at.take_if(|at| *at <= self.now);
         self.backoff_until.retain(|_, until| *until > self.now);
     }
@@ -117,7 +126,7 @@ impl Proposals {
     /// When the next retry delay or backoff expires.
     pub fn next_due(&self) -> Option<Duration> {
         let first_backoff_end = self.backoff_until.values().min().copied();
-        [self.retry_at, self.leader_retry_at, first_backoff_end].into_iter().flatten().min()
+        [self.retry_at, self.leader_retry_at, first_backoff_end, self.batch_ends_at].into_iter().flatten().min()
     }
 
     /// Queues a command, unless a command with the same tag is pending or the tag is in backoff. Returns whether it was
@@ -166,14 +175,22 @@ impl Proposals {
 
     /// Batches the queued commands into log entries. Commands that only the leader may propose get separate entries,
     /// which are valid only in the Raft term `term`.
-    pub fn flush(&mut self, term: u64) -> Vec<Effect> {
+    pub fn flush(&mut self, term: u64, count_ready_steps: impl FnOnce() -> u32) -> Vec<Effect> {
         let (leader_commands, node_commands): (Vec<_>, Vec<_>) =
             self.queued_commands.drain(..).partition(|(_, tag)| *tag == ProposalTag::Leader);
         let node_entry_count = self.in_flight.values().filter(|tags| !tags.contains(&ProposalTag::Leader)).count();
         let mut effects = Vec::new();
-        if node_entry_count >= MAX_ENTRIES_IN_FLIGHT {
+        let is_collecting = self.batch_ends_at.is_some()
+            && node_commands
+                .iter()
+                .all(|(_, tag)| matches!(tag, ProposalTag::Op(_) | ProposalTag::Probe(_) | ProposalTag::FileReport(_)));
+        if is_collecting || node_entry_count >= MAX_ENTRIES_IN_FLIGHT {
             self.queued_commands = node_commands;
-        } else {
+        } else if !node_commands.is_empty() {
+            let ready_step_count = count_ready_steps();
+            if ready_step_count >= MIN_READY_STEPS_FOR_BATCHES {
+                self.batch_ends_at = Some(self.now + MAX_BATCH_TIME.min(BATCH_TIME_PER_READY_STEP * ready_step_count));
+            }
             for entry in node_commands.chunks(MAX_COMMANDS_PER_ENTRY) {
                 effects.push(self.start_proposal(entry, None));
             }

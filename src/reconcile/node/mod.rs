@@ -4,13 +4,14 @@
 //! Each component has private state. It reads the [`Context`] and writes to the [`Output`]. If it needs another
 //! component, it gets that one as an argument.
 
+mod queries;
+
 use crate::context::Context;
 use crate::fencing::device_checks::DeviceChecks;
 use crate::fencing::early_power_check::SilentNodes;
 use crate::fencing::executor::FenceExecutor;
 use crate::fencing::fenced_boot::FencedBoot;
 use crate::fencing::lease::{Lease, LocalServices};
-use crate::fencing::rebooted;
 use crate::file_sets::FileSetScheduler;
 use crate::guests::GuestScheduler;
 use crate::isolation::{self, QuorumChange, QuorumLossHandler};
@@ -26,22 +27,15 @@ use crate::pair::quorum_loss::{QuorumLossScope, is_pair_without_leader};
 use crate::pair::{TieBreaker, TieBreakerInputs};
 use crate::probes::ProbeTracker;
 use crate::probes::reprobes::Reprobes;
-use crate::problems::LocalProblem;
 use crate::proposals::ProposalTag;
 use crate::retired::Retirement;
 use crate::sync_checks::SyncChecks;
-use crate::{
-    ContactSnapshot, DeviceCheckResult, Effect, LogLag, NodeEvent, OpId, OutageTimes, PowerQueryResults, ProposalId,
-    ReconcilerConfig, UncommittedInstancePhase,
-};
-use hafen_heartbeat::contacts::LocalLogProgress;
+use crate::{ContactSnapshot, Effect, NodeEvent, OpId, OutageTimes, ProposalId, ReconcilerConfig};
+use hafen_model::AgentOutcome;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{AgentOutcome, DeviceId, FailureDetection, NodeId};
 use hafen_plan::{self as plan, Graph};
-use hafen_state::pair::TieObstacle;
 use hafen_state::port::{Applied, ProposeError};
-use hafen_state::{ClaimKey, Refusal, State};
-use std::collections::BTreeMap;
+use hafen_state::{Refusal, State};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -231,7 +225,7 @@ impl Node {
             self.leader.run(&self.cx, &self.log_progress, &self.silent_nodes, &mut self.out);
         }
         self.lifecycle.exit_for_restart(&self.cx, &self.ops, &mut self.out);
-        self.out.flush_proposals(self.cx.leadership.term);
+        self.out.flush_proposals(&self.cx);
     }
 
     /// Updates which nodes keep up with the log. This runs before all other decisions, because a node that has fallen
@@ -543,134 +537,16 @@ impl Node {
     }
 }
 
-/// Accessors that the daemon calls between steps, for `hafen status` and for its heartbeats.
+#[cfg(test)]
 impl Node {
-    pub fn name(&self) -> &NodeId {
-        self.cx.node()
-    }
-
-    /// The planned steps that are left to do, with their dependencies.
-    pub fn graph(&self) -> &Graph {
-        &self.cx.graph
-    }
-
-    /// Whether this node is without a quorum.
-    pub fn is_isolated(&self) -> bool {
-        self.cx.is_isolated()
-    }
-
-    /// How often this node must send heartbeats now, and after which silence it suspects another node.
-    pub fn heartbeat_timing(&self) -> FailureDetection {
-        FailureDetection { heartbeat: self.cx.heartbeat_interval(), suspect_after: self.cx.suspect_after() }
-    }
-
-    /// Whether the cluster has evidence that the current boot of this node has ended, for example from fencing.
-    pub fn is_boot_fenced(&self) -> bool {
-        self.cx.is_boot_fenced()
-    }
-
-    /// Whether the watchdog of this node is armed, so that it resets the machine if the lease ends.
-    pub fn is_watchdog_armed(&self) -> bool {
-        self.lease.is_armed()
-    }
-
-    /// Why this node of a pair does not continue without its lost peer.
-    pub fn tie_obstacle(&self) -> Option<&TieObstacle> {
-        self.tie_breaker.obstacle()
-    }
-
-    /// Whether this node has had no leader, or has led without a majority, for longer than an election takes.
-    pub fn is_leaderless(&self) -> bool {
-        self.log_progress.is_leaderless(&self.cx)
-    }
-
-    pub fn outage_times(&self) -> OutageTimes {
-        let inherited = self.cx.inherited_outage;
-        OutageTimes {
-            leader_lost_at: inherited
-                .leader_lost_at
-                .or(self.late_replicas.unreported_since())
-                .or(self.log_progress.leader_lost_at()),
-            tie_began_at: self.tie_breaker.tie_began_at().or(inherited.tie_began_at),
-            last_peer_contact_at: self.tie_breaker.last_peer_contact_at(&self.cx),
-        }
-    }
-
-    /// Since when the state of this node may be stale, because it has no quorum or no leader.
-    pub fn state_stale_since(&self) -> Option<Duration> {
-        self.log_progress.stale_since(&self.cx)
-    }
-
-    /// This node's progress in the log, for its heartbeats. None until the feature level says that all nodes can decode
-    /// it.
-    pub fn own_log_progress(&self) -> Option<LocalLogProgress> {
-        self.log_progress.own_progress(&self.cx)
-    }
-
-    /// The nodes whose heartbeats arrive but that do not keep up with the log.
-    pub fn nodes_lagging_behind_log(&self) -> Vec<LogLag> {
-        self.log_progress.lagging_nodes(&self.cx)
-    }
-
-    /// One message for each node whose wall clock is far from those of the other nodes.
-    pub fn clock_skew_messages(&self) -> Vec<String> {
-        self.log_progress.clock_skews(&self.cx).iter().map(ToString::to_string).collect()
-    }
-
-    /// The phases of local instances that the log does not know yet, such as a stop that ran without a quorum.
-    pub fn uncommitted(&self) -> BTreeMap<ClaimKey, UncommittedInstancePhase> {
-        self.isolation.uncommitted_phases(&self.cx, &self.ops)
-    }
-
-    /// The results of this node's last checks of fencing devices. Empty until the first one has ended.
-    pub fn device_check_results(&self) -> BTreeMap<DeviceId, DeviceCheckResult> {
-        self.device_checks.last_results()
-    }
-
-    /// The latest answer of each fencing device about each node that it can switch.
-    pub fn device_answers(&self) -> PowerQueryResults {
-        self.device_checks.last_answers()
-    }
-
-    /// The number of finished checks of fencing devices. [`Node::device_check_results`] changes only when this number
-    /// does.
-    pub fn finished_device_check_count(&self) -> u64 {
-        self.device_checks.finished_check_count()
-    }
-
-    /// Messages about problems that an operator must know and that are not in the agreed state.
-    pub fn problem_messages(&self) -> Vec<String> {
-        self.problems().iter().map(ToString::to_string).collect()
-    }
-
-    pub(crate) fn problems(&self) -> Vec<LocalProblem> {
-        let cx = &self.cx;
-        let mut problems = Vec::new();
-        problems.extend(self.fenced_boot.problem(cx));
-        problems.extend(self.lease.problem(cx));
-        problems.extend(self.tie_breaker.problems(cx));
-        problems.extend(self.ops.problems(cx));
-        for step in cx.graph.ready(cx.node()) {
-            if let Some(refusal) = self.out.proposals.persistent_refusal(&step.key) {
-                problems.push(LocalProblem::StepCommandRefused { key: step.key.clone(), refusal: refusal.clone() });
-            }
-        }
-        problems.extend(self.lifecycle.join_problem(cx));
-        problems.extend(rebooted::duplicate_identities(cx));
-        problems
-    }
-
-    #[cfg(test)]
     pub(crate) fn context(&self) -> &Context {
         &self.cx
     }
 
-    #[cfg(test)]
     pub(crate) fn log_progress(&self) -> &LogProgressTracker {
         &self.log_progress
     }
 
-    #[cfg(test)]
     pub(crate) fn device_checks(&self) -> &DeviceChecks {
         &self.device_checks
     }
