@@ -50,8 +50,8 @@ impl Output {
 
     /// Turns the queued commands into [`Effect::Propose`]. Commands that only the leader may propose are valid only in
     /// the current Raft term.
-    pub fn flush_proposals(&mut self, cx: &Context) {
-        let effects = self.proposals.flush(cx.leadership.term, || cx.graph.ready(cx.node()).count() as u32);
+    pub fn flush_proposals(&mut self, cx: &Context, are_steps_running: bool) {
+        let effects = self.proposals.flush(cx, are_steps_running);
         self.effects.extend(effects);
     }
 

@@ -3,12 +3,13 @@
 //! Every command has a [`ProposalTag`]. Only one command with the same tag is under way at a time, so a module may
 //! request the same command again and again without creating duplicates.
 
+use crate::context::Context;
 use crate::{Effect, ProposalId};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, AttemptId, DeviceId, Epoch, FileSetId, LogIndex, ResourceId};
 use hafen_state::port::Applied;
 use hafen_state::{ClaimKey, Command, Refusal};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The maximum number of commands in one log entry. This is enough for the probe reports of a hundred resources, and
@@ -26,10 +27,10 @@ const MAX_REFUSAL_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_ENTRIES_IN_FLIGHT: usize = 4;
 /// Every node plans anew after each entry, at a cost that grows with the number of services. So a node that runs many
 /// steps at once collects their commands for a time that grows too, and the number of entries stays about the same.
-const BATCH_TIME_PER_READY_STEP: Duration = Duration::from_millis(1);
-const MAX_BATCH_TIME: Duration = Duration::from_millis(500);
+const BATCH_TIME_PER_RESOURCE: Duration = Duration::from_millis(3);
+const MAX_BATCH_TIME: Duration = Duration::from_secs(5);
 /// With fewer ready steps, no command waits.
-const MIN_READY_STEPS_FOR_BATCHES: u32 = 32;
+const MIN_READY_STEPS_FOR_BATCHES: usize = 32;
 
 /// What a proposed command is about. Only one command with the same tag is pending at a time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,6 +92,8 @@ pub(crate) struct Proposals {
     now: Duration,
     queued_commands: Vec<(Command, ProposalTag)>,
     in_flight: BTreeMap<ProposalId, Vec<ProposalTag>>,
+    /// The tags of the queued commands and of those in flight, except `Leader`, which several commands may have.
+    pending_tags: BTreeSet<ProposalTag>,
     proposal_count: u64,
     /// Until when the commands about steps are collected for the next entry.
     batch_ends_at: Option<Duration>,
@@ -135,6 +138,7 @@ impl Proposals {
         if self.is_backing_off(&tag) || self.is_pending(&tag) {
             return false;
         }
+        self.pending_tags.insert(tag.clone());
         self.queued_commands.push((command, tag));
         true
     }
@@ -164,39 +168,38 @@ impl Proposals {
         self.in_flight.values().flatten().any(|tag| matches!(tag, ProposalTag::Probe(_)))
     }
 
-    /// Why the log keeps refusing commands about this claim. None until the backoff has reached its maximum.
-    pub fn persistent_refusal(&self, key: &ClaimKey) -> Option<&Refusal> {
-        let backoff = self.refusal_backoffs.get(&ProposalTag::Op(key.clone()))?;
-        if *backoff < MAX_REFUSAL_BACKOFF {
-            return None;
-        }
-        self.last_refusals.get(key)
+    /// The claims about which the log keeps refusing commands, so that their backoff has reached its maximum.
+    pub fn persistent_refusals(&self) -> impl Iterator<Item = (&ClaimKey, &Refusal)> {
+        self.last_refusals
+            .iter()
+            .filter(|&(key, _)| self.refusal_backoffs.get(&ProposalTag::Op(key.clone())) == Some(&MAX_REFUSAL_BACKOFF))
     }
 
     /// Batches the queued commands into log entries. Commands that only the leader may propose get separate entries,
-    /// which are valid only in the Raft term `term`.
-    pub fn flush(&mut self, term: u64, count_ready_steps: impl FnOnce() -> u32) -> Vec<Effect> {
+    /// which are valid only in the current Raft term.
+    pub fn flush(&mut self, cx: &Context, are_steps_running: bool) -> Vec<Effect> {
         let (leader_commands, node_commands): (Vec<_>, Vec<_>) =
             self.queued_commands.drain(..).partition(|(_, tag)| *tag == ProposalTag::Leader);
         let node_entry_count = self.in_flight.values().filter(|tags| !tags.contains(&ProposalTag::Leader)).count();
         let mut effects = Vec::new();
         let is_collecting = self.batch_ends_at.is_some()
+            && are_steps_running
             && node_commands
                 .iter()
                 .all(|(_, tag)| matches!(tag, ProposalTag::Op(_) | ProposalTag::Probe(_) | ProposalTag::FileReport(_)));
         if is_collecting || node_entry_count >= MAX_ENTRIES_IN_FLIGHT {
             self.queued_commands = node_commands;
         } else if !node_commands.is_empty() {
-            let ready_step_count = count_ready_steps();
-            if ready_step_count >= MIN_READY_STEPS_FOR_BATCHES {
-                self.batch_ends_at = Some(self.now + MAX_BATCH_TIME.min(BATCH_TIME_PER_READY_STEP * ready_step_count));
+            if self.batch_ends_at.is_none() && cx.graph.ready(cx.node()).count() >= MIN_READY_STEPS_FOR_BATCHES {
+                let resource_count = cx.state.current_definitions.len() as u32;
+                self.batch_ends_at = Some(self.now + MAX_BATCH_TIME.min(BATCH_TIME_PER_RESOURCE * resource_count));
             }
             for entry in node_commands.chunks(MAX_COMMANDS_PER_ENTRY) {
                 effects.push(self.start_proposal(entry, None));
             }
         }
         for entry in leader_commands.chunks(MAX_COMMANDS_PER_ENTRY) {
-            effects.push(self.start_proposal(entry, Some(term)));
+            effects.push(self.start_proposal(entry, Some(cx.leadership.term)));
         }
         effects
     }
@@ -220,7 +223,11 @@ impl Proposals {
     /// Removes a proposal from those in flight, and returns the tags of its commands. Returns `None` if it was not in
     /// flight.
     pub fn finish(&mut self, id: ProposalId) -> Option<Vec<ProposalTag>> {
-        self.in_flight.remove(&id)
+        let tags = self.in_flight.remove(&id)?;
+        for tag in &tags {
+            self.pending_tags.remove(tag);
+        }
+        Some(tags)
     }
 
     pub fn record_accepted(&mut self, tag: &ProposalTag) {
@@ -258,6 +265,9 @@ impl Proposals {
     }
 
     fn is_pending(&self, tag: &ProposalTag) -> bool {
+        if *tag != ProposalTag::Leader {
+            return self.pending_tags.contains(tag);
+        }
         self.in_flight.values().any(|tags| tags.contains(tag))
             || self.queued_commands.iter().any(|(_, queued)| queued == tag)
     }

@@ -14,7 +14,8 @@ use hafen_model::{ConfirmedBy, LogIndex, ResourceId, Revision, Spec};
 use hafen_plan::{self as plan, TargetProposal, WaivedChecks};
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{Command, Feature, State};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The maximum number of problems in the message about a failed trial. `hafen status` shows the others.
@@ -25,6 +26,8 @@ const MAX_PROBLEMS_SHOWN: usize = 3;
 pub(super) struct TrialTracker {
     healthy_period: Option<HealthyPeriod>,
     cached_target_delay: Option<CachedTargetDelay>,
+    /// The problems in the state with this index. There are many steps for each state.
+    cached_problems: Option<(LogIndex, Arc<BTreeMap<ResourceId, String>>)>,
     /// The log index of the state in which the rollback last failed the checks of a push. It is checked again only in a
     /// newer state.
     rollback_refused_at: Option<LogIndex>,
@@ -46,6 +49,25 @@ struct CachedTargetDelay {
 }
 
 impl TrialTracker {
+    fn unexcused_problems(
+        &mut self,
+        cx: &Context,
+        health: &ClusterHealth<'_>,
+        excused_resources: &BTreeSet<ResourceId>,
+    ) -> Arc<BTreeMap<ResourceId, String>> {
+        let state = &cx.state;
+        if let Some((index, problems)) = &self.cached_problems
+            && *index == state.index
+        {
+            return Arc::clone(problems);
+        }
+        let mut problems = health.problems_by_resource(cx);
+        problems.retain(|name, _| !excused_resources.contains(name) && !is_update_paused_by_maintenance(state, name));
+        let problems = Arc::new(problems);
+        self.cached_problems = Some((state.index, Arc::clone(&problems)));
+        problems
+    }
+
     /// Returns the command that confirms the target commit or ends its trial as failed. Returns `None` if there is
     /// nothing to decide yet.
     pub fn decide_trial_outcome(&mut self, cx: &Context, health: &ClusterHealth<'_>) -> Option<Command> {
@@ -55,8 +77,7 @@ impl TrialTracker {
             self.healthy_period = None;
             return None;
         };
-        let mut problems = health.problems_by_resource(cx);
-        problems.retain(|name, _| !excused_resources.contains(name) && !is_update_paused_by_maintenance(state, name));
+        let problems = self.unexcused_problems(cx, health, excused_resources);
         // After a halt at the last instance, nothing waits, so the plan shows no problem.
         let halt = state.halt_caused_by_target();
         let is_healthy = health.is_plan_idle && problems.is_empty() && halt.is_none();

@@ -225,7 +225,7 @@ impl Node {
             self.leader.run(&self.cx, &self.log_progress, &self.silent_nodes, &mut self.out);
         }
         self.lifecycle.exit_for_restart(&self.cx, &self.ops, &mut self.out);
-        self.out.flush_proposals(&self.cx);
+        self.out.flush_proposals(&self.cx, self.ops.is_changing_services() || self.probes.is_probing());
     }
 
     /// Updates which nodes keep up with the log. This runs before all other decisions, because a node that has fallen

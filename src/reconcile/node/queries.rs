@@ -118,9 +118,9 @@ impl Node {
         problems.extend(self.lease.problem(cx));
         problems.extend(self.tie_breaker.problems(cx));
         problems.extend(self.ops.problems(cx));
-        for step in cx.graph.ready(cx.node()) {
-            if let Some(refusal) = self.out.proposals.persistent_refusal(&step.key) {
-                problems.push(LocalProblem::StepCommandRefused { key: step.key.clone(), refusal: refusal.clone() });
+        for (key, refusal) in self.out.proposals.persistent_refusals() {
+            if cx.graph.ready(cx.node()).any(|step| step.key == *key) {
+                problems.push(LocalProblem::StepCommandRefused { key: key.clone(), refusal: refusal.clone() });
             }
         }
         problems.extend(self.lifecycle.join_problem(cx));

@@ -50,9 +50,7 @@ impl InstanceOperations {
             if step.kind == StepKind::Promote && blockers.late_replicas.contains(&key.instance.resource) {
                 continue;
             }
-            if step.kind != StepKind::Probe
-                && blockers.file_sets.must_wait_for_files(cx, &step.kind, &key.instance.resource)
-            {
+            if blockers.file_sets.must_wait_for_files(cx, &step.kind, &key.instance.resource) {
                 continue;
             }
             match cx.own_claim(key) {
@@ -173,7 +171,7 @@ impl InstanceOperations {
 }
 
 fn ready_steps(cx: &Context) -> Vec<&Step> {
-    let mut steps: Vec<&Step> = cx.graph.ready(cx.node()).collect();
+    let mut steps: Vec<&Step> = cx.graph.ready(cx.node()).filter(|step| step.kind != StepKind::Probe).collect();
     if planted(Planted::OrderIgnored) || planted(Planted::StartsBeforeNotifications) {
         steps.extend(cx.graph.steps().filter(|step| step.key.node == *cx.node() && step.kind == StepKind::Start));
     }

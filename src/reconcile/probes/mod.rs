@@ -18,7 +18,8 @@ use hafen_model::text::excerpt;
 use hafen_model::{AgentOutcome, Digest, ExecStatus, InstanceDefinition, LogIndex, MonitorResult, ResourceId, compat};
 use hafen_plan::StepKind;
 use hafen_state::{ClaimKey, Command, ProbeReport};
-use std::collections::BTreeMap;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How often a probe is tried before an inconclusive result, such as a failure, is reported.
@@ -100,6 +101,10 @@ impl ProbeTracker {
             ProbeStage::Reporting { result, .. } => result.reading.proves_stopped(),
             ProbeStage::Running(_) | ProbeStage::Waiting { .. } => false,
         })
+    }
+
+    pub fn is_probing(&self) -> bool {
+        self.pending_probes.values().any(|probe| matches!(probe.stage, ProbeStage::Running(_)))
     }
 
     pub fn next_due(&self) -> Option<Duration> {
@@ -192,10 +197,12 @@ impl ProbeTracker {
     /// Drops the results and retries of probes that the plan no longer asks for. The results would be outdated later,
     /// and the retries would keep waking this node up.
     fn drop_unplanned_probes(&mut self, wanted_probes: &[&ClaimKey]) {
+        let wanted_resources =
+            LazyCell::new(|| BTreeSet::from_iter(wanted_probes.iter().map(|key| &key.instance.resource)));
         self.pending_probes.retain(|resource, probe| match probe.stage {
             ProbeStage::Running(_) | ProbeStage::Reporting { is_proposed: true, .. } => true,
             ProbeStage::Waiting { .. } | ProbeStage::Reporting { is_proposed: false, .. } => {
-                wanted_probes.iter().any(|key| &key.instance.resource == resource)
+                wanted_resources.contains(resource)
             }
         });
     }

@@ -110,7 +110,10 @@ fn results_during_a_report_in_flight_are_batched_into_the_next() {
     let (answers, _) = state.apply(index, &Entry { at_ms: 0, commands: commands.clone() });
     let mut effects = node.step(NOW, 0, NodeEvent::Committed(Arc::new(state)));
     effects.extend(node.step(NOW, 0, NodeEvent::ProposalAnswered { id: *id, result: Ok(Applied { index, answers }) }));
-    let entries = proposed_entries(&effects);
+    assert!(proposed_entries(&effects).is_empty(), "many more results are about to come");
+    let batch_ends_at = NOW + Duration::from_millis(150);
+    assert!(node.next_wake().is_some_and(|wake_at| wake_at <= batch_ends_at));
+    let entries = proposed_entries(&node.step(batch_ends_at, 0, NodeEvent::Tick));
     let [(_, commands)] = entries.as_slice() else { panic!("{entries:?}") };
     assert_eq!(commands.len(), 3);
 }
