@@ -276,7 +276,7 @@ async fn an_agent_that_leaves_the_power_on_is_not_run() {
 fn the_failure_of_an_agent_names_the_action_and_quotes_the_agent() {
     expect!["the fence agent's `off` action exited with status 1"].assert_eq(&exit_code_1("off", "").to_string());
     let error = FenceError::HibernationWakeUpFailed(exit_code_1("on", "Unable to connect"));
-    expect!["the node was already off and may only be hibernated; powering it on to rule that out failed: the fence agent's `on` action exited with status 1: Unable to connect"]
+    expect!["the node was already off and may only be hibernated (see `savedMemory`); powering it on to rule that out failed: the fence agent's `on` action exited with status 1: Unable to connect"]
     .assert_eq(&error.to_string());
 }
 

@@ -4,6 +4,7 @@ use crate::shared::Daemon;
 use hafen_agent::LinkWatcher;
 use hafen_model::{Digest, NodeId, Spec};
 use hafen_reconcile::NodeEvent;
+use hafen_state::port::Log;
 use hafen_state::{ClientLink, State};
 use std::collections::BTreeSet;
 use std::io;

@@ -53,3 +53,19 @@ fn a_lost_link_outweighs_an_avoided_node_but_not_one_where_the_start_has_failed(
     cluster.add_history("a@n2", 1).start_failed = true;
     assert_eq!(cluster.placement_text(), "a@n1 a-ip@n1");
 }
+
+#[test]
+fn a_router_that_nobody_reaches_keeps_no_address_on_a_pulled_cable() {
+    let mut cluster = two_nodes();
+    add_service(&mut cluster, "a", "a-ip");
+    lose_link(&mut cluster, "n1", &["a-ip"]);
+    let fault = LinkFault { kind: LinkFaultKind::Down, resources: ["a-ip".into()].into() };
+    cluster
+        .state
+        .observations
+        .entry("n2".into())
+        .or_default()
+        .link_faults
+        .insert("192.0.2.254".to_owned().into(), fault);
+    assert_eq!(cluster.placement_text(), "a@n2 a-ip@n2");
+}

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 // The times of docs/safety.md.
 const RECOVERY_WITH_DEVICES_MS: u64 = 15_000;
 const RECOVERY_WITH_WATCHDOGS_MS: u64 = 30_000;
-const RECOVERY_IN_PAIR_MS: u64 = 30_000;
+const RECOVERY_IN_PAIR_MS: u64 = 40_000;
 const EXTRA_TIME_IF_SLOW_MS: u64 = 20_000;
 const MAX_RETRY_PAUSE_MS: u64 = 30_000;
 

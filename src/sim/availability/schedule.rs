@@ -12,7 +12,7 @@ use hafen_model::{
 pub const SERVICES: [&str; 3] = ["web", "db", "mail"];
 pub const DEVICE_LATENCY_MS: u64 = 2_000;
 /// No other kind of schedule has cluster ids this high.
-const FIRST_CLUSTER_ID: u64 = 1 << 40;
+const FIRST_CLUSTER_ID: u64 = 1 << 50;
 const SETTLED_BY_MS: u64 = 15_000;
 const HICCUP_DISTANCE_MS: u64 = 12_000;
 /// Longer than any recovery may take, and than a pair waits for a leader.

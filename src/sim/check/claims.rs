@@ -37,9 +37,10 @@ impl Sim {
         }
         let phase = action.local_state.claims.get(&action.key).map(|claim| claim.phase);
         let is_allowed = match request.kind {
-            // An isolated node may restart a service in place under its existing claim.
+            // An isolated node may restart a service in place under its existing claim, and any node an address.
             ActionKind::Start => {
-                phase == Some(Phase::Starting) || (action.is_isolated && phase == Some(Phase::Running))
+                let is_address = request.definition.resource.floating_address().is_some();
+                phase == Some(Phase::Starting) || ((action.is_isolated || is_address) && phase == Some(Phase::Running))
             }
             ActionKind::Promote => phase == Some(Phase::Promoting),
             ActionKind::Demote => phase == Some(Phase::Demoting),

@@ -89,6 +89,8 @@ impl Sim {
         let is_unexplained = self.hosts[host].daemon.as_ref().is_some_and(|daemon| {
             self.states[daemon.state_index].pair().is_some() && daemon.node.tie_obstacle().is_none()
         });
+        let turn_ms = self.newest_state().turn_timing().map_or(0, |timing| timing.length.as_millis() as u64);
+        let limit_ms = UNEXPLAINED_WAIT_LIMIT_MS.max(u64::from(hafen_state::pair::LAST_TURN + 1) * turn_ms);
         let is_waiting = self.log.leader.is_none()
             && !self.hosts[1 - host].is_up
             && self.voter_masks(self.log.synced_len[host]).iter().any(|mask| mask & (1 << (1 - host)) != 0)
@@ -98,7 +100,7 @@ impl Sim {
         let Some(pair) = &mut self.pair else { return };
         if !is_waiting || !is_unexplained {
             pair.last_explained_ms[host] = self.now_ms;
-        } else if self.now_ms - pair.last_explained_ms[host] > UNEXPLAINED_WAIT_LIMIT_MS {
+        } else if self.now_ms - pair.last_explained_ms[host] > limit_ms {
             self.report_violation(Invariant::PairOutcome, format!("n{} waits for its peer without a reason", host + 1));
         }
     }

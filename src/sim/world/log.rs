@@ -112,6 +112,8 @@ fn is_shown_in_script_trace(event: &Event) -> bool {
 
 /// The time without contact after which a host considers its leader gone, in ms.
 const LEADER_TIMEOUT_MS: u64 = 1_000;
+/// After this time, the others have replaced a leader whose write does not end.
+const HUNG_DISK_TIMEOUT_MS: u64 = 10_000;
 
 pub(crate) fn lost_proposal_reply_error() -> ProposeError {
     ProposeError::Unknown("the answer was lost".into())
@@ -340,7 +342,9 @@ impl Sim {
     /// Holds elections, and updates which leader each host believes in. Called once per heartbeat interval.
     pub fn run_elections(&mut self) {
         self.change_voters_of_pair();
-        if let Some(leader) = self.log.leader.filter(|leader| !self.has_majority(*leader)) {
+        if let Some(leader) =
+            self.log.leader.filter(|leader| !self.has_majority(*leader) || self.is_replaced_for_hung_disk(*leader))
+        {
             self.trace_step(|| format!("n{} leads no more", leader + 1));
             self.drop_leader();
         }
@@ -371,10 +375,22 @@ impl Sim {
         }
     }
 
+    fn is_replaced_for_hung_disk(&self, leader: usize) -> bool {
+        self.is_disk_hung(leader) && (0..self.hosts.len()).any(|host| self.would_win_election(host))
+    }
+
+    /// openraft sends nothing while it waits for a write.
+    fn is_disk_hung(&self, host: usize) -> bool {
+        let first_unsynced_entry = self.log.entries.get(self.log.synced_len[host]);
+        self.hosts[host].disk_stalled_until_ms > self.now_ms
+            && first_unsynced_entry.is_some_and(|entry| self.now_ms > entry.written_at_ms + HUNG_DISK_TIMEOUT_MS)
+    }
+
     /// Whether a host would win an election. It must reach a majority of voters whose logs are no longer than its own.
     fn would_win_election(&self, host: usize) -> bool {
         let is_voter = self.all_voters_mask_of(host) & (1 << host) != 0;
-        if !is_voter || !self.is_log_participant(host) || self.log.has_rolled_back_disk[host] {
+        if !is_voter || self.is_disk_hung(host) || !self.is_log_participant(host) || self.log.has_rolled_back_disk[host]
+        {
             return false;
         }
         self.is_quorum_for(host, |voter| {

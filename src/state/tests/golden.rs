@@ -319,11 +319,11 @@ fn format5_sample() -> (Entry, State) {
     let latency = std::time::Duration::from_secs(8);
     let link_fault = crate::LinkFault { kind: crate::LinkFaultKind::Down, resources: ["db".into()].into() };
     let observations = crate::NodeObservations {
-        link_faults: [("eth0".to_owned().into(), link_fault)].into(),
+        link_faults: ["eth0", "192.0.2.254"].map(|link| (link.to_owned().into(), link_fault.clone())).into(),
         failing_checks: ["db".into()].into(),
     };
     fixture.state.fenced_for_stop_until_ms.insert("db".into(), 600_000);
-    let commands = vec![
+    let mut commands = vec![
         fixture.switchover_command(crate::SwitchoverStep::Begin),
         Command::FencingLatency { node: "n1".into(), incarnation: incarnation("n1", 1, 1), latency },
         Command::Observations { node: "n1".into(), incarnation: incarnation("n1", 1, 1), observations },
@@ -331,6 +331,10 @@ fn format5_sample() -> (Entry, State) {
     for command in &commands {
         fixture.apply_ok(command.clone());
     }
+    commands.push(Command::CorrectClock { leader: incarnation("n1", 1, 1), from_ms: 900_000, to_ms: 600_000 });
+    commands.push(Command::OutdateReplica { resource: "db".into(), node: "n2".into() });
+    fixture.state.clock_set_back_ms = 300_000;
+    fixture.state.primaries.values_mut().next().unwrap().rebooted_replicas.insert("n2".into());
     let (removed, added) = (["mysql".into()].into(), ["db".into()].into());
     fixture.state.replacements.push(crate::deploy::replacements::Replacement { removed, added });
     (Entry { at_ms: 85, commands }, fixture.state)

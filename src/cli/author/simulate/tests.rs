@@ -352,3 +352,28 @@ fn documents_fit_their_published_schemas() {
         serde_json::to_value(suite::run_scenarios(&spec, &whatif::healthy_state(&spec), &[])).unwrap(),
     );
 }
+
+#[test]
+fn a_power_cut_takes_the_bmc_along_and_a_crash_does_not() {
+    let mut spec = web_group_spec();
+    spec.devices.insert("bmc".into(), hafen_model::FencingDevice::new("fence_ipmilan"));
+    spec.nodes.get_mut("n1").unwrap().fencing = vec![vec!["bmc".into()]];
+    let crash = parse_faults(&["--node-down", "n1"]).to_faults(&spec).unwrap();
+    assert!(text::can_everything_run(&simulate(&spec, &["--node-down", "n1"])));
+    assert_eq!(warnings::of_crashes(&spec, &crash).len(), 1);
+    assert_eq!(simulate(&spec, &["--power-cut", "n1"]).homeless.len(), 2);
+
+    spec.nodes.get_mut("n1").unwrap().fencing.push(vec!["pdu".into()]);
+    assert!(warnings::of_crashes(&spec, &crash).is_empty());
+    assert!(text::can_everything_run(&simulate(&spec, &["--power-cut", "n1"])));
+}
+
+#[test]
+fn an_address_leaves_a_pulled_cable_and_is_unreachable_without_its_link() {
+    let spec = web_group_spec();
+    let view = simulate(&spec, &["--cable-pulled", "n1"]);
+    assert!(text::can_everything_run(&view) && view.fenced.is_empty());
+    assert!(view.homes.iter().all(|home| !home.stayed));
+    assert_eq!(simulate(&spec, &["--link-down", "0"]).unreachable, ["web-ip"]);
+    assert!(text::can_everything_run(&simulate(&spec, &["--link-down", "1"])));
+}

@@ -25,8 +25,8 @@ documents! {
         /// Lets one of exactly two nodes continue alone when it has lost the other; `{}` is enough. Without this field,
         /// two nodes need a witness.
         pair: Option<RawPair>,
-        /// Routers that each node pings. Addresses and guests leave a node that reaches none of those in their subnet. A
-        /// router in no subnet of the node counts for all of them.
+        /// Routers to ping; addresses and guests leave a node that reaches none of those in their subnet. A router in no
+        /// subnet of the node counts for all of them.
         #[schemars(length(max = 16))]
         ping: Option<Vec<RawAddress>>,
         /// What a node without quorum does with its resources; default Stop.
@@ -237,8 +237,8 @@ documents! {
         /// The interval of the device's health check, in which each node that may need the device reads the power state
         /// of the device's targets; default 10m.
         check: Option<RawDuration>,
-        /// Whether a node that reads "off" may resume from saved memory, as a suspended virtual machine does. It then
-        /// counts as fenced only after it was switched on and off. Default true, which BMCs and power switches ignore.
+        /// Whether a node that reads "off" may resume from saved memory, so that fencing must switch it on and off again.
+        /// The default is true, which BMCs and power switches ignore.
         saved_memory: Option<bool>,
     }
 }

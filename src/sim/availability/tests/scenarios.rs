@@ -299,8 +299,15 @@ fn the_agreed_time_follows_most_clocks_and_overrides_keep_their_duration() {
         run_for(&mut sim, 25_000);
         let expected_ms = start_ms.saturating_add_signed(expected_hours * HOUR_MS);
         assert!(sim.newest_state().now_ms.abs_diff(expected_ms) < 60_000, "{hosts:?} {jump_hours}");
+        // A new leader finds the clocks right again.
+        for &host in hosts {
+            sim.inject_fault(Fault::ClockJumps { host, jump_ms: -jump_hours * HOUR_MS });
+        }
+        run_for(&mut sim, 1_000);
+        sim.inject_fault(Fault::LeaderStepsDown);
+        run_for(&mut sim, 25_000);
         assert!(sim.newest_state().is_node_in_maintenance(&"n1".into()));
-        run_for(&mut sim, 80_000);
+        run_for(&mut sim, 90_000);
         assert!(!sim.newest_state().is_node_in_maintenance(&"n1".into()));
     }
 }
