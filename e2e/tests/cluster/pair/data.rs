@@ -37,20 +37,22 @@ fn is_primary(pair: &Pair, node: &str) -> bool {
 
 #[test]
 #[ignore = "takes a minute; `make pair-test` runs it"]
-fn without_link_and_devices_the_primary_stops_and_their_return_fences_nobody() {
+fn without_link_and_devices_the_primary_continues_and_their_return_fences_nobody() {
     let pair = start_pair_with_database();
     let (serving, _) = pair.serving_and_standby();
     pair.set_pdus(PduMode::Fails);
     pair.lab().isolate("n1");
-    std::thread::sleep(Duration::from_secs(10));
+    pair.lab().node("n1").sh("touch /srv/shared/replication-is-broken").ok();
+    std::thread::sleep(Duration::from_secs(35));
     assert!(is_primary(&pair, "n1"));
-    pair.lab().wait_until(WAIT_TIMEOUT, "the primary stops", || !is_primary(&pair, "n1"));
     assert!(holds_vip(&pair.cluster, serving) && !is_primary(&pair, "n2"));
     pair.set_pdus(PduMode::Works);
     std::thread::sleep(Duration::from_secs(1));
     pair.lab().heal();
     pair.wait_until_both_vote();
-    wait_for_command(&pair.cluster, "n1", IS_PRIMARY_COMMAND);
+    wait_for_command(&pair.cluster, "n1", "hafen events -n 20 | grep -q 'is not in sync'");
+    assert!(is_primary(&pair, "n1"));
+    pair.lab().node("n1").sh("rm /srv/shared/replication-is-broken").ok();
     assert_eq!((pair.off_request_count("n1"), pair.off_request_count("n2")), (0, 0));
     pair.finish();
 }
