@@ -18,15 +18,18 @@
 //!   attempt does not wait for a check that is already running;
 //! - a node checks nothing before it has joined, or after its boot was fenced.
 
+mod schedule;
+
 use crate::Effect;
 use crate::context::Context;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::text::excerpt;
-use hafen_model::{BootId, DeviceId, Digest, FencingDevice, NodeId, Spec};
-use hafen_state::node_local::{DeviceCheckResult, PowerQueryResult, PowerQueryResults, PowerReading};
-use hafen_state::{Command, Feature, FenceDeviceCheckVerdict, Membership, State};
-use std::collections::{BTreeMap, BTreeSet};
+use hafen_model::{DeviceId, Digest, FencingDevice, NodeId, Spec};
+use hafen_state::node_local::{DeviceCheckResult, PowerQueryResults, PowerReading};
+use hafen_state::{Command, Feature, FenceDeviceCheckVerdict, State};
+use schedule::{DeviceSchedule, PowerCheck, UnconfirmedOffReading, verdict_error};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How many checks run at a time. Fencing agents are Python programs, and more of them would slow down the services.
@@ -37,8 +40,6 @@ const MAX_CONCURRENT_CHECKS: usize = 2;
 const MAX_FIRST_CHECK_DELAY: Duration = Duration::from_secs(10);
 /// After this time, a node that has read "off" may have been switched on.
 const MAX_OFF_READING_AGE: Duration = Duration::from_secs(15);
-/// A device that failed its check is asked again after this time at the latest, because somebody may be repairing it.
-const MAX_RECHECK_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DeviceChecks {
@@ -53,56 +54,6 @@ pub(crate) struct DeviceChecks {
 struct ScheduleInputs {
     spec: Digest,
     is_leaving: bool,
-}
-
-#[derive(Debug, Clone)]
-struct DeviceSchedule {
-    device: FencingDevice,
-    /// The nodes that the device can switch off, except this node.
-    fenceable_nodes: Vec<NodeId>,
-    /// Why the device's settings alone make its power readings worthless. None: the settings have no such problem.
-    config_problem: Option<String>,
-    next_check_at: Duration,
-    /// The nodes for which an operator has requested an immediate check of this device.
-    nodes_requested_by_operator: BTreeSet<NodeId>,
-    /// The number of checks that have begun. It selects the next node in `fenceable_nodes`, round-robin.
-    started_check_count: usize,
-    running_check: Option<PowerCheck>,
-    unconfirmed_off_reading: Option<UnconfirmedOffReading>,
-    results_by_node: BTreeMap<NodeId, PowerCheckResult>,
-    last_check: Option<DeviceCheckResult>,
-    /// The shortest time that the device has taken to report "on".
-    fastest_check_duration: Duration,
-    /// The time that the device has last taken to report "on".
-    last_check_duration: Option<Duration>,
-}
-
-/// A device has reported "off" for a node that was online. It is not known yet whether that report is true.
-#[derive(Debug, Clone)]
-struct UnconfirmedOffReading {
-    check: PowerCheck,
-    /// A heartbeat sequence number from after the reading. If the checked boot echoes it or a later one, the boot is
-    /// alive and the reading was wrong. None until the next step assigns the number.
-    heartbeat_nonce: Option<u64>,
-}
-
-/// One request for the power state of a node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct PowerCheck {
-    target: NodeId,
-    /// The boot of the checked node when the check began. None: the node was not online.
-    boot: Option<BootId>,
-    started_wall_ms: u64,
-    started_at: Duration,
-    /// Whether the leader makes this check because the node's heartbeats have stopped (see `early_power_check`).
-    is_for_silent_node: bool,
-}
-
-/// The result of a device's latest power check for one node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct PowerCheckResult {
-    boot: Option<BootId>,
-    answer: PowerQueryResult,
 }
 
 impl DeviceChecks {
@@ -148,12 +99,12 @@ impl DeviceChecks {
         for schedule in self.devices.values_mut() {
             let fenceable_nodes =
                 schedule.fenceable_nodes.iter().filter(|target| node.is_none_or(|node| *target == node));
-            schedule.nodes_requested_by_operator.extend(fenceable_nodes.cloned());
+            schedule.requested_nodes.extend(fenceable_nodes.cloned());
         }
     }
 
     pub fn is_check_requested(&self) -> bool {
-        self.devices.values().any(|schedule| !schedule.nodes_requested_by_operator.is_empty())
+        self.devices.values().any(|schedule| !schedule.requested_nodes.is_empty())
     }
 
     /// The node whose power state the device is reading now. Returns `None` unless that is an early check of a silent
@@ -266,12 +217,12 @@ impl DeviceChecks {
             if running_check_count >= MAX_CONCURRENT_CHECKS {
                 break;
             }
-            let is_due = schedule.next_check_at <= cx.now || !schedule.nodes_requested_by_operator.is_empty();
+            let is_due = schedule.next_check_at <= cx.now || !schedule.requested_nodes.is_empty();
             if !is_due || !schedule.is_idle() || is_used_for_fencing(&cx.state, name) {
                 continue;
             }
             let Some(target) = schedule.next_node_to_check(&cx.state).cloned() else { continue };
-            schedule.nodes_requested_by_operator.remove(&target);
+            schedule.requested_nodes.remove(&target);
             schedule.running_check = Some(PowerCheck::new(cx, &target));
             schedule.started_check_count += 1;
             running_check_count += 1;
@@ -305,7 +256,7 @@ impl DeviceChecks {
                 }
             };
             schedule.results_by_node.retain(|target, _| fenceable_nodes.contains(target));
-            schedule.nodes_requested_by_operator.retain(|target| fenceable_nodes.contains(target));
+            schedule.requested_nodes.retain(|target| fenceable_nodes.contains(target));
             schedule.fenceable_nodes = fenceable_nodes;
             schedule.config_problem = config_problems.get(name).cloned();
             self.devices.insert(name.clone(), schedule);
@@ -356,171 +307,8 @@ impl DeviceChecks {
     }
 }
 
-impl PowerCheck {
-    fn new(cx: &Context, target: &NodeId) -> Self {
-        Self {
-            target: target.clone(),
-            boot: online_boot(&cx.state, target).cloned(),
-            started_wall_ms: cx.wall_ms,
-            started_at: cx.now,
-            is_for_silent_node: false,
-        }
-    }
-}
-
-impl DeviceSchedule {
-    fn new(device: FencingDevice, next_check_at: Duration) -> Self {
-        Self {
-            device,
-            fenceable_nodes: Vec::new(),
-            config_problem: None,
-            next_check_at,
-            nodes_requested_by_operator: BTreeSet::new(),
-            started_check_count: 0,
-            running_check: None,
-            unconfirmed_off_reading: None,
-            results_by_node: BTreeMap::new(),
-            last_check: None,
-            fastest_check_duration: Duration::MAX,
-            last_check_duration: None,
-        }
-    }
-
-    fn is_idle(&self) -> bool {
-        self.running_check.is_none() && self.unconfirmed_off_reading.is_none() && self.config_problem.is_none()
-    }
-
-    /// The node whose power state the next check reads. A node that an operator requested comes first, then a node that
-    /// has rebooted, then the next in round-robin order.
-    fn next_node_to_check(&self, state: &State) -> Option<&NodeId> {
-        let next_in_turn = self.fenceable_nodes.get(self.started_check_count % self.fenceable_nodes.len().max(1));
-        self.nodes_requested_by_operator.first().or_else(|| self.node_with_unchecked_boot(state)).or(next_in_turn)
-    }
-
-    /// An online node whose current boot the device was not yet asked about.
-    fn node_with_unchecked_boot(&self, state: &State) -> Option<&NodeId> {
-        self.fenceable_nodes.iter().find(|target| {
-            let Some(boot) = online_boot(state, target) else { return false };
-            self.results_by_node.get(*target).is_none_or(|result| result.boot.as_ref() != Some(boot))
-        })
-    }
-
-    /// The worst verdict for any of the device's nodes. Verdicts about boots that have ended do not count.
-    fn verdict(&self, state: &State) -> Option<FenceDeviceCheckVerdict> {
-        if let Some(reason) = &self.config_problem {
-            return Some(FenceDeviceCheckVerdict::Distrusted(reason.clone()));
-        }
-        let current_results =
-            self.results_by_node.iter().filter(|(target, result)| !result.is_from_ended_boot(state, target));
-        let worst_verdict =
-            current_results.map(|(_, result)| &result.answer.verdict).max_by_key(|verdict| verdict_severity(verdict));
-        match worst_verdict {
-            Some(verdict) => Some(verdict.clone()),
-            None if self.last_check.is_some() => Some(FenceDeviceCheckVerdict::Usable),
-            None => None,
-        }
-    }
-
-    /// Whether the last check of a node was about its current boot, and found the device usable.
-    fn has_reported_power_on(&self, state: &State, target: &NodeId) -> bool {
-        let Some(result) = self.results_by_node.get(target) else { return false };
-        result.boot.as_ref() == online_boot(state, target) && result.answer.verdict == FenceDeviceCheckVerdict::Usable
-    }
-
-    /// Whether the device has reported "on" for every online node, and none of its nodes is suspect or joining. For a
-    /// suspect or joining node, nobody can verify the device's answer.
-    fn reports_all_nodes_on(&self, state: &State) -> bool {
-        let mut has_online_target = false;
-        for target in &self.fenceable_nodes {
-            let Some(node) = state.nodes.get(target) else { continue };
-            match node.membership {
-                Membership::Online if self.has_reported_power_on(state, target) => has_online_target = true,
-                Membership::Online | Membership::Joining | Membership::Suspect => return false,
-                Membership::Fenced | Membership::Left => {}
-            }
-        }
-        has_online_target
-    }
-
-    fn record_verdict(&mut self, cx: &Context, check: PowerCheck, verdict: FenceDeviceCheckVerdict) {
-        let error = verdict_error(&verdict);
-        let time_to_next_check = if error.is_some() {
-            self.device.check_interval.min(MAX_RECHECK_DELAY)
-        } else {
-            self.device.check_interval
-        };
-        // Early checks of one node must not put off the periodic checks of the device's other nodes.
-        if !check.is_for_silent_node || error.is_some() {
-            self.next_check_at = cx.now + time_to_next_check;
-        }
-        self.last_check = Some(DeviceCheckResult { at_ms: cx.wall_ms, error });
-        let answer = PowerQueryResult { began_ms: check.started_wall_ms, verdict };
-        self.results_by_node.insert(check.target, PowerCheckResult { boot: check.boot, answer });
-    }
-
-    /// Records a reading of "off" for a node that may really be off. If the device has earlier reported "off" for this
-    /// node while it was running, that verdict stays.
-    fn record_off_reading(&mut self, cx: &Context, check: PowerCheck) {
-        if let Some(previous_result) = self.results_by_node.get(&check.target).cloned()
-            && matches!(previous_result.answer.verdict, FenceDeviceCheckVerdict::Distrusted(_))
-        {
-            self.record_verdict(cx, PowerCheck { boot: previous_result.boot, ..check }, previous_result.answer.verdict);
-        } else {
-            // The node may really be off. Store the result without a boot id, so that it does not count as a check of a
-            // running boot.
-            self.record_verdict(cx, PowerCheck { boot: None, ..check }, FenceDeviceCheckVerdict::Usable);
-        }
-    }
-
-    /// Decides whether a reading of "off" for an online node was true, as soon as heartbeats show that. The device is
-    /// distrusted if the node's boot is still alive. Returns whether a decision was made.
-    fn verify_off_reading(&mut self, cx: &Context) -> bool {
-        let Some(unconfirmed_off_reading) = &mut self.unconfirmed_off_reading else { return false };
-        let heartbeat_nonce = *unconfirmed_off_reading.heartbeat_nonce.get_or_insert(cx.unsent_heartbeat_seq());
-        let check = unconfirmed_off_reading.check.clone();
-        let Some(boot) = &check.boot else { return false };
-        if is_about_to_be_fenced_or_cleared(cx, &check) {
-            return false;
-        }
-        if online_boot(&cx.state, &check.target) != Some(boot) {
-            // The checked boot is no longer online, so the reading of "off" may have been true.
-            self.record_off_reading(cx, check);
-        } else if cx.contacts.has_echoed_heartbeat(&check.target, boot, heartbeat_nonce) {
-            let reason = format!("it reports that {} is off, but the node is running", check.target);
-            self.record_verdict(cx, check, FenceDeviceCheckVerdict::Distrusted(reason));
-        } else {
-            return false;
-        }
-        self.unconfirmed_off_reading = None;
-        true
-    }
-}
-
-impl PowerCheckResult {
-    fn is_from_ended_boot(&self, state: &State, target: &NodeId) -> bool {
-        let Some(boot) = &self.boot else { return false };
-        let Some(node) = state.nodes.get(target) else { return true };
-        node.incarnation.boot != *boot || matches!(node.membership, Membership::Fenced | Membership::Left)
-    }
-}
-
 fn was_always_trusted(state: &State, device: &DeviceId) -> bool {
     !state.previously_distrusted.contains(device) && !state.unreliable_fence_devices().contains_key(device)
-}
-
-fn verdict_severity(verdict: &FenceDeviceCheckVerdict) -> u8 {
-    match verdict {
-        FenceDeviceCheckVerdict::Usable => 0,
-        FenceDeviceCheckVerdict::Unusable(_) => 1,
-        FenceDeviceCheckVerdict::Distrusted(_) => 2,
-    }
-}
-
-fn verdict_error(verdict: &FenceDeviceCheckVerdict) -> Option<String> {
-    match verdict {
-        FenceDeviceCheckVerdict::Usable => None,
-        FenceDeviceCheckVerdict::Unusable(reason) | FenceDeviceCheckVerdict::Distrusted(reason) => Some(reason.clone()),
-    }
 }
 
 /// The command that records a verdict about a device. Without `Feature::DistrustedDevices`, the log can only record
@@ -533,22 +321,6 @@ fn verdict_command(cx: &Context, device: DeviceId, verdict: FenceDeviceCheckVerd
     } else {
         Command::DeviceChecked { node, incarnation, device, error: verdict_error(&verdict) }
     }
-}
-
-/// The current boot of a node, if the node is online.
-fn online_boot<'a>(state: &'a State, node: &NodeId) -> Option<&'a BootId> {
-    let node = state.nodes.get(node).filter(|node| node.membership == Membership::Online)?;
-    Some(&node.incarnation.boot)
-}
-
-/// Whether the checked boot has just become suspect, perhaps because of this check. If the suspicion is cleared, the
-/// reading must still be verified.
-fn is_about_to_be_fenced_or_cleared(cx: &Context, check: &PowerCheck) -> bool {
-    let Some(node) = cx.state.nodes.get(&check.target) else { return false };
-    node.membership == Membership::Suspect
-        && check.boot.as_ref() == Some(&node.incarnation.boot)
-        && cx.state.open_fence_attempt(&check.target).is_none()
-        && cx.elapsed(check.started_at) <= cx.suspect_after()
 }
 
 /// Whether a fencing attempt uses a device.
