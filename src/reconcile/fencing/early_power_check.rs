@@ -97,7 +97,7 @@ impl SilentNodes {
         for (name, node) in &cx.state.nodes {
             let boot = &node.incarnation.boot;
             let Some(duration) = cx.contacts.age(name, boot) else {
-                self.note_readings_of_unheard_node(cx, name, node, device_checks);
+                self.check_unheard_node(cx, name, node, device_checks);
                 continue;
             };
             let Some(missed) = MissedHeartbeats::after_silence(duration, heartbeat_interval) else { continue };
@@ -126,12 +126,14 @@ impl SilentNodes {
         }
     }
 
-    /// A node that was not heard since a cold start gets `joinGrace` to boot, but not if the scheduled checks find it
-    /// without power.
-    fn note_readings_of_unheard_node(&mut self, cx: &Context, name: &NodeId, node: &NodeState, checks: &DeviceChecks) {
+    /// A node that was not heard since a cold start gets `joinGrace` to boot, unless it has no power.
+    fn check_unheard_node(&mut self, cx: &Context, name: &NodeId, node: &NodeState, checks: &mut DeviceChecks) {
         let Some(document) = &node.document else { return };
         if name == cx.node() || !can_suspect_as_leader(cx, name) || cx.elapsed(cx.started_at) <= cx.suspect_after() {
             return;
+        }
+        if node.membership == Membership::Online {
+            checks.request_first_checks(name);
         }
         let mut silence = SilencePeriod::new(node.incarnation.boot.clone(), Duration::MAX);
         let devices_reading_off = document.devices.keys().filter(|device| checks.has_read_off(cx, device, name));

@@ -24,15 +24,23 @@ impl LeaderFixture {
     }
 
     fn with_check_duration(check_duration: Duration) -> Self {
+        let mut fixture = Self { check_duration, ..Self::just_started() };
+        fixture.apply_log_and_lead();
+        fixture.run_without_faults(Duration::from_secs(20));
+        fixture
+    }
+
+    fn just_started() -> Self {
         let now = Duration::from_secs(1000);
         let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
         cluster.state.feature_level = Feature::DistrustedDevices.level();
         let node = Node::new(node_config("n1", incarnation("n1")), now);
-        let mut fixture = Self { node, state: state_with_target(&cluster), now, check_duration };
-        fixture.step(NodeEvent::Committed(Arc::new(fixture.state.clone())));
-        fixture.lead(&["n1", "n2", "n3"]);
-        fixture.run_without_faults(Duration::from_secs(20));
-        fixture
+        Self { node, state: state_with_target(&cluster), now, check_duration: Duration::ZERO }
+    }
+
+    fn apply_log_and_lead(&mut self) -> Vec<Effect> {
+        self.lead(&["n1", "n2", "n3"]);
+        self.step(NodeEvent::Committed(Arc::new(self.state.clone())))
     }
 
     fn lead(&mut self, voters: &[&str]) {
@@ -198,4 +206,17 @@ fn an_off_reading_does_not_count_if_the_node_was_heard_meanwhile() {
     fixture.run_without_faults(HEARTBEAT_INTERVAL);
     assert!(!fixture.starts_check_after(300));
     assert!(!has_suspicion(&fixture.finish_check(PowerReading::Off)));
+}
+
+#[test]
+fn after_a_cold_start_the_power_of_a_missing_node_is_read_at_once() {
+    let mut fixture = LeaderFixture::just_started();
+    for _ in 0..100 {
+        fixture.now += HEARTBEAT_INTERVAL;
+        fixture.step(NodeEvent::Tick);
+    }
+    let mut effects = fixture.apply_log_and_lead();
+    effects.extend(fixture.step(NodeEvent::Tick));
+    assert!(has_check(&effects));
+    assert!(!has_check(&fixture.finish_check(PowerReading::On)), "a node that boots is not asked about again");
 }

@@ -103,6 +103,15 @@ impl DeviceChecks {
         }
     }
 
+    /// Requests an immediate check of each idle device that was never asked about this node.
+    pub fn request_first_checks(&mut self, node: &NodeId) {
+        for schedule in self.devices.values_mut().filter(|schedule| schedule.is_idle()) {
+            if schedule.fenceable_nodes.contains(node) && !schedule.results_by_node.contains_key(node) {
+                schedule.requested_nodes.insert(node.clone());
+            }
+        }
+    }
+
     pub fn is_check_requested(&self) -> bool {
         self.devices.values().any(|schedule| !schedule.requested_nodes.is_empty())
     }

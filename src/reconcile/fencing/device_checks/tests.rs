@@ -5,7 +5,7 @@ use crate::tests::support::{fresh_contact, node_config, proposed_commands, state
 use crate::{ContactSnapshot, Effect, Node, NodeEvent};
 use expect_test::expect;
 use hafen_state::testing::{TestCluster, incarnation};
-use hafen_state::{State, UnusableDevice};
+use hafen_state::{Membership, State, UnusableDevice};
 use std::sync::Arc;
 
 const START: Duration = Duration::from_secs(1_000);
