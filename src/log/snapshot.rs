@@ -4,11 +4,14 @@
 //! bytes (`state::storage`). The file is written under a temporary name, fsynced and renamed, and then the directory
 //! is fsynced. So either the old or the new snapshot exists, complete. A wrong checksum is an error, and never counts
 //! as "no snapshot".
+//!
+//! The temporary file gets its disk blocks in advance, so that the next snapshot fits on a full disk.
 
 use super::error::LogError;
+use super::log_file::{private_open_options, reserve, sync_dir};
 use super::types::{LogId, SerdeBytes, SnapshotMeta};
-use hafen_fs::FileMode;
 use sha2::Digest as _;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
@@ -18,6 +21,9 @@ use tokio_util::bytes::Bytes;
 pub(super) const SNAPSHOT_FILE: &str = "log.snapshot";
 /// The first bytes of a snapshot file. The last of them is the format version.
 const MAGIC: &[u8; 8] = b"hafensn\x01";
+
+/// How much larger than the current snapshot the next one can be on a full disk.
+const RESERVED_GROWTH_BYTES: u64 = 2 << 20;
 
 /// The snapshot of one data directory. The snapshot builder and the installation of a leader's snapshot both write it,
 /// one at a time.
@@ -33,6 +39,7 @@ impl SnapshotFile {
     pub(super) fn open(dir: &Path) -> Result<(Self, Option<(SnapshotMeta, Bytes)>), LogError> {
         let snapshot = read(&dir.join(SNAPSHOT_FILE))?;
         let last_included = watch::Sender::new(snapshot.as_ref().and_then(|(meta, _)| meta.last_log_id));
+        reserve_room_for_next(&dir.join(SNAPSHOT_FILE));
         Ok((Self { dir: dir.to_path_buf(), last_included, write_lock: Mutex::new(()) }, snapshot))
     }
 
@@ -59,7 +66,9 @@ impl SnapshotFile {
         }
         let digest: [u8; 32] = hasher.finalize().into();
         let content = [MAGIC.as_slice(), &digest, &meta_length.to_be_bytes(), encoded_meta.as_slice(), state].concat();
-        hafen_fs::replace(&path, &content, FileMode::PRIVATE).map_err(|error| LogError::from_io(&path, &error))?;
+        replace_using_reserve(&path, &content).map_err(|error| LogError::from_io(&path, &error))?;
+        sync_dir(&self.dir)?;
+        reserve_room_for_next(&path);
         self.last_included.send_replace(meta.last_log_id);
         Ok(())
     }
@@ -74,6 +83,24 @@ impl SnapshotFile {
     fn lock(&self) -> MutexGuard<'_, ()> {
         self.write_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn reserve_room_for_next(path: &Path) {
+    let bytes = path.metadata().map_or(0, |metadata| metadata.len()) + RESERVED_GROWTH_BYTES;
+    let file = private_open_options().open(hafen_fs::temporary_path(path));
+    if let Err(error) = file.and_then(|file| reserve::allocate(&file, bytes)) {
+        tracing::debug!(%error, "failed to reserve disk space for the next snapshot");
+    }
+}
+
+/// `hafen_fs::replace` would create a new temporary file, and so free the reserved blocks.
+fn replace_using_reserve(path: &Path, content: &[u8]) -> std::io::Result<()> {
+    let temporary_path = hafen_fs::temporary_path(path);
+    let mut file = private_open_options().open(&temporary_path)?;
+    file.write_all(content)?;
+    file.set_len(content.len() as u64)?;
+    file.sync_all()?;
+    std::fs::rename(temporary_path, path)
 }
 
 fn read(path: &Path) -> Result<Option<(SnapshotMeta, Bytes)>, LogError> {
@@ -127,6 +154,7 @@ pub(super) fn parse(bytes: &Bytes) -> Result<(SnapshotMeta, Bytes), SnapshotPars
 mod tests {
     use super::*;
     use openraft::testing::log_id;
+    use std::os::unix::fs::MetadataExt as _;
 
     fn meta(index: u64) -> SnapshotMeta {
         SnapshotMeta { last_log_id: Some(log_id(1, 0, index)), snapshot_id: format!("1-{index}"), ..Default::default() }
@@ -140,6 +168,22 @@ mod tests {
         file.write(&meta(9), b"nine").expect("writes");
         file.write(&meta(5), b"five").expect("is dropped");
         assert_eq!(file.read().expect("reads"), Some((meta(9), SerdeBytes(Bytes::from_static(b"nine")))));
+    }
+
+    #[test]
+    fn each_snapshot_is_written_into_blocks_that_were_reserved_for_it() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let path = dir.path().join(SNAPSHOT_FILE);
+        let temporary_path = hafen_fs::temporary_path(&path);
+        std::fs::write(&temporary_path, [1; 1000]).expect("leaves an unfinished snapshot");
+        let (file, _) = SnapshotFile::open(dir.path()).expect("opens");
+        for index in [5, 9] {
+            let reserved = temporary_path.metadata().expect("exists");
+            assert!(reserved.blocks() * 512 >= RESERVED_GROWTH_BYTES);
+            file.write(&meta(index), b"state").expect("writes");
+            assert_eq!(path.metadata().expect("exists").ino(), reserved.ino());
+            assert_eq!(file.read().expect("reads"), Some((meta(index), SerdeBytes(Bytes::from_static(b"state")))));
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@
 //! committed transaction. redb cannot tell that from an unfinished write, and returns to the previous transaction.
 
 mod record;
-mod reserve;
+pub(crate) mod reserve;
 
 use crate::elections::latency::LatencyTracker;
 use crate::error::LogError;

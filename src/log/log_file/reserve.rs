@@ -30,10 +30,13 @@ impl DiskReserve {
         if self.file_length.replace(length) == Some(length) {
             return Ok(());
         }
-        let allocated_length = (length + RESERVED_BYTES).try_into().map_err(io::Error::other)?;
-        let file = File::options().write(true).open(path)?;
-        Ok(fallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, allocated_length)?)
+        allocate(&File::options().write(true).open(path)?, length + RESERVED_BYTES)
     }
+}
+
+/// Allocates the first blocks of a file, without changing its length.
+pub(crate) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    Ok(fallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, bytes.try_into().map_err(io::Error::other)?)?)
 }
 
 /// Frees the reserve of a log file that is not open, to make room for its copy.

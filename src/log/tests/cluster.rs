@@ -149,6 +149,7 @@ async fn a_snapshot_that_cannot_be_written_stops_the_node_without_data_loss() {
     wait_until("a purge", || metrics.borrow().purged.is_some_and(|id| id.index > 80)).await;
     // A directory with the name of the temporary file makes writing the snapshot fail.
     let blocking_dir = hafen_fs::temporary_path(&cluster.path(absent_follower).join(SNAPSHOT_FILE));
+    std::fs::remove_file(&blocking_dir).expect("removes the reserve");
     std::fs::create_dir(&blocking_dir).expect("makes a folder");
     cluster.start(absent_follower).await;
     let halt_receiver = cluster.node(absent_follower).watch_halt();
