@@ -255,6 +255,8 @@ codes! {
         "A BMC that loses power together with its node cannot confirm that the node is off. Its services then stay down until an operator runs `hafen fence confirm`. A power switch as a second level avoids that, and so does a watchdog with three voters or with `pair.disk`. `hafen simulate --power-cut NODE` shows the difference."
     PairMayLoseWrites = 568 Warning "replicated data whose outdated copy can be promoted"
         "While the two nodes of a pair have no contact, nobody can record that a replica falls behind, and its node may still win the tie. So after 20s either the primary stops, or its replica counts as out of sync. `quorumLoss: Freeze` prevents both. In any cluster, `ocf:linbit:drbd` loses no write if it has a `promoteIf`, and DRBD has the settings `fencing resource-and-stonith` and `fence-peer \"sh /run/hafen/shims/hafen-fence-peer\"`. Suppress the finding if you use the quorum of DRBD 9 instead. The disks of a VirtualMachine are not affected."
+    ShortSelfStop = 569 Warning "a watchdog lease that an election can outlast"
+        "Beside a written `leaseTtl`, the default of `selfStopAfter` is 1.5s. An election or a restart of the leader's daemon can take longer, and all nodes then stop their services. The default times avoid that."
     PortTaken = 571 Error "a port that two services need"
         "A gate closes its port on all addresses of its node, and most services listen on all of them. So on the nodes of a backend, no Balancer and no other service with a gate may have the same port. Choose another port, or give them different `nodes`."
     AtLeastAboveMax = 572 Error "an `atLeast` above the number of instances"
