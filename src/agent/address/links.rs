@@ -7,7 +7,7 @@ use nix::sys::socket::{AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProto
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -62,7 +62,7 @@ impl LinkWatcher {
             routers.retain(|router| {
                 self.interface_for(*router, &local_addresses).is_none_or(|other| without_label(&other) == interface)
             });
-            if has_lost_link(Path::new(INTERFACES_DIR), &interface) {
+            if has_lost_link(&Path::new(INTERFACES_DIR).join(&interface)) {
                 lost_links.insert(ClientLink::Interface(interface), resources);
             } else if routers.iter().all(|router| silent_routers.contains(router)) {
                 for router in routers {
@@ -126,14 +126,40 @@ fn without_label(interface: &str) -> &str {
     interface.split(':').next().unwrap_or_default()
 }
 
-/// A bridge has a carrier while any guest runs, so its uplinks count instead. An unknown interface has lost nothing.
-fn has_lost_link(interfaces_dir: &Path, interface: &str) -> bool {
-    let Ok(ports) = fs::read_dir(interfaces_dir.join(interface).join("brif")) else {
-        return lacks_carrier(&interfaces_dir.join(interface));
-    };
-    let mut uplink_dirs = Vec::from_iter(ports.flatten().map(|port| interfaces_dir.join(port.file_name())));
-    uplink_dirs.retain(|dir| !dir.join("tun_flags").exists());
-    !uplink_dirs.is_empty() && uplink_dirs.iter().all(|dir| lacks_carrier(dir))
+/// A bridge has a carrier while any guest runs, and so has a VLAN on it. So the interfaces below count too. Neither an
+/// unknown interface nor a bridge without uplinks has lost anything.
+fn has_lost_link(interface_dir: &Path) -> bool {
+    let uplinks = uplinks_of(interface_dir);
+    if uplinks.is_empty() {
+        return !interface_dir.join("brif").exists() && lacks_carrier(interface_dir);
+    }
+    lacks_carrier(interface_dir) || uplinks.iter().all(|uplink| has_lost_link(uplink))
+}
+
+/// The directories of the interfaces below this one, without the ports of guests and containers.
+fn uplinks_of(interface_dir: &Path) -> Vec<PathBuf> {
+    let mut uplinks = Vec::new();
+    // Hyper-V puts an optional accelerator below its network card.
+    if is_network_card(interface_dir) {
+        return uplinks;
+    }
+    for entry in fs::read_dir(interface_dir).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with("lower_") && !entry.path().join("tun_flags").exists() {
+            uplinks.push(entry.path());
+        }
+    }
+    if uplinks.iter().any(|uplink| leads_to_network_card(uplink)) {
+        uplinks.retain(|uplink| leads_to_network_card(uplink));
+    }
+    uplinks
+}
+
+fn leads_to_network_card(interface_dir: &Path) -> bool {
+    is_network_card(interface_dir) || uplinks_of(interface_dir).iter().any(|uplink| leads_to_network_card(uplink))
+}
+
+fn is_network_card(interface_dir: &Path) -> bool {
+    interface_dir.join("device").exists()
 }
 
 fn lacks_carrier(interface_dir: &Path) -> bool {
@@ -149,18 +175,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bridge_has_lost_its_link_when_all_its_uplinks_have() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut files = vec![("eth0/carrier", "0\n"), ("eth1/carrier", "1\n"), ("vnet0/carrier", "1\n")];
-        files.extend([("vnet0/tun_flags", ""), ("private/brif/vnet0", ""), ("cut/brif/vnet0", "")]);
-        files.extend([("cut/brif/eth0", ""), ("redundant/brif/eth0", ""), ("redundant/brif/eth1", "")]);
-        for (name, text) in files {
-            let path = dir.path().join(name);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
+    fn an_interface_has_lost_its_link_when_all_its_uplinks_have() {
+        let root = tempfile::tempdir().unwrap();
+        for (name, carrier, marker_file, lower_interfaces, is_lost) in [
+            ("eth0", "0", "device", "", true),
+            ("eth1", "1", "device", "", false),
+            ("accelerated", "1", "device", "eth0", false),
+            ("guest", "1", "tun_flags", "", false),
+            ("container", "1", "iflink", "", false),
+            ("unused", "0", "brif", "", false),
+            ("private", "1", "brif", "guest container", false),
+            ("redundant", "1", "brif", "eth0 eth1", false),
+            ("bond", "1", "bonding", "eth0", true),
+            ("cut", "1", "brif", "bond guest container", true),
+            ("vlan", "1", "iflink", "cut", true),
+        ] {
+            let dir = root.path().join(name);
+            fs::create_dir(&dir).unwrap();
+            fs::write(dir.join("carrier"), carrier).unwrap();
+            fs::write(dir.join(marker_file), "").unwrap();
+            for lower in lower_interfaces.split_whitespace() {
+                std::os::unix::fs::symlink(root.path().join(lower), dir.join(format!("lower_{lower}"))).unwrap();
+            }
+            assert_eq!(has_lost_link(&dir), is_lost, "{name}");
         }
-        let mut interfaces = vec!["eth0", "eth1", "private", "cut", "redundant", "unknown"];
-        interfaces.retain(|interface| has_lost_link(dir.path(), interface));
-        assert_eq!(interfaces, ["eth0", "cut"]);
+        assert!(!has_lost_link(&root.path().join("unknown")));
     }
 }
