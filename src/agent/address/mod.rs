@@ -5,6 +5,11 @@ pub(crate) mod links;
 use hafen_model::Resource;
 use nix::sys::socket::SockaddrStorage;
 use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+/// This outlasts a network gap of 2.5 s.
+const MAX_WAIT_FOR_NETWORK: Duration = Duration::from_secs(3);
+const NETWORK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An address of a network interface, with its netmask.
 struct InterfaceAddress {
@@ -25,6 +30,15 @@ pub(crate) fn describe_missing_network(resource: &Resource) -> Option<String> {
         return None;
     }
     Some(format!("no network interface is in the subnet of {address}"))
+}
+
+/// Waits a moment if the resource is an address whose network is missing. A network manager removes all addresses of an
+/// interface while it restarts or has no carrier, and `IPaddr2` fails during that time.
+pub(crate) async fn wait_for_network(resource: &Resource) {
+    let started_at = Instant::now();
+    while describe_missing_network(resource).is_some() && started_at.elapsed() < MAX_WAIT_FOR_NETWORK {
+        tokio::time::sleep(NETWORK_POLL_INTERVAL).await;
+    }
 }
 
 /// A node's address in the subnet of a floating address, and the local interface in that subnet.

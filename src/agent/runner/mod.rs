@@ -34,7 +34,7 @@ use super::process_info::ProcessInfo;
 use super::redact::{redact, secret_values};
 use super::secrets::{self, DecryptedSecrets};
 use super::systemd::{ReloadMethod, Systemd, UnitLogEntry, UnitLogError, UnusableUnit};
-use crate::address::describe_missing_network;
+use crate::address::{describe_missing_network, wait_for_network};
 use crate::exit_watcher::{ExitWatchers, ProcessDeath};
 use action_secrets::ActionSecrets;
 use hafen_model::compat::{QUOTED_OUTPUT_SEPARATOR, THIS_NODE_PHRASE};
@@ -291,8 +291,19 @@ impl RunnerInner {
     async fn run_with_files(&self, request: &AgentRequest) -> AgentOutcome {
         match &request.files {
             Some(files) => self.install_files_and_run_action(request, files).await,
-            None => self.run_with_health_check(request).await,
+            None => self.run_across_network_gap(request).await,
         }
+    }
+
+    /// Repeats a monitor that has met a short gap in the network of its address.
+    async fn run_across_network_gap(&self, request: &AgentRequest) -> AgentOutcome {
+        let outcome = self.run_with_health_check(request).await;
+        let resource = &request.definition.resource;
+        if request.kind != ActionKind::Monitor || describe_missing_network(resource).is_none() {
+            return outcome;
+        }
+        wait_for_network(resource).await;
+        self.run_with_health_check(request).await
     }
 
     /// Runs an action without installing files.
