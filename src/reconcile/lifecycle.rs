@@ -83,6 +83,7 @@ impl Lifecycle {
     pub fn join(&mut self, cx: &Context, out: &mut Output) {
         if let Some(leaving_since) = cx.leaving_since
             && !cx.is_restarted_without_quorum()
+            && !must_join_to_leave(cx, leaving_since)
         {
             if self.must_wait_for_join(cx, leaving_since) {
                 return;
@@ -252,6 +253,14 @@ impl Lifecycle {
         self.has_exited = true;
         out.emit(Effect::Exit { clean: false });
     }
+}
+
+/// Whether the cluster still counts on the previous daemon of this boot, and would fence the node after an exit.
+fn must_join_to_leave(cx: &Context, leaving_since: Duration) -> bool {
+    let Some(node) = cx.own_node_state() else { return false };
+    node.incarnation.boot == cx.incarnation().boot
+        && node.membership != Membership::Left
+        && cx.elapsed(leaving_since) < LEAVE_TIMEOUT_WITHOUT_QUORUM
 }
 
 fn propose_own_override(cx: &Context, kind: OverrideKind, by: &str, reason: &str, out: &mut Output) {

@@ -54,6 +54,7 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
 
 /// Runs until the node has left, a signal ends the daemon, or it cannot go on.
 pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError> {
+    let stop_signal = signals::listen_for_stop();
     let data_dir = options.data_dir.clone();
     let run_dir = run_dir(&data_dir);
     let identity = NodeIdentity::load(&data_dir)?;
@@ -140,6 +141,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     serve_network(&daemon, &data_dir, listeners)?;
     sockets::serve_sockets(&daemon, &data_dir)?;
     spawn_background_tasks(&daemon, &data_dir, exclusion_notice);
+    daemon.parts.tasks.spawn("signals", signals::shut_down_on_signal(daemon.clone(), stop_signal));
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 
     let config = reconciler_config(daemon.node_config(), incarnation, &options.version);
@@ -255,7 +257,6 @@ fn spawn_background_tasks(
     tasks.spawn("git gc", sync::collect_garbage(daemon.clone(), local_revision.clone()));
     tasks.spawn("git history", history::inspect_new_targets(daemon.clone(), local_revision));
     tasks.spawn("git source", source_poller::poll_git_source_forever(daemon.clone()));
-    tasks.spawn("signals", signals::shut_down_on_signal(daemon.clone()));
 }
 
 /// Keeps the members of the Raft log up to date. If a `hafen recover` is not committed yet, commits it first.

@@ -404,6 +404,7 @@ impl Node {
                 self.cx.leaving_since.get_or_insert(now);
             }
             NodeEvent::Stop => {
+                self.cx.does_host_stay_up = false;
                 self.cx.leaving_since.get_or_insert(now);
             }
         }

@@ -75,6 +75,26 @@ fn a_daemon_that_is_stopped_while_its_join_is_under_way_leaves_through_the_log()
 }
 
 #[test]
+fn a_restarted_daemon_that_is_stopped_at_once_still_joins_in_order_to_leave() {
+    let mut incarnation = first_incarnation_of_boot("b");
+    incarnation.counter += 1;
+    let mut node = Node::new(node_config("n2", incarnation), START);
+    let effects = node.step_all(START, 0, [NodeEvent::Committed(Arc::new(three_node_state())), NodeEvent::StopDaemon]);
+    assert!(!exits(&effects));
+    assert!(proposed_commands(&effects).iter().any(|command| matches!(command, Command::Join { .. })));
+    assert!(exits(&node.step(START + Duration::from_secs(31), 0, NodeEvent::Tick)), "the wait has a limit");
+}
+
+#[test]
+fn a_shutdown_of_the_host_outranks_a_stop_of_the_daemon() {
+    for events in [[NodeEvent::StopDaemon, NodeEvent::Stop], [NodeEvent::Stop, NodeEvent::StopDaemon]] {
+        let mut node = start_node("n2", "b", three_node_state());
+        node.step_all(START, 0, events);
+        assert!(!node.context().does_host_stay_up);
+    }
+}
+
+#[test]
 fn join_blocked_by_an_old_boot_is_reported_after_a_while() {
     let mut node = start_node("n2", "b2", three_node_state());
     let refusal = Refusal::PreviousBootNotEnded { node: "n2".into(), boot: BootId::new("b") };
