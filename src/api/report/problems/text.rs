@@ -133,7 +133,8 @@ fn describe(kind: &ProblemKind) -> Description {
             if unreachable.is_empty() {
                 description
             } else {
-                description.detail(format!("clients cannot reach {}", unreachable.join(", ")))
+                let clients = if matches!(link, ClientLink::Router(_)) { "clients behind it" } else { "clients" };
+                description.detail(format!("{clients} cannot reach {}", unreachable.join(", ")))
             }
         }
         ProblemKind::CheckFailsEverywhere { resource } => {

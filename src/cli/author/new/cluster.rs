@@ -125,7 +125,8 @@ fn second_level(members: &MembersView) -> (&'static str, String) {
     let [first, second] = members.members.as_slice() else { return ("watchdog", " { agent: watchdog }\n".to_owned()) };
     let (first, second) = (yaml_text(&first.name), yaml_text(&second.name));
     let spec = format!(
-        "\n  agent: fence_apc_snmp\n  params: {{ ip: pdu{PLACEHOLDER_DOMAIN} }}\n  \
+        "\n  agent: fence_apc_snmp  # It needs the program snmpget, and perhaps the secret `community`.\n  \
+         params: {{ ip: pdu{PLACEHOLDER_DOMAIN} }}\n  \
          targets: {{ {first}: \"1\", {second}: \"2\" }}\n"
     );
     ("pdu", spec)

@@ -9,20 +9,7 @@ use std::net::IpAddr;
 pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
     let Some((doc, raw)) = tree.clusters().next() else { return };
     check_ping_addresses(doc, &["ping"], &spec.cluster.ping, spec, report);
-    for (index, address) in spec.cluster.ping.iter().enumerate() {
-        if matches!(address, IpAddr::V6(address) if address.is_unicast_link_local()) {
-            let message = format!("the link-local address {address} does not say on which interface the router is");
-            let help = "write the router's address in the subnet of the floating addresses".to_owned();
-            report.add(
-                Code::ContradictingFields,
-                doc.file,
-                doc.span(&["ping", &index.to_string()]),
-                message,
-                Some(help),
-            );
-        }
-    }
-
+    check_routers(doc, spec, report);
     let (Some(raw_pair), Some(pair)) = (&raw.pair, &spec.cluster.pair) else { return };
     check_duration_not_zero(doc, &["pair", "delay"], raw_pair.delay, report);
     if !check_two_voters(doc, spec, report) {
@@ -71,8 +58,25 @@ fn check_node_fencing(doc: &ManifestDoc, node: &NodeDefinition, pair: &Pair, spe
             return;
         }
         let message = format!("the watchdog of `{}` cannot break a tie, because its peer cannot trigger it", doc.name);
-        let help = "name a disk that both nodes share in `pair.disk`, or use a BMC or a power switch".to_owned();
+        let help =
+            "name a disk that both nodes share in `pair.disk`, or replace the watchdog by a power switch".to_owned();
         report.add(Code::PairCannotBreakTie, doc.file, doc.span(&["fencing"]), message, Some(help));
+    }
+}
+
+/// Released versions accept these addresses in `pair.ping`, so only `ping` is checked.
+fn check_routers(doc: &ManifestDoc, spec: &Spec, report: &mut FindingReport) {
+    for (index, address) in spec.cluster.ping.iter().enumerate() {
+        let message = if matches!(address, IpAddr::V6(address) if address.is_unicast_link_local()) {
+            format!("the link-local address {address} does not say on which interface the router is")
+        } else if spec.resources.values().any(|resource| resource.floating_address() == Some(*address)) {
+            format!("{address} is a floating address, which its node reaches even without a network")
+        } else {
+            continue;
+        };
+        let help = "write the router's address in the subnet of the floating addresses".to_owned();
+        let span = doc.span(&["ping", &index.to_string()]);
+        report.add(Code::ContradictingFields, doc.file, span, message, Some(help));
     }
 }
 

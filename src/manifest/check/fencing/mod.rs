@@ -69,7 +69,7 @@ fn check_device(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut FindingR
     redfish::check(doc, raw, report);
     if raw.params.as_ref().and_then(|params| params.get("ip")).is_some_and(|ip| ip.0.ends_with(PLACEHOLDER_DOMAIN)) {
         let message = format!("the fencing device `{}` is not filled in, so its node cannot be fenced", doc.name);
-        let help = "write the address and the login of the node's BMC, or use another `agent`".to_owned();
+        let help = "write the address and the login of the device, or use another `agent`".to_owned();
         report.add(Code::FencingStub, doc.file, doc.span(&["params", "ip"]), message, Some(help));
     }
     if let Some(actual_effect) = non_power_fencing_method_of(raw) {
@@ -264,7 +264,7 @@ fn check_watchdog_lease_timing(tree: &DocumentTree, watchdog_node: &ManifestDoc,
         report.add(Code::WatchdogLeaseTooShort, doc.file, doc.span(&["watchdog"]), message, Some(help));
     } else if cluster.watchdog.as_ref().is_some_and(|raw| raw.lease_ttl.is_some() && raw.self_stop_after.is_none()) {
         let message = "with `leaseTtl` but no `selfStopAfter`, an election can stop all services".to_owned();
-        let help = "write `selfStopAfter: 6500ms`, and add 6s to `leaseTtl`".to_owned();
+        let help = "write `selfStopAfter: 6500ms`; the lease then needs 5s more than with the default".to_owned();
         report.add(Code::ShortSelfStop, doc.file, doc.span(&["watchdog", "leaseTtl"]), message, Some(help));
     }
 }
