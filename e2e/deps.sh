@@ -34,6 +34,8 @@ nginx-light:/usr/sbin/nginx
 "
 TEST_PACKAGES="
 iputils-ping:/usr/bin/ping
+kmod:/sbin/modprobe
+psmisc:/usr/bin/fuser
 faketime:/usr/bin/faketime
 age:/usr/bin/age
 gnupg:/usr/bin/gpg-agent
@@ -69,15 +71,12 @@ redis-server:/usr/bin/redis-server
 RECIPE_PACKAGES="
 bind9:/usr/sbin/named
 bind9-dnsutils:/usr/bin/dig
-kmod:/sbin/modprobe
-psmisc:/usr/bin/fuser
 redis-server:/usr/bin/redis-server
 "
 MACHINE_PACKAGES="
 mmdebstrap:/usr/bin/mmdebstrap
 busybox-static:/bin/busybox
 cpio:/bin/cpio
-kmod:/sbin/modprobe
 socat:/usr/bin/socat
 e2fsprogs:/sbin/mkfs.ext4
 "
