@@ -39,20 +39,14 @@ impl LeaderFixture {
     }
 
     fn apply_log_and_lead(&mut self) -> Vec<Effect> {
-        self.lead(&["n1", "n2", "n3"]);
-        self.step(NodeEvent::Committed(Arc::new(self.state.clone())))
+        self.step(NodeEvent::Committed(Arc::new(self.state.clone())));
+        self.lead(&["n1", "n2", "n3"])
     }
 
-    fn lead(&mut self, voters: &[&str]) {
+    fn lead(&mut self, voters: &[&str]) -> Vec<Effect> {
         let voters = voters.iter().copied().map(NodeId::new).collect();
         let leader = Some("n1".into());
-        self.step(NodeEvent::Leadership(Leadership {
-            voters,
-            leader,
-            is_self: true,
-            term: 1,
-            ..Leadership::default()
-        }));
+        self.step(NodeEvent::Leadership(Leadership { voters, leader, is_self: true, term: 1, ..Leadership::default() }))
     }
 
     fn run_without_faults(&mut self, duration: Duration) {
@@ -213,10 +207,8 @@ fn after_a_cold_start_the_power_of_a_missing_node_is_read_at_once() {
     let mut fixture = LeaderFixture::just_started();
     for _ in 0..100 {
         fixture.now += HEARTBEAT_INTERVAL;
-        fixture.step(NodeEvent::Tick);
+        fixture.node.step(fixture.now, 0, NodeEvent::Tick);
     }
-    let mut effects = fixture.apply_log_and_lead();
-    effects.extend(fixture.step(NodeEvent::Tick));
-    assert!(has_check(&effects));
+    assert!(has_check(&fixture.apply_log_and_lead()));
     assert!(!has_check(&fixture.finish_check(PowerReading::On)), "a node that boots is not asked about again");
 }
