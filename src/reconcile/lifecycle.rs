@@ -191,6 +191,10 @@ impl Lifecycle {
         if is_needed_as_leader(cx) && cx.elapsed(drained_since) <= MAX_LEADER_EXIT_DELAY {
             return;
         }
+        // If all nodes stop together, the one with the slowest services needs the votes of the others.
+        if is_another_node_stopping(cx) && cx.elapsed(self.last_busy_at.max(drained_since)) <= BLOCKED_DRAIN_TIMEOUT {
+            return;
+        }
         let command = Command::Leave { node: cx.node().clone(), incarnation: cx.incarnation().clone() };
         out.propose_unless_pending(ProposalTag::Leave, command);
     }
@@ -277,6 +281,17 @@ fn has_immovable_services(cx: &Context) -> bool {
     cx.local_claims().any(|(key, claim)| {
         cx.state.is_unmanaged_on(&key.instance.resource, cx.node())
             || claim.failure.as_ref().is_some_and(|failure| failure.blocked)
+    })
+}
+
+fn is_another_node_stopping(cx: &Context) -> bool {
+    let mut nodes_with_claims = cx.state.nodes.keys().filter(|node| cx.state.claims_on(node).next().is_some());
+    nodes_with_claims.any(|node| {
+        cx.state.is_online(node)
+            && cx
+                .state
+                .overrides_of(&OverrideScope::Node(node.clone()))
+                .any(|(_, entry)| entry.kind == OverrideKind::Shutdown)
     })
 }
 

@@ -259,6 +259,22 @@ fn a_stopped_daemon_leaves_services_in_maintenance_running_and_is_not_fenced() {
 }
 
 #[test]
+fn daemons_that_stop_together_keep_the_quorum_for_the_slowest_service() {
+    let mut spec = ClusterKind::Watchdogs.spec();
+    for resource in spec.resources.values_mut() {
+        resource.operations.get_mut(&hafen_model::OpName::Stop).unwrap().timeout = Duration::from_secs(20);
+    }
+    for_each_node(spec, |clients, slow_host| {
+        clients.break_actions(slow_host, slow_host, &[Stop], SimulatedBehavior::Slow);
+        for host in ALL {
+            clients.sim.step_daemon(host, [NodeEvent::StopDaemon]);
+        }
+        crate::testing::run_in_small_steps(clients.sim, |sim| sim.hosts.iter().any(|host| host.daemon.is_none()));
+        assert!(clients.sim.newest_state().claims.is_empty(), "{}", clients.trace());
+    });
+}
+
+#[test]
 fn a_removed_address_returns_without_its_service_unless_that_keeps_happening() {
     let mut spec = ClusterKind::ThreeNodes.spec();
     spec.add_order(SERVICES[0], SERVICES[1]);
