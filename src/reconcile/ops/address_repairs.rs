@@ -20,7 +20,7 @@ impl AddressRepairs {
     pub fn try_begin(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
         self.recent_repairs.retain(|(_, began_at)| cx.elapsed(*began_at) < REPAIR_WINDOW);
         let repair_count = self.recent_repairs.iter().filter(|(other, _)| other == key).count();
-        if repair_count >= MAX_REPAIRS || !is_restartable_address(cx, claim) || !belongs_only_here(cx, key) {
+        if repair_count >= MAX_REPAIRS || !is_restartable_address(cx, claim) || !belongs_only_here(cx, key, claim) {
             return false;
         }
         self.recent_repairs.push((key.clone(), cx.now));
@@ -37,9 +37,11 @@ fn is_restartable_address(cx: &Context, claim: &Claim) -> bool {
 }
 
 /// During a maintenance, an operator may have moved the address to another node.
-fn belongs_only_here(cx: &Context, key: &ClaimKey) -> bool {
+fn belongs_only_here(cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
     let resource = &key.instance.resource;
-    let is_state_current = cx.has_joined() && !cx.is_isolated() && !cx.has_recently_stalled();
+    // A node of a pair keeps its services during a tie, because its peer must fence it first.
+    let must_stop = cx.is_isolated() && cx.quorum_loss_scope.includes(&cx.state, key, claim);
+    let is_state_current = cx.has_joined() && !must_stop && !cx.has_recently_stalled();
     is_state_current
         && cx.state.is_online(cx.node())
         && !cx.state.is_unmanaged_on(resource, cx.node())

@@ -274,14 +274,33 @@ fn daemons_that_stop_together_keep_the_quorum_for_the_slowest_service() {
     });
 }
 
-#[test]
-fn a_removed_address_returns_without_its_service_unless_that_keeps_happening() {
-    let mut spec = ClusterKind::ThreeNodes.spec();
+/// The first service is the address of the second.
+fn spec_with_address(kind: ClusterKind) -> Spec {
+    let mut spec = kind.spec();
     spec.add_order(SERVICES[0], SERVICES[1]);
     let address = spec.resources.get_mut(SERVICES[0]).unwrap();
     address.agent = "ocf:heartbeat:IPaddr2".parse().unwrap();
     address.params.insert("ip".into(), "192.0.2.80".into());
-    let mut sim = settled_cluster(spec, |_| {});
+    spec
+}
+
+#[test]
+fn a_removed_address_returns_while_the_standby_of_a_pair_cannot_be_fenced() {
+    let mut spec = spec_with_address(ClusterKind::Pair);
+    for service in SERVICES {
+        spec.add_location(service, NODES[0], Strength::Required, 1);
+    }
+    let mut sim = settled_sim(spec, |_| {});
+    sim.inject_fault(Fault::DeviceMisbehaves { host: 1, behavior: Fails, duration_ms: FOREVER_MS });
+    sim.power_off_permanently(1);
+    run_for(&mut sim, 40_000);
+    sim.inject_fault(crash_of(0));
+    Clients { sim: &mut sim }.expect_recovery(&[0], 1);
+}
+
+#[test]
+fn a_removed_address_returns_without_its_service_unless_that_keeps_happening() {
+    let mut sim = settled_cluster(spec_with_address(ClusterKind::ThreeNodes), |_| {});
     let mut clients = Clients { sim: &mut sim };
     for _ in 0..3 {
         clients.sim.inject_fault(crash_of(0));
