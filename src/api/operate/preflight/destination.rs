@@ -1,4 +1,4 @@
-//! Refuses to move a running service to a node on which it would fail because of its config files or secrets.
+//! Refuses to move a running service to a node on which it would fail because of its config files, secrets or link.
 
 use super::unsafe_operation_error;
 use crate::error::ApiError;
@@ -20,6 +20,12 @@ pub(super) fn ensure_destinations_usable(spec: &Spec, state: &State, next_state:
         };
         if !is_arriving {
             continue;
+        }
+        if state.is_link_down(resource, node)
+            && state.claims_of(resource).any(|(key, _)| !state.is_link_down(resource, &key.node))
+        {
+            let message = format!("{resource} would move to {node}, where clients cannot reach it");
+            return Err(unsafe_operation_error(message).hint("`hafen status` names the lost link").hint(FORCE_HINT));
         }
         let mut secrets = spec.resources.get(resource).into_iter().flat_map(|resource| resource.secrets.values());
         if secrets.any(|secret| cannot_decrypt(state, node, secret)) {

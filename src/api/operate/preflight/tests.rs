@@ -10,7 +10,7 @@ use crate::types::{OperateRequest, Operation, WaitFor};
 use expect_test::expect;
 use hafen_model::{FileSet, FileStatus, MonitorResult, Strength};
 use hafen_state::testing::TestCluster;
-use hafen_state::{Membership, OverrideKind, OverrideScope};
+use hafen_state::{LinkFault, LinkFaultKind, Membership, OverrideKind, OverrideScope};
 
 fn move_to(cluster: &TestCluster, resource: &str, to: &str) -> Result<PreparedOperation, ApiError> {
     prepare_operation(cluster, Operation::Move { resource: resource.into(), to: to.into() })
@@ -197,6 +197,16 @@ fn a_group_that_only_this_node_may_run_is_stopped_like_a_single_resource() {
         db stops: n1 is its only eligible node
         ip stops: n1 is its only eligible node"#]]
     .assert_eq(&prepared_operation.stopped_service_warnings.join("\n"));
+}
+
+#[test]
+fn a_drain_is_refused_if_only_the_drained_node_has_a_link() {
+    let mut cluster = group_on_n1();
+    for (node, is_refused) in [("n2", false), ("n3", true), ("n1", false)] {
+        let fault = LinkFault { kind: LinkFaultKind::Down, resources: ["ip".into()].into() };
+        cluster.state.observations.entry(node.into()).or_default().link_faults.insert("eth0".to_owned().into(), fault);
+        assert_eq!(prepare_operation(&cluster, Operation::Drain { node: "n1".into() }).is_err(), is_refused, "{node}");
+    }
 }
 
 #[test]
