@@ -293,6 +293,10 @@ pub struct PortFinding {
 }
 
 impl PortFinding {
+    pub fn is_daemon_down(&self) -> bool {
+        !self.is_heard && matches!(self.state, PortView::Refused)
+    }
+
     pub fn is_host_unreachable(&self) -> bool {
         !self.is_heard && matches!(self.state, PortView::TimedOut | PortView::Unreachable)
     }

@@ -1,9 +1,12 @@
 //! `hafen maintenance`: keeps the cluster from starting, stopping or moving services.
 
-use super::request::{OverrideArgs, run_operation};
+use super::request::{OverrideArgs, basic_request, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
-use hafen_api::types::Operation;
+use crate::print::term;
+use hafen_api::endpoints;
+use hafen_api::types::{Impact, OperateRequest, Operation, OperationView};
+use std::io::IsTerminal as _;
 
 /// Turn maintenance mode on or off; while it is on, hafen starts, stops, moves and fences nothing
 ///
@@ -47,7 +50,25 @@ pub async fn run(args: &MaintenanceArgs, context: &CliContext) -> Result<Exit, C
         OnOff::On => Operation::Maintenance { node, resource },
         OnOff::Off => Operation::EndMaintenance { node, resource },
     };
-    run_operation(context, operation, args.override_args.options()).await
+    let options = args.override_args.options();
+    if args.state == OnOff::Off && !options.dry_run && std::io::stdin().is_terminal() {
+        confirm_fencing(context, operation.clone()).await?;
+    }
+    run_operation(context, operation, options).await
+}
+
+/// A node whose daemon was stopped for the maintenance counts as lost, although its services run.
+async fn confirm_fencing(context: &CliContext, operation: Operation) -> Result<(), CliError> {
+    let request = OperateRequest { dry_run: true, ..basic_request(operation, "") };
+    let response: OperationView = context.client()?.call_with(endpoints::OPERATE, &request).await?;
+    for action in response.plan.iter().flat_map(|plan| &plan.actions).filter(|action| action.impact == Impact::Fence) {
+        let node = &action.object;
+        term::print_stderr(&format!(
+            "{node} will be powered off; if only its daemon is stopped, first run `systemctl start hafen` there"
+        ));
+        term::confirm_by_typing(node)?;
+    }
+    Ok(())
 }
 
 fn misplaced_name_error(state: OnOff, name: &str) -> CliError {

@@ -190,6 +190,7 @@ fn unavailability_hint(node: &NodeId, unavailability: &UnavailableReason<'_>) ->
         UnavailableReason::Witness => {
             format!("{node} has `role: Witness` in its Node document; a witness runs no resources")
         }
+        UnavailableReason::NotOnline(NodeAvailability::Absent) => format!("run `systemctl start hafen` on {node}"),
         UnavailableReason::NotOnline(_) | UnavailableReason::ToBeFenced => {
             "`hafen status` shows which nodes are online".to_owned()
         }

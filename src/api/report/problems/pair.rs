@@ -28,7 +28,9 @@ impl ProblemDetector<'_> {
         if self.is_lost(peer.as_str()) || self.is_lost(node.as_str()) {
             return None;
         }
-        let next_step = step_that_returns_vote(self.input.state, peer);
+        // Without the only voter, no command can give the peer its vote.
+        let awaited_node = if self.input.state.is_online(node) { peer } else { node };
+        let next_step = step_that_returns_vote(self.input.state, awaited_node);
         Some(ProblemKind::PairAlone { node: node.clone(), peer: peer.clone(), next_step })
     }
 }

@@ -101,8 +101,17 @@ fn describe_with_port(problem: &Problem) -> Description {
         Some(detail) => format!("{detail}; {cause}"),
         None => cause,
     });
-    // Services wait for the confirmation, so it stays the first thing to do.
-    if problem.kind.needs_fence_confirmation() { description } else { description.next_step(step) }
+    if !problem.kind.needs_fence_confirmation() {
+        return description.next_step(step);
+    }
+    // The services of a node whose daemon was stopped may still run, so that node should keep its power.
+    if let Some(finding) = problem.port.as_ref().filter(|finding| finding.is_daemon_down())
+        && let Some(confirmation) = description.next_step.take()
+    {
+        let node = &finding.node;
+        return description.next_step(format!("run `systemctl start hafen` on {node}; if that fails, {confirmation}"));
+    }
+    description
 }
 
 fn describe(kind: &ProblemKind) -> Description {
