@@ -14,6 +14,7 @@
 //! services are handled as without a quorum ([`crate::isolation`]).
 
 mod clocks;
+mod stalls;
 
 use crate::context::Context;
 use crate::output::Output;
@@ -24,6 +25,7 @@ use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, LogIndex, NodeId};
 use hafen_state::port::{Applied, Leadership, ProposeError};
 use hafen_state::{Feature, Membership};
+use stalls::StallRecovery;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -171,6 +173,7 @@ pub(crate) struct LogProgressTracker {
     /// For each node: since when its heartbeats have arrived without interruption.
     heard_since: BTreeMap<NodeId, Duration>,
     is_too_far_behind: bool,
+    stall_recovery: StallRecovery,
 }
 
 /// An unbroken series of proposals that reached no leader: when the first and the latest of them failed.
@@ -222,6 +225,8 @@ impl LogProgressTracker {
 
     /// Updates which nodes keep up with the log, and whether this node has lagged for so long that it counts as lost.
     pub fn update(&mut self, cx: &Context, out: &mut Output) {
+        self.stall_recovery.update(cx);
+
         // A daemon that was stalled does not know what happened in the meantime, so all timers start again.
         let has_stalled = cx.has_recently_stalled();
         if has_stalled {
@@ -290,7 +295,7 @@ impl LogProgressTracker {
     /// Whether this node has a leader and has applied all entries that a majority of the voters has. After a stall of
     /// this daemon, a majority must also have echoed a heartbeat that was sent after the stall.
     pub fn is_up_to_date(&self, cx: &Context) -> bool {
-        cx.heartbeat_seq_after_stall.is_none_or(|seq| has_majority_echoed(cx, seq))
+        self.stall_recovery.is_complete()
             && self.leaderless_since.is_none()
             && !self.catch_up_goals.contains_key(cx.node())
             && !cx.is_recovering()
@@ -470,21 +475,6 @@ impl LogProgressTracker {
             peer_progress.progress.is_some_and(|progress| progress.is_leader) && self.is_heard_or_self(cx, name)
         })
     }
-}
-
-/// Whether more than half of the voters have echoed this node's heartbeat with the sequence number `seq`. This node
-/// counts as one of them.
-fn has_majority_echoed(cx: &Context, seq: u64) -> bool {
-    let mut echo_count = 0;
-    for voter in &cx.leadership.voters {
-        let node = cx.state.nodes.get(voter);
-        if voter == cx.node()
-            || node.is_some_and(|node| cx.contacts.has_echoed_heartbeat(voter, &node.incarnation.boot, seq))
-        {
-            echo_count += 1;
-        }
-    }
-    cx.is_majority(echo_count)
 }
 
 /// Takes one value per voter, and returns the highest value that a majority of them has reached. `None` is lower than

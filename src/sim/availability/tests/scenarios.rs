@@ -202,6 +202,20 @@ fn a_service_leaves_a_node_whose_daemon_never_finishes_its_start() {
 }
 
 #[test]
+fn a_daemon_that_stalls_all_the_time_still_starts_services() {
+    for_each_node(ClusterKind::ThreeNodes.spec(), |clients, host| {
+        for round in 0..40 {
+            clients.sim.inject_fault(Fault::DaemonStalled { host, duration_ms: 900 });
+            clients.expect_others_undisturbed(&[host], 1_200);
+            if round == 1 {
+                clients.sim.inject_fault(crash_of(host));
+            }
+        }
+        clients.expect_recovery(&[host], 0);
+    });
+}
+
+#[test]
 fn a_cold_start_does_not_wait_for_a_node_that_reads_off() {
     for_each_node(ClusterKind::ThreeNodes.spec(), |clients, host| {
         clients.sim.power_off_permanently(host);
