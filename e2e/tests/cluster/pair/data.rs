@@ -2,7 +2,6 @@
 
 use super::fixture::{Pair, SHORT_TURNS, pair_manifests, wait_for_listen_time};
 use hafen_harness::checks::{holds_vip, wait_for_command};
-use hafen_harness::cluster::WAIT_TIMEOUT;
 use hafen_harness::lab::PduMode;
 use hafen_harness::manifests::{Manifests, document};
 use std::time::Duration;

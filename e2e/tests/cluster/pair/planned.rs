@@ -2,6 +2,7 @@
 
 use super::fixture::{Pair, SHORT_TURNS, pair_manifests, peer_of, wait_for_listen_time, without_power_on};
 use hafen_harness::checks::join_count;
+use hafen_harness::checks::wait_for_command;
 use hafen_harness::cluster::WAIT_TIMEOUT;
 use hafen_harness::lab::Lab;
 use hafen_harness::manifests::{Manifests, document, edit};
@@ -117,4 +118,21 @@ fn a_witness_can_be_added_and_removed_also_while_one_node_is_alone() {
     pair.lab().node("n1").on();
     remove_witness(&pair, &manifests);
     pair.finish();
+}
+
+#[test]
+fn the_end_of_a_maintenance_asks_before_it_fences_a_node_whose_daemon_is_down() {
+    let pair = Pair::start(&pair_manifests(SHORT_TURNS));
+    let (serving, standby) = pair.serving_and_standby();
+    pair.cluster.hafen(standby, &format!("maintenance on --node {serving}")).ok();
+    pair.wait_until_alone(standby);
+    pair.lab().node(serving).kill_daemon();
+    let is_advised = format!("hafen status | grep -q 'start hafen. on {serving}; if that fails'");
+    wait_for_command(&pair.cluster, standby, &is_advised);
+    let output = pair
+        .lab()
+        .node(standby)
+        .sh(&format!("echo no | script -qec 'hafen maintenance off --node {serving}' /dev/null"));
+    assert!(!output.success() && output.stdout.contains(&format!("{serving} will be powered off")), "{output:?}");
+    assert_eq!(pair.off_request_count(serving), 0);
 }
