@@ -1,8 +1,7 @@
 //! Planned work on a pair. A node gives up its vote before it goes, so nobody is fenced.
 
 use super::fixture::{Pair, SHORT_TURNS, pair_manifests, peer_of, wait_for_listen_time, without_power_on};
-use hafen_harness::checks::join_count;
-use hafen_harness::checks::wait_for_command;
+use hafen_harness::checks::{join_count, wait_for_command};
 use hafen_harness::cluster::WAIT_TIMEOUT;
 use hafen_harness::lab::Lab;
 use hafen_harness::manifests::{Manifests, document, edit};
@@ -125,7 +124,7 @@ fn the_end_of_a_maintenance_asks_before_it_fences_a_node_whose_daemon_is_down() 
     let pair = Pair::start(&pair_manifests(SHORT_TURNS));
     let (serving, standby) = pair.serving_and_standby();
     pair.cluster.hafen(standby, &format!("maintenance on --node {serving}")).ok();
-    pair.wait_until_alone(standby);
+    wait_for_command(&pair.cluster, standby, &format!("hafen status | grep -q '{standby} is alone'"));
     pair.lab().node(serving).kill_daemon();
     let is_advised = format!("hafen status | grep -q 'start hafen. on {serving}; if that fails'");
     wait_for_command(&pair.cluster, standby, &is_advised);
