@@ -25,7 +25,7 @@ const MAX_REFUSAL_BACKOFF: Duration = Duration::from_secs(5);
 /// The maximum number of proposed log entries that wait for their commit. Further commands are batched into the next
 /// entry, so that they share one fsync.
 const MAX_ENTRIES_IN_FLIGHT: usize = 4;
-/// Every node plans anew after each entry, at a cost that grows with the number of services. So a node that runs many
+/// Every node plans again after each entry, at a cost that grows with the number of services. So a node that runs many
 /// steps at once collects their commands for a time that grows too, and the number of entries stays about the same.
 const BATCH_TIME_PER_RESOURCE: Duration = Duration::from_millis(3);
 const MAX_BATCH_TIME: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ pub(super) struct StallRecovery {
 impl StallRecovery {
     pub fn update(&mut self, cx: &Context) {
         let has_stalled = self.seq_after_last_stall != cx.heartbeat_seq_after_stall;
-        // On an overloaded node each step is a short stall. If each began the wait anew, no service would ever start.
+        // On an overloaded node each step is a short stall. If each restarted the wait, no service would ever start.
         if has_stalled && (self.is_complete() || cx.elapsed(self.updated_at) > cx.suspect_after()) {
             self.awaited_seq = cx.heartbeat_seq_after_stall;
         }
