@@ -454,7 +454,7 @@ impl Node {
                 self.reprobes.on_blocked_instance_probed(&key, &outcome, now);
             }
             Some(OpResultToForward::StopWithoutQuorum(stop)) => {
-                self.isolation.on_stop_finished(&self.cx, &self.lease, &stop, &mut self.ops, &mut self.out);
+                self.isolation.on_stop_finished(&self.cx, &stop);
             }
             Some(OpResultToForward::StartWithoutQuorum(start)) => {
                 self.isolation.on_start_finished(&self.cx, &start, &mut self.ops, &mut self.out);

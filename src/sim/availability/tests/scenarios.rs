@@ -298,9 +298,7 @@ fn spec_with_address(kind: ClusterKind) -> Spec {
     spec
 }
 
-#[test]
-fn a_removed_address_returns_while_the_standby_of_a_pair_cannot_be_fenced() {
-    let mut spec = spec_with_address(ClusterKind::Pair);
+fn pair_that_cannot_fence_its_standby(mut spec: Spec) -> Sim {
     for service in SERVICES {
         spec.add_location(service, NODES[0], Strength::Required, 1);
     }
@@ -308,6 +306,24 @@ fn a_removed_address_returns_while_the_standby_of_a_pair_cannot_be_fenced() {
     sim.inject_fault(Fault::DeviceMisbehaves { host: 1, behavior: Fails, duration_ms: FOREVER_MS });
     sim.power_off_permanently(1);
     run_for(&mut sim, 40_000);
+    sim
+}
+
+#[test]
+fn a_crashed_service_restarts_with_its_dependants_while_the_standby_of_a_pair_cannot_be_fenced() {
+    let mut spec = ClusterKind::Pair.spec();
+    spec.add_order(SERVICES[0], SERVICES[1]);
+    spec.add_order(SERVICES[1], SERVICES[2]);
+    let mut sim = pair_that_cannot_fence_its_standby(spec);
+    let start_count = sim.stats.start_count;
+    sim.inject_fault(crash_of(0));
+    Clients { sim: &mut sim }.expect_recovery(&ALL, 15);
+    assert_eq!(sim.stats.start_count, start_count + 3);
+}
+
+#[test]
+fn a_removed_address_returns_while_the_standby_of_a_pair_cannot_be_fenced() {
+    let mut sim = pair_that_cannot_fence_its_standby(spec_with_address(ClusterKind::Pair));
     sim.inject_fault(crash_of(0));
     Clients { sim: &mut sim }.expect_recovery(&[0], 1);
 }

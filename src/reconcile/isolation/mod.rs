@@ -7,16 +7,18 @@
 //!
 //! A daemon that restarts without a quorum cannot join. It does the same with the claims of its predecessor.
 
+mod restarts;
+
 use crate::context::Context;
 use crate::fencing::lease::Lease;
 use crate::local_stops::is_stop_or_demote;
 use crate::ops::{InstanceOperations, OpWithoutQuorum};
 use crate::output::Output;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, Epoch, OnFail, OpName, QuorumLoss, Role};
+use hafen_model::{ActionKind, Epoch, QuorumLoss};
 use hafen_plan as plan;
 use hafen_state::node_local::UncommittedInstancePhase;
-use hafen_state::{Claim, ClaimKey, Feature, Membership, OverrideKind, Phase, State};
+use hafen_state::{Claim, ClaimKey, Membership, OverrideKind, Phase, State};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -34,7 +36,7 @@ pub(crate) struct QuorumLossHandler {
     /// The instances whose stop failed while there was no quorum. Each stop is tried only once for each loss of the
     /// quorum: after that, the other nodes must fence this node.
     failed_stops: BTreeMap<ClaimKey, Epoch>,
-    /// The instances that are being stopped and started again on this node, each with the epoch of its claim.
+    /// The instances that are being restarted on this node and whose start has not begun, each with the epoch of its claim.
     restarting_instances: BTreeMap<ClaimKey, Epoch>,
     /// The running starts and stops that the log does not know about, because they began without a quorum.
     uncommitted_ops: BTreeMap<ClaimKey, (Epoch, UncommittedInstancePhase)>,
@@ -206,63 +208,6 @@ impl QuorumLossHandler {
         }
     }
 
-    /// Restarts failed instances that may run without a quorum. Each keeps its claim. The log needs no change: it lists
-    /// the instance as running, which is true again after the restart.
-    pub fn restart_failed_services(
-        &mut self,
-        cx: &Context,
-        lease: &Lease,
-        ops: &mut InstanceOperations,
-        out: &mut Output,
-    ) {
-        if !cx.is_isolated() || cx.is_leaving() {
-            return;
-        }
-        for (key, claim) in cx.local_claims() {
-            // The previous daemon may have stopped the instance on purpose, and even have released its claim.
-            let is_claim_certain = cx.has_joined() || ops.was_seen_running(key);
-            if cx.own_claim(key).is_none()
-                || !is_claim_certain
-                || !ops.has_unreported_failure(key)
-                || !self.may_restart(cx, key, claim)
-                || must_stop_without_quorum(cx, lease, key, claim)
-            {
-                continue;
-            }
-            *self.restart_counts.entry(key.clone()).or_default() += 1;
-            self.restarting_instances.insert(key.clone(), claim.epoch);
-            out.log_instance(key, "is being restarted locally, without quorum");
-            self.begin_stop(cx, key, claim, ops, out);
-        }
-    }
-
-    fn may_restart(&self, cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
-        if claim.phase != Phase::Running || claim.role != Role::Started || claim.failure.is_some() {
-            return false;
-        }
-        let Some(definition) = cx.state.definitions.get(&claim.definition) else { return false };
-        let resource = &definition.resource;
-        if resource.operations.get(&OpName::Monitor).is_some_and(|monitor| monitor.on_fail != OnFail::Restart) {
-            return false;
-        }
-        let restart_count = self.restart_counts.get(key).copied().unwrap_or(0);
-        if resource.failure.threshold != 0 && restart_count >= resource.failure.threshold {
-            return false;
-        }
-        // During any maintenance, an operator may be working on this service, and this node cannot find out.
-        if !resource.managed || resource.maintenance || has_maintenance_override(&cx.state) {
-            return false;
-        }
-        // An admin may have migrated the service to another node by hand, so a restart here could run it twice. Only
-        // probes on all nodes can rule that out, and they need a quorum.
-        if cx.state.has(Feature::MigrationRecovery) && cx.state.is_manually_migratable(claim) {
-            return false;
-        }
-        // Do not restart an instance that another local instance depends on. The dependent one would have to be stopped
-        // first.
-        !cx.local_claims().any(|(_, other)| other.after.contains(&key.instance))
-    }
-
     /// Stops, in order, everything that may not run without a quorum.
     pub fn stop_services(&mut self, cx: &Context, lease: &Lease, ops: &mut InstanceOperations, out: &mut Output) {
         if !cx.is_isolated() || may_still_join(cx) || self.has_maintenance_just_ended(cx, lease) {
@@ -324,27 +269,9 @@ impl QuorumLossHandler {
         local_state
     }
 
-    /// Handles the end of a stop that began without a quorum. If the stop was the first half of a restart, and the
-    /// instance may still run without a quorum, it is started again.
-    pub fn on_stop_finished(
-        &mut self,
-        cx: &Context,
-        lease: &Lease,
-        stop: &OpWithoutQuorum,
-        ops: &mut InstanceOperations,
-        out: &mut Output,
-    ) {
+    /// Handles the end of a stop that began without a quorum.
+    pub fn on_stop_finished(&mut self, cx: &Context, stop: &OpWithoutQuorum) {
         let OpWithoutQuorum { key, claim, succeeded } = stop;
-        let was_restarting = self.restarting_instances.remove(key) == Some(claim.epoch);
-        let may_run = cx.is_isolated()
-            && !cx.is_leaving()
-            && !must_stop_without_quorum(cx, lease, key, claim)
-            && cx.state.definitions.contains_key(&claim.definition);
-        if *succeeded && was_restarting && may_run {
-            self.uncommitted_ops.insert(key.clone(), (claim.epoch, UncommittedInstancePhase::Starting));
-            ops.run_action_without_commit(cx, key, claim, ActionKind::Start, out);
-            return;
-        }
         self.uncommitted_ops.remove(key);
         if !*succeeded && cx.is_isolated() {
             self.failed_stops.insert(key.clone(), claim.epoch);
