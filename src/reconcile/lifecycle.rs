@@ -9,7 +9,7 @@ use crate::problems::LocalProblem;
 use crate::proposals::ProposalTag;
 use hafen_model::BootId;
 use hafen_plan::StepKind;
-use hafen_state::{Command, Membership, OverrideKind, OverrideScope, Phase, Refusal};
+use hafen_state::{Command, Membership, OverrideKind, OverrideScope, Phase, Refusal, STOPPED_DAEMON_ACTOR};
 use std::time::Duration;
 
 /// How long the log may refuse this daemon's `Join` command before that is shown as a problem. A short refusal is
@@ -34,8 +34,7 @@ const RESTART_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A drain is blocked if it has stood still for this long.
 const BLOCKED_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// The author of the maintenance that lasts while a daemon is stopped beside running services.
-const STOPPED_DAEMON_ACTOR: &str = "hafen.service";
+const STOPPED_DAEMON_REASON: &str = "the daemon is stopped, and unmanaged or blocked services still run";
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Lifecycle {
@@ -156,8 +155,7 @@ impl Lifecycle {
             propose_own_override(cx, OverrideKind::Shutdown, cx.node().as_str(), "the daemon is stopping", out);
         } else if keeps_services && cx.elapsed(self.last_busy_at.max(leaving_since)) > BLOCKED_DRAIN_TIMEOUT {
             // A node with claims cannot leave. In maintenance it is not fenced, and closes its watchdog.
-            let reason = "the daemon is stopped, and unmanaged or blocked services still run";
-            propose_own_override(cx, OverrideKind::Maintenance, STOPPED_DAEMON_ACTOR, reason, out);
+            propose_own_override(cx, OverrideKind::Maintenance, STOPPED_DAEMON_ACTOR, STOPPED_DAEMON_REASON, out);
         } else if cx.local_claims().next().is_none() && ops.is_idle() {
             self.propose_leave(cx, out);
         }
@@ -180,7 +178,15 @@ impl Lifecycle {
     fn exit_in_maintenance(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
         let left_at = *self.left_at.get_or_insert(cx.now);
         let is_watchdog_armed = cx.own_node_state().is_some_and(|node| node.watchdog.is_some());
-        let must_wait = (is_watchdog_armed || is_handing_over_vote(cx)) && cx.elapsed(left_at) < VOTE_HANDOVER_TIMEOUT;
+        // With this override, the node stays in maintenance when the current one ends.
+        let scope = OverrideScope::Node(cx.node().clone());
+        let must_announce =
+            !cx.is_isolated() && !cx.state.overrides_of(&scope).any(|(_, entry)| entry.by == STOPPED_DAEMON_ACTOR);
+        if must_announce {
+            propose_own_override(cx, OverrideKind::Shutdown, STOPPED_DAEMON_ACTOR, STOPPED_DAEMON_REASON, out);
+        }
+        let must_wait = (must_announce || is_watchdog_armed || is_handing_over_vote(cx))
+            && cx.elapsed(left_at) < VOTE_HANDOVER_TIMEOUT;
         if !must_wait && !ops.is_changing_services() {
             self.exit_unclean(out);
         }

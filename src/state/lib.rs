@@ -105,7 +105,7 @@ pub use nodes::types::{
     NodeState, PowerOnAfterFenceState, StoredNodeManifest, Suspicion, UnusableDevice, WatchdogReport,
 };
 pub use nodes::watchdog::{WatchdogEvidenceError, is_watchdog};
-pub use overrides::{COMPLETED_MOVE_ACTOR, Override, OverrideKind, OverrideScope};
+pub use overrides::{COMPLETED_MOVE_ACTOR, Override, OverrideKind, OverrideScope, STOPPED_DAEMON_ACTOR};
 #[doc(hidden)]
 pub use previous_names::*;
 pub use refusal::Refusal;

@@ -1,7 +1,7 @@
 //! Overrides: temporary instructions of operators that are not in git, such as a drain or a maintenance.
 
 use super::apply::ApplyContext;
-use super::{EventKind, Refusal, State};
+use super::{EventKind, Feature, Refusal, State};
 use hafen_model::compat;
 use hafen_model::{InstanceId, NodeId, OverrideId, ResourceId};
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,9 @@ use std::mem::discriminant;
 
 /// The name under which the leader ends the override of a move that is complete.
 pub const COMPLETED_MOVE_ACTOR: &str = "done";
+
+/// The author of the overrides that last while a daemon is stopped beside running services.
+pub const STOPPED_DAEMON_ACTOR: &str = "hafen.service";
 
 /// The maximum number of overrides. Operators set far fewer by hand.
 const MAX_OVERRIDES: usize = 1_000;
@@ -158,8 +161,32 @@ impl State {
     /// the override has delayed.
     pub(crate) fn finish_override(&mut self, ctx: &mut ApplyContext<'_>, removed_override: &Override, text: String) {
         ctx.emit_override_event(&removed_override.scope, text);
+        self.keep_stopped_daemons_in_maintenance(ctx);
         self.probe_after_maintenance(removed_override);
         self.extend_trial_after_override(removed_override);
+    }
+
+    /// A node whose daemon was stopped during a maintenance would be fenced at its end, although its services run.
+    fn keep_stopped_daemons_in_maintenance(&mut self, ctx: &mut ApplyContext<'_>) {
+        if !self.has(Feature::MaintenanceRefusesFencing) {
+            return;
+        }
+        let mut maintenances = Vec::new();
+        for (id, override_) in &self.overrides {
+            if override_.kind == OverrideKind::Shutdown
+                && override_.by == STOPPED_DAEMON_ACTOR
+                && let Some(node) = override_.scope.node()
+                && !self.is_node_in_maintenance(node)
+                && self.claims_on(node).next().is_some()
+            {
+                ctx.emit_override_event(
+                    &override_.scope,
+                    format!("{node} stays in maintenance until its daemon is back"),
+                );
+                maintenances.push((*id, Override { kind: OverrideKind::Maintenance, ..override_.clone() }));
+            }
+        }
+        self.overrides.extend(maintenances);
     }
 
     /// Whether the target has a resource, group or clone with this name.

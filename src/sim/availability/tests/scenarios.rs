@@ -249,14 +249,14 @@ fn storage_stops_only_after_the_lost_node_of_its_client_is_fenced() {
 }
 
 #[test]
-fn a_stopped_daemon_leaves_services_in_maintenance_running_and_is_not_fenced() {
+fn a_stopped_daemon_leaves_services_in_maintenance_running_and_is_not_fenced_at_its_end() {
     for kind in [ClusterKind::ThreeNodes, ClusterKind::Watchdogs, ClusterKind::Pair] {
         let settled = settled_sim(kind.spec(), |_| {});
         let host = settled.answering_host(&"web".into()).unwrap();
         let node = settled.hosts[host].name.clone();
         for scope in [OverrideScope::Cluster, OverrideScope::Node(node), OverrideScope::Resource("web".into())] {
             let mut sim = settled.clone();
-            sim.inject_fault(Fault::Override { scope, kind: OverrideKind::Maintenance, duration_ms: FOREVER_MS });
+            sim.inject_fault(Fault::Override { scope, kind: OverrideKind::Maintenance, duration_ms: 25_000 });
             run_for(&mut sim, 3_000);
             sim.step_daemon(host, [NodeEvent::StopDaemon]);
             crate::testing::run_in_small_steps(&mut sim, |sim| sim.hosts[host].daemon.is_none());
@@ -267,7 +267,7 @@ fn a_stopped_daemon_leaves_services_in_maintenance_running_and_is_not_fenced() {
             clients.expect_recovery(&[1, 2], 2);
             clients.expect_others_undisturbed(&[], 35_000);
             assert_eq!(clients.hosts_running(0), [host]);
-            assert_eq!((sim.stats.fence_attempt_count, sim.newest_state().overrides.len()), (0, 1));
+            assert_eq!((sim.stats.fence_attempt_count, sim.newest_state().overrides.len()), (0, 0));
         }
     }
 }
