@@ -7,12 +7,13 @@
 # Each loss is timed from outside: when the address answers from elsewhere, and when the machine ended. The bar for
 # the takeover is 22 s; a machine that still held the service when another took over would be a failure of everything.
 #   cut     its network is cut; it lets go of everything in time, and resets itself once it learns that it was given up
+#   stopped its daemon is stopped in a maintenance, which then ends: it serves on, even with `nowayout`
 #   frozen  its daemon stands still (SIGSTOP): its watchdog ends it
 #   fenced  `hafen fence n3` asks for it: its watchdog ends it, and the command waits for that
 #   hangs   its network is cut, and a stop hangs: its watchdog ends it (the last: the service would not move back)
 # With PAIR=1 only n1 and n3 run, as a pair with a shared disk. The bar is then 29 s, because the tie comes first.
 #   link    only in a pair: the link to n1 is cut; the machine wins the disk, which renews its lease, and it serves on
-# usage: watchdog.sh [link|cut|frozen|fenced|hangs]...    HAFEN=program (target/release/hafen)   WATCHDOG=i6300esb|softdog   PAIR=1
+# usage: watchdog.sh [link|cut|stopped|frozen|fenced|hangs]...    HAFEN=program (target/release/hafen)   WATCHDOG=i6300esb|softdog   PAIR=1
 set -u
 cd "$(dirname "$0")" || exit 1
 ./image.sh || exit 1
@@ -25,7 +26,7 @@ else
     JOINING=(2 4 3) BAR=${BAR:-22} ROLE=Agent PAIR_FIELD=
 fi
 CASES=("$@")
-[ ${#CASES[@]} -gt 0 ] || CASES=(cut frozen fenced hangs)
+[ ${#CASES[@]} -gt 0 ] || CASES=(cut stopped frozen fenced hangs)
 FAILED=0
 trap down EXIT
 trap 'exit 130' INT TERM
@@ -180,7 +181,8 @@ wait_for() { # SECONDS WHAT COMMAND...
     done
 }
 
-armed() { [ "$(on 1 'hafen events -n 1000' | grep -c 'n3 has armed its watchdog')" -gt "${ARMED:-0}" ]; }
+times_armed() { on 1 'hafen events -n 1000' | grep -c 'n3 has armed its watchdog'; }
+armed() { [ "$(times_armed)" -gt "${ARMED:-0}" ]; }
 online() { [ "$(on 1 'hafen status -o json' | tr -d ' \n' | grep -o '"membership":"Online"' | wc -l)" -gt ${#JOINING[@]} ]; }
 answers() { on 1 'hafen status -o json' | tr -d ' \n' | grep -q '"leader":"n'; }
 at_home() { [ "$(holder)" = 3 ]; }
@@ -268,7 +270,7 @@ lose() {
             say "cut: n$active reset itself once it was heard again"
         fi
     fi
-    ARMED=$(on 1 'hafen events -n 1000' | grep -c 'n3 has armed its watchdog')
+    ARMED=$(times_armed)
     vm_off "$active"
     sleep 1
     vm_heal "$active" 2>/dev/null
@@ -293,8 +295,36 @@ cut_link() {
     wait_for 90 "n1 is let in again" online || logs
 }
 
+stop_daemon() {
+    on 3 'kill -USR1 $(pidof hafen)'
+    wait_for 60 "stopped: the daemon ends" on 3 '! pidof hafen'
+}
+
+start_daemon() {
+    ARMED=$(times_armed)
+    agent 3
+    wait_for 90 "stopped: the next daemon arms the watchdog" armed || logs
+}
+
+stop_in_maintenance() {
+    stop_daemon
+    on 3 "rmmod $WATCHDOG && modprobe $WATCHDOG nowayout=1" || fail "stopped: the driver is loaded with nowayout"
+    start_daemon
+    wait_for 150 "stopped: the machine has the service" at_home || logs
+    on 1 'hafen wait; hafen maintenance on'
+    stop_daemon
+    on 1 'hafen maintenance off </dev/null'
+    sleep "$BAR"
+    if vm_lives 3 && at_home; then say "stopped: n3 serves on"; else fail "stopped: n3 was disturbed"; logs; fi
+    start_daemon
+}
+
 for case in "${CASES[@]}"; do
-    if [ "$case" = link ]; then cut_link; else lose "$case"; fi
+    case $case in
+    link) cut_link ;;
+    stopped) stop_in_maintenance ;;
+    *) lose "$case" ;;
+    esac
 done
 [ $FAILED = 0 ] && say "every takeover within $BAR s"
 exit $FAILED

@@ -18,8 +18,10 @@
 //! device. The ioctl calls are in `driver`.
 
 mod driver;
+mod feeder;
 
 use driver::{LinuxWatchdogDriver, WDIOF_MAGICCLOSE, WatchdogDriver};
+use feeder::Feeders;
 use hafen_fs::FileMode;
 use hafen_model::{BootId, LeaseTiming, WatchdogInfo, WatchdogKind};
 use std::fs::{self, File, OpenOptions};
@@ -91,6 +93,7 @@ type WatchdogCallback<T> = Box<dyn FnOnce(T) + Send>;
 struct SharedWatchdogState {
     driver: Box<dyn WatchdogDriver>,
     pet_deadline_file: PathBuf,
+    feeders: Feeders,
     boot: BootId,
     state: Mutex<WatchdogDeviceState>,
     state_changed: Condvar,
@@ -122,6 +125,7 @@ impl Watchdog {
         let shared = Arc::new(SharedWatchdogState {
             driver,
             pet_deadline_file: run_dir.join(PET_DEADLINE_FILE),
+            feeders: Feeders::new(run_dir),
             boot: boot.clone(),
             state: Mutex::default(),
             state_changed: Condvar::new(),
@@ -187,6 +191,15 @@ impl Watchdog {
             Ok(None) => {}
             Ok(Some(warning)) => tracing::error!("{warning}"),
             Err(_) => tracing::error!("the watchdog does not respond and may reset this node"),
+        }
+    }
+
+    /// Keeps the released devices that cannot be stopped from resetting the machine after the daemon's exit.
+    pub fn feed_after_exit(&self) {
+        for device in &self.shared.lock().unstoppable_devices {
+            if let Err(error) = self.shared.feeders.start(&device.file) {
+                tracing::error!(%error, "cannot keep feeding the watchdog, which will reset this node");
+            }
         }
     }
 
@@ -421,6 +434,9 @@ impl SharedWatchdogState {
         for (path, deadline) in
             self.read_pet_deadline_file().into_iter().filter(|(_, deadline)| time_since_boot() < *deadline)
         {
+            if deadline == PET_FOREVER_DEADLINE {
+                self.feeders.stop(&path);
+            }
             let resumed_device = open(&path).and_then(|device| {
                 let mut temporary_state = WatchdogDeviceState {
                     device: Some(device),
@@ -453,7 +469,7 @@ impl OpenWatchdog {
         let timeout_seconds = self.timeout.as_secs();
         format!(
             "the watchdog `{path}` ({identity}) cannot be stopped before the next boot (`nowayout`): \
-             hafen keeps feeding it, and this node is reset if the daemon is down for {timeout_seconds} s"
+             hafen keeps feeding it, and this node is reset if the daemon crashes and stays down for {timeout_seconds} s"
         )
     }
 }

@@ -159,6 +159,26 @@ fn a_nowayout_device_is_still_petted_by_this_daemon_and_the_next() {
 }
 
 #[test]
+fn only_a_released_nowayout_device_is_fed_until_the_next_daemon_starts() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = create_device_file(dir.path());
+    let is_fed = || {
+        let size = fs::metadata(&path).unwrap().len();
+        std::thread::sleep(Duration::from_millis(500));
+        fs::metadata(&path).unwrap().len() > size
+    };
+    let watchdog = FakeWatchdogDriver::new(true).start_watchdog(dir.path());
+    arm(&watchdog, &path).unwrap();
+    watchdog.feed_after_exit();
+    assert!(!is_fed(), "the cluster relies on its reset");
+    release(&watchdog).unwrap();
+    watchdog.feed_after_exit();
+    assert!((0..20).any(|_| is_fed()));
+    FakeWatchdogDriver::new(true).start_watchdog(dir.path());
+    assert!((0..20).any(|_| !is_fed()));
+}
+
+#[test]
 fn an_unusable_device_is_not_opened() {
     let dir = tempfile::tempdir().unwrap();
     let mut driver = FakeWatchdogDriver::new(true);

@@ -314,6 +314,7 @@ async fn shut_down(
     daemon.shutdown_token().cancel();
     // Give open requests time to finish. Then remove the socket, so that no client connects to a dead daemon.
     tokio::time::sleep(SHUTDOWN_GRACE).await;
+    watchdog.feed_after_exit();
     daemon.log().shutdown().await;
     let _ = std::fs::remove_file(socket);
     if are_services_stopped && daemon.is_leaving_permanently() {
