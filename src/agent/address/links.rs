@@ -20,6 +20,7 @@ pub struct LinkWatcher {
     /// The interface in whose subnet each floating address was last seen. NetworkManager and systemd-networkd remove
     /// the addresses of an interface that has lost its link.
     known_interfaces: BTreeMap<IpAddr, String>,
+    network_cards: NetworkCards,
 }
 
 impl LinkWatcher {
@@ -32,7 +33,7 @@ impl LinkWatcher {
         bind(netlink.as_raw_fd(), &NetlinkAddr::new(0, groups.unsigned_abs()))?;
         // SAFETY: the AsyncFd owns the descriptor, so the descriptor stays open as long as the AsyncFd exists.
         let netlink = unsafe { AsyncFd::register_with_interest(netlink, Interest::READABLE) }?;
-        Ok(Self { netlink, known_interfaces: BTreeMap::new() })
+        Ok(Self { netlink, known_interfaces: BTreeMap::new(), network_cards: NetworkCards::default() })
     }
 
     /// Returns when a link or an address may have changed since the last call.
@@ -62,7 +63,8 @@ impl LinkWatcher {
             routers.retain(|router| {
                 self.interface_for(*router, &local_addresses).is_none_or(|other| without_label(&other) == interface)
             });
-            if has_lost_link(&Path::new(INTERFACES_DIR).join(&interface)) {
+            let interface_dir = Path::new(INTERFACES_DIR).join(&interface);
+            if self.network_cards.was_removed_from(&interface_dir) || has_lost_link(&interface_dir) {
                 lost_links.insert(ClientLink::Interface(interface), resources);
             } else if routers.iter().all(|router| silent_routers.contains(router)) {
                 for router in routers {
@@ -121,6 +123,22 @@ impl LinkWatcher {
     }
 }
 
+/// Remembers the interfaces that have led to a network card. A bridge whose card was removed looks like a private one.
+#[derive(Default)]
+struct NetworkCards {
+    interface_dirs: BTreeSet<PathBuf>,
+}
+
+impl NetworkCards {
+    fn was_removed_from(&mut self, interface_dir: &Path) -> bool {
+        if leads_to_network_card(interface_dir) {
+            self.interface_dirs.insert(interface_dir.to_owned());
+            return false;
+        }
+        self.interface_dirs.contains(interface_dir)
+    }
+}
+
 /// An address with a label is on `eth0:label`.
 fn without_label(interface: &str) -> &str {
     interface.split(':').next().unwrap_or_default()
@@ -173,6 +191,17 @@ fn lacks_carrier(interface_dir: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bridge_misses_only_a_network_card_that_it_had() {
+        let bridge = tempfile::tempdir().unwrap();
+        let mut cards = NetworkCards::default();
+        assert!(!cards.was_removed_from(bridge.path()));
+        fs::create_dir_all(bridge.path().join("lower_eth0/device")).unwrap();
+        assert!(!cards.was_removed_from(bridge.path()));
+        fs::remove_dir_all(bridge.path().join("lower_eth0")).unwrap();
+        assert!(cards.was_removed_from(bridge.path()));
+    }
 
     #[test]
     fn an_interface_has_lost_its_link_when_all_its_uplinks_have() {
