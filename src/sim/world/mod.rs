@@ -227,6 +227,12 @@ impl Sim {
         self.event_queue.insert((self.now_ms + delay_ms, self.last_unique_id), sim_event);
     }
 
+    /// The simulated systemd starts every daemon again that has ended, unlike the real one after `systemctl stop`.
+    #[cfg(test)]
+    pub fn cancel_daemon_starts(&mut self) {
+        self.event_queue.retain(|_, sim_event| !matches!(sim_event, SimEvent::DaemonStart { .. }));
+    }
+
     /// Whether a command for which `matches` returns true has been proposed and may still be committed.
     pub(super) fn is_command_in_flight(&self, matches: impl Fn(&Command) -> bool) -> bool {
         let sent_commands = self.event_queue.values().filter_map(|sim_event| {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::faults::FOREVER_MS;
+use crate::world::SimEvent;
 use ActionKind::{Monitor, Probe, Start, Stop};
 use SimulatedBehavior::{Fails, Hangs};
 use hafen_state::{OverrideKind, OverrideScope};
@@ -260,9 +261,8 @@ fn a_stopped_daemon_leaves_services_in_maintenance_running_and_is_not_fenced_at_
             run_for(&mut sim, 3_000);
             sim.step_daemon(host, [NodeEvent::StopDaemon]);
             crate::testing::run_in_small_steps(&mut sim, |sim| sim.hosts[host].daemon.is_none());
-            // The simulated systemd would start it again.
-            crate::testing::run_in_small_steps(&mut sim, |sim| sim.hosts[host].daemon.is_some());
-            sim.inject_fault(Fault::DaemonKilled { host, duration_ms: 40_000 });
+            sim.cancel_daemon_starts();
+            sim.enqueue(40_000, SimEvent::DaemonStart { host, boot_count: sim.hosts[host].boot_count });
             let mut clients = Clients { sim: &mut sim };
             clients.expect_recovery(&[1, 2], 2);
             clients.expect_others_undisturbed(&[], 35_000);
