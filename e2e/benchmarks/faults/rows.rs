@@ -68,7 +68,8 @@ impl Fault {
             Self::FrozenNode => active_node.freeze(),
             Self::PulledCable => active_node.set_cable(Link::Eth0, Cable::Pulled),
             Self::IsolatedNode => active_node.pull_cables(),
-            Self::CrashedService => _ = active_node.sh("kill -9 $(pidof nginx)").ok(),
+            // Otherwise the master could replace a worker in between, and that one would serve on.
+            Self::CrashedService => _ = active_node.sh("kill -STOP $(pidof nginx); kill -9 $(pidof nginx)").ok(),
             Self::HungService => _ = active_node.sh("kill -STOP $(pidof nginx)").ok(),
             Self::KilledDaemon => _ = active_node.sh(&format!("kill -9 $(pidof {})", stack.daemon_name())).ok(),
             Self::Pause => {
