@@ -25,6 +25,9 @@ impl Sim {
     /// Checks all hosts without a majority. Called once per heartbeat interval.
     pub fn check_isolated_hosts(&mut self) {
         for host in 0..self.hosts.len() {
+            if self.pair.is_none() && !self.hosts[host].is_voter && !self.hears_majority(host) {
+                self.hosts[host].ignore_recent_manual_moves(self.now_ms);
+            }
             // `pair::checks` has the rule for pairs.
             let is_checked = self.pair.is_none() && self.is_daemon_responsive(host) && self.hosts[host].is_voter;
             if !is_checked || self.hears_majority(host) {
