@@ -220,6 +220,12 @@ fn an_instance_that_is_stopping_keeps_its_turn_through_a_commit() {
     assert_eq!(run(&Schedule::from_seed(966_306_502)).err(), None);
 }
 
+/// With slow disks, the fenced primary returns while the promotion of its replica is being committed.
+#[test]
+fn a_plan_from_before_a_promotion_does_not_undo_it() {
+    assert_eq!(run(&Schedule::from_seed(202_701_021_946)).err(), None);
+}
+
 #[test]
 fn a_manual_move_is_not_found_on_a_node_without_a_vote_that_is_cut_off_at_once() {
     assert_eq!(run(&Schedule::from_seed(202_701_036_270)).err(), None);

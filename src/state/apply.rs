@@ -143,6 +143,7 @@ impl State {
             Command::Assign { leader, changes } => self.apply_assign(ctx, leader, changes),
             Command::AssignIfCurrent { leader, seen_index, changes } => {
                 self.check_no_node_joined_since(*seen_index)?;
+                self.check_undoes_nothing_since(*seen_index, changes)?;
                 self.apply_assign(ctx, leader, changes)
             }
             Command::LeaderStart { node, incarnation, term } => self.apply_leader_start(ctx, node, incarnation, *term),

@@ -119,6 +119,8 @@ pub enum Feature {
 
     /// The log refuses a fencing attempt that the leader has planned just before a maintenance.
     MaintenanceRefusesFencing,
+    /// The log refuses an assignment that would undo a start or promotion from after its plan.
+    GrantsInvalidatePlans,
     /// A turn of a pair has room for retries and for slow fencing devices.
     MeasuredTurns,
     /// What a commit adds waits for the stop of what it removes.
@@ -205,6 +207,7 @@ impl Feature {
             | Self::StartEndsBan
             | Self::StickyRestarts => 4,
             Self::MaintenanceRefusesFencing
+            | Self::GrantsInvalidatePlans
             | Self::MeasuredTurns
             | Self::Replacements
             | Self::Switchovers

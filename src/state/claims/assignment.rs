@@ -1,7 +1,9 @@
 //! The assignment: on which node and in which role the leader wants each instance to run.
 
 use crate::apply::ApplyContext;
-use crate::{AssignedPlacement, Assignment, AssignmentChange, ClaimKey, EventKind, Membership, Refusal, State};
+use crate::{
+    AssignedPlacement, Assignment, AssignmentChange, ClaimKey, EventKind, Feature, Membership, Refusal, State,
+};
 use hafen_model::{Incarnation, InstanceId, LogIndex, NodeId, Reason, ResourceId, Role};
 
 impl State {
@@ -9,6 +11,30 @@ impl State {
     pub(crate) fn check_no_node_joined_since(&self, seen_index: LogIndex) -> Result<(), Refusal> {
         if self.nodes.values().any(|node| node.joined_at > seen_index) {
             return Err(Refusal::StaleObservation);
+        }
+        Ok(())
+    }
+
+    /// Refuses a plan that would undo a start or promotion of which it did not know. With that knowledge, the leader
+    /// would usually keep it.
+    pub(crate) fn check_undoes_nothing_since(
+        &self,
+        seen_index: LogIndex,
+        changes: &[AssignmentChange],
+    ) -> Result<(), Refusal> {
+        if !self.has(Feature::GrantsInvalidatePlans) {
+            return Ok(());
+        }
+        for change in changes {
+            let (Some(current), Some(next)) = (self.assignment.get(&change.instance), &change.to) else { continue };
+            let key = ClaimKey { instance: change.instance.clone(), node: current.to.node.clone() };
+            let Some(claim) = self.claims.get(&key) else { continue };
+            let undoes_start = next.node != key.node && claim.granted_at > seen_index;
+            let demotes = current.to.role == Role::Promoted && next.role != Role::Promoted;
+            let undoes_promotion = demotes && claim.may_be_promoted() && claim.changed_at > seen_index;
+            if undoes_start || undoes_promotion {
+                return Err(Refusal::StaleObservation);
+            }
         }
         Ok(())
     }
