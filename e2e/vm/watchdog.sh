@@ -295,9 +295,12 @@ cut_link() {
     wait_for 90 "n1 is let in again" online || logs
 }
 
+# `on` does not return the exit status of the machine's commands.
+succeeds_on_machine() { on 3 "$* && echo succeeded" | grep -q succeeded; }
+
 stop_daemon() {
     on 3 'kill -USR1 $(pidof hafen)'
-    wait_for 60 "stopped: the daemon ends" on 3 '! pidof hafen'
+    wait_for 60 "stopped: the daemon ends" succeeds_on_machine '! pidof hafen'
 }
 
 start_daemon() {
@@ -308,10 +311,10 @@ start_daemon() {
 
 stop_in_maintenance() {
     stop_daemon
-    on 3 "rmmod $WATCHDOG && modprobe $WATCHDOG nowayout=1" || fail "stopped: the driver is loaded with nowayout"
+    succeeds_on_machine "rmmod $WATCHDOG && modprobe $WATCHDOG nowayout=1" || fail "stopped: nowayout is set"
     start_daemon
     wait_for 150 "stopped: the machine has the service" at_home || logs
-    on 1 'hafen wait; hafen maintenance on'
+    on 1 'hafen wait --for synced; hafen maintenance on'
     stop_daemon
     on 1 'hafen maintenance off </dev/null'
     sleep "$BAR"
