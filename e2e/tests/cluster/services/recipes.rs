@@ -6,6 +6,7 @@
 use hafen_harness::checks::{assert_contains, wait_for_command};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT, with_systemd};
 use hafen_harness::lab::services::CHRONY_WITHOUT_CLOCK;
+use hafen_harness::lab::{Cable, Link};
 
 const ADDRESS: &str = "10.77.0.90";
 /// A password with the characters that config files and shells treat specially.
@@ -95,6 +96,9 @@ impl Trial {
     }
 }
 
+const CREATE_SHOP: &str =
+    "runuser -u postgres -- psql -c \"CREATE ROLE shop LOGIN PASSWORD 'hush'\" -c 'CREATE DATABASE shop OWNER shop'";
+
 fn psql(sql: &str) -> String {
     format!("PGPASSWORD=hush timeout 5 psql -h {ADDRESS} -U shop -qAtc \"{sql}\"")
 }
@@ -105,8 +109,7 @@ fn postgresql() {
     let trial = Trial::new(":");
     trial.generate_with_address("postgresql");
     trial.push();
-    let create = "runuser -u postgres -- psql -c \"CREATE ROLE shop LOGIN PASSWORD 'hush'\" -c 'CREATE DATABASE shop OWNER shop'";
-    trial.cluster.lab.node("n1").sh(create).ok();
+    trial.cluster.lab.node("n1").sh(CREATE_SHOP).ok();
     trial.wait_for("n3", &psql("CREATE TABLE orders (id text)"));
     trial.check_replication(
         |key| psql(&format!("INSERT INTO orders VALUES ('{key}')")),
@@ -126,6 +129,19 @@ fn postgresql() {
         );
     }
     assert_eq!(trial.cluster.lab.node("n1").sh("ls -d /var/lib/postgresql/app.before-* | wc -l").ok(), "1");
+}
+
+#[test]
+#[ignore = "needs Debian's services: make recipe-test"]
+fn postgresql_leaves_a_pulled_cable_with_all_its_commits() {
+    let trial = Trial::new(":");
+    trial.generate_with_address("postgresql");
+    trial.push();
+    trial.wait_until_replica_is_in_sync("n2");
+    let primary = trial.cluster.lab.node("n1");
+    primary.set_cable(Link::Eth0, Cable::Pulled);
+    primary.sh(CREATE_SHOP).ok();
+    trial.wait_for("n3", &psql("CREATE TABLE IF NOT EXISTS orders (id text)"));
 }
 
 #[test]
