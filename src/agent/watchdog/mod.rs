@@ -12,7 +12,7 @@
 //!
 //! A device that cannot be stopped (`nowayout`) stays open after its release. The daemon pets it without a deadline,
 //! also after a restart, because the cluster does not rely on its reset any more. A device whose time-outs do not fit
-//! is not even opened, because opening would start it.
+//! is not even opened, because opening would start it. Between two daemons, `feeder` pets a released device.
 //!
 //! The crate `reconcile` decides until when petting is allowed, and `state` decides how far the cluster trusts a
 //! device. The ioctl calls are in `driver`.
