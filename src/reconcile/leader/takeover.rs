@@ -14,6 +14,9 @@ use std::time::Duration;
 const TAKEOVER_PAUSE: Duration = Duration::from_secs(30);
 /// The first heartbeats after a gap still report that gap, so the reports must last for this many intervals.
 const CONFIRMING_HEARTBEAT_COUNT: u32 = 5;
+/// A broken link must be noticed in this fraction of `selfStopAfter`. On slow links, the age of the last renewal, the
+/// election and the first renewal by the new leader use up the rest.
+const LEASE_FRACTION_DIVISOR: u32 = 4;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LeadTakeover {
@@ -40,13 +43,13 @@ impl LeadTakeover {
 
 fn should_take_over(cx: &Context) -> bool {
     let Some(leader) = &cx.leadership.leader else { return false };
-    if cx.leadership.is_self || cx.is_leaving() || cx.has_recently_stalled() || !cx.hears(leader) {
+    if cx.leadership.is_self || cx.is_leaving() || cx.has_recently_stalled() || !hears(cx, leader) {
         return false;
     }
     if reaches_all_heard_nodes(cx, leader) || could_election_end_leases(cx) {
         return false;
     }
-    let mut voters = cx.leadership.voters.iter().filter(|voter| cx.state.is_online(voter) && cx.hears(voter));
+    let mut voters = cx.leadership.voters.iter().filter(|voter| cx.state.is_online(voter) && hears(cx, voter));
     voters.find(|voter| reaches_all_heard_nodes(cx, voter)) == Some(cx.node()) && hears_all_online_nodes(cx)
 }
 
@@ -54,18 +57,30 @@ fn could_election_end_leases(cx: &Context) -> bool {
     cx.state.shortest_lease().is_some_and(|lease| lease < LeaseTiming::DEFAULT.self_stop_after)
 }
 
+/// A link counts as broken after this time.
+fn max_silence(cx: &Context) -> Duration {
+    match cx.state.shortest_lease() {
+        Some(lease) => cx.suspect_after().min(lease / LEASE_FRACTION_DIVISOR),
+        None => cx.suspect_after(),
+    }
+}
+
+fn hears(cx: &Context, node: &NodeId) -> bool {
+    node == cx.node() || cx.contacts.hears(node, max_silence(cx))
+}
+
 fn hears_all_online_nodes(cx: &Context) -> bool {
-    cx.state.nodes.keys().all(|name| !cx.state.is_online(name) || cx.hears(name))
+    cx.state.nodes.keys().all(|name| !cx.state.is_online(name) || hears(cx, name))
 }
 
 /// Whether heartbeats pass both ways between `node` and each online node that this node hears.
 fn reaches_all_heard_nodes(cx: &Context, node: &NodeId) -> bool {
     let mut others =
-        cx.state.nodes.keys().filter(|other| *other != node && cx.state.is_online(other) && cx.hears(other));
+        cx.state.nodes.keys().filter(|other| *other != node && cx.state.is_online(other) && hears(cx, other));
     others.all(|other| !reports_silence(cx, node, other) && !reports_silence(cx, other, node))
 }
 
 fn reports_silence(cx: &Context, reporter: &NodeId, sender: &NodeId) -> bool {
     let Some(node) = cx.state.nodes.get(reporter) else { return false };
-    cx.contacts.count_voters_unheard_by(reporter, &node.incarnation.boot, &[sender], cx.suspect_after()) > 0
+    cx.contacts.count_voters_unheard_by(reporter, &node.incarnation.boot, &[sender], max_silence(cx)) > 0
 }

@@ -111,6 +111,20 @@ fn a_node_without_its_link_to_another_one_still_recovers_its_service() {
 }
 
 #[test]
+fn a_distant_node_keeps_its_lease_without_its_link_to_the_leader() {
+    for_each_node(ClusterKind::Watchdogs.spec(), |clients, _| {
+        let leader = clients.sim.log.leader.unwrap();
+        let (host, duration_ms) = (next_host(leader), FOREVER_MS);
+        clients.sim.inject_fault(Fault::SlowLinks { host, extra_delay_ms: 150, duration_ms });
+        clients.expect_others_undisturbed(&[], 3_000);
+        clients.sim.inject_fault(Fault::LinkCut { host, other_host: leader, cuts_both_directions: true, duration_ms });
+        clients.expect_others_undisturbed(&[], 15_000);
+    });
+    // With this seed, both the last renewal before the cut and the election are slow.
+    assert_eq!(crate::run(&crate::Schedule::from_seed(202_701_336_706)).err(), None);
+}
+
+#[test]
 fn a_service_is_back_30_s_after_its_dependency_and_stays_when_its_failures_expire() {
     for_each_node(ClusterKind::ThreeNodes.spec(), |clients, service| {
         for host in ALL {
