@@ -71,7 +71,6 @@ async fn a_paused_node_acknowledges_nothing_and_resumes_without_repeating_a_stat
     let cluster = start_pair(TEST_CONFIG).await;
     let n2 = cluster.node("n2");
     let mut batches = n2.subscribe_committed();
-    let index_before = n2.state().index;
     let paused_log = n2.pause().await.expect("pauses");
     assert_eq!(paused_log.tail().check_may_break_tie(&"n2".into(), &incarnation("n2").boot), Ok(()));
     assert_eq!(n2.leadership().leader, None);
@@ -80,9 +79,11 @@ async fn a_paused_node_acknowledges_nothing_and_resumes_without_repeating_a_stat
     assert!(proposal.is_err(), "{proposal:?}");
     assert_eq!(*n2.watch_halt().borrow(), None);
 
+    // The last entry of the setup may have arrived after the subscription.
+    while batches.try_recv().is_ok() {}
+    let mut last_index = n2.state().index;
     paused_log.resume().await.expect("resumes");
     wait_until("the entry", || cluster.has_marker("n2", "early")).await;
-    let mut last_index = index_before;
     while let Ok(batch) = batches.try_recv() {
         assert!(batch.state.index > last_index, "{} after {last_index}", batch.state.index);
         last_index = batch.state.index;
