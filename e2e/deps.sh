@@ -40,6 +40,7 @@ faketime:/usr/bin/faketime
 age:/usr/bin/age
 gnupg:/usr/bin/gpg-agent
 openssh-client:/usr/bin/ssh-keygen
+openssh-server:/usr/sbin/sshd
 openssl:/usr/bin/openssl
 dbus:/usr/bin/dbus-daemon
 systemd:/lib/systemd/systemd
@@ -87,7 +88,6 @@ fdisk:/sbin/sfdisk
 mtools:/usr/bin/mformat
 syslinux:/usr/bin/syslinux
 syslinux-common:/usr/lib/syslinux/mbr/mbr.bin
-openssh-server:/usr/sbin/sshd
 swtpm-tools:/usr/bin/swtpm_setup
 ovmf:/usr/share/OVMF
 "
@@ -206,6 +206,8 @@ install_packages() (
     names=$(names_in_this_release "$@")
     # shellcheck disable=SC2086 # This is a list of package names.
     apt-get install -qq -y --no-install-recommends $names >/dev/null
+    # Only the nodes of a lab run sshd. This machine must not begin to accept logins at its next boot.
+    [[ " $names " != *" openssh-server "* ]] || systemctl -q --root=/ disable ssh.service
     # QEMU removes the tools of another version of itself.
     if [[ " $names " == *" qemu-system-x86 "* ]] && [ ! -e /usr/bin/qemu-img ]; then
         apt-get install -qq -y --no-install-recommends qemu-utils >/dev/null

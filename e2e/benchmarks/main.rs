@@ -14,3 +14,4 @@ mod measure;
 mod pacemaker;
 mod pair;
 mod push_cost;
+mod workstation;

@@ -14,3 +14,4 @@ pub mod manifests;
 pub mod paths;
 pub mod rootless;
 pub mod units;
+pub mod workstation;

@@ -2,6 +2,7 @@
 //!
 //! Deliberately absent: changing the state of servers. A reload would forget it, so gates do that instead.
 
+use crate::CertificateValidity;
 use hafen_model::{Balancer, ProxyReport, ResourceId, ServerStatistics};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,7 +12,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
-use x509_parser::pem::Pem;
 
 /// A hanging HAProxy must not delay a move or a status for long.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,10 +27,9 @@ pub struct ReloadError(ResourceId);
 /// The statistics and the certificate of a Balancer on this node.
 pub async fn proxy_report(balancer: &ResourceId) -> ProxyReport {
     let statistics = request(balancer, "@1 show stat -1 4 -1 typed").await;
-    let certificate = tokio::fs::read(Balancer::certificate_file(balancer.as_str())).await.map(zeroize::Zeroizing::new);
     ProxyReport {
         servers: statistics.ok().map(|text| parse_servers(&text)),
-        certificate_expires_ms: certificate.ok().and_then(|pem| certificate_expiry_ms(&pem)),
+        certificate_expires_ms: CertificateValidity::of_installed(balancer).await.map(|validity| validity.expires_ms),
     }
 }
 
@@ -144,6 +143,7 @@ fn parse_source(source: &str) -> Option<SocketAddr> {
 /// Parses lines such as `S.3.1.17.status.1:SGP:str:UP`. The name of a server comes before its other fields.
 fn parse_servers(statistics: &str) -> BTreeMap<String, ServerStatistics> {
     let mut servers: Vec<(String, ServerStatistics)> = Vec::new();
+    let mut broken_responses = 0;
     for line in statistics.lines() {
         let [position, _tags, _type, value] = line.splitn(4, ':').collect::<Vec<_>>()[..] else { continue };
         let field = position.split('.').nth(4).unwrap_or_default();
@@ -155,6 +155,14 @@ fn parse_servers(statistics: &str) -> BTreeMap<String, ServerStatistics> {
             "status" => server.is_up = value.starts_with("UP") || value == "no check",
             "scur" => server.sessions = value.parse().unwrap_or(0),
             "rate" => server.sessions_per_second = value.parse().unwrap_or(0),
+            "hrsp_1xx" | "hrsp_2xx" | "hrsp_3xx" | "hrsp_4xx" => server.responses += value.parse().unwrap_or(0),
+            "eresp" => broken_responses = value.parse().unwrap_or(0),
+            // Only the mode `http` has this field, which follows `eresp`.
+            "hrsp_5xx" => {
+                server.is_http = true;
+                server.errors = broken_responses + value.parse().unwrap_or(0);
+                server.responses += server.errors;
+            }
             "check_desc" => value.clone_into(&mut server.check_result),
             "check_code" => server.check_status = value.parse().ok().filter(|status| *status != 0),
             _ => {}
@@ -164,16 +172,13 @@ fn parse_servers(statistics: &str) -> BTreeMap<String, ServerStatistics> {
     servers.into_iter().rev().collect()
 }
 
-/// The expiry of the first certificate in a PEM file, which is that of the server.
-fn certificate_expiry_ms(file: &[u8]) -> Option<u64> {
-    let block = Pem::iter_from_buffer(file).map_while(Result::ok).find(|block| block.label == "CERTIFICATE")?;
-    let seconds = block.parse_x509().ok()?.validity().not_after.timestamp();
-    Some(u64::try_from(seconds).ok()?.saturating_mul(1000))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn certificate_expiry_ms(file: &[u8]) -> Option<u64> {
+        CertificateValidity::from_pem(file).map(|validity| validity.expires_ms)
+    }
 
     #[test]
     fn the_answer_to_a_reload_says_whether_it_has_worked() {

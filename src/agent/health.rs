@@ -3,12 +3,16 @@
 use crate::command::{self, CommandFailure};
 use hafen_model::{ExecStatus, HealthCheck, HealthCheckMethod, duration};
 use nix::errno::Errno;
+use serde::{Deserialize, Serialize};
 use std::io;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// The pause between two checks while an action waits for the service to become healthy.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How many checks a node runs at once, beside those of its actions.
+pub const MAX_PARALLEL_HEALTH_CHECKS: usize = 16;
+
 /// Many services reload in the background. Without this delay, the check would still test their previous configuration.
 pub const DELAY_AFTER_RELOAD: Duration = Duration::from_secs(1);
 /// The exit statuses with which a shell says that a program is not executable or does not exist (POSIX).
@@ -16,7 +20,7 @@ const SHELL_CANNOT_RUN_STATUSES: [i32; 2] = [126, 127];
 /// The errors that show a lack of resources on this node, and not a fault of the service.
 const LOCAL_ERRORS: [Errno; 4] = [Errno::EMFILE, Errno::ENFILE, Errno::ENOMEM, Errno::ENOBUFS];
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HealthCheckResult {
     Passed,
     /// Holds the reason, which may quote the output of a command.
@@ -25,7 +29,7 @@ pub enum HealthCheckResult {
     NotRun(WhyNotRun),
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum WhyNotRun {
     #[error("a program that it needs is missing or not executable")]
     NoProgram,

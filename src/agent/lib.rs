@@ -22,6 +22,7 @@
 
 mod address;
 pub mod catalogue;
+mod certificate;
 mod cgroup;
 pub mod command;
 mod exit_watcher;
@@ -51,12 +52,14 @@ mod tests;
 mod watchdog;
 
 pub use address::links::LinkWatcher;
+pub use address::probe::{AddressProbe, AddressStatus, probe_addresses};
 pub use catalogue::{Catalogue, read_catalogue};
+pub use certificate::CertificateValidity;
 pub use exit_watcher::ProcessDeath;
 pub use fence::{FenceAgentAction, FenceAgentRequest, FenceDeviceResult, FenceReport};
 pub use files::FILE_SET_STORE_DIR as FILE_SET_DIRECTORY;
 pub use haproxy::proxy_report;
-pub use health::{HealthCheckResult, run as run_health_check};
+pub use health::{HealthCheckResult, MAX_PARALLEL_HEALTH_CHECKS, run as run_health_check};
 pub use journal::{InterruptedOperation, InterruptedOperationOutcome, JournalledOperation};
 pub use runner::{AgentRunner, FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, RunnerConfig};
 pub use shim::{ShimRequest, ShimResponse, install_shims};

@@ -1,7 +1,7 @@
 //! Formats values that both operations and reports mention.
 
 /// A time in ms since 1970, as RFC 3339 in UTC.
-pub(crate) fn format_timestamp(ms: u64) -> String {
+pub fn format_timestamp(ms: u64) -> String {
     let time = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     time.unwrap_or(jiff::Timestamp::MAX).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }

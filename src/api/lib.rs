@@ -20,7 +20,7 @@ pub mod client;
 mod clock;
 mod compat;
 pub mod error;
-mod format;
+pub mod format;
 pub mod operate;
 pub mod report;
 #[cfg(test)]

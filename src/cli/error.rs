@@ -63,6 +63,8 @@ pub const EXIT_CODES_HELP: &str = "Exit codes:
 
 Documentation: /usr/share/doc/hafen/ (start with install.md)";
 
+pub const LOG_IN_HINT: &str = "log in to the node, and run the command there";
+
 /// The hint that follows a list of findings. It names the code of the first error.
 pub fn explain_command_hint(findings: &[Diagnostic]) -> String {
     match findings.iter().min_by_key(|finding| finding.severity != Severity::Error) {
@@ -203,7 +205,8 @@ impl From<ClientError> for CliError {
                 .hint("use sudo, or add your user to the group `hafen-view` or `hafen-operate`"),
             ClientError::TimedOut { .. } => Self::new(CliErrorKind::TimedOut, text)
                 .hint("the request may still take effect; check with `hafen status`"),
-            ClientError::Broken(_) => Self::new(CliErrorKind::Unreachable, text)
+            ClientError::NotConnected { hint, .. } => Self::new(CliErrorKind::Unreachable, text).hint(hint),
+            ClientError::Broken(_) | ClientError::Disconnected(_) => Self::new(CliErrorKind::Unreachable, text)
                 .hint("the request may still take effect; check with `hafen status`")
                 .hint("if the daemon has exited, `journalctl -u hafen` shows why"),
             ClientError::BadAnswer(_) => Self::new(CliErrorKind::Unreachable, text)

@@ -16,18 +16,17 @@ mod input;
 mod inspect;
 mod operate;
 mod print;
+mod remote;
 mod sim;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use error::{CliError, Exit};
 use hafen_api::Client;
+use hafen_daemon::DEFAULT_DATA_DIR;
 use std::future::Future;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-
-/// The data directory, unless `--data-dir` or `HAFEN_DATA_DIR` names another one.
-const DEFAULT_DATA_DIR: &str = "/var/lib/hafen";
 
 /// High-availability cluster manager that is configured with manifests in git
 #[derive(Debug, Parser)]
@@ -36,6 +35,9 @@ struct Cli {
     /// The data directory of this node's daemon
     #[arg(long, global = true, env = "HAFEN_DATA_DIR", default_value = DEFAULT_DATA_DIR, value_name = "DIR")]
     data_dir: PathBuf,
+    /// The git remote or URL of the cluster [default: this node, else `HAFEN_TOKEN`, else the repository's remote]
+    #[arg(long, global = true, value_name = "REMOTE")]
+    remote: Option<String>,
     /// When to use colour; `NO_COLOR` also disables it
     #[arg(long, global = true, value_enum, default_value = "auto", value_name = "WHEN")]
     color: Color,
@@ -112,6 +114,25 @@ enum CliCommand {
     Upgrade(cluster::upgrade::UpgradeArgs),
     Notify(operate::notify::NotifyArgs),
     Metrics(inspect::metrics::MetricsArgs),
+    #[command(hide = true)]
+    Relay(remote::relay::RelayArgs),
+    #[command(hide = true)]
+    GitRemote(remote::git_helper::GitHelperArgs),
+}
+
+impl CliCommand {
+    fn acts_on_this_machine(&self) -> bool {
+        matches!(
+            self,
+            Self::Init(_)
+                | Self::Join(_)
+                | Self::Leave(_)
+                | Self::Recover(_)
+                | Self::Renumber(_)
+                | Self::Keygen(_)
+                | Self::Agent(_)
+        )
+    }
 }
 
 /// The option `-o`, for commands that print a document.
@@ -131,15 +152,30 @@ enum OutputFormat {
 }
 
 /// The global options that every command needs.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct CliContext {
     data_dir: PathBuf,
+    remote: Option<String>,
     /// The version of this program, as the status shows it for a node.
     version: String,
 }
 
 impl CliContext {
     fn client(&self) -> Result<Client, CliError> {
+        self.client_for_manifests(Path::new("."))
+    }
+
+    /// A client for the cluster of the repository that contains `path`.
+    fn client_for_manifests(&self, path: &Path) -> Result<Client, CliError> {
+        remote::client(self, &Path::new(".").join(input::manifest_dir::containing_dir(path)), None)
+    }
+
+    /// A client that outlasts the loss of `node`, unless this machine is that node.
+    fn client_avoiding(&self, node: &str) -> Result<Client, CliError> {
+        remote::client(self, Path::new("."), Some(node))
+    }
+
+    fn local_client(&self) -> Result<Client, CliError> {
         Ok(Client::new(&self.data_dir)?)
     }
 
@@ -147,7 +183,7 @@ impl CliContext {
     fn client_for_socket(&self, socket: Option<PathBuf>) -> Result<Client, CliError> {
         match socket {
             Some(socket) => Ok(Client::at(socket)?),
-            None => self.client(),
+            None => self.local_client(),
         }
     }
 }
@@ -221,7 +257,11 @@ fn dispatch(cli: Cli, commit: Option<&str>) -> Result<Exit, CliError> {
         Color::Always => anstream::ColorChoice::Always.write_global(),
         Color::Never => anstream::ColorChoice::Never.write_global(),
     }
-    let context = CliContext { data_dir: cli.data_dir, version: semantic_version(commit) };
+    if cli.remote.is_some() && cli.command.acts_on_this_machine() {
+        return Err(CliError::usage("this command acts only on the machine that runs it, so it takes no `--remote`")
+            .hint(error::LOG_IN_HINT));
+    }
+    let context = CliContext { data_dir: cli.data_dir, remote: cli.remote, version: semantic_version(commit) };
     match &cli.command {
         CliCommand::Validate(args) => Ok(author::validate::run_with_agent_catalogue(args, read_agent_catalogue)),
         CliCommand::Fmt(args) => author::fmt::run(args),
@@ -279,6 +319,8 @@ fn dispatch(cli: Cli, commit: Option<&str>) -> Result<Exit, CliError> {
         CliCommand::Notify(args) => block_on(operate::notify::run(args, &context)),
         CliCommand::Keys(args) => block_on(cluster::keys::run(args, &context)),
         CliCommand::Upgrade(args) => block_on(cluster::upgrade::run(args, &context)),
+        CliCommand::Relay(_) => remote::relay::run(&context),
+        CliCommand::GitRemote(args) => block_on(remote::git_helper::run(args)),
         CliCommand::Ack(args) => block_on(operate::ack::run(args, &context)),
     }
 }

@@ -38,6 +38,12 @@ use std::path::PathBuf;
 /// The git repository in the data directory, to which users push.
 pub const REPOSITORY_DIR: &str = "repo.git";
 
+/// The file in the data directory that makes a machine a node.
+pub const NODE_CONFIG_FILE: &str = "node.json";
+
+/// The data directory, unless `--data-dir` or `HAFEN_DATA_DIR` names another one.
+pub const DEFAULT_DATA_DIR: &str = "/var/lib/hafen";
+
 /// Why the daemon cannot start, or had to end.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {

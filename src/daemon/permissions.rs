@@ -3,6 +3,8 @@
 //! would keep the daemon from starting.
 
 use crate::DaemonError;
+use hafen_api::transport::socket::LocalSocket;
+use hafen_source::{Repo, SourceError};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
@@ -31,6 +33,17 @@ pub(super) fn restrict_permissions(data_dir: &Path) -> Result<(), DaemonError> {
                 "failed to restrict permissions; other users may be able to read this path"
             );
         }
+    }
+    Ok(())
+}
+
+/// Opens the repository to the group that may deploy through the socket anyway.
+pub(super) fn let_group_push(repo: &Repo) -> Result<(), SourceError> {
+    let Some(group) = LocalSocket::MAIN.group_id().filter(|_| nix::unistd::geteuid().is_root()) else { return Ok(()) };
+    repo.share_with_group(group)?;
+    // A daemon with another data directory may be an experiment, which must leave nothing in /etc.
+    if repo.path().starts_with(crate::DEFAULT_DATA_DIR) {
+        repo.mark_as_safe_directory()?;
     }
     Ok(())
 }

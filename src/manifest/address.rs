@@ -3,10 +3,12 @@
 //! All values in the generated documents get the source span of the `address` field, so that findings point at that
 //! field.
 
+use super::document::DocumentTree;
+use super::findings::{Code, FindingReport};
 use super::generated::{document_roots_of_kind, new_document};
 use super::schema::structure::to_json;
 use super::yaml::tree::{YamlDocument, YamlNode, YamlValue};
-use hafen_model::Kind;
+use hafen_model::{Kind, Resource, Spec};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -45,6 +47,39 @@ pub(super) fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDoc
         generated_documents.retain(|(_, document)| !existing_documents.contains(&document_dedup_key(&document.root)));
     }
     generated_documents
+}
+
+pub(super) fn check_unusable_addresses(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
+    for (doc, _) in tree.resources() {
+        if let Some((message, help)) = spec.resources.get(doc.name.as_str()).and_then(address_problem) {
+            report.add(Code::UnusableValue, doc.file, doc.span(&["params", "ip"]), message, Some(help));
+        }
+    }
+}
+
+/// The message and the help of a finding.
+fn address_problem(resource: &Resource) -> Option<(String, String)> {
+    match resource.floating_address()? {
+        // Every interface has the link-local subnet, so such an address does not say where it belongs.
+        IpAddr::V6(address) if address.is_unicast_link_local() && !resource.params.contains_key("nic") => Some((
+            format!("the link-local address {address} needs an interface"),
+            format!(
+                "write it as in `address: [{{ ip: \"{address}/64\", interface: eth0 }}]`, or set the parameter `nic`"
+            ),
+        )),
+        IpAddr::V6(_) => None,
+        IpAddr::V4(address) => {
+            // A /31 or a /32 has no reserved addresses.
+            let prefix_length: u32 = resource.params.get("cidr_netmask")?.parse().ok().filter(|length| *length < 31)?;
+            let host_mask = u32::MAX >> prefix_length;
+            let kind = match address.to_bits() & host_mask {
+                0 => "network",
+                host if host == host_mask => "broadcast",
+                _ => return None,
+            };
+            Some((format!("{address} is the {kind} address of its subnet"), "choose another address".to_owned()))
+        }
+    }
 }
 
 /// Two documents with the same kind, name and IP address count as the same, so an existing one is not generated again.

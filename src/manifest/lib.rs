@@ -180,6 +180,7 @@ fn load_and_check(
     report.set_waivers(waivers);
     let documents = apply_overlays_and_expand(&files, documents, first_version_guests, &mut report);
     let tree = document::read_documents(documents, &mut report);
+    findings::likely_causes::report_likely_causes(&files, &mut report);
     if !resolve::constraints::check_constraint_set_sizes(&tree, &mut report) {
         let (diagnostics, waived) = report.finish();
         return LoadedManifests { diagnostics, waived, ..LoadedManifests::default() };
@@ -213,6 +214,7 @@ fn load_and_check(
         balancers::resolve(&tree, spec);
         balancers::check::check_spec(&tree, spec, &mut report);
         guests::check::check_spec(&tree, spec, &mut report);
+        address::check_unusable_addresses(&tree, spec, &mut report);
         check::node_needs::check(&tree, spec, &mut report);
         check::cluster::pair::check(&tree, spec, &mut report);
         check::fencing::power_cuts::check(&tree, spec, &mut report);

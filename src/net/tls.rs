@@ -21,7 +21,10 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme};
+use std::io;
 use std::sync::Arc;
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
 
 const TLS_VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
@@ -80,6 +83,16 @@ pub fn pinned_client_config(ca_fingerprint: Digest) -> Result<ClientConfig, NetE
         .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
+}
+
+/// Connects to a node at `HOST:PORT`, with the settings of [`pinned_client_config`].
+pub async fn connect_with_pinned_ca(address: &str, ca_fingerprint: Digest) -> io::Result<TlsStream<TcpStream>> {
+    let config = pinned_client_config(ca_fingerprint).map_err(io::Error::other)?;
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    // With a DNS name, the node might present the administrator's own certificate, which has another CA.
+    let name = stream.peer_addr()?.ip().into();
+    tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 
 /// Whether the certificate of an identity is signed by its CA.

@@ -62,6 +62,7 @@ pub use hafen_state::node_local::{
 pub use log_progress::{LogLag, ProgressSnapshot};
 pub use node::Node;
 pub use observations::LostLinks;
+pub use observations::symptoms::{BackendSample, FailedCheck, SymptomDetector};
 pub use pair::{CONFIRMATION_LIFETIME, DiskAccessResult, PairEffect, PairEvent};
 #[doc(hidden)]
 pub use previous_names::*;
@@ -173,6 +174,8 @@ pub enum NodeEvent {
     LostLinks(LostLinks),
     /// All resources whose last health check on this node has failed.
     FailingChecks(BTreeSet<ResourceId>),
+    /// What this node now finds wrong with the instances under verification.
+    Symptoms(BTreeSet<hafen_state::Symptom>),
     /// Time has passed.
     Tick,
     /// This daemon must restart, while its services keep running. The node announces that in the log, then emits

@@ -25,6 +25,7 @@ mod edit;
 mod error;
 mod fetch;
 mod hooks;
+mod ignore_rules;
 mod maintenance;
 mod pack;
 mod pack_parts;
@@ -40,6 +41,7 @@ mod working_tree;
 
 pub use edit::{CommitHeader, FileEdit};
 pub use error::{FileProblem, FileProblemKind, SourceError};
+pub use ignore_rules::IgnoreRules;
 pub use pack::MAX_PACK_BYTES;
 pub use pack_parts::{MAX_PACK_PART_BYTES, PackDownloadProgress};
 #[doc(hidden)]

@@ -4,13 +4,14 @@
 //! directory between it and the configured directory, starts with a dot: `.github/` and `.gitlab-ci.yml` belong to
 //! other programs.
 
+use super::IgnoreRules;
 use super::error::{FileProblem, FileProblemKind, SourceError};
 use super::repo::Repo;
 use git2::{ObjectType, Repository, Tree};
 use hafen_model::Revision;
 use hafen_model::git::files::{
-    self, FileKind, FileSkipReason, MAX_DEPTH, MAX_FILE_BYTES, MAX_FILES, MAX_SNIFFED_FILES, MAX_TOTAL_BYTES,
-    MAX_TREE_ENTRIES, SNIFF_BYTES, SkippedFile,
+    self, FileKind, FileSkipReason, IGNORE_FILE, MAX_DEPTH, MAX_FILE_BYTES, MAX_FILES, MAX_SNIFFED_FILES,
+    MAX_TOTAL_BYTES, MAX_TREE_ENTRIES, SNIFF_BYTES, SkippedFile,
 };
 use std::collections::BTreeSet;
 
@@ -100,7 +101,10 @@ impl Repo {
         };
         let subdir: Vec<&str> = subdir.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
         let mut tree = root_tree.clone();
+        let mut rules = IgnoreRules::default();
         for part in &subdir {
+            reader.read_ignore_file(&tree, &mut rules)?;
+            rules = rules.for_subdirectory(part);
             let entry = tree.get_name(part).filter(|entry| entry.kind() == Some(ObjectType::Tree));
             let id = entry.map(|entry| entry.id()).ok_or_else(|| SourceError::NoSuchDirectory {
                 revision: revision.clone(),
@@ -109,7 +113,7 @@ impl Repo {
             tree = git.find_tree(id).map_err(to_source_error)?;
         }
         let prefix: String = subdir.iter().map(|part| format!("{part}/")).collect();
-        reader.read_directory(&tree, &prefix, 0)?;
+        reader.read_directory(&tree, &prefix, 0, rules)?;
         reader.finish()
     }
 
@@ -152,11 +156,24 @@ impl Repo {
     /// The newest `count` commits (at most 1000) reachable from `from`, newest first, children before parents.
     /// Sorting them reads the whole history, so use [`Repo::commit_info`] for a single commit.
     pub fn log(&self, from: &Revision, count: usize) -> Result<Vec<CommitInfo>, SourceError> {
+        self.log_since(None, from, count)
+    }
+
+    /// Like [`Repo::log`], without `base` and its ancestors.
+    pub fn log_since(
+        &self,
+        base: Option<&Revision>,
+        from: &Revision,
+        count: usize,
+    ) -> Result<Vec<CommitInfo>, SourceError> {
         let to_source_error = |error| self.git_error("reading the history", error);
         let git = self.open_libgit2()?;
         let mut revwalk = git.revwalk().map_err(to_source_error)?;
         revwalk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::TIME).map_err(to_source_error)?;
         revwalk.push(self.find_commit(&git, from)?.id()).map_err(to_source_error)?;
+        if let Some(base) = base {
+            revwalk.hide(self.find_commit(&git, base)?.id()).map_err(to_source_error)?;
+        }
         revwalk
             .take(count.min(MAX_LOG_COMMITS))
             .map(|id| {
@@ -233,25 +250,44 @@ struct ManifestTreeReader<'a> {
 }
 
 impl ManifestTreeReader<'_> {
-    fn read_directory(&mut self, tree: &Tree<'_>, prefix: &str, depth: usize) -> Result<(), SourceError> {
+    fn read_ignore_file(&self, tree: &Tree<'_>, rules: &mut IgnoreRules) -> Result<(), SourceError> {
+        let Some(entry) = tree.get_name(IGNORE_FILE).filter(is_regular_file) else { return Ok(()) };
+        let (size, _) =
+            self.git.odb().and_then(|odb| odb.read_header(entry.id())).map_err(|error| self.read_error(error))?;
+        if size as u64 > self.limits.file_bytes {
+            return Err(SourceError::TooLarge { subject: IGNORE_FILE, limit: self.limits.file_bytes });
+        }
+        rules.add_file(self.git.find_blob(entry.id()).map_err(|error| self.read_error(error))?.content().to_vec());
+        Ok(())
+    }
+
+    fn read_directory(
+        &mut self,
+        tree: &Tree<'_>,
+        prefix: &str,
+        depth: usize,
+        mut rules: IgnoreRules,
+    ) -> Result<(), SourceError> {
         if depth > MAX_DEPTH {
             return Err(self.limit_exceeded_error("levels of directories", MAX_DEPTH));
         }
+        self.read_ignore_file(tree, &mut rules)?;
         for entry in tree {
             self.entry_count += 1;
             if self.entry_count > self.limits.entries {
                 return Err(self.limit_exceeded_error("files and directories", self.limits.entries));
             }
             let name = entry.name_bytes();
-            if name.starts_with(b".") {
+            let name_text = String::from_utf8_lossy(name);
+            if name.starts_with(b".") || rules.ignores(&name_text, entry.kind() != Some(ObjectType::Blob)) {
                 continue;
             }
-            let path = format!("{prefix}{}", String::from_utf8_lossy(name));
+            let path = format!("{prefix}{name_text}");
             let is_manifest = files::is_manifest(name);
             match entry.kind() {
                 Some(ObjectType::Tree) => {
                     let tree = self.git.find_tree(entry.id()).map_err(|error| self.read_error(error))?;
-                    self.read_directory(&tree, &format!("{path}/"), depth + 1)?;
+                    self.read_directory(&tree, &format!("{path}/"), depth + 1, rules.for_subdirectory(&*name_text))?;
                 }
                 Some(ObjectType::Commit) => self.add_problem(path, FileProblemKind::Submodule),
                 Some(ObjectType::Blob) if entry.filemode() == SYMLINK_MODE => {

@@ -309,6 +309,7 @@ impl State {
                 self.check_leader(leader)?;
                 self.apply_switchover_step(ctx, *seen_index, resource, *step)
             }
+            Command::VerifyTurn { clone, node, since } => self.apply_verify_turn(clone, node, *since),
             Command::Observations { node, incarnation, observations } => {
                 self.apply_observations(ctx, node, incarnation, observations)
             }

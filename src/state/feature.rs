@@ -147,6 +147,8 @@ pub enum Feature {
     SavedMemory,
     /// A failed start is retried after 30 s at most.
     ShortStartBackoff,
+    /// A turn of a rolling update lasts until its instance has been healthy for `minHealthy`.
+    VerifiedTurns,
 }
 
 impl Feature {
@@ -220,7 +222,8 @@ impl Feature {
             | Self::RebootedReplicasStayInSync
             | Self::Routers
             | Self::SavedMemory
-            | Self::ShortStartBackoff => 5,
+            | Self::ShortStartBackoff
+            | Self::VerifiedTurns => 5,
         }
     }
 }

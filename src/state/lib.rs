@@ -90,6 +90,7 @@ pub use deploy::outbox::{
 pub use deploy::renames::{RenameCriticalState, RenameError};
 pub use deploy::replacements::Replacement;
 pub use deploy::rollout::Rollout;
+pub use deploy::symptoms::{Symptom, SymptomKind};
 pub use deploy::updates::{UpdateHalt, UpdateHaltCause, UpdateRecord, UpdateTurn};
 pub use deploy::upload::SpecUpload;
 pub use durations::Durations;

@@ -107,7 +107,7 @@ impl State {
     }
 
     /// Whether any instance of a resource has a claim.
-    pub(crate) fn has_claims(&self, resource: &ResourceId) -> bool {
+    pub fn has_claims(&self, resource: &ResourceId) -> bool {
         self.claims_of(resource).next().is_some()
     }
 

@@ -1,8 +1,9 @@
 """backend.py VERSION: a REST service that makes a balancer's faults visible.
 
-It listens on port 8080 at once, but answers 503 for its first two seconds, and SIGTERM ends it in the middle of its
-requests. If its version or /etc/api.conf is "bad", it answers 500. The path /slow takes two seconds, and /health
-is served only under an address and the own port, as with a list of allowed hosts.
+It listens at once, but answers 503 for its first two seconds, and SIGTERM ends it in the middle of its
+requests. If its version or /etc/api.conf is "bad", it answers 500. With "shallow" only /health works, and with "late"
+nothing works after twelve seconds. The path /slow takes two seconds, and /health is served
+only under an address and the own port, as with a list of allowed hosts.
 """
 
 import http.server
@@ -12,6 +13,8 @@ import socket
 import sys
 import time
 
+PORT_FILE = pathlib.Path("/etc/api.port")
+PORT = int(PORT_FILE.read_text()) if PORT_FILE.exists() else 8080
 READY_AT = time.monotonic() + 2
 VERSIONS = [sys.argv[1], pathlib.Path("/etc/api.conf").read_text().strip()]
 
@@ -23,9 +26,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def answer(self) -> None:
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
         status = 200
-        if "bad" in VERSIONS:
+        if "bad" in VERSIONS or ("late" in VERSIONS and time.monotonic() > READY_AT + 10):
             status = 500
-        elif self.path == "/health" and not re.fullmatch(r"([\d.]+|\[[\w:]+\]):8080", self.headers["Host"]):
+        elif "shallow" in VERSIONS and self.path != "/health":
+            status = 500
+        elif self.path == "/health" and not re.fullmatch(rf"([\d.]+|\[[\w:]+\]):{PORT}", self.headers["Host"]):
             status = 400
         elif self.path == "/missing":
             status = 404
@@ -52,4 +57,4 @@ class Server(http.server.ThreadingHTTPServer):
             super().handle_error(request, client_address)
 
 
-Server(("::", 8080), Handler).serve_forever()
+Server(("::", PORT), Handler).serve_forever()

@@ -10,7 +10,7 @@ spec:
 apiVersion: hafen/v1alpha1
 kind: Clone
 metadata: { name: apis }
-spec: { resource: api, nodes: [n1, n2, n3], update: { atLeast: 1 } }
+spec: { resource: api, nodes: [n1, n2, n3], update: { atLeast: 1, minHealthy: 500ms } }
 ---
 apiVersion: hafen/v1alpha1
 kind: Balancer

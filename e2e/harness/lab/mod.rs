@@ -293,7 +293,11 @@ impl Lab {
 
     /// Runs a shell command on the client host, which has the files of the real host and the network of the client.
     pub fn client_sh(&self, command: &str) -> Output {
-        node::run(client_command(&self.lab_state.name(), command), &self.lab_state.dir, node::SH_TIMEOUT)
+        self.client_sh_for(command, node::SH_TIMEOUT)
+    }
+
+    pub fn client_sh_for(&self, command: &str, timeout: Duration) -> Output {
+        node::run(client_command(&self.lab_state.name(), command), &self.lab_state.dir, timeout)
     }
 
     /// Starts to send a request to `address` (`IP:PORT`) from the client host every 5 ms.

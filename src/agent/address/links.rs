@@ -115,8 +115,7 @@ impl LinkWatcher {
 
     /// The interface that has this address, or else the one with the smallest subnet that contains it.
     fn interface_for(&mut self, address: IpAddr, local_addresses: &[InterfaceAddress]) -> Option<String> {
-        let candidates = local_addresses.iter().rev().filter(|local| local.is_in_same_subnet(address));
-        if let Some(local) = candidates.max_by_key(|local| (local.address == address, local.netmask)) {
+        if let Some(local) = InterfaceAddress::best_for(address, local_addresses) {
             self.known_interfaces.insert(address, local.interface.clone());
         }
         self.known_interfaces.get(&address).cloned()
@@ -140,7 +139,7 @@ impl NetworkCards {
 }
 
 /// An address with a label is on `eth0:label`.
-fn without_label(interface: &str) -> &str {
+pub(super) fn without_label(interface: &str) -> &str {
     interface.split(':').next().unwrap_or_default()
 }
 

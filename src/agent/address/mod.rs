@@ -1,6 +1,7 @@
 //! Relates a floating address to the network interfaces of this node.
 
 pub(crate) mod links;
+pub(crate) mod probe;
 
 use hafen_model::Resource;
 use nix::sys::socket::SockaddrStorage;
@@ -87,6 +88,12 @@ fn ip_address_of(socket_address: SockaddrStorage) -> Option<IpAddr> {
 }
 
 impl InterfaceAddress {
+    /// The address itself, or else the one with the smallest subnet that contains it.
+    fn best_for(address: IpAddr, local_addresses: &[Self]) -> Option<&Self> {
+        let candidates = local_addresses.iter().rev().filter(|local| local.is_in_same_subnet(address));
+        candidates.max_by_key(|local| (local.address == address, local.netmask))
+    }
+
     fn is_in_same_subnet(&self, other: IpAddr) -> bool {
         match (self.address, self.netmask, other) {
             (IpAddr::V4(own), IpAddr::V4(netmask), IpAddr::V4(other)) => own & netmask == other & netmask,

@@ -3,6 +3,7 @@
 use super::locks::spawn_blocking_with_lock;
 use super::roles::{FAILED_PROMOTED, may_have_promoted};
 use super::{ActionResult, AgentRunner, RunnerInner};
+use crate::CertificateValidity;
 use crate::command::{self, CommandFailure};
 use crate::files::LocalFileHost;
 use hafen_files::{
@@ -10,7 +11,7 @@ use hafen_files::{
 };
 use hafen_model::{
     ActionFileHandling, ActionKind, AgentOutcome, AgentRequest, ExecStatus, FileSetId, FileSets, OnChange, ResourceId,
-    Role, ServicePlacements,
+    Role, SecretRefs, ServicePlacements,
 };
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -58,6 +59,13 @@ impl AgentRunner {
             return None;
         }
         Some(problems)
+    }
+
+    /// The dates of the certificate in the secrets of a Balancer. None if it cannot be read.
+    pub async fn certificate_validity(&self, secrets: SecretRefs) -> Option<CertificateValidity> {
+        let key_file = self.inner.file_host.key_file.clone();
+        let decryption = tokio::task::spawn_blocking(move || crate::secrets::decrypt_all(&secrets, &key_file));
+        CertificateValidity::from_pem(decryption.await.ok()?.ok()?.get("certificate")?.as_bytes())
     }
 
     /// Runs a `promoteIf` command, and returns whether it allows the promotion. Returns None if the command could not

@@ -74,6 +74,14 @@ impl AgentRunner {
         *self.inner.deployed_file_sets.lock().unwrap_or_else(PoisonError::into_inner) = Some(file_sets);
     }
 
+    /// Runs a check once, without counting a failure towards the monitor.
+    pub async fn try_health_check(&self, check: &HealthCheck) -> HealthCheckResult {
+        match health::run(&check.method, check.timeout).await {
+            HealthCheckResult::Failed(reason) => HealthCheckResult::Failed(self.inner.file_host.store.redact(reason)),
+            result => result,
+        }
+    }
+
     /// The resources whose last health check on this node has failed.
     pub fn failing_checks(&self) -> BTreeSet<ResourceId> {
         let records = self.inner.health_records.lock();

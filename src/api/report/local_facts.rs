@@ -7,7 +7,7 @@ use super::redaction::{redact_message, redact_output};
 use super::status_input::UnreplicatedLocalState;
 use super::upgrade::unfinished_upgrade_warning;
 use super::verdicts::degrading_problems;
-use crate::types::{LinkView, ProblemKind};
+use crate::types::{LinkView, ProblemKind, RefusedCommitView};
 use hafen_model::{DeviceId, NodeId, ProxyReports};
 use hafen_state::State;
 use hafen_state::node_local::DeviceCheckResult;
@@ -42,6 +42,7 @@ pub struct LocalFacts {
     /// What the nodes have just said about the HAProxy of each Balancer.
     pub proxy_reports: ProxyReports,
     pub deleted_libraries: DeletedLibraryReports,
+    pub refused_source_commit: Option<RefusedCommitView>,
 }
 
 impl LocalFacts {
@@ -97,6 +98,7 @@ impl LocalFacts {
             target_warnings: _,
             proxy_reports: _,
             deleted_libraries: _,
+            refused_source_commit: _,
         } = &mut self;
         device_checks.values_mut().filter_map(|check| check.error.as_mut()).for_each(redact_output);
         if let Some(TieObstacle::FencingFailed(error)) = &mut unreplicated_state.tie_obstacle {

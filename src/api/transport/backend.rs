@@ -6,7 +6,7 @@
 //! Reads are answered from the state that this node has applied. Writes return when this node has applied the result.
 //! Errors are [`ApiError`]; if the outcome is unknown, the code is [`ErrorCode::Unknown`](crate::ErrorCode::Unknown).
 
-use super::access::{AuthError, Caller};
+use super::access::{Access, AuthError, Caller};
 use super::cache::ApiCache;
 use super::events::EventStore;
 use super::secrets::SecretFileError;
@@ -82,8 +82,8 @@ pub trait InspectBackend: ClusterBackend {
     /// Runs `git blame` for these positions (`file:line:column`) in the target. The result may be incomplete if that
     /// takes too long.
     async fn blame_lines(&self, locations: BTreeSet<String>) -> Vec<LineCommit>;
-    /// Validates manifests and plans them against the newest state.
-    async fn check(&self, request: CheckRequest) -> BackendResult<CheckView>;
+    /// Validates manifests and plans them against the newest state. The nodes try them only if `access` allows a push.
+    async fn check(&self, request: CheckRequest, access: Access) -> BackendResult<CheckView>;
     /// The target and the commits before it, newest first. At most `limit` commits.
     async fn history(&self, limit: usize) -> BackendResult<HistoryView>;
 }
@@ -120,6 +120,9 @@ pub trait DeployBackend: ClusterBackend {
     async fn check_push(&self, request: PushRequest) -> BackendResult<CheckView>;
     /// Makes a revision of the local repository the target.
     async fn push(&self, request: PushRequest, caller: Caller) -> BackendResult<PushView>;
+    /// The commits on `main` after the last good one, newest first.
+    async fn undoable_commits(&self) -> BackendResult<HistoryView>;
+
     /// Reads a text file of a revision.
     async fn read_file(&self, revision: Revision, path: String) -> BackendResult<TextView>;
     /// Creates a git commit with one changed file, and checks it like a push. If the request has the id of a plan, the

@@ -34,12 +34,17 @@ impl LocalSocket {
     pub const OPERATORS: Self = Self { file_name: "operate.sock", group: "hafen-operate", access: Access::Operator };
     pub const VIEWERS: Self = Self { file_name: "view.sock", group: "hafen-view", access: Access::Viewer };
 
+    /// The group that may use the socket, if it exists on this machine.
+    pub fn group_id(self) -> Option<nix::unistd::Gid> {
+        Some(nix::unistd::Group::from_name(self.group).ok()??.gid)
+    }
+
     /// Opens the socket, unless nobody needs it. A socket file that an earlier daemon left behind is removed. The caller
     /// must hold the lock of the data directory.
     pub fn bind(self, data_dir: &Path) -> io::Result<Option<UnixListener>> {
         let path = data_dir.join(self.file_name);
         remove_if_exists(&path)?;
-        let group = nix::unistd::Group::from_name(self.group).ok().flatten();
+        let group = self.group_id();
         if group.is_none() && self != Self::MAIN {
             return Ok(None);
         }
@@ -48,7 +53,7 @@ impl LocalSocket {
         remove_if_exists(&temporary_path)?;
         let listener = UnixListener::bind(&temporary_path)?;
         let has_group_access =
-            group.is_some_and(|group| nix::unistd::chown(&temporary_path, None, Some(group.gid)).is_ok());
+            group.is_some_and(|group| nix::unistd::chown(&temporary_path, None, Some(group)).is_ok());
         let mode = if has_group_access { 0o660 } else { 0o600 };
         std::fs::set_permissions(&temporary_path, std::fs::Permissions::from_mode(mode))?;
         std::fs::rename(&temporary_path, &path)?;
@@ -88,7 +93,7 @@ pub(crate) fn path_for_current_user(data_dir: &Path) -> PathBuf {
 pub(super) fn forbidden_error(required_access: Access) -> ApiError {
     let socket = if required_access == Access::Local { LocalSocket::MAIN } else { LocalSocket::OPERATORS };
     ApiError::new(ErrorCode::Forbidden, format!("not allowed: this needs root or the group `{}`", socket.group))
-        .hint("repeat the command with sudo")
+        .hint(format!("use sudo on a node, or have your user added to the group `{}` there", socket.group))
 }
 
 /// The process at the other end of the socket, as the kernel identifies it.

@@ -22,6 +22,9 @@ pub struct DiffView {
     /// Fields that could not be compared, because their old value is a hidden secret. An example is
     /// `Resource/db params.password`.
     pub not_compared: Vec<String>,
+    /// How the rendered files change. Only a comparison with the running cluster has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<super::FileChange>,
 }
 
 /// A manifest that was added, changed or removed.

@@ -68,8 +68,8 @@ pub use status::events::{EventView, EventsView};
 pub use status::nodes::{LevelView, LinkView, MembershipView, NodeView, PortView, TrustView};
 pub use status::{
     AlarmView, AttemptOutcome, DeviceFault, DeviceView, FencingView, GroupView, Health, HeldUp, HeldView, OperatorTask,
-    OverrideView, PairView, ResourceView, RolloutView, StatusView, TargetView, TrialView, Verdict, VerdictView,
-    WebhookRefusalView, WebhookView,
+    OverrideView, PairView, RefusedCommitView, ResourceView, RolloutView, StatusView, TargetView, TrialView, Verdict,
+    VerdictView, WebhookRefusalView, WebhookView,
 };
 pub use whatif::{
     BarView, HomeView, HomelessView, LackView, LossView, OutagesView, QuorumView, ScenarioView, SimulationView,

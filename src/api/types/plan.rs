@@ -43,6 +43,9 @@ pub struct PlanView {
     /// Why it would be unsafe to apply the plan.
     pub dangers: Vec<String>,
     pub warnings: Vec<String>,
+    /// The checks of a push that this dry run has left out, each with the reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped_checks: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -116,6 +119,9 @@ pub struct OutageView {
     pub lasts: Option<EstimateView>,
     /// Whether the instance comes back by itself. False if it stays down.
     pub returns: bool,
+    /// What clients notice, if the resource itself keeps running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
     /// `file:line:column` of the resource.
     pub at: Option<String>,
 }
@@ -175,7 +181,7 @@ pub enum FailOn {
     Restart,
     /// A running resource moves to another node
     Move,
-    /// A resource is down, or not promoted, temporarily or permanently
+    /// A resource is down or not promoted, or clients lose its port or address
     Outage,
     /// A node is fenced
     Fence,

@@ -329,8 +329,8 @@ pub enum NodeLoss {
 /// The latest failure of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InstanceFailure {
-    /// An action of the resource agent failed. `nodes` lists every node on which the instance's latest failure was in
-    /// this action.
+    /// An action of the resource agent failed. `nodes` lists every node on which the instance's latest failure was
+    /// like this one.
     Action { action: ActionKind, nodes: Vec<String>, outcome: String },
     /// A failure that is not an agent action on this node, such as a failed live migration to the node.
     Other { message: String },

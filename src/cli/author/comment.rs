@@ -490,7 +490,7 @@ mod tests {
         let argv = ["comment", "--provider", "gitea", "--url", url, "--project", "ops/cluster", "--mr", "12"];
         let argv = argv.iter().copied().chain(["--token-file", &token_path, "--file", &plan_path, "--context", "prod"]);
         let command_line = CommentCommandLine::try_parse_from(argv).unwrap();
-        crate::block_on(run(&command_line.args, &CliContext { data_dir: PathBuf::new(), version: String::new() }))
+        crate::block_on(run(&command_line.args, &CliContext::default()))
     }
 
     #[test]

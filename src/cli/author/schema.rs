@@ -37,7 +37,7 @@ fn parse_kind(text: &str) -> Result<Kind, UnknownKind> {
 
 /// Runs the command and returns its exit code.
 pub fn run(args: &SchemaArgs) -> Exit {
-    let result = match &args.out {
+    let result = match args.out.as_ref().filter(|dir| !crate::print::term::is_stdout(dir)) {
         Some(dir) => write_all_schemas(dir),
         None if args.openapi => print_text(&format!("{:#}\n", hafen_api::transport::openapi::document())),
         None => print_schema(args.kind),

@@ -64,7 +64,7 @@ async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
     match plan_query(&updates) {
         Some(PlanQuery::IsSupported) => return answer_plan_request(REPLY_IF_PLAN_QUERY_IS_SUPPORTED),
         Some(PlanQuery::Plan(revision)) => {
-            let options = PushOptions::from_env().map_err(push_refused_error)?;
+            let options = PushOptions { dry_run: true, ..PushOptions::from_env().map_err(push_refused_error)? };
             let repo = Repo::open_in_hook().map_err(push_refused_error)?;
             let check_result = check_pushed_commit(client, revision, None, &options, &repo).await?;
             let json = serde_json::to_string(&check_result).map_err(push_refused_error)?;
@@ -242,13 +242,16 @@ fn push_result_for_git(name: &str, revision: &Revision, response: Result<PushVie
             unknown_push_outcome_message(revision, reason.as_deref().unwrap_or("no answer from the cluster"))
         }
         Err(ClientError::Refused(error)) if error.code != hafen_api::ErrorCode::Unknown => error.message,
-        Err(error @ (ClientError::Unreachable { .. } | ClientError::Denied { .. })) => {
+        Err(
+            error @ (ClientError::Unreachable { .. } | ClientError::Denied { .. } | ClientError::NotConnected { .. }),
+        ) => {
             format!("{error}: start the daemon with `systemctl start hafen`")
         }
         Err(
             error @ (ClientError::Refused(_)
             | ClientError::TimedOut { .. }
             | ClientError::Broken(_)
+            | ClientError::Disconnected(_)
             | ClientError::BadAnswer(_)),
         ) => unknown_push_outcome_message(revision, &error.to_string()),
     };

@@ -1,7 +1,7 @@
 //! `hafen leave`: takes this node out of the cluster. `hafen agent --stop` also uses this module to stop the daemon.
 
 use crate::CliContext;
-use crate::error::{CliError, CliErrorKind, Exit};
+use crate::error::{CliError, CliErrorKind, Exit, LOG_IN_HINT};
 use crate::operate::effect::STATUS_POLL_INTERVAL;
 use crate::print::progress::ProgressLine;
 use crate::print::term;
@@ -36,7 +36,11 @@ pub async fn run(args: &LeaveArgs, context: &CliContext) -> Result<Exit, CliErro
 
 /// Asks the daemon to end, and waits until it has ended.
 pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Duration) -> Result<Exit, CliError> {
-    let client = context.client()?;
+    if !crate::remote::is_node(&context.data_dir) {
+        let message = "this command acts only on the machine that runs it, and this one is not a node";
+        return Err(CliError::new(CliErrorKind::Unreachable, message).hint(LOG_IN_HINT));
+    }
+    let client = context.local_client()?;
     // A daemon that cannot report its status must still be stoppable.
     if let Ok(status) = client.call(endpoints::STATUS).await {
         warn_if_only_voter(&status);
@@ -53,9 +57,7 @@ pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Durati
             }
             Err(ClientError::Unreachable { .. } | ClientError::Broken(_)) => return Ok(Exit::Ok),
             Err(ClientError::TimedOut { .. }) => "the daemon does not respond".to_owned(),
-            Err(error @ (ClientError::Denied { .. } | ClientError::BadAnswer(_) | ClientError::Refused(_))) => {
-                return Err(error.into());
-            }
+            Err(error) => return Err(error.into()),
             Ok(status) => match (WaitFor::NodeEmpty { node: status.node.clone() }).progress(&status) {
                 Progress::Reached => "all services on this node are stopped; leaving the cluster".to_owned(),
                 Progress::Missing(pending_reason) | Progress::Stuck(pending_reason) => pending_reason,

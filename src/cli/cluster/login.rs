@@ -1,6 +1,7 @@
 //! `hafen login` and `hafen sessions`: manage who may use the web console.
 
 use crate::error::{CliError, Exit};
+use crate::input::git_remote::commit_author;
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::endpoints;
@@ -17,7 +18,7 @@ use std::time::Duration;
   hafen login --author 'Ada Lovelace <ada@example.org>'
   hafen login --viewer --ttl 30d --qr")]
 pub struct LoginArgs {
-    /// The author of your commits, as `NAME <MAIL>`; default: your user name on this node
+    /// The author of your commits, as `NAME <MAIL>`; default: git's author, or on a node your user name
     #[arg(long, env = "HAFEN_AUTHOR")]
     author: Option<String>,
     /// Make the session read-only
@@ -50,9 +51,10 @@ pub struct SessionsArgs {
 }
 
 pub async fn login(args: &LoginArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let request =
-        LoginRequest { author: args.author.clone(), may_act: !args.viewer, ttl_ms: args.ttl.as_millis() as u64 };
-    let mut response: LoginView = context.client()?.call_with(endpoints::LOGIN, &request).await?;
+    let client = context.client()?;
+    let author = commit_author(args.author.as_deref(), &client);
+    let request = LoginRequest { author, may_act: !args.viewer, ttl_ms: args.ttl.as_millis() as u64 };
+    let mut response: LoginView = client.call_with(endpoints::LOGIN, &request).await?;
     if let Some(host) = &args.host
         && let Some((_, port_and_path)) = response.link.rsplit_once(':')
     {

@@ -21,7 +21,7 @@ pub struct ManArgs {
 
 pub fn run(args: &ManArgs, mut command: clap::Command) -> Result<Exit, CliError> {
     command.build();
-    if let Some(dir) = &args.out {
+    if let Some(dir) = args.out.as_ref().filter(|dir| !crate::print::term::is_stdout(dir)) {
         write_all_pages(&command, dir).map_err(|error| CliError::write_failed(dir, error))?;
         return Ok(Exit::Ok);
     }

@@ -5,6 +5,8 @@ use crate::error::CliError;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+pub const CLUSTER_URL_HINT: &str = "`git remote -v` lists the remotes; a cluster's URL is NODE:/var/lib/hafen/repo.git";
+
 /// What git printed about a push.
 pub struct GitPushOutput {
     was_accepted: bool,
@@ -41,9 +43,9 @@ impl GitPushOutput {
         // The server accepted or rejected the ref, so it is reachable, but it is an ordinary git server.
         if self.was_accepted || self.stderr.contains("[remote rejected]") || self.stderr.contains("the receiving end") {
             return CliError::result_unknown(format!("`{remote}` is not a hafen cluster; nothing was pushed"))
-                .hint("`git remote -v` lists the remotes; a cluster's URL is NODE:/var/lib/hafen/repo.git");
+                .hint(CLUSTER_URL_HINT);
         }
-        CliError::result_unknown(format!("cannot contact `{remote}`: {}", self.error_message()))
+        CliError::result_unknown(format!("cannot contact `{remote}`: {}", self.error_message())).hint(CLUSTER_URL_HINT)
     }
 }
 
@@ -73,6 +75,27 @@ pub fn run_git(dir: &Path, arguments: &[&str]) -> Result<String, CliError> {
         return Err(CliError::result_unknown(format!("`git {}` failed: {}", arguments.join(" "), reason.trim())));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+pub fn config_value(dir: &Path, key: &str) -> Option<String> {
+    Some(run_git(dir, &["config", "--get", key]).ok()?.trim_end().to_owned())
+}
+
+/// Fails if `dir` is in a repository that git cannot read, such as that of another user.
+pub fn ensure_readable_repository(dir: &Path) -> Result<(), CliError> {
+    if super::manifest_dir::repository_root(dir).is_some() {
+        run_git(dir, &["rev-parse", "--git-dir"])?;
+    }
+    Ok(())
+}
+
+/// The author that the user has named, or else on a workstation the one that git is configured with.
+pub fn commit_author(named_author: Option<&str>, client: &hafen_api::Client) -> Option<String> {
+    if named_author.is_some() || !client.is_remote() {
+        return named_author.map(str::to_owned);
+    }
+    let dir = Path::new(".");
+    Some(format!("{} <{}>", config_value(dir, "user.name")?, config_value(dir, "user.email")?))
 }
 
 /// The names of the remotes. There are none outside of a git repository.

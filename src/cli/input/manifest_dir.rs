@@ -16,10 +16,10 @@ use hafen_files::MAX_TEMPLATE_BYTES;
 use hafen_manifest::{self as manifest, SourceFile, SourceTree};
 use hafen_model::Severity;
 use hafen_model::git::files::{
-    self, FileKind, FileSkipReason, MAX_DEPTH, MAX_FILES, MAX_SNIFFED_FILES, MAX_TOTAL_BYTES, MAX_TREE_ENTRIES,
-    SNIFF_BYTES, SkippedFile,
+    self, FileKind, FileSkipReason, IGNORE_FILE, MAX_DEPTH, MAX_FILES, MAX_SNIFFED_FILES, MAX_TOTAL_BYTES,
+    MAX_TREE_ENTRIES, SNIFF_BYTES, SkippedFile,
 };
-use hafen_source::is_ignored;
+use hafen_source::{IgnoreRules, is_ignored};
 use std::convert::Infallible;
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
@@ -98,6 +98,24 @@ pub fn repository_root(dir: &Path) -> Option<PathBuf> {
     real_path.ancestors().find(|dir| dir.join(".git").exists()).map(Path::to_owned)
 }
 
+/// If `dir` has only a part of a cluster's manifests: the directory above it that has all, as a path through `dir`.
+pub fn enclosing_manifest_dir(dir: &Path) -> Option<PathBuf> {
+    let depth = dir.canonicalize().ok()?.strip_prefix(repository_root(dir)?).ok()?.iter().count();
+    if depth == 0 || scan_manifest_tree(dir).is_ok_and(|tree| manifest::has_cluster_document(&tree.files)) {
+        return None;
+    }
+    let mut parent = dir.to_owned();
+    for _ in 0..depth {
+        parent.push("..");
+        let mut files = read_without_overlay_bases(&parent).unwrap_or_default();
+        files.retain(|file| !file.path.contains('/'));
+        if manifest::has_cluster_document(&files) {
+            return Some(parent);
+        }
+    }
+    None
+}
+
 /// The manifests below `path`, without the bases of overlays.
 pub fn read_without_overlay_bases(path: &Path) -> io::Result<Vec<SourceFile>> {
     ManifestDirReader::default().read(path, "")
@@ -151,7 +169,7 @@ impl ManifestDirReader {
     fn read(&mut self, path: &Path, prefix: &str) -> io::Result<Vec<SourceFile>> {
         let metadata = std::fs::metadata(path).map_err(|error| read_error(path, error))?;
         if metadata.is_dir() {
-            self.read_dir(path, prefix, 0)?;
+            self.read_dir(path, prefix, 0, ignore_rules_above(path)?)?;
         } else {
             let name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy();
             self.read_file(path, name.into_owned())?;
@@ -179,10 +197,11 @@ impl ManifestDirReader {
         self.read(&base_dir, &prefix)
     }
 
-    fn read_dir(&mut self, path: &Path, prefix: &str, depth: usize) -> io::Result<()> {
+    fn read_dir(&mut self, path: &Path, prefix: &str, depth: usize, mut rules: IgnoreRules) -> io::Result<()> {
         if depth > MAX_DEPTH {
             return Err(limit_exceeded_error(path, format!("more than {MAX_DEPTH} directories deep")));
         }
+        read_ignore_file(path, &mut rules)?;
         for entry in std::fs::read_dir(path).map_err(|error| read_error(path, error))? {
             let entry = entry.map_err(|error| read_error(path, error))?;
             self.entry_count += 1;
@@ -192,12 +211,12 @@ impl ManifestDirReader {
             let path = entry.path();
             let name = entry.file_name().to_string_lossy().into_owned();
             let kind = entry.file_type().map_err(|error| read_error(&path, error))?;
-            if name.starts_with('.') {
+            if name.starts_with('.') || rules.ignores(&name, kind.is_dir()) {
                 continue;
             }
             let relative_path = format!("{prefix}{name}");
             if kind.is_dir() {
-                self.read_dir(&path, &format!("{relative_path}/"), depth + 1)?;
+                self.read_dir(&path, &format!("{relative_path}/"), depth + 1, rules.for_subdirectory(&name))?;
             } else if kind.is_symlink() {
                 if push_refuses_symlink(&path, &name) {
                     self.record_skipped_file(&path, relative_path, FileSkipReason::Symlink);
@@ -255,6 +274,26 @@ impl ManifestDirReader {
     }
 }
 
+/// The rules that a directory inherits from the directories above it in its repository.
+fn ignore_rules_above(dir: &Path) -> io::Result<IgnoreRules> {
+    let mut rules = IgnoreRules::default();
+    let Some(mut parent) = repository_root(dir) else { return Ok(rules) };
+    for name in dir.canonicalize()?.iter().skip(parent.iter().count()) {
+        read_ignore_file(&parent, &mut rules)?;
+        rules = rules.for_subdirectory(name);
+        parent.push(name);
+    }
+    Ok(rules)
+}
+
+fn read_ignore_file(dir: &Path, rules: &mut IgnoreRules) -> io::Result<()> {
+    let path = dir.join(IGNORE_FILE);
+    if path.symlink_metadata().is_ok_and(|metadata| metadata.is_file()) {
+        rules.add_file(read_at_most(&path, files::MAX_FILE_BYTES).map_err(|error| read_error(&path, error))?);
+    }
+    Ok(())
+}
+
 /// Whether a push would refuse this symbolic link. A link is refused if it is named like a manifest, points to a
 /// directory, or points out of the repository.
 fn push_refuses_symlink(link: &Path, name: &str) -> bool {
@@ -300,6 +339,38 @@ mod tests {
         assert_eq!(read_tree(&root.join("a/z.yml")).unwrap()[0].path, "z.yml");
         let error = read_tree(&root.join("nowhere")).unwrap_err();
         assert!(error.to_string().contains("nowhere"), "{error}");
+    }
+
+    #[test]
+    fn a_directory_and_its_commit_ignore_the_same_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
+        let manifests = [
+            "site.yml",
+            "prod/site.yml",
+            "prod/a.ci.yml",
+            "prod/b.ci.yml",
+            "prod/roles/a/main.yml",
+            "prod/{{a}}/b.yml",
+        ];
+        let ignore_files = [
+            (".hafenignore", "\u{FEFF}/site.yml\r\n# CI\r\n*.ci.yml\r\nprod/roles/\r\n"),
+            ("prod/.hafenignore", "!b.ci.yml\n{{a}}/"),
+        ];
+        for (path, text) in manifests.map(|path| (path, WEB_MANIFEST)).into_iter().chain(ignore_files) {
+            fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
+            fs::write(root.join(path), text).unwrap();
+        }
+        for command in ["init", "add .", "-c user.name=a -c user.email=a@example.org commit -m first"] {
+            crate::input::git_remote::run_git(root, &Vec::from_iter(command.split(' '))).unwrap();
+        }
+        let repo = hafen_source::PathInWorkingTree::discover(root).unwrap().repo;
+        let names = |files: Vec<SourceFile>| Vec::from_iter(files.iter().map(|file| file.path.replace("prod/", "")));
+        for subdir in ["", "prod"] {
+            let commit = hafen_daemon::read_manifests(&repo, &repo.resolve("HEAD").unwrap(), subdir).unwrap();
+            assert_eq!(names(commit.files), ["b.ci.yml", "site.yml"]);
+            assert_eq!(names(read_tree(&root.join(subdir)).unwrap()), ["b.ci.yml", "site.yml"]);
+        }
     }
 
     #[test]

@@ -5,7 +5,6 @@ use crate::CliContext;
 use crate::error::{CliError, CliErrorKind};
 use hafen_api::types::{DataKey, MembersView, RekeyRequest, RekeyView};
 use hafen_api::{Client, endpoints};
-use hafen_manifest::has_cluster_document;
 use hafen_model::text::shell_word;
 use hafen_source::receive::{MAX_QUERY_ARGUMENTS, QUERY_ANSWER_PREFIX, QUERY_REF, Query};
 use serde::de::DeserializeOwned;
@@ -31,21 +30,10 @@ pub struct RepositoryArgs {
 impl RepositoryArgs {
     /// The directory, unless it is only a part of a cluster's manifests. Files written there would not be found.
     pub fn manifest_dir(&self) -> Result<&Path, CliError> {
-        let (Some(root), Ok(dir)) = (manifest_dir::repository_root(&self.dir), self.dir.canonicalize()) else {
-            return Ok(&self.dir);
-        };
-        if manifest_dir::scan_manifest_tree(&dir).is_ok_and(|tree| has_cluster_document(&tree.files)) {
-            return Ok(&self.dir);
-        }
-        for parent in dir.ancestors().skip(1).take_while(|parent| parent.starts_with(&root)) {
-            let mut files = manifest_dir::read_without_overlay_bases(parent).unwrap_or_default();
-            files.retain(|file| !file.path.contains('/'));
-            if has_cluster_document(&files) {
-                return Err(CliError::usage(format!("the manifests of this cluster begin at `{}`", parent.display()))
-                    .hint(format!("repeat the command after `cd {}`", shell_word(&parent.to_string_lossy()))));
-            }
-        }
-        Ok(&self.dir)
+        let Some(parent) = manifest_dir::enclosing_manifest_dir(&self.dir) else { return Ok(&self.dir) };
+        let parent = parent.canonicalize()?;
+        Err(CliError::usage(format!("the manifests of this cluster begin at `{}`", parent.display()))
+            .hint(format!("repeat the command after `cd {}`", shell_word(&parent.to_string_lossy()))))
     }
 }
 
@@ -62,7 +50,7 @@ impl ClusterConnection {
     pub fn open(args: &RepositoryArgs, context: &CliContext) -> Result<Self, CliError> {
         if args.remote.is_some() && manifest_dir::repository_root(&args.dir).is_none() {
             return Err(CliError::usage(format!("`{}` is not in a git repository", args.dir.display()))
-                .hint("create one with `hafen new cluster --remote root@NODE:/var/lib/hafen/repo.git`"));
+                .hint("create one with `hafen new cluster --remote NODE:/var/lib/hafen/repo.git`"));
         }
         Self::choose(args, context)
     }
@@ -78,13 +66,16 @@ impl ClusterConnection {
             return Ok(through_git(CLUSTER_REMOTE));
         }
         if hafen_api::transport::socket::path(&context.data_dir).exists() {
-            return Ok(Self::Daemon(context.client()?));
+            return Ok(Self::Daemon(context.local_client()?));
+        }
+        if let [remote] = crate::remote::cluster_remotes(&args.dir).as_slice() {
+            return Ok(through_git(remote));
         }
         if remotes.iter().any(|name| name == CLONED_REMOTE) {
             return Ok(through_git(CLONED_REMOTE));
         }
         Err(CliError::new(CliErrorKind::Unreachable, "there is no git remote and no local daemon to ask for the nodes")
-            .hint("name a node with `--remote root@NODE:/var/lib/hafen/repo.git`")
+            .hint("name a node with `--remote NODE:/var/lib/hafen/repo.git`")
             .hint("if this machine is a node, run `systemctl start hafen`"))
     }
 

@@ -13,3 +13,4 @@ use std::path::Path;
 fn unreadable_file_error(file: &Path, reason: impl std::fmt::Display) -> CliError {
     CliError::result_unknown(format!("`{}`: {reason}", file.display()))
 }
+pub mod working_tree;

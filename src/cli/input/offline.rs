@@ -85,7 +85,8 @@ impl OfflineArgs {
 
 /// Reads a State document.
 pub fn read_state_document(file: &Path) -> Result<StateDocument, CliError> {
-    let bytes = std::fs::read(file).map_err(|error| unreadable_file_error(file, error))?;
+    let path = if file.as_os_str() == "-" { Path::new("/dev/stdin") } else { file };
+    let bytes = std::fs::read(path).map_err(|error| unreadable_file_error(file, error))?;
     let text = text::decode(bytes).ok_or_else(|| unreadable_file_error(file, "not a text file"))?;
     StateDocument::parse(&text).map_err(|error| unreadable_file_error(file, error))
 }
@@ -159,6 +160,10 @@ pub fn plan_without_daemon(cluster: &ClusterFromFile) -> PlanView {
     let spec = planned::spec_for_cluster(cluster.spec.clone(), &cluster.state);
     let mut view = planned::plan_view(&spec, &cluster.state);
     view.changes = diff.changes.clone();
+    view.skipped_checks = vec![
+        "signatures, change windows, removals, suspensions and rollbacks, because this plan is offline".to_owned(),
+        format!("{}, because this plan is offline", planned::NODE_CHECKS),
+    ];
     for field in &diff.not_compared {
         view.warnings.push(format!("{field} is hidden in the state file, and is assumed to be unchanged"));
     }

@@ -136,6 +136,7 @@ fn outage_caused_by(action: &PlannedAction) -> Option<OutageView> {
         return None;
     }
     Some(OutageView {
+        reason: None,
         object: action.object.clone(),
         node: action.from.clone().or_else(|| action.node.clone()),
         role: None,

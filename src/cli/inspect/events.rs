@@ -3,14 +3,16 @@
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
-use hafen_api::client::ClientError;
 use hafen_api::report::events::EventLine;
 use hafen_api::types::{EventView, EventsView};
 use hafen_api::{Client, endpoints};
 use hafen_state::EventKind;
+use std::time::Duration;
 
 /// The maximum length in bytes of one line in the stream of `hafen events --follow`. Every real event is shorter.
 const MAX_EVENT_LINE_BYTES: usize = 1024 * 1024;
+/// The pause before a workstation continues with any node.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// Show what happened in the cluster, oldest first
 #[derive(Debug, clap::Args)]
@@ -70,8 +72,12 @@ pub async fn run(args: &EventsArgs, context: &CliContext) -> Result<Exit, CliErr
     if !args.follow {
         return Ok(Exit::Ok);
     }
-    let last_index = view.events.last().map(|event| event.index).or(args.after);
-    follow(&client, last_index, args).await?;
+    let mut last_index = view.events.last().map(|event| event.index).or(args.after);
+    follow(&client, &mut last_index, args).await?;
+    while client.is_remote() {
+        tokio::time::sleep(RECONNECT_DELAY).await;
+        follow(&client, &mut last_index, args).await?;
+    }
     Err(CliError::new(CliErrorKind::Unreachable, "the daemon closed the connection")
         .hint("run `hafen status` to check whether it is running again"))
 }
@@ -92,12 +98,12 @@ async fn fetch(client: &Client, args: &EventsArgs) -> Result<EventsView, CliErro
     }
 }
 
-/// Prints the events after an index as they happen, until the daemon closes the stream.
-async fn follow(client: &Client, after: Option<u64>, args: &EventsArgs) -> Result<(), CliError> {
+/// Prints the events after an index as they happen, and advances that index, until the stream ends or breaks.
+async fn follow(client: &Client, after: &mut Option<u64>, args: &EventsArgs) -> Result<(), CliError> {
     let query = after.map(|index| ("after", index.to_string()));
     let mut stream = client.stream(endpoints::FOLLOW_EVENTS.path(), query.as_slice()).await?;
     let mut buffer: Vec<u8> = Vec::new();
-    while let Some(chunk) = stream.chunk().await.map_err(ClientError::Broken)? {
+    while let Ok(Some(chunk)) = stream.chunk().await {
         buffer.extend_from_slice(&chunk);
         while let Some(line_end) = buffer.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = buffer.drain(..=line_end).collect();
@@ -105,6 +111,7 @@ async fn follow(client: &Client, after: Option<u64>, args: &EventsArgs) -> Resul
                 CliError::new(CliErrorKind::Unreachable, format!("the daemon sent an invalid event: {error}"))
             })?;
             print_event(&event, args)?;
+            *after = Some(event.index);
         }
         if buffer.len() > MAX_EVENT_LINE_BYTES {
             return Err(CliError::new(CliErrorKind::Unreachable, "the daemon sent an event of more than 1 MiB"));

@@ -178,7 +178,11 @@ async fn check_devices(
     format: &OutputFormatArgs,
     context: &CliContext,
 ) -> Result<Exit, CliError> {
-    let client = context.client()?;
+    // A node does not check its own devices.
+    let client = match &node {
+        Some(node) => context.client_avoiding(node)?,
+        None => context.client()?,
+    };
     let request = FenceCheckRequest { node };
     let response = client.call_with(endpoints::FENCE_CHECK, &request);
     let view: FenceCheckView = ProgressLine::new().show_during("waiting for the fencing devices", response).await?;
@@ -226,7 +230,7 @@ async fn fence_node(
     context: &CliContext,
 ) -> Result<Exit, CliError> {
     let node = args.node.clone().ok_or_else(|| CliError::usage("specify the node to fence"))?;
-    let client = context.client()?;
+    let client = context.client_avoiding(&node)?;
     let status: StatusView = client.call(endpoints::STATUS).await?;
     let boot = boot_id_of(&status, &node);
     let is_off = find_node(&status, &node).is_some_and(|view| view.membership == MembershipView::Fenced);

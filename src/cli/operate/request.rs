@@ -123,6 +123,9 @@ pub async fn run_operation(
         status_before = Some(client.call(endpoints::STATUS).await?);
     }
     let response: OperationView = client.call_with(endpoints::OPERATE, &request).await?;
+    if request.operation == Operation::Rollback {
+        super::revert::list_undone_commits(&client).await;
+    }
     warn_about_stopped_services(&response);
     if let Some(plan_view) = &response.plan {
         term::print(&format_dry_run(&request.operation, &response.summary, plan_view))?;

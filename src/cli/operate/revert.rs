@@ -3,10 +3,13 @@
 use crate::CliContext;
 use crate::author::plan;
 use crate::error::{CliError, CliErrorKind, Exit};
+use crate::input::git_remote::commit_author;
 use crate::print::changes::Detail;
 use crate::print::{diagnostics, term};
-use hafen_api::endpoints;
-use hafen_api::types::{EditView, RevertRequest};
+use hafen_api::types::{EditView, HistoryCommit, RevertRequest};
+use hafen_api::{Client, endpoints};
+
+const MAX_RETRIES: u32 = 5;
 
 /// Create a git commit that reverts the rolled-back commits
 ///
@@ -22,7 +25,7 @@ pub struct RevertArgs {
     /// Your reason, added to the commit message
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
-    /// The author of the commit, as `NAME <MAIL>`; default: your user name on this node
+    /// The author of the commit, as `NAME <MAIL>`; default: git's author, or on a node your user name
     #[arg(long, env = "HAFEN_AUTHOR")]
     author: Option<String>,
     /// Show what would happen, but do nothing
@@ -32,10 +35,11 @@ pub struct RevertArgs {
 
 pub async fn run(args: &RevertArgs, context: &CliContext) -> Result<Exit, CliError> {
     let client = context.client()?;
-    let request =
-        RevertRequest { author: args.author.clone(), reason: args.reason.clone(), ..RevertRequest::default() };
+    let author = commit_author(args.author.as_deref(), &client);
+    let request = RevertRequest { author, reason: args.reason.clone(), ..RevertRequest::default() };
     let preview: EditView = client.call_with(endpoints::REVERT, &request).await?;
     ensure_not_refused(&preview)?;
+    list_undone_commits(&client).await;
     if args.dry_run {
         if let Some(plan_view) = &preview.check.plan {
             term::print(&plan::format_text(plan_view, Detail::Concise))?;
@@ -44,8 +48,7 @@ pub async fn run(args: &RevertArgs, context: &CliContext) -> Result<Exit, CliErr
         return Ok(Exit::Ok);
     }
 
-    let view: EditView =
-        client.call_with(endpoints::REVERT, &RevertRequest { plan: preview.approval, ..request }).await?;
+    let view = apply(&client, RevertRequest { plan: preview.approval, ..request }).await?;
     ensure_not_refused(&view)?;
     for warning in &view.warnings {
         term::print_warning(warning);
@@ -55,8 +58,39 @@ pub async fn run(args: &RevertArgs, context: &CliContext) -> Result<Exit, CliErr
         return Err(only_proposed_error(&view));
     }
     let destination = view.forge.as_deref().unwrap_or("main");
-    term::print_stderr(&format!("reverted: commit {:.10} was pushed to {destination}", view.revision));
+    term::print_stderr(&format!(
+        "reverted: commit {:.10} was pushed to {destination}; `git pull` fetches it",
+        view.revision
+    ));
     Ok(Exit::Ok)
+}
+
+/// The plan keeps changing while the rollback is under way. The user has not seen it, so a newer one is as good.
+async fn apply(client: &Client, mut request: RevertRequest) -> Result<EditView, CliError> {
+    let mut view = client.call_with(endpoints::REVERT, &request).await?;
+    for _ in 0..MAX_RETRIES {
+        if view.check.refusal.is_none() || view.approval.is_none() || view.approval == request.plan {
+            break;
+        }
+        request.plan = view.approval;
+        view = client.call_with(endpoints::REVERT, &request).await?;
+    }
+    Ok(view)
+}
+
+/// A rollback must work without git, so an error is only a warning.
+pub(super) async fn list_undone_commits(client: &Client) {
+    let commits = match client.call(endpoints::UNDOABLE_COMMITS).await {
+        Ok(view) => view.commits,
+        Err(error) => return term::print_warning(&format!("cannot list the commits that this undoes: {error}")),
+    };
+    if commits.is_empty() {
+        return;
+    }
+    term::print_stderr(&format!("this undoes {}:", term::pluralize(commits.len(), "commit", "commits")));
+    for HistoryCommit { revision, subject, author, .. } in &commits {
+        term::print_stderr(&format!("  {revision:.10}  {subject}  {}", term::dim(author)));
+    }
 }
 
 fn ensure_not_refused(view: &EditView) -> Result<(), CliError> {

@@ -77,7 +77,8 @@ pub fn print_without_source_line(diagnostic: &Diagnostic) {
     } else {
         format!("{}:{}:{}", diagnostic.file, diagnostic.line, diagnostic.column)
     };
-    term::print_stderr(&format!("{severity}[{}]: {}\n  at {location}{help}", diagnostic.code, diagnostic.message));
+    let location = if location.is_empty() { location } else { format!("\n  at {location}") };
+    term::print_stderr(&format!("{severity}[{}]: {}{location}{help}", diagnostic.code, diagnostic.message));
 }
 
 /// Prints the errors among these findings with [`print_without_source_line`].

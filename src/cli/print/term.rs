@@ -212,6 +212,20 @@ pub fn read_confirmation(expected_input: &str) -> Result<(), CliError> {
     if line.trim() == expected_input { Ok(()) } else { Err(CliError::usage("not confirmed: nothing was changed")) }
 }
 
+/// Whether the name of an output file means standard output.
+pub fn is_stdout(file: &std::path::Path) -> bool {
+    file.as_os_str() == "-"
+}
+
+/// Writes to a file that the user has named.
+pub fn write_output_file(file: &std::path::Path, bytes: &[u8]) -> Result<(), CliError> {
+    if is_stdout(file) {
+        let mut stdout = std::io::stdout();
+        return Ok(stdout.write_all(bytes).and_then(|()| stdout.flush())?);
+    }
+    std::fs::write(file, bytes).map_err(|error| CliError::write_failed(file, error))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

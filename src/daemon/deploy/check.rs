@@ -5,13 +5,15 @@
 
 use super::compare::diff_with_target;
 use super::git::{GitError, run_git};
+use super::node_checks::check_on_nodes;
 use super::refusal::PushRefusal;
 use super::revision::read_manifests;
 use crate::shared::Daemon;
-use hafen_api::report::planned::{plan_id, plan_view, spec_for_cluster};
+use hafen_api::report::planned::file_changes::changed_files;
+use hafen_api::report::planned::{NODE_CHECKS, plan_id, plan_view, spec_for_cluster};
 use hafen_api::transport::backend::ClusterBackend;
-use hafen_api::types::{CheckView, PlanView, PushRequest};
-use hafen_api::{ApiError, ErrorCode};
+use hafen_api::types::{CheckView, DiffView, PlanView, PushRequest};
+use hafen_api::{Access, ApiError, ErrorCode};
 use hafen_manifest::FirstVersionGuests;
 use hafen_manifest::codes::Code;
 use hafen_manifest::{self as manifest, LoadedManifests, SourceTree};
@@ -53,6 +55,13 @@ struct RevisionContent {
 }
 
 impl CheckedManifests {
+    /// Completes a dry run with the checks that a real push makes last.
+    pub async fn check_on_nodes(&mut self, daemon: &Daemon) {
+        if let (Some(spec), Some(plan), None) = (&self.spec, &mut self.plan, &self.refusal) {
+            self.refusal = add_node_checks(daemon, spec, plan).await;
+        }
+    }
+
     pub fn view(&self) -> CheckView {
         CheckView {
             diagnostics: self.diagnostics.clone(),
@@ -63,16 +72,66 @@ impl CheckedManifests {
     }
 }
 
+/// Adds the warnings of the nodes to a plan, or returns their refusal.
+pub(super) async fn add_node_checks(daemon: &Daemon, spec: &Spec, plan: &mut PlanView) -> Option<PushRefusal> {
+    match check_on_nodes(daemon, spec, &daemon.log().state()).await {
+        Ok(warnings) => {
+            plan.warnings.extend(warnings);
+            None
+        }
+        Err(failure) => Some(failure.into()),
+    }
+}
+
+/// Answers `hafen plan` with all checks of a push that the caller may have made, and names the others.
+pub(crate) async fn dry_run(
+    daemon: &Daemon,
+    backend: &dyn ClusterBackend,
+    tree: SourceTree,
+    access: Access,
+) -> CheckView {
+    let mut manifests = check_manifest_tree(daemon, backend, tree, &PushOptions::default()).await;
+    let has_signature_rules = backend.state().spec().is_some_and(|spec| !spec.cluster.signatures.is_empty());
+    let mut skipped_checks = Vec::new();
+    if has_signature_rules {
+        skipped_checks.push("the signatures, because these files are not a commit".to_owned());
+    }
+    if access < Access::Local {
+        skipped_checks.push(format!("{NODE_CHECKS}, because that needs the right to push"));
+    } else if has_signature_rules {
+        skipped_checks.push(format!("{NODE_CHECKS}, because that needs a signed commit; use `git push -o dry-run`"));
+    } else {
+        manifests.check_on_nodes(daemon).await;
+    }
+    if let Some(plan) = &mut manifests.plan {
+        plan.skipped_checks = skipped_checks;
+    }
+    manifests.view()
+}
+
+/// Answers `hafen diff`.
+pub(crate) async fn diff_with_rendered_files(daemon: &Daemon, tree: SourceTree) -> Result<DiffView, GitError> {
+    let mut diff = diff_with_target(daemon, &tree.files).await?;
+    let state = daemon.log().state();
+    if let Some(spec) = load_manifests(daemon, &state, &tree).await.spec {
+        diff.files = changed_files(&spec_for_cluster(spec, &state), &state);
+    }
+    Ok(diff)
+}
+
+async fn load_manifests(daemon: &Daemon, state: &State, tree: &SourceTree) -> LoadedManifests {
+    let catalogue = daemon.runner().catalogue().read(&manifest::referenced_agents(&tree.files)).await;
+    manifest::load_for_cluster(tree, &catalogue, &first_version_guests(state))
+}
+
 /// Checks manifests as if they were pushed now. `backend` has the state that the caller may read.
-pub(crate) async fn check_manifest_tree(
+async fn check_manifest_tree(
     daemon: &Daemon,
     backend: &dyn ClusterBackend,
     tree: SourceTree,
     options: &PushOptions,
 ) -> CheckedManifests {
-    let agent_names = manifest::referenced_agents(&tree.files);
-    let catalogue = daemon.runner().catalogue().read(&agent_names).await;
-    let loaded_manifests = manifest::load_for_cluster(&tree, &catalogue, &first_version_guests(&backend.state()));
+    let loaded_manifests = load_manifests(daemon, &backend.state(), &tree).await;
     let loaded_manifests = check_availability_requirements(loaded_manifests).await;
     let Some(spec) = loaded_manifests.spec else {
         return CheckedManifests { diagnostics: loaded_manifests.diagnostics, ..CheckedManifests::default() };

@@ -4,9 +4,9 @@
 //! itself. If the commit needs a signature, or if the remote repository refuses it, the user gets the commit as a patch
 //! or on a separate branch. hafen never signs commits.
 
-use super::check::{check_pushed_revision, signature_refusal};
-use super::check_files::check_files_on_all_nodes;
+use super::check::{add_node_checks, check_pushed_revision, signature_refusal};
 use super::git::{GitError, run_git};
+use super::node_checks::check_on_nodes;
 use super::push::{PushOutcome, push_revision};
 use super::refusal::PushRefusal;
 use super::revert::overlap_with_rollback;
@@ -122,6 +122,13 @@ pub(super) async fn submit_commit(
     if approval.is_some() && !is_approved {
         refusal = Some(PushRefusal::ApprovalOutdated);
     }
+    if approval.is_none()
+        && refusal.is_none()
+        && !view.needs_signature
+        && let Some(plan) = &mut view.check.plan
+    {
+        refusal = add_node_checks(daemon, &spec, plan).await;
+    }
     if !is_approved || refusal.is_some() {
         return Ok(edit_outcome(view, refusal));
     }
@@ -208,7 +215,7 @@ async fn deliver_to_forge(
     spec: &Spec,
     branch: &str,
 ) -> Result<Option<PushRefusal>, ApiError> {
-    match check_files_on_all_nodes(daemon, spec, &daemon.state()).await {
+    match check_on_nodes(daemon, spec, &daemon.state()).await {
         Ok(warnings) => view.warnings = warnings,
         Err(error) => return Ok(Some(error.into())),
     }

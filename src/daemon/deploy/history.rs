@@ -11,6 +11,7 @@ use super::git::run_git;
 use super::revert::read_undoable_commits;
 use crate::shared::Daemon;
 use hafen_api::ApiError;
+use hafen_api::report::overview::commit_steps::UndoableCommits;
 use hafen_api::types::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
 use hafen_model::Revision;
 use hafen_model::compat;
@@ -30,17 +31,29 @@ const MAX_HISTORY_COMMITS: usize = 500;
 /// The target and the commits before it, newest first.
 pub(crate) async fn commit_history(daemon: &Daemon, limit: usize) -> Result<HistoryView, ApiError> {
     let state = daemon.log().state();
-    let mut view = HistoryView::default();
-    let Some(target) = target_revision(&state) else { return Ok(view) };
+    let Some(target) = target_revision(&state) else { return Ok(HistoryView::default()) };
     let commits: Vec<CommitInfo> =
         run_git(daemon.repo(), move |repo| repo.log(&target, limit.min(MAX_HISTORY_COMMITS)))
             .await
             .map_err(|error| ApiError::internal(format!("cannot read the git history on this node: {error}")))?;
-    verify_signatures(daemon, &state, commits.iter().map(|commit| commit.revision.clone()).collect()).await;
+    Ok(history_view(daemon, &state, commits).await)
+}
+
+pub(crate) async fn undoable_commits(daemon: &Daemon) -> Result<HistoryView, ApiError> {
+    let state = daemon.log().state();
+    let Some((good, tip)) = UndoableCommits::range(&state) else { return Ok(HistoryView::default()) };
+    let (good, tip) = (good.clone(), tip.clone());
+    let commits = run_git(daemon.repo(), move |repo| repo.log_since(Some(&good), &tip, MAX_HISTORY_COMMITS)).await;
+    Ok(history_view(daemon, &state, commits.map_err(ApiError::internal)?).await)
+}
+
+async fn history_view(daemon: &Daemon, state: &State, commits: Vec<CommitInfo>) -> HistoryView {
+    let mut view = HistoryView::default();
+    verify_signatures(daemon, state, commits.iter().map(|commit| commit.revision.clone()).collect()).await;
     let commit_acceptance_times = commit_acceptance_times(daemon);
     for commit in commits {
         view.commits.push(HistoryCommit {
-            standing: commit_deployment_status(&state, &commit.revision),
+            standing: commit_deployment_status(state, &commit.revision),
             accepted_ms: commit_acceptance_times.get(commit.revision.short()).copied(),
             signature: daemon.signatures().get(&commit.revision),
             revision: commit.revision.to_string(),
@@ -49,7 +62,7 @@ pub(crate) async fn commit_history(daemon: &Daemon, limit: usize) -> Result<Hist
             time: commit.unix_seconds,
         });
     }
-    Ok(view)
+    view
 }
 
 /// Maps abbreviated commit ids to the time at which each commit last became the target. It covers only the events that

@@ -2,15 +2,13 @@
 //! maintains this node's git repository.
 
 pub(crate) mod check;
-mod check_backends;
-pub(crate) mod check_files;
-pub(crate) mod check_units;
 pub(crate) mod commit_status;
 pub(crate) mod compare;
 pub(crate) mod device_names;
 pub(crate) mod edit;
 pub(crate) mod git;
 pub(crate) mod history;
+pub(crate) mod node_checks;
 pub(crate) mod push;
 pub(crate) mod recheck;
 pub(crate) mod refusal;

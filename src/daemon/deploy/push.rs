@@ -5,10 +5,8 @@
 //! before it tells the user that the outcome is unknown.
 
 use super::check::{CheckedRevision, check_pushed_revision, target_revision};
-use super::check_backends::try_backend_checks;
-use super::check_files::check_files_on_all_nodes;
-use super::check_units::unit_warnings;
 use super::git::{GitError, run_git};
+use super::node_checks::check_on_nodes;
 use super::refusal::PushRefusal;
 use super::sync::store_commit_on_quorum;
 use crate::shared::Daemon;
@@ -28,7 +26,7 @@ pub(crate) struct PushReport {
     pub outcome: PushOutcome,
     pub revision: Revision,
     pub check: CheckView,
-    /// Problems with rendered configuration files that are not serious enough to refuse the push.
+    /// Problems on the nodes that are not serious enough to refuse the push.
     pub warnings: Vec<String>,
 }
 
@@ -141,15 +139,10 @@ async fn propose_checked_revision(
         return Ok(PushOutcome::Refused(PushRefusal::DryRun));
     }
 
-    match check_files_on_all_nodes(daemon, &spec, &state).await {
-        Ok(file_warnings) => *warnings = file_warnings,
+    match check_on_nodes(daemon, &spec, &state).await {
+        Ok(node_warnings) => *warnings = node_warnings,
         Err(error) => return Ok(PushOutcome::Refused(error.into())),
     }
-    match try_backend_checks(&spec, &state).await {
-        Ok(backend_warnings) => warnings.extend(backend_warnings),
-        Err(error) => return Ok(PushOutcome::Refused(error.into())),
-    }
-    warnings.extend(unit_warnings(daemon, &spec, &state).await);
     protect_from_gc(daemon, revision.clone()).await?;
     if let Err(error) = store_commit_on_quorum(daemon, &revision, current_target.as_ref()).await {
         return Ok(PushOutcome::Refused(error.into()));

@@ -1,7 +1,6 @@
 //! The reasons for which a revision does not become the target.
 
-use super::check_backends::FailingBackendCheck;
-use super::check_files::UnusableFiles;
+use super::node_checks::NodeCheckFailure;
 use super::sync::CommitReplicationError;
 use hafen_api::transport::backend::PushCheckWaiver;
 use hafen_model::{ChangedPlanInput, PlanId, Revision};
@@ -52,9 +51,7 @@ pub(crate) enum PushRefusal {
     #[error("dry run: nothing was changed")]
     DryRun,
     #[error(transparent)]
-    UnusableFiles(#[from] UnusableFiles),
-    #[error(transparent)]
-    FailingBackendCheck(#[from] Box<FailingBackendCheck>),
+    NodeCheck(#[from] NodeCheckFailure),
     #[error(transparent)]
     CommitReplicationError(#[from] CommitReplicationError),
     /// A chunk of the spec was not committed.
@@ -82,8 +79,7 @@ impl PushRefusal {
             | Self::Signature(_)
             | Self::TargetMoved { .. }
             | Self::DryRun
-            | Self::FailingBackendCheck(_)
-            | Self::UnusableFiles(_)
+            | Self::NodeCheck(_)
             | Self::CommitReplicationError(_)
             | Self::SpecUploadFailed(_)
             | Self::NotProposed(_)
@@ -109,8 +105,7 @@ impl PushRefusal {
             | Self::Signature(_)
             | Self::BuildsOnRolledBackCommit { .. }
             | Self::DryRun
-            | Self::FailingBackendCheck(_)
-            | Self::UnusableFiles(_) => false,
+            | Self::NodeCheck(_) => false,
         }
     }
 }

@@ -15,7 +15,7 @@ use hafen_api::transport::sessions::default_git_author;
 use hafen_api::types::RevertRequest;
 use hafen_api::{ApiError, Caller, ErrorCode, differences};
 use hafen_manifest::{self as manifest, SourceFile};
-use hafen_model::git::files::is_manifest;
+use hafen_model::git::files::{is_ignore_file, is_manifest};
 use hafen_model::{Digest, Revision};
 use hafen_source::{Repo, SourceError};
 use hafen_state::State;
@@ -105,7 +105,7 @@ impl Rollback {
                 .extend(read_manifests(repo, revision, &self.manifest_dir)?.files.into_iter().map(|file| file.path));
         }
         let mut paths = repo.diff_files(Some(&self.target), &self.tip)?;
-        paths.retain(|path| used_paths.contains(path));
+        paths.retain(|path| used_paths.contains(path) || is_ignore_file(path.as_bytes()));
         Ok(paths)
     }
 }

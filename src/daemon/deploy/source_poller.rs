@@ -11,8 +11,9 @@
 use super::git::{GitError, run_git};
 use super::push::{PushOutcome, push_revision};
 use super::refusal::PushRefusal;
+use crate::peer::{self, PeerCall, PeerMethod};
 use crate::shared::Daemon;
-use hafen_api::types::PushRequest;
+use hafen_api::types::{PushRequest, RefusedCommitView};
 use hafen_api::{Access, Caller};
 use hafen_model::text::redact::redact;
 use hafen_model::{ChangeWindow, CommitState, GitSource, Revision};
@@ -33,6 +34,10 @@ pub(crate) const GIT_SOURCE_PROBLEM_KEY: &str = "source";
 pub(crate) const FETCH_REQUEST_ROUTE: &str = "/node/source/hint";
 /// The route on which the leader tells the other nodes of a problem with `source.url`.
 pub(crate) const SOURCE_PROBLEM_ROUTE: &str = "/node/source/condition";
+
+/// A commit was pushed directly to a node, or the history on the git server was rewritten.
+const SOURCE_IS_BEHIND: &str =
+    "it lacks the deployed commit; run `git pull --no-rebase cluster main`, and push the result to the git server";
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum time between two fetches. It limits the rate, because anybody can request a fetch through the webhook.
@@ -121,6 +126,7 @@ pub(crate) async fn poll_git_source_forever(daemon: Arc<Daemon>) {
         if poller.source != source {
             if source.is_none() {
                 daemon.set_status_problem(GIT_SOURCE_PROBLEM_KEY, None);
+                daemon.collected_facts().refused_source_commit = None;
             }
             poller = GitSourcePoller { source: source.clone(), ..GitSourcePoller::default() };
         }
@@ -134,6 +140,7 @@ pub(crate) async fn poll_git_source_forever(daemon: Arc<Daemon>) {
             }
             if is_leader {
                 fetch_and_apply_commit(&daemon, url, &source.branch, &mut poller).await;
+                announce_refused_commit(&daemon, &poller);
                 last_fetch_at = Some(Instant::now());
                 next_poll_delay = Some(poller.poll_interval(source));
                 if poller.fetch_failing_since.is_some() {
@@ -242,7 +249,10 @@ async fn propose_fetched_commit(
     match &report.outcome {
         PushOutcome::Accepted => broadcast_source_problem(daemon, None),
         PushOutcome::Refused(refusal) => {
-            let first_error = report.first_error_line();
+            let first_error = match refusal {
+                PushRefusal::Rewind => SOURCE_IS_BEHIND.to_owned(),
+                _ => report.first_error_line(),
+            };
             let status_message = format!("commit {} from {url} was refused: {first_error}", revision.short());
             if let Some(commit_state) = poller.record_refusal(state, revision, refusal, &status_message) {
                 let description_prefix = if commit_state == CommitState::Pending { "waiting" } else { "refused" };
@@ -269,6 +279,34 @@ fn broadcast_source_problem(daemon: &Daemon, status_message: Option<String>) {
                 .post(&peer, SOURCE_PROBLEM_ROUTE, body, PEER_REQUEST_TIMEOUT, RequestRetryPolicy::Idempotent)
                 .await;
         });
+    }
+}
+
+/// Tells every node which commit was refused, so that `hafen wait` can give up on it.
+fn announce_refused_commit(daemon: &Arc<Daemon>, poller: &GitSourcePoller) {
+    let state = daemon.log().state();
+    let commit = poller.rejected_commit.as_ref().filter(|commit| commit.tip.as_ref() == state.git_tip());
+    let view = commit.map(|commit| RefusedCommitView {
+        revision: commit.revision.to_string(),
+        message: commit.status_message.clone(),
+    });
+    let sender = Arc::clone(daemon);
+    daemon.parts.tasks.spawn("git source", async move {
+        peer::ask_all::<RecordRefusedCommit>(&sender, state.nodes.keys().collect(), &view).await;
+    });
+}
+
+pub(crate) struct RecordRefusedCommit;
+
+impl PeerCall for RecordRefusedCommit {
+    const PATH: &str = "/node/source/refused";
+    const METHOD: PeerMethod = PeerMethod::Post(RequestRetryPolicy::Idempotent);
+    const TIMEOUT: Duration = PEER_REQUEST_TIMEOUT;
+    type Request = Option<RefusedCommitView>;
+    type Response = ();
+
+    async fn answer(daemon: &Daemon, commit: Option<RefusedCommitView>) {
+        daemon.collected_facts().refused_source_commit = commit;
     }
 }
 

@@ -194,7 +194,7 @@ pub(crate) fn log_identity(identity: &NodeIdentity, generation: u64) -> log::Log
 
 impl LocalNodeConfig {
     pub fn load(data_dir: &Path) -> Result<Self, DaemonError> {
-        let path = data_dir.join("node.json");
+        let path = data_dir.join(crate::NODE_CONFIG_FILE);
         let text = std::fs::read(&path).map_err(DaemonError::file(&path))?;
         serde_json::from_slice(&text).map_err(|error| DaemonError::Damaged { path, reason: error.to_string() })
     }
@@ -202,7 +202,7 @@ impl LocalNodeConfig {
     /// Writes a new file and renames it, so that a power cut leaves either the old file or the new one.
     pub fn store(&self, data_dir: &Path) -> Result<(), DaemonError> {
         let text = serde_json::to_vec_pretty(self).expect("plain data always serialises");
-        write_durably(&data_dir.join("node.json"), &text)
+        write_durably(&data_dir.join(crate::NODE_CONFIG_FILE), &text)
     }
 }
 

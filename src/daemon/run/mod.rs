@@ -16,6 +16,7 @@ pub(crate) mod proxy_reports;
 pub(crate) mod secret_files;
 mod signals;
 pub(crate) mod transport;
+mod verification;
 
 use crate::deploy::{history, recheck, source_poller, sync};
 use crate::membership::setup::{LocalNodeConfig, log_identity};
@@ -101,6 +102,9 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     }
     let repo = Repo::open_or_init(&data_dir.join(crate::REPOSITORY_DIR), &executable_path, &socket)?;
     permissions::restrict_permissions(&data_dir)?;
+    if let Err(error) = permissions::let_group_push(&repo) {
+        tracing::warn!(%error, "members of the group hafen may be unable to push");
+    }
 
     let shutdown = tasks.shutdown.clone();
     let (event_sender, events) = mpsc::unbounded_channel();
@@ -244,6 +248,7 @@ fn spawn_background_tasks(
     );
     tasks.spawn("port probes", port_probes::probe_ports_periodically(daemon.clone()));
     tasks.spawn("balancers", proxy_reports::collect_periodically(daemon.clone()));
+    tasks.spawn("verification", verification::watch_instances(daemon.clone()));
     tasks.spawn("secret files", secret_files::compare_periodically(daemon.clone()));
     tasks.spawn("check of the target", recheck::follow_target(daemon.clone()));
     tasks.spawn("deleted libraries", deleted_libraries::collect_periodically(daemon.clone()));
@@ -333,7 +338,7 @@ async fn shut_down(
 /// The directory for runtime data. It is `/run/hafen` by default, and a subdirectory of the data directory if that is
 /// not the default one.
 fn run_dir(data_dir: &Path) -> PathBuf {
-    let is_default_data_dir = data_dir == Path::new("/var/lib/hafen");
+    let is_default_data_dir = data_dir == Path::new(crate::DEFAULT_DATA_DIR);
     if is_default_data_dir { "/run/hafen".into() } else { data_dir.join(permissions::RUN_DIR) }
 }
 

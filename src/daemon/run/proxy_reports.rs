@@ -34,7 +34,7 @@ pub(crate) async fn collect_periodically(daemon: Arc<Daemon>) {
     }
 }
 
-fn has_balancers(state: &State) -> bool {
+pub(super) fn has_balancers(state: &State) -> bool {
     state.spec().is_some_and(|spec| !spec.balancing.balancers.is_empty())
 }
 

@@ -27,13 +27,13 @@ use hafen_api::types::{
     PushRequest, PushView, RekeyRequest, RekeyView, RevertRequest, ShimCall, ShimView, ShutdownKind, SignatureView,
     TextView, TokenRequest, TokenView, VerdictView, WhyView,
 };
-use hafen_api::{ApiError, Caller, ErrorCode, LocalFacts, UnreplicatedLocalState, Webhooks};
+use hafen_api::{Access, ApiError, Caller, ErrorCode, LocalFacts, UnreplicatedLocalState, Webhooks};
 use hafen_log::AwaitedMembers;
 use hafen_manifest::{SourceFile, SourceTree};
 use hafen_model::{InstanceId, LogIndex, NodeId, ResourceId, Revision};
 use hafen_net::{self as net};
 use hafen_reconcile as reconcile;
-use hafen_source::receive::PushOptions;
+
 use hafen_state::port::{Applied, Leadership, Log, ProposeError};
 use hafen_state::{Command, State, StateDocument};
 use std::collections::{BTreeMap, BTreeSet};
@@ -195,8 +195,8 @@ impl InspectBackend for Daemon {
         super::why::blame_lines(self, locations).await
     }
 
-    async fn check(&self, request: CheckRequest) -> BackendResult<CheckView> {
-        Ok(check::check_manifest_tree(self, self, source_tree(request), &PushOptions::default()).await.view())
+    async fn check(&self, request: CheckRequest, access: Access) -> BackendResult<CheckView> {
+        Ok(check::dry_run(self, self, source_tree(request), access).await)
     }
 
     async fn history(&self, limit: usize) -> BackendResult<HistoryView> {
@@ -247,7 +247,7 @@ impl OperateBackend for Daemon {
         // Refuse an invalid request before any device is queried.
         collect_device_answers(&reconcile::PowerQueryResults::new())?;
         let node = request.node.as_deref().map(NodeId::new);
-        let _ = self.parts.events.send(reconcile::NodeEvent::CheckDevicesNow { node });
+        let _ = self.parts.events.send(reconcile::NodeEvent::CheckDevicesNow { node: node.clone() });
         let mut reconciler_status = self.parts.reconciler_status.clone();
         let all_answered = reconciler_status.wait_for(|status| {
             collect_device_answers(&status.device_answers).is_ok_and(|progress| !progress.is_pending)
@@ -256,6 +256,7 @@ impl OperateBackend for Daemon {
         let _ = tokio::time::timeout(FENCE_CHECK_TIMEOUT, all_answered).await;
         let answers = self.parts.reconciler_status.borrow().device_answers.clone();
         let devices = collect_device_answers(&answers)?.devices;
+        super::device_checks::repeat_failed_checks(self, node).await;
         Ok(FenceCheckView {
             api_version: Default::default(),
             kind: Default::default(),
@@ -287,11 +288,20 @@ impl OperateBackend for Daemon {
 #[async_trait]
 impl DeployBackend for Daemon {
     async fn diff(&self, request: CheckRequest) -> BackendResult<DiffView> {
-        compare::diff_with_target(self, &source_files(request)).await.map_err(unreadable_target_error)
+        check::diff_with_rendered_files(self, source_tree(request)).await.map_err(unreadable_target_error)
     }
 
     async fn check_push(&self, request: PushRequest) -> BackendResult<CheckView> {
-        Ok(check::check_pushed_revision(self, &request).await?.manifests.view())
+        let check::CheckedRevision { mut manifests, options, .. } =
+            check::check_pushed_revision(self, &request).await?;
+        if options.dry_run {
+            manifests.check_on_nodes(self).await;
+        }
+        Ok(manifests.view())
+    }
+
+    async fn undoable_commits(&self) -> BackendResult<HistoryView> {
+        history::undoable_commits(self).await
     }
 
     async fn push(&self, request: PushRequest, caller: Caller) -> BackendResult<PushView> {

@@ -6,6 +6,7 @@ pub(crate) mod cache;
 pub(crate) mod certificates;
 pub(crate) mod changes;
 pub(crate) mod consoles;
+mod device_checks;
 mod fence_peer;
 pub(crate) mod guests;
 pub(crate) mod history_file;

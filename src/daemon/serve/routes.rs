@@ -4,7 +4,7 @@
 use super::{consoles, guests, logs, outputs, rekey, upgrade};
 use crate::compat;
 use crate::deploy::git::{GitError, run_git};
-use crate::deploy::{check_files, check_units, source_poller};
+use crate::deploy::{node_checks, source_poller};
 use crate::membership::keys;
 use crate::notify::test_message;
 use crate::peer::{self, HasRoute, PeerCall};
@@ -42,9 +42,14 @@ macro_rules! peer_calls {
 }
 
 peer_calls![
-    check_files::CheckFileSets,
-    check_units::CheckUnits,
+    node_checks::addresses::ProbeAddresses,
+    node_checks::certificates::ReadCertificates,
+    node_checks::files::CheckFileSets,
+    node_checks::health::TryHealthChecks,
+    node_checks::units::CheckUnits,
+    source_poller::RecordRefusedCommit,
     deleted_libraries::ReportDeletedLibraries,
+    super::device_checks::CheckDevices,
     guests::QueryGuest,
     logs::ReadJournal,
     outputs::ReadAgentOutput,

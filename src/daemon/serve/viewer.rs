@@ -180,9 +180,8 @@ impl InspectBackend for ViewerBackend {
         self.daemon.blame_lines(locations).await
     }
 
-    async fn check(&self, request: CheckRequest) -> BackendResult<CheckView> {
-        let tree = super::backend::source_tree(request);
-        Ok(check::check_manifest_tree(&self.daemon, self, tree, &Default::default()).await.view())
+    async fn check(&self, request: CheckRequest, _: Access) -> BackendResult<CheckView> {
+        Ok(check::dry_run(&self.daemon, self, super::backend::source_tree(request), Access::Viewer).await)
     }
 
     async fn history(&self, limit: usize) -> BackendResult<HistoryView> {

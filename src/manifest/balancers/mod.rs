@@ -84,6 +84,9 @@ pub(super) fn resolve(tree: &DocumentTree, spec: &mut Spec) {
         if let Some(update) = raw.update {
             let clone = ResourceId::new(doc.name.as_str());
             let policy = resolve_update(update, spec, &clone);
+            if let Some(time) = update.min_healthy {
+                spec.min_healthy_times.insert(clone.clone(), time.0);
+            }
             spec.updates.insert(clone, policy);
         }
     }

@@ -6,6 +6,7 @@ use crate::findings::{Code, FindingReport};
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::{RawHealth, RawResource};
 use hafen_model::HealthCheckMethod;
+use hafen_model::spec::guest::GUEST_AGENT;
 use std::net::IpAddr;
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
@@ -13,6 +14,10 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
         let Some(health) = &resource.health else { continue };
         check_duration_not_zero(doc, &["health", "timeout"], health.timeout, report);
         let Some(method) = check_method(doc, health, report) else { continue };
+        check_template_expressions(doc, &method, report);
+        if resource.agent == GUEST_AGENT {
+            check_guest_does_not_use_loopback(doc, &method, report);
+        }
         if topology.enclosing_clone(&doc.name).is_some() {
             check_clone_does_not_use_its_address(doc, resource, &method, report);
         }
@@ -56,5 +61,29 @@ fn check_clone_does_not_use_its_address(
         let message = format!("no instance could start: the address {host} of a clone comes up only after the start");
         let help = "check `127.0.0.1`, so that each instance tests itself".to_owned();
         report.add(Code::ContradictingFields, doc.file, doc.span(&["health"]), message, Some(help));
+    }
+}
+
+/// Other braces stay allowed, because `docker inspect --format` has them too.
+fn check_template_expressions(doc: &ManifestDoc, method: &HealthCheckMethod, report: &mut FindingReport) {
+    let is_used = |name: &&str| ["{{", "{{ "].iter().any(|braces| method.mentions(&format!("{braces}{name}")));
+    if let Some(name) = ["node", "params", "secrets", "service"].into_iter().find(is_used) {
+        let message = format!("`health` is not a template, so this use of `{name}` is not replaced");
+        let help = "write the value itself, or call a script from `files`; only `{{ node.address }}` is replaced";
+        report.add(Code::UnusableValue, doc.file, doc.span(&["health"]), message, Some(help.to_owned()));
+    }
+}
+
+fn check_guest_does_not_use_loopback(doc: &ManifestDoc, method: &HealthCheckMethod, report: &mut FindingReport) {
+    let Some(host) = method.host() else { return };
+    if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
+        let message = "this check tests the node, and not its guest";
+        report.add(
+            Code::UnusableValue,
+            doc.file,
+            doc.span(&["health"]),
+            message,
+            Some("use the address of the guest".to_owned()),
+        );
     }
 }

@@ -263,7 +263,9 @@ impl SecretResolver<'_> {
 fn missing_stored_secret_help(name: &str, sops_paths: &[String]) -> String {
     match sops_paths.iter().find(|path| stored_secret::name_from_path(path) == Some(name)) {
         Some(path) => format!("the path is relative to this file; did you mean `{path}`?"),
-        None => format!("create it with `hafen secret set {name}`; the path is relative to this file"),
+        None => {
+            format!("create it with `hafen secret set {name}`, and `git add` it; the path is relative to this file")
+        }
     }
 }
 

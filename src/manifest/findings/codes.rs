@@ -269,6 +269,8 @@ codes! {
         "A Balancer sends its clients to every instance, whatever its role, so writes would reach the replicas. To reach only the primary, give the Resource an `address`. For clients that only read, waive this finding."
     UnsuitableBalancerTemplate = 576 Warning "a `template` that does not suit its Balancer"
         "The template replaces `haproxy.cfg`, so it must listen at the Balancer's `port`; hafen's health check does not notice if it does not. HAProxy first reads hafen's own section `global`, so a template must not set `user`, `group`, `maxconn` or `hard-stop-after` there."
+    UnusableValue = 577 Warning "a value that does not work in its field"
+        "The value is well-formed, but will fail on the nodes: a link-local address without an interface, a network or broadcast address, a template expression in `health`, a loopback address in the `health` of a guest, or a CPU model of another tool."
 
     UnknownAgent = 601 Error "an agent that is not installed"
         "This agent is not installed on the machine that checked the manifests, but other agents of the same provider are. The name is probably misspelled."

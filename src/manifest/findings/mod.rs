@@ -2,6 +2,7 @@
 
 pub mod codes;
 pub mod examples;
+pub(crate) mod likely_causes;
 pub mod report;
 pub mod waivers;
 

@@ -151,6 +151,22 @@ impl<'a> FindingReport<'a> {
         self.add(code, usize::MAX, SourceSpan::default(), message, help);
     }
 
+    pub fn paths_with_errors(&self) -> BTreeSet<String> {
+        let errors = self.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error);
+        errors.take(MAX_DIAGNOSTICS).map(|error| error.file.clone()).collect()
+    }
+
+    /// Puts `help` before the help of the first finding in a file.
+    pub fn prepend_help(&mut self, path: &str, help: &str) {
+        let of_file = self.diagnostics.iter_mut().filter(|diagnostic| diagnostic.file == path);
+        if let Some(diagnostic) = of_file.min_by_key(|diagnostic| (diagnostic.line, diagnostic.column)) {
+            diagnostic.help = Some(match &diagnostic.help {
+                Some(own_help) => format!("{help}; otherwise: {own_help}"),
+                None => help.to_owned(),
+            });
+        }
+    }
+
     /// Adds a finding for each file or link that was not read.
     pub fn add_skipped_files(&mut self, skipped: &[SkippedFile]) {
         for SkippedFile { path, reason } in skipped {

@@ -62,6 +62,18 @@ pub fn check(
     }
 }
 
+/// The value of `cpu` for a name of QEMU or Proxmox.
+fn intended_cpu_model(name: &str) -> Option<&'static str> {
+    match name.to_ascii_lowercase().replace('_', "-").as_str() {
+        "host" | "max" | "host-passthrough" => Some("host-passthrough"),
+        "host-model" => Some("host-model"),
+        "x86-64-v2" | "x86-64-v2-aes" => Some("x86-64-v2"),
+        "x86-64-v3" => Some("x86-64-v3"),
+        "x86-64-v4" => Some("x86-64-v4"),
+        _ => None,
+    }
+}
+
 /// Whether a string consists of groups of hex digits with these lengths.
 fn is_grouped_hex(text: &str, separator: char, group_lengths: &[usize]) -> bool {
     text.split(separator).map(str::len).eq(group_lengths.iter().copied())
@@ -170,6 +182,13 @@ impl GuestChecker<'_, '_> {
         if let Some((clone, _)) = topology.enclosing_clone(&doc.name) {
             let message = format!("the Clone `{clone}` would run this virtual machine more than once");
             self.add(Code::WrongReferenceKind, doc.name_span(), message, "write one VirtualMachine for each instance");
+        }
+        if let Some(RawName(cpu)) = &guest.raw.cpu
+            && let Some(model) = intended_cpu_model(cpu)
+            && model != cpu
+        {
+            let message = format!("libvirt has no CPU model `{cpu}`");
+            self.add(Code::UnusableValue, doc.span(&["cpu"]), message, format!("write `{model}`"));
         }
         if !is_grouped_hex(&guest.uuid(), '-', &[8, 4, 4, 4, 12]) {
             self.add(

@@ -97,6 +97,9 @@ documents! {
         /// How many other instances must run for one to be updated or drained; default 0, or 1 behind a Balancer.
         #[schemars(range(max = 10_000))]
         at_least: Option<u32>,
+        /// How long an updated instance must stay healthy before the next one follows; default 10s with a health check,
+        /// and 0s without.
+        min_healthy: Option<RawDuration>,
     }
 }
 

@@ -5,7 +5,7 @@ use crate::names::{NAME_PATTERN, is_name_char, is_valid_name};
 use hafen_model::spec::guest::SizeMib;
 use hafen_model::spec::window;
 use hafen_model::{AgentRef, CalendarRange, FencingDevice, ParseError, ParseErrorKind, UnixTime, duration};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 /// The fence agents that are built into hafen, and so need no external program.
 const BUILT_IN_FENCE_AGENTS: [&str; 2] = ["redfish", "watchdog"];
@@ -72,6 +72,24 @@ pub(super) fn check_format(format: &str, text: &str) -> Result<(), FormatError> 
     Ok(())
 }
 
+/// What to write instead of a number or a boolean, where a string with this format is needed.
+pub(super) fn help_for_unquoted(format: &str, text: &str) -> String {
+    let units: &[&str] = match format {
+        "hafen-duration" => &["s", "ms"],
+        "hafen-size" => &["MiB", "GiB"],
+        _ => &[],
+    };
+    let mut values: Vec<String> = units.iter().map(|unit| format!("{text}{unit}")).collect();
+    values.retain(|value| check_format(format, value).is_ok());
+    if !values.is_empty() {
+        return format!("write the unit: `{}`", values.join("` or `"));
+    }
+    match check_format(format, text) {
+        Ok(()) => format!("write `\"{text}\"`"),
+        Err(error) => error.help,
+    }
+}
+
 fn check_name(text: &str) -> Result<(), FormatError> {
     if is_valid_name(text) {
         return Ok(());
@@ -113,6 +131,10 @@ fn check_address(text: &str) -> Result<(), FormatError> {
     const HELP: &str = "write an IPv4 or IPv6 address, such as `192.0.2.1` or `2001:db8::1`";
     let Ok(address) = text.parse::<IpAddr>() else {
         let help = match text.split_once(['/', '%']) {
+            Some((host, _)) if host.parse::<Ipv6Addr>().is_ok_and(|host| host.is_unicast_link_local()) => {
+                "a link-local address cannot be used here; write a global or unique local one, such as `fd00::1`"
+                    .to_owned()
+            }
             Some((host, _)) if host.parse::<IpAddr>().is_ok() => format!("write only `{host}`"),
             _ => HELP.to_owned(),
         };

@@ -9,7 +9,7 @@
 //!
 //! Deliberately absent: rules that involve several fields or documents.
 
-use super::formats::{FormatError, check_format};
+use super::formats::{FormatError, check_format, help_for_unquoted};
 use super::json_schema::ManifestSchemas;
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::names::is_valid_name;
@@ -314,12 +314,22 @@ impl SchemaChecker<'_, '_> {
     }
 
     fn report_yaml11_ambiguity(&mut self, scalar: &YamlScalar, span: SourceSpan, meaning: Yaml11Meaning) {
-        let message = format!("`{}` is {meaning} in YAML 1.1 and something else in 1.2", scalar.text);
         let help = if meaning == Yaml11Meaning::Boolean {
             format!("write `\"{}\"` for a string, or `true` or `false`", scalar.text)
         } else {
             format!("write `\"{}\"` for a string, or a decimal number", scalar.text)
         };
+        self.report_yaml11_ambiguity_with_help(scalar, span, meaning, help);
+    }
+
+    fn report_yaml11_ambiguity_with_help(
+        &mut self,
+        scalar: &YamlScalar,
+        span: SourceSpan,
+        meaning: Yaml11Meaning,
+        help: String,
+    ) {
+        let message = format!("`{}` is {meaning} in YAML 1.1 and something else in 1.2", scalar.text);
         self.add_finding(Code::Yaml11Ambiguity, span, message, Some(help));
     }
 
@@ -348,7 +358,12 @@ impl SchemaChecker<'_, '_> {
     fn check_string(&mut self, schema: &Json, scalar: &YamlScalar, span: SourceSpan, field: &str) {
         let format = string_format_of(schema);
         if let Some(meaning) = scalar.yaml11_meaning() {
-            return self.report_yaml11_ambiguity(scalar, span, meaning);
+            return self.report_yaml11_ambiguity_with_help(
+                scalar,
+                span,
+                meaning,
+                help_for_unquoted(format, &scalar.text),
+            );
         }
         let resolved_scalar = scalar.resolve();
         if resolved_scalar != ResolvedScalar::Str {
@@ -356,7 +371,7 @@ impl SchemaChecker<'_, '_> {
             let kind = describe_scalar(resolved_scalar);
             return match format {
                 "hafen-duration" => {
-                    let help = format!("write the unit: `{text}s` or `{text}ms`");
+                    let help = help_for_unquoted(format, text);
                     self.add_finding(Code::BadDuration, span, format!("`{text}` is {kind}, not a duration"), Some(help))
                 }
                 "hafen-param" => {
@@ -365,7 +380,7 @@ impl SchemaChecker<'_, '_> {
                 }
                 _ => {
                     let message = format!("`{field}` must be a string, not {kind}");
-                    self.add_finding(Code::WrongType, span, message, Some(format!("write `\"{text}\"`")))
+                    self.add_finding(Code::WrongType, span, message, Some(help_for_unquoted(format, text)))
                 }
             };
         }
@@ -376,9 +391,13 @@ impl SchemaChecker<'_, '_> {
 
     fn check_integer(&mut self, schema: &Json, scalar: &YamlScalar, span: SourceSpan, field: &str) {
         if let Some(meaning) = scalar.yaml11_meaning() {
-            return self.report_yaml11_ambiguity(scalar, span, meaning);
+            return self.report_yaml11_ambiguity_with_help(
+                scalar,
+                span,
+                meaning,
+                "write a decimal number without a leading zero".to_owned(),
+            );
         }
-
         let is_unsigned = schema.get("format").and_then(Json::as_str) == Some("uint32");
         let min = schema["minimum"].as_i64().unwrap_or(if is_unsigned { 0 } else { i32::MIN.into() });
         let max = schema["maximum"].as_i64().unwrap_or(if is_unsigned { u32::MAX.into() } else { i32::MAX.into() });
@@ -389,7 +408,7 @@ impl SchemaChecker<'_, '_> {
                 self.add_finding(Code::OutOfRange, span, message, None);
             }
             resolved_scalar => {
-                let is_quoted_number = scalar.text.parse::<i64>().is_ok();
+                let is_quoted_number = scalar.text.parse().is_ok_and(|number: i64| (min..=max).contains(&number));
                 let help =
                     if is_quoted_number { Some(format!("write `{}` without quotes", scalar.text)) } else { None };
                 let actual_description = match resolved_scalar {

@@ -1,5 +1,6 @@
 //! Tests `manifest` with cases (`cases/*.txt`), the examples of the repository, and generated input.
 
+mod help_texts;
 mod limits;
 
 use super::testing::source_tree;

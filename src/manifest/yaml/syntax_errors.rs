@@ -496,7 +496,11 @@ impl<'a> SourceLines<'a> {
             && !value.starts_with("//")
         {
             let message = format!("a space is missing after `{key}:`");
-            return Some(self.whole_line_mistake(line_index, message, format!("write `{key}: {value}`")));
+            return Some(self.whole_line_mistake(
+                line_index,
+                message,
+                format!("write `{key}: {}`", value.trim_start()),
+            ));
         }
         if is_item {
             return None;

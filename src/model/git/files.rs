@@ -28,6 +28,13 @@ pub const MAX_SNIFFED_FILES: usize = 10_000;
 /// `db.yaml.bak`.
 const MAX_SNIFFED_FILE_BYTES: u64 = 64 << 10;
 
+/// The file that lists other YAML files, in the syntax of `.gitignore`.
+pub const IGNORE_FILE: &str = ".hafenignore";
+
+pub fn is_ignore_file(path: &[u8]) -> bool {
+    path.rsplit(|byte| *byte == b'/').next() == Some(IGNORE_FILE.as_bytes())
+}
+
 /// The file name suffixes of manifests: YAML files, and SOPS files in JSON.
 const MANIFEST_SUFFIXES: [&str; 4] = [".yaml", ".yml", ".enc.json", ".sops.json"];
 /// The file name suffixes of editors' backup and swap files.

@@ -109,6 +109,7 @@ fn serialize_manifests(spec: &Spec) -> Vec<u8> {
         files,
         guests,
         updates,
+        min_healthy_times,
         balancing,
         // The spec's own serialization has the other fields.
         nodes: _,
@@ -166,6 +167,9 @@ fn serialize_manifests(spec: &Spec) -> Vec<u8> {
     }
     if !ping.is_empty() || !devices_without_saved_memory.is_empty() {
         append(&mut bytes, &(ping, devices_without_saved_memory));
+    }
+    if !min_healthy_times.is_empty() {
+        append(&mut bytes, min_healthy_times);
     }
     bytes
 }

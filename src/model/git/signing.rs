@@ -79,6 +79,11 @@ impl SignedPathMatcher {
         Self(glob_set.build().ok())
     }
 
+    /// Whether a change of this path needs a signature. An ignore file could hide any protected manifest.
+    pub fn protects(&self, path: &[u8]) -> bool {
+        self.matches(path) || super::files::is_ignore_file(path)
+    }
+
     /// Whether a pattern matches this path. The path is relative to the root of the repository, in the bytes that git
     /// stores. An invalid pattern matches every path, so that the rule protects more and not less. [`check_pattern`]
     /// refuses such patterns.

@@ -122,7 +122,7 @@ pub struct ActionGate {
     pub destination_addresses: Vec<IpAddr>,
 }
 
-/// What one node knows about the HAProxy of a Balancer. It never enters the log, and nothing is decided by it.
+/// What one node knows about the HAProxy of a Balancer. It never enters the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProxyReport {
@@ -142,6 +142,12 @@ pub struct ServerStatistics {
     pub check_result: String,
     /// The HTTP status of the last check.
     pub check_status: Option<u16>,
+    /// Without that, HAProxy counts no responses.
+    pub is_http: bool,
+    /// The number of HTTP responses since the last reload, including broken ones.
+    pub responses: u64,
+    /// How many of them were broken, missing, or had a status from 500 to 599.
+    pub errors: u64,
 }
 
 /// The reports of the nodes that have answered a moment ago, by node and Balancer.

@@ -34,11 +34,13 @@ pub enum HealthCheckMethod {
 }
 
 impl HealthCheckMethod {
-    /// A copy with this address in place of [`NODE_ADDRESS_PLACEHOLDER`] in its URL or its `HOST:PORT`.
+    /// A copy with this address in place of [`NODE_ADDRESS_PLACEHOLDER`].
     pub fn with_node_address(&self, address: &str) -> Self {
         let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
         match self {
-            Self::Command(_) => self.clone(),
+            Self::Command(words) => {
+                Self::Command(words.iter().map(|word| word.replace(NODE_ADDRESS_PLACEHOLDER, address)).collect())
+            }
             Self::Http(url) => Self::Http(url.replace(NODE_ADDRESS_PLACEHOLDER, &host)),
             Self::Tcp(target) => Self::Tcp(target.replace(NODE_ADDRESS_PLACEHOLDER, &host)),
         }
@@ -61,6 +63,25 @@ impl HealthCheckMethod {
         }
     }
 
+    /// The port to which the check connects, if that is written.
+    pub fn port(&self) -> Option<u16> {
+        match self.redacted() {
+            Self::Command(_) => None,
+            Self::Http(target) | Self::Tcp(target) => target.rsplit_once(':')?.1.parse().ok(),
+        }
+    }
+
+    pub fn mentions(&self, text: &str) -> bool {
+        match self {
+            Self::Command(words) => words.iter().any(|word| word.contains(text)),
+            Self::Http(target) | Self::Tcp(target) => target.contains(text),
+        }
+    }
+
+    fn has_path(&self) -> bool {
+        matches!(self, Self::Http(url) if url.splitn(4, ['/', '?']).nth(3).is_some_and(|path| !path.is_empty()))
+    }
+
     /// A copy without the arguments of a command and without the path of a URL, which may hold secrets.
     pub fn redacted(&self) -> Self {
         match self {
@@ -76,6 +97,7 @@ impl fmt::Display for HealthCheckMethod {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.redacted() {
             Self::Command(program) => write!(f, "`{}`", program.concat()),
+            Self::Http(origin) if self.has_path() => write!(f, "of {origin}/…"),
             Self::Http(target) | Self::Tcp(target) => write!(f, "of {target}"),
         }
     }
@@ -127,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_message_does_not_show_the_path_of_a_url() {
-        assert_eq!(Http("http://web:81/health?token=x".into()).to_string(), "of http://web:81");
-        assert_eq!(Http("http://web?token=x".into()).to_string(), "of http://web");
+        assert_eq!(Http("http://web:81/health?token=x".into()).to_string(), "of http://web:81/…");
+        assert_eq!(Http("http://web?token=x".into()).to_string(), "of http://web/…");
     }
 }

@@ -76,6 +76,9 @@ pub struct Spec {
     /// The `update` of each clone that has one, stored in an extension section (`state::sections`).
     #[serde(skip)]
     pub updates: BTreeMap<ResourceId, UpdatePolicy>,
+    /// The `update.minHealthy` of each clone that sets it, stored in an extension section (`state::sections`).
+    #[serde(skip)]
+    pub min_healthy_times: BTreeMap<ResourceId, std::time::Duration>,
     /// The Balancers and gates, stored in an extension section (`state::sections`).
     #[serde(skip)]
     pub balancing: Balancing,
@@ -102,6 +105,7 @@ impl Spec {
             files: Arc::default(),
             guests: GuestSpecs::default(),
             updates: BTreeMap::new(),
+            min_healthy_times: BTreeMap::new(),
             balancing: Balancing::default(),
         }
     }

@@ -519,4 +519,7 @@ pub struct UpdatePolicy {
 
 impl UpdatePolicy {
     pub const DEFAULT: Self = Self { at_once: 1, at_least: 0 };
+
+    /// The `minHealthy` of a clone with a health check.
+    pub const DEFAULT_MIN_HEALTHY: Duration = Duration::from_secs(10);
 }

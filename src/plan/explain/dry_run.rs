@@ -60,6 +60,10 @@ impl<'a> DryRun<'a> {
             }
         }
         dry_run.state.awaited_monitors.clear();
+        for update in dry_run.state.updates.values_mut() {
+            update.unverified.clear();
+            update.untried_checks.clear();
+        }
         predict_file_reports(spec, &mut dry_run.state);
         dry_run
     }

@@ -48,7 +48,7 @@ enum Availability {
     Unreported,
     /// It runs, but the leader is about to stop or move it.
     Leaving,
-    /// It is being watched after it has loaded new files.
+    /// It is being watched after it has loaded new files, or for `minHealthy`.
     OnTrial,
     Reloading,
     Down,
@@ -113,7 +113,15 @@ fn plan_update(
         let node = ctx.nodes[instance.node].id.clone();
         if !instance.is_outdated {
             let is_done = instance.availability == Availability::Running;
-            if is_done { update.updated.push(node) } else { update.in_progress.push(node) }
+            let has_untried_check =
+                ctx.state.updates.get(clone_info.id).is_some_and(|record| record.untried_checks.contains(&node));
+            if !is_done {
+                update.in_progress.push(node);
+            } else if has_untried_check {
+                update.queued.push(node);
+            } else {
+                update.updated.push(node);
+            }
         } else if !instance.is_managed {
             update.queued.push(node);
         } else if let Err(obstacle) = turns.take(&node, instance.availability) {
@@ -244,12 +252,17 @@ fn clone_instances(
             }
         }
     }
+    let watched_nodes = ctx.state.turns_in_verification(ctx.spec, clone_info.id);
     let mut instances = Vec::new();
     for (number, node) in positions {
         let mut instance = CloneInstance {
             number,
             node,
-            availability: Availability::Running,
+            availability: if watched_nodes.contains(&ctx.nodes[node].id) {
+                Availability::OnTrial
+            } else {
+                Availability::Running
+            },
             is_outdated: false,
             is_primary: false,
             is_managed: true,

@@ -69,3 +69,17 @@ fn a_router_that_nobody_reaches_keeps_no_address_on_a_pulled_cable() {
         .insert("192.0.2.254".to_owned().into(), fault);
     assert_eq!(cluster.placement_text(), "a@n2 a-ip@n2");
 }
+
+#[test]
+fn an_added_address_restarts_nothing_but_another_prerequisite_does() {
+    for (agent, expected) in
+        [("ocf:heartbeat:IPaddr2", "Start new@n1"), ("ocf:heartbeat:Filesystem", "Stop a@n1, Start new@n1, Start a@n1")]
+    {
+        let mut cluster = two_nodes();
+        add_service(&mut cluster, "a", "a-ip");
+        cluster.add_resources(&["new"]).add_order("new", "a");
+        cluster.resource_mut("new").agent = agent.parse().unwrap();
+        cluster.spec.add_colocation("new", "a", Strength::Required, 1);
+        assert_eq!(cluster.run_plan(), expected);
+    }
+}

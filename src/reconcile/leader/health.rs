@@ -8,6 +8,7 @@
 use crate::context::Context;
 use hafen_model::{InstanceId, Reason, ResourceId};
 use hafen_plan::{self as plan, InstanceVerdict};
+use hafen_state::State;
 use std::collections::BTreeMap;
 
 /// The results of the last plan that decide whether the cluster is healthy.
@@ -32,7 +33,7 @@ impl ClusterHealth<'_> {
         {
             return Some(outdated_file_set.to_string());
         }
-        if !self.is_plan_idle {
+        if !self.is_plan_idle || has_turn_in_verification(&cx.state) {
             return Some("some actions are still pending".to_owned());
         }
         None
@@ -65,11 +66,23 @@ impl ClusterHealth<'_> {
                 problems.push((instance.clone(), problem));
             }
         }
+        for symptom in state.symptoms() {
+            problems.push((symptom.key.instance.clone(), format!("it {} on {}", symptom.kind, symptom.key.node)));
+        }
         for resource in state.resources_failing_check_everywhere() {
             problems.push((InstanceId::plain(resource), "its health check fails on all nodes".to_owned()));
         }
         problems
     }
+}
+
+/// Whether an updated instance has yet to be healthy for `minHealthy`. After the last turn, the plan does not show that.
+pub(super) fn has_turn_in_verification(state: &State) -> bool {
+    let Some(spec) = state.spec() else { return false };
+    state
+        .updates
+        .iter()
+        .any(|(clone, update)| update.halt.is_none() && !state.turns_in_verification(spec, clone).is_empty())
 }
 
 /// Describes the problem in the planner's verdict about an instance. Returns `None` if there is none, or if a commit

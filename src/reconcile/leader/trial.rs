@@ -7,7 +7,7 @@
 //! If a maintenance keeps a commit from taking effect, the commit is neither confirmed nor rolled back. Its trial
 //! waits.
 
-use super::health::ClusterHealth;
+use super::health::{ClusterHealth, has_turn_in_verification};
 use crate::context::Context;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ConfirmedBy, LogIndex, ResourceId, Revision, Spec};
@@ -80,7 +80,8 @@ impl TrialTracker {
         let problems = self.unexcused_problems(cx, health, excused_resources);
         // After a halt at the last instance, nothing waits, so the plan shows no problem.
         let halt = state.halt_caused_by_target();
-        let is_healthy = health.is_plan_idle && problems.is_empty() && halt.is_none();
+        let awaits_turn = has_turn_in_verification(state);
+        let is_healthy = health.is_plan_idle && problems.is_empty() && halt.is_none() && !awaits_turn;
         if !is_healthy {
             self.healthy_period = None;
         } else if self.healthy_period.is_none_or(|period| period.target_accepted_at != target.accepted_at) {
@@ -113,6 +114,10 @@ impl TrialTracker {
 
         let Trial::On { until_ms, by: confirmed_by, is_rollback, .. } = trial else { return None };
         if *until_ms > state.now_ms || state.rollout.deadline_pending {
+            return None;
+        }
+        // `minHealthy` may be longer than the deadline, which the end of the turn restarts.
+        if awaits_turn && halt.is_none() && state.symptoms().next().is_none() {
             return None;
         }
         let reason =

@@ -395,6 +395,7 @@ impl Node {
                 }
             }
             NodeEvent::LostLinks(links) => self.observations.set_lost_links(links, now),
+            NodeEvent::Symptoms(symptoms) => self.observations.set_symptoms(symptoms),
             NodeEvent::FailingChecks(resources) => self.observations.set_failing_checks(resources),
             NodeEvent::Tick => {}
             NodeEvent::Restart => self.lifecycle.request_restart(now),

@@ -60,6 +60,9 @@ fn cluster_spec(rng: &mut Rng) -> Spec {
         let (deadline, healthy_duration) = (Duration::from_secs(6), Duration::from_secs(1));
         spec.cluster.confirmation = Some(CommitConfirmation { deadline, healthy_duration, by: ConfirmedBy::Health });
     }
+    if rng.one_in(2) {
+        spec.min_healthy_times = spec.updates.keys().map(|clone| (clone.clone(), Duration::from_millis(800))).collect();
+    }
     spec
 }
 

@@ -18,6 +18,7 @@
 mod options;
 mod protocol;
 mod query;
+mod sharing;
 mod updates;
 
 pub use options::PushOptions;

@@ -351,7 +351,7 @@ impl SignatureChecker<'_> {
             let mut changed_paths = repo.changed_paths(&git, Some(&target_commit), &tip_commit)?;
             changed_paths.extend(changed_rule_files.iter().cloned());
             for rule in &policy.rules {
-                if let Some(path) = changed_paths.iter().find(|path| rule.covered_paths.matches(path)) {
+                if let Some(path) = changed_paths.iter().find(|path| rule.covered_paths.protects(path)) {
                     return Ok(Some(SignatureRefusal::NonFastForwardPush {
                         path: String::from_utf8_lossy(path).into_owned(),
                         origin: rule.rule.origin.clone(),
@@ -443,7 +443,7 @@ impl SignatureChecker<'_> {
         for (rule_index, rule) in policy.rules.iter().enumerate() {
             let paths: Vec<String> = touched_paths
                 .iter()
-                .filter(|path| rule.covered_paths.matches(path))
+                .filter(|path| rule.covered_paths.protects(path))
                 .map(|path| String::from_utf8_lossy(path).replace(char::is_control, "\u{FFFD}"))
                 .collect();
             if paths.is_empty() {

@@ -241,6 +241,19 @@ fn the_rules_of_the_target_judge_a_change_of_the_rules() {
 }
 
 #[test]
+fn an_ignore_file_needs_the_signature_of_every_rule() {
+    let fixture = SigningFixture::new();
+    let rules = [rule(
+        &[CLUSTER_FILE, "keys/**", "db/**"],
+        Signers { files: vec!["keys/signers".into()], ..Signers::default() },
+    )];
+    fixture.git_fixture.write("keys/signers", fixture.allowed_signers_line("ada", ""));
+    let start_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
+    let hiding_commit = fixture.commit(None, ".hafenignore", "db/");
+    assert_refused(fixture.check_push(&start_commit, &hiding_commit, &rules), &[".hafenignore"]);
+}
+
+#[test]
 fn signers_in_a_file_of_the_repository_are_those_of_the_target() {
     let fixture = SigningFixture::new();
     let rules_with_signers_file =

@@ -81,6 +81,7 @@ impl Command {
             | Self::FencingLatency { .. }
             | Self::Observations { .. }
             | Self::OutdateReplica { .. }
+            | Self::VerifyTurn { .. }
             | Self::CorrectClock { .. } => 5,
             Self::Advance { to, .. } => match to {
                 Phase::Reloading => 2,

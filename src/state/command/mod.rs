@@ -517,6 +517,12 @@ pub enum Command {
         resource: ResourceId,
         node: NodeId,
     },
+    /// The updated instance on this node has been healthy for `minHealthy`, from the entry `since` on.
+    VerifyTurn {
+        clone: ResourceId,
+        node: NodeId,
+        since: LogIndex,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.

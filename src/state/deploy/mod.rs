@@ -6,6 +6,7 @@ pub(crate) mod renames;
 pub(crate) mod replacements;
 mod resource_records;
 pub mod rollout;
+pub(crate) mod symptoms;
 pub mod target;
 pub(crate) mod updates;
 pub(crate) mod upload;

@@ -230,7 +230,9 @@ impl State {
     ) {
         let mut excused_resources = BTreeSet::new();
         for (name, digest) in unhealthy_definitions {
-            if self.current_definitions.get(&name) == Some(&digest) {
+            if self.current_definitions.get(&name) == Some(&digest)
+                && (is_rollback || !self.has_unconfirmed_version(spec, &name))
+            {
                 excused_resources.insert(name);
             }
         }
@@ -252,6 +254,13 @@ impl State {
             self.rollout.trial = Trial::Off;
             self.rollout.deadline_pending = false;
         }
+    }
+
+    /// The version may be that of an earlier commit, whose trial a new one has cut short.
+    fn has_unconfirmed_version(&self, spec: &Spec, resource: &ResourceId) -> bool {
+        self.has(Feature::VerifiedTurns)
+            && spec.cluster.confirmation.is_some()
+            && self.last_good_spec().is_some_and(|last_good| !spec.runs_resource_identically(last_good, resource))
     }
 
     /// Sets the deadline of the trial from the cluster's shared clock, if `deadline_pending` asks for that.

@@ -13,6 +13,9 @@ pub struct NodeObservations {
     pub link_faults: BTreeMap<ClientLink, LinkFault>,
     /// The resources whose last health check on this node has failed.
     pub failing_checks: BTreeSet<ResourceId>,
+    /// The instances under verification that this node finds unhealthy. They may be on other nodes.
+    #[serde(default)]
+    pub symptoms: BTreeSet<crate::Symptom>,
 }
 
 /// A part of the way from the clients to a node. It is stored as text, because JSON has no other keys.
@@ -113,7 +116,7 @@ impl State {
         resources
     }
 
-    fn is_check_failing(&self, resource: &ResourceId, node: &NodeId) -> bool {
+    pub fn is_check_failing(&self, resource: &ResourceId, node: &NodeId) -> bool {
         self.observations.get(node).is_some_and(|observations| observations.failing_checks.contains(resource))
     }
 }

@@ -321,6 +321,12 @@ fn format5_sample() -> (Entry, State) {
     let observations = crate::NodeObservations {
         link_faults: ["eth0", "192.0.2.254"].map(|link| (link.to_owned().into(), link_fault.clone())).into(),
         failing_checks: ["db".into()].into(),
+        symptoms: [crate::Symptom {
+            key: crate::ClaimKey { instance: "db:0".parse().unwrap(), node: "n1".into() },
+            since: hafen_model::LogIndex(7),
+            kind: crate::SymptomKind::RequestsFail,
+        }]
+        .into(),
     };
     fixture.state.fenced_for_stop_until_ms.insert("db".into(), 600_000);
     let mut commands = vec![
@@ -333,6 +339,10 @@ fn format5_sample() -> (Entry, State) {
     }
     commands.push(Command::CorrectClock { leader: incarnation("n1", 1, 1), from_ms: 900_000, to_ms: 600_000 });
     commands.push(Command::OutdateReplica { resource: "db".into(), node: "n2".into() });
+    commands.push(Command::VerifyTurn { clone: "dbs".into(), node: "n1".into(), since: hafen_model::LogIndex(7) });
+    let update = fixture.state.updates.entry("dbs".into()).or_default();
+    update.unverified.insert("n1".into());
+    update.untried_checks.insert("n2".into());
     fixture.state.clock_set_back_ms = 300_000;
     fixture.state.primaries.values_mut().next().unwrap().rebooted_replicas.insert("n2".into());
     let (removed, added) = (["mysql".into()].into(), ["db".into()].into());

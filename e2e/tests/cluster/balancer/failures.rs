@@ -169,7 +169,7 @@ fn mistakes_are_named_and_fence_nobody() {
     assert_unsafe(&shop, "restart shop", "`hafen restart api`");
     let mut moved_manifests = manifests.clone();
     edit(&mut moved_manifests, MANIFEST, "port: 443", "port: 444");
-    assert_refused(&cluster.push("n1", &moved_manifests, "-o dry-run"), &["shop will refuse clients on port 443"]);
+    assert_refused(&cluster.push("n1", &moved_manifests, "-o dry-run"), &["refuses clients on port 443"]);
     let mut own_manifests = manifests.clone();
     edit(&mut own_manifests, MANIFEST, "  port: 443", "  port: 443\n  template: own.cfg.j2");
     own_manifests.insert("own.cfg.j2".into(), "global\n  maxconn 50000".into());
@@ -192,6 +192,9 @@ fn mistakes_are_named_and_fence_nobody() {
     cluster.push("n1", &manifests, "").ok();
     wait_for_command(cluster, "n3", "hafen status | grep '0 of 2 updated; halted by a failure on n1; queued n2'");
     assert_contains(&cluster.hafen("n3", "status").stdout, "`hafen rollback`");
+    let overview: serde_json::Value = serde_json::from_str(&cluster.hafen("n3", "overview -o json").stdout).unwrap();
+    assert_contains(&overview["steps"][0]["command"].to_string(), "hafen rollback");
+    assert!(!overview["steps"][0]["operation"].is_null(), "the console has no button: {overview}");
     assert_unsafe(&shop, "drain n2 --reason test", "`atLeast: 1`");
     shop.hafen("rollback --reason test");
     shop.wait_until_ready();

@@ -2,6 +2,7 @@
 //!
 //! `make test` runs one short pass through the planned events, and `make balancer-test` runs the others.
 
+mod commits;
 mod failures;
 mod planned;
 mod variants;

@@ -11,3 +11,4 @@ mod signatures;
 mod source;
 mod stored_secrets;
 mod transactions;
+mod workstation;

@@ -49,7 +49,8 @@ fn what_is_planned_is_what_is_pushed_and_nothing_else() {
     let live_plan = parse_json(cluster.hafen("n1", "plan /root/manifests -o json").ok());
     let offline_result =
         cluster.hafen("n1", "--data-dir /nowhere plan /root/manifests --state /srv/shared/state.json -o json");
-    let offline_result = parse_json(offline_result.ok());
+    let mut offline_result = parse_json(offline_result.ok());
+    assert!(offline_result.as_object_mut().unwrap().remove("skippedChecks").is_some());
     assert_eq!(live_plan, offline_result);
     assert_eq!(live_plan["actions"][0]["impact"], "Restart");
     assert_eq!(live_plan["actions"].as_array().map(Vec::len), Some(1));

@@ -3,6 +3,7 @@
 
 use std::time::Instant;
 
+use hafen_harness::checks::assert_contains;
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{Manifests, base_manifests, dummy};
 
@@ -56,6 +57,9 @@ fn the_cluster_follows_a_repository_and_says_when_it_cannot() {
     // An invalid commit changes nothing. Every node shows the error and its line.
     let broken_resource = dummy("d1", "/run/d1", "").replace("  params:", "  parms:");
     commit_upstream(&cluster, &manifests_following(UPSTREAM, "1h", &broken_resource));
+    let wait = node.sh("cd /root/manifests && hafen wait");
+    assert_contains(&wait.stderr, "was refused: dummies.yaml:6:3");
+    assert_eq!(wait.status, Some(1));
     for name in ["n1", "n2", "n3"] {
         cluster.lab.wait_until(WAIT_TIMEOUT, "status names the line", || {
             problems_of(&cluster, name).contains("dummies.yaml:6:3")
@@ -97,8 +101,12 @@ fn the_cluster_follows_a_repository_and_says_when_it_cannot() {
     let url = "file://localhost/srv/shared/./upstream.git";
     let polling_manifests = manifests_following(url, "2s", &dummy("d2", "/run/d2", ""));
     cluster.push("n2", &polling_manifests, "").ok();
+    cluster.lab.wait_until(WAIT_TIMEOUT, "status says where the commit is missing", || {
+        problems_of(&cluster, "n1").contains("push the result to the git server")
+    });
     // n1 makes the next commit on top of its own repository, so wait until that has the last one.
     cluster.wait_for_common_target();
     let commit = commit_upstream(&cluster, &manifests_following(url, "2s", &dummy("d3", "/run/d3", "")));
-    cluster.lab.wait_until(WAIT_TIMEOUT, "the interval finds it", || cluster.target("n1") == commit);
+    node.sh("cd /root/manifests && hafen wait --for synced").ok();
+    assert_eq!(cluster.target("n1"), commit);
 }

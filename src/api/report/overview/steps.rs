@@ -56,6 +56,12 @@ impl RemedyAdviser<'_> {
             steps.extend(
                 self.suggest_operation(confirm_off, "Use this only if you are sure that the node is powered off. "),
             );
+        } else if let Some(ProblemKind::UpdateHalted { clone, halt, can_roll_back }) = problem {
+            if *can_roll_back {
+                steps.extend(self.suggest_operation(Operation::Rollback, ""));
+            }
+            steps.extend(self.edit_step(halt.resource.as_str()));
+            steps.extend(self.retry_step(clone.as_str()));
         } else if self.status.rollout.trial == TrialView::On {
             let revision = self.status.target.as_ref().map(|target| target.revision.clone());
             steps.extend(self.suggest_operation(Operation::Confirm { revision }, "The revision is being verified. "));

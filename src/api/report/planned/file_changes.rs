@@ -78,6 +78,13 @@ pub(super) struct FileChanges {
     pub warnings: BTreeSet<String>,
 }
 
+/// How the rendered files would change if `spec` became the target.
+pub fn changed_files(spec: &Spec, state: &State) -> Vec<FileChange> {
+    let mut next_state = state.clone();
+    next_state.preview_target_change(spec);
+    file_changes(spec, &next_state).changes
+}
+
 /// Compares the files of the target with those of `spec`.
 pub(super) fn file_changes(spec: &Spec, state: &State) -> FileChanges {
     let old_file_sets = state.spec().map(|target| Arc::clone(&target.files)).unwrap_or_default();

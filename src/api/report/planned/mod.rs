@@ -5,6 +5,7 @@
 //! for the live cluster, and the command line for manifests and a state that it reads from files.
 
 pub mod approval;
+mod client_outages;
 pub(crate) mod differences;
 pub mod file_changes;
 pub mod simulation;
@@ -16,6 +17,9 @@ use hafen_plan::{
 };
 use hafen_state::{Command, Entry, Feature, Refusal, State};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// What a push tries on the nodes, for the message of a dry run that does not.
+pub const NODE_CHECKS: &str = "config files, units, addresses, certificates and health checks on the nodes";
 
 /// The spec as this cluster would store it. Until all nodes are upgraded, templates keep the dialect that all of them
 /// know. A spec whose templates need the new dialect is unchanged, and `check_target` refuses it.
@@ -55,22 +59,8 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     for (clone, obstacle) in &builder.stalled_updates {
         view.warnings.push(format!("the update of {clone} will not finish: {obstacle}"));
     }
-    view.warnings.extend(moved_balancer_warnings(spec, &state));
+    client_outages::add_to_plan(spec, &state, &mut view);
     view
-}
-
-/// HAProxy only reloads for a new port, so the actions of the plan do not show what that means for clients.
-fn moved_balancer_warnings(spec: &Spec, state: &State) -> Vec<String> {
-    let Some(deployed_spec) = state.spec() else { return Vec::new() };
-    let mut warnings = Vec::new();
-    for (name, balancer) in &spec.balancing.balancers {
-        if let Some(deployed) = deployed_spec.balancing.balancers.get(name)
-            && deployed.port != balancer.port
-        {
-            warnings.push(format!("{name} will refuse clients on port {}", deployed.port));
-        }
-    }
-    warnings
 }
 
 /// The plan that would follow if these commands were committed at `at_ms`.
@@ -174,6 +164,7 @@ impl PlanViewBuilder<'_> {
             role: (outage.role == Role::Promoted).then_some(Role::Promoted),
             lasts: outage.duration.map(estimate_view),
             returns: outage.duration.is_some(),
+            reason: None,
             at: self.location(Kind::Resource, outage.instance.resource.as_str()),
         }
     }

@@ -340,7 +340,7 @@ fn failure_problem(state: &State, instance: &str, failures: &[RecordedFailure<'_
         instance: instance.to_owned(),
         origin: spec.and_then(|spec| spec.origin(Kind::Resource, resource.as_str())).cloned(),
         drained_standby: spec.and_then(|spec| drained_standby(spec, state, resource)),
-        fix_command: ProblemWithFix::parse(&latest_failure.history.last_failure).command.map(str::to_owned),
+        fix_command: latest_failure.fix_command().map(str::to_owned),
         key: key.clone(),
         failure: summarize_failures(latest_failure, failures),
     };
@@ -358,19 +358,29 @@ impl RecordedFailure<'_> {
     fn parse(&self) -> Option<FailureText<'_>> {
         FailureText::parse(&self.history.last_failure, &self.key)
     }
+
+    /// The output is not compared, because it often has times and process ids.
+    fn is_similar_to(&self, other: &Self) -> bool {
+        self.history.last_status == other.history.last_status
+            && self.parse().map(|text| text.action) == other.parse().map(|text| text.action)
+            && self.fix_command() == other.fix_command()
+    }
+
+    fn fix_command(&self) -> Option<&str> {
+        ProblemWithFix::parse(&self.history.last_failure).command
+    }
 }
 
-/// The latest failure, with all nodes on which the same action failed.
+/// The latest failure, with all nodes on which the same action failed in the same way.
 fn summarize_failures(latest_failure: &RecordedFailure<'_>, failures: &[RecordedFailure<'_>]) -> InstanceFailure {
     let Some(FailureText { action, outcome }) = latest_failure.parse() else {
         return InstanceFailure::Other { message: latest_failure.history.last_failure.clone() };
     };
-    let same_action_failures =
-        failures.iter().filter(|failure| failure.parse().is_some_and(|text| text.action == action));
+    let similar_failures = failures.iter().filter(|failure| failure.is_similar_to(latest_failure));
     // The command that fixes the cause becomes the next step.
     let outcome = ProblemWithFix::parse(outcome).problem;
     let outcome = with_node_name(&FailureText { action, outcome }.readable_outcome(), &latest_failure.key.node);
     // Several replicas may have failed on one node.
-    let nodes: BTreeSet<String> = same_action_failures.map(|failure| failure.key.node.to_string()).collect();
+    let nodes: BTreeSet<String> = similar_failures.map(|failure| failure.key.node.to_string()).collect();
     InstanceFailure::Action { action, nodes: nodes.into_iter().collect(), outcome }
 }

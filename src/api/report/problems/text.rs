@@ -287,7 +287,7 @@ fn describe(kind: &ProblemKind) -> Description {
         ProblemKind::DeviceUnusable { device, nodes, reason } => {
             Description::new(format!("fencing device {device} cannot be used from {}", nodes.join(", ")))
                 .detail(format!("its check has failed{} {reason}", compat::QUOTED_OUTPUT_SEPARATOR))
-                .next_step("fix the device, then run `hafen fence check` on those nodes")
+                .next_step("fix the device, then run `hafen fence check`")
         }
         ProblemKind::BackupFailed { guest, error } => Description::new(format!("the last backup of {guest} failed"))
             .detail(error)

@@ -22,6 +22,10 @@ pub(super) fn rollout_view(state: &State) -> RolloutView {
         },
         tip: rollout.git_tip.as_ref().map(ToString::to_string),
         held: rollout.rolled_back.iter().rev().map(rolled_back_commit_view).collect(),
+        follows_source: Some(
+            state.spec().and_then(|spec| spec.cluster.source.as_ref()).is_some_and(|source| source.url.is_some()),
+        ),
+        refused: None,
     }
 }
 

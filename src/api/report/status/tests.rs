@@ -210,6 +210,27 @@ fn a_spare_node_that_refused_a_start_is_reported_like_one_without_the_agent() {
 }
 
 #[test]
+fn a_failure_is_reported_only_for_the_nodes_that_had_it() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["web"]).probe_all();
+    for (key, outcome) in [
+        ("web@n1", "failed: no memory"),
+        ("web@n2", "says it is not installed: unit web is enabled at boot: run `systemctl disable web` on this node"),
+    ] {
+        let history = cluster.add_history(key, 1);
+        history.start_failed = true;
+        history.last_failure = format!("start of {key} {outcome}");
+    }
+    let problem =
+        crate::report::problems::causes::failed_instance_problem(&state_with_target(&cluster), "web").unwrap();
+    let ProblemKind::InstanceFailed { failure: crate::types::InstanceFailure::Action { nodes, .. }, .. } = problem.kind
+    else {
+        panic!("{problem:?}")
+    };
+    assert_eq!(nodes, ["n2"]);
+}
+
+#[test]
 fn a_clone_without_a_promoted_instance_is_a_problem_after_a_minute() {
     let mut cluster = TestCluster::new(&["n1", "n2"]);
     cluster.add_resources(&["db"]).add_clone("dbs", "db").promotable =
@@ -486,7 +507,7 @@ fn an_unusable_device_degrades_and_shows_its_last_check() {
         BTreeMap::from([(DeviceId::new("pdu-n2"), DeviceCheckResult { at_ms: NOW_MS - 60_000, error: None })]);
     let status = status_of(&state, StatusContext { device_checks, ..DEFAULT_CONTEXT });
     assert_eq!(status.health, Health::Degraded);
-    expect!["fencing device pdu-n1 cannot be used from n2: its check has failed. Output: no answer. Next: fix the device, then run `hafen fence check` on those nodes"].assert_eq(&status.problems.join("\n"));
+    expect!["fencing device pdu-n1 cannot be used from n2: its check has failed. Output: no answer. Next: fix the device, then run `hafen fence check`"].assert_eq(&status.problems.join("\n"));
     let [n1, n2] = status.devices.as_slice() else { panic!("{:?}", status.devices) };
     assert_eq!((n1.failing[0].node.as_str(), n1.checked_ms), ("n2", None));
     assert_eq!((n2.failing.len(), n2.checked_ms), (0, Some(NOW_MS - 60_000)));

@@ -65,6 +65,8 @@ endpoints! {
         "The causes of the events of a log entry.";
     HISTORY as History: GET "/v1/history" [LIMIT], Viewer, NoBody => HistoryView,
         "The deployed commits.";
+    UNDOABLE_COMMITS as UndoableCommits: GET "/v1/history/undoable", Operator, NoBody => HistoryView,
+        "The commits that a rollback or a revert would undo.";
     PLAN as Plan: POST "/v1/plan", Viewer, CheckRequest => CheckView,
         "Validates and plans manifests.";
     // A diff reveals whether a secret in the request equals the real one. A viewer could use that to guess secrets.

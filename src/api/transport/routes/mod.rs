@@ -24,8 +24,8 @@ use crate::report::status;
 use crate::types::{
     ApiVersion, CheckRequest, CheckView, DiffView, EventView, EventWhyView, EventsKind, EventsView, FenceCheckRequest,
     FenceCheckView, FenceRequest, FenceView, FileWhyView, HistoryView, LogsView, MembersView, OperateRequest,
-    Operation, OperationKind, OperationView, OutputView, PushRequest, PushView, RekeyRequest, RekeyView, ShimCall,
-    ShimView, ShutdownRequest, StatusView, WhyView,
+    Operation, OperationKind, OperationView, OutputView, PushRequest, PushView, RekeyRequest, RekeyView, RolloutView,
+    ShimCall, ShimView, ShutdownRequest, StatusView, WhyView,
 };
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, DefaultBodyLimit, Extension, Path, Query, Request, State};
@@ -82,6 +82,7 @@ fn binding(route: Route) -> Binding {
         Route::WhyFile => bind(endpoints::WHY_FILE, why_file),
         Route::WhyEvent => bind(endpoints::WHY_EVENT, why_event),
         Route::History => bind(endpoints::HISTORY, history),
+        Route::UndoableCommits => bind(endpoints::UNDOABLE_COMMITS, undoable_commits),
         Route::Plan => bind(endpoints::PLAN, plan),
         Route::Diff => bind(endpoints::DIFF, diff),
         Route::Check => bind(endpoints::CHECK, check),
@@ -192,7 +193,8 @@ pub fn current_status_view(backend: &dyn Backend) -> StatusView {
     });
     let balancers = crate::report::balancers::balancer_views(&state, &facts.proxy_reports);
     let warnings = [facts.warnings(&state, backend.wall_ms()), status.warnings].concat();
-    StatusView { webhook: backend.webhooks().view(), warnings, balancers, ..status }
+    let rollout = RolloutView { refused: facts.refused_source_commit, ..status.rollout };
+    StatusView { webhook: backend.webhooks().view(), warnings, balancers, rollout, ..status }
 }
 
 async fn status(State(backend): State<Arc<dyn Backend>>) -> Json<StatusView> {
@@ -283,12 +285,16 @@ async fn history(
     backend.history(query.limit.unwrap_or(DEFAULT_HISTORY_COMMIT_COUNT)).await.map(Json)
 }
 
+async fn undoable_commits(State(backend): State<Arc<dyn Backend>>) -> Result<Json<HistoryView>, ApiError> {
+    backend.operator()?.undoable_commits().await.map(Json)
+}
+
 async fn plan(
     State(backend): State<Arc<dyn Backend>>,
     Extension(caller): Extension<Caller>,
     Json(request): Json<CheckRequest>,
 ) -> Result<Json<CheckView>, ApiError> {
-    let mut check_result = backend.check(request).await?;
+    let mut check_result = backend.check(request, caller.access).await?;
     // Hide changed fields and file contents from viewers. They reveal as much as `/v1/diff`, which needs an operator.
     if caller.access < Access::Operator
         && let Some(plan) = &mut check_result.plan

@@ -117,7 +117,7 @@ impl InspectBackend for FakeBackend {
     async fn blame_lines(&self, _: std::collections::BTreeSet<String>) -> Vec<crate::types::LineCommit> {
         Vec::new()
     }
-    async fn check(&self, request: CheckRequest) -> Result<CheckView, ApiError> {
+    async fn check(&self, request: CheckRequest, _: Access) -> Result<CheckView, ApiError> {
         let warnings = request.files.into_iter().map(|file| file.path).collect();
         Ok(CheckView { plan: Some(PlanView { warnings, ..PlanView::default() }), ..CheckView::default() })
     }
@@ -157,6 +157,9 @@ impl OperateBackend for FakeBackend {
 #[async_trait]
 impl DeployBackend for FakeBackend {
     async fn diff(&self, _request: CheckRequest) -> Result<DiffView, ApiError> {
+        unsupported()
+    }
+    async fn undoable_commits(&self) -> Result<HistoryView, ApiError> {
         unsupported()
     }
     async fn check_push(&self, _request: PushRequest) -> Result<CheckView, ApiError> {

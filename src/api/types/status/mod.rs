@@ -155,6 +155,27 @@ pub struct RolloutView {
     pub tip: Option<String>,
     /// The commits that were rolled back, the newest first. A push of the same manifests is refused.
     pub held: Vec<HeldView>,
+    /// Whether the cluster fetches its commits from `source.url`. Null if the daemon is too old to say.
+    #[serde(default)]
+    pub follows_source: Option<bool>,
+    /// The newest commit of `source.url`, if the cluster has refused it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refused: Option<RefusedCommitView>,
+}
+
+impl RolloutView {
+    /// Whether only `hafen confirm` can confirm the deployed revision.
+    pub fn awaits_operator(&self) -> bool {
+        self.trial == TrialView::On
+            && self.by.as_deref() == Some(super::compat::confirmed_by_label(hafen_model::ConfirmedBy::Operator))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RefusedCommitView {
+    pub revision: String,
+    pub message: String,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -7,11 +7,12 @@
 //! This command does not show the actions that a difference would cause; `hafen plan` does.
 
 use crate::CliContext;
-use crate::error::{CliError, Exit};
+use crate::error::{CliError, CliErrorKind, Exit};
 use crate::input::manifest_dir;
+use crate::input::working_tree::WorkingTree;
 use crate::print::changes::{self, Detail};
 use crate::print::{diagnostics, term};
-use hafen_api::types::{CheckRequest, DiffView, FileText};
+use hafen_api::types::DiffView;
 use hafen_api::{differences, endpoints};
 use hafen_manifest::{self as manifest, SourceFile, SourceTree};
 use hafen_model::git::files::is_manifest;
@@ -92,14 +93,20 @@ async fn compare(args: &DiffArgs, context: &CliContext) -> Result<DiffView, CliE
             ..differences(&old_listing, &list_working_tree_manifests(&args.path)?)
         });
     }
-    let mut files = Vec::new();
-    for file in read_validated_manifests(&args.path)? {
-        let Some(text) = file.text() else {
-            return Err(CliError::result_unknown(format!("`{}` is not a text file", file.path)));
-        };
-        files.push(FileText { path: file.path, text });
+    let tree = WorkingTree::read(&args.path)?;
+    crate::input::offline::load_valid_spec(&tree.files, &tree.path, "there is nothing to compare")?;
+    match context
+        .client_for_manifests(&args.path)?
+        .call_with(endpoints::DIFF, &tree.to_request()?)
+        .await
+        .map_err(CliError::from)
+    {
+        // The exit code 1 would say that there are differences.
+        Err(error) if error.kind == CliErrorKind::Failed => {
+            Err(CliError { kind: CliErrorKind::ResultUnknown, ..error })
+        }
+        result => result,
     }
-    Ok(context.client()?.call_with(endpoints::DIFF, &CheckRequest { files }).await?)
 }
 
 /// Compares a commit with another one, or with the working tree if `to` is `None`.
@@ -180,7 +187,11 @@ fn format_text(diff_view: &DiffView, detail: Detail) -> String {
     if diff_view.changes.is_empty() {
         return format!("no differences between {old_label} and {new_label}\n");
     }
-    let changes_text = changes::format_text(&diff_view.changes, detail);
+    let mut changes_text = changes::format_text(&diff_view.changes, detail);
+    if !diff_view.files.is_empty() {
+        changes_text +=
+            &format!("\n{}\n{}", term::bold("config files"), changes::format_files(&diff_view.files, detail));
+    }
     format!("from {old_label} to {new_label}: {}\n\n{changes_text}", changes::format_summary(&diff_view.changes))
 }
 
@@ -198,7 +209,7 @@ fn format_markdown(diff_view: &DiffView) -> String {
     let summary = changes::format_summary(&diff_view.changes);
     format!(
         "**hafen diff** from {old_label} to {new_label}: {summary}\n\n{}",
-        changes::format_markdown(&diff_view.changes)
+        changes::format_markdown(&diff_view.changes) + &changes::format_files_markdown(&diff_view.files)
     )
 }
 

@@ -58,7 +58,7 @@ impl DiffTestRepo {
         let path = self.dir.path().join("m").to_string_lossy().into_owned();
         let full_argv = ["diff", path.as_str()].into_iter().chain(argv.iter().copied());
         let args = DiffCommandLine::try_parse_from(full_argv).unwrap().args;
-        let context = CliContext { data_dir: self.dir.path().into(), version: String::new() };
+        let context = CliContext { data_dir: self.dir.path().into(), ..CliContext::default() };
         let mut view = crate::block_on(compare(&args, &context))?;
         // Every run uses another temporary directory, so remove its name from the output.
         let root = format!("{}/", self.dir.path().display());

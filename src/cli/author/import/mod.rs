@@ -56,8 +56,12 @@ struct PacemakerImportArgs {
 
 pub fn run(args: &ImportArgs) -> Result<Exit, CliError> {
     let ImportSource::Pacemaker(args) = &args.from;
+    let out = args.out.as_ref().filter(|dir| !term::is_stdout(dir));
+    if out.is_none() && args.state.as_deref().is_some_and(term::is_stdout) {
+        return Err(CliError::usage("the manifests and the state cannot both go to stdout").hint("add `--out DIR`"));
+    }
     let purpose = if args.for_planning { Purpose::Plan } else { Purpose::Run };
-    let read_domain: DomainXmlReader<'_> = match args.out {
+    let read_domain: DomainXmlReader<'_> = match out {
         Some(_) => &read_libvirt_domain_xml,
         None => &|_| Err(ReadDomainXmlError::NoOutputDirectory),
     };
@@ -65,9 +69,9 @@ pub fn run(args: &ImportArgs) -> Result<Exit, CliError> {
     let import = &conversion.import;
     if let Some(path) = &args.state {
         let text = StateDocument::from_state(&import.state_with_overrides()).to_json();
-        std::fs::write(path, text).map_err(|error| CliError::write_failed(path, error))?;
+        term::write_output_file(path, text.as_bytes())?;
     }
-    match &args.out {
+    match out {
         Some(dir) => write_files(dir, &conversion.files)?,
         None => print_files(&conversion.files)?,
     }

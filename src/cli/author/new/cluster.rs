@@ -21,7 +21,7 @@ const BMC_SECRET: &str = "bmc";
 /// cluster becomes its remote `cluster`, unless it has a remote for the cluster already.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  hafen new cluster --remote root@n1:/var/lib/hafen/repo.git --dir prod
+  hafen new cluster --remote n1:/var/lib/hafen/repo.git --dir prod
   hafen new cluster      # on a node, or in a clone of a node's repository")]
 pub(super) struct ClusterArgs {
     #[command(flatten)]
@@ -46,6 +46,11 @@ pub(super) async fn run(args: &ClusterArgs, context: &CliContext) -> Result<Exit
             add_remote(dir, &repository.to_string_lossy())?
         }
     };
+    // The first contact records the other nodes, so that even the first push can use them. It is optional: an account
+    // that is restricted to git cannot make it.
+    if let Ok(client) = crate::remote::client_for_remote(dir, &remote, None) {
+        let _ = client.call(hafen_api::endpoints::STATUS).await;
+    }
     print_next_steps(&next_steps(&members, dir, &remote));
     Ok(Exit::Ok)
 }
@@ -64,6 +69,11 @@ fn add_remote(dir: &Path, name_or_url: &str) -> Result<String, CliError> {
         return Ok(name_or_url.to_owned());
     }
     git_remote::run_git(dir, &["remote", "add", "--", CLUSTER_REMOTE, name_or_url])?;
+    // With that, a plain `git push` deploys.
+    if git_remote::remote_names(dir) == [CLUSTER_REMOTE] {
+        git_remote::run_git(dir, &["config", "branch.main.remote", CLUSTER_REMOTE])?;
+        git_remote::run_git(dir, &["config", "branch.main.merge", "refs/heads/main"])?;
+    }
     Ok(CLUSTER_REMOTE.to_owned())
 }
 
@@ -107,17 +117,18 @@ pub(super) fn cluster_files(members: &MembersView) -> Vec<SourceFile> {
         }
     }
     vec![
-        text_file("cluster.yaml", document("Cluster", &members.cluster, cluster_spec(members))),
+        text_file("cluster.yaml", document("Cluster", &members.cluster, &cluster_spec(members))),
         text_file("nodes.yaml", header + &documents.join("---\n") + &second_level_comment(members)),
     ]
 }
 
-fn cluster_spec(members: &MembersView) -> &'static str {
+fn cluster_spec(members: &MembersView) -> String {
+    let mut spec = "\n  # A commit whose services are not healthy within this time is rolled back.\n".to_owned();
+    spec += "  confirmation: { deadline: 3m }\n";
     if members.members.len() == 2 {
-        "\n  # If the two nodes lose contact, one fences the other and continues alone.\n  pair: {}\n"
-    } else {
-        " {}\n"
+        spec += "  # If the two nodes lose contact, one fences the other and continues alone.\n  pair: {}\n";
     }
+    spec
 }
 
 /// The name and the spec of a device that works after a power cut. A watchdog cannot break the tie of a pair.

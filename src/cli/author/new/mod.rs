@@ -22,7 +22,7 @@ use std::path::Path;
 /// The commands only add files to a directory. Read and change the files, then commit and push them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  hafen new cluster --remote root@n1:/var/lib/hafen/repo.git
+  hafen new cluster --remote n1:/var/lib/hafen/repo.git
   hafen new service postgresql --name orders --address 192.0.2.80/24 --nodes n1,n2")]
 pub struct NewArgs {
     #[command(subcommand)]

@@ -44,8 +44,15 @@ pub fn format_text(plan: &PlanView, detail: Detail) -> String {
             text += &format!("\n{}\n{body}", term::bold(title));
         }
     }
-    if !(plan.unplaced.is_empty() && plan.dangers.is_empty() && plan.warnings.is_empty()) {
+    if !(plan.unplaced.is_empty()
+        && plan.dangers.is_empty()
+        && plan.warnings.is_empty()
+        && plan.skipped_checks.is_empty())
+    {
         text.push('\n');
+    }
+    for check in &plan.skipped_checks {
+        text += &format!("{}: {check}\n", term::style_progress("not checked"));
     }
     for unplaced in &plan.unplaced {
         let location = unplaced.at.as_ref().map(|location| term::dim(&format!("  {location}"))).unwrap_or_default();
@@ -156,6 +163,9 @@ fn outage_resource_label(outage: &OutageView) -> String {
 
 /// The duration of an outage, and what the estimate is based on.
 fn describe_outage(outage: &OutageView) -> (String, &'static str) {
+    if let Some(reason) = &outage.reason {
+        return (reason.clone(), "");
+    }
     if !outage.returns {
         return ("stays down".into(), "");
     }
@@ -253,6 +263,9 @@ fn markdown_bullet_points(plan: &PlanView) -> Vec<String> {
     }
     for warning in &plan.warnings {
         bullet_points.push(format!("warning: {warning}"));
+    }
+    for check in &plan.skipped_checks {
+        bullet_points.push(format!("not checked: {check}"));
     }
     for mut row in untouched_resource_rows(plan) {
         // The third cell is the position in the manifests.

@@ -8,10 +8,11 @@
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::input::offline::{self, LineNumbers, OfflineArgs};
+use crate::input::working_tree::WorkingTree;
 use crate::print::changes::Detail;
 use crate::print::{diagnostics, term};
 use hafen_api::endpoints;
-use hafen_api::types::{CheckRequest, CheckView, FailOn, FileText, PlanView};
+use hafen_api::types::{CheckView, FailOn, PlanView};
 
 use std::path::{Path, PathBuf};
 
@@ -22,7 +23,9 @@ mod remote;
 
 /// Show what these manifests would do if they were pushed now
 ///
-/// Nothing is changed. Exits 0 even if there are changes; 1 if `--fail-on` matches; 2 if the manifests are not valid;
+/// Nothing is changed. If you may push, the nodes run the changed `check` and `health` commands of these manifests.
+///
+/// Exits 0 even if there are changes; 1 if `--fail-on` matches; 2 if the manifests are not valid;
 /// 107 if a push of them would be refused as unsafe; 113 if a resource would have no eligible node.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -30,18 +33,16 @@ mod remote;
   hafen plan manifests/ --fail-on outage,fence
   hafen plan -o md > comment.md
   hafen plan --out plan.txt && git push -o plan=ID
-  hafen plan --remote origin
+  hafen plan --remote cluster
   hafen plan --cib /var/lib/pacemaker/cib/cib.xml
   hafen plan manifests/ --state state.json -o transition")]
 pub struct PlanArgs {
-    /// A directory of manifests, or one file
-    #[arg(default_value = ".")]
-    path: PathBuf,
+    /// A directory of manifests, or one file [default: .]
+    path: Option<PathBuf>,
     #[command(flatten)]
     offline: OfflineArgs,
-    /// Ask the cluster behind this git remote for the plan of the current commit; use this if you have only git access.
-    /// The cluster is not changed
-    #[arg(long, value_name = "REMOTE", conflicts_with_all = ["path", "cib", "state", "now"])]
+    /// The git remote or URL of the cluster. Without a path, this plans the current commit, and needs only git access
+    #[arg(long, value_name = "REMOTE", conflicts_with_all = ["cib", "state", "now"])]
     remote: Option<String>,
     /// Exit with 1 if the plan has any of these effects
     #[arg(long, value_enum, value_delimiter = ',', value_name = "WHAT")]
@@ -77,8 +78,9 @@ impl PlanArgs {
 }
 
 pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError> {
+    let path = args.path.as_deref().unwrap_or(Path::new("."));
     let line_numbers = if args.output == PlanFormat::Transition { LineNumbers::Skipped } else { LineNumbers::Needed };
-    if let Some(cluster) = args.offline.read_cluster_with_diff(&args.path, line_numbers)? {
+    if let Some(cluster) = args.offline.read_cluster_with_diff(path, line_numbers)? {
         // Skip the destructor: the process exits next, and freeing a large state would add 5 % to the run time.
         let cluster = std::mem::ManuallyDrop::new(cluster);
         return match args.output {
@@ -92,10 +94,10 @@ pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError
         return Err(CliError::usage("`-o transition` needs `--cib` or `--state`"));
     }
     let check_result: CheckView = match &args.remote {
-        Some(remote) => remote::request_plan(Path::new("."), remote)?,
-        None => {
-            context.client()?.call_with(endpoints::PLAN, &CheckRequest { files: read_manifests(&args.path)? }).await?
+        Some(remote) if args.path.is_none() && !crate::remote::is_api_url(remote) => {
+            remote::request_plan(Path::new("."), remote)?
         }
+        _ => plan_working_tree(path, context).await?,
     };
     for diagnostic in &check_result.diagnostics {
         diagnostics::print_without_source_line(diagnostic);
@@ -108,6 +110,24 @@ pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError
     };
     write_plan(args, plan)?;
     exit_code_for_daemon_plan(&check_result, plan, &args.fail_on)
+}
+
+async fn plan_working_tree(path: &Path, context: &CliContext) -> Result<CheckView, CliError> {
+    let client = context.client_for_manifests(path)?;
+    let tree = WorkingTree::read(path)?;
+    let mut check_result = client.call_with(endpoints::PLAN, &tree.to_request()?).await?;
+    if let Some(revision) = check_result.plan.as_ref().and_then(|plan| plan.from.as_deref())
+        && tree.lacks_commit(revision)
+    {
+        let reason = format!("this branch lacks the deployed commit {revision:.10}; run `git pull`");
+        // On a node, scripts for earlier releases expect the exit code 0.
+        if client.is_remote() {
+            check_result.refusal = Some(reason);
+        } else {
+            term::print_warning(&reason);
+        }
+    }
+    Ok(check_result)
 }
 
 /// Prints a plan that was made without a daemon, and returns its exit code.
@@ -128,7 +148,7 @@ fn write_plan(args: &PlanArgs, plan: &PlanView) -> Result<(), CliError> {
             text.replace('\u{7F}', "\\u007f") + "\n"
         }
     };
-    let Some(file) = &args.out else { return term::print(&document) };
+    let Some(file) = args.out.as_ref().filter(|file| !term::is_stdout(file)) else { return term::print(&document) };
     let plain_text = anstream::adapter::strip_str(&document).to_string();
     std::fs::write(file, plain_text).map_err(|error| CliError::write_failed(file, error))?;
     if let Some(id) = &plan.id {
@@ -155,21 +175,11 @@ fn exit_code_for_plan(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliEr
     if let Some(unplaced) = plan.unplaced.first() {
         return Err(CliError::new(CliErrorKind::NotPlaced, unplaced.words()));
     }
-    Ok(if fail_on.iter().any(|condition| plan.does(*condition)) { Exit::NegativeResult } else { Exit::Ok })
-}
-
-/// Reads the manifests below a path. It selects the same files as `hafen validate`.
-fn read_manifests(path: &Path) -> Result<Vec<FileText>, CliError> {
-    let files = crate::input::manifest_dir::read_with_cwd_relative_paths(path).map_err(CliError::result_unknown)?;
-    let mut texts = Vec::new();
-    for file in files {
-        let Some(text) = file.text() else {
-            return Err(CliError::result_unknown(format!("`{}` is not a text file", file.path))
-                .hint(format!("`hafen validate {}` shows the position", path.display())));
-        };
-        texts.push(FileText { path: file.path, text });
+    let Some(condition) = fail_on.iter().find(|condition| plan.does(**condition)) else { return Ok(Exit::Ok) };
+    if let Some(value) = clap::ValueEnum::to_possible_value(condition) {
+        term::print_stderr(&format!("this plan matches `--fail-on {}`", value.get_name()));
     }
-    Ok(texts)
+    Ok(Exit::NegativeResult)
 }
 
 #[cfg(test)]

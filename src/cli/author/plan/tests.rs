@@ -26,6 +26,7 @@ fn action(impact: Impact, object: &str, from: Option<&str>, node: Option<&str>, 
 fn outage(object: &str, role: Option<Role>, estimate: Option<(u64, EstimateBasis)>, returns: bool) -> OutageView {
     let estimate = estimate.map(|(ms, basis)| EstimateView { ms, basis });
     OutageView {
+        reason: None,
         object: object.into(),
         node: Some("n1".into()),
         role,
@@ -155,6 +156,7 @@ fn manifests_are_read_in_order_without_hidden_ones() {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, text).unwrap();
     }
+    let read_manifests = |path: &Path| WorkingTree::read(path)?.to_request().map(|request| request.files);
     let paths: Vec<String> = read_manifests(dir.path()).unwrap().into_iter().map(|file| file.path).collect();
     let full_path = |name: &str| format!("{}/{name}", dir.path().display());
     assert_eq!(paths, [full_path("a/c.yml"), full_path("b.yaml")], "as they are called where the command runs");

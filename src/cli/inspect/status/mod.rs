@@ -37,7 +37,7 @@ pub struct StatusArgs {
     #[arg(long, value_name = "REV", conflicts_with_all = ["watch", "export"])]
     revision: Option<String>,
     /// Write the state of the cluster to a file, without secrets: for `plan`, `diff` and `why` on another machine, and
-    /// for bug reports
+    /// for bug reports. `-` is stdout
     #[arg(long, value_name = "FILE", conflicts_with = "watch")]
     export: Option<PathBuf>,
     /// Output format
@@ -67,7 +67,7 @@ pub async fn run(args: &StatusArgs, context: &CliContext) -> Result<Exit, CliErr
     let client = context.client()?;
     if let Some(file) = &args.export {
         let bytes = client.bytes(endpoints::EXPORT.path()).await?;
-        std::fs::write(file, bytes).map_err(|error| CliError::write_failed(file, error))?;
+        term::write_output_file(file, &bytes)?;
         return Ok(Exit::Ok);
     }
     if args.watch {

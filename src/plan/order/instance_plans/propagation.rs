@@ -6,9 +6,9 @@ use crate::order::instance_plans::predecessors::PredecessorIndex;
 use crate::order::instance_plans::{ClaimDisposition, InstancePlan, InstancePlans};
 use crate::pacemaker::quirks::Quirk;
 use crate::pacemaker::restarts::{apply_stop_after_stop_orders, restarts_dependants, stop_resources_behind_connection};
-use crate::place::context::PlanContext;
+use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::order_edges::{InstancePairing, OrderEdge, group_requirement_alternatives};
-use hafen_model::{OrderAction, Reason, Role};
+use hafen_model::{InstanceId, OrderAction, Reason, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Stops or demotes the instances that require a resource that is stopping or being demoted. Repeats until nothing
@@ -97,6 +97,7 @@ fn stop_dependants_missing_requirement(
             if !availabilities
                 .iter()
                 .any(|availability| availability.lets_dependant_keep_running(ctx, instance_plans, then, node))
+                && !is_added_address(ctx, ordering, instance_plans, live_claim)
             {
                 claims_without_requirement.push((then, claim_index));
             }
@@ -115,6 +116,25 @@ fn stop_dependants_missing_requirement(
         }
     }
     !claims_without_requirement.is_empty() || !cancelled_migrations.is_empty()
+}
+
+/// Whether `first` is a floating address that comes up beside a service that was started without it. A service with new
+/// files still restarts, because they may bind to the address.
+fn is_added_address(
+    ctx: &PlanContext<'_>,
+    ordering: &OrderEdge,
+    instance_plans: &InstancePlans<'_>,
+    dependant: &LiveClaim<'_>,
+) -> bool {
+    let name = ctx.resources[ordering.first].id;
+    // A prerequisite that has left git may be this address under its previous name.
+    let is_other_resource = |id: &InstanceId| id.resource != *name && ctx.spec.resources.contains_key(&id.resource);
+    ctx.spec.resources[name].agent.is_floating_address()
+        && !ctx.quirks.has(Quirk::RestartPropagation)
+        && ordering.then_action == OrderAction::Start
+        && dependant.claim.after.iter().all(is_other_resource)
+        && !instance_plans.of_resource(ordering.first).any(InstancePlan::is_stopping)
+        && !ctx.state.is_outdated(ctx.spec, dependant.key, dependant.claim)
 }
 
 /// Tells whether the `first` resource of an order keeps running for the instances of `then`. It is computed once per

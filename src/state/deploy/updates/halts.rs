@@ -4,7 +4,7 @@
 //! newer files arrive. It does not expire with the failure that caused it.
 
 use crate::apply::ApplyContext;
-use crate::{AlarmCause, Claim, OperationHistory, OperationReport, State};
+use crate::{AlarmCause, Claim, OperationHistory, OperationReport, State, SymptomKind};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, FileStatus, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,8 @@ pub enum UpdateHaltCause {
     Failed,
     FilesRejected,
     NotInstalled,
+    /// The instance keeps running.
+    Unhealthy(SymptomKind),
 }
 
 impl fmt::Display for UpdateHalt {
@@ -33,6 +35,7 @@ impl fmt::Display for UpdateHalt {
         match self.cause {
             UpdateHaltCause::Failed => write!(f, "the new version of {resource} failed on {node}"),
             UpdateHaltCause::FilesRejected => write!(f, "{resource} failed with its new config on {node}"),
+            UpdateHaltCause::Unhealthy(symptom) => write!(f, "the new version of {resource} {symptom} on {node}"),
             UpdateHaltCause::NotInstalled => write!(f, "the new version of {resource} is not installed on {node}"),
         }
     }
@@ -75,6 +78,12 @@ impl State {
             return Some(UpdateHaltCause::FilesRejected);
         }
         for (key, claim) in self.claims_of(resource).filter(|(key, _)| key.node == *node) {
+            if let Some(symptom) = self.worst_symptom(key)
+                && symptom.halts_update()
+                && self.has_had_turn(spec, key)
+            {
+                return Some(UpdateHaltCause::Unhealthy(symptom));
+            }
             let Some(failure) = &claim.failure else { continue };
             let has_had_turn = turn.is_some_and(|turn| turn.covers(claim));
             let has_new_version_failed = match failure.action {
@@ -124,7 +133,11 @@ impl State {
         if self.would_rollback_change(clone) && !self.end_trial_early() {
             text += "; `hafen rollback` returns to the last good revision";
         }
-        self.updates.entry(clone.clone()).or_default().halt = Some(halt);
+        let update = self.updates.entry(clone.clone()).or_default();
+        if let UpdateHaltCause::Unhealthy(_) = halt.cause {
+            update.unverified.insert(halt.node.clone());
+        }
+        update.halt = Some(halt);
         self.raise_alarm_with_cause(ctx, AlarmCause::HaltedUpdate { clone: clone.clone() }, text);
     }
 
@@ -136,6 +149,7 @@ impl State {
             Some(FileStatus::Refused(_)) => false,
             // Newer files have arrived without a commit, for example with a corrected secret.
             Some(FileStatus::Outdated) => true,
+            _ if matches!(halt.cause, UpdateHaltCause::Unhealthy(_)) => false,
             Some(_) | None => self.is_update_finished(spec, clone),
         }
     }
@@ -186,6 +200,7 @@ impl State {
             }
         }
         self.updates = next_updates;
+        self.queue_changed_checks(&spec, next_spec);
     }
 
     /// Whether the failure that has halted an update still counts, as after a commit that changes only a later member.

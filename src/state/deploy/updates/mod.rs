@@ -4,6 +4,7 @@
 
 mod halts;
 mod turns;
+mod verification;
 
 pub use halts::{UpdateHalt, UpdateHaltCause};
 pub use turns::UpdateTurn;
@@ -12,7 +13,7 @@ use crate::apply::ApplyContext;
 use crate::{Claim, ClaimKey, EventKind, Phase, ProbeKey, Refusal, State};
 use hafen_model::{ActionKind, FileStatus, HealthCheck, LogIndex, MonitorResult, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A rolling update that has begun.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +25,12 @@ pub struct UpdateRecord {
     /// The members that an operator wants restarted, each with the log index of that request.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub restarts: BTreeMap<ResourceId, LogIndex>,
+    /// The nodes whose turn has begun, and whose instance has yet to be healthy for `minHealthy`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unverified: BTreeSet<NodeId>,
+    /// The nodes whose instance has yet to pass a changed health check.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub untried_checks: BTreeSet<NodeId>,
 }
 
 impl State {
@@ -61,7 +68,8 @@ impl State {
 
     fn reset_update(&mut self, clone: &ResourceId, open_turns: BTreeMap<NodeId, UpdateTurn>) {
         let Some(update) = self.updates.remove(clone) else { return };
-        if !open_turns.is_empty() || !update.restarts.is_empty() {
+        let has_verifications = !update.unverified.is_empty() || !update.untried_checks.is_empty();
+        if !open_turns.is_empty() || !update.restarts.is_empty() || has_verifications {
             self.updates.insert(clone.clone(), UpdateRecord { turns: open_turns, halt: None, ..update });
         }
     }
@@ -78,6 +86,12 @@ impl State {
         let (spec, resource) = (self.spec()?, &key.instance.resource);
         let check = spec.files.health_check(resource)?;
         let Some(claim) = self.claims.get(key) else { return Some(check) };
+        if action == ActionKind::Monitor
+            && self.has_untried_check(spec, key)
+            && !self.has_previous_version(spec, key, claim)
+        {
+            return None;
+        }
         let awaits_turn = spec.clone_with_update_of(resource).is_some() && self.has_outdated_params(spec, key, claim);
         if action != ActionKind::Monitor || !awaits_turn {
             return Some(check);
@@ -119,6 +133,7 @@ impl State {
                 self.retry_update(clone);
             }
             if self.update_halt(clone).is_none() && self.is_updating(&spec, clone) {
+                self.begin_turn_of_check(&spec, clone);
                 if let Some(halt) = self.find_update_failure(&spec, clone) {
                     self.halt_update(ctx, clone, halt);
                 } else if self.is_update_finished(&spec, clone) {
@@ -156,6 +171,6 @@ impl State {
                 return false;
             }
         }
-        self.turns_paused_by_maintenance(spec, clone).is_empty()
+        self.turns_paused_by_maintenance(spec, clone).is_empty() && self.turns_in_verification(spec, clone).is_empty()
     }
 }

@@ -76,7 +76,16 @@ impl State {
 
     /// Records that the instance on this node has begun its turn.
     pub(crate) fn record_update_turn(&mut self, clone: ResourceId, node: &NodeId) {
-        let previous_turn = self.updates.entry(clone).or_default().turns.insert(node.clone(), UpdateTurn::Begun);
+        let needs_verification = self.needs_verified_turns(&clone);
+        let update = self.updates.entry(clone).or_default();
+        // The start or reload of this turn tries the check.
+        update.untried_checks.remove(node);
+        if needs_verification {
+            update.unverified.insert(node.clone());
+        } else {
+            update.unverified.remove(node);
+        }
+        let previous_turn = update.turns.insert(node.clone(), UpdateTurn::Begun);
         if previous_turn != Some(UpdateTurn::Begun) {
             self.extend_trial();
         }

@@ -160,6 +160,7 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
         files,
         guests,
         updates,
+        min_healthy_times,
         balancing,
         // Formats 1 and 2 store these by position. No field may be added to them.
         nodes: _,
@@ -225,6 +226,10 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
         Row {
             setting: Some("`savedMemory`"),
             ..row("without_saved_memory", Feature::SavedMemory, Export::AsSection, Value(devices_without_saved_memory))
+        },
+        Row {
+            setting: Some("`minHealthy`"),
+            ..row("min_healthy_times", Feature::VerifiedTurns, Export::AsSection, Value(min_healthy_times))
         },
         Row { setting: guests_setting, ..row("guests", guests_feature, Export::AsFields, Value(guests)) },
         Row { setting: files_setting, ..row("files", files_feature, Export::AsFields, Value(files)) },

@@ -1,19 +1,20 @@
-//! Asks the nodes whether they can run the systemd units of a push. The answers are warnings, and refuse nothing.
+//! Asks the nodes whether they can run the systemd units of a push.
 
+use super::Findings;
 use crate::peer::{self, PeerCall, PeerMethod};
 use crate::shared::Daemon;
 use futures_util::future::join_all;
 use hafen_agent::UnusableUnit;
 use hafen_api::report::text::join_names;
-use hafen_model::{AgentRef, NodeId, Spec};
+use hafen_model::{AgentRef, NodeId, ResourceId, Spec, TargetRole};
 use hafen_net::RequestRetryPolicy;
 use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// One warning for each unit that eligible nodes cannot run. Nothing is said about nodes that are offline, run an older
+/// One finding for each unit that eligible nodes cannot run. Nothing is said about nodes that are offline, run an older
 /// version or do not answer: their probes report the same later.
-pub(crate) async fn unit_warnings(daemon: &Daemon, spec: &Spec, state: &State) -> Vec<String> {
+pub(super) async fn check_units(daemon: &Daemon, spec: &Spec, state: &State) -> Findings {
     let mut units_by_node = units_by_eligible_node(spec);
     units_by_node.retain(|node, _| state.is_online(node));
     let answers =
@@ -26,7 +27,38 @@ pub(crate) async fn unit_warnings(daemon: &Daemon, spec: &Spec, state: &State) -
             }
         }
     }
-    nodes_by_problem.iter().map(|(problem, nodes)| warning(problem, &join_names(nodes))).collect()
+    let mut findings = Findings::default();
+    for (problem, nodes) in &nodes_by_problem {
+        let message = warning(problem, &join_names(nodes));
+        if let UnusableUnit::Missing { unit } | UnusableUnit::Masked { unit } = problem
+            && let Some(resource) = running_service_that_changes_to(unit, spec, state)
+            && units_by_node.iter().all(|(node, units)| {
+                nodes.contains(&node.as_str()) || !units.iter().any(|name| is_same_unit(name, unit))
+            })
+        {
+            findings.refuse(spec, resource, format!("{resource} would stop, because {message}; or correct `agent`"));
+        } else {
+            findings.warnings.push(message);
+        }
+    }
+    findings
+}
+
+fn running_service_that_changes_to<'a>(unit: &str, spec: &'a Spec, state: &State) -> Option<&'a ResourceId> {
+    for (name, resource) in &spec.resources {
+        if matches!(&resource.agent, AgentRef::Systemd { unit: next } if is_same_unit(next, unit))
+            && state.spec()?.resources.get(name).is_some_and(|deployed| deployed.agent != resource.agent)
+            && resource.target_role != TargetRole::Stopped
+            && state.has_claims(name)
+        {
+            return Some(name);
+        }
+    }
+    None
+}
+
+fn is_same_unit(name: &str, other_name: &str) -> bool {
+    name.trim_end_matches(".service") == other_name.trim_end_matches(".service")
 }
 
 fn units_by_eligible_node(spec: &Spec) -> BTreeMap<NodeId, BTreeSet<String>> {

@@ -1,9 +1,5 @@
 //! Asks the nodes to render and check the changed files of a push before it is accepted. The nodes install no files
 //! during this check.
-//!
-//! The check runs commands that the pushed manifests define. Only an authorized push may run commands on the nodes. So
-//! this check comes after all others, including the signature check, and never runs for a mere preview such as
-//! `hafen plan`.
 
 use crate::peer::{self, PeerCall, PeerError, PeerMethod};
 use crate::shared::Daemon;

@@ -4,7 +4,7 @@
 
 use futures_util::future::join_all;
 use hafen_agent::{HealthCheckResult, run_health_check};
-use hafen_model::{Balancer, HealthCheck, Kind, NodeId, ResourceId, Spec};
+use hafen_model::{Balancer, HealthCheck, NodeId, ResourceId, Spec};
 use hafen_state::State;
 
 #[derive(Debug, thiserror::Error)]
@@ -36,8 +36,7 @@ pub(crate) async fn try_backend_checks(spec: &Spec, state: &State) -> Result<Vec
             warnings.push(format!("{name} has no backend until an instance of {backend} has been updated"));
             continue;
         }
-        let position =
-            spec.origin(Kind::Resource, name.as_str()).map(|origin| format!("{origin}: ")).unwrap_or_default();
+        let position = super::position_of(spec, name);
         return Err(Box::new(FailingBackendCheck { position, balancer: name.clone(), backend, node, reason }));
     }
     Ok(warnings)

@@ -1,15 +1,21 @@
-//! The client of the local socket, for the command line, git's hooks and the agents' tools.
+//! The client of the API, for the command line, git's hooks and the agents' tools.
 //!
 //! Every call has a time-out. [`ClientError`] says whether a failed call may still have had an effect.
+
+mod remote;
+
+pub use remote::{Connection, Connector};
 
 use super::error::{ApiError, ErrorView};
 use crate::transport::endpoints::Endpoint;
 use crate::transport::endpoints::body::NoBody;
 use crate::transport::socket;
 use hafen_model::text::error;
+use remote::RemoteTransport;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Time-out for read requests, which the daemon answers from memory.
@@ -34,13 +40,21 @@ pub enum ClientError {
     BadAnswer(String),
     #[error(transparent)]
     Refused(#[from] ApiError),
+    /// No node of a remote cluster was reached, so the request was not sent.
+    #[error("{reason}")]
+    NotConnected { reason: String, hint: String },
+    /// Like [`Self::Broken`], for a remote cluster.
+    #[error("the connection to the node was lost")]
+    Disconnected(#[source] hyper::Error),
 }
 
-/// A connection to the daemon of this machine.
+/// A connection to the daemon of this machine, or to any node of a remote cluster.
 #[derive(Debug, Clone)]
 pub struct Client {
     http: reqwest::Client,
     socket: PathBuf,
+    /// If this is set, `http` only builds the requests.
+    remote: Option<Arc<RemoteTransport>>,
 }
 
 impl Client {
@@ -59,7 +73,16 @@ impl Client {
             .no_proxy()
             .build()
             .map_err(ClientError::Broken)?;
-        Ok(Self { http, socket })
+        Ok(Self { http, socket, remote: None })
+    }
+
+    /// Creates a client that asks `connector` for a connection at its first request, and again after losing one.
+    pub fn remote(connector: impl Connector + 'static) -> Result<Self, ClientError> {
+        Ok(Self { remote: Some(Arc::new(RemoteTransport::new(Box::new(connector)))), ..Self::at(PathBuf::new())? })
+    }
+
+    pub fn is_remote(&self) -> bool {
+        self.remote.is_some()
     }
 
     pub fn socket(&self) -> &Path {
@@ -126,6 +149,9 @@ impl Client {
         request: reqwest::RequestBuilder,
         timeout: Duration,
     ) -> Result<reqwest::Response, ClientError> {
+        if self.is_remote() {
+            return self.send_streaming(request, timeout).await;
+        }
         let result = self.with_sudo_user(request).timeout(timeout).send().await;
         check_status(result.map_err(|error| self.classify_error(error, timeout))?).await
     }
@@ -136,6 +162,10 @@ impl Client {
         request: reqwest::RequestBuilder,
         timeout: Duration,
     ) -> Result<reqwest::Response, ClientError> {
+        if let Some(remote) = &self.remote {
+            let request = self.with_sudo_user(request).build().map_err(ClientError::Broken)?;
+            return check_status(remote.send(request, timeout).await?).await;
+        }
         let Ok(result) = tokio::time::timeout(timeout, self.with_sudo_user(request).send()).await else {
             return Err(ClientError::TimedOut { after: timeout });
         };

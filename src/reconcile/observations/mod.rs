@@ -1,14 +1,18 @@
 //! Reports lost links and failing health checks to the log. A link is reported with delays, so that neither a short gap
 //! nor a flapping link causes a series of moves.
 
+pub(crate) mod symptoms;
+mod turns;
+
 use crate::context::Context;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::ResourceId;
 use hafen_model::planted::{Planted, planted};
-use hafen_state::{ClientLink, Command, Feature, LinkFault, LinkFaultKind, NodeObservations};
+use hafen_state::{ClientLink, Command, Feature, LinkFault, LinkFaultKind, NodeObservations, Symptom};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use turns::TurnTimers;
 
 /// A link is down when it has had no carrier for this long in all. A gap of 2.5 s moves nothing.
 const LINK_DOWN_AFTER: Duration = Duration::from_millis(2_800);
@@ -22,6 +26,8 @@ pub type LostLinks = BTreeMap<ClientLink, BTreeSet<ResourceId>>;
 pub(crate) struct ObservationReporter {
     unstable_links: BTreeMap<ClientLink, UnstableLink>,
     failing_checks: BTreeSet<ResourceId>,
+    symptoms: BTreeSet<Symptom>,
+    turn_timers: TurnTimers,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -65,6 +71,10 @@ impl ObservationReporter {
         self.failing_checks = resources;
     }
 
+    pub fn set_symptoms(&mut self, symptoms: BTreeSet<Symptom>) {
+        self.symptoms = symptoms;
+    }
+
     /// The addresses and guests whose interface has no carrier now.
     pub fn resources_without_carrier(&self) -> impl Iterator<Item = &ResourceId> {
         let links =
@@ -73,7 +83,8 @@ impl ObservationReporter {
     }
 
     pub fn next_due(&self, now: Duration) -> Option<Duration> {
-        self.unstable_links.values().map(UnstableLink::settles_at).filter(|settles_at| *settles_at > now).min()
+        let due_times = self.unstable_links.values().map(UnstableLink::settles_at).chain(self.turn_timers.end_times());
+        due_times.filter(|due_at| *due_at > now).min()
     }
 
     /// Proposes the observations if they differ from the committed ones.
@@ -84,7 +95,11 @@ impl ObservationReporter {
             let kind = if cx.now < link.settles_at() { LinkFaultKind::Unstable } else { LinkFaultKind::Down };
             link_faults.insert(id.clone(), LinkFault { kind, resources: link.resources.clone() });
         }
-        let observations = NodeObservations { link_faults, failing_checks: self.failing_checks.clone() };
+        let observations = NodeObservations {
+            link_faults,
+            failing_checks: self.failing_checks.clone(),
+            symptoms: self.symptoms.clone(),
+        };
         let is_committed =
             observations == *cx.state.observations.get(cx.node()).unwrap_or(&NodeObservations::default());
         // A proposal that waits for a quorum would be outdated when it is committed.
@@ -98,5 +113,6 @@ impl ObservationReporter {
                 Command::Observations { node: cx.node().clone(), incarnation: cx.incarnation().clone(), observations };
             out.propose_unless_pending(ProposalTag::Observations, command);
         }
+        self.turn_timers.run(cx, out);
     }
 }

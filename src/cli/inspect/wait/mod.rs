@@ -1,16 +1,22 @@
 //! `hafen wait`: waits until the cluster is in the desired state.
 
+mod commit;
+
 use super::status::short_revision;
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
+use crate::input::git_remote::ensure_readable_repository;
 use crate::operate::effect::{
     OPERATOR_NEEDED_CONFIRMATION, STATUS_HINT, STATUS_POLL_INTERVAL, SustainedConditionTimer, operator_needed_error,
     problem_error, timeout_error,
 };
 use crate::print::progress::ProgressLine;
 use crate::print::term;
+use commit::AwaitedCommit;
+use hafen_api::client::ClientError;
 use hafen_api::endpoints;
 use hafen_api::types::{AttemptOutcome, Health, MembershipView, ProblemView, StatusView, TrialView, Verdict};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// `hafen wait` fails if the cluster has been idle but unhealthy for this long, because waiting longer does not help.
@@ -22,14 +28,17 @@ const SYNCED_HINT: &str =
     "all services are running, but this problem needs an operator; `hafen wait --for synced` ignores it";
 
 /// Wait until the cluster has reached the state that the manifests describe
+///
+/// In a repository of the cluster, this waits for `HEAD` and its verification. Exits 1 as soon as that commit is
+/// refused, halts an update or is rolled back.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   git push && hafen wait
   hafen wait --for synced --timeout 2m
   hafen wait --revision 3f2a91c --for confirmed")]
 pub struct WaitArgs {
-    /// What to wait for
-    #[arg(long = "for", value_enum, value_delimiter = ',', default_value = "synced,healthy", value_name = "WHAT")]
+    /// What to wait for [default: synced,healthy; for a commit, from a workstation: synced,confirmed]
+    #[arg(long = "for", value_enum, value_delimiter = ',', value_name = "WHAT")]
     conditions: Vec<WaitCondition>,
     /// Also wait until this commit is the deployed revision
     #[arg(long, value_name = "REV")]
@@ -63,16 +72,37 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
     let mut operator_timer = SustainedConditionTimer::new(OPERATOR_NEEDED_CONFIRMATION);
     let mut blocked_timer = SustainedConditionTimer::new(BLOCKED_RESOURCE_TIMEOUT);
     let mut idle_timer = SustainedConditionTimer::new(IDLE_UNHEALTHY_TIMEOUT);
+    if revision.is_none() && client.is_remote() {
+        ensure_readable_repository(Path::new("."))
+            .map_err(|error| error.hint("without git, name the commit with `--revision`"))?;
+    }
+    let mut commit = revision.map(AwaitedCommit::named);
+    let mut has_answered = false;
     loop {
-        let response = client.call(endpoints::STATUS).await.map_err(CliError::from);
+        let response = match client.call(endpoints::STATUS).await {
+            // Repeating a login that fails could get this machine blocked.
+            Err(error @ ClientError::NotConnected { .. }) if !has_answered => return Err(error.into()),
+            response => response.map_err(CliError::from),
+        };
+        let mut conditions = args.conditions.clone();
+        if let Ok(status) = &response {
+            if !std::mem::replace(&mut has_answered, true) && commit.is_none() {
+                commit = AwaitedCommit::head(&client, status);
+            }
+            if let Some(commit) = &mut commit {
+                commit.follow(&client, status).await?;
+            }
+            if conditions.is_empty() {
+                conditions = default_conditions(status, commit.is_some(), client.is_remote());
+            }
+        }
+        let revision = commit.as_ref().map(|commit| commit.revision.as_str());
         let pending_reason = match &response {
             Ok(status) => {
-                if let Some(reason) = rollback_reason(status, revision) {
-                    return Err(
-                        CliError::new(CliErrorKind::Failed, reason).hint("push a new commit that fixes or reverts it")
-                    );
-                }
-                let Some(pending_reason) = describe_unmet_condition(status, &args.conditions, revision) else {
+                let Some(pending_reason) = describe_unmet_condition(status, &conditions, revision) else {
+                    if args.conditions.is_empty() && status.health == Health::Degraded {
+                        term::print_warning(&status.summary);
+                    }
                     return Ok(Exit::Ok);
                 };
                 pending_reason
@@ -83,7 +113,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
         progress_line.show(&pending_reason);
         // A commit that is still to come may fix what is wrong now.
         let current_status = response.as_ref().ok().filter(|status| is_awaited_target(status, revision));
-        let hopeless_error = current_status.and_then(|status| error_if_operator_needed(status, &args.conditions));
+        let hopeless_error = current_status.and_then(|status| error_if_operator_needed(status, &conditions));
         if operator_timer.has_expired(hopeless_error.is_some())
             && let Some(error) = hopeless_error
         {
@@ -92,7 +122,10 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
         if blocked_timer.has_expired(current_status.is_some_and(is_blocked)) {
             return Err(CliError::new(CliErrorKind::Failed, pending_reason).hint(STATUS_HINT));
         }
-        if idle_timer.has_expired(response.as_ref().is_ok_and(|status| is_cluster_idle(status, revision))) {
+        let is_idle = response
+            .as_ref()
+            .is_ok_and(|status| is_cluster_idle(status, revision) && status.health == Health::Degraded);
+        if idle_timer.has_expired(is_idle && conditions.contains(&WaitCondition::Healthy)) {
             return Err(CliError::new(CliErrorKind::Failed, pending_reason).hint(SYNCED_HINT));
         }
         if Instant::now() >= deadline {
@@ -111,6 +144,19 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
         }
         tokio::time::sleep(STATUS_POLL_INTERVAL).await;
     }
+}
+
+/// A pipeline asks whether its commit is good, which it can be while a node is off.
+fn default_conditions(status: &StatusView, awaits_commit: bool, is_remote: bool) -> Vec<WaitCondition> {
+    let mut conditions = vec![WaitCondition::Synced];
+    if !(awaits_commit && is_remote) {
+        conditions.push(WaitCondition::Healthy);
+    }
+    // The script itself may be about to run `hafen confirm`.
+    if awaits_commit && !status.rollout.awaits_operator() {
+        conditions.push(WaitCondition::Confirmed);
+    }
+    conditions
 }
 
 fn is_commit_id(revision: &str) -> bool {
@@ -236,6 +282,11 @@ fn describe_pending_changes(status: &StatusView) -> Option<String> {
         pending_changes.push(format!("{} ({})", row.instance, row.verdict.reason));
     }
     pending_changes.extend(status.pending_files.first().cloned());
+    // No instance waits during the last turn of an update, or during one that only tries a check.
+    if pending_changes.is_empty() {
+        let updates = status.updates.iter().filter(|update| !update.in_progress.is_empty());
+        pending_changes.extend(updates.map(|update| format!("{} ({})", update.clone, update.summary())));
+    }
     if pending_changes.is_empty() { None } else { Some(pending_changes.join(", ")) }
 }
 
