@@ -68,7 +68,7 @@ guest-test: deps-guests ## guests of libvirt: Debian from the browser to a resto
 pair-test: deps-test ## the slow tests of a pair: twenty power cuts, a crash at each step of a tie, and more (as root, a quarter of an hour)
 	$(CARGO) test --locked --workspace --test cluster pair::$(ONLY) -- --ignored --nocapture --test-threads=1
 
-balancer-test: deps-test ## the slow tests of Balancers: updates, moves and power cuts under load (ONLY=planned; as root, half an hour)
+balancer-test: deps-test ## the slow tests of Balancers: updates, moves and power cuts under load (ONLY=planned; as root, 45 minutes)
 	$(CARGO) test --locked --workspace --test cluster balancer::$(ONLY) -- --ignored --nocapture --test-threads=1
 
 PREVIOUS_RELEASE = 344c330 6fec0e7
