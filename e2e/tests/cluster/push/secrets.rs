@@ -403,6 +403,7 @@ fn used_and_expired_tokens_are_refused(cluster: &Cluster, outputs: &mut Recorded
 fn a_viewer_and_a_local_user_read_no_parameter() {
     let manifests = quickstart();
     let cluster = Cluster::with(3, &manifests);
+    cluster.settle();
     let n1 = cluster.lab.node("n1");
     let file =
         |(path, text): (&String, &String)| serde_json::json!({ "path": path, "text": text.replace("0.100", "0.200") });

@@ -64,7 +64,8 @@ fn changed_address(deployed: &Spec, spec: &Spec, name: &ResourceId) -> Option<Cl
     if spec.resources.values().any(|resource| resource.floating_address() == Some(address)) {
         return None;
     }
-    Some(ClientOutage::Permanent(format!("no longer answers at {address}")))
+    // The address is a parameter, which viewers must not see.
+    Some(ClientOutage::Permanent("no longer answers at its previous address".to_owned()))
 }
 
 /// hafen does not understand config files. It knows the ports of a service only from its `gate` and its `health`.
