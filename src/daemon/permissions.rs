@@ -39,7 +39,10 @@ pub(super) fn restrict_permissions(data_dir: &Path) -> Result<(), DaemonError> {
 
 /// Opens the repository to the group that may deploy through the socket anyway.
 pub(super) fn let_group_push(repo: &Repo) -> Result<(), SourceError> {
-    let Some(group) = LocalSocket::MAIN.group_id().filter(|_| nix::unistd::geteuid().is_root()) else { return Ok(()) };
+    if !nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+    let Some(group) = LocalSocket::MAIN.group_id() else { return Ok(()) };
     repo.share_with_group(group)?;
     // A daemon with another data directory may be an experiment, which must leave nothing in /etc.
     if repo.path().starts_with(crate::DEFAULT_DATA_DIR) {

@@ -106,7 +106,7 @@ impl KnownNodes {
 /// user's ssh configuration and known hosts probably have that form.
 fn similar_hosts(host: &str, node_of_host: Option<&str>, nodes: &AddressesByNode) -> Vec<String> {
     let is_address = host.parse::<IpAddr>().is_ok();
-    let affixes = node_of_host.filter(|_| !is_address).and_then(|node| host.split_once(node));
+    let affixes = if is_address { None } else { node_of_host.and_then(|node| host.split_once(node)) };
     let (prefix, suffix) = affixes.unwrap_or_default();
     let names: Vec<String> = nodes.keys().map(|name| format!("{prefix}{name}{suffix}")).collect();
 

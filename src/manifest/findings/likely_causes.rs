@@ -13,7 +13,10 @@ const NO_BREAK_SPACES: [char; 2] = ['\u{A0}', '\u{202F}'];
 pub(crate) fn report_likely_causes(files: &[&SourceFile], report: &mut FindingReport) {
     let paths_with_errors = report.paths_with_errors();
     for (index, file) in files.iter().enumerate().filter(|(_, file)| paths_with_errors.contains(&file.path)) {
-        let Some(text) = file.text().filter(|_| is_manifest(file.path.as_bytes())) else { continue };
+        if !is_manifest(file.path.as_bytes()) {
+            continue;
+        }
+        let Some(text) = file.text() else { continue };
         if files.len() > 1 && !crate::sops::is_sops_file(file) && !may_be_manifest(&text) {
             let name = file.path.rsplit('/').next().unwrap_or_default();
             let help = format!(

@@ -22,7 +22,10 @@ impl TurnTimers {
     pub fn run(&mut self, cx: &Context, out: &mut Output) {
         let previous_end_times = std::mem::take(&mut self.end_times);
         // An isolated node learns of no symptom.
-        let Some(spec) = cx.state.spec().filter(|_| !cx.is_isolated()) else { return };
+        if cx.is_isolated() {
+            return;
+        }
+        let Some(spec) = cx.state.spec() else { return };
         for clone in cx.state.updates.keys() {
             let Some(since) = cx.state.healthy_turn_start(spec, clone, cx.node()) else { continue };
             let turn = (clone.clone(), since);

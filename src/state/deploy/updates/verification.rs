@@ -104,11 +104,11 @@ impl State {
         let mut nodes = update.untried_checks.clone();
         // A start tries the check by itself.
         nodes.retain(|node| self.needs_verified_turns(clone) && !self.claim_keys_of_turn(spec, clone, node).is_empty());
-        let next_node = nodes
-            .difference(&update.unverified)
-            .next()
-            .filter(|_| self.waits_only_for_maintenance(spec, clone))
-            .cloned();
+        let next_node = if self.waits_only_for_maintenance(spec, clone) {
+            nodes.difference(&update.unverified).next().cloned()
+        } else {
+            None
+        };
         let update = self.updates.entry(clone.clone()).or_default();
         update.untried_checks = nodes;
         if let Some(node) = next_node {
