@@ -1,36 +1,48 @@
 //! Watches the instances under verification. Their monitors are too rare for that: a wrong version would be confirmed
 //! before the third one has failed.
 
-use crate::shared::Daemon;
+use crate::shared::{Daemon, lock};
 use crate::tasks::sleep_until_next_poll;
 use futures_util::future::join_all;
 use hafen_agent::{HealthCheckResult, MAX_PARALLEL_HEALTH_CHECKS};
 use hafen_api::report::balancers::serving_node;
 use hafen_reconcile::{BackendSample, ContactSnapshot, FailedCheck, NodeEvent, SymptomDetector};
 use hafen_state::port::Log;
-use hafen_state::{ClaimKey, Feature, State};
+use hafen_state::{ClaimKey, Feature, State, Symptom, SymptomKind};
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The timeout of a check may be longer than `stable`, so a check that hangs is a symptom before it has failed.
+const MIN_CHECK_DEADLINE: Duration = Duration::from_secs(5);
+
+struct Watcher {
+    daemon: Arc<Daemon>,
+    reported_symptoms: Mutex<BTreeSet<Symptom>>,
+    /// It grows if slow checks pass, because they would otherwise prevent every confirmation.
+    check_deadline: Duration,
+}
+
 pub(crate) async fn watch_instances(daemon: Arc<Daemon>) {
     let mut states = daemon.log().watch_state();
     let mut detector = SymptomDetector::default();
-    let mut reported_symptoms = BTreeSet::new();
+    let mut watcher = Watcher { daemon, reported_symptoms: Mutex::default(), check_deadline: MIN_CHECK_DEADLINE };
     loop {
-        if reported_symptoms.is_empty() && states.wait_for(|state| has_work(state)).await.is_err() {
+        if lock(&watcher.reported_symptoms).is_empty() && states.wait_for(|state| has_work(state)).await.is_err() {
             return;
         }
-        let state = daemon.log().state();
-        let (failed_checks, samples) = tokio::join!(run_checks(&daemon, &state), sample_backends(&daemon, &state));
-        let symptoms = detector.detect(failed_checks, samples);
-        if symptoms != reported_symptoms {
-            let _ = daemon.parts.events.send(NodeEvent::Symptoms(symptoms.clone()));
-            reported_symptoms = symptoms;
+        let state = watcher.daemon.log().state();
+        let started_at = Instant::now();
+        let (failed_checks, samples) =
+            tokio::join!(watcher.run_checks(&state), sample_backends(&watcher.daemon, &state));
+        if failed_checks.is_empty() {
+            watcher.check_deadline = watcher.check_deadline.max(2 * started_at.elapsed());
         }
+        watcher.report(detector.detect(failed_checks, samples));
         sleep_until_next_poll(POLL_INTERVAL).await;
     }
 }
@@ -40,29 +52,56 @@ fn has_work(state: &State) -> bool {
     state.has(Feature::Observations) && (state.has_verifications() || super::proxy_reports::has_balancers(state))
 }
 
-async fn run_checks(daemon: &Daemon, state: &State) -> Vec<FailedCheck> {
-    let permits = Semaphore::new(MAX_PARALLEL_HEALTH_CHECKS);
-    let mut checks = Vec::new();
-    for key in state.claims.keys() {
-        if state.has_verifications() && key.node == daemon.node_config().name {
-            checks.push(run_check(daemon, state, key, &permits));
+impl Watcher {
+    fn report(&self, symptoms: BTreeSet<Symptom>) {
+        let mut reported_symptoms = lock(&self.reported_symptoms);
+        if symptoms != *reported_symptoms {
+            let _ = self.daemon.parts.events.send(NodeEvent::Symptoms(symptoms.clone()));
+            *reported_symptoms = symptoms;
         }
     }
-    join_all(checks).await.into_iter().flatten().collect()
-}
 
-async fn run_check(daemon: &Daemon, state: &State, key: &ClaimKey, permits: &Semaphore) -> Option<FailedCheck> {
-    let files = &state.spec()?.files;
-    let check = files.health_check_on(&key.node, files.health_check(&key.instance.resource)?);
-    let since = state.verification_start(key)?;
-    let _permit = permits.acquire().await;
-    let (has_run, why) = match daemon.runner().try_health_check(&check).await {
-        HealthCheckResult::Passed => return None,
-        HealthCheckResult::Failed(why) => (true, why),
-        HealthCheckResult::NotRun(why) => (false, why.to_string()),
-    };
-    tracing::warn!(resource = %key.instance, why, "the new version has not passed its health check");
-    Some(FailedCheck { key: key.clone(), since, max_failures: check.failures, has_run })
+    /// Adds a symptom before the end of the round, unless its instance has one already.
+    fn report_early(&self, symptom: Symptom) {
+        let mut symptoms = lock(&self.reported_symptoms).clone();
+        if !symptoms.iter().any(|other| other.key == symptom.key && other.since == symptom.since) {
+            symptoms.insert(symptom);
+            self.report(symptoms);
+        }
+    }
+
+    async fn run_checks(&self, state: &State) -> Vec<FailedCheck> {
+        let permits = Semaphore::new(MAX_PARALLEL_HEALTH_CHECKS);
+        let mut checks = Vec::new();
+        for key in state.claims.keys() {
+            if state.has_verifications() && key.node == self.daemon.node_config().name {
+                checks.push(self.run_check(state, key, &permits));
+            }
+        }
+        join_all(checks).await.into_iter().flatten().collect()
+    }
+
+    async fn run_check(&self, state: &State, key: &ClaimKey, permits: &Semaphore) -> Option<FailedCheck> {
+        let files = &state.spec()?.files;
+        let check = files.health_check_on(&key.node, files.health_check(&key.instance.resource)?);
+        let since = state.verification_start(key)?;
+        let _permit = permits.acquire().await;
+        let mut running_check = pin!(self.daemon.runner().try_health_check(&check));
+        let result = match tokio::time::timeout(self.check_deadline, &mut running_check).await {
+            Ok(result) => result,
+            Err(_) => {
+                self.report_early(Symptom { key: key.clone(), since, kind: SymptomKind::CheckPending });
+                running_check.await
+            }
+        };
+        let (has_run, why) = match result {
+            HealthCheckResult::Passed => return None,
+            HealthCheckResult::Failed(why) => (true, why),
+            HealthCheckResult::NotRun(why) => (false, why.to_string()),
+        };
+        tracing::warn!(resource = %key.instance, why, "the new version has not passed its health check");
+        Some(FailedCheck { key: key.clone(), since, max_failures: check.failures, has_run })
+    }
 }
 
 async fn sample_backends(daemon: &Daemon, state: &State) -> Vec<BackendSample> {

@@ -26,12 +26,14 @@ pub enum SymptomKind {
     CheckCannotRun,
     /// The instance has been sent requests, and has answered none so far.
     RequestsPending,
+    /// The health check is taking much longer than it should.
+    CheckPending,
 }
 
 impl SymptomKind {
     /// The other kinds may pass by themselves, so they only prolong the turn.
     pub(crate) fn halts_update(self) -> bool {
-        !matches!(self, Self::CheckFailed | Self::RequestsPending)
+        !matches!(self, Self::CheckFailed | Self::RequestsPending | Self::CheckPending)
     }
 }
 
@@ -44,6 +46,7 @@ impl fmt::Display for SymptomKind {
             Self::RequestsFail => "answers requests with errors",
             Self::CheckCannotRun => "cannot run its health check",
             Self::RequestsPending => "answers no requests",
+            Self::CheckPending => "does not answer its health check",
         })
     }
 }

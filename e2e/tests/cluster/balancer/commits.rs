@@ -29,7 +29,11 @@ enum Outcome {
 /// A file, a text in it, and its replacement.
 type Commit = (&'static str, &'static str, &'static str, Outcome);
 
-const COMMITS: [Commit; 33] = [
+/// On n2 it hangs for longer than `minHealthy`.
+const HANGING_CHECK: &str = r#"  health: { command: [sh, -c, "grep -v n2 /etc/hostname || sleep 99"], timeout: 25s, failures: 1 }
+  operations:"#;
+
+const COMMITS: [Commit; 34] = [
     (SITE, "agent:", "agnet:", Invalid("unknown field")),
     (SITE, "kind: ", "kind:\u{A0}", Invalid("no-break space")),
     (SITE, "10.77.0.90", "10.77.0.12", Invalid("the address of the node")),
@@ -63,6 +67,7 @@ const COMMITS: [Commit; 33] = [
         "  health: { command: [curll] }\n  operations:",
         RolledBack("cannot run its health check"),
     ),
+    (MANIFEST, "  operations:", HANGING_CHECK, RolledBack("health check on n2")),
     (MANIFEST, "param-1", "bad", RolledBack("failed on n1")),
     (MANIFEST, "param-1", "param-2", Harmless),
     (MANIFEST, "/health", "/", Harmless),
