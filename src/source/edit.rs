@@ -133,6 +133,15 @@ impl Repo {
         Ok(counts.map_err(|error| self.git_error("counting commits", error))?.0)
     }
 
+    /// The newest commits that `tip` has and `base` lacks.
+    pub fn commits_since(&self, base: &Revision, tip: &Revision, limit: usize) -> Result<Vec<String>, SourceError> {
+        let git = self.open_libgit2()?;
+        let to_error = |error| self.git_error("listing commits", error);
+        let mut walk = git.revwalk().map_err(to_error)?;
+        walk.push_range(&format!("{base}..{tip}")).map_err(to_error)?;
+        walk.take(limit).map(|id| Ok(id.map_err(to_error)?.to_string())).collect()
+    }
+
     fn run_fast_import(&self, operation: &'static str, script: String) -> Result<Revision, SourceError> {
         let (reader, mut writer) = std::io::pipe().map_err(|error| SourceError::io(operation, self.path(), error))?;
         // A write error needs no handling: git fails if the script ends without `done`.

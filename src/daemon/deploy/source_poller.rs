@@ -39,6 +39,8 @@ pub(crate) const SOURCE_PROBLEM_ROUTE: &str = "/node/source/condition";
 const SOURCE_IS_BEHIND: &str =
     "it lacks the deployed commit; run `git pull --no-rebase cluster main`, and push the result to the git server";
 
+/// How many undeployed commits the status lists, for pipelines that still wait for them.
+const MAX_REFUSED_COMMITS: usize = 100;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum time between two fetches. It limits the rate, because anybody can request a fetch through the webhook.
 const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -140,7 +142,7 @@ pub(crate) async fn poll_git_source_forever(daemon: Arc<Daemon>) {
             }
             if is_leader {
                 fetch_and_apply_commit(&daemon, url, &source.branch, &mut poller).await;
-                announce_refused_commit(&daemon, &poller);
+                announce_refused_commit(&daemon, &poller).await;
                 last_fetch_at = Some(Instant::now());
                 next_poll_delay = Some(poller.poll_interval(source));
                 if poller.fetch_failing_since.is_some() {
@@ -283,17 +285,29 @@ fn broadcast_source_problem(daemon: &Daemon, status_message: Option<String>) {
 }
 
 /// Tells every node which commit was refused, so that `hafen wait` can give up on it.
-fn announce_refused_commit(daemon: &Arc<Daemon>, poller: &GitSourcePoller) {
+async fn announce_refused_commit(daemon: &Arc<Daemon>, poller: &GitSourcePoller) {
     let state = daemon.log().state();
     let commit = poller.rejected_commit.as_ref().filter(|commit| commit.tip.as_ref() == state.git_tip());
-    let view = commit.map(|commit| RefusedCommitView {
-        revision: commit.revision.to_string(),
-        message: commit.status_message.clone(),
-    });
+    let view = match commit {
+        Some(commit) => Some(describe_refused_commit(daemon, commit).await),
+        None => None,
+    };
     let sender = Arc::clone(daemon);
     daemon.parts.tasks.spawn("git source", async move {
         peer::ask_all::<RecordRefusedCommit>(&sender, state.nodes.keys().collect(), &view).await;
     });
+}
+
+async fn describe_refused_commit(daemon: &Daemon, commit: &RejectedRevision) -> RefusedCommitView {
+    let mut ancestors = Vec::new();
+    if let Some(base) = commit.tip.clone() {
+        let tip = commit.revision.clone();
+        match run_git(daemon.repo(), move |repo| repo.commits_since(&base, &tip, MAX_REFUSED_COMMITS)).await {
+            Ok(commits) => ancestors.extend(commits.into_iter().skip(1)),
+            Err(error) => tracing::info!(%error, "failed to list the commits before a refused one"),
+        }
+    }
+    RefusedCommitView { revision: commit.revision.to_string(), ancestors, message: commit.status_message.clone() }
 }
 
 pub(crate) struct RecordRefusedCommit;

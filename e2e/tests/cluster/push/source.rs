@@ -60,6 +60,9 @@ fn the_cluster_follows_a_repository_and_says_when_it_cannot() {
     let wait = node.sh("cd /root/manifests && hafen wait");
     assert_contains(&wait.stderr, "was refused: dummies.yaml:6:3");
     assert_eq!(wait.status, Some(1));
+    node.sh(&format!("cd /root/manifests && git commit --allow-empty -m Later && git push {UPSTREAM} main")).ok();
+    let wait = node.sh("cd /root/manifests && ! hafen wait 2>&1 && git reset -q HEAD~ && hafen wait");
+    assert_contains(&wait.stderr, "was refused: dummies.yaml:6:3");
     for name in ["n1", "n2", "n3"] {
         cluster.lab.wait_until(WAIT_TIMEOUT, "status names the line", || {
             problems_of(&cluster, name).contains("dummies.yaml:6:3")

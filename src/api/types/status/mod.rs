@@ -175,6 +175,9 @@ impl RolloutView {
 #[serde(rename_all = "camelCase")]
 pub struct RefusedCommitView {
     pub revision: String,
+    /// The commits before it that are not deployed either.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<String>,
     pub message: String,
 }
 

@@ -6,7 +6,7 @@ use crate::input::git_remote::run_git;
 use crate::input::manifest_dir;
 use crate::operate::effect::SustainedConditionTimer;
 use crate::print::term;
-use hafen_api::types::{Health, StatusView};
+use hafen_api::types::{Health, RefusedCommitView, StatusView};
 use hafen_api::{Client, endpoints};
 use std::path::Path;
 use std::time::Duration;
@@ -53,8 +53,7 @@ impl AwaitedCommit {
 
     /// Fails if the commit was refused or rolled back.
     pub async fn follow(&mut self, client: &Client, status: &StatusView) -> Result<(), CliError> {
-        let refused_commit =
-            status.rollout.refused.as_ref().filter(|commit| commit.revision.starts_with(&self.revision));
+        let refused_commit = status.rollout.refused.as_ref().filter(|commit| self.is_part_of(commit));
         if !is_awaited_target(status, Some(&self.revision)) {
             let reason =
                 rollback_reason(status, Some(&self.revision)).or(refused_commit.map(|commit| commit.message.clone()));
@@ -80,6 +79,10 @@ impl AwaitedCommit {
                 .hint("run `git push`; or wait outside of the repository, for whatever is deployed"));
         }
         Ok(())
+    }
+
+    fn is_part_of(&self, refused: &RefusedCommitView) -> bool {
+        refused.ancestors.iter().chain([&refused.revision]).any(|revision| revision.starts_with(&self.revision))
     }
 
     /// A script on a node may name the aim of a rollback, so there a later commit counts only after it.
