@@ -2,6 +2,7 @@
 
 use crate::compat;
 use crate::error::CliError;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -105,4 +106,10 @@ pub fn remote_names(dir: &Path) -> Vec<String> {
 
 fn git_not_run_error(error: std::io::Error) -> CliError {
     CliError::result_unknown(format!("cannot run git: {error}"))
+}
+
+/// The files of the repository that git does not track, relative to `dir`.
+pub fn untracked_paths(dir: &Path, options: &[&str]) -> BTreeSet<String> {
+    let arguments = [&["ls-files", "-z", "--others", "--exclude-standard"], options, &[":/"]].concat();
+    run_git(dir, &arguments).unwrap_or_default().split_terminator('\0').map(str::to_owned).collect()
 }

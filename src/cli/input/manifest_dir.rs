@@ -11,6 +11,7 @@
 //! Symbolic links below the path are not followed, because a push does not contain the files that they point to. Files
 //! and directories whose names begin with a dot are skipped. Reading fails on an I/O error or if a limit is exceeded.
 
+use super::git_remote::untracked_paths;
 use crate::print::diagnostics;
 use hafen_files::MAX_TEMPLATE_BYTES;
 use hafen_manifest::{self as manifest, SourceFile, SourceTree};
@@ -34,11 +35,22 @@ pub fn scan_manifest_tree(path: &Path) -> io::Result<SourceTree> {
     let files = manifest::add_overlay_base_files(files_below_path, |dir: &str| {
         reader.read_overlay_base(root, repository.as_deref(), dir)
     })?;
-    let files = manifest::add_template_files(files, |name| read_template(root, repository.as_deref(), name))?;
+    let mut files = manifest::add_template_files(files, |name| read_template(root, repository.as_deref(), name))?;
+    if repository.is_some() && !crate::remote::cluster_remotes(root).is_empty() {
+        drop_ignored_files(root, &mut files);
+    }
     // The base of an overlay may be a directory that was already read, so remove duplicates.
     reader.skipped.sort();
     reader.skipped.dedup();
     Ok(SourceTree { files, skipped: reader.skipped })
+}
+
+/// A push does not contain these files. If git ignores all of them, the user has named a directory of generated files.
+fn drop_ignored_files(root: &Path, files: &mut Vec<SourceFile>) {
+    let ignored = untracked_paths(root, &["--ignored"]);
+    if files.iter().any(|file| !ignored.contains(&file.path)) {
+        files.retain(|file| !ignored.contains(&file.path));
+    }
 }
 
 /// The directory to which the names of manifests are relative: the path itself, or the parent of a file.

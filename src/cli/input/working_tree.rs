@@ -1,6 +1,6 @@
 //! Reads the working tree for `hafen diff` and `hafen plan`, as nearly as `git commit -a && git push` would send it.
 
-use super::git_remote::run_git;
+use super::git_remote::{run_git, untracked_paths};
 use super::manifest_dir::{self, containing_dir, relative_to_cwd};
 use crate::error::CliError;
 use crate::print::term;
@@ -26,7 +26,6 @@ impl WorkingTree {
         let mut tree = Self { path, files, is_pushed_from: false };
         tree.is_pushed_from = !crate::remote::cluster_remotes(&tree.dir()).is_empty();
         if tree.is_pushed_from {
-            tree.drop_ignored_files();
             tree.warn_of_untracked_files();
         }
         Ok(tree)
@@ -52,27 +51,14 @@ impl WorkingTree {
                 .is_ok_and(|answer| answer.trim() == "false")
     }
 
-    /// If git ignores all of them, the user has named a directory of generated files.
-    fn drop_ignored_files(&mut self) {
-        let ignored = self.untracked_paths(&["--ignored"]);
-        if self.files.iter().any(|file| !ignored.contains(&file.path)) {
-            self.files.retain(|file| !ignored.contains(&file.path));
-        }
-    }
-
     fn warn_of_untracked_files(&self) {
-        let untracked = self.untracked_paths(&[]);
+        let untracked: BTreeSet<String> =
+            untracked_paths(&self.dir(), &[]).iter().map(|name| relative_to_cwd(&self.path, name)).collect();
         let names: Vec<&str> =
             self.files.iter().map(|file| file.path.as_str()).filter(|name| untracked.contains(*name)).collect();
         if !names.is_empty() {
             term::print_warning(&format!("git does not track {}; run `git add` before you commit", join_names(&names)));
         }
-    }
-
-    fn untracked_paths(&self, options: &[&str]) -> BTreeSet<String> {
-        let arguments = [&["ls-files", "-z", "--others", "--exclude-standard"], options, &[":/"]].concat();
-        let listing = run_git(&self.dir(), &arguments).unwrap_or_default();
-        listing.split_terminator('\0').map(|name| relative_to_cwd(&self.path, name)).collect()
     }
 
     fn dir(&self) -> PathBuf {

@@ -51,7 +51,7 @@ fn an_ordinary_user_deploys_and_operates_while_the_first_node_is_off() {
     wait_for_membership(&cluster, "n2", "n1", "Fenced");
     you.sh("sed -i 's/workers: 2/workers: 8/' shop/shop.yaml").ok();
     assert_exits(you.sh("hafen diff"), 1, &["+ workers=8", "through n2"]);
-    you.sh("echo '- a' >local.yml && echo local.yml >.gitignore").ok();
+    you.sh("echo '- a' >local.yml && echo local.yml >.gitignore && hafen validate").ok();
     assert_exits(you.sh("cd shop && hafen plan && rm ../local.yml"), 0, &["+ workers=8"]);
     you.sh("git commit -am 'More workers' && git push && hafen wait").ok();
     assert_exits(you.sh("hafen status"), 1, &["by ada"]);
