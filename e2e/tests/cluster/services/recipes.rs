@@ -321,9 +321,9 @@ fn nginx() {
     trial.push();
 
     // After a wrong check has failed the monitor, the next start waits for it. A fix must end that wait.
-    let wrong_check = r#"  health: { tcp: "127.0.0.1:9", failures: 1 }\n  operations: { start: { timeout: 10m } }"#;
+    let wrong_check = r#"  health: { command: [test, "!", -e, /srv/shared/broken], failures: 1 }\n  operations: { start: { timeout: 10m } }"#;
     trial.on_workstation(&format!("sed -i 's|  health: .*|{wrong_check}|' app/app.yaml"));
-    trial.on_workstation("git commit -qam typo && git push cluster HEAD:main");
+    trial.on_workstation("git commit -qam check && git push cluster HEAD:main && touch /srv/shared/broken");
     trial.wait_for("n3", "hafen status | grep -q 'app .*Starting'");
     trial.on_workstation("git revert --no-edit HEAD && git push cluster HEAD:main");
     trial.wait_for("n3", "hafen wait --for synced --timeout 5s");
