@@ -24,10 +24,12 @@ spec:
     /etc/systemd/system/slapd.service: { template: slapd.service }
     /etc/ldap/slapd.conf: { template: slapd.conf.j2, group: openldap, mode: "0640" }
     /usr/local/sbin/ldap-in-sync: { template: ldap-in-sync.j2, mode: "0755" }
+    /usr/local/sbin/ldap-position: { template: ldap-position.j2, mode: "0755" }
     /usr/local/sbin/ldap-rejoin: { template: ldap-rejoin.j2, mode: "0755" }
   check: [slaptest, -u, -f, /etc/ldap/slapd.conf]
   health: { command: [ldapwhoami, -x, -H, "ldapi:///"] }
   promoteIf: [/usr/local/sbin/ldap-in-sync]
+  replication: { position: [/usr/local/sbin/ldap-position] }
   rejoin: [/usr/local/sbin/ldap-rejoin]
 ---
 apiVersion: hafen/v1alpha1

@@ -14,6 +14,7 @@
 //! `peer` asks other nodes, and `tasks` runs the background tasks.
 
 mod compat;
+mod databases;
 mod deploy;
 mod membership;
 mod notify;

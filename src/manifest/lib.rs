@@ -20,6 +20,7 @@ mod armor;
 mod balancers;
 mod canonical;
 mod check;
+mod databases;
 mod document;
 pub mod excerpt;
 mod findings;
@@ -204,6 +205,7 @@ fn load_and_check(
     check::files::check(&tree, &topology, &files, &mut report);
     check::health::check(&tree, &topology, &mut report);
     guests::check::check(&tree, &topology, &files, first_version_guests, &mut report);
+    databases::check::check_documents(&tree, &topology, &mut report);
     balancers::check::check_documents(&tree, &mut report);
     let mut spec = if report.has_errors() { None } else { resolve::resolve(&tree, &topology, &files, catalogue) };
     if let Some(spec) = &mut spec {
@@ -212,6 +214,7 @@ fn load_and_check(
         spec.files = check::file_sets::check(file_sets, spec, &files, &mut report).into();
         spec.guests = guests::resolve(&tree, &spec.files, first_version_guests);
         balancers::resolve(&tree, spec);
+        databases::check::check_spec(&tree, spec, &mut report);
         balancers::check::check_spec(&tree, spec, &mut report);
         guests::check::check_spec(&tree, spec, &mut report);
         address::check_unusable_addresses(&tree, spec, &mut report);
@@ -284,6 +287,7 @@ fn apply_overlays_and_expand(
     report: &mut FindingReport,
 ) -> Vec<(usize, YamlDocument)> {
     let mut documents = overlay::apply_overlays(files, documents, report);
+    databases::expand::add_defaults(&mut documents);
     documents.extend(balancers::expand::expand(&documents));
     documents.extend(nodes::expand(&documents));
     documents.extend(address::expand(&documents));

@@ -256,6 +256,26 @@ planted_faults! {
     PairPrimaryStopsForStandby,
     /// A replica that wins a tie late is promoted, although its primary has written alone.
     PairLateReplicaStaysInSync,
+/// A replica counts as in sync before commits wait for it.
+InSyncBeforeCommitsWait,
+/// Commits stop waiting for a replica that still counts as in sync.
+CommitsReleasedBeforeLog,
+/// Commits stop waiting for a replica that an unanswered proposal may still add.
+UnansweredSyncReportIgnored,
+/// The replicas that were in sync with one primary count as in sync with the next.
+PromotionKeepsSyncReplicas,
+/// The results of `promoteIf` still count after a commit has replaced it by `sync`.
+AsynchronousReplicaStaysInSync,
+/// A primary writes with fewer replicas than `minInSync`.
+MinInSyncIgnored,
+/// A replica is promoted although another one has a higher position.
+PositionsIgnored,
+/// A replica that is ahead of the new primary does not run `rejoin`.
+ReplicaAheadStaysJoined,
+/// A drain goes on although the other replicas are behind the demoted primary.
+SwitchoverIgnoresDemotedPrimary,
+/// `rejoin` may discard writes although an operator has promoted a replica that lacks them.
+RejoinDiscardsLostWrites,
 }
 
 /// Whether this fault is switched on in this thread.

@@ -99,6 +99,11 @@ pub enum TargetRefusal {
          first run `hafen rejoin {resource} --on {node}`"
     )]
     ForgetsDivergedReplica { resource: ResourceId, node: NodeId },
+    #[error(
+        "the commit changes the `data` or `port` of {0} while it runs; first run `hafen stop {0}`, \
+         and move any data on each node"
+    )]
+    ChangesRunningDatabase(ResourceId),
     #[error("no node would have a vote: at least one Node needs `role: Voter`")]
     NoVoter,
     #[error(
@@ -126,6 +131,7 @@ impl TargetRefusal {
             | Self::FeatureNeedsUpgradedNodes(..)
             | Self::RenameNeedsUpgradedNodes(..)
             | Self::ForgetsDivergedReplica { .. }
+            | Self::ChangesRunningDatabase(_)
             | Self::RefusedByState(_)
             | Self::NoVoter
             | Self::NoQuorum { .. }
@@ -184,7 +190,7 @@ fn check_replicated_data_safety(
     waived: WaivedChecks,
 ) -> Result<(), TargetRefusal> {
     let replicated_resources: Vec<&ResourceId> =
-        state.primaries.keys().filter(|resource| current_spec.files.has_promote_if(resource)).collect();
+        state.primaries.keys().filter(|resource| current_spec.files.tracks_replicas(resource)).collect();
     if replicated_resources.is_empty() {
         return Ok(());
     }
@@ -193,7 +199,7 @@ fn check_replicated_data_safety(
     let adds_replicated_resource = next_spec
         .resources
         .keys()
-        .any(|name| !current_spec.resources.contains_key(name) && next_spec.files.has_promote_if(name));
+        .any(|name| !current_spec.resources.contains_key(name) && next_spec.files.tracks_replicas(name));
     for resource in replicated_resources {
         let name = renames.get(resource).unwrap_or(resource);
         if !next_spec.resources.contains_key(name) {
@@ -204,7 +210,7 @@ fn check_replicated_data_safety(
             continue;
         }
         let Some(primary) = next_state.primaries.get(name) else { continue };
-        let Some(file_set) = next_spec.files.of_resource(name).filter(|file_set| file_set.promote_if.is_some()) else {
+        let Some(file_set) = next_spec.files.of_resource(name).filter(|file_set| file_set.tracks_replicas()) else {
             let Some(current_file_set) = current_spec.files.of_resource(resource) else { continue };
             let Some(node) = primary.diverged.iter().find(|node| current_file_set.eligible_nodes.contains_key(*node))
             else {
@@ -212,6 +218,18 @@ fn check_replicated_data_safety(
             };
             return Err(TargetRefusal::ForgetsDivergedReplica { resource: resource.clone(), node: node.clone() });
         };
+        // A replica would stay in sync with one directory, and start with the other.
+        if let Some(database) = current_spec.files.of_resource(resource).and_then(|file_set| file_set.database.as_ref())
+            && file_set
+                .database
+                .as_ref()
+                .is_some_and(|next| next.data_dir != database.data_dir || next.port != database.port)
+            && state.has_claims(resource)
+        {
+            return Err(TargetRefusal::ChangesRunningDatabase(
+                current_spec.clone_of(resource).map_or(resource, |(clone, _)| clone).clone(),
+            ));
+        }
         if !waived.removals
             && state.healthy_primary(resource).is_some()
             && !file_set.eligible_nodes.keys().any(|node| primary.is_current(node))

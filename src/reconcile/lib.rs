@@ -51,6 +51,7 @@ mod previous_names;
 mod probes;
 mod problems;
 mod proposals;
+mod replication;
 mod retired;
 mod sync_checks;
 
@@ -163,6 +164,12 @@ pub enum NodeEvent {
     FileJobFinished(FileJobResult),
     /// The result of [`Effect::CheckSync`]. `in_sync` is `None` if the `promoteIf` command could not be run.
     SyncChecked { resource: ResourceId, in_sync: Option<bool> },
+    /// The result of [`Effect::RunSync`]. None if the command has not succeeded.
+    SyncFinished { resource: ResourceId, lags: Option<hafen_model::ReplicaLags> },
+    /// The result of [`Effect::ReadPosition`]. None if the command has not succeeded.
+    PositionRead { resource: ResourceId, position: Option<u64> },
+    /// All databases whose file system on this node is full.
+    FullDisks(BTreeSet<ResourceId>),
     /// The result of [`Effect::ReconcileGuest`]: the pause until the next run, if one is needed.
     GuestReconciled { guest: ResourceId, requeue_after: Option<Duration> },
     /// `hafen recover` has restarted the cluster from this node's log, and the entry that records this is not committed
@@ -206,6 +213,19 @@ pub enum Effect {
     /// Change a guest and its disks on this node until they match the committed state.
     ReconcileGuest {
         guest: ResourceId,
+    },
+    /// Run the `sync` of a primary, with the replicas for which its commits must wait.
+    RunSync {
+        resource: ResourceId,
+        command: CommandLine,
+        replicas: BTreeSet<NodeId>,
+        timeout: Duration,
+    },
+    /// Run the `position` of a replica.
+    ReadPosition {
+        resource: ResourceId,
+        command: CommandLine,
+        timeout: Duration,
     },
     /// Run the `promoteIf` of a resource.
     CheckSync {

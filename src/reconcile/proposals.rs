@@ -51,8 +51,9 @@ pub(crate) enum ProposalTag {
     Op(ClaimKey),
     Probe(ResourceId),
     FileReport(FileSetId),
-    /// The result of a replica's `promoteIf` command.
+    /// The result of a replica's `promoteIf` command, or of a primary's `sync`.
     InSync(ResourceId),
+    Position(ResourceId),
     FenceAttempt(AttemptId),
     /// The announcement of an operation on a clone with `notify: true`.
     Announce(ResourceId, ActionKind),
@@ -80,6 +81,7 @@ impl ProposalTag {
             | Self::Observations
             | Self::FileReport(_)
             | Self::InSync(_)
+            | Self::Position(_)
             | Self::Announce(..)
             | Self::Leader => None,
         }

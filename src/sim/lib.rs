@@ -23,6 +23,7 @@ mod availability;
 mod check;
 pub mod command;
 mod commits;
+mod databases;
 #[cfg(test)]
 mod export_tests;
 mod faults;

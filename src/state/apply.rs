@@ -112,6 +112,7 @@ impl State {
         self.expire_replica_sync_status(ctx);
         self.outdate_replicas_of_suspect_unmanaged_primaries(ctx);
         self.update_switchovers(ctx);
+        self.update_position_rounds();
         self.forget_finished_replacements();
         self.expire_post_maintenance_monitors();
         self.review_updates(ctx);
@@ -308,6 +309,10 @@ impl State {
             Command::Switchover { leader, seen_index, resource, step } => {
                 self.check_leader(leader)?;
                 self.apply_switchover_step(ctx, *seen_index, resource, *step)
+            }
+            Command::ReportSync(report) => self.apply_sync_report(ctx, report),
+            Command::ReportPosition { resource, node, began, position } => {
+                self.apply_position(ctx, resource, node, *began, *position)
             }
             Command::VerifyTurn { clone, node, since } => self.apply_verify_turn(clone, node, *since),
             Command::Observations { node, incarnation, observations } => {

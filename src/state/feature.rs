@@ -149,6 +149,8 @@ pub enum Feature {
     ShortStartBackoff,
     /// A turn of a rolling update lasts until its instance has been healthy for `minHealthy`.
     VerifiedTurns,
+    /// The commands `sync` and `position` of a replicated resource.
+    ReplicationCommands,
 }
 
 impl Feature {
@@ -223,6 +225,7 @@ impl Feature {
             | Self::Routers
             | Self::SavedMemory
             | Self::ShortStartBackoff
+            | Self::ReplicationCommands
             | Self::VerifiedTurns => 5,
         }
     }

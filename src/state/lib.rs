@@ -82,8 +82,11 @@ pub use data::guest_records::{
     MAX_GUEST_ADDRESSES, RunningBackup,
 };
 pub use data::guests::DiskBusyReason;
-pub use data::primaries::{PrimaryRecord, PromoteIfTiming, ReplicaBehindReason};
+pub use data::positions::PositionRound;
+pub use data::primaries::{PrimaryRecord, ReplicaBehindReason};
+pub use data::promote_if::PromoteIfTiming;
 pub use data::switchovers::{Switchover, SwitchoverPlan, SwitchoverStep};
+pub use data::synchronous::{SyncRecord, SyncReport};
 pub use deploy::outbox::{
     CommitStatusEntry, CommitStatusOutbox, MAX_COMMIT_STATUS_CHARS, StatusDeliveryFailure, StatusDeliveryState,
 };

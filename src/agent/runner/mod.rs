@@ -15,6 +15,7 @@ mod health;
 mod libraries;
 mod locks;
 mod mounts;
+mod replication;
 mod roles;
 
 use super::AgentError;

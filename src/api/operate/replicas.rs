@@ -24,7 +24,7 @@ impl<'a> ReplicasOnNode<'a> {
         let name = resolve_resource(state, name)?;
         let node = resolve_node(state, node)?;
         let spec = state.spec().ok_or_else(ApiError::no_manifests)?;
-        let members = spec.primitives_of(&name).into_iter().filter(|member| spec.files.has_promote_if(member));
+        let members = spec.primitives_of(&name).into_iter().filter(|member| spec.files.tracks_replicas(member));
         let members: Vec<ResourceId> = members.cloned().collect();
         if members.is_empty() {
             let message = format!("{name} has no `promoteIf`, so hafen does not know which replicas are in sync");

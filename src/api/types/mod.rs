@@ -66,6 +66,7 @@ pub use request::{
 pub use sessions::{LoginRequest, LoginView, SessionView, SessionsView};
 pub use status::events::{EventView, EventsView};
 pub use status::nodes::{LevelView, LinkView, MembershipView, NodeView, PortView, TrustView};
+pub use status::replication::{ReplicaView, ReplicationView};
 pub use status::{
     AlarmView, AttemptOutcome, DeviceFault, DeviceView, FencingView, GroupView, Health, HeldUp, HeldView, OperatorTask,
     OverrideView, PairView, RefusedCommitView, ResourceView, RolloutView, StatusView, TargetView, TrialView, Verdict,

@@ -155,6 +155,20 @@ pub enum ProblemKind {
         resource: ResourceId,
         node: NodeId,
     },
+    /// Fewer replicas confirm commits than `minInSync` demands.
+    WritesBlocked {
+        resource: ResourceId,
+    },
+    /// The `sync` of a primary keeps failing.
+    SyncFailing {
+        resource: ResourceId,
+        node: NodeId,
+    },
+    DatabaseDiskFull {
+        resource: ResourceId,
+        node: NodeId,
+        directory: String,
+    },
     /// A running replica could not take over from the primary.
     ReplicaBehind {
         resource: ResourceId,

@@ -155,8 +155,10 @@ fn ensure_switchover_not_cancelled(events: &EventsView) -> Result<(), CliError> 
     for event in events.events.iter().filter(|event| event.kind == EventKind::InSync) {
         let Some(instance) = &event.instance else { continue };
         if compat::resource_of(instance) != instance {
-            let hint = "repair the replication and repeat the command; \
-                        `journalctl -u hafen -g promoteIf` on the replica's node shows why the check fails";
+            let hint = format!(
+                "repair the replication and repeat the command; `hafen logs {}` may show the cause",
+                compat::resource_of(instance)
+            );
             return Err(CliError::new(CliErrorKind::Failed, event.text.clone()).hint(hint));
         }
     }

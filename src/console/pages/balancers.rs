@@ -4,11 +4,14 @@ use super::widgets::{icon, node_url, section, service_url};
 use hafen_api::types::{BackendHealth, BalancerView, StatusView};
 use maud::{Markup, html};
 
-/// One line for each Balancer and each update, with a link to its page.
+/// One line for each Balancer, replicated resource and update, with a link to its page.
 pub(super) fn summaries(status: &StatusView) -> Markup {
     html! {
         @for balancer in &status.balancers {
             p.key { span { "Balancer " a href=(service_url(&balancer.name)) { (balancer.name) } ": " (balancer.summary()) } }
+        }
+        @for view in &status.replication {
+            p.key { span { "Replication of " a href=(service_url(&view.resource)) { (view.resource) } ": " (view.summary()) } }
         }
         @for update in &status.updates {
             p.key { span { "Update of " a href=(service_url(&update.clone)) { (update.clone) } ": " (update.summary()) } }

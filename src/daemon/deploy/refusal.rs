@@ -133,6 +133,7 @@ fn push_option_overriding(refusal: &TargetRefusal) -> Option<PushCheckWaiver> {
         | TargetRefusal::FeatureNeedsUpgradedNodes(..)
         | TargetRefusal::RenameNeedsUpgradedNodes(..)
         | TargetRefusal::ForgetsDivergedReplica { .. }
+        | TargetRefusal::ChangesRunningDatabase(_)
         | TargetRefusal::RefusedByState(_)
         | TargetRefusal::NoVoter
         | TargetRefusal::NoQuorum { .. }

@@ -1,10 +1,15 @@
-//! Warns when the disk with the data directory is nearly full.
+//! Warns when the disk with the data directory, or that of a database, is nearly full.
 //!
 //! On a full disk the Raft log lives on its reserve, and halts at its next snapshot. So operators need a warning.
 //! The node checks its disk every 30 seconds, and shows the warning in its own `hafen status`.
 
 use crate::shared::Daemon;
-use crate::tasks::every;
+use crate::tasks::{every, sleep_until_next_poll};
+use hafen_model::{NodeId, ResourceId};
+use hafen_reconcile::NodeEvent;
+use hafen_state::State;
+use hafen_state::port::Log;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +22,7 @@ const FREE_SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const MIN_FREE_BYTES: u64 = 64 << 20;
 /// Warn if fewer files than this can be created. Every journal entry and every git object is a file.
 const MIN_FREE_INODES: u64 = 1_000;
+const DATABASE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Periodically checks the free space in the data directory, and shows a warning in `hafen status` when it is low.
 pub(crate) async fn watch_free_space(daemon: Arc<Daemon>, data_dir: std::path::PathBuf) {
@@ -27,6 +33,40 @@ async fn check_free_space(daemon: &Daemon, data_dir: &Path) {
     let path = data_dir.to_owned();
     let space = tokio::task::spawn_blocking(move || FreeSpace::measure(&path)).await.ok().flatten();
     daemon.set_status_problem("disk", space.and_then(|space| space.warning(&daemon.node_config().name, data_dir)));
+}
+
+/// A database on a full disk passes its health check, and refuses every write.
+pub(crate) async fn watch_databases(daemon: Arc<Daemon>) {
+    let mut states = daemon.log().watch_state();
+    let mut reported = BTreeSet::new();
+    while !reported.is_empty()
+        || states.wait_for(|state| state.spec().is_some_and(|spec| spec.files.has_replication())).await.is_ok()
+    {
+        let (state, node) = (daemon.log().state(), daemon.node_config().name.clone());
+        let Ok(resources) = tokio::task::spawn_blocking(move || databases_on_full_disks(&state, &node)).await else {
+            return;
+        };
+        if resources != reported {
+            let _ = daemon.parts.events.send(NodeEvent::FullDisks(resources.clone()));
+            reported = resources;
+        }
+        sleep_until_next_poll(DATABASE_CHECK_INTERVAL).await;
+    }
+}
+
+fn databases_on_full_disks(state: &State, node: &NodeId) -> BTreeSet<ResourceId> {
+    let mut resources = BTreeSet::new();
+    for file_set in state.spec().iter().flat_map(|spec| spec.files.sets.values()) {
+        // The directory is missing until the first copy is complete.
+        if let Some(database) = &file_set.database
+            && file_set.eligible_nodes.contains_key(node)
+            && let Some(space) = Path::new(&database.data_dir).ancestors().find_map(FreeSpace::measure)
+            && (space.free_bytes < MIN_FREE_BYTES || space.free_inodes.is_some_and(|count| count < MIN_FREE_INODES))
+        {
+            resources.extend(file_set.service.clone());
+        }
+    }
+    resources
 }
 
 /// The free space of a file system.
@@ -50,7 +90,7 @@ impl FreeSpace {
         })
     }
 
-    fn warning(self, node: &hafen_model::NodeId, path: &Path) -> Option<String> {
+    fn warning(self, node: &NodeId, path: &Path) -> Option<String> {
         let path = path.display();
         if self.is_read_only {
             return Some(format!(

@@ -90,6 +90,20 @@ impl EffectExecutor {
                     let _ = events.send(NodeEvent::SyncChecked { resource, in_sync: is_in_sync });
                 });
             }
+            Effect::RunSync { resource, command, replicas, timeout } => {
+                let (runner, events) = (self.runner.clone(), self.events.clone());
+                self.spawn(async move {
+                    let lags = runner.run_sync_command(&resource, command, &replicas, timeout).await;
+                    let _ = events.send(NodeEvent::SyncFinished { resource, lags });
+                });
+            }
+            Effect::ReadPosition { resource, command, timeout } => {
+                let (runner, events) = (self.runner.clone(), self.events.clone());
+                self.spawn(async move {
+                    let position = runner.read_position(&resource, &command, timeout).await;
+                    let _ = events.send(NodeEvent::PositionRead { resource, position });
+                });
+            }
             Effect::WatchProcesses { instance, agent } => {
                 let runner = self.runner.clone();
                 self.spawn(async move { runner.watch(&instance, &agent).await });

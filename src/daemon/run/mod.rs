@@ -91,6 +91,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
         ..agent::RunnerConfig::new(data_dir.clone(), run_dir, node_config.name.clone())
     };
     install_shims(&agent_config.shim_dir, &executable_path)?;
+    crate::databases::install_programs();
     let (exit_sender, process_exits) = mpsc::channel(MAX_QUEUED_PROCESS_EXITS);
     let runner = AgentRunner::new(agent_config, exit_sender)?;
     for interrupted in runner.clean_up_interrupted_operations().await {
@@ -255,6 +256,7 @@ fn spawn_background_tasks(
     tasks.spawn("guests", guests::look_after_guests(daemon.clone()));
     tasks.spawn("latencies", latency::watch_latencies(daemon.clone()));
     tasks.spawn("links", links::watch_links(daemon.clone()));
+    tasks.spawn("free space of databases", disk::watch_databases(daemon.clone()));
     tasks.spawn("free space", disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
 
     let (local_revision_sender, local_revision) = watch::channel(None);

@@ -220,7 +220,7 @@ impl<'a> FileSetChecker<'a, '_> {
                 "use `promoted` in a template, or remove `promotable`",
             );
         }
-        if file_set.promote_if.is_some() && !self.spec.has_location_for_primary(name) {
+        if file_set.tracks_replicas() && !self.spec.has_location_for_primary(name) {
             let message = format!("no Location selects the replica of `{name}` that is promoted first");
             let help = "add a Location with `role: Promoted`, `strength: Preferred` and `weight: 10` for the node \
                 that has the data";

@@ -15,7 +15,15 @@ use hafen_model::Kind;
 use hafen_model::git::files::is_manifest;
 
 /// The paths below `spec` of the fields that hold a command.
-const COMMAND_FIELDS: [&[&str]; 5] = [&["check"], &["onChange"], &["promoteIf"], &["rejoin"], &["health", "command"]];
+const COMMAND_FIELDS: [&[&str]; 7] = [
+    &["check"],
+    &["onChange"],
+    &["promoteIf"],
+    &["rejoin"],
+    &["health", "command"],
+    &["replication", "sync"],
+    &["replication", "position"],
+];
 /// The fields that an entry of `files` may have if it is a directory.
 const DIRECTORY_FIELDS: [&str; 4] = ["directory", "owner", "group", "mode"];
 /// Directories in which manifests may not write files: those of the kernel, the boot loader and hafen itself.
@@ -99,12 +107,12 @@ impl FileFieldChecker<'_, '_> {
             );
         }
         for (field, command) in [("promoteIf", &raw.promote_if), ("rejoin", &raw.rejoin)] {
-            if command.is_some() && !topology.is_promotable(name) {
+            if command.is_some() && raw.replication.is_none() && !topology.is_promotable(name) {
                 let message = format!("`{name}` is not promotable, so `{field}` has no effect");
                 self.add(Code::NoEffect, doc.key_span(&[field]), message, "make it a Clone with `promotable`");
             }
         }
-        if raw.rejoin.is_some() && raw.promote_if.is_none() {
+        if raw.rejoin.is_some() && !raw.tracks_replicas() {
             let message = "without `promoteIf`, a replica could be promoted right after `rejoin` has removed its data";
             self.add(
                 Code::ContradictingFields,
@@ -114,7 +122,7 @@ impl FileFieldChecker<'_, '_> {
             );
         }
         let is_promotable_unit = raw.is_systemd_unit() && topology.is_promotable(name);
-        if is_promotable_unit && raw.promote_if.is_none() {
+        if is_promotable_unit && !raw.tracks_replicas() {
             let message = format!("without `promoteIf`, any replica of `{name}` can be promoted, even an empty one");
             let help = "add a `promoteIf` command that succeeds when the replica is in sync, or suppress this finding \
                 if the service has no data";

@@ -4,7 +4,7 @@ use super::duration_or_default;
 use crate::check::eligibility::selects_node;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::schema::files::command_line;
-use crate::schema::raw::{RawFile, RawHealth};
+use crate::schema::raw::{RawFile, RawHealth, RawReplication};
 use crate::{SourceFile, params, templates};
 use hafen_files as files;
 use hafen_model::{
@@ -48,6 +48,8 @@ pub fn collect_file_sets<'a>(
             on_change: raw.on_change.as_ref().map(Into::into).unwrap_or_default(),
             promote_if: raw.promote_if.as_deref().map(command_line),
             rejoin: raw.rejoin.as_deref().map(command_line),
+            replication: raw.replication.as_ref().map(RawReplication::resolve).unwrap_or_default(),
+            database: raw.database.as_ref().map(|database| database.resolve(&doc.name)),
             health: raw.health.as_ref().and_then(resolve_health_check),
             ..collected_sets.empty_file_set_for(spec, &name)
         };

@@ -4,7 +4,7 @@
 //! a new field needs only a default value for old data to stay readable. A new field is not written while it has that
 //! value, so that the stored bytes and the digests of older commits stay the same.
 
-use crate::{Digest, HealthCheck, NodeId, Params, ResourceId, Role, SecretRefs};
+use crate::{Database, Digest, HealthCheck, NodeId, Params, Replication, ResourceId, Role, SecretRefs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -156,11 +156,31 @@ impl FileSets {
         self.of_resource(resource).is_some_and(|file_set| file_set.promote_if.is_some())
     }
 
+    pub fn tracks_replicas(&self, resource: &ResourceId) -> bool {
+        self.of_resource(resource).is_some_and(FileSet::tracks_replicas)
+    }
+
+    pub fn sync_command(&self, resource: &ResourceId) -> Option<&CommandLine> {
+        self.of_resource(resource)?.replication.sync.as_ref()
+    }
+
+    pub fn position_command(&self, resource: &ResourceId) -> Option<&CommandLine> {
+        self.of_resource(resource)?.replication.position.as_ref()
+    }
+
+    pub fn min_in_sync(&self, resource: &ResourceId) -> usize {
+        self.of_resource(resource).map_or(0, |file_set| file_set.replication.min_in_sync)
+    }
+
+    pub fn has_replication(&self) -> bool {
+        self.sets.values().any(|file_set| !is_default(&file_set.replication))
+    }
+
     /// Whether hafen, and not the agent, chooses which replica of a resource is promoted. A move of such a resource
     /// moves the promoted role.
     pub fn hafen_chooses_primary(&self, resource: &ResourceId) -> bool {
         self.of_resource(resource)
-            .is_some_and(|file_set| file_set.promotable && (file_set.unit.is_some() || file_set.promote_if.is_some()))
+            .is_some_and(|file_set| file_set.promotable && (file_set.unit.is_some() || file_set.tracks_replicas()))
     }
 
     /// Returns a copy with only what the planner needs. Templates, parameters, secrets and arguments of commands are
@@ -188,6 +208,10 @@ pub struct FileSet {
     pub rejoin: Option<CommandLine>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthCheck>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub replication: Replication,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub database: Option<Database>,
     /// The nodes that get this file set. For each node there is one digest per role, computed from a sample rendering.
     /// A plan compares these digests to show what a commit changes.
     #[serde(rename = "homes")]
@@ -201,6 +225,11 @@ impl FileSet {
     /// The roles for which the file set is rendered. A service starts in the first of these roles.
     pub fn roles(&self) -> &'static [Role] {
         if self.promotable { &[Role::Unpromoted, Role::Promoted] } else { &[Role::Started] }
+    }
+
+    /// Whether the log knows which replicas are in sync, from `promoteIf` or from `sync`.
+    pub fn tracks_replicas(&self) -> bool {
+        self.promote_if.is_some() || self.replication.sync.is_some()
     }
 
     pub fn sample_rendering_digest(&self, node: &NodeId, role: Role) -> Option<Digest> {
@@ -230,6 +259,11 @@ impl FileSet {
             },
             promote_if: self.promote_if.as_deref().map(without_arguments),
             rejoin: self.rejoin.as_deref().map(without_arguments),
+            replication: Replication {
+                sync: self.replication.sync.as_deref().map(without_arguments),
+                position: self.replication.position.as_deref().map(without_arguments),
+                min_in_sync: self.replication.min_in_sync,
+            },
             health: self.health.as_ref().map(|check| HealthCheck { method: check.method.redacted(), ..*check }),
             ..self.clone()
         }

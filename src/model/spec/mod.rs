@@ -15,6 +15,7 @@ pub mod node;
 pub(crate) mod pair;
 pub(crate) mod params;
 pub(crate) mod power_control;
+pub(crate) mod replication;
 pub mod resource;
 pub mod rule;
 pub mod score;

@@ -118,7 +118,7 @@ impl StepGraphBuilder<'_, '_> {
                 }
             }
             Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading
-                if self.must_demote_before_stop(claim) =>
+                if self.must_demote_before_stop(claim) || self.must_report_position(live_claim.key, claim) =>
             {
                 self.add_step(
                     StepKind::Demote,

@@ -11,7 +11,7 @@ use crate::order::soft_edges::SoftEdge;
 use crate::place::context::PlanContext;
 use crate::place::order_edges::OrderEdge;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{InstanceId, Reason};
+use hafen_model::{InstanceId, Reason, Role};
 use hafen_state::{Claim, ClaimKey, OverrideKind, SwitchoverPlan};
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ impl StepGraphBuilder<'_, '_> {
     /// writes otherwise, and no replica could be promoted.
     pub(super) fn collect_replica_restart_edges(&self, soft_edges: &mut Vec<SoftEdge>) {
         let ctx = self.ctx;
-        for name in ctx.state.primaries.keys().filter(|name| ctx.spec.files.has_promote_if(name)) {
+        for name in ctx.state.primaries.keys().filter(|name| ctx.spec.files.tracks_replicas(name)) {
             let Some((primary, _)) = ctx.state.serving_primary(name) else { continue };
             let Some(&demotion) = self.graph.vertex_by_step.get(&(StepKind::Demote, primary.clone())) else { continue };
             let Some(&resource) = ctx.resource_indexes.get(name) else { continue };
@@ -32,6 +32,36 @@ impl StepGraphBuilder<'_, '_> {
                 }
             }
         }
+    }
+
+    /// Whether a primary that stops must be demoted first, so that its successor can be compared with it.
+    pub(super) fn must_report_position(&self, key: &ClaimKey, claim: &Claim) -> bool {
+        let name = &key.instance.resource;
+        if self.ctx.spec.files.position_command(name).is_none()
+            || claim.role != Role::Promoted
+            || claim.failure.is_some()
+        {
+            return false;
+        }
+        // systemd restarts no unit while its host shuts down.
+        let is_shutting_down = self
+            .ctx
+            .node_indexes
+            .get(&key.node)
+            .is_some_and(|node| self.ctx.nodes[*node].evacuating_override_kind() == Some(&OverrideKind::Shutdown));
+        if is_shutting_down
+            && !self
+                .ctx
+                .spec
+                .files
+                .of_resource(name)
+                .is_some_and(|file_set| file_set.on_change.applies_without_restart())
+        {
+            return false;
+        }
+        self.ctx.assignment.iter().any(|(instance, assignment)| {
+            instance.resource == *name && assignment.to.role == Role::Promoted && assignment.to.node != key.node
+        })
     }
 
     pub(super) fn delay_unapproved_switchovers(

@@ -126,7 +126,7 @@ impl<'a> PlanContext<'a> {
                 .claims
                 .iter()
                 .any(|live_claim| live_claim.node == node && live_claim.claim.role == Role::Promoted);
-            has_data = resource_info.file_set?.promote_if.is_none();
+            has_data = !resource_info.file_set?.tracks_replicas();
         }
         if is_primary {
             Some(Score::new(LAST_PRIMARY_PROMOTION_SCORE))

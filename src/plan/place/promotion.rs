@@ -8,6 +8,7 @@
 //! negative sum is never promoted, so without any score no replica is. The others are ranked by this sum plus the score
 //! of their node; then replicas that are promoted already come first, then lower numbers.
 //! Where hafen chooses the primary itself, a replica whose start waits for a lost node ranks below those in sync.
+//! The result of `position` outranks all scores.
 
 use crate::InstanceVerdict;
 use crate::index::{CloneIdx, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
@@ -27,6 +28,7 @@ use std::cmp::Reverse;
 struct PromotionCandidate {
     is_being_promoted: Reverse<bool>,
     is_start_blocked: bool,
+    lag: u64,
     score: Reverse<Score>,
     is_promoted_now: Reverse<bool>,
     replica_number: u32,
@@ -56,6 +58,7 @@ impl<'a> Placer<'_, 'a> {
             candidates.push(PromotionCandidate {
                 is_being_promoted: Reverse(is_being_promoted(self.ctx, clone, node)),
                 is_start_blocked: is_start_blocked(self.ctx, clone, node),
+                lag: position_lag(self.ctx, clone, node),
                 score: Reverse(score),
                 is_promoted_now: Reverse(is_currently_promoted(self.ctx, clone, instance)),
                 replica_number: instance.number.unwrap_or(0),
@@ -328,6 +331,12 @@ fn is_being_promoted(ctx: &PlanContext<'_>, clone: CloneIdx, node: NodeIdx) -> b
         let name = ctx.resources[*member].id;
         ctx.spec.files.hafen_chooses_primary(name) && ctx.state.node_being_promoted(name) == Some(ctx.nodes[node].id)
     })
+}
+
+fn position_lag(ctx: &PlanContext<'_>, clone: CloneIdx, node: NodeIdx) -> u64 {
+    let records =
+        ctx.clones[clone].members.iter().filter_map(|member| ctx.state.primaries.get(ctx.resources[*member].id));
+    records.map(|record| record.position_lag(ctx.nodes[node].id)).max().unwrap_or(0)
 }
 
 /// Whether a replica must start first, and a lost node that cannot be fenced prevents that. The replicas that are in sync

@@ -1,7 +1,7 @@
 //! Decides what an agent's action does with the configuration files of its resource.
 
 use crate::context::Context;
-use hafen_model::{ActionFileHandling, ActionKind, AgentRef, InstanceDefinition, Role};
+use hafen_model::{ActionFileHandling, ActionKind, AgentRef, InstanceDefinition, Replication, Role};
 use hafen_state::{ClaimKey, Phase, State};
 
 /// A start this soon after a failure counts as the recovery from that failure.
@@ -55,6 +55,11 @@ pub(crate) fn files_for_action(
         && !state.has_replica_diverged(spec, resource, &key.node)
     {
         files.rejoin = file_set.rejoin.clone();
+        if let Some(command) = &mut files.rejoin
+            && state.primaries.get(resource).is_some_and(|record| record.has_no_lost_writes_on(&key.node))
+        {
+            command.push(Replication::NO_LOST_WRITES_OPTION.to_owned());
+        }
     }
     Some(files)
 }

@@ -28,6 +28,8 @@ use crate::pair::{TieBreaker, TieBreakerInputs};
 use crate::probes::ProbeTracker;
 use crate::probes::reprobes::Reprobes;
 use crate::proposals::ProposalTag;
+use crate::replication::positions::PositionCommands;
+use crate::replication::sync::SyncCommands;
 use crate::retired::Retirement;
 use crate::sync_checks::SyncChecks;
 use crate::{ContactSnapshot, Effect, NodeEvent, OpId, OutageTimes, ProposalId, ReconcilerConfig};
@@ -58,6 +60,8 @@ pub struct Node {
     reprobes: Reprobes,
     file_sets: FileSetScheduler,
     sync_checks: SyncChecks,
+    sync_commands: SyncCommands,
+    position_commands: PositionCommands,
     late_replicas: LateReplicas,
     guests: GuestScheduler,
     observations: ObservationReporter,
@@ -101,6 +105,8 @@ impl Node {
             reprobes: Reprobes::default(),
             file_sets: FileSetScheduler::default(),
             sync_checks: SyncChecks::default(),
+            sync_commands: SyncCommands::default(),
+            position_commands: PositionCommands::default(),
             late_replicas: LateReplicas::new(log_current_until),
             guests: GuestScheduler::default(),
             observations: ObservationReporter::default(),
@@ -172,6 +178,8 @@ impl Node {
                 self.device_checks.next_due(cx.now),
                 self.file_sets.next_due(cx.now),
                 self.guests.next_due(),
+                self.sync_commands.next_due(cx.now),
+                self.position_commands.next_due(cx.now),
                 self.observations.next_due(cx.now),
             ]);
         }
@@ -306,6 +314,7 @@ impl Node {
     }
 
     fn run_services(&mut self) {
+        self.observations.set_failing_syncs(self.sync_commands.failing_resources(&self.cx));
         self.observations.run(&self.cx, &mut self.out);
         self.file_sets.update(&self.cx);
         // Services move here once they are probed, and could not be recovered if this node were lost.
@@ -316,6 +325,8 @@ impl Node {
         self.file_sets.run(&self.cx, &self.ops, &mut self.out);
         self.ops.run_post_maintenance_monitors(&self.cx, &mut self.out);
         self.sync_checks.run(&self.cx, &mut self.ops, &mut self.out);
+        self.sync_commands.run(&self.cx, &mut self.out);
+        self.position_commands.run(&self.cx, &mut self.out);
         self.guests.run(&self.cx, &mut self.out);
         self.ops.run_monitors(&self.cx, &self.isolation, &mut self.out);
         self.reprobes.run(&self.cx, &mut self.ops, &mut self.out);
@@ -384,6 +395,11 @@ impl Node {
             NodeEvent::FileSetsFound(file_set_ids) => self.file_sets.add_file_sets(&file_set_ids),
             NodeEvent::FileJobFinished(result) => self.file_sets.on_job_finished(result, now),
             NodeEvent::SyncChecked { resource, in_sync } => self.sync_checks.on_check_finished(&resource, in_sync, now),
+            NodeEvent::SyncFinished { resource, lags } => self.sync_commands.on_finished(&resource, lags, now),
+            NodeEvent::PositionRead { resource, position } => {
+                self.position_commands.on_finished(&resource, position, now)
+            }
+            NodeEvent::FullDisks(resources) => self.observations.set_full_disks(resources),
             NodeEvent::GuestReconciled { guest, requeue_after } => {
                 self.guests.on_reconciled(&guest, requeue_after, now)
             }
@@ -520,6 +536,7 @@ impl Node {
                 | ProposalTag::Observations
                 | ProposalTag::FileReport(_)
                 | ProposalTag::InSync(_)
+                | ProposalTag::Position(_)
                 | ProposalTag::Announce(..)
                 | ProposalTag::Withdraw(..),
                 _,

@@ -27,6 +27,8 @@ pub(crate) struct ObservationReporter {
     unstable_links: BTreeMap<ClientLink, UnstableLink>,
     failing_checks: BTreeSet<ResourceId>,
     symptoms: BTreeSet<Symptom>,
+    full_disks: BTreeSet<ResourceId>,
+    failing_syncs: BTreeSet<ResourceId>,
     turn_timers: TurnTimers,
 }
 
@@ -71,6 +73,14 @@ impl ObservationReporter {
         self.failing_checks = resources;
     }
 
+    pub fn set_full_disks(&mut self, resources: BTreeSet<ResourceId>) {
+        self.full_disks = resources;
+    }
+
+    pub fn set_failing_syncs(&mut self, resources: BTreeSet<ResourceId>) {
+        self.failing_syncs = resources;
+    }
+
     pub fn set_symptoms(&mut self, symptoms: BTreeSet<Symptom>) {
         self.symptoms = symptoms;
     }
@@ -99,6 +109,8 @@ impl ObservationReporter {
             link_faults,
             failing_checks: self.failing_checks.clone(),
             symptoms: self.symptoms.clone(),
+            full_disks: self.full_disks.clone(),
+            failing_syncs: self.failing_syncs.clone(),
         };
         let is_committed =
             observations == *cx.state.observations.get(cx.node()).unwrap_or(&NodeObservations::default());

@@ -249,7 +249,7 @@ impl FinishedOp<'_> {
     fn has_failed_in_promoted_role(&self, cx: &Context) -> bool {
         self.op.kind == ActionKind::Promote
             && matches!(self.outcome.monitor_result(), MonitorResult::RunningPromoted | MonitorResult::FailedPromoted)
-            && cx.state.spec().is_some_and(|spec| spec.files.has_promote_if(&self.key.instance.resource))
+            && cx.state.spec().is_some_and(|spec| spec.files.tracks_replicas(&self.key.instance.resource))
     }
 
     fn notify_result_command(&self, cx: &Context) -> Option<Command> {

@@ -12,6 +12,7 @@ use crate::isolation::QuorumLossHandler;
 use crate::log_progress::LogProgressTracker;
 use crate::output::Output;
 use crate::pair::late_replicas::LateReplicas;
+use crate::replication::positions::must_wait_for_positions;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, ExecStatus, NodeId};
 use hafen_plan::{Step, StepKind};
@@ -50,7 +51,9 @@ impl InstanceOperations {
             if step.kind == StepKind::Promote && blockers.late_replicas.contains(&key.instance.resource) {
                 continue;
             }
-            if blockers.file_sets.must_wait_for_files(cx, &step.kind, &key.instance.resource) {
+            if blockers.file_sets.must_wait_for_files(cx, &step.kind, &key.instance.resource)
+                || must_wait_for_positions(cx, step)
+            {
                 continue;
             }
             match cx.own_claim(key) {

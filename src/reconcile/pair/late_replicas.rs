@@ -55,6 +55,7 @@ impl LateReplicas {
         for (resource, record) in &cx.state.primaries {
             let in_sync_until = self.log_current_until.max(sync_checks.in_sync_until(resource));
             if record.in_sync.contains(cx.node())
+                && record.sync.is_none()
                 && cx.state.primary_outlasting_ties(resource).is_some()
                 && tie_ended_at.saturating_sub(in_sync_until) > max_tie_duration(cx)
                 && !planted(Planted::PairLateReplicaStaysInSync)

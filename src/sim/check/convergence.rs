@@ -38,7 +38,7 @@ impl Sim {
         }
         let state = Arc::clone(self.newest_state());
         let Some(spec) = state.spec() else { return Some("no spec".into()) };
-        if let Some(problem) = self.describe_unapplied_push() {
+        if let Some(problem) = self.describe_unapplied_push().or_else(|| self.describe_incomplete_replication()) {
             return Some(problem);
         }
         if self.pair.is_some() && self.is_voter_missing() {

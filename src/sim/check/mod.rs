@@ -347,6 +347,7 @@ impl Sim {
         self.check_no_action_during_release(&action);
         self.check_action_uses_start_params(&action);
         self.check_action_has_quorum(&action);
+        self.update_write_histories(host, request);
         self.check_replica_data(host, request);
         self.check_action_spares_healthy_service(host, request);
         self.check_config_unchanged_at_stop(host, request);

@@ -54,9 +54,12 @@ pub enum ManifestChange {
     ChangeParameter,
     /// Adds or removes three services, which is more than `maxRemovals` allows one commit to remove.
     AddServices,
+    /// The database gets `promoteIf` instead of its `sync`, or the reverse.
+    DropSync,
 }
 
 impl ManifestChange {
+    /// Those that apply to every cluster.
     const ALL: [Self; 11] = [
         Self::RenameDatabase,
         Self::RenameClone,
@@ -85,6 +88,7 @@ impl ManifestChange {
             Self::DropPromoteIf => "DropPromoteIf",
             Self::ChangeParameter => "Parameters",
             Self::AddServices => "AddServices",
+            Self::DropSync => "DropSync",
         }
     }
 }
@@ -93,6 +97,7 @@ impl ManifestChange {
 #[derive(Debug, Clone)]
 pub struct SimManifests {
     base_spec: Spec,
+    replication: Replication,
     changes: Vec<ManifestChange>,
     /// The changes that were in effect before the last commit.
     previous_changes: Vec<ManifestChange>,
@@ -106,7 +111,9 @@ impl SimManifests {
         base_spec.clones.clear();
         base_spec.locations.clear();
         base_spec.files = Arc::default();
-        Self { base_spec, changes: Vec::new(), previous_changes: Vec::new() }
+        let database = spec.files.of_resource(&"pg".into());
+        let replication = database.map(|file_set| file_set.replication.clone()).unwrap_or_default();
+        Self { base_spec, replication, changes: Vec::new(), previous_changes: Vec::new() }
     }
 
     fn is_in_effect(&self, change: ManifestChange) -> bool {
@@ -158,19 +165,10 @@ impl SimManifests {
             let eligible_nodes =
                 file_sets.services[name].eligible_nodes.iter().map(|node| (node.clone(), Vec::new())).collect();
             let service_id = resource_service_id(name, resource);
-            if *service_id == *DATABASE_SERVICE_ID && !self.is_in_effect(ManifestChange::DropPromoteIf) {
-                let promote_if_command = Some(vec!["in-sync".into()]);
-                let rejoin_command = Some(vec!["rejoin".into()]);
-                file_sets.sets.insert(
-                    name.into(),
-                    FileSet {
-                        promotable: true,
-                        promote_if: promote_if_command,
-                        rejoin: rejoin_command,
-                        eligible_nodes,
-                        ..FileSet::default()
-                    },
-                );
+            if *service_id == *DATABASE_SERVICE_ID {
+                if let Some(file_set) = self.database_file_set() {
+                    file_sets.sets.insert(name.into(), FileSet { eligible_nodes, ..file_set });
+                }
             } else if *service_id == *STANDALONE_SERVICE_ID {
                 file_sets.templates.insert("conf".into(), format!("pid=/run/{name}.pid\n"));
                 let files = [(
@@ -189,13 +187,33 @@ impl SimManifests {
         if file_sets.is_empty() { FileSets::default() } else { file_sets }
     }
 
+    fn database_file_set(&self) -> Option<FileSet> {
+        if self.is_in_effect(ManifestChange::DropPromoteIf) && self.replication.position.is_none() {
+            return None;
+        }
+        let mut replication = self.replication.clone();
+        if self.is_in_effect(ManifestChange::DropSync) {
+            replication.sync = None;
+            replication.min_in_sync = 0;
+        }
+        let promote_if = replication.sync.is_none().then(|| vec!["in-sync".into()]);
+        Some(FileSet {
+            promotable: true,
+            promote_if,
+            replication,
+            rejoin: Some(vec!["rejoin".into()]),
+            ..FileSet::default()
+        })
+    }
+
     fn add_database(&self, spec: &mut Spec) {
         let name = self.choose_by_change(ManifestChange::RenameDatabase, ["pg", "orders"]);
         let clone_name = self.choose_by_change(ManifestChange::RenameClone, ["pgs", "pair"]);
         add_resource(spec, name, DATABASE_SERVICE_ID).agent =
             AgentRef::Ocf { provider: "test".into(), name: "Db".into() };
+        let replica_count = if self.replication.position.is_some() { spec.resource_nodes().count().min(3) } else { 2 };
         let clone = spec.add_clone(clone_name, name);
-        clone.max = Some(2);
+        clone.max = Some(replica_count as u32);
         clone.promotable = Some(Promotable { max: 1, per_node: 1 });
         let promoted_location = Location {
             role: Some(Role::Promoted),
@@ -206,7 +224,7 @@ impl SimManifests {
         let preferred_primary =
             Location { weight: 5, nodes: location_on(clone_name, &["n1"]).nodes, ..promoted_location.clone() };
         spec.locations = [
-            ("nodes".into(), location_on(clone_name, &["n1", "n2"])),
+            ("nodes".into(), location_on(clone_name, &["n1", "n2", "n3"][..replica_count])),
             ("role".into(), promoted_location),
             ("first".into(), preferred_primary),
         ]
@@ -225,7 +243,12 @@ fn add_resource<'b>(spec: &'b mut Spec, name: &str, service_id: &str) -> &'b mut
     resource
 }
 
-fn cluster_spec(cluster_variant: u64, host_count: usize) -> Spec {
+/// Gives the database these commands, and a third replica if there is a node for it.
+pub fn with_replication(spec: &Spec, replication: Replication) -> Spec {
+    SimManifests { replication, ..SimManifests::new(spec) }.spec()
+}
+
+pub fn cluster_spec(cluster_variant: u64, host_count: usize) -> Spec {
     let node_names = ["n1", "n2", "n3", "n4", "n5"];
     let mut base_spec = Spec::with_voters(&node_names[..host_count]);
     base_spec.cluster.fencing.timeout = Duration::from_secs(5);

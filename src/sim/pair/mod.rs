@@ -9,7 +9,7 @@ mod schedule;
 mod tests;
 
 pub(crate) use disk::{DiskBehavior, DiskStep};
-pub(crate) use schedule::pair_schedule;
+pub(crate) use schedule::{into_pair_schedule, pair_schedule};
 
 use crate::world::log::{LogEntryRecord, VoterChange};
 use crate::world::{Sim, SimEvent};

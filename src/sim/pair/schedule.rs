@@ -20,11 +20,16 @@ const FIRST_CLUSTER_ID: u64 = 4 * DISTINCT_CLUSTER_COUNT;
 
 pub fn pair_schedule(seed: u64) -> Schedule {
     let mut rng = Rng::new(seed ^ 0x9A12);
-    let mut schedule = match rng.range(0, 6) {
+    let schedule = match rng.range(0, 6) {
         0 => crate::guests::guest_schedule(seed, 2),
         1 => crate::commits::schedule_with_manifest_changes(seed, &[2]),
         _ => Schedule::of_two_nodes(seed),
     };
+    into_pair_schedule(schedule, rng)
+}
+
+/// Makes a pair of two nodes, and adds its faults.
+pub fn into_pair_schedule(mut schedule: Schedule, mut rng: Rng) -> Schedule {
     make_pair(&mut schedule);
     let has_disk = schedule.spec.cluster.pair.as_ref().is_some_and(|pair| pair.disk.is_some());
     if !schedule.has_faults_during_startup && !rng.one_in(6) {

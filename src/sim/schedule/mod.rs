@@ -34,6 +34,10 @@ const MANIFEST_CHANGE_SCHEDULE_ONE_IN: u64 = 6;
 const PAIR_SCHEDULE_ONE_IN: u64 = 12;
 /// In one of this many seeds, the cluster has clones with `update`.
 const UPDATE_SCHEDULE_ONE_IN: u64 = 24;
+/// In one of this many seeds, a database has synchronous replication.
+const DATABASE_SCHEDULE_ONE_IN: u64 = 12;
+/// From this seed up to [`FIRST_SEED_OF_LASTING_FAULTS_ONLY`], it has in every seed.
+const FIRST_SEED_OF_DATABASES_ONLY: u64 = 820_000_000_000;
 /// In one of this many seeds, clients watch a lasting fault.
 const LASTING_FAULT_SCHEDULE_ONE_IN: u64 = 24;
 /// From this seed up to [`FIRST_SEED_OF_UPDATES_ONLY`], they do so in every seed.
@@ -97,6 +101,12 @@ impl Schedule {
     }
 
     pub fn from_seed(seed: u64) -> Self {
+        if seed < FIRST_SEED_OF_LASTING_FAULTS_ONLY
+            && (seed >= FIRST_SEED_OF_DATABASES_ONLY || seed % DATABASE_SCHEDULE_ONE_IN == 11)
+        {
+            return super::databases::database_schedule(seed);
+        }
+
         if seed < FIRST_SEED_OF_UPDATES_ONLY
             && (seed >= FIRST_SEED_OF_LASTING_FAULTS_ONLY || seed % LASTING_FAULT_SCHEDULE_ONE_IN == 10)
         {

@@ -101,6 +101,7 @@ pub struct Sim {
     pub pair: Option<SimPair>,
     pub guests: super::guests::SharedGuestState,
     pub databases: replication::SimDatabases,
+    pub write_histories: Option<crate::databases::WriteHistories>,
     /// The manifests that simulated commits modify (see the module `commits`). `None` until the first
     /// [`Fault::Commit`].
     pub manifests: Option<super::commits::SimManifests>,
@@ -171,6 +172,7 @@ impl Sim {
             pair: schedule.spec.cluster.pair.clone().map(SimPair::new),
             guests: Default::default(),
             databases: Default::default(),
+            write_histories: None,
             manifests: None,
             spec: schedule.spec.clone(),
             pushed_digest: None,

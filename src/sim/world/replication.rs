@@ -84,7 +84,7 @@ impl Sim {
 
     /// The host on which the service's primary accepts writes. Clients reach a primary only after its promotion is
     /// committed.
-    fn primary_of(&self, service_id: &ServiceId) -> Option<usize> {
+    pub fn primary_of(&self, service_id: &ServiceId) -> Option<usize> {
         let state = self.newest_state();
         for (key, claim) in state.claims.iter().filter(|(_, claim)| claim.role == Role::Promoted) {
             let host = self.host_index(&key.node);
@@ -109,6 +109,10 @@ impl Sim {
     fn write_to_primary(&mut self, service_id: &ServiceId, primary_host: usize) {
         let is_new_primary =
             self.database_mut(service_id).last_primary_host.replace(primary_host) != Some(primary_host);
+        if self.has_write_histories(service_id) {
+            self.commit_write(primary_host);
+            return self.check_synchronous_replicas();
+        }
         self.database_mut(service_id).last_write_number += 1;
         let last_write_number = self.database_mut(service_id).last_write_number;
         let can_primary_report = self.can_commit_without_delay(primary_host);
@@ -142,11 +146,12 @@ impl Sim {
         self.databases.0.entry(service_id.clone()).or_default()
     }
 
-    fn is_replicating(&self, service_id: &ServiceId, host: usize, primary_host: usize) -> bool {
+    pub fn is_replicating(&self, service_id: &ServiceId, host: usize, primary_host: usize) -> bool {
         let replica = self.databases.0.get(service_id).and_then(|database| database.replicas.get(&host));
         self.hosts[host].services.contains_key(service_id)
             && self.hosts[host].machine_paused_until_ms <= self.now_ms
             && self.can_reach(primary_host, host)
+            && !self.has_forked(host, primary_host)
             && replica.is_none_or(|replica| replica.lags_until_ms <= self.now_ms)
     }
 
@@ -205,17 +210,16 @@ impl Sim {
 
     /// Makes the replicas of all services lag, wherever they run.
     pub fn lag_replicas(&mut self, duration_ms: u64, sync_check_hangs: bool) {
-        let host_count = self.hosts.len();
-        let lag_ends_at_ms = self.now_ms + duration_ms;
-        for database in self.databases.0.values_mut() {
-            for host in 0..host_count {
-                if database.last_primary_host == Some(host) {
-                    continue;
-                }
-                let replica = database.replica_mut(host);
-                replica.lags_until_ms = lag_ends_at_ms;
-                replica.sync_check_hangs = sync_check_hangs;
-            }
+        for host in 0..self.hosts.len() {
+            self.lag_replica(host, duration_ms, sync_check_hangs);
+        }
+    }
+
+    pub fn lag_replica(&mut self, host: usize, duration_ms: u64, sync_check_hangs: bool) {
+        for database in self.databases.0.values_mut().filter(|database| database.last_primary_host != Some(host)) {
+            let replica = database.replica_mut(host);
+            replica.lags_until_ms = self.now_ms + duration_ms;
+            replica.sync_check_hangs = sync_check_hangs;
         }
     }
 
@@ -239,7 +243,7 @@ impl Sim {
         let state_at_claim_change = host_claim.and_then(|claim| self.states.get(claim.changed_at.0 as usize));
         let has_sync_check = [&self.states[daemon.state_index], state_at_claim_change.unwrap_or(self.newest_state())]
             .iter()
-            .all(|state| state.spec().is_some_and(|spec| spec.files.has_promote_if(&request.instance.resource)));
+            .all(|state| state.spec().is_some_and(|spec| spec.files.tracks_replicas(&request.instance.resource)));
         let service_id = instance_service_id(&request.instance, &request.definition);
         if !has_sync_check
             || self.hosts.iter().any(|other| other.falsely_fenced_boot.is_some())
@@ -279,7 +283,7 @@ impl Sim {
         let Some(spec) = state.spec() else { return };
         for (key, claim) in &state.claims {
             let was_promoting = state_before.claims.get(key).is_some_and(|before| before.phase == Phase::Promoting);
-            if claim.phase != Phase::Promoting || was_promoting || spec.files.has_promote_if(&key.instance.resource) {
+            if claim.phase != Phase::Promoting || was_promoting || spec.files.tracks_replicas(&key.instance.resource) {
                 continue;
             }
             let host = self.host_index(&key.node);
@@ -307,6 +311,9 @@ impl Sim {
                 database.replica_mut(last_primary_host).has_diverged_writes_to_keep = true;
             }
             database.replica_mut(host).is_stale = false;
+            if let Some(data) = &mut self.write_histories {
+                data.accept_loss(host);
+            }
         }
     }
 
@@ -317,7 +324,7 @@ impl Sim {
         if !state.has(Feature::ReplicaTracking) {
             return;
         }
-        for resource in state.primaries.keys().filter(|resource| spec.files.has_promote_if(resource)) {
+        for resource in state.primaries.keys().filter(|resource| spec.files.tracks_replicas(resource)) {
             let eligible_node_ids =
                 spec.files.of_resource(resource).into_iter().flat_map(|set| set.eligible_nodes.keys());
             let online_nodes: Vec<_> = eligible_node_ids.filter(|node| state.is_online(node)).collect();

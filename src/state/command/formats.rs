@@ -82,6 +82,8 @@ impl Command {
             | Self::Observations { .. }
             | Self::OutdateReplica { .. }
             | Self::VerifyTurn { .. }
+            | Self::ReportSync(_)
+            | Self::ReportPosition { .. }
             | Self::CorrectClock { .. } => 5,
             Self::Advance { to, .. } => match to {
                 Phase::Reloading => 2,

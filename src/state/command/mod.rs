@@ -523,6 +523,15 @@ pub enum Command {
         node: NodeId,
         since: LogIndex,
     },
+    /// The primary says which replicas its commits wait for.
+    ReportSync(crate::SyncReport),
+    /// The result of a `position` that began after the entry `began`. None if it has failed or is overdue.
+    ReportPosition {
+        resource: ResourceId,
+        node: NodeId,
+        began: LogIndex,
+        position: Option<u64>,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.

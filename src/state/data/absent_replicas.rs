@@ -14,7 +14,7 @@ impl State {
         let record = self.primaries.get(resource)?;
         let (_, definition) = self.current_definition(resource)?;
         let outlasts_ties = self.pair()?.disk.is_none()
-            && spec.files.has_promote_if(resource)
+            && spec.files.tracks_replicas(resource)
             && definition.clone.as_ref()?.promoted_max == Some(1)
             && matches!(definition.resource.quorum_loss, QuorumLoss::Stop | QuorumLoss::Demote);
         record.node.as_ref().filter(|_| outlasts_ties && !record.demoted)
@@ -42,7 +42,9 @@ impl State {
         for resource in Vec::from_iter(self.primaries.keys().cloned()) {
             let has_primary_continued = self.primary_outlasting_ties(&resource).is_some();
             let stops_without_quorum = self.does_primary_stop_without_quorum(&resource);
-            let Some(record) = self.primaries.get_mut(&resource) else { continue };
+            let Some(record) = self.primaries.get_mut(&resource).filter(|record| record.sync.is_none()) else {
+                continue;
+            };
             if record.node.as_ref() == Some(node) {
                 // The primary is back, and may have a few more writes.
                 for replica in record.rebooted_replicas.clone() {

@@ -17,7 +17,7 @@ impl State {
         actor: &str,
         reason: &str,
     ) -> Result<(), Refusal> {
-        let spec = self.check_has_promote_if(resource, node)?;
+        let spec = self.check_tracks_replicas(resource, node)?;
         // Refuse a repeated command: a client sends it again if the reply was lost.
         if self.replica_behind_reason(&spec, resource, node).is_none() {
             return Err(Refusal::NothingToDo);
@@ -42,7 +42,7 @@ impl State {
         node: &NodeId,
         actor: &str,
     ) -> Result<(), Refusal> {
-        self.check_has_promote_if(resource, node)?;
+        self.check_tracks_replicas(resource, node)?;
         if !self.primaries.get_mut(resource).is_some_and(|primary_record| primary_record.diverged.remove(node)) {
             return Err(Refusal::NothingToDo);
         }
@@ -53,11 +53,11 @@ impl State {
     }
 
     /// Refuses a command unless the resource has `promoteIf` and may run on this node. Returns the target's spec.
-    fn check_has_promote_if(&self, resource: &ResourceId, node: &NodeId) -> Result<Arc<Spec>, Refusal> {
+    fn check_tracks_replicas(&self, resource: &ResourceId, node: &NodeId) -> Result<Arc<Spec>, Refusal> {
         if !self.has(Feature::ReplicaTracking) {
             return Err(Refusal::NotAllowed { reason: crate::needs_finished_upgrade("this command") });
         }
-        let Some(spec) = self.spec().filter(|spec| spec.files.has_promote_if(resource)) else {
+        let Some(spec) = self.spec().filter(|spec| spec.files.tracks_replicas(resource)) else {
             return Err(Refusal::NotAllowed { reason: format!("{resource} has no `promoteIf`") });
         };
         if !spec.files.of_resource(resource).is_some_and(|file_set| file_set.eligible_nodes.contains_key(node)) {

@@ -1,28 +1,18 @@
 //! Tracks which replicas of a promotable resource have the newest data, and which must run `rejoin`. The manifest's
-//! `promoteIf` command tells whether a replica is in sync with the primary.
+//! `promoteIf` command tells whether a replica is in sync with the primary, or else `sync` does (`synchronous`).
 //!
 //! Invariants:
 //! - once a replica was promoted, no other is promoted before it has caught up with that one, unless an operator
 //!   accepts the loss;
 //! - while the primary runs, a replica counts as in sync only as long as its `promoteIf` keeps succeeding;
 //! - a node that may have writes which the primary lacks runs no `rejoin` before an operator allows it.
-//!
-//! `promoteIf` also fails when the primary has just died, which is exactly when its last success is needed. So a
-//! failure at first only marks the replica as possibly out of sync. The replica counts as out of sync once a later
-//! monitor or demotion shows that the primary was still running.
 
 use crate::apply::ApplyContext;
-use crate::{Claim, ClaimKey, EventKind, FailureKind, Feature, OperationReport, Phase, Refusal, State};
+use crate::{Claim, ClaimKey, EventKind, FailureKind, Feature, Phase, PositionRound, State, SyncRecord};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{
-    ActionKind, Digest, FileSet, LogIndex, NodeId, OpName, OperationSettings, Resource, ResourceId, Role, Spec,
-};
+use hafen_model::{ActionKind, Digest, FileSet, LogIndex, NodeId, ResourceId, Role, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
-/// A `promoteIf` may take this long before it counts as hanging, however short its interval is.
-const MIN_PROMOTE_IF_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The last promotion of a resource, and which other replicas have caught up with the primary since then. The record
 /// survives reboots.
@@ -35,7 +25,7 @@ pub struct PrimaryRecord {
     pub since: LogIndex,
     /// True if the primary was demoted successfully. In that case the other replicas have received its writes.
     pub demoted: bool,
-    /// The nodes whose `promoteIf` has succeeded since the promotion.
+    /// The nodes whose `promoteIf` has succeeded since the promotion, or for which each commit waits.
     pub in_sync: BTreeSet<NodeId>,
     /// The nodes whose replica is set up to follow the current primary, so that it need not run `rejoin`.
     pub joined: BTreeSet<NodeId>,
@@ -69,6 +59,12 @@ pub struct PrimaryRecord {
     /// The replicas in `in_sync` that have rebooted, while nothing shows yet that the primary has outlived that.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub rebooted_replicas: BTreeSet<NodeId>,
+    /// Set while the resource has `sync`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sync: Option<SyncRecord>,
+    /// Set while a resource with `position` has no primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub positions: Option<PositionRound>,
 }
 
 impl PrimaryRecord {
@@ -89,7 +85,7 @@ impl PrimaryRecord {
 
     /// The replicas that still count as in sync but may not be, each with the index of the log entry that marked it as
     /// possibly out of sync.
-    fn possibly_out_of_sync_replicas(&self) -> impl Iterator<Item = (&NodeId, LogIndex)> {
+    pub(super) fn possibly_out_of_sync_replicas(&self) -> impl Iterator<Item = (&NodeId, LogIndex)> {
         self.maybe_out_of_sync_since
             .iter()
             .filter(|(node, _)| self.in_sync.contains(*node))
@@ -103,6 +99,9 @@ impl PrimaryRecord {
         self.joined.remove(node);
         self.current_until_ms.remove(node);
         self.earlier_primaries.remove(node);
+        if let Some(sync) = &mut self.sync {
+            sync.without_lost_writes.remove(node);
+        }
     }
 
     /// Forgets which nodes have the newest data.
@@ -122,6 +121,9 @@ pub enum ReplicaBehindReason {
     /// The replica's `promoteIf` has failed, and the cluster does not know yet whether the primary was alive at that
     /// time.
     SyncCheckJustFailed,
+    /// `sync` has not found the replica caught up.
+    ConfirmsNoCommits,
+    PositionUnknown,
 }
 
 impl ReplicaBehindReason {
@@ -132,6 +134,8 @@ impl ReplicaBehindReason {
             Self::NewestDataUnknown => "it may not be in sync (it is unknown which node has the newest data)",
             Self::NotCaughtUp => "it is not in sync yet (its `promoteIf` check has not passed)",
             Self::SyncCheckJustFailed => "it may not be in sync (its `promoteIf` check has just failed)",
+            Self::ConfirmsNoCommits => "it is not in sync (it does not confirm the commits of the primary)",
+            Self::PositionUnknown => "it may lack writes (its `position` command fails or hangs)",
         }
     }
 }
@@ -139,34 +143,6 @@ impl ReplicaBehindReason {
 impl std::fmt::Display for ReplicaBehindReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.as_str())
-    }
-}
-
-/// The timing of the `promoteIf` of a resource.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PromoteIfTiming {
-    /// The pause between a successful `promoteIf` and the next one.
-    pub interval: Duration,
-    /// If the command has not ended after this time, it counts as failed.
-    pub overdue_after: Duration,
-    /// After this time the command is killed.
-    pub timeout: Duration,
-}
-
-impl PromoteIfTiming {
-    pub fn for_resource(resource: &Resource) -> Self {
-        let monitor = resource.operations.get(&OpName::Monitor);
-        let timeout = monitor.map_or(OperationSettings::DEFAULT_TIMEOUT, |monitor| monitor.timeout);
-        let interval = match monitor {
-            Some(monitor) if !monitor.interval.is_zero() => monitor.interval,
-            Some(_) | None => OperationSettings::DEFAULT_INTERVAL,
-        };
-        Self { interval, overdue_after: interval.max(MIN_PROMOTE_IF_DEADLINE).min(timeout), timeout }
-    }
-
-    /// The longest possible time since the last successful `promoteIf` of a replica that counts as in sync.
-    pub fn max_age(&self) -> Duration {
-        self.interval + 2 * self.overdue_after
     }
 }
 
@@ -180,7 +156,7 @@ impl State {
     /// Whether the replica on this node must stay stopped, because it may have writes that the primary lacks.
     pub fn has_replica_diverged(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
         self.primaries.get(resource).is_some_and(|primary_record| primary_record.diverged.contains(node))
-            && spec.files.has_promote_if(resource)
+            && spec.files.tracks_replicas(resource)
     }
 
     /// Why the replica on this node may lack data, so that it must not be promoted.
@@ -198,13 +174,23 @@ impl State {
         if self.needs_rejoin(file_set, resource, node) {
             return Some(ReplicaBehindReason::NeedsRejoin);
         }
-        // The remaining checks need `promoteIf`. If the resource has none, the replica may be promoted.
-        file_set.promote_if.as_ref()?;
+        if !file_set.tracks_replicas() {
+            return None;
+        }
         if primary_record.is_newest_data_unknown() {
             return Some(ReplicaBehindReason::NewestDataUnknown);
         }
+        if let Some(sync) = &primary_record.sync {
+            let blocks_writes = sync.unresponsive.contains(node) && self.healthy_primary(resource).is_some();
+            if blocks_writes || !primary_record.is_current(node) {
+                return Some(ReplicaBehindReason::ConfirmsNoCommits);
+            }
+        }
         if !primary_record.is_current(node) {
             return Some(ReplicaBehindReason::NotCaughtUp);
+        }
+        if primary_record.lacks_position(node) {
+            return Some(ReplicaBehindReason::PositionUnknown);
         }
         let may_be_out_of_sync =
             primary_record.possibly_out_of_sync_replicas().any(|(unsynced_node, _)| unsynced_node == node);
@@ -245,17 +231,6 @@ impl State {
             .find(|(key, claim)| self.is_online(&key.node) && claim.role == Role::Promoted && claim.is_running())
     }
 
-    /// Tells whether the primary with this claim should be monitored now, because a replica may be out of sync. Returns
-    /// the index of the oldest log entry that marked a replica so. If a later monitor finds the primary alive, the
-    /// replica's `promoteIf` did not fail because the primary had died, so the replica is really out of sync.
-    pub fn oldest_unconfirmed_sync_failure(&self, key: &ClaimKey) -> Option<LogIndex> {
-        let resource = &key.instance.resource;
-        let oldest_failure_index =
-            self.primaries.get(resource)?.possibly_out_of_sync_replicas().map(|(_, marked_at)| marked_at).min()?;
-        let (primary_key, _) = self.healthy_primary(resource)?;
-        if primary_key == key { Some(oldest_failure_index) } else { None }
-    }
-
     /// Updates the record of a primary after a successful start, promotion or demotion.
     pub fn record_role_change(&mut self, spec: &Spec, key: &ClaimKey, action: ActionKind) {
         let resource = &key.instance.resource;
@@ -291,7 +266,9 @@ impl State {
         let mut new_record = PrimaryRecord { node: Some(node.clone()), since: self.index, ..PrimaryRecord::default() };
         for (key, claim) in self.claims_of(resource).filter(|(_, claim)| claim.failure.is_none()) {
             if claim.role == Role::Promoted
-                || old_record.as_ref().is_none_or(|old_record| old_record.is_following_primary(&key.node))
+                || old_record.as_ref().is_none_or(|old_record| {
+                    old_record.is_following_primary(&key.node) && !old_record.may_be_ahead_of(&key.node, node)
+                })
             {
                 new_record.joined.insert(key.node.clone());
             }
@@ -300,9 +277,11 @@ impl State {
             }
         }
         new_record.joined.insert(node.clone());
+        new_record.set_synchronous(spec.files.sync_command(resource).is_some(), self.index);
         if self.has(Feature::ReplicaTracking) {
             new_record.definition = self.current_definitions.get(resource).copied();
             if let Some(old_record) = old_record {
+                new_record.inherit_sync_record(&old_record, had_all_writes);
                 inherit_primary_record(&mut new_record, old_record, had_all_writes, spec, resource);
             }
         }
@@ -314,7 +293,9 @@ impl State {
     fn has_all_writes(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
         let is_detached = matches!(
             self.replica_behind_reason(spec, resource, node),
-            Some(ReplicaBehindReason::Diverged | ReplicaBehindReason::NeedsRejoin)
+            Some(
+                ReplicaBehindReason::Diverged | ReplicaBehindReason::NeedsRejoin | ReplicaBehindReason::PositionUnknown
+            )
         );
         !is_detached && self.primaries.get(resource).is_some_and(|primary_record| primary_record.is_current(node))
     }
@@ -329,7 +310,7 @@ impl State {
             Some(FailureKind::Died | FailureKind::Failed | FailureKind::NotInstalled | FailureKind::NotRun) => false,
         };
         let resource = &key.instance.resource;
-        if claim.phase == Phase::Promoting && is_outcome_unknown && spec.files.has_promote_if(resource) {
+        if claim.phase == Phase::Promoting && is_outcome_unknown && spec.files.tracks_replicas(resource) {
             self.record_promotion(&spec, resource, &key.node);
         }
     }
@@ -363,161 +344,6 @@ impl State {
         }
     }
 
-    /// Records the result of a `promoteIf`. The result is accepted only if the same primary has been running since the
-    /// check began. So checks that fail after the loss of the primary cannot overwrite the last result from before that
-    /// loss.
-    pub(crate) fn apply_replica_sync_result(
-        &mut self,
-        ctx: &mut ApplyContext<'_>,
-        resource: &ResourceId,
-        node: &NodeId,
-        began: LogIndex,
-        is_in_sync: bool,
-    ) -> Result<(), Refusal> {
-        let primary_ran_throughout = self.serving_primary(resource).is_some_and(|(_, claim)| claim.changed_at <= began);
-        let is_replica_unchanged = match self.claim_on(resource, node) {
-            Some(claim) => claim.changed_at <= began && claim.role != Role::Promoted,
-            None => !is_in_sync,
-        };
-        if !primary_ran_throughout || !is_replica_unchanged {
-            return Err(Refusal::StaleObservation);
-        }
-        let is_strict = self.has(Feature::ReplicaTracking);
-        let has_promote_if = self.spec().is_some_and(|spec| spec.files.has_promote_if(resource));
-        let last_check_ms = self.oldest_possible_sync_check_ms(resource, self.proposal_time_ms(ctx));
-        let primary_record = self.primaries.get_mut(resource).ok_or(Refusal::StaleObservation)?;
-        if is_strict && !is_in_sync {
-            if !planted(Planted::FailedPromoteIfIgnored) {
-                primary_record.maybe_out_of_sync_since.entry(node.clone()).or_insert(ctx.index);
-            }
-            return Ok(());
-        }
-        if is_strict {
-            if !has_promote_if
-                || (primary_record.replication_lost_at.is_some() && !planted(Planted::ReplicaInSyncWithoutReplication))
-                || primary_record.maybe_out_of_sync_since.get(node).is_some_and(|marked_at| began < *marked_at)
-            {
-                return Err(Refusal::StaleObservation);
-            }
-            primary_record.maybe_out_of_sync_since.remove(node);
-            primary_record.rebooted_replicas.remove(node);
-            primary_record.current_until_ms.insert(node.clone(), last_check_ms);
-        }
-        if let Some(switchover) = self.switchovers.get_mut(resource) {
-            switchover.record_passed_check(node, began);
-        }
-        if !is_in_sync {
-            mark_out_of_sync(ctx, primary_record, resource, node);
-        } else if primary_record.in_sync.insert(node.clone()) {
-            let text = format!("replica {resource} on {node} is in sync and can be promoted");
-            ctx.emit_event(EventKind::InSync, Some(node), None, text);
-        }
-        Ok(())
-    }
-
-    /// Marks replicas whose `promoteIf` has failed as out of sync, if this report shows that the primary was still
-    /// alive after that failure.
-    pub(crate) fn confirm_replica_sync_failures(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) {
-        let resource = &report.key.instance.resource;
-        let was_primary_alive = match report.action {
-            ActionKind::Monitor => self.oldest_unconfirmed_sync_failure(&report.key).is_some(),
-            ActionKind::Demote => self.claims.get(&report.key).is_some_and(|claim| claim.failure.is_none()),
-            _ => false,
-        };
-        if !was_primary_alive {
-            return;
-        }
-        let Some(primary_record) = self.primaries.get_mut(resource) else { return };
-        let out_of_sync_nodes =
-            primary_record.possibly_out_of_sync_replicas().filter(|(_, marked_at)| *marked_at <= report.began);
-        let out_of_sync_nodes: Vec<NodeId> = out_of_sync_nodes.map(|(node, _)| node.clone()).collect();
-        for node in &out_of_sync_nodes {
-            mark_out_of_sync(ctx, primary_record, resource, node);
-        }
-    }
-
-    /// Marks the replicas that cannot run `promoteIf` as possibly out of sync. If their primary is running, they are
-    /// marked as definitely out of sync. Called after every accepted command.
-    pub(crate) fn expire_replica_sync_status(&mut self, ctx: &mut ApplyContext<'_>) {
-        if !self.has(Feature::ReplicaTracking) {
-            return;
-        }
-        // Each element is a resource, the node of the replica, and whether the primary may be accepting writes.
-        let mut unchecked_replicas = Vec::new();
-        for (resource, primary_record) in &self.primaries {
-            let is_failed_primary_left_running = self.has_failed_unstopped_primary(resource);
-            let may_primary_accept_writes = is_failed_primary_left_running || self.serving_primary(resource).is_some();
-            let claimed_nodes = self.claims_of(resource).map(|(key, _)| &key.node);
-            for node in
-                claimed_nodes.chain(&primary_record.in_sync).filter(|node| primary_record.node.as_ref() != Some(*node))
-            {
-                if primary_record.rebooted_replicas.contains(node) && !is_failed_primary_left_running {
-                    continue;
-                }
-                let is_offline = !self.is_online(node) && !planted(Planted::SuspectStaysInSync);
-                let is_running = self.claim_on(resource, node).is_some_and(Claim::is_running);
-                if is_offline || is_failed_primary_left_running || (may_primary_accept_writes && !is_running) {
-                    unchecked_replicas.push((resource.clone(), node.clone(), may_primary_accept_writes));
-                }
-            }
-        }
-        for (resource, node, may_primary_accept_writes) in unchecked_replicas {
-            let Some(primary_record) = self.primaries.get_mut(&resource) else { continue };
-            primary_record.maybe_out_of_sync_since.insert(node.clone(), ctx.index);
-            if may_primary_accept_writes {
-                mark_out_of_sync(ctx, primary_record, &resource, &node);
-            }
-        }
-    }
-
-    /// Whether a primary has failed, and hafen neither stops it nor fences its node. Such a primary may accept writes
-    /// again at any time, and nobody runs `promoteIf` meanwhile.
-    fn has_failed_unstopped_primary(&self, resource: &ResourceId) -> bool {
-        let Some(node) = self.primaries.get(resource).and_then(|primary_record| primary_record.node.as_ref()) else {
-            return false;
-        };
-        if !self.is_online(node) {
-            return false;
-        }
-        for (key, claim) in self.claims_of(resource) {
-            if key.node == *node
-                && claim.role == Role::Promoted
-                && let Some(failure) = &claim.failure
-            {
-                let is_stuck = failure.blocked || (failure.fence && !self.may_fence_for_failure(node));
-                if is_stuck || self.is_unmanaged_on(resource, node) {
-                    return true;
-                }
-            }
-        }
-        false
-    }
-
-    /// Advances `current_until_ms`, the time up to which a node is known to have all writes, for each running primary
-    /// and the replicas that are in sync with it.
-    pub(crate) fn refresh_replica_sync_times(&mut self) {
-        if !self.has(Feature::ReplicaTracking) {
-            return;
-        }
-        let resources_with_healthy_primary: Vec<ResourceId> =
-            self.primaries.keys().filter(|resource| self.healthy_primary(resource).is_some()).cloned().collect();
-        for resource in resources_with_healthy_primary {
-            let last_check_ms = self.oldest_possible_sync_check_ms(&resource, self.now_ms);
-            let Some(primary_record) = self.primaries.get_mut(&resource) else { continue };
-            for node in primary_record.node.iter().chain(&primary_record.in_sync) {
-                if !primary_record.maybe_out_of_sync_since.contains_key(node) {
-                    primary_record.current_until_ms.insert(node.clone(), last_check_ms);
-                }
-            }
-        }
-    }
-
-    /// The earliest possible time of the last successful `promoteIf` of a replica that is in sync at `now_ms`.
-    fn oldest_possible_sync_check_ms(&self, resource: &ResourceId, now_ms: u64) -> u64 {
-        let Some((_, definition)) = self.current_definition(resource) else { return 0 };
-        now_ms.saturating_sub(PromoteIfTiming::for_resource(&definition.resource).max_age().as_millis() as u64)
-    }
-
     /// Adapts the records of primaries to a new target. A record forgets the facts that the cluster no longer checks.
     /// For example, it forgets which replicas are in sync if `promoteIf` was removed.
     pub(crate) fn reconcile_primary_records(&mut self, spec: &Spec) {
@@ -530,7 +356,8 @@ impl State {
             return;
         }
         for (resource, primary_record) in &mut self.primaries {
-            if !spec.files.has_promote_if(resource) && !planted(Planted::InSyncWithoutPromoteIf) {
+            primary_record.set_synchronous(spec.files.sync_command(resource).is_some(), self.index);
+            if !spec.files.tracks_replicas(resource) && !planted(Planted::InSyncWithoutPromoteIf) {
                 primary_record.in_sync.clear();
             }
             let Some(digest) = self.current_definitions.get(resource) else {
@@ -544,6 +371,18 @@ impl State {
                 primary_record.forget_current_replicas();
             }
         }
+    }
+}
+
+pub(super) fn mark_in_sync(
+    ctx: &mut ApplyContext<'_>,
+    record: &mut PrimaryRecord,
+    resource: &ResourceId,
+    node: &NodeId,
+) {
+    if record.in_sync.insert(node.clone()) {
+        let text = format!("replica {resource} on {node} is in sync and can be promoted");
+        ctx.emit_event(EventKind::InSync, Some(node), None, text);
     }
 }
 
@@ -582,7 +421,7 @@ fn inherit_primary_record(
         diverged_nodes.extend(earlier_primaries.iter().cloned().chain(old_record.in_sync));
     }
     diverged_nodes.retain(|node| new_record.node.as_ref() != Some(node));
-    if spec.files.has_promote_if(resource) {
+    if spec.files.tracks_replicas(resource) {
         new_record.joined.retain(|node| !diverged_nodes.contains(node));
     } else {
         // Without `promoteIf`, no replica is known to be in sync. Assume that a replica which follows the new primary

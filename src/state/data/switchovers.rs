@@ -83,7 +83,7 @@ impl State {
         let has_replicas = !self.primaries.get(resource)?.in_sync.is_empty() || self.switchovers.contains_key(resource);
         let (key, _) = self.healthy_primary(resource)?;
         let is_only_primary = self.claims_of(resource).all(|(other, claim)| other == key || !claim.may_be_promoted());
-        (has_replicas && is_only_primary && spec.files.has_promote_if(resource)).then_some(key)
+        (has_replicas && is_only_primary && spec.files.tracks_replicas(resource)).then_some(key)
     }
 
     /// Whether an operator wants this primary, or a service that runs after it, on another node.
@@ -252,7 +252,7 @@ impl State {
                     mark_out_of_sync(ctx, record, &resource, node);
                 }
             }
-            let has_lost_replica = switchover.fail_replicas_except(&record.in_sync);
+            let has_lost_replica = switchover.fail_replicas_except(&record.responsive_replicas());
             if has_lost_replica || has_failed_check || !switchover.pending.is_empty() {
                 switchover.is_approved = false;
                 switchover.changed_at = ctx.index;

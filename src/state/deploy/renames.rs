@@ -99,7 +99,7 @@ impl State {
         }
         for name in self.primaries.keys() {
             let known_state = critical_states.entry(name.clone()).or_default();
-            if spec.files.has_promote_if(name) {
+            if spec.files.tracks_replicas(name) {
                 *known_state = Some(RenameCriticalState::Replication);
             }
         }
@@ -286,7 +286,7 @@ fn possibly_renamed_resource<'n>(
     let agent = &spec.resources.get(old_name)?.agent;
     for (name, new_resource) in next_spec.resources.iter().filter(|(name, _)| !spec.resources.contains_key(*name)) {
         let is_similar = new_resource.agent == *agent
-            || (critical_state == RenameCriticalState::Replication && next_spec.files.has_promote_if(name));
+            || (critical_state == RenameCriticalState::Replication && next_spec.files.tracks_replicas(name));
         let mut removed_resources = spec.resources.iter().filter(|(name, _)| !next_spec.resources.contains_key(*name));
         if is_similar
             && !removed_resources.any(|(_, removed_resource)| next_spec.is_same_service(removed_resource, new_resource))

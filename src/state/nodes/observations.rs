@@ -16,6 +16,12 @@ pub struct NodeObservations {
     /// The instances under verification that this node finds unhealthy. They may be on other nodes.
     #[serde(default)]
     pub symptoms: BTreeSet<crate::Symptom>,
+    /// The databases whose file system on this node is full.
+    #[serde(default)]
+    pub full_disks: BTreeSet<ResourceId>,
+    /// The primaries on this node whose `sync` keeps failing.
+    #[serde(default)]
+    pub failing_syncs: BTreeSet<ResourceId>,
 }
 
 /// A part of the way from the clients to a node. It is stored as text, because JSON has no other keys.
@@ -114,6 +120,10 @@ impl State {
             }
         }
         resources
+    }
+
+    pub fn is_sync_failing(&self, resource: &ResourceId, node: &NodeId) -> bool {
+        self.observations.get(node).is_some_and(|observations| observations.failing_syncs.contains(resource))
     }
 
     pub fn is_check_failing(&self, resource: &ResourceId, node: &NodeId) -> bool {

@@ -321,6 +321,8 @@ fn format5_sample() -> (Entry, State) {
     let observations = crate::NodeObservations {
         link_faults: ["eth0", "192.0.2.254"].map(|link| (link.to_owned().into(), link_fault.clone())).into(),
         failing_checks: ["db".into()].into(),
+        full_disks: ["db".into()].into(),
+        failing_syncs: ["db".into()].into(),
         symptoms: [crate::Symptom {
             key: crate::ClaimKey { instance: "db:0".parse().unwrap(), node: "n1".into() },
             since: hafen_model::LogIndex(7),
@@ -340,6 +342,7 @@ fn format5_sample() -> (Entry, State) {
     commands.push(Command::CorrectClock { leader: incarnation("n1", 1, 1), from_ms: 900_000, to_ms: 600_000 });
     commands.push(Command::OutdateReplica { resource: "db".into(), node: "n2".into() });
     commands.push(Command::VerifyTurn { clone: "dbs".into(), node: "n1".into(), since: hafen_model::LogIndex(7) });
+    add_replication_of_format_5(&mut fixture.state, &mut commands);
     let update = fixture.state.updates.entry("dbs".into()).or_default();
     update.unverified.insert("n1".into());
     update.untried_checks.insert("n2".into());
@@ -375,4 +378,26 @@ fn an_unknown_format_and_damaged_bytes_are_errors() {
     assert!(matches!(decode(&valid_bytes[..valid_bytes.len() - 1]), Err(SnapshotError::Damaged(_))));
     let bytes_with_trailer = [valid_bytes.as_slice(), &[0]].concat();
     assert!(matches!(decode(&bytes_with_trailer), Err(SnapshotError::Damaged(_))));
+}
+
+fn add_replication_of_format_5(state: &mut crate::State, commands: &mut Vec<Command>) {
+    let began = hafen_model::LogIndex(7);
+    let sync = crate::SyncRecord {
+        reported_at: began,
+        unresponsive: ["n2".into()].into(),
+        lags: [("n2".into(), 9)].into(),
+        without_lost_writes: ["n1".into()].into(),
+    };
+    commands.push(Command::ReportSync(crate::SyncReport {
+        resource: "db".into(),
+        node: "n1".into(),
+        incarnation: incarnation("n1", 1, 1),
+        began,
+        caught_up: ["n3".into()].into(),
+        lags: sync.lags.clone(),
+    }));
+    commands.push(Command::ReportPosition { resource: "db".into(), node: "n2".into(), began, position: Some(9) });
+    let record = state.primaries.entry("db".into()).or_default();
+    record.sync = Some(sync);
+    record.positions = Some(crate::PositionRound { since: began, answers: [("n2".into(), Some(9))].into() });
 }

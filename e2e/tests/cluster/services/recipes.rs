@@ -75,8 +75,8 @@ impl Trial {
         if node == "n1" { "n2" } else { "n1" }
     }
 
-    /// Writes before and after the loss of the primary n1. Then n1 must return as a replica with its previous data set
-    /// aside, and take over in a planned move. `write` and `read` make the client's command for a key.
+    /// Writes before and after the loss of the primary n1. Then n1 must return as a replica and take over in a planned
+    /// move. `write` and `read` make the client's command for a key.
     fn check_replication(&self, write: fn(&str) -> String, read: fn(&str) -> String, find_previous_data: &str) {
         self.wait_for("n3", &write("before"));
         self.wait_until_replica_is_in_sync("n2");
@@ -114,7 +114,7 @@ fn postgresql() {
     trial.check_replication(
         |key| psql(&format!("INSERT INTO orders VALUES ('{key}')")),
         |key| psql("SELECT id FROM orders") + &format!(" | grep -q {key}"),
-        "test -e /var/lib/postgresql/app.before-*/PG_VERSION",
+        "test -e /var/lib/postgresql/app/PG_VERSION",
     );
 
     // A primary that hands over its commits keeps its data, and a new password reaches all nodes.
@@ -128,7 +128,7 @@ fn postgresql() {
             "/usr/local/sbin/postgresql-app in-sync || grep -q promoted=true /usr/local/sbin/postgresql-app",
         );
     }
-    assert_eq!(trial.cluster.lab.node("n1").sh("ls -d /var/lib/postgresql/app.before-* | wc -l").ok(), "1");
+    trial.cluster.lab.node("n1").sh("! ls -d /var/lib/postgresql/app.before-*").ok();
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn redis() {
         "grep -rq before /var/lib/redis/before-*",
     );
     trial.wait_for("n3", &redis_cli("get earlier | grep -qx stored"));
-    trial.wait_for("n2", "grep -rq last /var/lib/redis/before-*");
+
     trial.cluster.lab.node("n2").sh("! journalctl -u redis-server | grep 'Control process exited'").ok();
 
     // A primary that has lost its files must not empty its replica.

@@ -400,7 +400,7 @@ impl OperationPredictor<'_> {
         node: &NodeId,
         refusal_prefix: &str,
     ) -> Result<(), ApiError> {
-        for name in resources.iter().filter(|name| self.spec.files.has_promote_if(name)) {
+        for name in resources.iter().filter(|name| self.spec.files.tracks_replicas(name)) {
             let is_primary_here = self.current_state.healthy_primary(name).is_some_and(|(key, _)| key.node == *node);
             let will_have_primary =
                 placed_instances_in_role(assignment, name, |role| role == Role::Promoted).next().is_some();

@@ -66,7 +66,11 @@ families! {
     ACTION_DURATION: Gauge "hafen_action_duration_seconds" ["resource", "action"]
         "The duration of the last successful start, stop, promotion, demotion, reload or migration."
     REPLICA_IN_SYNC: Gauge "hafen_replica_in_sync" ["resource", "node"]
-        "1 if the replica of a resource with promoteIf has all writes of its primary."
+        "1 if the replica of a resource with promoteIf or sync has all writes of its primary."
+    REPLICATION_SYNCHRONOUS: Gauge "hafen_replication_synchronous" ["resource"]
+        "1 if each commit waits for the replicas that are in sync."
+    REPLICA_LAG: Gauge "hafen_replica_lag_bytes" ["resource", "node"]
+        "How much a connected replica of a synchronous primary has not received."
     DISK_IN_SYNC: Gauge "hafen_disk_in_sync" ["disk", "node"]
         "1 if this replica of a guest's disk has all writes."
     BACKUP_AGE: Gauge "hafen_guest_backup_age_seconds" ["guest"]

@@ -47,6 +47,7 @@ pub fn render(input: &MetricsInput, survivable_losses: Option<u32>) -> String {
     if let Some(spec) = state.spec() {
         add_resources(&mut samples, spec, status, map);
         add_replicas(&mut samples, spec, state);
+        add_replication(&mut samples, status);
     }
     add_failures_and_durations(&mut samples, state);
     add_backups(&mut samples, status);
@@ -117,7 +118,7 @@ fn wanted_instance_count(row: &MapRow, clone: Option<&CloneSpec>, node_count: us
 }
 
 fn add_replicas(samples: &mut Samples, spec: &Spec, state: &State) {
-    for resource in state.primaries.keys().filter(|resource| spec.files.has_promote_if(resource)) {
+    for resource in state.primaries.keys().filter(|resource| spec.files.tracks_replicas(resource)) {
         let Some(file_set) = spec.files.of_resource(resource) else { continue };
         for node in file_set.eligible_nodes.keys().filter(|node| state.claim_on(resource, node).is_some()) {
             let is_in_sync = state.replica_behind_reason(spec, resource, node).is_none();
@@ -128,6 +129,17 @@ fn add_replicas(samples: &mut Samples, spec: &Spec, state: &State) {
         for (node, replica) in &disk.replicas {
             let is_in_sync = replica.state == DiskReplicaState::Current && !disk.outdated_replicas.contains_key(node);
             samples.add(metric::DISK_IN_SYNC, [name.as_str(), node.as_str()], is_in_sync);
+        }
+    }
+}
+
+fn add_replication(samples: &mut Samples, status: &StatusView) {
+    for view in &status.replication {
+        samples.add(metric::REPLICATION_SYNCHRONOUS, [view.resource.as_str()], view.synchronous);
+        for replica in &view.replicas {
+            if let Some(bytes) = replica.lag_bytes {
+                samples.add(metric::REPLICA_LAG, [view.resource.as_str(), replica.node.as_str()], bytes as f64);
+            }
         }
     }
 }

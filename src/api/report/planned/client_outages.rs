@@ -1,5 +1,6 @@
 //! Finds the changes that make requests fail although a service only reloads, or is updated in turns.
 
+use super::database_settings::startup_settings;
 use crate::types::{OutageView, PlanView};
 use hafen_model::{Balancer, Kind, ResourceId, Spec};
 use hafen_state::State;
@@ -23,7 +24,9 @@ pub(super) fn add_to_plan(spec: &Spec, state: &State, plan: &mut PlanView) {
             (Some(previous), Some(next)) => {
                 changed_balancer(previous, next).or_else(|| changed_tls(deployed, spec, name))
             }
-            _ => changed_address(deployed, spec, name).or_else(|| changed_port(deployed, spec, name)),
+            _ => changed_address(deployed, spec, name)
+                .or_else(|| changed_port(deployed, spec, name))
+                .or_else(|| restarted_database(deployed, spec, name)),
         };
         let (returns, reason) = match outage {
             Some(ClientOutage::Permanent(reason)) => (false, reason),
@@ -82,6 +85,11 @@ fn known_ports(spec: &Spec, name: &ResourceId) -> BTreeSet<u16> {
         Some(gate) => gate.ports.clone(),
         None => BTreeSet::from_iter(spec.files.health_check(name).and_then(|check| check.method.port())),
     }
+}
+
+fn restarted_database(deployed: &Spec, spec: &Spec, name: &ResourceId) -> Option<ClientOutage> {
+    (startup_settings(deployed, name)? != startup_settings(spec, name)?)
+        .then(|| ClientOutage::Temporary("restarts for its new settings, after its replicas".to_owned()))
 }
 
 fn lost_port(port: u16) -> ClientOutage {

@@ -6,6 +6,7 @@
 
 pub mod approval;
 mod client_outages;
+mod database_settings;
 pub(crate) mod differences;
 pub mod file_changes;
 pub mod simulation;

@@ -82,6 +82,9 @@ impl ProblemDetector<'_> {
             | ProblemKind::AllBackendsDown { .. }
             | ProblemKind::CertificateExpired { .. }
             | ProblemKind::ReplicaBehind { .. }
+            | ProblemKind::WritesBlocked { .. }
+            | ProblemKind::SyncFailing { .. }
+            | ProblemKind::DatabaseDiskFull { .. }
             | ProblemKind::NoReplica { .. }
             | ProblemKind::NoCurrentReplica { .. }
             | ProblemKind::DeviceUnusable { .. }

@@ -14,6 +14,7 @@ pub(super) fn settled_replica_problems(spec: &Spec, state: &State, now_ms: u64) 
     for resource in state.primaries.keys() {
         let is_catching_up =
             state.claims_of(resource).any(|(_, claim)| now_ms < claim.since_ms + REPLICA_CATCH_UP_GRACE_MS);
+        problems.extend(write_problems(spec, state, resource, is_catching_up));
         for problem in replica_problems(spec, state, resource) {
             if !(is_catching_up && matches!(problem, ProblemKind::NoReplica { .. } | ProblemKind::ReplicaBehind { .. }))
             {
@@ -24,10 +25,38 @@ pub(super) fn settled_replica_problems(spec: &Spec, state: &State, now_ms: u64) 
     problems
 }
 
+fn write_problems(spec: &Spec, state: &State, resource: &ResourceId, is_catching_up: bool) -> Vec<ProblemKind> {
+    let mut problems = Vec::new();
+    let (Some(file_set), Some(record)) = (spec.files.of_resource(resource), state.primaries.get(resource)) else {
+        return problems;
+    };
+    if let Some((key, _)) = state.healthy_primary(resource) {
+        if !is_catching_up && record.responsive_replicas().len() < file_set.replication.min_in_sync {
+            problems.push(ProblemKind::WritesBlocked { resource: resource.clone() });
+        }
+        if state.is_sync_failing(resource, &key.node) {
+            problems.push(ProblemKind::SyncFailing { resource: resource.clone(), node: key.node.clone() });
+        }
+    }
+    for (node, observations) in &state.observations {
+        if let Some(database) = &file_set.database
+            && observations.full_disks.contains(resource)
+            && state.is_online(node)
+        {
+            problems.push(ProblemKind::DatabaseDiskFull {
+                resource: resource.clone(),
+                node: node.clone(),
+                directory: database.data_dir.clone(),
+            });
+        }
+    }
+    problems
+}
+
 /// The problems of one resource. Empty unless it has a `promoteIf`.
 pub(super) fn replica_problems(spec: &Spec, state: &State, resource: &ResourceId) -> Vec<ProblemKind> {
     let mut problems = Vec::new();
-    if !spec.files.has_promote_if(resource) {
+    if !spec.files.tracks_replicas(resource) {
         return problems;
     }
     let Some(primary) = state.primaries.get(resource) else { return problems };

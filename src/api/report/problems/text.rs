@@ -18,6 +18,7 @@ use hafen_model::compat::{self, ProblemWithFix};
 use hafen_model::{NodeId, ResourceId, duration};
 use hafen_plan::MissingAgent;
 use hafen_state::ClientLink;
+use hafen_state::ReplicaBehindReason;
 use hafen_state::event::describe_suspicion;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -255,13 +256,35 @@ fn describe(kind: &ProblemKind) -> Description {
                     "back up its data, then discard those writes with `hafen rejoin {resource} --on {node}`"
                 ))
         }
+        ProblemKind::WritesBlocked { resource } => Description::new(format!("writes to {resource} are blocked"))
+            .detail("fewer replicas are in sync than `minInSync` demands")
+            .next_step("bring a replica back, or push a lower `minInSync`"),
+        ProblemKind::SyncFailing { resource, node } => {
+            Description::new(format!("the `sync` command of {resource} fails on {node}"))
+                .detail("a lost replica blocks its writes")
+                .next_step(format!("`journalctl -u hafen -g replication` on {node} shows why"))
+        }
+        ProblemKind::DatabaseDiskFull { resource, node, directory } => {
+            Description::new(format!("the disk of {resource} on {node} is full or nearly so"))
+                .next_step(format!("make room in the file system of {directory} on {node}"))
+        }
         ProblemKind::ReplicaBehind { resource, node, reason } => {
-            Description::new(format!("replica {resource} on {node} is not ready for failover"))
-                .detail(reason.as_str())
-                .next_step(format!(
+            let next_step = if !matches!(
+                reason,
+                ReplicaBehindReason::NotCaughtUp | ReplicaBehindReason::SyncCheckJustFailed
+            ) {
+                format!(
+                    "`hafen logs {resource} --node {node}` shows whether it reaches the primary, or is copying the data"
+                )
+            } else {
+                format!(
                     "check the replication on {node}, where `journalctl -u hafen -g promoteIf` shows why the check \
                      fails; `hafen why {resource}` shows the state of each replica"
-                ))
+                )
+            };
+            Description::new(format!("replica {resource} on {node} is not ready for failover"))
+                .detail(reason.as_str())
+                .next_step(next_step)
         }
         ProblemKind::NoReplica { resource, primary, suggestion } => {
             Description::new(format!("{resource} cannot fail over"))

@@ -9,6 +9,7 @@
 mod fencing;
 mod nodes;
 mod pair;
+mod replication;
 mod resources;
 mod rollout;
 mod summary;
@@ -89,6 +90,7 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         needs_operator,
         warnings,
         balancers: Vec::new(),
+        replication: replication::replication_views(state),
         updates: updates.iter().map(|update| update_view(state, update)).collect(),
         guests,
         disks,

@@ -2,6 +2,7 @@
 
 pub(super) mod events;
 pub(super) mod nodes;
+pub(super) mod replication;
 
 use super::{ApiVersion, NodeView, SignatureView, StatusKind};
 use hafen_model::open_enum::allow_other_values;
@@ -71,6 +72,9 @@ pub struct StatusView {
     /// The Balancers, sorted by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub balancers: Vec<super::BalancerView>,
+    /// The resources of which hafen knows which replicas are in sync.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replication: Vec<super::ReplicationView>,
     /// The rolling updates that are not finished.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub updates: Vec<super::UpdateView>,

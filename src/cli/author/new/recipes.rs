@@ -28,7 +28,11 @@ pub(super) enum Recipe {
     Api,
     /// MariaDB on a shared disk
     Mariadb,
-    /// PostgreSQL with streaming replication
+    /// MariaDB with a synchronous replica
+    MariadbReplicated,
+    /// MariaDB with Galera, on three or more nodes
+    Galera,
+    /// PostgreSQL with synchronous replicas
     Postgresql,
     /// Redis with replicas
     Redis,
@@ -98,18 +102,17 @@ impl Recipe {
             Self::Unit => example!("unit", "myservice", "unit.yaml", []),
             Self::Api => example!("balancer", "myapi", "api.yaml", []),
             Self::Mariadb => example!("mariadb", "mydb", "db.yaml", ["create.sh.j2", "control.sh.j2"]),
-            Self::Postgresql => example!(
-                "postgresql",
-                "orders",
-                "postgresql.yaml",
-                ["control.sh.j2", "pg_hba.conf.j2", "postgresql.conf.j2", "postgresql.service"]
-            ),
-            Self::Redis => example!("redis", "sessions", "redis.yaml", ["control.sh.j2", "redis.conf.j2"]),
+            Self::MariadbReplicated => example!("mariadb-replicated", "invoices", "mariadb.yaml", ["my.cnf.j2"]),
+            Self::Galera => example!("galera", "stock", "galera.yaml", ["my.cnf.j2"]),
+            Self::Postgresql => {
+                example!("postgresql", "orders", "postgresql.yaml", ["pg_hba.conf.j2", "postgresql.conf.j2"])
+            }
+            Self::Redis => example!("redis", "sessions", "redis.yaml", ["redis.conf.j2"]),
             Self::Ldap => example!(
                 "ldap",
                 "people",
                 "ldap.yaml",
-                ["ldap-in-sync.j2", "ldap-rejoin.j2", "slapd.conf.j2", "slapd.service"]
+                ["ldap-in-sync.j2", "ldap-position.j2", "ldap-rejoin.j2", "slapd.conf.j2", "slapd.service"]
             ),
             Self::Ntp => example!("ntp", "mytime", "ntp.yaml", ["chrony.conf.j2", "health.sh.j2"]),
             Self::Bind => example!("bind", "mydns", "bind.yaml", ["zone.j2", "control.sh.j2"]),
@@ -128,17 +131,24 @@ impl Recipe {
         self.example().manifest.lines().any(|line| line.starts_with(ADDRESS_LINE_PREFIX))
     }
 
-    pub fn prefers_first_node(self) -> bool {
-        self.example().manifest.contains(FIRST_NODE)
+    pub fn needs_node_names(self) -> bool {
+        self == Self::Galera || self.example().manifest.contains(FIRST_NODE)
     }
 
     pub fn secret(self, service_name: &str) -> Option<NeededSecret> {
         let (suffix, source) = match self {
-            Self::Postgresql => ("replication", SecretSource::Generated),
+            Self::Postgresql | Self::MariadbReplicated => ("replication", SecretSource::Generated),
             Self::Redis => ("password", SecretSource::Password),
             Self::Ldap => ("admin", SecretSource::Password),
             Self::Nginx => ("tls", SecretSource::CertificateAndKey),
-            Self::Unit | Self::Api | Self::Mariadb | Self::Ntp | Self::Bind | Self::Job | Self::Hosts => return None,
+            Self::Unit
+            | Self::Api
+            | Self::Mariadb
+            | Self::Galera
+            | Self::Ntp
+            | Self::Bind
+            | Self::Job
+            | Self::Hosts => return None,
         };
         Some(NeededSecret { name: format!("{service_name}-{suffix}"), source })
     }
@@ -166,6 +176,10 @@ impl Recipe {
         }
         if let Some(disk) = &settings.disk {
             text = text.replace(DISK, &disk_parameters(disk));
+        }
+        if self == Self::Galera {
+            text = text.replace("[n1, n2, n3]", NODES).replace("n1,n2,n3", &settings.nodes.join(","));
+            text = text.replace("{ max: 3 }", &format!("{{ max: {} }}", settings.nodes.len()));
         }
         let mut manifest = String::new();
         for line in text.lines() {

@@ -155,7 +155,7 @@ fn check_options(args: &ServiceArgs) -> Result<(), CliError> {
         return Err(CliError::usage(format!("the recipe `{}` needs `--address`", recipe.name()))
             .hint("choose an unused address for its clients, for example: `--address 192.0.2.80/24`"));
     }
-    if recipe.prefers_first_node() && args.nodes.is_empty() {
+    if recipe.needs_node_names() && args.nodes.is_empty() {
         return Err(CliError::usage(format!("the recipe `{}` needs `--nodes`", recipe.name()))
             .hint("begin with the node that is to serve first, for example: `--nodes n1,n2`"));
     }

@@ -72,7 +72,11 @@ fn every_recipe_is_valid_for_other_names_nodes_and_addresses() {
     let base_files = filled_in_cluster_files(&["alpha", "no", "3"]);
     let recipients = Recipients { nodes: vec![RECIPIENT.to_owned()], people: Vec::new() };
     for recipe in Recipe::value_variants() {
-        let all_nodes = if recipe.prefers_first_node() { vec!["alpha", "no", "3"] } else { vec![] };
+        let all_nodes = match recipe {
+            Recipe::MariadbReplicated => vec!["alpha", "3"],
+            _ if recipe.needs_node_names() => vec!["alpha", "no", "3"],
+            _ => vec![],
+        };
         for (name, nodes) in [("Other_1.x".to_owned(), vec!["no", "3"]), (recipe.name(), all_nodes)] {
             let addresses = ["192.0.2.80/24", "2001:db8::80/64"].map(|address| address.parse().unwrap());
             let nodes = nodes.into_iter().map(str::to_owned).collect();

@@ -72,6 +72,7 @@ pub fn healthy_status() -> StatusView {
     StatusView {
         hosts: Vec::new(),
         balancers: Vec::new(),
+        replication: Vec::new(),
         updates: Vec::new(),
         pair: None,
         detected_problems: Vec::new(),

@@ -15,13 +15,14 @@ type Row = Vec<String>;
 /// The complete status as styled text.
 pub fn format_text(status: &StatusView) -> String {
     let last_fencing = status.fencing.first().map(|attempt| fencing_attempt_rows(attempt, status));
-    let sections: [(&str, Vec<Row>); 11] = [
+    let sections: [(&str, Vec<Row>); 12] = [
         ("nodes", status.nodes.iter().map(|node| node_row(node, status)).collect()),
         ("resources", status.resources.iter().map(|row| resource_row(row, status)).collect()),
         ("updates", status.updates.iter().map(|update| vec![update.clone.clone(), update.summary()]).collect()),
         ("last fencing", last_fencing.unwrap_or_default()),
         ("fencing levels", fencing_level_rows(status)),
         ("fencing devices", device_rows(status)),
+        ("replication", status.replication.iter().map(|view| vec![view.resource.clone(), view.summary()]).collect()),
         ("virtual machines", guest_rows(status)),
         ("overrides", status.overrides.iter().map(|override_| override_row(override_, status.now_ms)).collect()),
         ("alarms", alarm_rows(status)),

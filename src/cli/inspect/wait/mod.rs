@@ -119,7 +119,9 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
         {
             return Err(error);
         }
-        if blocked_timer.has_expired(current_status.is_some_and(is_blocked)) {
+        if blocked_timer
+            .has_expired(current_status.is_some_and(|status| is_blocked(status) && !has_starting_replica(status)))
+        {
             return Err(CliError::new(CliErrorKind::Failed, pending_reason).hint(STATUS_HINT));
         }
         let is_idle = response
@@ -200,6 +202,14 @@ fn is_cluster_idle(status: &StatusView, revision: Option<&str>) -> bool {
             MembershipView::Joining | MembershipView::Suspect | MembershipView::Fenced | MembershipView::Other => false,
         })
         && status.nodes.iter().flat_map(|node| &node.links).all(|link| link.up)
+}
+
+/// An agent allows a promotion only after the start, and until then the services of its primary are blocked.
+fn has_starting_replica(status: &StatusView) -> bool {
+    status
+        .resources
+        .iter()
+        .any(|row| row.role == Some(hafen_model::Role::Unpromoted) && row.verdict.verdict == Verdict::Act)
 }
 
 /// Whether a resource or a file set cannot reach its desired state without an operator.

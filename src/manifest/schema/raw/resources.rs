@@ -53,6 +53,11 @@ inheritable! {
         promote_if: Option<Vec<RawString>>,
         /// A command that runs before a replica starts, if another replica was promoted since this one last ran.
         rejoin: Option<Vec<RawString>>,
+        /// Commands for synchronous replication, and for promoting the most advanced replica.
+        replication: Option<RawReplication>,
+        /// Runs a replicated database with hafen's own program. It sets the commands and adds the files that you have not
+        /// written.
+        database: Option<RawDatabase>,
         /// How much of a node's capacity the resource needs.
         utilization: Option<BTreeMap<String, RawQuantity>>,
         /// The virtual machine or container resource inside which this resource runs; supported in plans only. This
@@ -123,6 +128,30 @@ inheritable! {
 }
 
 documents! {
+    /// A replicated database that hafen's own program controls.
+    struct RawDatabase {
+        /// The server: PostgreSQL, MariaDB or Redis.
+        engine: hafen_model::DatabaseEngine,
+        /// The data directory.
+        data: String,
+        /// The TCP port; default: the usual one of the engine.
+        #[schemars(range(min = 1))]
+        port: Option<u16>,
+        /// Each commit waits for the replicas that are in sync; default true. Redis is always asynchronous.
+        synchronous: Option<bool>,
+    }
+
+    /// How hafen controls the replication of a promotable resource.
+    struct RawReplication {
+        /// A command that makes the primary's commits wait for the nodes in its arguments, and prints the lag of each
+        /// replica. It replaces `promoteIf`.
+        sync: Option<Vec<RawString>>,
+        /// A command that prints how much a replica has received, as a number. The highest one is promoted.
+        position: Option<Vec<RawString>>,
+        /// Writes are blocked while fewer replicas are in sync; default 0, so that a primary continues alone.
+        min_in_sync: Option<u32>,
+    }
+
     /// A floating address on a certain network interface.
     struct RawInterfaceAddress {
         /// The address, such as `192.0.2.10/24`.
@@ -289,11 +318,20 @@ impl RawResource {
         addresses.into_iter().filter_map(|text| Some(parse_cidr(text)?.0)).collect()
     }
 
+    pub fn has_sync_command(&self) -> bool {
+        self.replication.as_ref().is_some_and(|replication| replication.sync.is_some())
+    }
+
+    pub fn tracks_replicas(&self) -> bool {
+        self.promote_if.is_some() || self.has_sync_command()
+    }
+
     /// Whether the document describes a file set, even an empty one.
     pub fn has_file_set(&self) -> bool {
         self.files.is_some()
             || self.on_change.is_some()
             || self.health.is_some()
+            || self.replication.is_some()
             || [&self.check, &self.promote_if, &self.rejoin].iter().any(|command| command.is_some())
     }
 }

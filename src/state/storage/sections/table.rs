@@ -204,8 +204,13 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
     let balancing_setting = if balancing.balancers.is_empty() { "`gate`" } else { "a Balancer" };
     let guests_setting = guests.feature_of_level_4();
     let guests_feature = if guests_setting.is_some() { Feature::ExtendedGuests } else { Feature::Guests };
-    let files_setting = files.feature_of_level_4();
-    let files_feature = if files_setting.is_some() { Feature::ExtendedFileSets } else { Feature::FileSets };
+    let (files_setting, files_feature) = if files.has_replication() {
+        (Some("`database` or `replication`"), Feature::ReplicationCommands)
+    } else if let Some(setting) = files.feature_of_level_4() {
+        (Some(setting), Feature::ExtendedFileSets)
+    } else {
+        (None, Feature::FileSets)
+    };
     vec![
         row("cluster", Feature::Sections, Export::AsSection, Fields(vec![field("scoring", scoring)])),
         row("monitors", Feature::Sections, Export::AsFields, Fields(vec![field("depths", depths)])),

@@ -282,7 +282,7 @@ fn earlier_primaries_follow_the_rollback_of_a_rename() {
 fn earlier_primaries_survive_a_rollback_to_a_commit_without_promote_if() {
     let mut fixture = cluster_with_earlier_primary();
     fixture.roll_back_from("3");
-    assert!(!fixture.state.spec().unwrap().files.has_promote_if(&"drbd".into()));
+    assert!(!fixture.state.spec().unwrap().files.tracks_replicas(&"drbd".into()));
     assert_eq!(fixture.earlier_primaries("drbd"), ["n1"]);
     fixture.apply_ok(Command::AllowRolledBackCommit { revision: "3".into(), by: "ann".into() });
     fixture.push("4");

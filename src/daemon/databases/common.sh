@@ -1,0 +1,54 @@
+# shellcheck shell=bash
+# What the programs of all databases share. The launcher of a service sets these variables, and then reads its program:
+#
+#   unit, etc, data, port   the systemd unit, the directories of the config files and of the data, and the TCP port
+#   node, other_nodes       the name of this node, and those of the other eligible ones
+#   peers                   the addresses of those, with all first addresses in front
+#   promoted, synchronous   true or false
+#
+# Launchers of earlier releases stay deployed, so a new variable needs a default.
+set -euo pipefail
+shopt -s inherit_errexit nullglob
+export LC_ALL=C.UTF-8 PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin
+launcher=$(realpath "$0")
+cd /
+
+fail() {
+    echo "$1" >&2
+    exit 1
+}
+
+# Usage: refuse_setting PATTERN REASON. The pattern matches the beginning of a line of the user's settings.
+refuse_setting() {
+    local line
+    if line=$(grep -m1 -iE "^\s*(loose.)?($1)" "$etc/settings.conf"); then
+        fail "remove \`${line%%#*}\` from your settings: $2"
+    fi
+}
+
+# Usage: find_peer TEST. Prints the first address for which `TEST ADDRESS` succeeds. A dead peer delays no other.
+find_peer() {
+    local address found
+    read -r found < <(
+        exec 2>/dev/null
+        for address in $peers; do
+            { "$1" "$address" >/dev/null && echo "$address"; } &
+            sleep 0.05
+        done
+    ) && echo "$found"
+}
+
+# Usage: within SECONDS COMMAND...
+within() {
+    local deadline=$((${EPOCHREALTIME/./} + $1 * 1000000))
+    until "${@:2}"; do
+        [ "${EPOCHREALTIME/./}" -lt $deadline ] || return 1
+        sleep 0.05
+    done
+}
+
+wait_until() {
+    until within 1 "$@"; do
+        systemctl is-active -q "$unit" || fail "$unit has stopped"
+    done
+}

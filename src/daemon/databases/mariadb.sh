@@ -1,0 +1,387 @@
+# shellcheck shell=bash
+# MariaDB with semi-synchronous replication. Any one replica acknowledges a commit, so there is only one.
+#
+# A replica acknowledges what is in its relay log. MariaDB deletes that log when replication is set up again, so this
+# program first applies it.
+user=mysql
+stop_signal=TERM
+run_files=/run/mysqld/${etc##*/}
+pid_file=$run_files.pid
+socket=$run_files.sock
+[ "$port" != 3306 ] || socket=/run/mysqld/mysqld.sock
+PATH+=:/usr/libexec
+BOOT_ID=/proc/sys/kernel/random/boot_id
+
+has_data() { [ -d "$data/mysql" ]; }
+client() { as_user mariadb --no-defaults --socket="$socket" --user=$user --connect-timeout=4 --batch "$@"; }
+sql() { client --skip-column-names --execute "$1"; }
+is_true() { [ "$(sql "SELECT $1")" = 1 ]; }
+client_of() { timeout "${TIMEOUT:-2}" mariadb --defaults-file="$etc/client.cnf" --host="$1" --batch "${@:2}"; }
+is_primary() { [ "$(client_of "$1" -Ne 'SELECT @@read_only + 0')" = 0 ]; }
+primary_answers() { primary=$(find_peer is_primary) || ! echo "no primary accepts a login on $peers" >&2; }
+runs_on() { timeout 2 bash -c ': <"/dev/tcp/$0/$1"' "$1" "$port"; }
+is_replica() { is_true '@@read_only + 0'; }
+is_ready() { [ -e "$run_files.ready" ] && [ -S "$socket" ] && sql 'DO 1'; }
+field() { sed -n "s/^ *$1: //p"; }
+replica_status() { client --vertical --execute 'SHOW SLAVE STATUS'; }
+settings_digest() { cat "$etc/my.cnf" "$etc/settings.conf" | md5sum; }
+quoted_password() { echo "'$(sed "s/[\\\\']/&&/g" "$etc/password")'"; }
+
+# The sum of the highest sequence number of each domain, in any number of GTID lists.
+count_transactions() {
+    tr ', \t' '\n' <<<"$*" |
+        awk -F- '$3 > last[$1] { last[$1] = $3 } END { for (d in last) n += last[d]; printf "%.0f\n", n }'
+}
+
+# Usage: contains_gtids LIST OTHER_LIST. Both must be from the same history.
+contains_gtids() { [ "$(count_transactions "$1")" = "$(count_transactions "$1" "$2")" ]; }
+
+# Usage: has_primary_all_of GTIDS. It exits if the primary does not answer.
+has_primary_all_of() {
+    local state
+    state=$(sql_on_primary 'SELECT @@gtid_binlog_state') || fail "the primary does not answer"
+    tr , '\n' <<<"$state,own,$1" |
+        awk -F- '$0 == "own" { own = 1 } !own { last[$1,$2] = $3 } own && $3 > last[$1,$2] + 0 { exit 1 }'
+}
+
+# Another database can have the same GTIDs. This exits if a server does not answer.
+is_copy_of_primary() {
+    local query='SELECT id FROM mysql.hafen_database' own_id id_of_primary
+    own_id=$(sql "$query") && id_of_primary=$(sql_on_primary "$query") || exit
+    [ "$own_id" = "$id_of_primary" ]
+}
+
+read -r server_id _ < <(cksum <<<"$node")
+server_command=(mariadbd --defaults-file="$etc/my.cnf" --server-id="$server_id")
+
+# Usage: start_private_server DIRECTORY OPTION... It runs until the subshell of the caller ends.
+start_private_server() {
+    socket=$run_files.private.sock
+    "${server_command[@]}" --datadir="$1" --socket="$socket" --pid-file="$run_files.private.pid" --skip-networking \
+        --innodb-buffer-pool-size=256M --max-allowed-packet=1G "${@:2}" >&2 &
+    trap "kill $! && wait $! || exit" EXIT
+    until within 1 sql 'DO 1' 2>/dev/null; do kill -0 $! || exit; done
+}
+
+create_data() {
+    mariadb-install-db --defaults-file="$etc/my.cnf" --datadir="$1" --skip-test-db --skip-log-bin --skip-name-resolve \
+        --auth-root-socket-user=$user >/dev/null
+    sync -f "$1"
+}
+
+# Copies
+#
+# A dump would round FLOAT values, so the primary sends its files. The replica asks for them with a statement that the
+# primary finds in its process list, which proves who is asking.
+COPY_PORT=$(((port + 10000) % 65536))
+
+sql_on_primary() { client_of "$primary" --skip-column-names --execute "$1"; }
+writes_alone() { [ "$(sql_on_primary 'SELECT @@rpl_semi_sync_master_enabled + 0')" = 0 ]; }
+
+committed_gtids() {
+    local status='SELECT variable_value FROM information_schema.global_status WHERE variable_name'
+    TIMEOUT=120 sql_on_primary "SELECT BINLOG_GTID_POS(
+        ($status = 'binlog_snapshot_file'), ($status = 'binlog_snapshot_position'))"
+}
+
+copy_data() {
+    local gtids
+    if within 4 writes_alone; then
+        receive_files "$1" locked
+        gtids=$(cut -f3 "$1"/*backup_binlog_info)
+    else
+        # With `minInSync`, commits wait for this very replica. The usual lock would wait for them, and is not needed.
+        gtids=$(committed_gtids)
+        receive_files "$1" unlocked
+        [ "$gtids" = "$(committed_gtids)" ] || fail "the primary has changed during the copy"
+    fi
+    mariadb-backup --no-defaults --prepare --target-dir="$1" 2>&1 | tail -3
+    # The waiting commits arrive again by replication. The server always ends with an error after this option.
+    "${server_command[@]}" --datadir="$1" --skip-networking --innodb-buffer-pool-size=256M \
+        --tc-heuristic-recover=ROLLBACK &>/dev/null || true
+    (
+        start_private_server "$1"
+        sql "SET GLOBAL gtid_binlog_state = '$gtids'"
+    )
+    sync -f "$1"
+}
+
+receive_files() {
+    local listener=TCP4-LISTEN:$COPY_PORT,range=$primary/32
+    [[ $primary != *:* ]] || listener="TCP6-LISTEN:$COPY_PORT,range=[$primary]/128"
+    mkdir -m 700 "$1"
+    socat -u "$listener,reuseaddr,accept-timeout=30,keepalive,keepidle=10,keepintvl=2" - | mbstream -x -C "$1" &
+    sleep 0.5
+    kill -0 $!
+    TIMEOUT=30 sql_on_primary "DO 'hafen-copy', '$2', SLEEP(20)" 2>/dev/null || true
+    wait $!
+    # mariadb-backup writes this file last.
+    [ -e "$1/xtrabackup_info" ] || [ -e "$1/mariadb_backup_info" ] ||
+        fail "no complete copy has arrived from $primary on port $COPY_PORT"
+}
+
+send_requested_copy() {
+    local id address request options=()
+    read -r id address request < <(sql "SELECT id, host, info FROM information_schema.processlist
+        WHERE user = 'replication' AND info LIKE 'DO ''hafen-copy%'" 2>/dev/null) || return 0
+    sql "KILL QUERY $id"
+    address=${address%:*}
+    [[ $address != *:* ]] || address="[$address]"
+    [[ $request != *unlocked* ]] || options=(--no-lock --binlog-info=off)
+    { mariadb-backup --no-defaults --backup --stream=xbstream --datadir="$data" --target-dir=/tmp --socket="$socket" \
+        --user=$user "${options[@]}" | socat -u -T 600 - "TCP:$address:$COPY_PORT,connect-timeout=5"; } 2>&1 | tail -3
+}
+
+# Starts
+
+exec_server() {
+    rm -f "$run_files.ready"
+    settings_digest >"$run_files.settings"
+    finish_start &
+    exec "${server_command[@]}" --datadir="$data" --socket="$socket" --pid-file="$pid_file"
+}
+
+finish_start() {
+    trap '[ $? = 0 ] || kill $$' EXIT
+    until within 1 is_true "@@pid_file = '$pid_file'" 2>/dev/null; do kill -0 $$; done
+    update_account
+    apply_relay_log_files || mark_as_incomplete
+    if $synchronous && grep -qsv "$(<$BOOT_ID)" "$data/hafen-unsynced"; then mark_as_incomplete; fi
+    rm -f "$data/hafen-unsynced"
+    touch "$run_files.ready"
+}
+
+# Each server has its own accounts for its peers, so that a change needs no working replication.
+update_account() {
+    local address
+    sql 'SET sql_log_bin = 0; CREATE TABLE IF NOT EXISTS mysql.hafen_database ENGINE = InnoDB SELECT UUID() AS id'
+    for address in $peers; do
+        echo "SET sql_log_bin = 0, sql_mode = '';
+            GRANT REPLICATION SLAVE, SLAVE MONITOR, BINLOG MONITOR ON *.* TO replication@'$address'
+                IDENTIFIED BY $(quoted_password);
+            GRANT SELECT ON mysql.hafen_database TO replication@'$address';"
+    done | client
+}
+
+# An incomplete transaction at the end was not acknowledged, and is rolled back.
+apply_relay_log_files() {
+    local files=("$data"/relay.[0-9]*) applied
+    [ ${#files[@]} != 0 ] || return 0
+    applied=$(sql 'SELECT @@gtid_binlog_pos') &&
+        mariadb-binlog --no-defaults --skip-gtid-strict-mode ${applied:+--start-position="$applied"} "${files[@]}" |
+        client --binary-mode --max-allowed-packet=1G >/dev/null
+}
+
+# Such a replica has no position until it has caught up with a primary.
+mark_as_incomplete() {
+    touch "$data/hafen-incomplete"
+    sync "$data"
+}
+
+# Ends replication. It fails if something that was received cannot be applied.
+finish_replication() {
+    local received
+    sql 'STOP SLAVE IO_THREAD' && received=$(replica_status | field Gtid_IO_Pos) || return
+    until contains_gtids "$(sql 'SELECT @@gtid_binlog_pos')" "$received"; do
+        [ "$(replica_status | field Slave_SQL_Running)" = Yes ] || return
+        sleep 0.05
+    done
+    sql 'STOP SLAVE; RESET SLAVE ALL'
+}
+
+# Roles and settings
+
+load_settings() {
+    if [ "$(settings_digest)" = "$(<"$run_files.settings")" ]; then update_account; else restart_server replica; fi
+}
+
+demote() {
+    # A commit that waits for the replica blocks this. Only a shutdown ends it without an acknowledgement.
+    if ! is_replica; then
+        if sql 'SET lock_wait_timeout = 2; SET GLOBAL read_only = ON'; then
+            "$launcher" sync $other_nodes >/dev/null || true
+        else
+            restart_server replica
+        fi
+    fi
+    load_settings
+}
+
+promote() {
+    load_settings
+    if is_replica; then
+        finish_replication || fail "the replica cannot apply its relay log: $(replica_status | field Last_SQL_Error)"
+        as_user rm -f "$data/hafen-incomplete" "$data/hafen-unsynced"
+        fail_as_primary_from_now_on
+        # Until the first `sync`, commits wait for the replica.
+        sql "SET GLOBAL server_id = $server_id, GLOBAL sync_relay_log = 1, GLOBAL rpl_semi_sync_master_enabled = ON;
+            SET GLOBAL read_only = OFF"
+    fi
+    if [ "${1-}" = --asynchronous ]; then sql 'SET GLOBAL rpl_semi_sync_master_enabled = OFF'; fi
+}
+
+# Synchronous commits
+
+# The status of semi-synchronous replication says ON even if the replica lacks rows, so this asks the replica.
+# SHOW MASTER STATUS would block while commits wait.
+sync_replicas() {
+    local answer gtids file offset address clients connections lag='' enabled=$(($# > 0))
+    local status='SELECT variable_value FROM information_schema.global_status WHERE variable_name'
+    local senders="information_schema.processlist WHERE command = 'Binlog Dump' AND user = 'replication'"
+    answer=$(client --skip-column-names --delimiter=// --execute "
+        IF NOT @@read_only AND @@rpl_semi_sync_master_enabled != $enabled THEN
+            SET GLOBAL rpl_semi_sync_master_enabled = $enabled;
+        END IF//
+        SELECT ($status = 'binlog_snapshot_file'), ($status = 'binlog_snapshot_position'),
+            ($status = 'rpl_semi_sync_master_clients'), (SELECT count(*) FROM $senders),
+            (SELECT host FROM $senders ORDER BY id DESC LIMIT 1), @@gtid_binlog_pos")
+    read -r file offset clients connections address gtids <<<"$answer"
+    # A replica that somebody else has attached would acknowledge commits too.
+    [ "$clients" -ge 1 ] && [ "$clients" -le "$connections" ] || return 0
+    within $((1 + enabled)) measure_lag || true
+    [ -z "$lag" ] || echo "$other_nodes $lag"
+}
+
+# Sets `lag`, and succeeds if that is 0. The lag within earlier files of the binary log is not counted.
+measure_lag() {
+    local status
+    lag=''
+    status=$(client_of "${address%:*}" --vertical --execute 'SHOW SLAVE STATUS') &&
+        are_threads_running <<<"$status" || return
+    lag=0
+    ! contains_gtids "$(field Gtid_IO_Pos <<<"$status")" "$gtids" || return 0
+    lag=$offset
+    [ "$(field Master_Log_File <<<"$status")" != "$file" ] ||
+        lag=$((offset - $(field Read_Master_Log_Pos <<<"$status")))
+    lag=$((lag > 0 ? lag : 1))
+    return 1
+}
+
+# Replicas
+
+received_transactions() {
+    local applied received
+    applied=$(sql 'SELECT @@gtid_binlog_pos') && received=$(replica_status | field Gtid_IO_Pos) &&
+        count_transactions "$applied" "$received"
+}
+
+has_received() { [ "$(received_transactions)" -ge "$(count_transactions "$1")" ]; }
+
+position() {
+    has_data || fail "this node has no copy of the database"
+    wait_until is_ready
+    [ ! -e "$data/hafen-incomplete" ] || fail "the replica could not apply its relay log"
+    received_transactions
+}
+
+are_threads_running() { [ "$(grep -cE 'Slave_(IO|SQL)_Running: Yes')" = 2 ]; }
+is_replicating() { replica_status | are_threads_running; }
+
+# Succeeds if this replica gets within a second what the primary has now.
+in_sync() {
+    is_replicating || fail "the replica does not follow the primary"
+    local gtids
+    gtids=$(client_of "$(replica_status | field Master_Host)" -Ne 'SELECT @@gtid_binlog_pos')
+    within 1 has_received "$gtids" || fail "the replica is behind the primary"
+}
+
+# A primary ends the previous connection of a replica with the same id. If that one's network is down, the whole server
+# hangs in Ack_receiver::remove_slave. So each connection has another id.
+NEW_SERVER_ID='SET GLOBAL server_id = IF(@@read_only, CAST(1 + RAND() * 4e9 AS UNSIGNED), @@server_id)'
+
+follow_primary() {
+    lock_role
+    is_replica || return 0
+    finish_replication || mark_as_incomplete
+    client <<SQL
+SET sql_mode = '';
+STOP SLAVE;
+$NEW_SERVER_ID;
+SET GLOBAL rpl_semi_sync_master_enabled = OFF, GLOBAL rpl_semi_sync_slave_enabled = ON;
+SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos;
+CHANGE MASTER TO master_host = '$primary', master_port = $port, master_user = 'replication',
+    master_password = $(quoted_password), master_use_gtid = slave_pos, master_connect_retry = 1,
+    master_heartbeat_period = 1;
+START SLAVE;
+SQL
+    unlock_role
+    within 3 is_replicating
+}
+
+# MariaDB syncs the relay log after each event, which is too slow to catch up with a busy primary. So it does that only
+# while commits wait. Until then, a marker shows after a power cut that the log may be incomplete.
+adapt_relay_log_syncs() {
+    local do_commits_wait marker=$data/hafen-unsynced
+    do_commits_wait=$(client_of "$(replica_status | field Master_Host)" -Ne 'SELECT @@rpl_semi_sync_master_enabled + 0')
+    lock_role
+    if [ "$do_commits_wait" = 1 ]; then
+        [ -e "$marker" ] || return 0
+        sql 'SET GLOBAL sync_relay_log = 1'
+        sync -f "$data"
+        rm "$marker"
+        sync "$data"
+    elif [ ! -e "$marker" ] && is_replica; then
+        cat $BOOT_ID >"$marker"
+        sync "$marker" "$data"
+        sql 'SET GLOBAL sync_relay_log = 0'
+    fi
+}
+
+maintain() {
+    [ -e "$run_files.ready" ] || return 0
+    if ! is_replica 2>/dev/null; then
+        send_requested_copy
+        return
+    fi
+    if is_replicating; then
+        sql "$NEW_SERVER_ID"
+        if [ -e "$data/hafen-incomplete" ] && (in_sync); then rm "$data/hafen-incomplete"; fi
+        adapt_relay_log_syncs
+        return
+    fi
+    primary_answers 2>/dev/null || return 0
+    if ! is_copy_of_primary || ! has_primary_all_of "$(sql 'SELECT @@gtid_binlog_pos')"; then
+        touch "$run_files.keep-data"
+    elif ! replica_status | grep -E 'Last_IO_Errno: 1236|Last_SQL_Errno: [1-9]'; then
+        follow_primary
+        return
+    fi
+    sql 'STOP SLAVE'
+    replace_running_replica true
+}
+
+rejoin() {
+    has_data || return 0
+    wait_for_primary
+    # These options drop the last commits of a crashed primary, and those may have been acknowledged.
+    local gtids options=()
+    [ "${1-}" != --no-lost-writes ] || options=(--init-rpl-role=SLAVE --rpl-semi-sync-slave-enabled)
+    if ! gtids=$(start_private_server "$data" "${options[@]}" && is_copy_of_primary &&
+        { apply_relay_log_files || true; } && sql 'RESET SLAVE ALL; SELECT @@gtid_binlog_pos'); then
+        set_data_aside
+    elif ! has_primary_all_of "$gtids"; then
+        if [ "${1-}" = --no-lost-writes ]; then outdate_data; else set_data_aside; fi
+    fi
+}
+
+check() {
+    hash mariadbd mariadb-backup socat || fail "install the packages mariadb-server, mariadb-backup and socat"
+    refuse_setting 'datadir|port\b|socket|rpl.semi.sync|(log.bin|relay.log).index' 'hafen sets this itself'
+    refuse_setting 'init.rpl.role|(replicate|binlog).(do|ignore|wild)|slave.skip.errors|encrypt.binlog' \
+        'it can lose commits'
+    refuse_setting 'skip.networking|bind.address\s*=\s*(127|localhost|::1)' 'the replica could not connect'
+    refuse_setting 'innodb.(log.group.home|data.home|undo).dir|aria.log.dir' 'all files must be in `data`'
+    refuse_setting 'event.scheduler\s*(=\s*(on|1|true)|$)' 'events do not follow a failover; use the recipe `job`'
+    local found
+    if found=$(grep -lx "port = $port" /etc/mariadb-*/my.cnf | grep -v "^$etc/"); then
+        fail "port $port is taken by $found; set another \`port\`"
+    fi
+    directory=$(as_user mktemp -d)
+    trap 'as_user rm -r "$directory"' EXIT
+    found=$(as_user "${server_command[@]}" --datadir="$directory" --help --verbose 2>&1 >/dev/null) ||
+        fail "$(grep -F '[ERROR]' <<<"$found" || echo "$found")"
+    [[ $found != *'without preceding group'* ]] || fail "your settings must begin with the line [mariadbd]"
+    check_data_directory
+}
+
+main "$@"

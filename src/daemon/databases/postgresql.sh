@@ -1,0 +1,428 @@
+# shellcheck shell=bash
+# PostgreSQL with streaming replication.
+user=postgres
+stop_signal=INT
+pid_file=$data/postmaster.pid
+run_files=/run/postgresql/${etc##*/}
+export PGHOST=/run/postgresql PGPORT=$port PGUSER=postgres PGPASSFILE=$etc/pgpass
+# hafen's own statements must not wait for a replica.
+export PGOPTIONS='-c synchronous_commit=local -c statement_timeout=0 -c wal_sender_timeout=60s'
+PGOPTIONS+=' -c default_transaction_isolation=read\ committed'
+primary="host=${peers// /,} user=replication dbname=postgres connect_timeout=2 target_session_attrs=primary"
+primary+=" keepalives_idle=5 keepalives_interval=2 keepalives_count=5"
+
+has_data() { [ -e "$data/PG_VERSION" ]; }
+
+# Existing data needs the version that wrote it. A new database gets the newest one that is installed.
+use_version() { PATH=/usr/lib/postgresql/$1/bin:/usr/pgsql-$1/bin:$PATH; }
+if has_data; then
+    use_version "$(<"$data/PG_VERSION")"
+else
+    use_version "$(printf '%s\n' /usr/lib/postgresql/*/bin/postgres /usr/pgsql-*/bin/postgres |
+        tr -dc '0-9.\n' | sort -V | tail -1)"
+fi
+
+sql() { as_user psql -XqAtw -F ' ' -v ON_ERROR_STOP=1 "$@"; }
+is_true() { [ "$(sql -c "SELECT $1")" = t ]; }
+sql_on_primary() { sql -d "$primary" -c "$1"; }
+primary_answers() { [ -n "$peers" ] && sql_on_primary 'SELECT 1' >/dev/null; }
+runs_on() { pg_isready -q -t 2 -h "$1" || [ $? != 2 ]; }
+is_replica() { [ -e "$data/standby.signal" ]; }
+is_streaming() { is_true "status = 'streaming' FROM pg_stat_wal_receiver"; }
+control_field() { pg_controldata "$data" | sed -n "s/^$1: *//p"; }
+
+configured() {
+    { as_user postgres -C "$1" -D / -c config_file="$etc/postgresql.conf" 2>&1 >&3 |
+        sed '/skipping missing/d' >&2; } 3>&1
+}
+
+# Another server may answer on this port, such as the one that the package has created.
+is_ready() {
+    grep -qsE '^(ready|standby) *$' "$pid_file" && as_user pg_isready -q &&
+        [ "$(sed -n 2p "$PGHOST/.s.PGSQL.$port.lock")" -ef "$data" ]
+}
+
+create_data() { initdb --pgdata="$1" --data-checksums --encoding=UTF8 --auth=peer; }
+
+copy_data() {
+    use_version "$(sql_on_primary "SELECT current_setting('server_version_num')::int / 10000")"
+    sql_on_primary "$(create_slot_sql "$node")" >/dev/null
+    pg_basebackup -w -d "$primary" -D "$1" --checkpoint=fast
+}
+
+slot_name() { printf 'hafen_%.40s_%.8s' "${1//[^a-z0-9]/_}" "$(md5sum <<<"$1")"; }
+
+create_slot_sql() {
+    local slot
+    slot=$(slot_name "$1")
+    echo "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
+            WHERE slot_name = '$slot' AND wal_status = 'lost';
+        SELECT pg_create_physical_replication_slot('$slot', true)
+            WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = '$slot');"
+}
+
+# A replica refuses to run with lower limits than its last primary had.
+limits_of_primary() {
+    local pair value control_data
+    control_data=$(pg_controldata "$data")
+    for pair in max_connections max_worker_processes max_wal_senders \
+        max_prepared_transactions:max_prepared_xacts max_locks_per_transaction:max_locks_per_xact; do
+        [[ $control_data =~ ${pair#*:}\ setting:\ *([0-9]+) ]]
+        value=${BASH_REMATCH[1]}
+        if [ "$value" -gt "$(configured "${pair%:*}")" ]; then echo "--${pair%:*}=$value"; fi
+    done
+}
+
+exec_server() {
+    local limits=''
+    [ ! -e "$data/recovery.signal" ] || fail "$data is a restored backup; first run \`$launcher recover\`"
+    if [ "$1" != primary ]; then
+        touch "$data/standby.signal"
+        # On a replica, these slots would keep WAL for nobody.
+        rm -rf "$data"/pg_replslot/hafen_*
+        limits=$(limits_of_primary)
+    fi
+    # Until the first `sync`, commits wait for all replicas.
+    write_standby_names "$(standby_names $other_nodes)"
+    exec env -u PGOPTIONS postgres -D "$data" -c config_file="$etc/postgresql.conf" \
+        -c primary_slot_name="$(slot_name "$node")" $limits
+}
+
+# Roles and settings
+
+reload() {
+    local reloaded_at=$EPOCHREALTIME errors
+    as_user pg_ctl reload --silent --pgdata="$data"
+    within 10 is_true "pg_conf_load_time() > to_timestamp($reloaded_at)"
+    # A reload ignores a pg_hba.conf with an error, and only logs that.
+    errors=$(sql -c "SELECT line_number || ': ' || error FROM pg_hba_file_rules WHERE type IS NULL")
+    [ -z "$errors" ] || fail "$etc/pg_hba.conf:$errors"
+    # No view shows an unusable certificate or key. The line before this message has the cause.
+    timeout 5 journalctl --sync || true
+    if errors=$(timeout 5 journalctl -u "$unit" --since "@$reloaded_at" -o cat |
+        grep -B1 'LOG: .* was not reloaded$'); then
+        fail "$errors"
+    fi
+}
+
+needs_restart() { is_true 'bool_or(pending_restart) FROM pg_settings'; }
+
+demote() {
+    if is_replica; then reload; fi
+    if ! is_replica || needs_restart; then restart_server replica; fi
+}
+
+promote() {
+    fail_as_primary_from_now_on
+    if ! is_replica; then
+        reload
+        if needs_restart; then restart_server primary; fi
+    fi
+    # The slots come first, because replicas connect as soon as this is a primary.
+    update_slots
+    if is_replica; then
+        is_true 'pg_promote(wait_seconds => 86400)' || fail "the promotion has not finished"
+        as_user touch "$run_files.promoted"
+    fi
+    # The functions are those that pg_rewind needs.
+    sql <<SQL >/dev/null
+SET default_transaction_read_only = off;
+SET log_statement = none;
+SET log_min_duration_statement = -1;
+SET pg_stat_statements.track_utility = off;
+SET password_encryption = 'scram-sha-256';
+BEGIN;
+SELECT 'CREATE ROLE replication' WHERE to_regrole('replication') IS NULL \gexec
+\set password \`cat $etc/password\`
+ALTER ROLE replication LOGIN REPLICATION PASSWORD :'password';
+GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), pg_read_binary_file(text),
+    pg_read_binary_file(text, bigint, bigint, boolean) TO replication;
+COMMIT;
+SQL
+    if [ "${1-}" = --asynchronous ]; then "$launcher" sync >/dev/null; fi
+}
+
+update_slots() {
+    local other slots="''"
+    {
+        for other in $other_nodes; do
+            create_slot_sql "$other"
+            slots+=", '$(slot_name "$other")'"
+        done
+        echo "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
+            WHERE starts_with(slot_name, 'hafen_') AND slot_name NOT IN ($slots) AND NOT active;"
+    } | sql >/dev/null || echo "the replicas must create their own slots"
+}
+
+# Synchronous commits
+
+standby_names() {
+    local list
+    printf -v list '"%s",' "$@"
+    [ $# = 0 ] || echo "ANY $# (${list%,})"
+}
+
+write_standby_names() {
+    echo "synchronous_standby_names = '$1'" >"$run_files.sync.new"
+    mv "$run_files.sync.new" "$run_files.sync.conf"
+}
+
+# Commits begin to wait only when the checkpointer has read the setting, which it does before it sleeps again.
+# A CHECKPOINT would prove that too, but can take minutes.
+has_checkpointer_reloaded() {
+    local pid
+    pid=$(sql -c "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'") &&
+        [ "$(grep -cE '^State:.S|^ShdPnd:.0+$' "/proc/$pid/status")" = 2 ] &&
+        is_true "wait_event IN ('CheckpointerMain', 'CheckpointWriteDelay') FROM pg_stat_activity WHERE pid = $pid"
+}
+
+sync_replicas() {
+    local names is_in_effect
+    names=$(standby_names "$@")
+    is_in_effect="current_setting('synchronous_standby_names') = '$names'"
+    if ! grep -qsF "'$names'" "$run_files.sync.conf"; then
+        grep -qs ANY "$run_files.sync.conf" || touch "$run_files.unconfirmed"
+        touch "$run_files.changed"
+        write_standby_names "$names"
+    fi
+    if [ -e "$run_files.changed" ]; then
+        kill -HUP "$(server_pid)"
+        rm "$run_files.changed"
+        within 2 is_true "$is_in_effect" || true
+    fi
+    if [ $# != 0 ] && [ -e "$run_files.unconfirmed" ]; then
+        is_true "$is_in_effect" && within 2 has_checkpointer_reloaded || return 0
+        rm "$run_files.unconfirmed"
+    fi
+    print_lags "$is_in_effect"
+}
+
+# A replica for which commits wait has 2 s to catch up. Another one must be quicker, so that a slow one stays out.
+print_lags() {
+    sql <<SQL
+SELECT set_config('hafen.position', pg_current_wal_flush_lsn()::text, false) AS position \gset
+DO \$\$ BEGIN
+    FOR round IN 1..100 LOOP
+        EXIT WHEN NOT EXISTS (SELECT FROM pg_stat_replication WHERE state = 'streaming'
+            AND flush_lsn < current_setting('hafen.position')::pg_lsn
+            AND (sync_priority > 0 OR round <= 15 AND application_name = ANY (string_to_array('$other_nodes', ' '))));
+        PERFORM pg_sleep(0.02);
+    END LOOP;
+END \$\$;
+SELECT application_name, greatest(:'position' - flush_lsn, CASE state WHEN 'streaming' THEN 0 ELSE 1 END)
+FROM pg_stat_replication JOIN pg_replication_slots ON pid = active_pid
+WHERE starts_with(slot_name, 'hafen_') AND flush_lsn IS NOT NULL AND $1;
+SQL
+}
+
+# Replicas
+
+# A replica asks for more WAL only when it has replayed all of its own. Until then this prints nothing.
+end_of_wal() {
+    sql -c "SELECT greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0'
+        WHERE pg_last_wal_receive_lsn() IS NOT NULL OR current_setting('primary_conninfo') = ''" | grep .
+}
+
+position() {
+    has_data || fail "this node has no copy of the database"
+    is_replica || fail "this server is a primary"
+    wait_until end_of_wal
+}
+
+# Succeeds if this replica gets within a second what the primary has now.
+in_sync() {
+    has_data || fail "the first copy of the database is not complete"
+    local position sender
+    sender=$(sql -c "SELECT sender_host FROM pg_stat_wal_receiver WHERE status = 'streaming'")
+    [ -n "$sender" ] || fail "the replica does not follow the primary"
+    position=$(primary="$primary host=$sender" sql_on_primary 'SELECT pg_current_wal_flush_lsn()')
+    within 1 is_true "flushed_lsn >= '$position' FROM pg_stat_wal_receiver" || fail "the replica is behind the primary"
+}
+
+# Usage: has_primary_removed EXPRESSION, which gives a position in the WAL.
+has_primary_removed() {
+    [ "$(sql_on_primary "SELECT min(substr(name, 9) COLLATE \"C\") > substr(pg_walfile_name($1 + 1), 9)
+        FROM pg_ls_dir('pg_wal', false, false) AS name WHERE name ~ '^[0-9A-F]{24}$'")" = t ]
+}
+
+is_copy_of_primary() {
+    local id
+    id=$(sql_on_primary 'SELECT system_identifier FROM pg_control_system()') || fail "the primary does not answer"
+    [ "$id" = "$(control_field 'Database system identifier')" ]
+}
+
+is_stuck_at() { [ "$(end_of_wal)" = "$1" ] && ! is_streaming; }
+
+maintain() {
+    if [ -e "$run_files.promoted" ]; then
+        # pg_rewind learns of a promotion only from a checkpoint. That would delay the first `sync`, so it comes later.
+        sleep 2
+        sql -c CHECKPOINT
+        rm "$run_files.promoted"
+    fi
+    if ! is_replica || is_streaming 2>/dev/null || ! primary_answers 2>/dev/null; then
+        sleep 2
+        return
+    fi
+    sql_on_primary "$(create_slot_sql "$node")" >/dev/null
+    local position
+    position=$(end_of_wal)
+    if ! is_copy_of_primary; then
+        touch "$run_files.keep-data"
+        replace_running_replica true
+    elif has_primary_removed "'0/0'::pg_lsn + $position"; then
+        # A `restore_command` may still supply that WAL.
+        sleep 5
+        if is_stuck_at "$position"; then replace_running_replica is_stuck_at "$position"; fi
+    fi
+}
+
+# Usage: run_privately_until TEST OPTION... No client and no other node reaches this server.
+run_privately_until() (
+    PGHOST=$(mktemp -d)
+    trap 'kill -INT $! 2>/dev/null && wait $!; rm -r "$PGHOST"' EXIT
+    postgres -D "$data" --config_file="$etc/postgresql.conf" --unix_socket_directories="$PGHOST" --listen_addresses= \
+        $(limits_of_primary) "${@:2}" &
+    until within 1 "$1" &>/dev/null; do kill -0 $! 2>/dev/null || return; done
+    sql -c CHECKPOINT
+)
+
+# pg_rewind sees only the WAL that was replayed before a clean shutdown.
+replay_all_wal() {
+    touch "$data/standby.signal"
+    run_privately_until end_of_wal --primary_conninfo=host=/nonexistent --restore_command= --archive_mode=off \
+        --recovery_target_timeline=current --wal_keep_size=1TB --log_min_messages=panic
+}
+
+has_recovered() { is_true 'NOT pg_is_in_recovery() OR pg_is_wal_replay_paused() AND pg_promote()'; }
+
+# A replica would be promoted before it has reached the target of a restore, and its copies would inherit that target.
+recover() {
+    [ -e "$data/recovery.signal" ] || fail "$data is no restored backup: it has no recovery.signal"
+    run_privately_until has_recovered
+    sed -i -E '/^(restore_command|recovery_target)/d' "$data/postgresql.auto.conf"
+    sync "$data/postgresql.auto.conf" "$data"
+}
+
+has_primary_checkpointed() {
+    local answer
+    answer=$(sql_on_primary "SELECT left(redo_wal_file, 8) = left(pg_walfile_name(pg_current_wal_lsn()), 8)
+        FROM pg_control_checkpoint()") || fail "the primary does not answer"
+    [ "$answer" = t ]
+}
+
+# Two nodes that were promoted separately can give their timelines the same number, and pg_rewind then takes them for
+# one. So this compares the log itself, up to the 24 bytes with which this node's last checkpoint begins.
+primary_has_same_log() {
+    local file position length digest
+    file=pg_wal/$(control_field "Latest checkpoint's REDO WAL file")
+    position=$(control_field "Latest checkpoint's REDO location" | cut -d/ -f2)
+    length=$((0x$position % $(control_field 'Bytes per WAL segment') + 24))
+    digest=$(head -c $length "$data/$file" | md5sum | cut -d' ' -f1)
+    [ "$digest" = "$(sql_on_primary "SELECT md5(pg_read_binary_file('$file', 0, $length, true))")" ]
+}
+
+needs_no_rewind() {
+    pg_rewind --dry-run --no-ensure-shutdown -D "$data" --source-server="$primary" 2>&1 | grep 'no rewind required'
+}
+
+# An interrupted rewind leaves unusable files, so they get their name back only at its end.
+rewind() {
+    outdate_data
+    pg_rewind --no-ensure-shutdown -D "$data.outdated" --source-server="$primary" || return 0
+    if has_primary_removed "'$(awk '/^START WAL LOCATION/ { print $4 }' "$data.outdated/backup_label")'::pg_lsn"; then
+        return
+    fi
+    mv -T "$data.outdated" "$data"
+    sync "${data%/*}"
+}
+
+rejoin() {
+    has_data || return 0
+    wait_for_primary
+    until has_primary_checkpointed; do sleep 0.5; done
+    if ! is_copy_of_primary || [ -e "$data/backup_label" ] || ! is_consistent || ! replay_all_wal; then
+        set_data_aside
+    elif [ "${1-}" = --no-lost-writes ]; then
+        needs_no_rewind || rewind
+    elif ! needs_no_rewind || ! primary_has_same_log; then
+        set_data_aside
+    fi
+}
+
+# False from a copy or a rewind until the replica has replayed the WAL that was written during it.
+is_consistent() { [ "$(control_field 'Backup start location')" = 0/0 ]; }
+
+# Checks before a push
+
+MANAGED_SETTINGS='port|data_directory|hba_file|ident_file|external_pid_file|unix_socket_directories|hot_standby'
+MANAGED_SETTINGS+='|wal_log_hints|primary_conninfo|primary_slot_name|synchronous_standby_names'
+
+setting_lines() { sed -nE 's/^\s*([A-Za-z][A-Za-z0-9_.]*)\s*=?\s*/\L\1\E = /p' "$@" | sed -E "s/\s*#[^']*$//"; }
+
+check() {
+    command -v postgres >/dev/null || fail "PostgreSQL is not installed, or not in the version of $data"
+    configured port >/dev/null
+    refuse_setting "($MANAGED_SETTINGS|recovery_target\w*)\b" 'hafen sets this itself'
+    refuse_setting "listen_addresses\W+(localhost|127.0.0.1)'|wal_level\W+minimal|max_(wal_senders|replication_slots)\W+0" \
+        'the replicas could not connect'
+    # With `logging_collector`, no reload would show this.
+    local found name
+    if [ "$(configured ssl)" = on ]; then
+        for name in ssl_cert_file ssl_key_file; do
+            found=$(configured $name)
+            [[ $found != /* ]] || as_user test -r "$found" || fail "the user $user cannot read the $name $found"
+        done
+    fi
+    if $synchronous && [[ $(configured fsync) != on ||
+        ! $(configured synchronous_commit) =~ ^(on|remote_apply)$ ]]; then
+        fail "this \`fsync\` or \`synchronous_commit\` can lose commits; remove it, or set \`synchronous: false\` in \`database\`"
+    fi
+    if found=$(grep -lx "port = $port" /etc/postgresql-*/postgresql.conf | grep -v "^$etc/"); then
+        fail "port $port is taken by $found; set another \`port\`"
+    fi
+    check_logins
+    check_data_directory
+    if has_data && [[ ! -e $data.created && ! -e $data_marker ]] && ! grep -qsF "$etc/" "$data/postmaster.opts"; then
+        check_adopted_data
+    fi
+}
+
+check_logins() {
+    awk '$1 == "local" && $2 ~ /(^|,)(all|postgres)(,|$)/ && $3 ~ /(^|,)(all|postgres)(,|$)/ { method = $4; exit }
+        END { exit method !~ /^(peer|trust)$/ }' "$etc/pg_hba.conf" ||
+        fail "hafen could not log in; begin pg_hba.conf with \`local all postgres peer\`"
+    local database
+    for database in replication 'postgres|all'; do
+        # A rule for a network or a host name may cover the peers. Only those for loopback certainly do not.
+        grep -E "^\s*host\w*\s+(\S+,)?($database)(,\S+)?\s+(\S+,)?(replication|all)\b" "$etc/pg_hba.conf" |
+            grep -vE '\s(127\.|::1/|localhost)' >/dev/null ||
+            fail "the replicas could not log in; add \`host replication,postgres replication samenet scram-sha-256\` to pg_hba.conf"
+    done
+}
+
+# Says what a database that has run without hafen would lose.
+check_adopted_data() {
+    local previous_file missing='' problems='' list=/run/hafen-databases/${etc##*/}.missing
+    previous_file=$(grep -soP 'config[_-]file=\K[^"]+' "$data/postmaster.opts") || previous_file=$data/postgresql.conf
+    if [ -e "$previous_file" ]; then
+        # A comment with the same line says that the user has dropped it on purpose.
+        setting_lines "$previous_file" "${previous_file%/*}"/conf.d/*.conf |
+            grep -vE "^($MANAGED_SETTINGS|include_dir|cluster_name|listen_addresses) " |
+            grep -vxFf <(sed 's/^#//' "$etc/settings.conf" | setting_lines) | (umask 077 && cat >"$list") || true
+        missing=$(cut -d' ' -f1 "$list" | head -4 | xargs)
+    fi
+    if [ -n "$(find -L "$data/base" "$data/pg_tblspc" -name '*_init' -print -quit)" ]; then
+        problems+="Its unlogged tables would be emptied: run ALTER TABLE ... SET LOGGED first. "
+    fi
+    local altered
+    if altered=$(grep -soE "^($MANAGED_SETTINGS|synchronous_commit|fsync)\b" "$data/postgresql.auto.conf" | xargs); then
+        problems+="Remove $altered from its postgresql.auto.conf. "
+    fi
+    [ -z "$(ls -A "$data/pg_tblspc")" ] || problems+="Its tablespaces prevent a second copy on the same node. "
+    [ -e "$previous_file" ] || problems+="Its settings are unknown, because $previous_file is missing. "
+    [ -z "$missing" ] || problems+="Your settings lack $missing and all else in $list on $node."
+    [ -z "$problems" ] || fail "$data would change (to accept that, run \`touch $data.created\` on $node). $problems"
+}
+
+main "$@"

@@ -1,0 +1,148 @@
+# shellcheck shell=bash
+# Redis with replicas. It starts as a replica of nobody, and changes its role without a restart, which would reset its
+# position.
+REDISCLI_AUTH=$(<"$etc/password")
+export REDISCLI_AUTH
+# Files that record the history of this node. They are outside of the data, so that they survive its loss.
+markers=/var/lib/${etc##*/}
+
+call() { [[ $(redis-cli -p "$port" "$@") = OK* ]] || fail "Redis has refused: $*"; }
+info_of() { timeout 2 redis-cli -h "$1" -p "$port" info | tr -d '\r' | sed -n "s/^$2://p"; }
+info() { info_of 127.0.0.1 "$1"; }
+is_primary() { [ "$(info_of "$1" role)" = master ]; }
+has_loaded() { [ "$(info loading)" = 0 ]; }
+settings_digest() { cat /etc/redis/redis.conf "$etc/settings.conf" | sha256sum; }
+data_files() { printf '%s\n' "$data"/appendonly* "$data"/*.rdb; }
+
+keep_copy() {
+    local aside
+    [ -n "$(data_files)" ] || return 0
+    aside=$(mktemp -d "$data/before-$(date +%Y%m%dT%H%M%S).XXX")
+    data_files | xargs -d '\n' cp -al -t "$aside"
+    sync "$aside" "$data"
+}
+
+# Runs before each start.
+prepare() {
+    cd "$data"
+    if [ -z "$(data_files)" ] && [ -e "$markers/has-run" ]; then touch "$markers/lost-data"; fi
+    record_start
+    # With `appendonly`, Redis ignores the snapshot of an earlier setup, and overwrites it. But it reads one that it
+    # finds in the place of the append-only file.
+    if [ -e dump.rdb ] && [ ! -e appendonlydir ] && [ ! -e appendonly.aof ]; then
+        cp -p dump.rdb converting.tmp
+        sync converting.tmp
+        mv converting.tmp appendonly.aof
+    fi
+}
+
+record_start() {
+    (umask 077 && settings_digest >"$markers/settings")
+    touch "$markers/has-run"
+    sync "$markers"
+}
+
+have_replicas_caught_up() { ! info 'slave[0-9][0-9]*' | grep -v "offset=$(info master_repl_offset)," >/dev/null; }
+
+apply() {
+    # A recipe of hafen 0.3 has started this server.
+    [ -e "$markers/settings" ] || record_start
+    if [ "$(settings_digest)" != "$(<"$markers/settings")" ]; then systemctl restart "$unit"; fi
+    wait_until has_loaded
+    if $promoted; then
+        # The replicas would copy the empty database over their own.
+        [ ! -e "$markers/lost-data" ] || fail "this node has lost its data. To start empty, delete $markers/lost-data"
+        touch "$markers/was-primary"
+        sync "$markers"
+        (call replicaof no one) || exit 9
+    else
+        stop_writes
+    fi
+}
+
+stop_writes() {
+    local role
+    role=$(info role)
+    [ "$role" != slave ] || return 0
+    call client pause 5000 write
+    within 2 have_replicas_caught_up || true
+    call replicaof 127.0.0.1 0
+    call client unpause
+}
+
+has_position() { [ "$(info master_repl_offset)" -gt 1 ]; }
+
+position() {
+    [ ! -e "$markers/lost-data" ] || fail "this node has lost its data"
+    [ ! -e "$markers/was-primary" ] || has_position || fail "this primary has lost its position in a restart"
+    info master_repl_offset
+}
+
+is_continued_by() {
+    local id
+    id=$(info master_replid)
+    [ "$id" = "$(info_of "$1" master_replid)" ] ||
+        { [ "$id" = "$(info_of "$1" master_replid2)" ] &&
+            [ "$(info master_repl_offset)" -lt "$(info_of "$1" second_repl_offset)" ]; }
+}
+
+# Replication uses the nodes' own addresses, because the floating address goes down first in a planned move.
+follow_primary() {
+    primary=$(info master_host)
+    if [[ " $peers " = *" $primary "* ]] && is_primary "$primary"; then return; fi
+    primary=$(find_peer is_primary) || fail "no primary answers"
+    if { [ -e "$markers/was-primary" ] || has_position; } && ! is_continued_by "$primary"; then keep_copy; fi
+    [ "$(info role)" = slave ] || fail "this server is a primary"
+    call replicaof "$primary" "$port"
+    rm -f "$markers/was-primary"
+}
+
+has_reached() { [ "$(info master_link_status)" = up ] && [ "$(info slave_repl_offset)" -ge "$1" ]; }
+
+# Succeeds if this replica gets within a second what the primary has now, and would still have it after a restart.
+in_sync() {
+    local primary offset
+    follow_primary
+    offset=$(info_of "$primary" master_repl_offset)
+    within 1 has_reached "$offset" || fail "the replica is behind the primary"
+    # After a full copy, the append-only file is incomplete until Redis has rewritten it.
+    [ "$(info 'aof_rewrite_\(in_progress\|scheduled\)' | uniq)" = 0 ] ||
+        fail "the replica is rewriting its append-only file"
+    rm -f "$markers/lost-data"
+}
+
+# Unlike PING, INFO also works while Redis loads its data. With another file, every replica would accept writes.
+health() {
+    local file
+    [[ $(redis-cli -p "$port" ping 2>&1) != *'max number of clients'* ]] || return 0
+    file=$(info config_file)
+    [ "$file" -ef /etc/redis/redis.conf ] || fail "Redis uses ${file:-an unknown file} instead of /etc/redis/redis.conf"
+}
+
+# This node may have writes that the primary never got, and Redis would overwrite them.
+rejoin() {
+    [ -n "$(data_files)" ] || return 0
+    keep_copy
+    data_files | xargs -d '\n' rm -r
+    rm -f "$markers/was-primary"
+}
+
+check() {
+    command -v redis-cli >/dev/null || fail "Redis is not installed; it needs the package redis-server"
+    refuse_setting '(dir|port|dbfilename|appendfilename|appenddirname|replicaof|slaveof)\s' 'hafen sets this itself'
+    refuse_setting 'bind(\s+(127[0-9.]*|-?::1))+\s*$' 'the replicas could not connect'
+    refuse_setting 'aclfile' 'it would replace the password; use `user` lines'
+    refuse_setting 'rename-command\s+(client|info|replicaof|psync|replconf)' 'hafen needs this command'
+    [ ! -e "$markers/has-run" ] || return 0
+    local file
+    for file in "$data"/*.rdb "$data"/*.aof; do
+        [[ ${file##*/} =~ ^(dump|appendonly|temp-.*)\. ]] ||
+            fail "Redis would not read $file; rename it to dump.rdb or appendonly.aof"
+    done
+}
+
+case ${1-} in
+prepare | check | health | apply | position | rejoin) "$1" ;;
+in-sync) in_sync ;;
+*) fail "hafen runs this program" ;;
+esac

@@ -1,0 +1,240 @@
+# shellcheck shell=bash
+# Supervises an SQL server, and manages its data directory. Every start of the unit is that of a replica.
+#
+# The program of the database sets `user`, `stop_signal`, `pid_file` and `run_files` (a prefix), and defines has_data,
+# is_ready, is_replica, primary_answers, runs_on, create_data, copy_data, exec_server and maintain.
+
+MIN_FREE_MIB=32
+# It says that this node has had the database, and outlasts a data volume that is lost or not mounted.
+data_marker=/var/lib/${etc##*/}.has-data
+
+# Unlike runuser, this logs nothing, which matters for commands that run each second.
+as_user() {
+    if [ $EUID = 0 ]; then HOME=/ setpriv --reuid="$user" --regid="$user" --init-groups "$@"; else "$@"; fi
+}
+
+become_user() {
+    [ $EUID != 0 ] || HOME=/ exec setpriv --reuid="$user" --regid="$user" --init-groups "$launcher" "$@"
+}
+
+# The server restarts inside its unit, because systemd restarts no unit while the host shuts down. All work is done by
+# new processes, so that an upgrade of hafen reaches a running service.
+supervise() {
+    local mode=replica server='' status
+    export SUPERVISOR=$$
+    # Without job control, the children would ignore SIGINT.
+    set -m
+    trap 'end_server stop' INT TERM
+    trap 'end_server replica' USR1
+    trap 'end_server primary' USR2
+    trap 'end_server new-copy' ALRM
+    while sleep 1; do "$launcher" maintain || true; done &
+    until [ "$mode" = stop ]; do
+        "$launcher" serve "$mode" &
+        server=$!
+        if [ "$mode" = stop ]; then end_server stop; else mode=''; fi
+        # A signal interrupts the wait.
+        while status=0; wait $server || status=$?; kill -0 $server 2>/dev/null; do :; done
+        [ -n "$mode" ] || exit $status
+    done
+}
+
+end_server() {
+    [ "$mode" = stop ] || mode=$1
+    # A server that hangs would delay the failover until the timeout of the unit. It recovers as from a crash.
+    if [ "$1" = stop ] && ! timeout 5 "$launcher" health; then
+        { sleep 5 && kill -KILL "$server"; } &
+    fi
+    kill -s "$stop_signal" "$server" 2>/dev/null || true
+}
+
+serve() {
+    # A shell handles a signal only between commands, except in `wait`. systemd ends the commands that remain.
+    trap 'exit 0' INT TERM
+    if [ "$1" = new-copy ]; then
+        if [ -e "$run_files.keep-data" ]; then set_data_aside; else outdate_data; fi
+        use_new_data
+    elif ! has_data; then
+        get_data &
+        wait $!
+        # The new data may need another version of the server.
+        exec "$launcher" serve replica
+    fi
+    exec_server "$1"
+}
+
+# After a power loss, the log may name a primary that is still to start again.
+wait_for_primary() { within 30 primary_answers 2>/dev/null || primary_answers; }
+
+# New data is made in another directory, so that an interrupted attempt never counts as a database.
+get_data() {
+    rm -rf "$data.incomplete"
+    if [ -e "$run_files.create" ]; then
+        create_data "$data.incomplete"
+    elif primary_answers 2>"$run_files.error"; then
+        copy_data "$data.incomplete"
+    else
+        cmp -s "$run_files.error" "$run_files.logged" || echo "waiting for a primary to copy: $(<"$run_files.error")"
+        mv "$run_files.error" "$run_files.logged"
+        sleep 0.5
+        return
+    fi
+    use_new_data
+}
+
+use_new_data() {
+    mv -T "$data.incomplete" "$data"
+    touch "$data.created"
+    sync "$data.created" "${data%/*}"
+    rm -rf "$run_files.create" "$run_files.keep-data" "$data.outdated"
+}
+
+# For data that may hold acknowledged writes which the primary lacks. hafen never deletes it.
+set_data_aside() {
+    local directory
+    directory=$data.before-$(date +%Y%m%dT%H%M%S)
+    mv -T "$data" "$directory"
+    sync "${data%/*}"
+    echo "the previous data is kept in $directory"
+}
+
+# For all other data. It is deleted when the new copy is complete.
+outdate_data() {
+    rm -rf "$data.outdated"
+    mv -T "$data" "$data.outdated"
+    sync "${data%/*}"
+}
+
+# Usage: replace_running_replica TEST. The replica runs until the copy is complete, and stays unless TEST then succeeds.
+replace_running_replica() {
+    echo "this replica cannot catch up, so it copies the database again"
+    trap 'rm -rf "$data.incomplete"; sleep 30' EXIT
+    rm -rf "$data.incomplete"
+    copy_data "$data.incomplete"
+    lock_role
+    if is_replica && "$@"; then
+        trap - EXIT
+        signal_supervisor ALRM "$SUPERVISOR"
+    fi
+    unlock_role
+}
+
+# Keeps `maintain` from changing a replica that is being promoted.
+lock_role() {
+    exec 9<"$etc"
+    flock 9
+}
+unlock_role() { exec 9<&-; }
+
+server_pid() { head -1 "$pid_file" 2>/dev/null; }
+has_ended() { [ ! -e "/proc/$1" ]; }
+
+signal_supervisor() {
+    local previous_server
+    previous_server=$(server_pid)
+    kill -s "$1" "$2"
+    wait_until has_ended "$previous_server"
+    wait_until is_ready
+}
+
+main_pid() { systemctl show --property MainPID --value "$unit"; }
+
+# False for a stopped unit, and for a server that a recipe of hafen 0.3 has started.
+is_supervised() { grep -qzx supervise "/proc/$(main_pid)/cmdline" 2>/dev/null; }
+
+# Usage: restart_server replica|primary
+restart_server() {
+    if ! is_supervised; then
+        systemctl restart "$unit"
+        wait_until health
+    elif [ "$1" = primary ]; then
+        signal_supervisor USR2 "$(main_pid)"
+    else
+        signal_supervisor USR1 "$(main_pid)"
+    fi
+}
+
+# An empty primary would make the replicas give up their data, so this refuses if data is known to exist.
+request_empty_database() {
+    [ ! -e "$data.created" ] && [ ! -e "$data_marker" ] ||
+        fail "$data is missing, but existed before. To start empty, run: rm -f $data.created $data_marker"
+    local address
+    if address=$(find_peer runs_on); then fail "this node has no data, but a server runs on $address"; fi
+    as_user touch "$run_files.create"
+}
+
+# Brings the server into the role and to the settings of its files. It needs `promote` and `demote`.
+apply() {
+    lock_role
+    if ! $promoted; then
+        is_supervised || restart_server replica
+        has_data || return 0
+        wait_until is_ready
+        demote
+        return
+    fi
+    has_data || request_empty_database
+    wait_until is_ready
+    # A promotion that fails halfway leaves no replica in sync, so this lets one of them take over instead.
+    if [ "$(df --block-size=1M --output=avail "$data" | tail -1)" -lt $MIN_FREE_MIB ] && is_replica; then
+        fail "the disk of $data is full"
+    fi
+    remember_data
+    promote "$@"
+}
+
+# From here on the server may accept writes. The exit status 9 tells hafen so.
+fail_as_primary_from_now_on() { trap '[ $? = 0 ] || exit 9' EXIT; }
+
+remember_data() { [ -e "$data_marker" ] || { touch "$data_marker" && sync "$data_marker" /var/lib; }; }
+
+health() {
+    has_data || return 0
+    [ $EUID != 0 ] || remember_data || true
+    is_ready
+}
+
+copy_again() {
+    ! systemctl is-active -q "$unit" || fail "stop the replica first: hafen drain $node --reason copy"
+    ! $promoted || fail "this node was the primary when it stopped"
+    set_data_aside
+}
+
+check_data_directory() {
+    local running_in
+    if running_in=$(readlink "/proc/$(main_pid)/cwd") &&
+        [[ $running_in != / && $running_in != "$(realpath -m "$data")" ]]; then
+        fail "the running server has its data in $running_in; set \`data\` to that"
+    fi
+    ! mountpoint -q "$data" && [ ! -L "$data" ] ||
+        fail "$data is a mount point or a link, and cannot be replaced by a new copy; set \`data\` to a directory in it"
+    [ ! -e "${data%/*}" ] || as_user test -w "${data%/*}" || fail "the user $user must be able to write to ${data%/*}"
+}
+
+create_directories() {
+    local directory
+    for directory in "${run_files%/*}" "${data%/*}"; do
+        [ -d "$directory" ] || install -d -o "$user" -g "$user" "$directory"
+    done
+}
+
+main() {
+    case ${1-} in
+    sync | position | in-sync) become_user "$@" ;;
+    rejoin | recover)
+        create_directories
+        become_user "$@"
+        ;;
+    esac
+    case ${1-} in
+    supervise | serve | maintain | check | health | apply | position | rejoin | recover) "$@" ;;
+    prepare)
+        create_directories
+        as_user rm -f "$run_files".*
+        ;;
+    sync) sync_replicas "${@:2}" ;;
+    in-sync) in_sync ;;
+    copy-again) copy_again ;;
+    *) fail "hafen runs this program; the manual describes copy-again and recover" ;;
+    esac
+}

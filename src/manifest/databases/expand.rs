@@ -1,0 +1,130 @@
+//! Adds the unit, the files and the commands of hafen's program to each Resource with `database`. What the user has
+//! written stays.
+
+use super::is_plain_text;
+use crate::generated::set_default;
+use crate::schema::raw::RawDatabase;
+use crate::schema::structure::to_json;
+use crate::yaml::tree::{YamlDocument, YamlNode};
+use hafen_model::{DatabaseEngine, Kind};
+use serde_json::{Value as Json, json};
+
+const PEERS: &str = include_str!("peers.j2");
+const PGPASS: &str = r"*:*:*:replication:{{ secrets.replication | replace('\\', '\\\\') | replace(':', '\\:') }}";
+/// The recovery after a crash, and the last checkpoint, can take minutes.
+const OPERATION_TIMEOUT: &str = "10m";
+/// A replica also fails if its primary is lost during a rejoin or a copy, and is soon needed again.
+const FAILURE_TIMEOUT: &str = "1m";
+
+pub(crate) fn add_defaults(documents: &mut [(usize, YamlDocument)]) {
+    for (_, document) in documents {
+        if let Some(service) = DatabaseService::parse(&document.root) {
+            service.add_defaults(&mut document.root);
+        }
+    }
+}
+
+struct DatabaseService {
+    name: String,
+    unit: String,
+    database: RawDatabase,
+}
+
+impl DatabaseService {
+    /// None also for a malformed document, which the checks report.
+    fn parse(root: &YamlNode) -> Option<Self> {
+        let database: RawDatabase =
+            serde_path_to_error::deserialize(to_json(root.get_path(&["spec", "database"])?)).ok()?;
+        let unit = root.get_path(&["spec", "agent"])?.as_str()?.strip_prefix("systemd:")?;
+        let name = root.name()?;
+        if root.kind() != Some(Kind::Resource) || ![name, unit, &database.data].into_iter().all(is_plain_text) {
+            return None;
+        }
+        Some(Self { name: name.to_owned(), unit: format!("{}.service", unit.trim_end_matches(".service")), database })
+    }
+
+    fn add_defaults(&self, root: &mut YamlNode) {
+        let Some(span) = root.get_path(&["spec", "database"]).map(|node| node.span) else { return };
+        let mut set =
+            |path: &[&str], key: &str, value: Json| set_default(root, &[&["spec"], path].concat(), key, &value, span);
+        let launcher = self.fill_in("/usr/local/sbin/@ID@");
+        for field in ["files", "replication", "operations", "failure"] {
+            set(&[], field, json!({}));
+        }
+        set(
+            &["files"],
+            &launcher,
+            json!({ "text": self.fill_in(&[PEERS, include_str!("launcher.sh.j2")].concat()), "mode": "0755" }),
+        );
+        for (path, file) in self.files() {
+            set(&["files"], &self.fill_in(path), file);
+        }
+        set(&[], "check", json!([launcher, "check"]));
+        set(&[], "health", json!({ "command": [launcher, "health"] }));
+        set(&[], "rejoin", json!([launcher, "rejoin"]));
+        set(&["replication"], "position", json!([launcher, "position"]));
+        if self.database.is_synchronous() {
+            set(&[], "onChange", json!([launcher, "apply"]));
+            set(&["replication"], "sync", json!([launcher, "sync"]));
+        } else {
+            // This is an option, because a failed update returns to the previous files while the commit stays.
+            set(&[], "onChange", json!([launcher, "apply", "--asynchronous"]));
+            set(&[], "promoteIf", json!([launcher, "in-sync"]));
+        }
+        set(&["failure"], "timeout", json!(FAILURE_TIMEOUT));
+        for operation in ["start", "stop", "promote", "demote", "reload"] {
+            set(&["operations"], operation, json!({}));
+            set(&["operations", operation], "timeout", json!(OPERATION_TIMEOUT));
+        }
+    }
+
+    fn files(&self) -> Vec<(&'static str, Json)> {
+        let file = |text: &str| json!({ "text": self.fill_in(text) });
+        let secret_file = |text: &str| json!({ "text": self.fill_in(text), "owner": self.user() });
+        match self.database.engine {
+            DatabaseEngine::PostgreSQL => vec![
+                ("/etc/systemd/system/@UNIT@", file(include_str!("server.service"))),
+                ("/etc/@ID@/postgresql.conf", file(&[PEERS, include_str!("postgresql.conf.j2")].concat())),
+                ("/etc/@ID@/pg_ident.conf", file("")),
+                ("/etc/@ID@/password", secret_file("{{ secrets.replication }}")),
+                ("/etc/@ID@/pgpass", secret_file(PGPASS)),
+            ],
+            DatabaseEngine::MariaDB => vec![
+                ("/etc/systemd/system/@UNIT@", file(include_str!("server.service"))),
+                ("/etc/@ID@/my.cnf", file(include_str!("my.cnf"))),
+                ("/etc/@ID@/password", secret_file("{{ secrets.replication }}")),
+                ("/etc/@ID@/client.cnf", secret_file(include_str!("client.cnf.j2"))),
+            ],
+            DatabaseEngine::Redis => {
+                let mut config = secret_file(include_str!("redis.conf.j2"));
+                config["adopt"] = true.into();
+                vec![
+                    ("/etc/systemd/system/@UNIT@.d/hafen.conf", file(include_str!("redis-unit.conf"))),
+                    ("/etc/redis/redis.conf", config),
+                    ("/etc/@ID@/password", file("{{ secrets.password }}")),
+                    ("/var/lib/@ID@", json!({ "directory": true })),
+                ]
+            }
+        }
+    }
+
+    fn user(&self) -> &'static str {
+        match self.database.engine {
+            DatabaseEngine::PostgreSQL => "postgres",
+            DatabaseEngine::MariaDB => "mysql",
+            DatabaseEngine::Redis => "redis",
+        }
+    }
+
+    /// These values are no parameters of the templates, because those belong to the user.
+    fn fill_in(&self, text: &str) -> String {
+        let database = self.database.resolve(&self.name);
+        text.replace("@ID@", &self.database.id(&self.name))
+            .replace("@UNIT@", &self.unit)
+            .replace("@USER@", self.user())
+            .replace("@DATA@", &database.data_dir)
+            .replace("@PORT@", &database.port.to_string())
+            .replace("@SYNCHRONOUS@", &self.database.is_synchronous().to_string())
+            .replace("@PROGRAM@", &format!("{}/{}", DatabaseEngine::PROGRAM_DIR, database.engine.program_name()))
+    }
+}

@@ -1,0 +1,43 @@
+//! Tests `database` and `replication` with changed copies of the recipe for PostgreSQL.
+
+use crate::{LoadedManifests, SourceFile, load};
+use hafen_model::AgentCatalogue;
+
+fn load_changed(text: &str, replacement: &str) -> LoadedManifests {
+    let manifest = include_str!("../../../manifests/postgresql/postgresql.yaml");
+    assert!(manifest.contains(text), "{text}");
+    let files = [
+        ("cluster.yaml", include_str!("../../../manifests/postgresql/cluster.yaml")),
+        ("orders.yaml", &manifest.replace(text, replacement)),
+        ("postgresql.conf.j2", ""),
+        ("pg_hba.conf.j2", ""),
+    ];
+    load(&files.map(|(path, text)| SourceFile { path: path.into(), bytes: text.into() }), &AgentCatalogue::default())
+}
+
+#[test]
+fn a_written_command_replaces_only_its_default() {
+    let spec = load_changed("  files:", "  replication: { position: [mine] }\n  files:").spec.unwrap();
+    assert_eq!(spec.files.position_command(&"orders".into()).unwrap(), &["mine"]);
+    assert_eq!(spec.files.sync_command(&"orders".into()).unwrap(), &["/usr/local/sbin/postgresql-orders", "sync"]);
+}
+
+#[test]
+fn each_mistake_is_an_error() {
+    for (text, replacement, error) in [
+        ("  files:", "  promoteIf: [mine]\n  files:", "replaces `promoteIf`"),
+        ("  files:", "  replication: { minInSync: 2 }\n  files:", "could never write"),
+        ("port: 5432 }", "synchronous: false }\n  replication: { minInSync: 1 }", "needs synchronous"),
+        ("promotable: {}", "promotable: { max: 2 }", "only one primary"),
+        ("promotable: {}", "max: 2", "cannot replicate"),
+        ("/settings.conf", "/postgresql.conf", "needs the file /etc/postgresql-orders/settings.conf"),
+        ("replication: { file", "copy: { file", "needs the secret `replication`"),
+        ("/var/lib/postgresql/orders", "/srv/my orders", "cannot be a data directory"),
+        ("/var/lib/postgresql/orders", "/srv/..", "cannot be a data directory"),
+        ("systemd:postgresql-orders", "ocf:heartbeat:pgsql", "needs a systemd unit"),
+    ] {
+        let loaded = load_changed(text, replacement);
+        assert!(loaded.spec.is_none(), "{replacement}");
+        assert!(loaded.diagnostics.iter().any(|finding| finding.message.contains(error)), "{:#?}", loaded.diagnostics);
+    }
+}

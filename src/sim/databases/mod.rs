@@ -1,0 +1,183 @@
+//! Databases with `sync` and `position`. Each replica has its own history of writes, which can fork.
+//!
+//! The checkers compare those histories with what clients were told. They do not rely on the log's record of replicas.
+
+mod schedule;
+#[cfg(test)]
+mod tests;
+
+pub use schedule::database_schedule;
+
+use crate::check::Invariant;
+use crate::world::agents::{ServiceId, instance_service_id};
+use crate::world::{Sim, SimEvent};
+use hafen_model::{ActionKind, AgentRequest, FileSet, NodeId, ReplicaLags, Replication, ResourceId};
+use hafen_reconcile::NodeEvent;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The numbers of the writes that a replica has, in their order.
+type History = Vec<u32>;
+
+/// The data of the one database of a cluster.
+#[derive(Debug, Clone)]
+pub struct WriteHistories {
+    service_id: ServiceId,
+    histories: Vec<History>,
+    /// The hosts for which the commits of a host wait. Without an entry, they wait for the first `sync`.
+    awaited_hosts: BTreeMap<usize, Vec<usize>>,
+    last_write: u32,
+    /// What clients were told under `sync`.
+    acknowledged: History,
+    /// Acknowledged writes that an operator has given up. They must still be set aside.
+    given_up: BTreeSet<u32>,
+}
+
+impl WriteHistories {
+    pub fn accept_loss(&mut self, host: usize) {
+        let kept_count =
+            self.acknowledged.iter().zip(&self.histories[host]).take_while(|(left, right)| left == right).count();
+        self.given_up.extend(self.acknowledged.drain(kept_count..));
+    }
+}
+
+impl Sim {
+    fn database_file_set(&self) -> Option<&FileSet> {
+        self.newest_state().spec()?.files.sets.values().find(|file_set| file_set.replication.position.is_some())
+    }
+
+    fn database_primary(&self) -> Option<usize> {
+        self.primary_of(&self.write_histories.as_ref()?.service_id)
+    }
+
+    pub fn has_write_histories(&self, service_id: &ServiceId) -> bool {
+        self.write_histories.as_ref().is_some_and(|data| data.service_id == *service_id)
+    }
+
+    /// Whether a replica has writes that the primary lacks, so that it cannot follow.
+    pub fn has_forked(&self, host: usize, primary: usize) -> bool {
+        self.write_histories.as_ref().is_some_and(|data| !data.histories[primary].starts_with(&data.histories[host]))
+    }
+
+    /// Sends the history of the primary to the replicas that follow it, and returns those.
+    fn replicate_history(&mut self, primary: usize) -> Vec<usize> {
+        let Some(data) = &self.write_histories else { return Vec::new() };
+        let history = data.histories[primary].clone();
+        let mut hosts = Vec::from_iter(0..self.hosts.len());
+        hosts.retain(|host| *host != primary && self.is_replicating(&data.service_id, *host, primary));
+        if let Some(data) = &mut self.write_histories {
+            for host in &hosts {
+                data.histories[*host].clone_from(&history);
+            }
+        }
+        hosts
+    }
+
+    /// A client commits one write, and checks that its earlier ones are there.
+    pub fn commit_write(&mut self, primary: usize) {
+        let is_synchronous = self.database_file_set().is_some_and(|file_set| file_set.replication.sync.is_some());
+        let is_promised = is_synchronous && self.hosts.iter().all(|host| host.falsely_fenced_boot.is_none());
+        let Some(data) = &mut self.write_histories else { return };
+        if !is_promised {
+            data.acknowledged.clear();
+        }
+        if !data.histories[primary].starts_with(&data.acknowledged) {
+            let message = format!("the primary on n{} lacks acknowledged writes", primary + 1);
+            return self.report_violation(Invariant::ReplicaData, message);
+        }
+        data.last_write += 1;
+        data.histories[primary].push(data.last_write);
+        let receivers = self.replicate_history(primary);
+        if let Some(data) = &mut self.write_histories
+            && is_promised
+            && data.awaited_hosts.get(&primary).is_some_and(|hosts| hosts.iter().all(|host| receivers.contains(host)))
+        {
+            data.acknowledged.clone_from(&data.histories[primary]);
+        }
+    }
+
+    pub fn run_sync_command(&mut self, host: usize, daemon_id: u64, resource: ResourceId, replicas: &BTreeSet<NodeId>) {
+        let mut lags = None;
+        let mut delay_ms = self.rng.range(10, 400);
+        if self.database_primary() == Some(host) {
+            let awaited_hosts = Vec::from_iter(replicas.iter().map(|node| self.host_index(node)));
+            let receivers = self.replicate_history(host);
+            if awaited_hosts.iter().any(|host| !receivers.contains(host)) && self.rng.one_in(2) {
+                delay_ms += 2_000;
+            }
+            if let Some(data) = &mut self.write_histories {
+                data.awaited_hosts.insert(host, awaited_hosts);
+            }
+            lags = Some(ReplicaLags::from_iter(receivers.iter().map(|host| (self.hosts[*host].name.clone(), 0))));
+        }
+        self.enqueue(
+            delay_ms,
+            SimEvent::DeliverEvent { host, daemon_id, event: Box::new(NodeEvent::SyncFinished { resource, lags }) },
+        );
+    }
+
+    pub fn read_position(&mut self, host: usize, daemon_id: u64, resource: ResourceId) {
+        let data =
+            self.write_histories.as_ref().filter(|data| self.hosts[host].services.contains_key(&data.service_id));
+        let position = data.map(|data| data.histories[host].len() as u64);
+        let delay_ms = self.rng.range(10, 400);
+        self.enqueue(
+            delay_ms,
+            SimEvent::DeliverEvent { host, daemon_id, event: Box::new(NodeEvent::PositionRead { resource, position }) },
+        );
+    }
+
+    /// Follows an action of the database's agent.
+    pub fn update_write_histories(&mut self, host: usize, request: &AgentRequest) {
+        let service_id = instance_service_id(&request.instance, &request.definition);
+        if self.write_histories.is_none() && self.spec.files.position_command(&request.instance.resource).is_some() {
+            self.write_histories = Some(WriteHistories {
+                service_id: service_id.clone(),
+                histories: vec![History::new(); self.hosts.len()],
+                awaited_hosts: BTreeMap::new(),
+                last_write: 0,
+                acknowledged: History::new(),
+                given_up: BTreeSet::new(),
+            });
+        }
+        let Some(data) = self.write_histories.as_mut().filter(|data| data.service_id == service_id) else { return };
+        if request.kind == ActionKind::Promote {
+            data.awaited_hosts.remove(&host);
+        }
+        let Some(rejoin) = request.files.as_ref().and_then(|files| files.rejoin.as_ref()) else { return };
+        let discarded = std::mem::take(&mut data.histories[host]);
+        if rejoin.iter().any(|word| word == Replication::NO_LOST_WRITES_OPTION)
+            && discarded.iter().any(|write| data.given_up.contains(write))
+        {
+            self.report_violation(
+                Invariant::ReplicaData,
+                format!("`rejoin` on n{} deletes acknowledged writes", host + 1),
+            );
+        }
+    }
+
+    /// Checks that each replica which the log calls in sync could be promoted now. So a fault shows at once.
+    pub fn check_synchronous_replicas(&mut self) {
+        let Some(data) = &self.write_histories else { return };
+        let records = self.newest_state().primaries.values().filter(|record| record.sync.is_some());
+        let mut replicas = records.flat_map(|record| &record.in_sync);
+        if let Some(node) = replicas.find(|node| !data.histories[self.host_index(node)].starts_with(&data.acknowledged))
+        {
+            let message = format!("{node} counts as in sync, and lacks acknowledged writes");
+            self.report_violation(Invariant::ReplicaData, message);
+        }
+    }
+
+    /// Describes what still keeps a synchronous database from serving with all its replicas.
+    pub fn describe_incomplete_replication(&self) -> Option<String> {
+        let (data, primary) = (self.write_histories.as_ref()?, self.database_primary()?);
+        let state = self.newest_state();
+        let (resource, record) = state.primaries.iter().find(|(_, record)| record.sync.is_some())?;
+        let replicas = state.following_replicas(resource);
+        if replicas != record.responsive_replicas() {
+            return Some(format!("{replicas:?} run, and {:?} are in sync", record.in_sync));
+        }
+        let may_write = replicas.len() >= self.database_file_set()?.replication.min_in_sync;
+        let awaited_count = data.awaited_hosts.get(&primary).map(Vec::len);
+        (may_write && awaited_count != Some(replicas.len())).then(|| "commits wait for a missing replica".to_owned())
+    }
+}
