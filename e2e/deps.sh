@@ -33,6 +33,7 @@ resource-agents:/usr/lib/ocf/resource.d/heartbeat/IPaddr2
 nginx-light:/usr/sbin/nginx
 "
 TEST_PACKAGES="
+python3-psycopg2:/usr/lib/python3/dist-packages/psycopg2
 iputils-ping:/usr/bin/ping
 kmod:/sbin/modprobe
 psmisc:/usr/bin/fuser
@@ -67,6 +68,10 @@ xorriso:/usr/bin/xorrisofs
 "
 DATABASE_PACKAGES="
 bc:/usr/bin/bc
+mariadb-backup:/usr/bin/mariadb-backup
+pgbackrest:/usr/bin/pgbackrest
+python3-pymysql:/usr/lib/python3/dist-packages/pymysql
+python3-redis:/usr/lib/python3/dist-packages/redis
 redis-server:/usr/bin/redis-server
 "
 RECIPE_PACKAGES="
@@ -152,6 +157,7 @@ need() {
         ;;
     bench)
         need test
+        need_packages patroni:/usr/bin/patroni etcd-server:/usr/bin/etcd python3-etcd:/usr/lib/python3/dist-packages/etcd
         need_packages keepalived:/usr/sbin/keepalived wrk:/usr/bin/wrk
         need_packages pacemaker:/usr/sbin/pacemakerd pacemaker-cli-utils:/usr/sbin/cibadmin corosync:/usr/sbin/corosync
         ;;

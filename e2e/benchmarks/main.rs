@@ -7,11 +7,13 @@
 mod balancer;
 mod cluster;
 mod console;
+mod databases;
 mod faults;
 mod files;
 mod guests;
 mod measure;
 mod pacemaker;
 mod pair;
+mod patroni;
 mod push_cost;
 mod workstation;

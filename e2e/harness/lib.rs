@@ -7,6 +7,7 @@ pub mod chaos;
 pub mod checks;
 pub mod cluster;
 pub mod console;
+pub mod databases;
 pub mod guests;
 pub mod lab;
 pub mod loop_device;

@@ -2,6 +2,7 @@
 
 mod balancer;
 mod clients;
+mod databases;
 mod failure;
 mod guests;
 mod lab;

@@ -58,7 +58,7 @@ fn no_acknowledged_row_is_lost_when_the_node_of_the_database_loses_power() {
 }
 
 #[test]
-#[ignore = "takes minutes: make db-test"]
+#[ignore = "takes minutes: make db-agent-test"]
 fn shared_storage_survives_ten_power_cuts() {
     survives_power_cuts(10);
 }

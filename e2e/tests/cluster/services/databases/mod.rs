@@ -1,4 +1,4 @@
-//! `make db-test`: replicated databases under Debian's own agents. The primary loses its power again and again while a
+//! `make db-agent-test`: replicated databases under Debian's own agents. The primary loses its power repeatedly while a
 //! client writes, and no write may be lost that a replica had confirmed.
 //!
 //! Each database has two files in this directory: its manifests in `NAME.yaml`, and its commands in `NAME.sh`.
@@ -88,25 +88,25 @@ fn survives_power_cuts(name: &str, replica_count: usize, primary_count: usize) {
 }
 
 #[test]
-#[ignore = "takes minutes: make db-test"]
+#[ignore = "takes minutes: make db-agent-test"]
 fn replicated_redis() {
     survives_power_cuts("redis", 2, 1);
 }
 
 #[test]
-#[ignore = "takes minutes: make db-test"]
+#[ignore = "takes minutes: make db-agent-test"]
 fn replicated_postgresql() {
     survives_power_cuts("postgresql", 2, 1);
 }
 
 #[test]
-#[ignore = "takes minutes: make db-test"]
+#[ignore = "takes minutes: make db-agent-test"]
 fn replicated_mariadb() {
     survives_power_cuts("mariadb", 2, 1);
 }
 
 #[test]
-#[ignore = "takes minutes: make db-test"]
+#[ignore = "takes minutes: make db-agent-test"]
 fn replicated_galera() {
     survives_power_cuts("galera", 3, 3);
 }

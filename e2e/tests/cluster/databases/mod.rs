@@ -1,0 +1,6 @@
+//! The databases that hafen's own programs control. A client writes during each test, and must lose no row.
+
+mod faults;
+mod mariadb;
+mod postgresql;
+mod previous_recipes;
