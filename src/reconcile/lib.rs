@@ -219,6 +219,8 @@ pub enum Effect {
         resource: ResourceId,
         command: CommandLine,
         replicas: BTreeSet<NodeId>,
+        /// A switchover waits for this run.
+        precedes_switchover: bool,
         timeout: Duration,
     },
     /// Run the `position` of a replica.

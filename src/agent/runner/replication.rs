@@ -14,6 +14,7 @@ impl AgentRunner {
         resource: &ResourceId,
         mut command: CommandLine,
         replicas: &BTreeSet<NodeId>,
+        precedes_switchover: bool,
         timeout: Duration,
     ) -> Option<ReplicaLags> {
         command.extend(replicas.iter().map(ToString::to_string));
@@ -25,7 +26,11 @@ impl AgentRunner {
                 return None;
             }
         };
-        let result = command::run(Program { journal_file: Some(file), ..command::program(&command, timeout) }).await;
+        let mut program = Program { journal_file: Some(file), ..command::program(&command, timeout) };
+        if precedes_switchover {
+            program.env.insert("HAFEN_SWITCHOVER".to_owned(), "1".to_owned());
+        }
+        let result = command::run(program).await;
         entry.finish();
         Some(parse_lags(&self.output_of_success(resource, "sync", result)?))
     }

@@ -25,7 +25,11 @@ fi
 sql() { as_user psql -XqAtw -F ' ' -v ON_ERROR_STOP=1 "$@"; }
 is_true() { [ "$(sql -c "SELECT $1")" = t ]; }
 sql_on_primary() { sql -d "$primary" -c "$1"; }
-primary_answers() { [ -n "$peers" ] && sql_on_primary 'SELECT 1' >/dev/null; }
+# A new node may be allowed as a client before the primary has loaded the rule that lets it replicate.
+primary_answers() {
+    [ -n "$peers" ] && sql_on_primary 'SELECT 1' >/dev/null &&
+        sql -d "$primary replication=true" -c IDENTIFY_SYSTEM >/dev/null
+}
 runs_on() { pg_isready -q -t 2 -h "$1" || [ $? != 2 ]; }
 is_replica() { [ -e "$data/standby.signal" ]; }
 is_streaming() { is_true "status = 'streaming' FROM pg_stat_wal_receiver"; }
@@ -63,15 +67,17 @@ create_slot_sql() {
 
 # A replica refuses to run with lower limits than its last primary had.
 limits_of_primary() {
-    local pair value control_data
+    local pair control_data
     control_data=$(pg_controldata "$data")
     for pair in max_connections max_worker_processes max_wal_senders \
         max_prepared_transactions:max_prepared_xacts max_locks_per_transaction:max_locks_per_xact; do
         [[ $control_data =~ ${pair#*:}\ setting:\ *([0-9]+) ]]
-        value=${BASH_REMATCH[1]}
-        if [ "$value" -gt "$(configured "${pair%:*}")" ]; then echo "--${pair%:*}=$value"; fi
+        print_option_if_higher "${pair%:*}" "${BASH_REMATCH[1]}" &
     done
+    wait
 }
+
+print_option_if_higher() { if [ "$2" -gt "$(configured "$1")" ]; then echo "--$1=$2"; fi; }
 
 exec_server() {
     local limits=''
@@ -194,6 +200,8 @@ sync_replicas() {
         is_true "$is_in_effect" && within 2 has_checkpointer_reloaded || return 0
         rm "$run_files.unconfirmed"
     fi
+    # This shortens the checkpoint of the shutdown, for which clients must wait. It continues after the timeout.
+    if [ -n "${HAFEN_SWITCHOVER-}" ]; then sql -c "SET statement_timeout = '4s'" -c CHECKPOINT || true; fi
     print_lags "$is_in_effect"
 }
 
@@ -364,8 +372,8 @@ check() {
     command -v postgres >/dev/null || fail "PostgreSQL is not installed, or not in the version of $data"
     configured port >/dev/null
     refuse_setting "($MANAGED_SETTINGS|recovery_target\w*)\b" 'hafen sets this itself'
-    refuse_setting "listen_addresses\W+(localhost|127.0.0.1)'|wal_level\W+minimal|max_(wal_senders|replication_slots)\W+0" \
-        'the replicas could not connect'
+    refuse_setting "listen_addresses\W+(localhost|127.0.0.1)'" 'the replicas could not connect'
+    refuse_setting 'wal_level\W+minimal|max_(wal_senders|replication_slots)\W+0' 'it prevents replication'
     # With `logging_collector`, no reload would show this.
     local found name
     if [ "$(configured ssl)" = on ]; then

@@ -90,10 +90,11 @@ impl EffectExecutor {
                     let _ = events.send(NodeEvent::SyncChecked { resource, in_sync: is_in_sync });
                 });
             }
-            Effect::RunSync { resource, command, replicas, timeout } => {
+            Effect::RunSync { resource, command, replicas, precedes_switchover, timeout } => {
                 let (runner, events) = (self.runner.clone(), self.events.clone());
                 self.spawn(async move {
-                    let lags = runner.run_sync_command(&resource, command, &replicas, timeout).await;
+                    let lags =
+                        runner.run_sync_command(&resource, command, &replicas, precedes_switchover, timeout).await;
                     let _ = events.send(NodeEvent::SyncFinished { resource, lags });
                 });
             }

@@ -216,10 +216,14 @@ impl LocalPrimary {
             return;
         }
         let Some(command) = file_set.replication.sync.clone() else { return };
+        // The run may take longer, so only the first one for each request is told.
+        let previous_request = self.last_run.as_ref().and_then(|run| run.inputs.switchover_requested_at);
+        let precedes_switchover = inputs.switchover_requested_at > previous_request;
         out.emit(Effect::RunSync {
             resource: resource.clone(),
             command,
             replicas: inputs.awaited_replicas.clone(),
+            precedes_switchover,
             timeout: command_timeout(cx, resource),
         });
         self.last_run = Some(Run { inputs, began: cx.state.index, finished_at: None, result: None });

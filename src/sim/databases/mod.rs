@@ -30,6 +30,8 @@ pub struct WriteHistories {
     acknowledged: History,
     /// Acknowledged writes that an operator has given up. They must still be set aside.
     given_up: BTreeSet<u32>,
+    /// How often a primary has prepared for a switchover.
+    checkpoint_count: usize,
 }
 
 impl WriteHistories {
@@ -95,7 +97,14 @@ impl Sim {
         }
     }
 
-    pub fn run_sync_command(&mut self, host: usize, daemon_id: u64, resource: ResourceId, replicas: &BTreeSet<NodeId>) {
+    pub fn run_sync_command(
+        &mut self,
+        host: usize,
+        daemon_id: u64,
+        resource: ResourceId,
+        replicas: &BTreeSet<NodeId>,
+        precedes_switchover: bool,
+    ) {
         let mut lags = None;
         let mut delay_ms = self.rng.range(10, 400);
         if self.database_primary() == Some(host) {
@@ -106,6 +115,10 @@ impl Sim {
             }
             if let Some(data) = &mut self.write_histories {
                 data.awaited_hosts.insert(host, awaited_hosts);
+                if precedes_switchover {
+                    data.checkpoint_count += 1;
+                    delay_ms += self.rng.range(0, 4_000);
+                }
             }
             lags = Some(ReplicaLags::from_iter(receivers.iter().map(|host| (self.hosts[*host].name.clone(), 0))));
         }
@@ -137,6 +150,7 @@ impl Sim {
                 last_write: 0,
                 acknowledged: History::new(),
                 given_up: BTreeSet::new(),
+                checkpoint_count: 0,
             });
         }
         let Some(data) = self.write_histories.as_mut().filter(|data| data.service_id == service_id) else { return };

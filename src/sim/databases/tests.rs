@@ -159,6 +159,20 @@ found_by!(
 );
 
 #[test]
+fn a_primary_prepares_once_for_a_switchover() {
+    for_each_seed(&converged_sim(synchronous(0)), 4, |sim, _| {
+        let scope = OverrideScope::Resource("pgs".into());
+        sim.inject_fault(Fault::Override {
+            scope,
+            kind: OverrideKind::Move { to: "n2".into() },
+            duration_ms: FOREVER_MS,
+        });
+        run_until_condition(sim, |sim| sim.database_primary() == Some(1));
+        assert_eq!(sim.write_histories.as_ref().unwrap().checkpoint_count, 1);
+    });
+}
+
+#[test]
 fn a_replica_replaces_a_primary_that_does_not_return_from_a_blackout() {
     let mut sim = converged_sim(synchronous(0));
     sim.power_off_permanently(0);

@@ -511,7 +511,9 @@ impl Sim {
             Effect::RunAgent { op, request } => self.run_agent(host, daemon_id, op, request),
             Effect::RunFileJob(job) => self.run_file_job(host, daemon_id, &job),
             Effect::ReconcileGuest { .. } => self.reconcile_guest(host),
-            Effect::RunSync { resource, replicas, .. } => self.run_sync_command(host, daemon_id, resource, &replicas),
+            Effect::RunSync { resource, replicas, precedes_switchover, .. } => {
+                self.run_sync_command(host, daemon_id, resource, &replicas, precedes_switchover);
+            }
             Effect::ReadPosition { resource, .. } => self.read_position(host, daemon_id, resource),
             Effect::CheckSync { resource, .. } => self.run_sync_check(host, daemon_id, resource),
             Effect::WatchProcesses { instance, .. } => {
