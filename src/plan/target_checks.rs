@@ -100,8 +100,8 @@ pub enum TargetRefusal {
     )]
     ForgetsDivergedReplica { resource: ResourceId, node: NodeId },
     #[error(
-        "the commit changes the `data` or `port` of {0} while it runs; first run `hafen stop {0}`, \
-         and move any data on each node"
+        "the commit changes the `data`, the `port` or the directory in /etc of {0} while it runs; \
+         first run `hafen stop {0}`, and move any data on each node"
     )]
     ChangesRunningDatabase(ResourceId),
     #[error("no node would have a vote: at least one Node needs `role: Voter`")]
@@ -220,10 +220,7 @@ fn check_replicated_data_safety(
         };
         // A replica would stay in sync with one directory, and start with the other.
         if let Some(database) = current_spec.files.of_resource(resource).and_then(|file_set| file_set.database.as_ref())
-            && file_set
-                .database
-                .as_ref()
-                .is_some_and(|next| next.data_dir != database.data_dir || next.port != database.port)
+            && file_set.database.as_ref().is_some_and(|next| next != database)
             && state.has_claims(resource)
         {
             return Err(TargetRefusal::ChangesRunningDatabase(

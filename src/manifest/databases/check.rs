@@ -43,7 +43,8 @@ impl Checker<'_, '_> {
     fn check_database(&mut self, database: &RawDatabase) {
         let is_redis = database.engine == DatabaseEngine::Redis;
         if !self.raw.agent.strip_prefix("systemd:").is_some_and(is_plain_text) {
-            let unit = if is_redis { "redis-server".to_owned() } else { database.id(&self.doc.name) };
+            let unit =
+                if is_redis { "redis-server".to_owned() } else { database.id(&self.doc.name, self.raw.file_paths()) };
             self.add(
                 Code::ContradictingFields,
                 &["agent"],
@@ -74,9 +75,10 @@ impl Checker<'_, '_> {
     }
 
     fn check_needs_of_program(&mut self, database: &RawDatabase) {
-        let mut paths = vec![database.resolve(&self.doc.name).settings_file];
+        let id = database.id(&self.doc.name, self.raw.file_paths());
+        let mut paths = vec![database.resolve(&id).settings_file];
         if database.engine == DatabaseEngine::PostgreSQL {
-            paths.push(format!("/etc/{}/pg_hba.conf", database.id(&self.doc.name)));
+            paths.push(format!("/etc/{id}/pg_hba.conf"));
         }
         for path in paths {
             if !self.raw.files.as_ref().is_some_and(|files| files.contains_key(&path)) {

@@ -25,7 +25,7 @@ pub(crate) fn add_defaults(documents: &mut [(usize, YamlDocument)]) {
 }
 
 struct DatabaseService {
-    name: String,
+    id: String,
     unit: String,
     database: RawDatabase,
 }
@@ -40,7 +40,8 @@ impl DatabaseService {
         if root.kind() != Some(Kind::Resource) || ![name, unit, &database.data].into_iter().all(is_plain_text) {
             return None;
         }
-        Some(Self { name: name.to_owned(), unit: format!("{}.service", unit.trim_end_matches(".service")), database })
+        let id = database.id(name, root.entries_at(&["spec", "files"]).iter().map(|entry| &entry.key.text));
+        Some(Self { id, unit: format!("{}.service", unit.trim_end_matches(".service")), database })
     }
 
     fn add_defaults(&self, root: &mut YamlNode) {
@@ -118,8 +119,8 @@ impl DatabaseService {
 
     /// These values are no parameters of the templates, because those belong to the user.
     fn fill_in(&self, text: &str) -> String {
-        let database = self.database.resolve(&self.name);
-        text.replace("@ID@", &self.database.id(&self.name))
+        let database = self.database.resolve(&self.id);
+        text.replace("@ID@", &self.id)
             .replace("@UNIT@", &self.unit)
             .replace("@USER@", self.user())
             .replace("@DATA@", &database.data_dir)

@@ -6,20 +6,24 @@ pub(crate) mod expand;
 mod tests;
 
 use crate::schema::files::command_line;
-use crate::schema::raw::{RawDatabase, RawReplication};
+use crate::schema::raw::{RawDatabase, RawReplication, RawResource};
 use hafen_model::{Database, DatabaseEngine, Replication};
 
 impl RawDatabase {
-    /// The name of the launcher in `/usr/local/sbin`, and of the directory in `/etc`.
-    fn id(&self, resource: &str) -> String {
-        format!("{}-{resource}", self.engine.program_name())
+    /// The name of the launcher in `/usr/local/sbin`, and of the directory in `/etc`. It comes from the path of the
+    /// user's settings, so that a renamed resource keeps the markers of each node's data.
+    fn id<'a>(&self, resource: &str, file_paths: impl Iterator<Item = &'a String>) -> String {
+        let prefix = format!("{}-", self.engine.program_name());
+        let ids = file_paths.filter_map(|path| path.strip_prefix("/etc/")?.strip_suffix("/settings.conf"));
+        let written_id = ids.filter(|id| id.starts_with(&prefix) && is_plain_text(id) && !id.contains('/')).min();
+        written_id.map_or(prefix + resource, str::to_owned)
     }
 
     fn is_synchronous(&self) -> bool {
         self.engine != DatabaseEngine::Redis && self.synchronous != Some(false)
     }
 
-    pub(crate) fn resolve(&self, resource: &str) -> Database {
+    fn resolve(&self, id: &str) -> Database {
         let default_port = match self.engine {
             DatabaseEngine::PostgreSQL => 5432,
             DatabaseEngine::MariaDB => 3306,
@@ -29,8 +33,19 @@ impl RawDatabase {
             engine: self.engine,
             data_dir: self.data.trim_end_matches('/').to_owned(),
             port: self.port.unwrap_or(default_port),
-            settings_file: format!("/etc/{}/settings.conf", self.id(resource)),
+            settings_file: format!("/etc/{id}/settings.conf"),
         }
+    }
+}
+
+impl RawResource {
+    fn file_paths(&self) -> impl Iterator<Item = &String> {
+        self.files.iter().flat_map(|files| files.keys())
+    }
+
+    pub(crate) fn resolve_database(&self, name: &str) -> Option<Database> {
+        let database = self.database.as_ref()?;
+        Some(database.resolve(&database.id(name, self.file_paths())))
     }
 }
 

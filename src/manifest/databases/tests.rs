@@ -23,6 +23,12 @@ fn a_written_command_replaces_only_its_default() {
 }
 
 #[test]
+fn the_paths_follow_the_settings_file_and_not_the_name() {
+    let spec = load_changed("/etc/postgresql-orders", "/etc/postgresql-shop").spec.unwrap();
+    assert_eq!(spec.files.sync_command(&"orders".into()).unwrap(), &["/usr/local/sbin/postgresql-shop", "sync"]);
+}
+
+#[test]
 fn each_mistake_is_an_error() {
     for (text, replacement, error) in [
         ("  files:", "  promoteIf: [mine]\n  files:", "replaces `promoteIf`"),

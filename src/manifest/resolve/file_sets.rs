@@ -49,7 +49,7 @@ pub fn collect_file_sets<'a>(
             promote_if: raw.promote_if.as_deref().map(command_line),
             rejoin: raw.rejoin.as_deref().map(command_line),
             replication: raw.replication.as_ref().map(RawReplication::resolve).unwrap_or_default(),
-            database: raw.database.as_ref().map(|database| database.resolve(&doc.name)),
+            database: raw.resolve_database(&doc.name),
             health: raw.health.as_ref().and_then(resolve_health_check),
             ..collected_sets.empty_file_set_for(spec, &name)
         };
