@@ -193,6 +193,11 @@ impl<'a> DryRun<'a> {
             self.state.started_guests.insert(key.instance.resource.clone(), Arc::clone(guest));
         }
         record_files_applied(self.spec, &mut self.state, &key);
+        // The files have brought the unit. A real node probes again when it has written them.
+        let probe_key = ProbeKey { resource: key.instance.resource.clone(), node: key.node.clone() };
+        if self.state.probes.get(&probe_key).is_some_and(|probe| probe.reading == MonitorResult::NotInstalled) {
+            self.record_probe(&key, "");
+        }
         self.state.record_role_change(self.spec, &key, ActionKind::Start);
     }
 

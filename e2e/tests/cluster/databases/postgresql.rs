@@ -103,6 +103,36 @@ fn a_setting_restarts_the_servers_only_if_it_must_and_the_replica_first() {
 
 #[test]
 #[ignore = "takes minutes: make db-test"]
+fn a_third_replica_a_rollback_and_a_rename_cause_no_failure() {
+    let database = generate();
+    let writer = database.deploy();
+    let start_time = database.sql("n1", START_TIME).ok();
+    database.sh("sed -i 's/n1, n2/n1, n2, n3/' app/app.yaml && hafen plan --fail-on restart").ok();
+    database.push();
+    database.settle();
+
+    add_settings(&database, "work_mem = 9MB");
+    database.push();
+    database.sh("hafen rollback --reason test").ok();
+    wait_for_command(&database.cluster, "n1", "runuser -u postgres -- psql -Atc 'SHOW work_mem' | grep 4MB");
+    assert_eq!(database.sql("n1", START_TIME).ok(), start_time);
+
+    database.sh("sed -i 's/name: app }/name: shop }/; s/resource: app$/resource: shop/' app/app.yaml").ok();
+    database.push();
+    database.wait_for_status("shop  synchronous; primary on n1; n2 in sync, lag 0 KiB; n3 in sync");
+    database.sh("! hafen events -n 1000 | grep ' Failed '").ok();
+
+    let moved_at = database.sh("date +%s.%6N").ok();
+    assert!(database.switch_over("n1", "n3"));
+    database
+        .sh(&format!("journalctl -u postgresql-app --since @{moved_at} | grep 'checkpoint starting: immediate'"))
+        .ok();
+    writer.wait_for_writes();
+    assert_eq!(writer.lost_rows(), 0);
+}
+
+#[test]
+#[ignore = "takes minutes: make db-test"]
 fn blocked_writes_and_a_full_disk_are_reported() {
     let database = generate();
     let n1 = database.lab().node("n1");
