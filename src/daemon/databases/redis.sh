@@ -127,12 +127,20 @@ rejoin() {
     rm -f "$markers/was-primary"
 }
 
+# Redis has no option to check a file. It ends at the first wrong line, so this adds one at the end.
+check_syntax() {
+    local output
+    output=$(runuser -u redis -- redis-server "$etc/settings.conf" --end-of-settings 1 2>&1) || true
+    [[ $output = *end-of-settings* ]] || fail "$(tail -3 <<<"$output")"
+}
+
 check() {
     command -v redis-cli >/dev/null || fail "Redis is not installed; it needs the package redis-server"
     refuse_setting '(dir|port|dbfilename|appendfilename|appenddirname|replicaof|slaveof)\s' 'hafen sets this itself'
     refuse_setting 'bind(\s+(127[0-9.]*|-?::1))+\s*$' 'the replicas could not connect'
     refuse_setting 'aclfile' 'it would replace the password; use `user` lines'
     refuse_setting 'rename-command\s+(client|info|replicaof|psync|replconf)' 'hafen needs this command'
+    check_syntax
     [ ! -e "$markers/has-run" ] || return 0
     local file
     for file in "$data"/*.rdb "$data"/*.aof; do

@@ -44,10 +44,6 @@ fn a_replica_without_binary_logs_is_copied_and_settings_take_effect() {
         .ok();
     database.push();
     assert_eq!(database.sql(&database.settle(), "SELECT @@max_connections").ok(), "77");
-    for (line, reason) in [("max-conections = 9", "max-conections"), ("init_rpl_role = SLAVE", "can lose commits")] {
-        database.sh(&format!("echo '{line}' >>app/my.cnf.j2")).ok();
-        assert_refused(&database.try_push(), &[reason]);
-    }
     assert_eq!(writer.lost_rows(), 0);
 }
 

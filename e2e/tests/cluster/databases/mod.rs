@@ -4,3 +4,4 @@ mod faults;
 mod mariadb;
 mod postgresql;
 mod previous_recipes;
+mod refused_settings;

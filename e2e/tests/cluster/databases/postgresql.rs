@@ -92,12 +92,6 @@ fn a_setting_restarts_the_servers_only_if_it_must_and_the_replica_first() {
         database.sh(&format!("sed -i '{change}' app/pg_hba.conf.j2")).ok();
         assert_refused(&database.try_push(), &[reason]);
     }
-    for (line, reason) in
-        [("synchronous_commit = off", "can lose commits"), ("synchronous_standby_names = '*'", "hafen sets this")]
-    {
-        add_settings(&database, line);
-        assert_refused(&database.try_push(), &[reason]);
-    }
     assert_eq!(writer.lost_rows(), 0);
 }
 
