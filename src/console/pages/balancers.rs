@@ -1,4 +1,4 @@
-//! The backends of a Balancer, and the progress of rolling updates. They are parts of several pages.
+//! The backends of a Balancer, and the summaries of updates and replication. They are parts of several pages.
 
 use super::widgets::{icon, node_url, section, service_url};
 use hafen_api::types::{BackendHealth, BalancerView, StatusView};

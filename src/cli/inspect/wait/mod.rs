@@ -119,9 +119,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
         {
             return Err(error);
         }
-        if blocked_timer
-            .has_expired(current_status.is_some_and(|status| is_blocked(status) && !has_starting_replica(status)))
-        {
+        if blocked_timer.has_expired(current_status.is_some_and(stays_blocked)) {
             return Err(CliError::new(CliErrorKind::Failed, pending_reason).hint(STATUS_HINT));
         }
         let is_idle = response
@@ -205,11 +203,9 @@ fn is_cluster_idle(status: &StatusView, revision: Option<&str>) -> bool {
 }
 
 /// An agent allows a promotion only after the start, and until then the services of its primary are blocked.
-fn has_starting_replica(status: &StatusView) -> bool {
-    status
-        .resources
-        .iter()
-        .any(|row| row.role == Some(hafen_model::Role::Unpromoted) && row.verdict.verdict == Verdict::Act)
+fn stays_blocked(status: &StatusView) -> bool {
+    let mut replicas = status.resources.iter().filter(|row| row.role == Some(hafen_model::Role::Unpromoted));
+    is_blocked(status) && !replicas.any(|row| row.verdict.verdict == Verdict::Act)
 }
 
 /// Whether a resource or a file set cannot reach its desired state without an operator.
@@ -379,6 +375,18 @@ mod tests {
         let status = degraded_status();
         assert!(is_blocked(&status));
         assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap(), status.summary);
+    }
+
+    #[test]
+    fn a_replica_that_starts_may_end_a_block() {
+        let mut status = degraded_status();
+        let mut row = healthy_status().resources.remove(0);
+        row.verdict.verdict = Verdict::Act;
+        status.resources.push(row.clone());
+        assert!(stays_blocked(&status));
+        row.role = Some(hafen_model::Role::Unpromoted);
+        status.resources.push(row);
+        assert!(!stays_blocked(&status));
     }
 
     #[test]
