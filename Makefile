@@ -6,7 +6,7 @@ export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/n
 # Property tests get the same cases in every run, so that a failure can be repeated. Set another seed to try new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help deps build release dist verify fix agents test test-all pack-test demo db-test db-agent-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
+.PHONY: help deps build release dist verify fix agents test test-all pack-test demo db-test db-agent-test db-vm-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
@@ -53,9 +53,13 @@ pack-test: deps-build ## a node catches up on more git objects than one answer c
 demo: ## three nodes, one push, one power cut; without root too
 	@./e2e/tools/demo/run.sh
 
-db-test: deps-databases ## a client writes to each database during each fault, and through MINUTES=30 of random ones; then db-agent-test (ONLY=postgresql; as root, three hours)
+db-test: deps-databases ## a client writes to each database during each fault, and through MINUTES=30 of random ones; then the next two (ONLY=postgresql; as root, three hours)
 	$(CARGO) test --locked --workspace --test cluster databases::$(ONLY) -- --ignored --skip services:: --nocapture --test-threads=1
-	$(if $(ONLY),,$(MAKE) db-agent-test)
+	$(if $(ONLY),,$(MAKE) db-agent-test db-vm-test)
+
+db-vm-test: deps-databases release ## power cuts of synchronous databases in virtual machines, which lose their page cache (ROUNDS=4; as root, an hour)
+	@./e2e/vm/databases.sh postgresql
+	@./e2e/vm/databases.sh mariadb-replicated
 
 db-agent-test: deps-databases ## ten power cuts each for Debian's agents of PostgreSQL, MariaDB, Galera and Redis, and MariaDB on shared storage (DB=redis, ROUNDS=10; as root, minutes)
 	$(CARGO) test --locked --workspace --test cluster $(if $(DB),databases::replicated_$(DB),services::) -- --ignored --skip services::recipes:: --nocapture --test-threads=1

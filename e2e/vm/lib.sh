@@ -78,6 +78,7 @@ vm_wait() {
 }
 
 vm_lives() { [ -e "$RUN/n$1.pid" ] && grep -qsa "hafen-n$1" "/proc/$(cat "$RUN/n$1.pid")/cmdline"; }
+is_off() { ! vm_lives "$1"; }
 vm_off() { while vm_lives "$1"; do kill -9 "$(cat "$RUN/n$1.pid")"; sleep 0.2; done; }
 vm_cut() { ip -n "$NS" link set "n$1" nomaster; }
 vm_heal() { ip -n "$NS" link set "n$1" master br0; }

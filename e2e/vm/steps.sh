@@ -35,6 +35,17 @@ join_pair() {
     wait_for "both are online" on 1 '[ $(hafen status | grep -c Online) = 2 ]'
 }
 
+# join_three: makes the three machines a cluster. They need systemd and the unit of hafen.
+join_three() {
+    local i
+    on 1 "hafen init --name n1 --addresses $NET.1 --cluster vm; systemctl enable --now hafen" >/dev/null
+    for i in 2 3; do
+        wait_for "n1 leads" on 1 'hafen token >/run/token'
+        on $i "hafen join $(on 1 'cat /run/token') --name n$i --addresses $NET.$i; systemctl enable --now hafen" >/dev/null
+    done
+    wait_for "all are online" on 1 '[ $(hafen status | grep -c Online) = 3 ]'
+}
+
 # push_from I DIRECTORY MESSAGE: commits the files of a directory of this machine, and pushes them on machine I.
 push_from() {
     on "$1" "rm -rf /tmp/m; git clone -q /var/lib/hafen/repo.git /tmp/m; cd /tmp/m; rm -f ./*

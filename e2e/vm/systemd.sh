@@ -27,7 +27,6 @@ finish() {
 events() { on 3 "hafen events -n 1000 --after $INDEX" | awk -v kind="$1" '$3 == kind'; }
 happened() { [ -n "$(events "$1")" ]; }
 serves() { on "$1" 'systemctl -q is-active shop'; }
-is_off() { ! vm_lives "$1"; }
 
 # Waits until both disks are in use and up to date, and sets ACTIVE and OTHER.
 settle() {
@@ -53,12 +52,7 @@ case_install() {
         mariadb-install-db --user=mysql --datadir=/srv/db/mysql --skip-test-db --skip-name-resolve
         umount /srv/db; drbdadm secondary db' >/dev/null
     on_each "1 2" 'drbdadm down db'
-    on 1 "hafen init --name n1 --addresses $NET.1 --cluster vm; systemctl enable --now hafen" >/dev/null
-    for i in 2 3; do
-        wait_for "n1 leads" on 1 'hafen token >/run/token'
-        on $i "hafen join $(on 1 'cat /run/token') --name n$i --addresses $NET.$i; systemctl enable --now hafen" >/dev/null
-    done
-    wait_for "all are online" on 1 '[ $(hafen status | grep -c Online) = 3 ]'
+    join_three
     on 1 'git init -q -b main /root/m; cd /root/m; cp /opt/hafen/cluster.yaml .; git add .
         git -c user.name=admin -c user.email=admin@example.net commit -qm cluster; git push /var/lib/hafen/repo.git main' >/dev/null
     wait_for "the database runs" on 3 "hafen events | grep -q 'shop started on n.'"

@@ -13,9 +13,11 @@ import threading
 import time
 
 CONNECTIONS = 2
-PAUSE_SECONDS = 0.04
+# How many times slower the server is than a real one.
+SLOWNESS = int(os.environ.get("SLOWNESS", 1))
+PAUSE_SECONDS = 0.04 * SLOWNESS
 # A dead server is noticed after this time. A live one that blocks still answers the keepalives.
-DEAD_AFTER_MS = 1000
+DEAD_AFTER_MS = 1000 * SLOWNESS
 
 
 class Sql:
@@ -24,7 +26,7 @@ class Sql:
         if engine == "postgresql":
             import psycopg2
             connection = psycopg2.connect(
-                **login, connect_timeout=2, tcp_user_timeout=DEAD_AFTER_MS, keepalives_idle=1,
+                **login, connect_timeout=2 * SLOWNESS, tcp_user_timeout=DEAD_AFTER_MS, keepalives_idle=1,
                 keepalives_interval=1, target_session_attrs="read-write")
             connection.autocommit = True
         else:
