@@ -79,9 +79,20 @@ limits_of_primary() {
 
 print_option_if_higher() { if [ "$2" -gt "$(configured "$1")" ]; then echo "--$1=$2"; fi; }
 
+# PostgreSQL takes any process of its user with the recorded id for a running server. After a power cut, that id often
+# belongs to a process of this unit. The shared memory still keeps a second server out.
+remove_stale_pid_file() {
+    local pid
+    pid=$(server_pid | tr -dc 0-9) || return 0
+    if [ -z "$pid" ] || has_ended "$pid" || [[ -e /proc/$pid/cwd && ! /proc/$pid/cwd -ef $data ]]; then
+        rm "$pid_file"
+    fi
+}
+
 exec_server() {
     local limits=''
     [ ! -e "$data/recovery.signal" ] || fail "$data is a restored backup; first run \`$launcher recover\`"
+    remove_stale_pid_file
     if [ "$1" != primary ]; then
         touch "$data/standby.signal"
         # On a replica, these slots would keep WAL for nobody.
@@ -287,6 +298,7 @@ maintain() {
 
 # Usage: run_privately_until TEST OPTION... No client and no other node reaches this server.
 run_privately_until() (
+    remove_stale_pid_file
     PGHOST=$(mktemp -d)
     trap 'kill -INT $! 2>/dev/null && wait $!; rm -r "$PGHOST"' EXIT
     postgres -D "$data" --config_file="$etc/postgresql.conf" --unix_socket_directories="$PGHOST" --listen_addresses= \

@@ -127,6 +127,24 @@ fn a_third_replica_a_rollback_and_a_rename_cause_no_failure() {
 
 #[test]
 #[ignore = "takes minutes: make db-test"]
+fn only_the_pid_file_of_a_running_server_prevents_a_start() {
+    let database = generate();
+    database.push();
+    database.settle();
+    let (n2, pid_file) = (database.lab().node("n2"), "/var/lib/postgresql/app/postmaster.pid");
+    n2.sh("systemd-run --unit other --uid postgres sleep 600").ok();
+    for print_pid in ["systemctl show --property MainPID --value other", "true"] {
+        database.sh("hafen drain n2 --reason test").ok();
+        n2.sh(&format!("{print_pid} >{pid_file}")).ok();
+        database.sh("hafen undrain n2").ok();
+        database.settle();
+    }
+    assert_refused(&n2.sh("runuser -u postgres postgresql-app serve replica 2>&1"), &["already exists"]);
+    n2.sh(&format!("test -s {pid_file}")).ok();
+}
+
+#[test]
+#[ignore = "takes minutes: make db-test"]
 fn blocked_writes_and_a_full_disk_are_reported() {
     let database = generate();
     let n1 = database.lab().node("n1");
