@@ -72,7 +72,7 @@ const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::FailedPromoteIfIgnored, &[I::ReplicaData]),
     (Planted::SuspectStaysInSync, &[I::ReplicaData]),
     (Planted::RejoinAfterLoss, &[I::ReplicaData]),
-    (Planted::RenameForgetsReplicas, &[I::ReplicaData]),
+    (Planted::RenameForgetsReplicas, &[I::ReplicaData, I::Convergence]),
     (Planted::RenameEndsOverride, &[I::OverridesSurviveCommits]),
     (Planted::RollbackUnchecked, &[I::Rollbacks]),
     (Planted::UntriedCommitCountsAsGood, &[I::Rollbacks]),
