@@ -219,7 +219,7 @@ pub enum Effect {
         resource: ResourceId,
         command: CommandLine,
         replicas: BTreeSet<NodeId>,
-        /// A switchover waits for this run.
+        /// Whether this is the first run since a switchover was requested.
         precedes_switchover: bool,
         timeout: Duration,
     },

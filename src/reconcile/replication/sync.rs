@@ -216,7 +216,7 @@ impl LocalPrimary {
             return;
         }
         let Some(command) = file_set.replication.sync.clone() else { return };
-        // The run may take longer, so only the first one for each request is told.
+        // A checkpoint makes the run slower, so only the first run after each request has this flag.
         let previous_request = self.last_run.as_ref().and_then(|run| run.inputs.switchover_requested_at);
         let precedes_switchover = inputs.switchover_requested_at > previous_request;
         out.emit(Effect::RunSync {
