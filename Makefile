@@ -6,7 +6,7 @@ export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/n
 # Property tests get the same cases in every run, so that a failure can be repeated. Set another seed to try new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help deps build release dist verify fix agents test test-all pack-test demo db-test db-agent-test db-vm-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
+.PHONY: help deps build build-release dist verify fix agents test test-all pack-test demo db-test db-agent-test db-vm-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
@@ -19,7 +19,7 @@ build: deps-build ## build the program and the tools (debug)
 	$(CARGO) build --locked --workspace
 
 # For emulated machines, in which a debug build stalls for seconds.
-release: deps-build
+build-release: deps-build
 	$(CARGO) build --locked --release
 
 dist: deps-build ## build what is to be installed (release, slow): target/dist/hafen
@@ -57,7 +57,7 @@ db-test: deps-databases ## a client writes to each database during each fault, a
 	$(CARGO) test --locked --workspace --test cluster databases::$(ONLY) -- --ignored --skip services:: --nocapture --test-threads=1
 	$(if $(ONLY),,$(MAKE) db-agent-test db-vm-test)
 
-db-vm-test: deps-databases release ## power cuts of synchronous databases in virtual machines, which lose their page cache (ROUNDS=4; as root, an hour)
+db-vm-test: deps-databases build-release ## power cuts of synchronous databases in virtual machines, which lose their page cache (ROUNDS=4; as root, an hour)
 	@./e2e/vm/databases.sh postgresql
 	@./e2e/vm/databases.sh mariadb-replicated
 
@@ -91,7 +91,7 @@ upgrade-test-from-%:
 	$(CARGO) build --locked --manifest-path target/previous-release/source/Cargo.toml --target-dir target/previous-release --bin hafen
 	$(CARGO) test --locked --workspace --test cluster lifecycle::previous_release:: -- --ignored --nocapture
 
-drbd-test: release ## DRBD in virtual machines, with a witness and as a pair: power cuts, moves and cut links (ROUNDS=10; as root, one to two hours)
+drbd-test: build-release ## DRBD in virtual machines, with a witness and as a pair: power cuts, moves and cut links (ROUNDS=10; as root, one to two hours)
 	@./e2e/vm/drbd.sh
 	@PAIR=1 ./e2e/vm/drbd.sh
 	@./e2e/vm/drbd-agent.sh
@@ -99,7 +99,7 @@ drbd-test: release ## DRBD in virtual machines, with a witness and as a pair: po
 vm-test: deb ## the package on three Debian machines with systemd, DRBD and MariaDB (as root, minutes; apt installs qemu)
 	@./e2e/vm/systemd.sh
 
-watchdog-test: release ## takeover from a virtual machine whose only fencing is its watchdog (as root, minutes; apt installs qemu)
+watchdog-test: build-release ## takeover from a virtual machine whose only fencing is its watchdog (as root, minutes; apt installs qemu)
 	@./e2e/vm/watchdog.sh
 	@WATCHDOG=softdog ./e2e/vm/watchdog.sh frozen
 	@PAIR=1 ./e2e/vm/watchdog.sh link cut frozen fenced hangs

@@ -6,6 +6,8 @@
 PREFIX ?= /usr
 DESTDIR ?=
 BIN ?= target/dist/hafen
+# The same version for this machine, if BIN is for another architecture.
+NATIVE_BIN ?= $(BIN)
 UNITDIR ?= $(PREFIX)/lib/systemd/system
 SYSUSERSDIR ?= $(PREFIX)/lib/sysusers.d
 SYSCONFDIR ?= $(if $(filter /usr /usr/local,$(PREFIX)),,$(PREFIX))/etc
@@ -23,17 +25,21 @@ CARGO_DEB = target/deb-lab/bin/cargo-deb
 # dpkg and rpm sort 0.3.0~dev before 0.3.0.
 PACKAGE_VERSION = $(subst -,~,$(shell sed -n 's/^version = "\(.*\)"$$/\1/p' Cargo.toml))
 
-.PHONY: deb rpm install uninstall
+.PHONY: release deb rpm install uninstall
+
+release: deps-release ## build archives, debs and rpms for glibc 2.28 in target/artifacts (ARCH=x86_64 for one; needs micromamba)
+	@./dist/release.sh $(ARCH)
 
 deb: $(if $(filter target/dist/hafen,$(BIN)),dist) $(CARGO_DEB) ## build a Debian package in target/debian (BIN= packs another build)
 	rm -rf target/package target/debian
 	$(MAKE) -s install PREFIX=/usr DESTDIR=target/package ZSHDIR=/usr/share/zsh/vendor-completions
-	$(CARGO_DEB) --package hafen --deb-version '$(PACKAGE_VERSION)-1' --no-build --locked --fast --compress-system
+	$(CARGO_DEB) --package hafen --deb-version '$(PACKAGE_VERSION)-1' --no-build --locked --fast --compress-system \
+	  --output target/debian/ $(DEB_OPTIONS)
 
 rpm: $(if $(filter target/dist/hafen,$(BIN)),dist) deps-rpm ## build an rpm in target/rpm, on the distribution that it is for (BIN= packs another build)
 	rm -rf target/package target/rpm
 	$(MAKE) -s install PREFIX=/usr DESTDIR=target/package
-	rpmbuild -bb --quiet --define '_topdir $(CURDIR)/target/rpm' --define '_rpmdir $(CURDIR)/target/rpm' \
+	rpmbuild -bb --quiet $(RPM_OPTIONS) --define '_topdir $(CURDIR)/target/rpm' --define '_rpmdir $(CURDIR)/target/rpm' \
 	  --define 'hafen_version $(PACKAGE_VERSION)' --define 'hafen_files $(CURDIR)/target/package' dist/hafen.spec
 
 $(CARGO_DEB):
@@ -50,10 +56,10 @@ install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
 	$(INSTALL) -D -m 0644 dist/sessions.conf $(DESTDIR)$(UNITDIR)/session-.scope.d/hafen.conf
 	$(INSTALL) -D -m 0644 dist/sysusers.conf $(DESTDIR)$(SYSUSERSDIR)/hafen.conf
 	$(INSTALL) -D -m 0644 dist/needrestart.conf $(DESTDIR)$(NEEDRESTARTDIR)/hafen.conf
-	$(BIN) man --out $(DESTDIR)$(MANDIR)
-	$(BIN) completion bash > $(DESTDIR)$(BASHDIR)/hafen
-	$(BIN) completion zsh > $(DESTDIR)$(ZSHDIR)/_hafen
-	$(BIN) completion fish > $(DESTDIR)$(FISHDIR)/hafen.fish
+	$(NATIVE_BIN) man --out $(DESTDIR)$(MANDIR)
+	$(NATIVE_BIN) completion bash > $(DESTDIR)$(BASHDIR)/hafen
+	$(NATIVE_BIN) completion zsh > $(DESTDIR)$(ZSHDIR)/_hafen
+	$(NATIVE_BIN) completion fish > $(DESTDIR)$(FISHDIR)/hafen.fish
 	if [ -d manifests ]; then (cd manifests && find . -type f) | \
 	  while read -r file; do $(INSTALL) -D -m 0644 "manifests/$$file" "$(DESTDIR)$(EXAMPLEDIR)/$$file" || exit 1; done; fi
 	(cd docs && find . -type f) | \

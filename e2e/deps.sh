@@ -1,7 +1,7 @@
 #!/bin/bash
 # Installs what a job needs on Debian or Ubuntu.
 #
-#   deps.sh JOB...    a JOB is build, demo, test, verify, databases, recipes, bench, machines, guests or rpm
+#   deps.sh JOB...    `need` below lists the jobs
 #
 # It first says what is missing and roughly how long that takes. Without root it prints the command for the missing
 # packages and goes on, because building and most tests may still work. It starts no service. When nothing is missing
@@ -145,6 +145,7 @@ need() {
         ;;
     verify)
         need build
+        need book
         need_tool cargo-deny "$TARGET/deny-lab/bin/cargo-deny" cargo-deny
         ;;
     databases)
@@ -164,6 +165,22 @@ need() {
     rpm)
         need_packages rpm:/usr/bin/rpmbuild
         ;;
+    release)
+        need build
+        need rpm
+        need_packages binutils:/usr/bin/readelf qemu-user:/usr/bin/qemu-aarch64 xz-utils:/usr/bin/xz
+        ;;
+    book)
+        need_tool mdbook "$TARGET/book-lab/bin/mdbook" mdbook
+        ;;
+    ansible)
+        need test
+        need_packages ansible-core:/usr/bin/ansible-playbook python3-apt:/usr/lib/python3/dist-packages/apt
+        ;;
+    distro)
+        need build
+        need_packages mmdebstrap:/usr/bin/mmdebstrap
+        ;;
     guests)
         need test
         need_packages "$GUEST_PACKAGES"
@@ -173,7 +190,7 @@ need() {
         need_packages "$MACHINE_PACKAGES"
         ;;
     *)
-        echo "usage: deps.sh build|demo|test|verify|databases|recipes|bench|machines|guests|rpm..." >&2
+        echo "usage: deps.sh build|demo|test|verify|book|databases|recipes|ansible|distro|bench|machines|guests|rpm|release..." >&2
         exit 64
         ;;
     esac
@@ -240,6 +257,8 @@ install_rust() { # rust-toolchain.toml says which version rustup fetches.
 install_cargo-nextest() { cargo_tool nextest-lab cargo-nextest 0.9.132; }
 
 install_cargo-deny() { cargo_tool deny-lab cargo-deny 0.19.0; }
+
+install_mdbook() { cargo_tool book-lab mdbook 0.5.2; }
 
 install_sushy-tools() { python_tools bmc-lab 'sushy-tools==2.2.0'; }
 
