@@ -107,6 +107,12 @@ pub(super) fn address_resource_name(service: &str, index: usize) -> String {
     if index == 0 { format!("{service}-address") } else { format!("{service}-address-{}", index + 1) }
 }
 
+/// The service whose `address` would become a resource of this name.
+pub fn service_of_address(resource: &str) -> Option<&str> {
+    let (service, suffix) = resource.rsplit_once("-address")?;
+    (suffix.is_empty() || suffix.strip_prefix('-')?.parse::<usize>().is_ok()).then_some(service)
+}
+
 /// The Resource, the Order and the Colocation for the address with this index, if it is valid.
 fn generate_address_documents(
     resource: &YamlNode,

@@ -46,6 +46,7 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
+pub use address::service_of_address;
 pub use canonical::{FormatFileError, format_file};
 pub use check::fencing::PLACEHOLDER_DOMAIN;
 pub use check::signatures::SignersFile;

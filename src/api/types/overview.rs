@@ -25,6 +25,9 @@ pub struct OverviewView {
     pub verdict_detail: Option<String>,
     /// The problems of the cluster, the worst first.
     pub problems: Vec<ProblemView>,
+    /// The services that clients cannot use because of a problem. A planned start or move is no outage.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outages: Vec<String>,
     /// What an operator can do about the first problem, the best step first.
     pub steps: Vec<StepView>,
     /// The actions that are pending or in progress, and need no operator.
@@ -133,6 +136,7 @@ impl MapView {
             row.marks = marks.remove(&row.name).unwrap_or_default();
             row.note = None;
             row.wrong = false;
+            row.unusable = false;
             row.stopped = false;
             row.unmanaged = None;
             row.failed_ms.clear();
@@ -214,12 +218,19 @@ pub struct MapRow {
     /// When the resource failed last, for each node on which a failure is still recorded.
     #[serde(default)]
     pub failed_ms: BTreeMap<String, u64>,
+    /// Whether the resource runs, but clients cannot use it. `note` says why.
+    #[serde(default)]
+    pub unusable: bool,
+    /// The Balancer whose address, proxy or backend this is.
+    #[serde(default)]
+    pub balancer: Option<String>,
 }
 
 impl MapRow {
     /// Whether the resource provides its service. A promotable resource needs a promoted instance for that.
     pub fn is_up(&self) -> bool {
-        self.marks.values().any(|mark| if self.promotable { *mark == Mark::Promoted } else { mark.serves() })
+        !self.unusable
+            && self.marks.values().any(|mark| if self.promotable { *mark == Mark::Promoted } else { mark.serves() })
     }
 
     /// Whether hafen should keep the resource up, but it is not known to be.

@@ -358,7 +358,16 @@ impl ProblemKind {
 
     /// Whether this problem is that a resource has no primary.
     pub fn is_missing_primary(&self) -> bool {
-        matches!(self, Self::NotPromoted { .. } | Self::NoFirstPrimary { .. } | Self::NoCurrentReplica { .. })
+        self.resource_without_primary().is_some()
+    }
+
+    pub fn resource_without_primary(&self) -> Option<&ResourceId> {
+        match self {
+            Self::NotPromoted { resource, .. }
+            | Self::NoFirstPrimary { resource }
+            | Self::NoCurrentReplica { resource, .. } => Some(resource),
+            _ => None,
+        }
     }
 
     /// The lost node that causes this problem. None if the cause is not a lost node.

@@ -1,5 +1,6 @@
 //! The sentence at the top of the overview.
 
+use super::outages::describe_outages;
 use crate::report::problems;
 use crate::report::text::{
     format_time_until, join_names_with_phrase, join_names_with_verb, resource_of, timed_actions_with_impact,
@@ -36,7 +37,12 @@ impl fmt::Display for Headline {
     }
 }
 
-pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, plan: &PlanView) -> Headline {
+pub(super) fn headline(
+    status: &StatusView,
+    worst_problem: Option<&Problem>,
+    plan: &PlanView,
+    outages: &[String],
+) -> Headline {
     match status.health {
         Health::NoQuorum if worst_problem.is_some_and(|problem| problem.kind.explains_lost_quorum()) => {
             return Headline::without_estimate(format!("{} has no leader", status.node));
@@ -47,7 +53,7 @@ pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, pla
     }
     if let Some(problem) = worst_problem {
         if let Some(node) = problem.kind.lost_node() {
-            return lost_node_headline(status, node, problem, plan);
+            return lost_node_headline(status, node, problem, plan, outages);
         }
         if let Some(instance) = problem.kind.instance() {
             let statement = instance_problem_headline(instance, problem) + &describe_other_outages(status, instance);
@@ -57,6 +63,9 @@ pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, pla
     if let Some(recovery) = recovery_headline(plan) {
         return recovery;
     }
+    if let Some(statement) = describe_outages(outages) {
+        return Headline::without_estimate(statement);
+    }
     match worst_problem {
         Some(problem) => warning_headline(problem),
         None if status.health == Health::Healthy => Headline::without_estimate("The cluster is healthy"),
@@ -64,13 +73,23 @@ pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, pla
     }
 }
 
-fn lost_node_headline(status: &StatusView, node: &str, problem: &Problem, plan: &PlanView) -> Headline {
+fn lost_node_headline(
+    status: &StatusView,
+    node: &str,
+    problem: &Problem,
+    plan: &PlanView,
+    outages: &[String],
+) -> Headline {
     if let Some(recovery) = recovery_headline(plan) {
         Headline { statement: format!("{node} is lost. {}", recovery.statement), ..recovery }
     } else if problem.waiting.is_empty()
         && let Some(outage) = status.detected_problems.iter().find(|other| other.kind.is_missing_primary())
     {
         Headline::without_estimate(format!("{node} is lost, and {}", problems::text::title(&outage.kind)))
+    } else if problem.waiting.is_empty()
+        && let Some(clause) = describe_outages(outages)
+    {
+        Headline::without_estimate(format!("{node} is lost, and {clause}"))
     } else if problem.waiting.is_empty() && status.resources.iter().all(|row| row.is_settled()) {
         Headline::without_estimate(format!("{node} is lost. No service is down because of it"))
     } else {

@@ -1,6 +1,7 @@
 //! Builds the placement table (`MapView`), which has a row for each resource in start order, and a column for each
 //! node. A cell holds a `Mark`, the status of the resource on that node. This module does no I/O.
 
+use super::outages::mark_unusable_resources;
 use crate::report::problems::causes::is_lost;
 use crate::report::text::{join_first_names, resource_of};
 use crate::types::{
@@ -104,6 +105,7 @@ pub fn placement_table_view(state: &State, status: &StatusView) -> MapView {
             row.note = row.note.take().map(|note| format!("has a replica that {note}"));
         }
     }
+    mark_unusable_resources(&mut map, status);
     map
 }
 
@@ -212,10 +214,12 @@ fn resource_rows_in_start_order(spec: &Spec) -> Vec<MapRow> {
     let template_variables = hafen_files::template_nodes_and_services(spec, &BTreeMap::new());
     let node_count = spec.resource_nodes().count();
 
+    let balancers = balancers_by_resource(spec);
     let mut rows = Vec::new();
     for top_level in top_level_resources_in_start_order(spec, &orderings) {
         let kinds = [Kind::Resource, Kind::Group, Kind::Clone];
         let origin = kinds.into_iter().find_map(|kind| spec.origin(kind, top_level.as_str()));
+        let balancer = spec.primitives_of(top_level).into_iter().find_map(|member| balancers.get(member));
         for name in spec.primitives_of(top_level) {
             let mut row = MapRow {
                 name: name.to_string(),
@@ -224,6 +228,7 @@ fn resource_rows_in_start_order(spec: &Spec) -> Vec<MapRow> {
                 after: predecessors.remove(name).unwrap_or_default(),
                 file: origin.map(|origin| origin.file.clone()),
                 promotable: spec.clones.get(top_level).is_some_and(|clone| clone.promotable.is_some()),
+                balancer: balancer.map(ToString::to_string),
                 ..MapRow::default()
             };
             if let Some(service) = template_variables.services.get(name)
@@ -235,6 +240,17 @@ fn resource_rows_in_start_order(spec: &Spec) -> Vec<MapRow> {
         }
     }
     rows
+}
+
+/// A backend that several Balancers share belongs to the first one.
+fn balancers_by_resource(spec: &Spec) -> BTreeMap<&ResourceId, &ResourceId> {
+    let mut balancers = BTreeMap::new();
+    for (name, balancer) in &spec.balancing.balancers {
+        for resource in balancer.addresses.iter().chain([name, &balancer.backend]) {
+            balancers.entry(resource).or_insert(name);
+        }
+    }
+    balancers
 }
 
 /// Two resources of which one starts directly before the other.

@@ -6,6 +6,7 @@ pub mod fence_test_steps;
 mod headline;
 pub(crate) mod losses;
 pub mod map;
+pub mod outages;
 mod steps;
 
 pub use steps::OperationToCommandsFn;
@@ -27,7 +28,7 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationT
     let resources_causing_problems: BTreeSet<&str> =
         problems.iter().filter_map(|problem| problem.kind.instance()).map(resource_of).collect();
     for row in &mut map.rows {
-        row.wrong = resources_causing_problems.contains(row.name.as_str());
+        row.wrong = row.unusable || resources_causing_problems.contains(row.name.as_str());
     }
 
     let mut plan = pending_plan(state, status);
@@ -42,7 +43,12 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationT
         }
         None => Vec::new(),
     };
-    let headline = headline::headline(status, problems.first(), &plan);
+    // Without a leader, this node does not know what runs on the others.
+    let outages = match status.leader {
+        Some(_) => Vec::from_iter(outages::outages(&map, status, &BTreeSet::new())),
+        None => Vec::new(),
+    };
+    let headline = headline::headline(status, problems.first(), &plan, &outages);
     OverviewView {
         index: status.index,
         at_ms: status.now_ms,
@@ -50,6 +56,7 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationT
         verdict_without_estimate: headline.statement,
         verdict_detail: headline.problem_detail,
         problems: problems.iter().map(problems::text::view).collect(),
+        outages,
         steps,
         under_way: actions_with_time_estimates(&plan),
         overrides: state.overrides.values().filter_map(describe_open_override).collect(),

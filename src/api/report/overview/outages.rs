@@ -1,0 +1,92 @@
+//! Tells an outage, which clients notice, from other problems and from planned interruptions.
+
+use crate::report::text::{describe_start_after_failure, join_names_with_verb, resource_of};
+use crate::types::{MapView, ProblemKind, StatusView};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Marks the resources that run, but that clients cannot use.
+pub(super) fn mark_unusable_resources(map: &mut MapView, status: &StatusView) {
+    let mut notes: BTreeMap<&str, &str> = BTreeMap::new();
+    for problem in &status.detected_problems {
+        let (names, note) = match &problem.kind {
+            ProblemKind::ClientLinkDown { unreachable, .. } => {
+                (unreachable.iter().map(String::as_str).collect(), "cannot be reached")
+            }
+            ProblemKind::CheckFailsEverywhere { resource } => (vec![resource.as_str()], "fails its health check"),
+            ProblemKind::AllBackendsDown { balancer, .. } => (vec![balancer.as_str()], "has no working backend"),
+            ProblemKind::CertificateExpired { balancer, .. } => (vec![balancer.as_str()], "has an expired certificate"),
+            ProblemKind::WritesBlocked { resource } => (vec![resource.as_str()], "accepts no writes"),
+            _ => continue,
+        };
+        notes.extend(names.into_iter().map(|name| (name, note)));
+    }
+    for row in map.rows.iter_mut().filter(|row| row.is_up()) {
+        if let Some(&note) = notes.get(row.name.as_str()) {
+            row.unusable = true;
+            row.note = Some(note.to_owned());
+        }
+    }
+}
+
+/// The services that are down because of a problem. Those of `previous_outages` count until they are up, because the
+/// start that ends a failover is no problem, and may take minutes.
+pub fn outages(map: &MapView, status: &StatusView, previous_outages: &BTreeSet<String>) -> BTreeSet<String> {
+    let affected_resources = resources_with_problems(status);
+    let names: BTreeSet<&str> = map.rows.iter().map(|row| row.name.as_str()).collect();
+    let mut services = BTreeSet::new();
+    for row in map.rows.iter().filter(|row| row.is_down()) {
+        let owner = hafen_manifest::service_of_address(&row.name).filter(|owner| names.contains(owner));
+        let service = owner.unwrap_or(&row.name);
+        if row.unusable || affected_resources.contains(row.name.as_str()) || previous_outages.contains(service) {
+            services.insert(service.to_owned());
+        }
+    }
+    services
+}
+
+/// A sentence such as "db and shop are down". None without services.
+pub fn describe_outages(services: impl IntoIterator<Item = impl AsRef<str>>) -> Option<String> {
+    join_names_with_verb(services, "is down", "are down")
+}
+
+fn resources_with_problems(status: &StatusView) -> BTreeSet<&str> {
+    let mut resources = BTreeSet::new();
+    for problem in &status.detected_problems {
+        resources.extend(problem.waiting.iter().map(String::as_str).chain(problem.kind.instance()).map(resource_of));
+        resources.extend(problem.kind.resource_without_primary().map(|resource| resource.as_str()));
+    }
+    for row in status.resources.iter().filter(|row| describe_start_after_failure(row).is_some()) {
+        resources.insert(row.resource());
+    }
+    resources
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::overview::overview;
+    use crate::report::status::tests::{DEFAULT_CONTEXT, StatusContext, healthy_state, status_of};
+    use hafen_state::Phase;
+
+    #[test]
+    fn a_running_service_that_clients_cannot_use_is_down() {
+        let state = healthy_state();
+        let conditions = vec![ProblemKind::WritesBlocked { resource: "db".into() }];
+        let view = overview(&state, &status_of(&state, StatusContext { conditions, ..DEFAULT_CONTEXT }), &|_| None);
+        assert_eq!((view.verdict.as_str(), view.outages), ("db is down", vec!["db".to_owned()]));
+        assert!(view.map.rows[0].is_down() && view.map.rows[0].wrong);
+    }
+
+    #[test]
+    fn a_start_is_an_outage_only_after_one() {
+        let mut state = healthy_state();
+        let previous_outages = BTreeSet::from(["db".to_owned()]);
+        for (phase, is_outage) in [(Phase::Starting, true), (Phase::Running, false)] {
+            state.claims.values_mut().for_each(|claim| claim.phase = phase);
+            let status = status_of(&state, DEFAULT_CONTEXT);
+            let view = overview(&state, &status, &|_| None);
+            assert_eq!(view.outages, [""; 0]);
+            assert_eq!(outages(&view.map, &status, &previous_outages).contains("db"), is_outage);
+        }
+    }
+}
