@@ -40,7 +40,9 @@ pub use job_types::{FileJobResult, Job, JobKind, ServiceActivity};
 pub use ledger::{DirectoryAttributes, FileEntry, FileLedger, FileSetRecords, InstallProgress};
 pub use push_check::{FileSetProblem, check_file_sets};
 pub use render::{RenderContext, RenderedFile, RenderedFiles, Renderer, secret_placeholders};
-pub use template::{TemplateError, TemplateVariableReads, included_paths, resolve_relative_path};
+pub use template::{
+    MessageTemplateError, MessageVariables, TemplateError, TemplateVariableReads, included_paths, resolve_relative_path,
+};
 
 /// The size limit of one template. Configuration files have a few KiB, and every node holds all templates in memory.
 pub const MAX_TEMPLATE_BYTES: usize = 256 << 10;

@@ -23,6 +23,35 @@ pub struct Webhook {
     pub url: WebhookUrl,
     /// A PEM file with further CAs to trust.
     pub ca: Option<String>,
+    #[serde(default, skip_serializing_if = "WebhookRequest::is_default")]
+    pub request: WebhookRequest,
+}
+
+/// How the requests to a webhook differ from a POST of hafen's own document.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WebhookRequest {
+    pub provider: Option<NotificationProvider>,
+    /// A template.
+    pub body: Option<String>,
+    /// The values are templates.
+    pub headers: BTreeMap<String, String>,
+    pub token_file: Option<String>,
+}
+
+impl WebhookRequest {
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum NotificationProvider {
+    Slack,
+    Teams,
+    Discord,
+    Ntfy,
+    PagerDuty,
 }
 
 /// The URL of a webhook often contains its secret, so no message may quote it.
@@ -59,6 +88,12 @@ impl DeadMansSwitch {
 impl NotifySettings {
     pub fn is_empty(&self) -> bool {
         self.receivers.is_empty() && self.dead_mans_switch.is_none()
+    }
+
+    pub fn has_custom_requests(&self) -> bool {
+        self.receivers
+            .values()
+            .any(|receiver| matches!(receiver, Receiver::Webhook(webhook) if !webhook.request.is_default()))
     }
 }
 

@@ -151,6 +151,10 @@ pub enum Feature {
     VerifiedTurns,
     /// The commands `sync` and `position` of a replicated resource.
     ReplicationCommands,
+    /// An outage and a fencing test have their own kinds of notification.
+    OutageNotifications,
+    /// A webhook may have `provider`, `body`, `headers` and `tokenFile`.
+    WebhookRequests,
 }
 
 impl Feature {
@@ -226,6 +230,8 @@ impl Feature {
             | Self::SavedMemory
             | Self::ShortStartBackoff
             | Self::ReplicationCommands
+            | Self::OutageNotifications
+            | Self::WebhookRequests
             | Self::VerifiedTurns => 5,
         }
     }

@@ -34,6 +34,9 @@ pub struct NotificationView {
     pub node: Option<String>,
     /// Plain text, with one line for each problem.
     pub text: String,
+    /// For the kind `Down`: the services that clients cannot use.
+    #[serde(default)]
+    pub services: Vec<String>,
 }
 
 /// Whether each node reaches each receiver.

@@ -5,11 +5,13 @@ use super::{POLL_INTERVAL, next_round, send};
 use crate::serve::viewer::viewer_status;
 use crate::shared::Daemon;
 use hafen_api::report::notifications::health_change;
+use hafen_api::report::overview::map::placement_table_view;
+use hafen_api::report::overview::outages::outages;
 use hafen_api::transport::backend::ClusterBackend;
 use hafen_net::clock::time_since_boot;
-use hafen_state::Command;
 use hafen_state::notifications::NotificationCommand;
 use hafen_state::port::Log;
+use hafen_state::{Command, Feature};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,10 +34,15 @@ async fn watch_health(daemon: &Arc<Daemon>) {
     let mut status_changes = daemon.api_cache.subscribe();
     let mut debounce = Debounce::new(HEALTH_CHANGE_DELAY);
     let mut change = None;
+    let mut down_services = daemon.state().notifications.reported_outages.clone();
     while should_watch_health(daemon) {
         if status_changes.borrow_and_update().has_changed() {
             let Ok(status) = viewer_status(daemon).await else { return };
-            change = health_change(&status, &daemon.state().notifications.reported_problems);
+            let state = daemon.state();
+            if state.has(Feature::OutageNotifications) {
+                down_services = outages(&placement_table_view(&state, &status), &status, &down_services);
+            }
+            change = health_change(&status, &down_services, &state.notifications);
         }
         if debounce.has_lasted(change.is_some(), time_since_boot()) {
             commit_while_leader(daemon, change.take()).await;

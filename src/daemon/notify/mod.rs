@@ -3,6 +3,7 @@
 //! Invariants: the cluster never waits for a receiver. Without `notify` and `deadMansSwitch`, no task here has a timer.
 
 mod debounce;
+mod delivery;
 mod leader;
 mod quorum;
 mod send;

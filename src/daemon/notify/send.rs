@@ -2,16 +2,16 @@
 //!
 //! Invariant: the text of an error has no URL, no response and no output of a command. Each may contain a secret.
 
+use super::delivery::{Delivery, Failure, deliver};
 use crate::shared::Daemon;
 use futures_util::future::join_all;
 use hafen_agent::command::{self, CommandFailure};
-use hafen_api::report::notifications::Message;
+use hafen_api::report::notifications::{Message, Post, PostError};
 use hafen_api::transport::secrets::{SecretFileError, read_secret};
-use hafen_api::types::NotificationsView;
 use hafen_forge::{ForgeError, http_client, root_cause_message};
-use hafen_model::notify::{MessageFormat, Receiver, Webhook, WebhookUrl};
+use hafen_model::notify::{MessageFormat, NotificationProvider, Receiver, Webhook, WebhookUrl};
 use hafen_model::{Cluster, ExecStatus};
-use hafen_state::notifications::{DeliveryAttempt, NotificationOutbox};
+use hafen_state::notifications::{Batch, DeliveryAttempt, NotificationOutbox};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,7 +21,9 @@ pub(super) const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SendError {
     #[error(transparent)]
-    UrlFile(#[from] SecretFileError),
+    SecretFile(#[from] SecretFileError),
+    #[error(transparent)]
+    Post(#[from] PostError),
     #[error(transparent)]
     Client(#[from] ForgeError),
     #[error("the URL is not a valid HTTP or HTTPS URL")]
@@ -37,6 +39,22 @@ pub(super) enum SendError {
     Command(#[source] CommandFailure),
 }
 
+impl SendError {
+    /// Only some errors blame the message. Others may do so, and get that benefit once the receiver keeps failing.
+    fn to_failure(&self, receiver: &Receiver, keeps_failing: bool) -> Failure {
+        // PagerDuty gets only the newest state of each alert anyway.
+        if matches!(receiver, Receiver::Webhook(webhook) if webhook.request.provider == Some(NotificationProvider::PagerDuty))
+        {
+            return Failure::Unavailable(self.to_string());
+        }
+        match self {
+            Self::Post(_) | Self::Status(400 | 413 | 422 | 431) => Failure::Refused(self.to_string()),
+            Self::Command(_) | Self::Status(403 | 500) if keeps_failing => Failure::Refused(self.to_string()),
+            _ => Failure::Unavailable(self.to_string()),
+        }
+    }
+}
+
 /// Sends the messages that are due, all at the same time.
 pub(super) async fn send_due(
     daemon: &Daemon,
@@ -47,23 +65,30 @@ pub(super) async fn send_due(
     let mut attempts = Vec::new();
     for (name, mut batch) in outbox.due_batches(clock_ms()) {
         let Some(receiver) = cluster.notify.receivers.get(&name) else { continue };
+        let keeps_failing = outbox.lasting_error(&name).is_some();
         // An alert agent takes one notification. Each needs its own result, or a failure would repeat the earlier ones.
-        if matches!(receiver, Receiver::Command { format: MessageFormat::Pacemaker, .. }) {
+        if matches!(receiver, Receiver::Command { format: MessageFormat::Pacemaker, .. }) && !keeps_failing {
             batch.notifications.truncate(1);
         }
+        let send_part = move |part: Batch| async move {
+            let message = Message { cluster: &cluster.name, sender: &daemon.node_config().name, batch: &part };
+            send(receiver, message).await.map_err(|error| error.to_failure(receiver, keeps_failing))
+        };
         attempts.push(async move {
-            let message = Message { cluster: &cluster.name, sender: &daemon.node_config().name, batch: &batch };
-            let error = send(receiver, message).await.err().map(|error| error.to_string());
+            let Delivery { delivered_number, error } = deliver(&batch, send_part).await;
             tracing::info!(receiver = name, count = batch.notifications.len(), error, "sending notifications");
-            batch.attempt(&name, clock_ms(), error)
+            let attempt = batch.attempt(&name, clock_ms(), error);
+            let success =
+                delivered_number.map(|last_number| DeliveryAttempt { last_number, error: None, ..attempt.clone() });
+            success.into_iter().chain(attempt.error.is_some().then_some(attempt))
         });
     }
-    join_all(attempts).await
+    join_all(attempts).await.into_iter().flatten().collect()
 }
 
 pub(super) async fn send(receiver: &Receiver, message: Message<'_>) -> Result<(), SendError> {
     let (command, env, format) = match receiver {
-        Receiver::Webhook(webhook) => return call_webhook(webhook, Some(message.to_view())).await,
+        Receiver::Webhook(webhook) => return post_message(webhook, message).await,
         Receiver::Command { command, env, format } => (command, env, format),
     };
     match format {
@@ -83,12 +108,23 @@ pub(super) async fn send(receiver: &Receiver, message: Message<'_>) -> Result<()
     }
 }
 
-/// Sends a POST with the document, or a GET without one.
-pub(super) async fn call_webhook(webhook: &Webhook, document: Option<NotificationsView>) -> Result<(), SendError> {
-    tokio::time::timeout(SEND_TIMEOUT, send_request(webhook, document)).await.unwrap_or(Err(SendError::TimedOut))
+async fn post_message(webhook: &Webhook, message: Message<'_>) -> Result<(), SendError> {
+    let token = match &webhook.request.token_file {
+        Some(path) => Some(read_secret(path).await?),
+        None => None,
+    };
+    for post in message.to_posts(&webhook.request, token.as_deref())? {
+        call_webhook(webhook, Some(post)).await?;
+    }
+    Ok(())
 }
 
-async fn send_request(webhook: &Webhook, document: Option<NotificationsView>) -> Result<(), SendError> {
+/// Sends the POST, or else a GET.
+pub(super) async fn call_webhook(webhook: &Webhook, post: Option<Post>) -> Result<(), SendError> {
+    tokio::time::timeout(SEND_TIMEOUT, send_request(webhook, post)).await.unwrap_or(Err(SendError::TimedOut))
+}
+
+async fn send_request(webhook: &Webhook, post: Option<Post>) -> Result<(), SendError> {
     let url = match &webhook.url {
         WebhookUrl::Text(url) => url.clone(),
         WebhookUrl::File(path) => read_secret(path).await?,
@@ -97,8 +133,14 @@ async fn send_request(webhook: &Webhook, document: Option<NotificationsView>) ->
     let ca_file = webhook.ca.clone();
     let client = tokio::task::spawn_blocking(move || http_client(ca_file.as_deref())).await;
     let client = client.map_err(|error| ForgeError::ClientSetupFailed { reason: error.to_string() })??;
-    let request = match document {
-        Some(document) => client.post(url).json(&document),
+    let request = match post {
+        Some(Post { headers, body }) => {
+            let mut request = client.post(url).body(body);
+            for (name, value) in headers {
+                request = request.header(name, value);
+            }
+            request
+        }
         None => client.get(url),
     };
     match request.send().await {

@@ -60,6 +60,7 @@ async fn test_receiver(daemon: &Daemon, cluster: &Cluster, name: &str) -> Notify
         kind: NotificationKind::Test,
         node: Some(node.clone()),
         text: "sent by `hafen notify test`".to_owned(),
+        services: Default::default(),
     };
     let batch = Batch { notifications: vec![notification], dropped_count: 0 };
     let message = Message { cluster: &cluster.name, sender: &node, batch: &batch };

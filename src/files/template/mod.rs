@@ -7,6 +7,7 @@
 mod environment;
 mod error;
 mod includes;
+mod message;
 mod rewrite;
 mod syntax;
 mod variables;
@@ -15,6 +16,7 @@ use environment::MAX_TEMPLATE_INSTRUCTIONS;
 pub(crate) use environment::{Engine, invalid};
 pub use error::TemplateError;
 pub use includes::{included_paths, resolve_relative_path};
+pub use message::{MessageTemplateError, MessageVariables};
 pub(crate) use syntax::TemplateSyntax;
 pub use variables::TemplateVariableReads;
 pub(crate) use variables::{FileInputs, SharedReads, TemplateVariables};

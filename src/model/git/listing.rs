@@ -1,6 +1,6 @@
 //! A listing of manifests as they were written: every field of every document, with its file and line.
 
-use crate::text::redact::{SecretRedactor, redact_urls};
+use crate::text::redact::{REDACTED, SecretRedactor, redact_urls};
 use crate::{Kind, Origin};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -48,6 +48,10 @@ impl ManifestListing {
             // Whoever knows the URL of a webhook can use it, and any part of the URL may be the secret.
             if path.starts_with("notify[") || path.starts_with("deadMansSwitch.") {
                 field.value = redact_urls(&field.value);
+            }
+            // A token may have been pasted into a template.
+            if path.starts_with("notify[") && (path.contains("].headers") || path.ends_with("].body")) {
+                field.value = REDACTED.to_owned();
             }
         }
         redacted_listing

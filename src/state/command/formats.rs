@@ -71,7 +71,6 @@ impl Command {
             | Self::DiskWin { .. }
             | Self::GateFailed { .. }
             | Self::RollingRestart { .. }
-            | Self::Notification(_)
             | Self::Token(_)
             | Self::Keys(_)
             | Self::Guest(_)
@@ -99,6 +98,7 @@ impl Command {
             Self::Report(report) => report.action.min_storage_format().max(report.status.min_storage_format()),
             Self::Notified(answer) => answer.status.min_storage_format().max(2),
             Self::Disk(command) => command.required_format(),
+            Self::Notification(command) => command.required_format(),
         }
     }
 }

@@ -66,6 +66,9 @@ fn add_cluster_secrets(uses: &mut Vec<SecretUse>, spec: &Spec) {
     for (name, receiver) in &cluster.notify.receivers {
         if let Receiver::Webhook(webhook) = receiver {
             add(&format!("the URL of the receiver {name}"), url_location(webhook));
+            if let Some(file) = &webhook.request.token_file {
+                add(&format!("the token of the receiver {name}"), file);
+            }
         }
     }
     if let Some(switch) = &cluster.notify.dead_mans_switch {

@@ -285,6 +285,7 @@ impl State {
     ) {
         let is_unplanned =
             self.check_boot_is_live(node_name, boot).is_ok_and(|node| node.membership != Membership::Left);
+        let notification_kind = self.kind_of_boot_end(node_name);
         let ended_claim_count = self.end_claims_of_boot(node_name, boot);
         self.forget_probes_on(node_name);
         self.history.retain(|key, _| &key.node != node_name);
@@ -314,7 +315,7 @@ impl State {
         self.prune_unreferenced_records();
         let (text, details) = evidence.event_texts(node_name, boot, ended_claim_count);
         if is_unplanned {
-            self.notify_of_ended_boot(ctx, node_name, &text);
+            self.notify_of_ended_boot(ctx, notification_kind, node_name, &text);
         }
         ctx.emit_event(EventKind::Evidence, Some(node_name), None, text);
         ctx.attach_details_to_last_event(details);

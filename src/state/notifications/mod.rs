@@ -12,7 +12,7 @@ mod tests;
 pub use outbox::{Batch, DeliveryAttempt, Notification, NotificationKind, NotificationOutbox};
 
 use crate::apply::ApplyContext;
-use crate::{EventKind, OverrideKind, OverrideScope, Refusal, State};
+use crate::{EventKind, Feature, OverrideKind, OverrideScope, Refusal, State};
 use hafen_model::{BootId, NodeId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +23,9 @@ pub struct Notifications {
     pub outbox: NotificationOutbox,
     /// The subjects of the problems in the last notification about health. Empty if the cluster was healthy.
     pub reported_problems: BTreeSet<String>,
+    /// The services that were down at that time.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub reported_outages: BTreeSet<String>,
     /// The boots whose fencing has failed. Attempts are repeated, and only the first failure is reported.
     failed_fencing: BTreeMap<NodeId, BootId>,
 }
@@ -38,6 +41,49 @@ pub enum NotificationCommand {
     RetryNow {
         receiver: String,
     },
+    /// Like `HealthChanged`, while these services are down.
+    OutageChanged {
+        problems: BTreeSet<String>,
+        services: BTreeSet<String>,
+        text: String,
+    },
+}
+
+impl NotificationCommand {
+    pub(crate) fn required_format(&self) -> u8 {
+        match self {
+            Self::HealthChanged { .. } | Self::Attempted(_) | Self::RetryNow { .. } => 4,
+            Self::OutageChanged { .. } => 5,
+        }
+    }
+}
+
+impl Notifications {
+    pub fn has_reported(&self, problems: &BTreeSet<String>, outages: &BTreeSet<String>) -> bool {
+        *problems == self.reported_problems && *outages == self.reported_outages
+    }
+
+    fn report_health(
+        &mut self,
+        at_ms: u64,
+        problems: &BTreeSet<String>,
+        outages: &BTreeSet<String>,
+        text: &str,
+    ) -> Result<(), Refusal> {
+        if self.has_reported(problems, outages) || !self.outbox.has_receivers() {
+            return Err(Refusal::NothingToDo);
+        }
+        if !outages.is_empty() {
+            self.outbox.queue_outage(at_ms, outages, text);
+        } else if problems.is_empty() {
+            self.outbox.queue(at_ms, NotificationKind::Healthy, None, text);
+        } else {
+            self.outbox.queue(at_ms, NotificationKind::Degraded, None, text);
+        }
+        self.reported_problems.clone_from(problems);
+        self.reported_outages.clone_from(outages);
+        Ok(())
+    }
 }
 
 impl State {
@@ -46,17 +92,15 @@ impl State {
         ctx: &mut ApplyContext<'_>,
         command: &NotificationCommand,
     ) -> Result<(), Refusal> {
-        let Notifications { outbox, reported_problems, .. } = &mut self.notifications;
         match command {
             NotificationCommand::HealthChanged { problems, text } => {
-                if problems == reported_problems || !outbox.has_receivers() {
-                    return Err(Refusal::NothingToDo);
-                }
-                let kind = if problems.is_empty() { NotificationKind::Healthy } else { NotificationKind::Degraded };
-                outbox.queue(ctx.at_ms, kind, None, text);
-                reported_problems.clone_from(problems);
+                self.notifications.report_health(ctx.at_ms, problems, &BTreeSet::new(), text)?;
+            }
+            NotificationCommand::OutageChanged { problems, services, text } => {
+                self.notifications.report_health(ctx.at_ms, problems, services, text)?;
             }
             NotificationCommand::Attempted(attempt) => {
+                let outbox = &mut self.notifications.outbox;
                 let receiver = &attempt.receiver;
                 let was_failing = outbox.lasting_error(receiver).is_some();
                 outbox.record_attempt(attempt);
@@ -67,7 +111,7 @@ impl State {
                 };
                 ctx.emit_event(EventKind::Report, None, None, text);
             }
-            NotificationCommand::RetryNow { receiver } => outbox.retry_now(receiver),
+            NotificationCommand::RetryNow { receiver } => self.notifications.outbox.retry_now(receiver),
         }
         Ok(())
     }
@@ -77,6 +121,7 @@ impl State {
         let receivers = &next_spec.cluster.notify.receivers;
         if receivers.is_empty() {
             self.notifications.reported_problems.clear();
+            self.notifications.reported_outages.clear();
         }
         self.notifications.outbox.set_receivers(receivers.keys());
         for receiver in receivers.keys() {
@@ -87,11 +132,7 @@ impl State {
     pub(crate) fn notify_of_failed_fencing(&mut self, ctx: &ApplyContext<'_>, node: &NodeId, boot: &BootId) {
         let has_boot_ended = self.nodes.get(node).is_none_or(|member| member.has_boot_ended(boot));
         // A failed test must not hide a real failure, which may come months later in the same boot.
-        let scope = OverrideScope::Node(node.clone());
-        let is_test = self
-            .overrides
-            .values()
-            .any(|entry| entry.scope == scope && matches!(entry.kind, OverrideKind::TestFence { .. }));
+        let is_test = self.has_fencing_test(node);
         let Notifications { outbox, failed_fencing, .. } = &mut self.notifications;
         if has_boot_ended || is_test || !outbox.has_receivers() || failed_fencing.get(node) == Some(boot) {
             return;
@@ -101,9 +142,30 @@ impl State {
         outbox.queue(ctx.at_ms, NotificationKind::FencingFailed, Some(node), &text);
     }
 
-    pub(crate) fn notify_of_ended_boot(&mut self, ctx: &ApplyContext<'_>, node: &NodeId, text: &str) {
+    fn has_fencing_test(&self, node: &NodeId) -> bool {
+        let scope = OverrideScope::Node(node.clone());
+        self.overrides
+            .values()
+            .any(|entry| entry.scope == scope && matches!(entry.kind, OverrideKind::TestFence { .. }))
+    }
+
+    /// The kind of the notification if the boot of this node ends now.
+    pub(crate) fn kind_of_boot_end(&self, node: &NodeId) -> NotificationKind {
+        if self.has(Feature::OutageNotifications) && self.has_fencing_test(node) {
+            return NotificationKind::FencingTested;
+        }
+        NotificationKind::Fenced
+    }
+
+    pub(crate) fn notify_of_ended_boot(
+        &mut self,
+        ctx: &ApplyContext<'_>,
+        kind: NotificationKind,
+        node: &NodeId,
+        text: &str,
+    ) {
         self.notifications.failed_fencing.remove(node);
         // The text may quote an operator, whose line breaks would imitate further problems.
-        self.notifications.outbox.queue(ctx.at_ms, NotificationKind::Fenced, Some(node), &text.replace('\n', " "));
+        self.notifications.outbox.queue(ctx.at_ms, kind, Some(node), &text.replace('\n', " "));
     }
 }

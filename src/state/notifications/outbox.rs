@@ -7,14 +7,14 @@ use crate::apply::truncate;
 use crate::clock::ClockCorrection;
 use hafen_model::NodeId;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Beyond this number, the oldest notification is dropped. It is more than anybody reads in one message.
 pub(super) const MAX_QUEUED: usize = 100;
 const MAX_TEXT_CHARS: usize = 3_000;
 const MAX_ERROR_CHARS: usize = 300;
 /// A receiver gets this many messages at once, which covers a failover. After that it gets one in each interval,
-/// unless the message is about fencing.
+/// unless the message is urgent.
 pub(super) const MESSAGE_BURST: u64 = 10;
 pub(super) const MESSAGE_INTERVAL_MS: u64 = 300_000;
 /// The pause after a failed attempt. It doubles up to [`MESSAGE_INTERVAL_MS`].
@@ -40,6 +40,9 @@ pub struct Notification {
     pub kind: NotificationKind,
     pub node: Option<NodeId>,
     pub text: String,
+    /// The services that are down.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub services: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -53,11 +56,19 @@ pub enum NotificationKind {
     QuorumLost,
     QuorumRestored,
     Test,
+    /// Like `Degraded`, but clients cannot use some services.
+    Down,
+    /// `hafen fence test` has switched a node off.
+    FencingTested,
 }
 
 impl NotificationKind {
     pub fn is_about_fencing(self) -> bool {
-        matches!(self, Self::Fenced | Self::FencingFailed)
+        matches!(self, Self::Fenced | Self::FencingFailed | Self::FencingTested)
+    }
+
+    pub fn is_urgent(self) -> bool {
+        matches!(self, Self::Down | Self::Fenced | Self::FencingFailed)
     }
 }
 
@@ -125,7 +136,21 @@ impl NotificationOutbox {
         }
         self.last_number += 1;
         let text = truncate(text, MAX_TEXT_CHARS);
-        self.queue.push_back(Notification { number: self.last_number, at_ms, kind, node: node.cloned(), text });
+        self.queue.push_back(Notification {
+            number: self.last_number,
+            at_ms,
+            kind,
+            node: node.cloned(),
+            text,
+            services: BTreeSet::new(),
+        });
+    }
+
+    pub(super) fn queue_outage(&mut self, at_ms: u64, services: &BTreeSet<String>, text: &str) {
+        self.queue(at_ms, NotificationKind::Down, None, text);
+        if let Some(notification) = self.queue.back_mut() {
+            notification.services.clone_from(services);
+        }
     }
 
     /// The messages to send now, by receiver.
@@ -137,8 +162,7 @@ impl NotificationOutbox {
                 continue;
             }
             let missing = self.queue.iter().filter(|notification| notification.number > record.delivered_number);
-            let is_urgent = missing.clone().any(|notification| notification.kind.is_about_fencing());
-            let may_skip_pause = is_urgent && record.failure_count == 0;
+            let may_skip_pause = missing.clone().any(|notification| record.may_skip_pause_for(notification));
             // A longer pause was counted from a time that has been corrected since.
             let is_paused = (1..=2 * MESSAGE_INTERVAL_MS).contains(&record.next_attempt_ms.saturating_sub(now_ms));
             if is_paused && !may_skip_pause {
@@ -189,9 +213,14 @@ impl NotificationOutbox {
 }
 
 impl ReceiverRecord {
+    /// After a failure, an urgent notification gets one attempt at once. The receiver may only refuse an earlier one.
+    fn may_skip_pause_for(&self, notification: &Notification) -> bool {
+        notification.kind.is_urgent() && (self.failure_count == 0 || notification.number > self.attempted_number)
+    }
+
     fn record_delivery(&mut self, now_ms: u64, last_number: u64) {
         self.delivered_number = last_number;
-        // A message about fencing may exceed the limit, and must not delay the next one by more than one interval.
+        // An urgent message may exceed the limit, and must not delay the next one by more than one interval.
         let latest_restored_ms = now_ms.saturating_add(MESSAGE_BURST * MESSAGE_INTERVAL_MS);
         self.burst_restored_ms =
             self.burst_restored_ms.max(now_ms).saturating_add(MESSAGE_INTERVAL_MS).min(latest_restored_ms);

@@ -23,7 +23,7 @@ fn queue(outbox: &mut NotificationOutbox, count: usize) {
 fn cluster_with_receiver() -> StateFixture {
     let mut fixture = StateFixture::new();
     fixture.state.feature_level = FEATURE_LEVEL;
-    let webhook = Webhook { url: WebhookUrl::File("/etc/chat".into()), ca: None };
+    let webhook = Webhook { url: WebhookUrl::File("/etc/chat".into()), ca: None, request: Default::default() };
     fixture.manifests.spec.cluster.notify.receivers.insert("chat".into(), Receiver::Webhook(webhook));
     fixture.push("2");
     fixture
@@ -59,13 +59,17 @@ fn a_cluster_without_receivers_stores_nothing_new() {
     assert_eq!(fixture.state.notifications, Notifications::default());
 }
 
-#[test]
-fn a_failed_test_does_not_hide_a_real_failure() {
-    let mut fixture = cluster_with_receiver();
+fn test_fencing_of_n3(fixture: &mut StateFixture, outcome: FenceOutcome) {
     let (scope, kind) = (OverrideScope::Node("n3".into()), OverrideKind::TestFence { level: 0 });
     fixture.apply_ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None });
     let attempt = fixture.fence("n3", "n1");
-    fixture.report_fence_result(attempt, FenceOutcome::Failed(String::new())).unwrap();
+    fixture.report_fence_result(attempt, outcome).unwrap();
+}
+
+#[test]
+fn a_failed_test_does_not_hide_a_real_failure() {
+    let mut fixture = cluster_with_receiver();
+    test_fencing_of_n3(&mut fixture, FenceOutcome::Failed(String::new()));
     assert_eq!(queued_kinds(&fixture), []);
     assert!(fixture.state.notifications.failed_fencing.is_empty());
 }
@@ -103,6 +107,47 @@ fn a_fencing_skips_the_limit_on_messages_but_not_the_pause_after_a_failure() {
     outbox.queue(0, NotificationKind::FencingFailed, None, "");
     outbox.record_attempt(&outbox.due_batches(0)["chat"].attempt("chat", 0, Some("refused".into())));
     assert!(outbox.due_batches(0).is_empty());
+}
+
+#[test]
+fn an_outage_waits_neither_for_the_limit_nor_for_the_retry_of_another_message() {
+    for (count, error) in [(MESSAGE_BURST, None), (1, Some("refused".to_owned()))] {
+        let mut outbox = outbox_for("chat");
+        for _ in 0..count {
+            queue(&mut outbox, 1);
+            outbox.record_attempt(&outbox.due_batches(0)["chat"].attempt("chat", 0, error.clone()));
+        }
+        queue(&mut outbox, 1);
+        assert!(outbox.due_batches(0).is_empty());
+        outbox.queue_outage(0, &["db".into()].into(), "");
+        assert!(!outbox.due_batches(0).is_empty());
+    }
+}
+
+#[test]
+fn an_outage_and_its_end_are_reported_although_the_problems_stay() {
+    let mut fixture = cluster_with_receiver();
+    let problems = BTreeSet::from(["node n3".to_owned()]);
+    let outage = NotificationCommand::OutageChanged {
+        problems: problems.clone(),
+        services: ["db".into()].into(),
+        text: String::new(),
+    };
+    fixture.apply_ok(Command::Notification(outage.clone()));
+    assert_eq!(decode(&encode(&fixture.state)).unwrap(), fixture.state);
+    assert_eq!(fixture.try_apply(Command::Notification(outage)), Err(Refusal::NothingToDo));
+    fixture.apply_ok(Command::Notification(NotificationCommand::HealthChanged { problems, text: String::new() }));
+    assert_eq!(queued_kinds(&fixture), [NotificationKind::Down, NotificationKind::Degraded]);
+}
+
+#[test]
+fn a_fencing_test_has_its_own_kind_once_all_nodes_know_that() {
+    for (feature_level, expected_kind) in [(4, NotificationKind::Fenced), (5, NotificationKind::FencingTested)] {
+        let mut fixture = cluster_with_receiver();
+        fixture.state.feature_level = feature_level;
+        test_fencing_of_n3(&mut fixture, FenceOutcome::Off);
+        assert_eq!(queued_kinds(&fixture), [expected_kind]);
+    }
 }
 
 #[test]

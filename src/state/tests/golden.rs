@@ -226,7 +226,7 @@ fn format4_clients_sample() -> (Entry, State) {
     let mut fixture = StateFixture::new();
     fixture.state.feature_level = 4;
     let cluster = &mut fixture.manifests.spec.cluster;
-    let webhook = Webhook { url: WebhookUrl::File("/etc/switch".into()), ca: None };
+    let webhook = Webhook { url: WebhookUrl::File("/etc/switch".into()), ca: None, request: Default::default() };
     let mail = Receiver::Command { command: vec!["sendmail".into()], env: [].into(), format: MessageFormat::Mail };
     cluster.notify.receivers.insert("mail".into(), mail);
     cluster.notify.dead_mans_switch = Some(DeadMansSwitch { webhook, interval: DeadMansSwitch::DEFAULT_INTERVAL });

@@ -1,11 +1,12 @@
 //! A webhook, a command and a dead man's switch through the loss of nodes, of the leader and of the quorum.
 
-use super::make_healthy;
-use axum::http::StatusCode;
+use super::{make_healthy, manifests_with};
+use axum::http::{HeaderMap, StatusCode};
 use axum::routing::{get, post};
 use axum::{Json, Router, extract::State};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::lab::{CLIENT_ADDRESS, Lab};
+use hafen_harness::manifests::document;
 use serde_json::Value;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -39,13 +40,11 @@ async fn receive_switch_call(State(inbox): State<SharedInbox>) {
 }
 
 /// Serves until the runtime is dropped.
-fn serve(lab: &Lab, inbox: SharedInbox) -> Runtime {
+fn serve(lab: &Lab, routes: Router) -> Runtime {
     let listener = lab.client_listen(8080);
     listener.set_nonblocking(true).unwrap();
-    let routes =
-        Router::new().route(&format!("/{SECRET}"), post(receive_message)).route("/ping", get(receive_switch_call));
     let runtime = Runtime::new().unwrap();
-    runtime.spawn(async { axum::serve(tokio::net::TcpListener::from_std(listener)?, routes.with_state(inbox)).await });
+    runtime.spawn(async { axum::serve(tokio::net::TcpListener::from_std(listener)?, routes).await });
     runtime
 }
 
@@ -58,7 +57,9 @@ fn notifications_outlast_their_leader_and_a_node_reports_its_lost_quorum() {
     let cluster = Cluster::new(3);
     let lab = &cluster.lab;
     let shared_inbox = SharedInbox::default();
-    let _server = serve(lab, shared_inbox.clone());
+    let routes =
+        Router::new().route(&format!("/{SECRET}"), post(receive_message)).route("/ping", get(receive_switch_call));
+    let _server = serve(lab, routes.with_state(shared_inbox.clone()));
     let inbox = || shared_inbox.lock().unwrap();
     let mail = || std::fs::read_to_string(lab.shared().join("mail")).unwrap();
     let write_url = |node| lab.node(node).sh(&format!("echo http://{CLIENT_ADDRESS}:8080/{SECRET} >/etc/chat")).ok();
@@ -101,4 +102,31 @@ fn notifications_outlast_their_leader_and_a_node_reports_its_lost_quorum() {
     for text in lab.nodes().iter().map(|node| node.logs()).chain([mail(), cluster.events(&follower)]) {
         assert!(!text.contains(SECRET), "{text}");
     }
+}
+
+#[test]
+fn an_outage_names_its_service_and_passes_a_refused_message() {
+    let cluster = Cluster::new(3);
+    let lab = &cluster.lab;
+    let titles = Arc::<Mutex<Vec<String>>>::default();
+    let receive = async |State(titles): State<Arc<Mutex<Vec<String>>>>, headers: HeaderMap, body: String| {
+        if body.contains("went down") || headers["authorization"] != format!("Bearer {SECRET}") {
+            return StatusCode::BAD_REQUEST;
+        }
+        titles.lock().unwrap().push(headers["title"].to_str().unwrap().to_owned());
+        StatusCode::OK
+    };
+    let _server = serve(lab, Router::new().route("/", post(receive)).with_state(titles.clone()));
+    for node in lab.nodes() {
+        node.sh(&format!("echo {SECRET} >/etc/token")).ok();
+    }
+    let receiver = format!("provider: Ntfy, url: 'http://{CLIENT_ADDRESS}:8080/', tokenFile: /etc/token");
+    let mut manifests = manifests_with(&format!("notify: [{{ {receiver} }}], fencing: {{ action: 'Off' }}"));
+    manifests.insert("home.yaml".into(), document("Location", "home", "resource: db, nodes: [n3], strength: Required"));
+    cluster.push_and_settle(&manifests);
+
+    lab.node("n3").off();
+    lab.wait_until(WAIT_TIMEOUT, "the outage arrives", || {
+        titles.lock().unwrap().iter().any(|title| title.contains("db is down"))
+    });
 }

@@ -7,7 +7,7 @@ use crate::report::text::describe_start_after_failure;
 use crate::single_line;
 use crate::types::{Health, StatusView};
 use hafen_model::text::excerpt::shorten;
-use hafen_state::notifications::NotificationCommand;
+use hafen_state::notifications::{NotificationCommand, Notifications};
 use std::collections::BTreeSet;
 
 const MAX_PROBLEMS_SHOWN: usize = 5;
@@ -17,7 +17,11 @@ const MAX_PROBLEM_CHARS: usize = 500;
 const MAX_SUBJECTS: usize = 200;
 
 /// The command that reports this status, unless it has the same problems. It must be the status of a viewer.
-pub fn health_change(status: &StatusView, reported_problems: &BTreeSet<String>) -> Option<NotificationCommand> {
+pub fn health_change(
+    status: &StatusView,
+    outages: &BTreeSet<String>,
+    reported: &Notifications,
+) -> Option<NotificationCommand> {
     let mut subjects = Vec::new();
     for problem in &status.detected_problems {
         subjects.push(subject(&problem.kind));
@@ -35,12 +39,20 @@ pub fn health_change(status: &StatusView, reported_problems: &BTreeSet<String>) 
     }
     let text = match status.health {
         Health::Unconfigured | Health::NoQuorum | Health::Other => return None,
+        _ if subjects.is_empty() && !outages.is_empty() => single_line(&status.summary),
         Health::Converging if subjects.is_empty() => return None,
         Health::Healthy if subjects.is_empty() => single_line(&status.summary),
         Health::Healthy | Health::Converging | Health::Degraded => problem_lines(&descriptions).join("\n"),
     };
     let problems = subjects.into_iter().take(MAX_SUBJECTS).collect();
-    (problems != *reported_problems).then_some(NotificationCommand::HealthChanged { problems, text })
+    let services = outages.iter().take(MAX_SUBJECTS).cloned().collect();
+    if reported.has_reported(&problems, &services) {
+        return None;
+    }
+    if services.is_empty() {
+        return Some(NotificationCommand::HealthChanged { problems, text });
+    }
+    Some(NotificationCommand::OutageChanged { problems, services, text })
 }
 
 fn problem_lines(problems: &[String]) -> Vec<String> {
@@ -74,16 +86,16 @@ mod tests {
         let mut state = healthy_state();
         state.claims.values_mut().for_each(|claim| claim.phase = Phase::Starting);
         let mut status = status_of(&state, DEFAULT_CONTEXT);
-        assert_eq!(health_change(&status, &BTreeSet::new()), None);
+        assert_eq!(health_change(&status, &BTreeSet::new(), &Notifications::default()), None);
         status.resources[0].fail_count = 1;
-        assert!(health_change(&status, &BTreeSet::new()).is_some());
+        assert!(health_change(&status, &BTreeSet::new(), &Notifications::default()).is_some());
     }
 
     #[test]
     fn the_return_of_a_node_whose_fencing_failed_is_a_change() {
         let change = |problem: ProblemKind| {
             let status = status_of(&healthy_state(), StatusContext { conditions: vec![problem], ..DEFAULT_CONTEXT });
-            match health_change(&status, &BTreeSet::new()) {
+            match health_change(&status, &BTreeSet::new(), &Notifications::default()) {
                 Some(NotificationCommand::HealthChanged { problems, .. }) => problems,
                 other => panic!("{other:?}"),
             }
@@ -96,7 +108,7 @@ mod tests {
 
     #[test]
     fn another_problem_is_a_change_but_another_text_is_not() {
-        let mut reported_problems = BTreeSet::new();
+        let mut reported = Notifications::default();
         for (conditions, is_change) in [
             (vec![], false),
             (vec![unusable("a", "refused")], true),
@@ -108,10 +120,10 @@ mod tests {
             (vec![], true),
         ] {
             let status = status_of(&healthy_state(), StatusContext { conditions, ..DEFAULT_CONTEXT });
-            let change = health_change(&status, &reported_problems);
+            let change = health_change(&status, &BTreeSet::new(), &reported);
             assert_eq!(change.is_some(), is_change, "{}", status.summary);
             if let Some(NotificationCommand::HealthChanged { problems, .. }) = change {
-                reported_problems = problems;
+                reported.reported_problems = problems;
             }
         }
     }

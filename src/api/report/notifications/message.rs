@@ -4,6 +4,7 @@
 //! mentions nobody in a chat.
 
 use crate::format::{format_timestamp, single_line};
+use crate::report::overview::outages::describe_outages;
 use crate::types::{NotificationView, NotificationsView};
 use hafen_model::NodeId;
 use hafen_state::notifications::{Batch, Notification, NotificationKind};
@@ -16,7 +17,7 @@ pub struct Message<'a> {
     pub batch: &'a Batch,
 }
 
-impl Message<'_> {
+impl<'a> Message<'a> {
     pub fn to_mail(self) -> String {
         let headers = "MIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n\
                        Auto-Submitted: auto-generated\n";
@@ -24,13 +25,13 @@ impl Message<'_> {
     }
 
     pub fn to_view(self) -> NotificationsView {
-        // Only a run of backticks ends a code block, but Slack reads `<!channel>` even inside one.
-        let code = format!("{}\n{}", self.title(), self.body()).replace("``", "''").replace('<', "&lt;");
+        // Slack reads `<!channel>` even inside a code block.
+        let text = code_block(&format!("{}\n{}", self.title(), self.body())).replace('<', "&lt;");
         NotificationsView {
             cluster: self.cluster.to_owned(),
             sender: self.sender.to_string(),
             title: self.title(),
-            text: format!("```\n{code}```"),
+            text,
             dropped: self.batch.dropped_count,
             notifications: self.batch.notifications.iter().map(notification_view).collect(),
             ..NotificationsView::default()
@@ -54,18 +55,27 @@ impl Message<'_> {
         variables.map(|(name, value)| (format!("CRM_alert_{name}"), value)).into()
     }
 
-    /// The title consists of names and hafen's own words.
-    fn title(self) -> String {
+    /// The notification that names the message: an outage that has not ended, or else the newest one.
+    pub(super) fn main_notification(self) -> Option<&'a Notification> {
+        use NotificationKind::{Degraded, Down, Healthy};
         let notifications = &self.batch.notifications;
-        let newest = notifications.last().map(headline).unwrap_or_default();
+        let health = notifications.iter().rfind(|notification| matches!(notification.kind, Down | Degraded | Healthy));
+        health.filter(|notification| notification.kind == Down).or(notifications.last())
+    }
+
+    /// The title consists of names and hafen's own words.
+    pub(super) fn title(self) -> String {
+        let notifications = &self.batch.notifications;
+        let title = format!("hafen {}: {}", self.cluster, self.main_notification().map(headline).unwrap_or_default());
         match notifications.len() {
-            0 | 1 => format!("hafen {}: {newest}", self.cluster),
-            count => format!("hafen {}: {newest} (and {} earlier)", self.cluster, count - 1),
+            0 | 1 => title,
+            count if self.main_notification() == notifications.last() => format!("{title} (and {} earlier)", count - 1),
+            count => format!("{title} (and {} more)", count - 1),
         }
     }
 
     /// Texts are indented, because mail programs act on a line that begins with `.` or `~`.
-    fn body(self) -> String {
+    pub(super) fn body(self) -> String {
         let mut body = String::new();
         if self.batch.dropped_count > 0 {
             body += &format!("earlier notifications dropped: {}; see `hafen events`\n", self.batch.dropped_count);
@@ -80,11 +90,18 @@ impl Message<'_> {
     }
 }
 
-fn headline(notification: &Notification) -> String {
+/// Only a run of backticks could end the block early.
+pub(super) fn code_block(lines: &str) -> String {
+    format!("```\n{}```", lines.replace("``", "''"))
+}
+
+pub(super) fn headline(notification: &Notification) -> String {
     let node = notification.node.as_ref().map_or("", NodeId::as_str);
     match notification.kind {
         NotificationKind::Healthy => "healthy".to_owned(),
         NotificationKind::Degraded => "degraded".to_owned(),
+        NotificationKind::Down => describe_outages(&notification.services).unwrap_or_default(),
+        NotificationKind::FencingTested => format!("fencing of {node} was tested"),
         NotificationKind::Fenced => format!("{node} went down"),
         NotificationKind::FencingFailed => format!("fencing of {node} failed"),
         NotificationKind::QuorumLost => format!("{node} has no quorum"),
@@ -94,11 +111,11 @@ fn headline(notification: &Notification) -> String {
 }
 
 fn notification_view(notification: &Notification) -> NotificationView {
-    let Notification { number, at_ms, kind, node, text } = notification.clone();
+    let Notification { number, at_ms, kind, node, text, services } = notification.clone();
     let node = node.map(|node| node.to_string());
     // A node without a quorum has its own numbers, so the number alone is not unique.
     let id = format!("{}-{at_ms}-{number}", node.as_deref().unwrap_or("cluster"));
-    NotificationView { id, at_ms, kind, node, text }
+    NotificationView { id, at_ms, kind, node, text, services: Vec::from_iter(services) }
 }
 
 #[cfg(test)]
@@ -109,8 +126,14 @@ mod tests {
     #[test]
     fn the_reason_of_an_operator_stays_text() {
         let text = "ann confirmed that n3 is off (\rBcc: eve\n.\n~!id\n````` @all <!channel>)".to_owned();
-        let notification =
-            Notification { number: 9, at_ms: 1_500, kind: NotificationKind::Fenced, node: Some("n3".into()), text };
+        let notification = Notification {
+            number: 9,
+            at_ms: 1_500,
+            kind: NotificationKind::Fenced,
+            node: Some("n3".into()),
+            text,
+            services: [].into(),
+        };
         let batch = Batch { notifications: vec![notification], dropped_count: 2 };
         let message = Message { cluster: "prod", sender: &"n1".into(), batch: &batch };
         expect![[r#"

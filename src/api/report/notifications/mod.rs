@@ -2,6 +2,9 @@
 
 mod health;
 mod message;
+mod pagerduty;
+mod webhook;
 
 pub use health::health_change;
 pub use message::Message;
+pub use webhook::{Post, PostError};

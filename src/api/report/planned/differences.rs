@@ -168,7 +168,8 @@ mod tests {
     fn the_urls_of_receivers_are_never_shown() {
         let listing = listing_of(
             "kind: Cluster\nmetadata: { name: c }\nspec:\n  deadMansSwitch: { url: 'https://s3cret.example' }\n  \
-             notify: [{ url: 'https://a/s3cret' }, { command: [curl, 'https://a/s3cret'], env: { A: 'http://s3cret' } }]",
+             notify: [{ url: 'https://a/s3cret', body: s3cret, headers: { A: s3cret } }, \
+             { command: [curl, 'https://a/s3cret'], env: { A: 'http://s3cret' } }]",
         );
         let text = diff_lines(&ManifestListing::default(), &listing).concat();
         assert!(text.contains("curl") && !text.contains("s3cret"), "{text}");

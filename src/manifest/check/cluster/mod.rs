@@ -4,3 +4,4 @@ pub mod notify;
 pub mod pair;
 pub mod source;
 mod url;
+mod webhook_request;

@@ -1,12 +1,14 @@
 //! Checks `notify` and `deadMansSwitch` of the Cluster. Only `hafen notify test` shows whether a receiver works.
 
 use super::url::check_url;
+use super::webhook_request::check_request;
 use crate::check::nodes::check_duration_not_zero;
 use crate::check::plaintext_secrets::is_chat_webhook;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::notify::{dead_mans_switch, named_receiver};
 use crate::schema::notify::{RawDeadMansSwitch, RawReceiver};
+use hafen_model::notify::Receiver;
 use hafen_model::text::url::has_url_password;
 use std::collections::BTreeSet;
 
@@ -16,7 +18,7 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
         for (position, raw) in cluster.notify.iter().flatten().enumerate() {
             let position = position.to_string();
             let span = doc.span(&["notify", &position]);
-            let Some((name, _)) = named_receiver(raw) else {
+            let Some((name, receiver)) = named_receiver(raw) else {
                 let code = missing_or_contradicting(raw.url.is_some() || raw.url_file.is_some());
                 let help = "write one entry for each, such as `- command: [sendmail, ops@example.org]`".to_owned();
                 let message = "a receiver needs exactly one of `url`, `urlFile` and `command`";
@@ -28,6 +30,9 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
                 report.add(Code::DuplicateName, doc.file, span, message, Some("give this one its own `name`".into()));
             }
             check_receiver(doc, &position, raw, report);
+            if let Receiver::Webhook(webhook) = receiver {
+                check_request(doc, &position, &webhook.request, report);
+            }
         }
         if let Some(raw) = &cluster.dead_mans_switch {
             check_dead_mans_switch(doc, raw, report);
@@ -40,6 +45,10 @@ fn check_receiver(doc: &ManifestDoc, position: &str, raw: &RawReceiver, report: 
     let is_command = raw.command.is_some();
     for (field, is_unused, owner) in [
         ("ca", raw.ca.is_some() && is_command, "a URL"),
+        ("provider", raw.provider.is_some() && is_command, "a URL"),
+        ("body", raw.body.is_some() && is_command, "a URL"),
+        ("headers", raw.headers.is_some() && is_command, "a URL"),
+        ("tokenFile", raw.token_file.is_some() && is_command, "a URL"),
         ("env", raw.env.is_some() && !is_command, "`command`"),
         ("format", raw.format.is_some() && !is_command, "`command`"),
     ] {

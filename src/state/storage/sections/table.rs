@@ -34,9 +34,11 @@ fn row<'a>(name: &'static str, feature: Feature, export: Export, contents: Conte
 }
 
 pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut NestedFields) -> Vec<Row<'a>> {
-    // With the later features, these two sections have fields that an older program would drop.
+    // With the later features, these sections have fields that an older program would drop.
     let files_feature = if state.has(Feature::ReplicaTracking) { Feature::ReplicaTracking } else { Feature::FileSets };
     let guests_feature = if state.has(Feature::ExtendedGuests) { Feature::ExtendedGuests } else { Feature::Guests };
+    let notifications_feature =
+        if state.has(Feature::OutageNotifications) { Feature::OutageNotifications } else { Feature::Notifications };
     let State {
         rollout,
         disk_rollbacks,
@@ -138,7 +140,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         row("tokens", Feature::NamedTokens, Export::Omitted, Value(token_details)),
         row("guest_records", Feature::ExtendedGuests, Export::Omitted, Value(guest_records)),
         row("keys", Feature::KeyPinning, Export::Omitted, Value(keys)),
-        row("notifications", Feature::Notifications, Export::Omitted, Value(notifications)),
+        row("notifications", notifications_feature, Export::Omitted, Value(notifications)),
         row("switchovers", Feature::Switchovers, Export::AsSection, Value(switchovers)),
         row("fencing_latencies", Feature::MeasuredTurns, Export::Omitted, Value(fencing_latencies)),
         row("replacements", Feature::Replacements, Export::AsSection, Value(replacements)),
@@ -211,6 +213,11 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
     } else {
         (None, Feature::FileSets)
     };
+    let (notify_setting, notify_feature) = if notify.has_custom_requests() {
+        ("`provider`, `body`, `headers` or `tokenFile` in `notify`", Feature::WebhookRequests)
+    } else {
+        ("`notify` or `deadMansSwitch`", Feature::Notifications)
+    };
     vec![
         row("cluster", Feature::Sections, Export::AsSection, Fields(vec![field("scoring", scoring)])),
         row("monitors", Feature::Sections, Export::AsFields, Fields(vec![field("depths", depths)])),
@@ -219,10 +226,7 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
             ..row("balancing", Feature::Balancers, Export::AsFields, Value(balancing))
         },
         Row { setting: Some("`update`"), ..row("updates", Feature::RollingUpdates, Export::AsFields, Value(updates)) },
-        Row {
-            setting: Some("`notify` or `deadMansSwitch`"),
-            ..row("notify", Feature::Notifications, Export::Omitted, Value(notify))
-        },
+        Row { setting: Some(notify_setting), ..row("notify", notify_feature, Export::Omitted, Value(notify)) },
         Row {
             setting: Some("`tls` in the Cluster"),
             ..row("tls", Feature::CustomCertificates, Export::Omitted, Value(tls))
