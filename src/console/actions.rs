@@ -2,6 +2,7 @@
 
 use crate::pages::actions::{ActionOptions, ActionPreview, ConsoleAction, ReasonToShowForm, action_page};
 use crate::pages::layout::FlashMessage;
+use crate::restart::Restart;
 use crate::{ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
 use axum::Extension;
 use axum::extract::{RawQuery, State};
@@ -9,6 +10,8 @@ use axum::http::HeaderMap;
 use hafen_api as api;
 use hafen_api::operate::drain_return::{PreparedReturn, prepare_return};
 use hafen_api::operate::fencing;
+use hafen_api::operate::restart_steps::RestartSteps;
+use hafen_api::operate::rolling_restart::needs_rolling_restart;
 use hafen_api::report::planned::approval::approval_id;
 use hafen_api::report::text::{button_label_and_cli_command, join_names_with_verb};
 use hafen_api::transport::backend::PushCheckWaiver;
@@ -61,15 +64,20 @@ struct ActionRequest<'a> {
 
 impl<'a> ActionRequest<'a> {
     fn new(console: &'a WebConsole, session: &'a SessionView, form: &str) -> Result<Self, ApiError> {
-        let action = parse_form(form)?;
         let state = console.backend.state();
+        let action = match parse_form(form)? {
+            ConsoleAction::Restart { resource } if needs_rolling_restart(&state, &resource.as_str().into()) => {
+                ConsoleAction::Operate(Operation::RollingRestart { resource })
+            }
+            action => action,
+        };
         let boot = match &action {
             ConsoleAction::Fence { node }
             | ConsoleAction::TestFencing { node, .. }
             | ConsoleAction::Operate(Operation::ConfirmOff { node, .. }) => {
                 state.nodes.get(node.as_str()).map(|node| node.incarnation.boot.to_string())
             }
-            ConsoleAction::Operate(_) | ConsoleAction::Retry { .. } => None,
+            ConsoleAction::Operate(_) | ConsoleAction::Retry { .. } | ConsoleAction::Restart { .. } => None,
         };
         Ok(Self { console, session, action, options: parse_form(form)?, boot })
     }
@@ -99,9 +107,11 @@ impl<'a> ActionRequest<'a> {
                 backend.operator()?.predict(commands).await?
             }
             ConsoleAction::Operate(operation) => {
-                // The operator may not have typed a reason yet. It does not affect the plan, so use a placeholder.
-                let request =
-                    OperateRequest { reason: "tried".to_owned(), dry_run: true, ..self.operate_request(operation)? };
+                let request = OperateRequest {
+                    reason: operation.reason_for_preview(),
+                    dry_run: true,
+                    ..self.operate_request(operation)?
+                };
                 let view = api::execute_operation(backend, request, &caller).await?;
                 warnings = view.stops;
                 warnings.extend(self.warnings_not_shown_in_plan(operation, view.summary).await?);
@@ -110,6 +120,12 @@ impl<'a> ActionRequest<'a> {
             ConsoleAction::Fence { node } | ConsoleAction::TestFencing { node, .. } => {
                 let prepared_request = fencing::prepare(&backend.state(), &self.fence_request(node)?, &caller.name)?;
                 backend.operator()?.predict(prepared_request.commands).await?
+            }
+            ConsoleAction::Restart { resource } => {
+                let mut plan = self.restart(resource, "").predict().await?.plan.unwrap_or_default();
+                // What the stop leaves without a node starts again.
+                plan.unplaced.clear();
+                plan
             }
             ConsoleAction::Retry { revision } => {
                 let check_result = backend.operator()?.check_push(request_to_repush_commit(revision)).await?;
@@ -170,6 +186,7 @@ impl<'a> ActionRequest<'a> {
             ConsoleAction::Fence { node } | ConsoleAction::TestFencing { node, .. } => {
                 Ok(backend.operator()?.fence(self.fence_request(node)?, caller).await?.summary)
             }
+            ConsoleAction::Restart { resource } => self.restart(resource, &self.options.reason).begin().await,
             ConsoleAction::Retry { revision } => {
                 let view = backend.operator()?.push(request_to_repush_commit(revision), caller).await?;
                 match view.answer {
@@ -181,6 +198,11 @@ impl<'a> ActionRequest<'a> {
                 }
             }
         }
+    }
+
+    fn restart(&self, resource: &str, reason: &str) -> Restart {
+        let steps = RestartSteps { resource: resource.to_owned(), reason: reason.to_owned() };
+        Restart { backend: self.console.backend.clone(), caller: caller_of(self.session), steps }
     }
 
     fn operate_request(&self, operation: &Operation) -> Result<OperateRequest, ApiError> {

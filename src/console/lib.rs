@@ -17,6 +17,7 @@ mod guests;
 mod live;
 mod pages;
 mod previous_page;
+mod restart;
 
 pub use auth::find_session;
 

@@ -16,9 +16,10 @@ use futures_util::StreamExt;
 use hafen_api::report::text::resource_of;
 use hafen_api::transport::cache::{CachedStatus, losses};
 use hafen_api::transport::lock;
+use hafen_api::types::LogsView;
 use hafen_api::{ApiError, ErrorCode, operate};
 use hafen_manifest::excerpt::DocumentExcerpt;
-use hafen_model::{InstanceId, Kind, Origin, Revision};
+use hafen_model::{AgentRef, InstanceId, Kind, Origin, Revision};
 use hafen_net::EndlessStreamMarker;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -35,6 +36,7 @@ const FAILURE_SIMULATION_TIME_BUDGET: Duration = Duration::from_secs(1);
 const START_PAGE_SIMULATION_BUDGET: Duration = Duration::from_millis(30);
 /// The maximum number of cached pages. Clients can request any number of different URLs, so the cache needs a limit.
 const MAX_CACHED_PAGES: usize = 100;
+const JOURNAL_LINE_COUNT: u16 = 12;
 
 /// The rendered pages of one [`CachedStatus`].
 #[derive(Default)]
@@ -129,8 +131,26 @@ impl WebConsole {
         if ctx.cached_status.status.groups.iter().any(|group| group.name == name) {
             return Ok(self.with_all_events(|events| group::group_page(ctx, &explanation, events)));
         }
-        let failure_details = self.load_failure_details(ctx, resource.as_str()).await;
-        Ok(service::service_page(ctx, &explanation, failure_details.as_ref(), &self.backend.events().history()))
+        let (failure_details, journal) =
+            tokio::join!(self.load_failure_details(ctx, resource.as_str()), self.load_journal(ctx, resource.as_str()));
+        Ok(service::service_page(
+            ctx,
+            &explanation,
+            failure_details.as_ref(),
+            journal.as_ref(),
+            &self.backend.events().history(),
+        ))
+    }
+
+    /// None for a viewer, and for a resource that is no systemd unit.
+    async fn load_journal(&self, ctx: PageContext<'_>, name: &str) -> Option<Result<LogsView, ApiError>> {
+        let resource = ctx.cached_status.state.spec()?.resources.get(name)?;
+        if !ctx.may_act || !matches!(resource.agent, AgentRef::Systemd { .. }) {
+            return None;
+        }
+        let logs = self.backend.operator().ok()?.logs(InstanceId::plain(name), None, JOURNAL_LINE_COUNT);
+        let timed_out = ApiError::new(ErrorCode::Refused, format!("a node has not answered; try `hafen logs {name}`"));
+        Some(tokio::time::timeout(KEEP_ALIVE_INTERVAL, logs).await.unwrap_or(Err(timed_out)))
     }
 
     async fn render_cluster(&self, ctx: PageContext<'_>) -> Page {

@@ -19,6 +19,7 @@ mod overrides;
 pub(crate) mod preflight;
 pub(crate) mod replicas;
 pub mod restart;
+pub mod restart_steps;
 pub mod rolling_restart;
 mod target;
 
@@ -49,6 +50,13 @@ pub struct PreparedOperation {
 impl PreparedOperation {
     fn new(commands: Vec<Command>, wait_for: WaitFor, summary: String) -> Self {
         Self { commands, wait_for, summary, stopped_service_warnings: Vec::new() }
+    }
+}
+
+impl Operation {
+    /// The reason of a dry run, before the operator has given one. Plans quote a reason, so it is empty where it may be.
+    pub fn reason_for_preview(&self) -> String {
+        if matches!(self, Self::ConfirmOff { .. }) { "not given yet".to_owned() } else { String::new() }
     }
 }
 

@@ -1,26 +1,18 @@
 //! `hafen restart`: stops a service and starts it again where it ran.
-//!
-//! The stop is an override that ends after a minute, and this command renews it while it waits. So a command that is
-//! killed leaves nothing stopped.
 
 use super::effect::{OperationEffectWaiter, STATUS_HINT, timeout_error};
-use super::request::{OperationOptions, basic_request, run_operation, warn_about_stopped_services};
+use super::request::{OperationOptions, run_operation, warn_about_stopped_services};
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
-use hafen_api::types::{OperateRequest, Operation, OperationView, OverrideView, StatusView, WaitFor};
+use hafen_api::operate::restart_steps::RestartSteps;
+use hafen_api::types::{OperateRequest, Operation, OperationView, StatusView, WaitFor};
 use hafen_api::{Client, endpoints};
-use hafen_model::Role;
-use hafen_state::{OverrideKind, OverrideScope};
 use std::cell::Cell;
-use std::collections::BTreeSet;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The lifetime of the overrides that a restart creates. They expire after this time if the command is killed.
-const RESTART_OVERRIDE_TTL: Duration = Duration::from_secs(60);
-/// How often the stop override is renewed while the service is still stopping.
-const STOP_OVERRIDE_RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// How long an interrupted command tries to start the service again.
 const INTERRUPT_CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 const CANCELLED_HINT: &str = "the restart was cancelled; a service that is already stopping starts again afterwards";
@@ -55,12 +47,13 @@ pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliEr
     let restart = RestartOperation {
         client: context.client()?,
         args,
+        steps: RestartSteps { resource: args.resource.clone(), reason: args.reason.clone() },
         started_at: Instant::now(),
         has_created_move_override: Cell::new(false),
         request_lock: Arc::default(),
     };
     if !args.dry_run {
-        restart.ensure_not_stopped().await?;
+        restart.steps.ensure_not_stopped(&restart.fetch_status().await?)?;
     }
     if restart.predict_stop().await?.has_rolling_restart {
         return restart_in_turn(args, context).await;
@@ -92,6 +85,7 @@ fn print_done(resource: &str) {
 struct RestartOperation<'a> {
     client: Client,
     args: &'a RestartArgs,
+    steps: RestartSteps,
     started_at: Instant,
     /// Whether this command has created a move override that keeps the service on its node.
     has_created_move_override: Cell<bool>,
@@ -103,15 +97,17 @@ impl RestartOperation<'_> {
     async fn run(&self) -> Result<(), CliError> {
         let resource = &self.args.resource;
         let status_before = self.fetch_status().await?;
-        let stop_response = self.send(self.stop_request()).await?;
+        let stop_response = self.send(self.steps.stop()).await?;
         warn_about_stopped_services(&stop_response);
         term::print_stderr(&format!("restarting {resource}"));
         if let Err(error) = self.wait_until_stopped(&stop_response).await {
             return Err(self.abort(error).await);
         }
         self.ensure_no_other_stop_override().await?;
-        let previous_node = only_node_before_stop(&status_before, &stop_response.wait_for);
-        let start_response = self.start_on(previous_node).await.map_err(|error| error.hint(STARTS_BY_ITSELF_HINT))?;
+        let start_response = self
+            .start_in_place(&status_before, &stop_response.wait_for)
+            .await
+            .map_err(|error| error.hint(STARTS_BY_ITSELF_HINT))?;
         warn_about_stopped_services(&start_response);
         if no_instance_will_start(&start_response) {
             return Err(CliError::new(CliErrorKind::Failed, format!("{resource} was not running, and will not start")));
@@ -126,16 +122,9 @@ impl RestartOperation<'_> {
         Ok(())
     }
 
-    async fn ensure_not_stopped(&self) -> Result<(), CliError> {
-        match self.find_stop_override(&self.fetch_status().await?) {
-            Some(stop) => Err(self.already_stopped_error(stop)),
-            None => Ok(()),
-        }
-    }
-
     /// Fails before anything is stopped if no node could start the service again.
     async fn predict_stop(&self) -> Result<OperationView, CliError> {
-        let prediction = match self.send(OperateRequest { dry_run: true, ..self.stop_request() }).await {
+        let prediction = match self.send(OperateRequest { dry_run: true, ..self.steps.stop() }).await {
             // The daemon's hint offers `--force`, which only `hafen stop` has.
             Err(error) if error.kind == CliErrorKind::Unsafe => {
                 return Err(CliError::new(error.kind, error.message).hint(STATUS_HINT));
@@ -164,39 +153,27 @@ impl RestartOperation<'_> {
         if let Err(other_stop_error) = self.ensure_no_other_stop_override().await {
             return other_stop_error;
         }
-        let start_result = self.start().await;
+        let start_result = self.send(self.steps.start()).await;
         self.remove_move_override().await;
         if start_result.is_ok() { error } else { error.hint(STARTS_BY_ITSELF_HINT) }
     }
 
-    async fn start_on(&self, previous_node: Option<String>) -> Result<OperationView, CliError> {
-        // A move or ban by an operator already says where the service is to run, and must outlast the restart.
-        if let Some(node) = previous_node
-            && !self.overrides(&self.fetch_status().await?).any(OverrideView::is_move_or_ban)
-        {
-            self.create_move_override(node).await?;
+    async fn start_in_place(
+        &self,
+        status_before: &StatusView,
+        stop_condition: &WaitFor,
+    ) -> Result<OperationView, CliError> {
+        if let Some(request) = self.steps.move_back(status_before, stop_condition, &self.fetch_status().await?) {
+            self.has_created_move_override.set(true);
+            self.send(request).await?;
         }
-        self.start().await
-    }
-
-    async fn start(&self) -> Result<OperationView, CliError> {
-        self.send(self.request(Operation::Start { resource: self.args.resource.clone() })).await
-    }
-
-    /// Creates a move override, so that the service starts on `node` again. A stopped service has no claim, so nothing
-    /// else ties it to that node.
-    async fn create_move_override(&self, node: String) -> Result<(), CliError> {
-        self.has_created_move_override.set(true);
-        let request =
-            self.expiring_override_request(Operation::Move { resource: self.args.resource.clone(), to: node });
-        self.send(OperateRequest { force: true, ..request }).await?;
-        Ok(())
+        self.send(self.steps.start()).await
     }
 
     async fn remove_move_override(&self) {
         if self.has_created_move_override.get() {
             // Ignore an error: the move override expires by itself.
-            let _ = self.send(self.request(Operation::Unmove { resource: self.args.resource.clone() })).await;
+            let _ = self.send(self.steps.unmove()).await;
         }
     }
 
@@ -207,7 +184,7 @@ impl RestartOperation<'_> {
             let waiter = OperationEffectWaiter::new(&self.client, &stop_response.wait_for)
                 .starting_at_index(log_index)
                 .continuing_since(self.started_at);
-            let renewal_time = self.started_at.elapsed() + STOP_OVERRIDE_RENEW_INTERVAL;
+            let renewal_time = self.started_at.elapsed() + RestartSteps::RENEW_INTERVAL;
             match waiter.wait(self.args.timeout.min(renewal_time)).await {
                 Err(error) if error.kind == CliErrorKind::TimedOut => {}
                 result => return result,
@@ -217,53 +194,13 @@ impl RestartOperation<'_> {
                 return Err(CliError { hints: vec![CANCELLED_HINT.to_owned()], ..error });
             }
             self.ensure_no_other_stop_override().await?;
-            let renewal_response = self.send(OperateRequest { force: true, ..self.stop_request() }).await?;
+            let renewal_response = self.send(self.steps.renew_stop()).await?;
             log_index = renewal_response.index.unwrap_or(log_index);
         }
     }
 
-    /// Fails if another operator has stopped the service meanwhile. The restart must not remove that operator's stop
-    /// override.
     async fn ensure_no_other_stop_override(&self) -> Result<(), CliError> {
-        let status = self.fetch_status().await?;
-        if let Some(stop_override) = self.find_stop_override(&status)
-            && (stop_override.reason != self.args.reason || stop_override.expires_ms.is_none())
-        {
-            return Err(self.already_stopped_error(stop_override));
-        }
-        Ok(())
-    }
-
-    fn already_stopped_error(&self, stop_override: &OverrideView) -> CliError {
-        let resource = &self.args.resource;
-        CliError::new(
-            CliErrorKind::Failed,
-            format!("cannot restart {resource}: it was stopped by {}", stop_override.by),
-        )
-        .hint(format!("start it with `hafen start {resource}`"))
-    }
-
-    /// The overrides that apply to the service being restarted.
-    fn overrides<'s>(&self, status: &'s StatusView) -> impl Iterator<Item = &'s OverrideView> + use<'s> {
-        let scope = OverrideScope::Resource(self.args.resource.as_str().into());
-        status.overrides.iter().filter(move |override_| override_.has_scope(&scope))
-    }
-
-    fn find_stop_override<'s>(&self, status: &'s StatusView) -> Option<&'s OverrideView> {
-        self.overrides(status).find(|override_| override_.has_kind(&OverrideKind::Stop))
-    }
-
-    fn request(&self, operation: Operation) -> OperateRequest {
-        OperateRequest { only_own: true, ..basic_request(operation, &self.args.reason) }
-    }
-
-    /// A request for an override that ends by itself if this command is killed.
-    fn expiring_override_request(&self, operation: Operation) -> OperateRequest {
-        OperateRequest { lasts_ms: Some(RESTART_OVERRIDE_TTL.as_millis() as u64), ..self.request(operation) }
-    }
-
-    fn stop_request(&self) -> OperateRequest {
-        self.expiring_override_request(Operation::Stop { resource: self.args.resource.clone() })
+        Ok(self.steps.ensure_no_other_stop(&self.fetch_status().await?)?)
     }
 
     /// Sends an operation after the previous one was answered. Ctrl-C does not cancel it. Otherwise the start that
@@ -291,41 +228,9 @@ fn no_instance_will_start(start_response: &OperationView) -> bool {
         && matches!(&start_response.wait_for, WaitFor::Started { instances } if instances.is_empty())
 }
 
-/// The single node on which the service ran before the stop. For a clone, only promoted replicas count. `None` if there
-/// are several such nodes, or none.
-fn only_node_before_stop(status: &StatusView, stop_condition: &WaitFor) -> Option<String> {
-    let WaitFor::Stopped { resources } = stop_condition else { return None };
-    let mut nodes = BTreeSet::new();
-    for row in status.resources.iter().filter(|row| row.phase.is_some()) {
-        let is_clone_instance = row.instance != row.resource();
-        if is_clone_instance && row.role != Some(Role::Promoted) {
-            continue;
-        }
-        if resources.iter().any(|name| name == row.resource()) {
-            nodes.extend(row.node.clone());
-        }
-    }
-    if nodes.len() == 1 { nodes.pop_first() } else { None }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::inspect::status::tests::healthy_status;
-
-    #[test]
-    fn only_a_service_that_ran_on_one_node_is_kept_on_that_node() {
-        let mut status = healthy_status();
-        let stop_condition = WaitFor::Stopped { resources: vec!["db".into(), "ip".into()] };
-        assert_eq!(only_node_before_stop(&status, &stop_condition).as_deref(), Some("n1"));
-        let mut other_resource = status.resources[0].clone();
-        other_resource.instance = "ip".into();
-        other_resource.node = Some("n2".into());
-        status.resources.push(other_resource);
-        assert_eq!(only_node_before_stop(&status, &stop_condition), None);
-        status.resources.clear();
-        assert_eq!(only_node_before_stop(&status, &stop_condition), None);
-    }
 
     #[test]
     fn a_service_that_its_manifest_stops_was_not_restarted() {

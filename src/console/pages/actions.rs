@@ -1,7 +1,9 @@
 //! The form of an action: its plan first, then the reason, the duration and the equivalent command.
 
 use super::layout::Page;
-use super::widgets::{MAX_LIST_ITEMS_SHOWN, editor_url, error_box, link, plan_summary, render_backticks_as_code};
+use super::widgets::{
+    MAX_LIST_ITEMS_SHOWN, editor_url, error_box, link, plan_details, plan_summary, render_backticks_as_code,
+};
 use crate::previous_page::PreviousPage;
 use hafen_api::report::overview::commit_steps::rollback_label;
 use hafen_api::report::overview::fence_test_steps::{fence_test_command, fence_test_label};
@@ -34,6 +36,10 @@ pub enum ConsoleAction {
         node: String,
         /// The number of the fencing level, from 1. It is text, because an untagged enum reads no numbers from a form.
         level: String,
+    },
+    Restart {
+        #[serde(rename = "restart")]
+        resource: String,
     },
     /// Makes a commit the target again after a rollback.
     Retry {
@@ -96,7 +102,7 @@ impl ConsoleAction {
         let operation = match self.clone() {
             Self::Operate(operation) => operation,
             Self::Retry { .. } => return Some(Self::Operate(Operation::Rollback)),
-            Self::Fence { .. } | Self::TestFencing { .. } => return None,
+            Self::Fence { .. } | Self::TestFencing { .. } | Self::Restart { .. } => return None,
         };
         Some(Self::Operate(match operation {
             Operation::Drain { node } => Operation::Undrain { node },
@@ -209,6 +215,7 @@ pub fn action_page(
             (fence_test_label(node), fence_test_command(node, level.parse().unwrap_or(1)))
         }
         ConsoleAction::Operate(operation) => button_label_and_cli_command(operation),
+        ConsoleAction::Restart { resource } => (format!("Restart {resource}"), format!("hafen restart {resource}")),
         ConsoleAction::Fence { node } => (format!("Fence {node}"), format!("hafen fence {node}")),
         ConsoleAction::Retry { revision } => (
             format!("Deploy revision {revision:.8} again"),
@@ -229,7 +236,12 @@ pub fn action_page(
                         @if reason == ReasonToShowForm::PlanChanged {
                             p.refused { "Nothing was applied, because the plan has changed. Review the new plan." }
                         }
-                        (plan_summary(&current_preview.plan))
+                        @if let ConsoleAction::Restart { .. } = action {
+                            p.sum { "These services stop, and then start again" }
+                            (plan_details(&current_preview.plan))
+                        } @else {
+                            (plan_summary(&current_preview.plan))
+                        }
                         @for warning in current_preview.warnings.iter().take(MAX_LIST_ITEMS_SHOWN) {
                             p.hint { (render_backticks_as_code(warning)) }
                         }

@@ -4,12 +4,9 @@ use super::widgets::{icon, node_url, section, service_url};
 use hafen_api::types::{BackendHealth, BalancerView, StatusView};
 use maud::{Markup, html};
 
-/// One line for each Balancer, replicated resource and update, with a link to its page.
+/// One line for each replicated resource and update, with a link to its page.
 pub(super) fn summaries(status: &StatusView) -> Markup {
     html! {
-        @for balancer in &status.balancers {
-            p.key { span { "Balancer " a href=(service_url(&balancer.name)) { (balancer.name) } ": " (balancer.summary()) } }
-        }
         @for view in &status.replication {
             p.key { span { "Replication of " a href=(service_url(&view.resource)) { (view.resource) } ": " (view.summary()) } }
         }

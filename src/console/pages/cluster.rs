@@ -16,7 +16,8 @@ use hafen_api::report::status::summary_details;
 use hafen_api::report::text::{format_estimate, resource_of};
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{
-    ClusterComponent, Health, LossesView, MapRow, MembershipView, Operation, OverviewView, ProblemView, TrialView,
+    ClusterComponent, Health, LossesView, MapRow, MembershipView, Operation, OverviewView, ProblemKind, ProblemView,
+    TrialView,
 };
 use hafen_state::Event;
 use maud::{Markup, html};
@@ -30,7 +31,13 @@ pub const MAX_EVENTS_LOADED_PER_PAGE: usize = 300;
 pub fn should_show_simulated_outages(CachedStatus { status, overview, .. }: &CachedStatus) -> bool {
     let is_small = overview.map.rows.len() <= MAX_ROWS_BEFORE_COLLAPSING
         && overview.map.nodes.len() <= MAX_COLUMNS_BEFORE_COLLAPSING;
-    is_small && status.leader.is_some() && status.causes().next().is_none() && overview.under_way.is_empty()
+    // The simulation assumes that all links work.
+    let has_lost_link = status
+        .detected_problems
+        .iter()
+        .any(|problem| matches!(problem.kind, ProblemKind::LinksDown { .. } | ProblemKind::ClientLinkDown { .. }));
+    let has_incident = has_lost_link || status.causes().next().is_some() || !overview.outages.is_empty();
+    is_small && status.leader.is_some() && !has_incident && overview.under_way.is_empty()
 }
 
 pub fn cluster_page(
@@ -44,7 +51,7 @@ pub fn cluster_page(
     let lacks_quorum = status.health == Health::NoQuorum;
     let shown_failure_details = if is_worst_problem_failed_action(overview) { failure_details } else { None };
     let top_section = html! {
-        (headline(ctx))
+        div.outage[lacks_quorum || !overview.outages.is_empty()] { (headline(ctx)) }
         @if lacks_quorum { (no_quorum_advice(ctx)) } @else {
             (notes_below_headline(ctx))
             @if overview.steps.is_empty() && !overview.under_way.is_empty() {
@@ -192,7 +199,8 @@ fn arrange_start_page(top_section: Markup, placement_table: Markup, timeline: Ma
 
 /// Whether a problem keeps a service from running.
 fn has_service_down(overview: &OverviewView) -> bool {
-    overview.problems.iter().any(|problem| problem.instance.is_some() || !problem.affects.is_empty())
+    !overview.outages.is_empty()
+        || overview.problems.iter().any(|problem| problem.instance.is_some() || !problem.affects.is_empty())
 }
 
 fn headline(ctx: PageContext<'_>) -> Markup {

@@ -143,7 +143,7 @@ impl FailureDetails {
 }
 
 /// A section that says why its content could not be loaded.
-fn error_section(title: &str, error: &ApiError) -> Markup {
+pub(super) fn error_section(title: &str, error: &ApiError) -> Markup {
     section(title, html! {}, html! { p.soft { (render_backticks_as_code(&error.message)) } })
 }
 

@@ -6,7 +6,7 @@ use super::events::{self, EventQuery};
 use super::layout::Page;
 use super::map::PlacementTable;
 use super::service::{list_nodes_with_status, placement_reasons};
-use super::widgets::{PageContext, count_of, operation_button, override_note, page_header_with_icon};
+use super::widgets::{PageContext, count_of, operation_button, override_note, page_header_with_icon, restart_button};
 use hafen_api::report::text::join_names_with_verb;
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{MapRow, Mark, Operation, WhyView};
@@ -88,6 +88,7 @@ fn action_buttons(ctx: PageContext<'_>, name: &str, members: &[&MapRow]) -> Mark
         @if has_stop_override(ctx.cached_status, name) {
             (operation_button("Start…", Operation::Start { resource: resource.clone() }))
         } @else {
+            (restart_button(name))
             (operation_button("Stop…", Operation::Stop { resource: resource.clone() }))
         }
         (operation_button("Maintenance…", Operation::Maintenance { node: None, resource: Some(resource) }))

@@ -13,6 +13,7 @@ mod failover;
 pub mod failure_details;
 pub mod group;
 pub mod guests;
+mod journal;
 pub mod layout;
 mod map;
 pub mod new_guest;

@@ -4,16 +4,18 @@ use super::actions::{has_stop_override, move_form_url};
 use super::balancers::backends_section;
 use super::events::EventQuery;
 use super::failure_details::FailureDetails;
+use super::journal::journal_sections;
 use super::layout::Page;
 use super::map::{status_icon_name, unmanaged_label};
 use super::widgets::{
     MAX_LIST_ITEMS_SHOWN, PageContext, icon, node_url, operation_button, page_header_with_icon,
-    render_backticks_as_code, section, service_url,
+    render_backticks_as_code, restart_button, section, service_url,
 };
 use super::{events, timeline};
+use hafen_api::ApiError;
 use hafen_api::report::history::History;
 use hafen_api::report::text::join_names_with_verb;
-use hafen_api::types::{Contribution, MapRow, MapView, Mark, Operation, Verdict, WhyView};
+use hafen_api::types::{Contribution, LogsView, MapRow, MapView, Mark, Operation, Verdict, WhyView};
 use hafen_model::Score;
 use maud::{Markup, html};
 use std::collections::BTreeSet;
@@ -22,6 +24,7 @@ pub fn service_page(
     ctx: PageContext<'_>,
     explanation: &WhyView,
     failure_details: Option<&FailureDetails>,
+    journal: Option<&Result<LogsView, ApiError>>,
     history: &History,
 ) -> Page {
     let name = &explanation.resource;
@@ -57,6 +60,7 @@ pub fn service_page(
                 @if let Some(failure_details) = failure_details {
                     (failure_details.agent_output_section(ctx, likely_cause_word))
                 }
+                @if let Some(journal) = journal { (journal_sections(ctx, journal)) }
                 (timeline::placement_history_chart(ctx, history, name))
                 (events::recent_events(ctx, events, &EventQuery::for_service(name)))
             }
@@ -98,7 +102,10 @@ fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {
         @if let Some(name) = [&row.moves_with, &row.name].into_iter().find(|name| has_stop_override(ctx.cached_status, name)) {
             (operation_button("Start…", Operation::Start { resource: name.clone() }))
         }
-        @else { (operation_button("Stop…", Operation::Stop { resource: row.name.clone() })) }
+        @else {
+            @if row.marks.values().any(|mark| mark.serves()) { (restart_button(&row.name)) }
+            (operation_button("Stop…", Operation::Stop { resource: row.name.clone() }))
+        }
         (operation_button("Maintenance…", Operation::Maintenance { node: None, resource: Some(row.name.clone()) }))
     }
 }

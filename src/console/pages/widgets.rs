@@ -124,6 +124,10 @@ pub fn operation_button(label: &str, operation: Operation) -> Markup {
     html! { a.b href=(ConsoleAction::Operate(operation).link()) { (label) } }
 }
 
+pub fn restart_button(name: &str) -> Markup {
+    html! { a.b href=(ConsoleAction::Restart { resource: name.to_owned() }.link()) { "Restart…" } }
+}
+
 /// The URL of the editor for a `file:line:column`.
 pub fn editor_url(location: &str) -> String {
     let Some((file, line)) = parse_file_and_line(location) else { return "/edit".to_owned() };
@@ -185,8 +189,11 @@ pub fn error_box(error: &ApiError) -> Markup {
 
 /// Renders a plan: its total impact first, then the actions, the warnings and the changed files.
 pub fn plan_summary(plan: &PlanView) -> Markup {
+    html! { p.sum { (describe_impact(plan)) } (plan_details(plan)) }
+}
+
+pub fn plan_details(plan: &PlanView) -> Markup {
     html! {
-        p.sum { (describe_impact(plan)) }
         @if !plan.actions.is_empty() {
             ol {
                 @for action in actions_with_time_estimates(plan).iter().take(MAX_LIST_ITEMS_SHOWN) {

@@ -5,7 +5,7 @@ use hafen_harness::balancer::{ADDRESS, MANIFEST, Shop, URL, shop_manifests};
 use hafen_harness::checks::{assert_contains, assert_refused, wait_for_command, was_fenced};
 use hafen_harness::cluster::WAIT_TIMEOUT;
 use hafen_harness::console::browser::Browser;
-use hafen_harness::console::{create_login_link, sign_in};
+use hafen_harness::console::{create_login_link, sign_in, submit_form_with_reason};
 use hafen_harness::lab::{Cable, Link};
 use hafen_harness::manifests::edit;
 use std::time::SystemTime;
@@ -38,6 +38,40 @@ fn the_address_leaves_a_pulled_cable() {
     wait_until_served(&shop);
     assert_contains(&shop.cluster.hafen(&node, "status").stdout, &format!("{node} has no link on eth0"));
     assert!(!was_fenced(&shop.cluster, &node));
+}
+
+#[test]
+#[ignore = "takes minutes: make balancer-test"]
+fn the_console_folds_a_balancer_restarts_its_backends_and_shows_its_outage() {
+    let shop = Shop::new(&shop_manifests(2));
+    let browser = Browser::new(&shop.cluster.lab);
+    sign_in(&browser, &create_login_link(&shop.cluster, "n3", ""));
+    browser.wait_for_text(".balancer", "2 of 2 backends");
+    assert_eq!(browser.run("return document.querySelectorAll('#map tbody tr').length"), 1);
+    browser.click(".balancer a[aria-expanded]");
+    browser.wait_for_text("#map", "shop-address");
+    browser.check_accessibility("unfolded-balancer");
+    browser.click(".in-fold a[href='/s/shop']");
+    browser.wait_for_text(".journal", "systemd");
+    browser.check_accessibility("journal");
+
+    browser.open("/s/api");
+    let report = shop.load_during(|| {
+        browser.click("a[href^='/act?restart=']");
+        submit_form_with_reason(&browser, "Restart api");
+        browser.wait_for_text(".said", "in turn");
+        shop.wait_until_ready();
+    });
+    assert!(report.failures.is_empty(), "{report}");
+
+    for node in shop.cluster.lab.nodes() {
+        node.sh("nft 'table inet firewall { chain in { type filter hook input priority 0; tcp dport 8080 drop; }; }'")
+            .ok();
+    }
+    browser.open("/");
+    browser.wait_for_text(".outage h1", "shop");
+    assert!(!browser.wait_for_text("main", "has no working backend").contains("survives"));
+    browser.check_accessibility("outage");
 }
 
 fn check_power_cuts(backend_count: usize) {
@@ -267,7 +301,7 @@ fn check_console_shows_backend_down(shop: &Shop) {
     let browser = Browser::new(&shop.cluster.lab);
     sign_in(&browser, &create_login_link(&shop.cluster, "n3", ""));
     browser.wait_for_text("main", "1 of 2 backends");
-    browser.click("p.key a[href$='/shop']");
+    browser.click(".balancer a[href$='/shop']");
     browser.wait_for_text(".backends", "Layer4 timeout");
     browser.check_accessibility("balancer");
 }

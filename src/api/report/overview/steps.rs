@@ -220,7 +220,7 @@ impl RemedyAdviser<'_> {
     fn dry_run(&self, operation: &Operation) -> Option<PlanView> {
         let request = OperateRequest {
             operation: operation.clone(),
-            reason: "tried".into(),
+            reason: operation.reason_for_preview(),
             expires_ms: None,
             lasts_ms: None,
             dry_run: true,

@@ -4,6 +4,7 @@
 //! In a large table, the rows of one manifest file and the columns of one rack are collapsed into one. That depends
 //! only on the manifests, so that the layout stays stable when the cluster's state changes.
 
+mod balancer;
 mod columns;
 mod rows;
 
@@ -82,6 +83,9 @@ impl PlacementTable<'_> {
         let mut problem_rows: Vec<&MapRow> = rows.iter().copied().filter(|row| needs_attention(row)).collect();
         problem_rows.sort_by_key(|row| !row.wrong);
         let always_visible_rows = &problem_rows[..problem_rows.len().min(MAX_PROBLEM_ROWS_SHOWN)];
+        // Someone who has selected rows wants to see them.
+        let has_all_rows = rows.len() == self.view.rows.len();
+        let sections = if has_all_rows { rows::sections_with_balancers(rows) } else { rows::sections(rows) };
         html! {
             section.wide-map[columns.len() > MAX_COLUMNS_ON_PHONE] aria-label="Services and nodes" {
                 table #map .map {
@@ -91,7 +95,7 @@ impl PlacementTable<'_> {
                         th.is scope="col" { "Type" }
                         @if let Some(column) = &self.extra_column { th.num scope="col" { (column.heading) } }
                     } }
-                    @for section in rows::sections(rows) { (self.section(&section, always_visible_rows, &columns)) }
+                    @for section in &sections { (self.section(section, always_visible_rows, &columns)) }
                 }
                 @if !self.expands_all_rows() { (hidden_item_count_note(problem_rows.len(), MAX_PROBLEM_ROWS_SHOWN)) }
                 (self.legend(rows))
@@ -163,7 +167,11 @@ impl PlacementTable<'_> {
         let mut rows = section.rows.clone();
         rows.retain(|row| is_expanded || always_visible_rows.iter().any(|visible| std::ptr::eq(*visible, *row)));
         html! {
-            @if section.title.is_some() { tbody.fold { (self.summary_row(section, is_expanded, columns)) } }
+            @if section.is_balancer {
+                tbody.fold.balancer { (self.balancer_row(section, is_expanded, columns)) }
+            } @else if section.title.is_some() {
+                tbody.fold { (self.summary_row(section, is_expanded, columns)) }
+            }
             @for members in rows.chunk_by(|a, b| a.moves_with == b.moves_with) {
                 tbody.members[members.len() > 1].in-fold[section.title.is_some()] {
                     @if members.len() > 1 { (self.group_row(&members[0].moves_with, columns)) }
@@ -176,21 +184,27 @@ impl PlacementTable<'_> {
         }
     }
 
+    fn toggle_link(&self, section: &RowSection<'_>, is_expanded: bool) -> Markup {
+        let expanded_row = (!is_expanded).then(|| section.rows[0].name.clone());
+        let url = link("", &PageQuery { expanded_row, expands_all_rows: None, ..self.query.clone() });
+        html! {
+            a href={ (url) "#" (section.anchor()) } aria-expanded=(is_expanded) {
+                span aria-hidden="true" { @if is_expanded { "▾ " } @else { "▸ " } }
+                (section.title.as_deref().unwrap_or_default())
+            }
+        }
+    }
+
     /// Renders the row that opens or closes a section. It says how many of the section's services run in each column.
     fn summary_row(&self, section: &RowSection<'_>, is_expanded: bool, columns: &[NodesInColumn<'_>]) -> Markup {
-        let RowSection { title, rows } = section;
+        let rows = &section.rows;
         let serving_nodes: Vec<&String> =
             rows.iter().flat_map(|row| &row.marks).filter(|(_, mark)| mark.serves()).map(|(node, _)| node).collect();
-        let expanded_row = (!is_expanded).then(|| rows[0].name.clone());
-        let toggle_url = link("", &PageQuery { expanded_row, expands_all_rows: None, ..self.query.clone() });
-        let anchor = format!("fold-{}", rows[0].name);
         let stopped_count = rows.iter().filter(|row| row.stopped).count();
         html! {
-            tr id=(anchor) {
+            tr id=(section.anchor()) {
                 th scope="row" {
-                    a href={ (toggle_url) "#" (anchor) } aria-expanded=(is_expanded) {
-                        span aria-hidden="true" { @if is_expanded { "▾ " } @else { "▸ " } } (title.as_deref().unwrap_or_default())
-                    }
+                    (self.toggle_link(section, is_expanded))
                     " " span.note { (count_of(rows.len(), "service")) @if stopped_count > 0 { ", " (stopped_count) " stopped" } }
                 }
                 @for column in columns {
@@ -242,7 +256,8 @@ impl PlacementTable<'_> {
                         .r[failover_line_columns.contains(&index)]
                         .l[failover_line_columns.contains(&index.wrapping_sub(1))] {
                         @if let Some(mark) = mark {
-                            @let status_icon = html! { (icon(status_icon_name(*mark))) span.vh { (mark.word()) } };
+                            @let shown = if row.unusable && mark.serves() { Mark::Failed } else { *mark };
+                            @let status_icon = html! { (icon(status_icon_name(shown))) span.vh { (shown.word()) } };
                             @match &move_href {
                                 Some(href) if mark.serves() => a href=(href) tabindex="-1" { (status_icon) },
                                 Some(_) | None => (status_icon),

@@ -6,9 +6,17 @@ use std::collections::BTreeMap;
 
 /// Rows that are shown together.
 pub(super) struct RowSection<'a> {
-    /// The file or directory that defines the rows. None if the section cannot be collapsed.
+    /// The Balancer of the rows, or their file or directory. None if the section cannot be collapsed.
     pub title: Option<String>,
     pub rows: Vec<&'a MapRow>,
+    /// Whether the rows are the parts of the Balancer `title`.
+    pub is_balancer: bool,
+}
+
+impl RowSection<'_> {
+    pub fn anchor(&self) -> String {
+        format!("fold-{}", self.rows[0].name)
+    }
 }
 
 /// Whether each word of `filter` is part of the service's name, group, description or file, or names a node that it is
@@ -22,11 +30,22 @@ fn matches_word(row: &MapRow, word: &str) -> bool {
     texts.any(|text| text.to_lowercase().contains(word)) || row.marks.keys().any(|node| node.eq_ignore_ascii_case(word))
 }
 
+/// One section for each Balancer, followed by the [`sections`] of the other rows.
+pub(super) fn sections_with_balancers<'a>(rows: &[&'a MapRow]) -> Vec<RowSection<'a>> {
+    let mut rows_by_balancer: BTreeMap<Option<String>, Vec<&MapRow>> = BTreeMap::new();
+    for row in rows {
+        rows_by_balancer.entry(row.balancer.clone()).or_default().push(row);
+    }
+    let other_rows = rows_by_balancer.remove(&None).unwrap_or_default();
+    let balancers = rows_by_balancer.into_iter().map(|(title, rows)| RowSection { title, rows, is_balancer: true });
+    balancers.chain(sections(&other_rows)).collect()
+}
+
 /// Divides the rows of a large table into one section for each manifest file. If that gives too many sections, the
 /// files of a directory share one.
 pub(super) fn sections<'a>(rows: &[&'a MapRow]) -> Vec<RowSection<'a>> {
     if rows.len() <= MAX_ROWS_BEFORE_COLLAPSING {
-        return vec![RowSection { title: None, rows: rows.to_vec() }];
+        return vec![RowSection { title: None, rows: rows.to_vec(), is_balancer: false }];
     }
     let mut sections = sections_by(rows, str::to_owned);
     if sections.len() > MAX_ROWS_BEFORE_COLLAPSING {
@@ -53,7 +72,7 @@ fn sections_by<'a>(rows: &[&'a MapRow], title_of_file: impl Fn(&str) -> String) 
         let title = row.file.as_deref().map_or("not in git".to_owned(), &title_of_file);
         rows_by_title.entry(title).or_default().push(row);
     }
-    rows_by_title.into_iter().map(|(title, rows)| RowSection { title: Some(title), rows }).collect()
+    rows_by_title.into_iter().map(|(title, rows)| RowSection { title: Some(title), rows, is_balancer: false }).collect()
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ const ACTIONS: &[(&str, CoveredBy)] = &[
     ("unmove", OperatorTest),
     ("stop", OperatorTest),
     ("start", OperatorTest),
+    ("restart", OperatorTest),
     ("maintenance", OperatorTest),
     ("endMaintenance", OperatorTest),
     ("suspend", OperatorTest),

@@ -1,7 +1,7 @@
 //! Moves, drains, stops and maintenance, and the undo of each.
 
 use super::{Console, REASON, UNDO_LINK, link_to_action};
-use hafen_harness::checks::wait_for_command;
+use hafen_harness::checks::{event_count, wait_for_command};
 use hafen_harness::console::browser::ENTER;
 use serde_json::Value;
 
@@ -59,6 +59,7 @@ pub fn drains_and_returns_without_the_script(console: &Console<'_>) {
     browser.click("option[value='2h']");
     browser.click("#act button[formmethod=get]");
     browser.wait_for_text("#act .cmd", "--until 2h");
+    assert!(!browser.wait_for_text("#act", "").contains("reason \""), "the preview quotes a reason");
     console.submit_action("drain");
     browser.wait_for_text(".notes", &format!("Ada Lovelace (root): {REASON}"));
     let drain_override = console.status()["overrides"][0].clone();
@@ -85,6 +86,12 @@ pub fn acts_from_the_page_of_a_service(console: &Console<'_>) {
 
     browser.click(".chain a[href='/s/mail']");
     browser.wait_for_text("h1", "mail");
+    let (node, start_count) = (cluster.node_running("n1", "mail"), event_count(cluster, "n1", "Started"));
+    console.act("main", "restart");
+    console.wait_for_status("mail has restarted", |_| event_count(cluster, "n1", "Started") > start_count);
+    wait_for_overrides(console, &[]);
+    assert_eq!(cluster.node_running("n1", "mail"), node);
+    browser.open("/s/mail");
     console.act("main", "stop");
     assert_eq!(console.current_path(), "/s/mail");
     cluster.settle();
