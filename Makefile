@@ -2,11 +2,11 @@
 SHELL := /bin/bash
 CARGO ?= cargo
 # e2e/deps.sh installs Rust and cargo's tools into these directories if they are missing.
-export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/nextest-lab/bin:$(CURDIR)/target/deny-lab/bin
+export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/nextest-lab/bin:$(CURDIR)/target/deny-lab/bin:$(CURDIR)/target/book-lab/bin
 # Property tests get the same cases in every run, so that a failure can be repeated. Set another seed to try new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help deps build build-release dist verify fix agents test test-all pack-test demo db-test db-agent-test db-vm-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
+.PHONY: help deps build build-release dist verify fix debian-13 agents book distro-test ansible-test test test-all pack-test demo db-test db-agent-test db-vm-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
@@ -25,7 +25,7 @@ build-release: deps-build
 dist: deps-build ## build what is to be installed (release, slow): target/dist/hafen
 	$(CARGO) build --locked --profile dist --package hafen --bin hafen
 
-verify: deps-verify ## check format, lints, documentation and licences, also with the feature `mutants`; changes no source file
+verify: deps-verify book ## check format, lints, documentation and licences, also with the feature `mutants`; changes no source file
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --locked --workspace --all-targets --features mutants -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --lib --no-deps --document-private-items --quiet
@@ -36,8 +36,17 @@ fix: ## may write: format, lints, schemas and the tables of the manual
 	$(CARGO) fmt --all
 	UPDATE_EXPECT=1 $(CARGO) test --quiet --workspace --lib schema
 
-agents: deps-test ## write the snapshot of agents' metadata from the packages installed here: src/manifest/agents.txt
-	$(CARGO) test --quiet --package hafen-agent --lib write_the_snapshot_of_agents -- --ignored
+ON_DEBIAN_13 = --config 'target."cfg(unix)".runner = ["$(CURDIR)/e2e/distro.sh", "run"]'
+
+debian-13: deps-distro
+	@./e2e/distro.sh install
+
+agents: deps-test debian-13 ## write the snapshots of the agents' metadata in src/manifest (as root, on Debian 12)
+	$(CARGO) test --quiet --workspace --lib write_the_snapshot_of_agents -- --ignored
+	$(CARGO) $(ON_DEBIAN_13) test --quiet --workspace --lib write_the_snapshot_of_agents -- --ignored
+
+book: deps-book ## build the manual in target/book; `make test` checks its links
+	mdbook build docs
 
 test: ## all tests, or those whose names contain ONLY=WORD; without root, those with real clusters are skipped
 	@$(if $(ONLY),:,echo "On two cores the first run builds for about 8 minutes, and the tests take 15 to 30." >&2)
@@ -66,6 +75,13 @@ db-agent-test: deps-databases ## ten power cuts each for Debian's agents of Post
 
 recipe-test: deps-recipes ## each recipe of `hafen new service` with Debian's service, through a power cut (ONLY=redis; as root, minutes)
 	$(CARGO) test --locked --workspace --test cluster services::recipes::$(ONLY) -- --ignored --nocapture --test-threads=1
+
+distro-test: debian-13 ## the recipes, and a Balancer's updates and power cuts, on nodes with Debian 13 (as root, half an hour)
+	$(CARGO) $(ON_DEBIAN_13) test --locked --workspace --test cluster -- --include-ignored --nocapture --test-threads=1 \
+	  $(or $(ONLY),services::recipes:: balancer::planned:: balancer::failures::power_cuts balancer::failures::a_reload)
+
+ansible-test: deps-ansible $(if $(DEB),,deb) ## the role installs the package on three nodes, which survive a power cut (DEB=FILE; as root, minutes)
+	DEB=$$(realpath $(or $(DEB),target/debian/*.deb)) $(CARGO) test --locked --workspace --test cluster lifecycle::ansible:: -- --ignored --nocapture
 
 guest-test: deps-guests ## guests of libvirt: Debian from the browser to a restored backup, cut live moves, a timed drain (as root, half an hour)
 	./e2e/harness/guests/cloud-image.sh target/cloud-image/debian-12.qcow2

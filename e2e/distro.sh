@@ -2,7 +2,7 @@
 # `make distro-test`: runs a program with the packages of Debian 13, and without a network. Needs root.
 #
 # usage: distro.sh install       installs Debian 13 into $ROOT, unless it is there
-#        distro.sh run COMMAND   runs the command with $ROOT as /; the checkout keeps its path, and is read-only
+#        distro.sh run COMMAND   runs the command with $ROOT as /; the checkout keeps its path
 #
 # The nodes of a lab overlay /usr, /etc and /var, so a lab that starts in that root has nodes with Debian 13.
 set -euo pipefail
@@ -39,7 +39,7 @@ change_root() {
     for path in /proc /sys /dev; do mount --rbind $path "$ROOT$path"; done
     mount -t tmpfs -o mode=755 run "$ROOT/run"
     mkdir -p "$ROOT$CHECKOUT" "$ROOT/.previous"
-    mount --bind -o ro "$CHECKOUT" "$ROOT$CHECKOUT"
+    mount --bind "$CHECKOUT" "$ROOT$CHECKOUT"
     pivot_root "$ROOT" "$ROOT/.previous"
     cd "$CHECKOUT"
     hash -r

@@ -12,6 +12,7 @@ SUITES=(
     pack-test
     upgrade-test
     recipe-test
+    distro-test
     watchdog-test
     mutants
     db-test
@@ -21,12 +22,13 @@ SUITES=(
     balancer-test
     guest-test
     vm-test
+    ansible-test
     drbd-test
 )
 NAMES=("${SUITES[@]%% *}")
 
 # These would select a part of a suite or another program, and that must not count as a pass.
-unset MAKEFLAGS BAR BIN DB FROM HAFEN KEEP MINUTES NODES ONLY PAIR ROUNDS SEED WATCHDOG
+unset MAKEFLAGS BAR BIN DB DEB FROM HAFEN KEEP MINUTES NODES ONLY PAIR ROUNDS SEED WATCHDOG
 
 # Identifies the contents of all files that git does not ignore, committed or not.
 source_tree() {

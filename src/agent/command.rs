@@ -53,6 +53,13 @@ pub fn program(command: &[impl AsRef<str>], timeout: Duration) -> Program {
     }
 }
 
+/// Like [`program`], for one that may need the daemon's proxy to reach the internet.
+pub fn program_with_proxy(command: &[impl AsRef<str>], timeout: Duration) -> Program {
+    let mut program = program(command, timeout);
+    program.env.extend(crate::proxy::for_program());
+    program
+}
+
 /// Runs a program, and kills the processes that survive its time-out.
 pub async fn run(program: Program) -> ProgramResult {
     let program_result = process::run(program).await;

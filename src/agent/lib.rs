@@ -41,10 +41,12 @@ mod ocf;
 mod presence;
 mod process;
 mod process_info;
+mod proxy;
 mod redact;
 mod redfish;
 mod runner;
 pub mod secrets;
+pub mod selinux;
 pub mod shim;
 mod systemd;
 #[cfg(test)]

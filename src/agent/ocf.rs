@@ -1,7 +1,7 @@
 //! The environment and the argument of an OCF agent (OCF 1.1, "Resource Agent Actions" and "Parameter passing").
 //!
 //! The environment variables are computed from the request and this node's directories. Only
-//! [`inherited_env_variables`] reads the daemon's own environment.
+//! [`inherited_env_variables`] and `proxy` read the daemon's own environment.
 //!
 //! The variables are the same as Pacemaker's, because agents are written for Pacemaker: `OCF_RESKEY_*` for parameters,
 //! `OCF_RESKEY_CRM_meta_*` for meta attributes, interval 0 for a probe. The agent sees the instance as `db`, and as
@@ -113,6 +113,7 @@ pub fn environment(
         set_meta_attribute(&mut env, "migrate_source", source.to_string());
         set_meta_attribute(&mut env, "migrate_target", target.to_string());
     }
+    env.extend(crate::proxy::for_resource_agent(name));
     env.extend(node_context.extra_ocf_env.iter().cloned());
     env
 }

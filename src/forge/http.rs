@@ -5,7 +5,9 @@ use super::{ForgeError, ForgeToken};
 use hafen_model::Provider;
 use hafen_model::text::excerpt::shorten;
 use reqwest::header::{HeaderMap, HeaderValue, LOCATION, RETRY_AFTER};
-use reqwest::{Certificate, Client, Method, StatusCode, Url};
+use reqwest::{Client, Method, StatusCode, Url};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -158,15 +160,19 @@ pub fn http_client(ca_file: Option<&str>) -> Result<Client, ForgeError> {
         // Keep no idle connections: requests are rare, so a pooled connection may be dead when it is next used.
         .pool_max_idle_per_host(0);
     if let Some(path) = ca_file {
-        builder = builder.tls_certs_merge(read_certificates(path)?);
+        let config =
+            crate::tls::config_trusting(read_certificates(path)?).map_err(|error| ca_file_error(path, error))?;
+        builder = builder.tls_backend_preconfigured(config);
     }
     builder.build().map_err(|error| ForgeError::ClientSetupFailed { reason: root_cause_message(&error) })
 }
 
 /// Reads additional CAs from a PEM file.
-fn read_certificates(path: &str) -> Result<Vec<Certificate>, ForgeError> {
+fn read_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, ForgeError> {
     let bytes = std::fs::read(path).map_err(|error| ca_file_error(path, error))?;
-    let certificates = Certificate::from_pem_bundle(&bytes).map_err(|error| ca_file_error(path, error))?;
+    let certificates = CertificateDer::pem_slice_iter(&bytes)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| ca_file_error(path, error))?;
     if certificates.is_empty() {
         return Err(ca_file_error(path, "the file contains no PEM certificates"));
     }

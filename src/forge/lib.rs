@@ -20,6 +20,7 @@ mod http;
 mod status;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 pub use comment::{ForgeCommentResult, MAX_COMMENT_BYTES};
 pub use error::ForgeError;

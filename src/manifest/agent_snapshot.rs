@@ -15,6 +15,8 @@ use hafen_model::{ActionMeta, AgentCatalogue, AgentMetadata, ParameterKind, Para
 use std::collections::{BTreeMap, BTreeSet};
 
 const BUNDLED_AGENT_METADATA: &str = include_str!("agents.txt");
+/// The same for Debian 13. CI does not know the version of the nodes, so it accepts what either version accepts.
+const NEWER_AGENT_METADATA: &str = include_str!("agents-newer.txt");
 
 /// Completes a catalogue with agents from the snapshot of Debian's packages that is compiled into hafen. For a provider
 /// with no agent installed on this machine, it adds the names of all agents. For the agents in `names` that are not
@@ -22,7 +24,12 @@ const BUNDLED_AGENT_METADATA: &str = include_str!("agents.txt");
 pub fn complete(mut catalogue: AgentCatalogue, names: &BTreeSet<String>) -> AgentCatalogue {
     let installed_name_prefixes: BTreeSet<String> =
         catalogue.installed.iter().filter_map(|name| agent_name_prefix(name)).map(str::to_owned).collect();
-    for agent in parse_bundled_agents(BUNDLED_AGENT_METADATA) {
+    let mut newer_agents: BTreeMap<&str, BundledAgent<'_>> =
+        parse_bundled_agents(NEWER_AGENT_METADATA).map(|agent| (agent.name, agent)).collect();
+    let mut agents: Vec<_> =
+        parse_bundled_agents(BUNDLED_AGENT_METADATA).map(|agent| (newer_agents.remove(agent.name), agent)).collect();
+    agents.extend(newer_agents.into_values().map(|agent| (None, agent)));
+    for (newer_agent, agent) in agents {
         let is_installed = catalogue.installed.contains(agent.name) || catalogue.metadata.contains_key(agent.name);
         let is_referenced = names.contains(agent.name);
         let is_prefix_installed =
@@ -32,10 +39,27 @@ pub fn complete(mut catalogue: AgentCatalogue, names: &BTreeSet<String>) -> Agen
         }
         catalogue.bundled.insert(agent.name.to_owned(), agent.package.to_owned());
         if is_referenced {
-            catalogue.metadata.insert(agent.name.to_owned(), agent.to_metadata());
+            let mut metadata = agent.to_metadata();
+            if let Some(newer_agent) = newer_agent {
+                accept_newer_parameters(&mut metadata, newer_agent.to_metadata());
+            }
+            catalogue.metadata.insert(agent.name.to_owned(), metadata);
         }
     }
     catalogue
+}
+
+fn accept_newer_parameters(metadata: &mut AgentMetadata, mut newer: AgentMetadata) {
+    for (name, parameter) in &mut metadata.parameters {
+        let newer_parameter = newer.parameters.remove(name);
+        parameter.required &= newer_parameter.as_ref().is_some_and(|newer| newer.required);
+        if newer_parameter.is_some_and(|newer| newer.kind != parameter.kind) {
+            parameter.kind = ParameterKind::Text;
+        }
+    }
+    for (name, parameter) in newer.parameters {
+        metadata.parameters.insert(name, ParameterMeta { required: false, unique: false, ..parameter });
+    }
 }
 
 /// The Debian packages from which the built-in agent metadata was taken, as `PACKAGE VERSION`.
@@ -212,5 +236,14 @@ mod tests {
             "this machine has its own of that provider"
         );
         assert!(catalogue.metadata.contains_key("fence_apc"));
+    }
+
+    #[test]
+    fn the_snapshot_accepts_what_either_version_accepts() {
+        let names = ["ocf:heartbeat:exportfs", "ocf:heartbeat:Filesystem"];
+        let catalogue = complete(AgentCatalogue::default(), &names.map(String::from).into());
+        let [exportfs, filesystem] = names.map(|name| &catalogue.metadata[name].parameters);
+        assert!(!exportfs["fsid"].must_be_set() && exportfs["directory"].must_be_set());
+        assert!(filesystem.contains_key("signal_delay") && filesystem["force_unmount"].kind.accepts("safe"));
     }
 }

@@ -234,7 +234,7 @@ impl<'a> FenceAgentSession<'a> {
         let ProgramResult { status, output, unkillable_child, .. } = process::run(Program {
             path: self.agent_path.clone(),
             args: Vec::new(),
-            env: environment(),
+            env: environment(self.request),
             stdin: Some(Zeroizing::new(format!("action={}\n{}", action.as_str(), self.stdin_parameters.as_str()))),
             timeout: time_left,
             capture: OutputCapture::StdoutAndStderr,
@@ -330,7 +330,7 @@ pub(super) fn build_stdin(
     Ok(text)
 }
 
-fn environment() -> BTreeMap<String, String> {
+fn environment(request: &FenceAgentRequest) -> BTreeMap<String, String> {
     let mut env = BTreeMap::from([
         ("PATH".to_owned(), SEARCH_PATH.to_owned()),
         ("LC_ALL".to_owned(), "C".to_owned()),
@@ -338,5 +338,6 @@ fn environment() -> BTreeMap<String, String> {
         ("PYTHONWARNINGS".to_owned(), "ignore".to_owned()),
     ]);
     env.extend(inherited_env_variables());
+    env.extend(crate::proxy::for_fence_agent(&request.device));
     env
 }

@@ -7,8 +7,8 @@ use crate::command::{self, CommandFailure, block_on};
 use crate::journal::{JournalWriteError, JournalledOperation, OperationJournal};
 use crate::mounts::ManagedMounts;
 use crate::process::Program;
-use crate::secrets;
 use crate::systemd::Systemd;
+use crate::{secrets, selinux};
 use hafen_files::{
     DirectoryAttributes, Durability, FileEntry, FileError, FileHost, FileLedger, FileResult, FileSetRecords,
     InstallProgress, OwnerIds, PathChanges,
@@ -35,6 +35,8 @@ pub struct LocalFileHost {
     pub systemd: Arc<Systemd>,
     pub journal: Arc<OperationJournal>,
     pub key_file: PathBuf,
+    /// The directory that stands for `/` in the paths of manifests.
+    pub root: PathBuf,
 }
 
 /// Why an operation on the files of this node failed. A message includes its cause, because it is stored as one line.
@@ -85,6 +87,28 @@ impl LocalFileHost {
         namespace::create_mount_namespace(changes, &self.store.scratch_dir()?, &self.managed_mounts())
     }
 
+    fn local_path(&self, path: &str) -> PathBuf {
+        self.root.join(path.trim_start_matches('/'))
+    }
+
+    fn create_parent_dirs(&self, path: &str) -> FileResult<FileInDir> {
+        let local_path = self.local_path(path);
+        let new_dirs: Vec<&Path> = local_path.ancestors().skip(1).take_while(|dir| !dir.exists()).collect();
+        let file = with_path_context(path, FileInDir::open(&local_path, MissingDirPolicy::Create))?;
+        new_dirs.into_iter().for_each(selinux::restore_label);
+        Ok(file)
+    }
+
+    /// Runs an operation on a file, and returns its result. Returns None if the file or its directory does not exist.
+    fn with_file_if_exists<T>(
+        &self,
+        path: &str,
+        operation: impl FnOnce(&FileInDir) -> io::Result<T>,
+    ) -> FileResult<Option<T>> {
+        let result = FileInDir::open(&self.local_path(path), MissingDirPolicy::Fail).and_then(|file| operation(&file));
+        with_path_context(path, none_if_missing(result))
+    }
+
     pub fn managed_mounts(&self) -> ManagedMounts {
         self.managed_mounts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -108,59 +132,56 @@ impl FileHost for LocalFileHost {
     }
 
     fn read_entry(&self, path: &str) -> FileResult<Option<FileEntry>> {
-        with_file_if_exists(path, FileInDir::read)
+        self.with_file_if_exists(path, FileInDir::read)
     }
 
     fn real_path(&self, path: &str) -> String {
         let Some((directory, name)) = path.rsplit_once('/') else { return path.to_owned() };
-        match std::fs::canonicalize(directory) {
+        match std::fs::canonicalize(self.local_path(directory)) {
             Ok(real_dir) => real_dir.join(name).display().to_string(),
             Err(_) => path.to_owned(),
         }
     }
 
     fn has_dir(&self, path: &str) -> FileResult<bool> {
-        let dir = with_path_context(path, none_if_missing(disk::open_dir(Path::new(path), MissingDirPolicy::Fail)))?;
+        let dir =
+            with_path_context(path, none_if_missing(disk::open_dir(&self.local_path(path), MissingDirPolicy::Fail)))?;
         Ok(dir.is_some())
     }
 
     fn ensure_dir(&mut self, path: &str, attributes: DirectoryAttributes) -> FileResult {
-        let dir = with_path_context(path, FileInDir::open(Path::new(path), MissingDirPolicy::Create))?;
-        with_path_context(path, dir.ensure_is_dir(attributes))
-    }
-
-    fn write_temp_file(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult {
-        let file = with_path_context(path, FileInDir::open(Path::new(path), MissingDirPolicy::Create))?;
-        with_path_context(path, file.write_temp_file(entry, durability))
-    }
-
-    fn rename_temp_file(&mut self, path: &str, durability: Durability) -> FileResult {
-        if with_file_if_exists(path, |file| file.rename_temp_file_into_place(durability))?.is_none() {
-            return Err(FileHostError::TempFileRemoved { path: path.to_owned() }.into());
-        }
-        // A new file inherits the SELinux label of its directory, but the policy may require another one.
-        if Path::new("/sys/fs/selinux/enforce").exists()
-            && let Err(error) = run_blocking(command::program(&["restorecon", path], CHECK_COMMAND_TIMEOUT))
-        {
-            tracing::warn!(
-                path,
-                why = error.to_string(),
-                "restorecon failed; the file keeps the SELinux label of its directory"
-            );
+        let dir = self.create_parent_dirs(path)?;
+        let is_new = !self.local_path(path).exists();
+        with_path_context(path, dir.ensure_is_dir(attributes))?;
+        if is_new {
+            selinux::restore_label(&self.local_path(path));
         }
         Ok(())
     }
 
+    fn write_temp_file(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult {
+        let file = self.create_parent_dirs(path)?;
+        with_path_context(path, file.write_temp_file(entry, durability))
+    }
+
+    fn rename_temp_file(&mut self, path: &str, durability: Durability) -> FileResult {
+        if self.with_file_if_exists(path, |file| file.rename_temp_file_into_place(durability))?.is_none() {
+            return Err(FileHostError::TempFileRemoved { path: path.to_owned() }.into());
+        }
+        selinux::restore_label(&self.local_path(path));
+        Ok(())
+    }
+
     fn discard_temp_file(&mut self, path: &str) -> FileResult {
-        with_file_if_exists(path, FileInDir::discard_temp_file).map(drop)
+        self.with_file_if_exists(path, FileInDir::discard_temp_file).map(drop)
     }
 
     fn remove(&mut self, path: &str) -> FileResult {
-        with_file_if_exists(path, FileInDir::remove).map(drop)
+        self.with_file_if_exists(path, FileInDir::remove).map(drop)
     }
 
     fn remove_empty_dir(&mut self, path: &str) -> FileResult {
-        with_file_if_exists(path, FileInDir::remove_dir_if_empty).map(drop)
+        self.with_file_if_exists(path, FileInDir::remove_dir_if_empty).map(drop)
     }
 
     fn back_up(&mut self, path: &str, entry: &FileEntry) -> FileResult<String> {
@@ -231,12 +252,6 @@ fn run_blocking(program: Program) -> FileResult {
         return Err(FileError::host(CommandFailure::new(program_result.status, &program_result.output)));
     }
     Ok(())
-}
-
-/// Runs an operation on a file, and returns its result. Returns None if the file or its directory does not exist.
-fn with_file_if_exists<T>(path: &str, operation: impl FnOnce(&FileInDir) -> io::Result<T>) -> FileResult<Option<T>> {
-    let result = FileInDir::open(Path::new(path), MissingDirPolicy::Fail).and_then(|file| operation(&file));
-    with_path_context(path, none_if_missing(result))
 }
 
 fn with_path_context<T>(path: &str, result: io::Result<T>) -> FileResult<T> {

@@ -107,7 +107,7 @@ async fn run_for_output(program: Program) -> HostResult<String> {
 
 /// Runs a program that only reads, and returns its standard output and standard error.
 fn run_read_only_command(args: &[&str]) -> HostResult<String> {
-    block_on(run_for_output(command::program(args, READ_ONLY_COMMAND_TIMEOUT)))
+    block_on(run_for_output(command::program_with_proxy(args, READ_ONLY_COMMAND_TIMEOUT)))
 }
 
 /// Runs a program that only reads, and returns its standard output, which may be long. It is never cut short.
@@ -152,7 +152,7 @@ impl LocalGuestHost {
     ) -> impl Future<Output = HostResult> + Send + 'static + use<> {
         let operation =
             JournalledOperation::Action { instance: self.instance.clone(), kind: ActionKind::Start, epoch: None };
-        let mut program = command::program(args, timeout);
+        let mut program = command::program_with_proxy(args, timeout);
         let journal_entry = match self.journal.begin(operation) {
             Ok((journal_entry, journal_file)) => {
                 program.journal_file = Some(journal_file);

@@ -80,6 +80,8 @@ pub struct RunnerConfig {
     pub fence_dirs: Vec<PathBuf>,
     /// The file with this node's age keys, which decrypt secrets.
     pub key_file: PathBuf,
+    /// The directory below which config files are written. Only a playground changes it.
+    pub file_root: PathBuf,
 }
 
 impl RunnerConfig {
@@ -95,6 +97,7 @@ impl RunnerConfig {
             cgroup_dir: None,
             extra_ocf_env: Vec::new(),
             key_file: secrets::key_file(),
+            file_root: "/".into(),
             fence_dirs: std::env::var_os(FENCE_DIRS_VARIABLE)
                 .map_or_else(|| vec!["/usr/sbin".into()], |dirs| std::env::split_paths(&dirs).collect()),
         }
@@ -186,6 +189,7 @@ impl AgentRunner {
                 systemd: systemd.clone(),
                 journal: journal.clone(),
                 key_file: config.key_file.clone(),
+                root: config.file_root.clone(),
             },
             file_set_locks: Default::default(),
             gates: gates::Gates::new(config.run_dir.join("gates")),

@@ -423,7 +423,7 @@ impl Systemd {
         loop {
             let state = SystemdUnitState::read(&bus, &path).await?;
             match state.active_state.as_str() {
-                "active" | "reloading" | "activating" => {}
+                "active" | "reloading" | "refreshing" | "activating" => {}
                 _ => return Ok(state.to_string()),
             }
             if property_changes.next().await.is_none() {

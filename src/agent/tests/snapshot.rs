@@ -13,6 +13,7 @@ use std::path::Path;
 use std::process::Command;
 
 const SNAPSHOT_PATH: &str = "src/manifest/agents.txt";
+const NEWER_SNAPSHOT_PATH: &str = "src/manifest/agents-newer.txt";
 
 /// The package of each file, with its version. Files that dpkg does not know are left out.
 fn packages_by_file(files: &[String]) -> BTreeMap<String, String> {
@@ -59,8 +60,13 @@ async fn installed_agents(include_package: fn(&str) -> bool) -> (usize, BTreeMap
 async fn write_the_snapshot_of_agents() {
     let (_, agents) = installed_agents(|_| true).await;
     let agent_count = agents.len();
-    assert!(agent_count > 200, "only {agent_count} agents answered: are resource-agents and fence-agents installed?");
-    std::fs::write(repository_path(SNAPSHOT_PATH), agent_snapshot::format_snapshot(&agents)).unwrap();
+    let is_debian_12 = std::fs::read_to_string("/etc/debian_version").unwrap().starts_with("12.");
+    let (path, min_count) = if is_debian_12 { (SNAPSHOT_PATH, 200) } else { (NEWER_SNAPSHOT_PATH, 100) };
+    assert!(
+        agent_count > min_count,
+        "only {agent_count} agents answered: are resource-agents and fence-agents installed?"
+    );
+    std::fs::write(repository_path(path), agent_snapshot::format_snapshot(&agents)).unwrap();
 }
 
 #[tokio::test]

@@ -179,7 +179,7 @@ pub trait LocalBackend: ClusterBackend {
     /// argument results in a non-zero exit code, not in an error.
     async fn shim(&self, call: ShimCall) -> BackendResult<ShimView>;
     /// The nodes that have joined, with their addresses and public keys.
-    fn members(&self) -> BackendResult<MembersView>;
+    async fn members(&self) -> BackendResult<MembersView>;
     /// Encrypts the data keys of secrets for the members.
     async fn rekey(&self, request: RekeyRequest) -> BackendResult<RekeyView>;
     /// Begins to drain and stop this daemon. Returns at once.

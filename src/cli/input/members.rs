@@ -79,6 +79,14 @@ impl ClusterConnection {
             .hint("if this machine is a node, run `systemctl start hafen`"))
     }
 
+    /// For questions that need no answer: unlike git, the client has a timeout, and never contacts a git server.
+    pub fn into_client(self) -> Result<Client, CliError> {
+        match self {
+            Self::Daemon(client) => Ok(client),
+            Self::Git { dir, remote } => crate::remote::client_for_remote(&dir, &remote, None),
+        }
+    }
+
     pub async fn members(&self) -> Result<MembersView, CliError> {
         let view: MembersView = match self {
             Self::Daemon(client) => client.call(endpoints::MEMBERS).await?,

@@ -3,6 +3,7 @@
 
 pub(crate) mod addresses;
 pub(crate) mod admit;
+pub(crate) mod distribution;
 pub(crate) mod keys;
 pub(crate) mod members;
 pub(crate) mod recover;

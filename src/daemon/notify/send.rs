@@ -152,7 +152,7 @@ async fn send_request(webhook: &Webhook, post: Option<Post>) -> Result<(), SendE
 }
 
 async fn run_command(words: &[String], env: BTreeMap<String, String>, input: Option<String>) -> Result<(), SendError> {
-    let mut program = command::program(words, SEND_TIMEOUT);
+    let mut program = command::program_with_proxy(words, SEND_TIMEOUT);
     program.env.extend(env);
     program.stdin = input.map(Into::into);
     let result = command::run(program).await;

@@ -361,8 +361,8 @@ impl LocalBackend for Daemon {
         Ok(shims::handle_shim_call(self, call).await)
     }
 
-    fn members(&self) -> BackendResult<MembersView> {
-        Ok(rekey::members_view(self))
+    async fn members(&self) -> BackendResult<MembersView> {
+        Ok(rekey::members_view(self).await)
     }
 
     async fn rekey(&self, request: RekeyRequest) -> BackendResult<RekeyView> {

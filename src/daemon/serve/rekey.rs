@@ -3,6 +3,7 @@
 //! Invariant: a node takes the recipients from its own copy of the log, and never from a request. So a caller learns
 //! nothing about a secret, whatever it sends.
 
+use crate::membership::distribution::ReadDistribution;
 use crate::peer::{self, PeerCall, PeerMethod};
 use crate::shared::Daemon;
 use hafen_agent::secrets::{AgeKeys, encrypt, key_file};
@@ -13,10 +14,16 @@ use hafen_state::State;
 use hafen_state::port::Log;
 use std::time::Duration;
 
-pub(super) fn members_view(daemon: &Daemon) -> MembersView {
+pub(super) async fn members_view(daemon: &Daemon) -> MembersView {
     let state = daemon.log().state();
     let cluster = state.spec().map_or(&daemon.parts.identity.cluster_name, |spec| &spec.cluster.name);
-    MembersView { cluster: cluster.clone(), members: members(&state), ..MembersView::default() }
+    let online_nodes = state.nodes.keys().filter(|node| state.is_online(node)).collect();
+    let mut distributions = peer::ask_all::<ReadDistribution>(daemon, online_nodes, &()).await;
+    let mut members = members(&state);
+    for member in &mut members {
+        member.distribution = distributions.remove(member.name.as_str()).unwrap_or_default();
+    }
+    MembersView { cluster: cluster.clone(), members, ..MembersView::default() }
 }
 
 /// The admitted nodes, except those whose Node document was removed.
@@ -30,6 +37,7 @@ fn members(state: &State) -> Vec<MemberView> {
                 name: name.to_string(),
                 addresses: node.addresses.clone(),
                 recipient: node.recipient.clone(),
+                distribution: Vec::new(),
             });
         }
     }

@@ -46,6 +46,8 @@ peer_calls![
     node_checks::certificates::ReadCertificates,
     node_checks::files::CheckFileSets,
     node_checks::health::TryHealthChecks,
+    node_checks::selinux::IsDrbdConfined,
+    crate::membership::distribution::ReadDistribution,
     node_checks::units::CheckUnits,
     source_poller::RecordRefusedCommit,
     deleted_libraries::ReportDeletedLibraries,

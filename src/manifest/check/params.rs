@@ -17,6 +17,8 @@ use std::collections::BTreeMap;
 /// Parameters that every OCF shell agent accepts, because the agents' common shell library (`ocf-shellfuncs`) reads
 /// them.
 const OCF_TRACING_PARAMS: [&str; 3] = ["trace_ra", "trace_file", "trace_dir"];
+/// Values that an agent documents and accepts, although the metadata of some versions has another type.
+const UNDECLARED_VALUES: [(&str, &str, &str); 1] = [("ocf:heartbeat:Filesystem", "force_unmount", "safe")];
 /// Parameters of fence agents that hafen sets itself when it runs them.
 const PARAMS_SET_BY_HAFEN: [&str; 4] = ["action", "plug", "port", "nodename"];
 /// Parameters of fence agents, each with an older name that the agents still accept.
@@ -101,7 +103,7 @@ impl AgentParamChecker<'_> {
 
     /// Reports a value that the agent would not understand.
     fn check_param_value(&self, key: &str, value: &str, meta: &ParameterMeta, report: &mut FindingReport) {
-        if meta.kind.accepts(value) {
+        if meta.kind.accepts(value) || UNDECLARED_VALUES.contains(&(self.agent, key, value)) {
             return;
         }
         let (expected, help) = match &meta.kind {

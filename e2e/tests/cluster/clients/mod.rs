@@ -3,6 +3,7 @@
 mod access;
 mod notifications;
 mod prometheus;
+mod proxy;
 
 use hafen_harness::cluster::Cluster;
 use hafen_harness::manifests::{Manifests, base_manifests, dummy, edit};

@@ -223,7 +223,7 @@ fn check_storage(
             report.faults.push(HostFault::PoolUnreachable { pool: pool.clone(), error: error.to_string() });
         }
     }
-    if needs.drbd && does_selinux_confine_drbd() {
+    if needs.drbd && crate::selinux::confines_drbd() {
         report.faults.push(HostFault::SelinuxConfinesDrbd);
     }
 }
@@ -257,12 +257,6 @@ fn free_space_of_volume_group(group: &str) -> Option<SizeMib> {
     let args = ["vgs", "--reportformat", "json", "--units", "b", "--nosuffix", "--options", "vg_free", group];
     let bytes: u64 = run_for_json_output(&args).ok()?["report"][0]["vg"][0]["vg_free"].as_str()?.parse().ok()?;
     Some(SizeMib(bytes >> 20))
-}
-
-/// SELinux runs DRBD's handlers in the domain `drbd_t`, which may not reach hafen.
-fn does_selinux_confine_drbd() -> bool {
-    std::fs::read_to_string("/sys/fs/selinux/enforce").is_ok_and(|mode| mode.trim() == "1")
-        && !run_for_stdout(&["semodule", "--list-modules"]).is_ok_and(|modules| modules.contains("permissive_drbd_t"))
 }
 
 #[cfg(test)]

@@ -465,7 +465,7 @@ async fn shim(State(backend): State<Arc<dyn Backend>>, Json(call): Json<ShimCall
 }
 
 async fn members(State(backend): State<Arc<dyn Backend>>) -> Result<Json<MembersView>, ApiError> {
-    backend.operator()?.members().map(Json)
+    backend.operator()?.members().await.map(Json)
 }
 
 async fn rekey(

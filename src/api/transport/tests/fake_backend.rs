@@ -235,7 +235,7 @@ impl LocalBackend for FakeBackend {
     async fn shim(&self, _call: ShimCall) -> Result<ShimView, ApiError> {
         unsupported()
     }
-    fn members(&self) -> Result<MembersView, ApiError> {
+    async fn members(&self) -> Result<MembersView, ApiError> {
         unsupported()
     }
     async fn rekey(&self, _request: RekeyRequest) -> Result<RekeyView, ApiError> {

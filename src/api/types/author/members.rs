@@ -27,6 +27,9 @@ pub struct MemberView {
     pub addresses: Vec<IpAddr>,
     /// The public age key for which secrets are encrypted. Null if the node has no key.
     pub recipient: Option<String>,
+    /// `ID` and `ID_LIKE` of os-release(5). Empty if the node has not answered.
+    #[serde(default)]
+    pub distribution: Vec<String>,
 }
 
 /// The data key of one SOPS file, encrypted once for each of its recipients.

@@ -58,7 +58,7 @@ pub(super) async fn run(args: &ClusterArgs, context: &CliContext) -> Result<Exit
 fn create_repository_if_missing(dir: &Path) -> Result<(), CliError> {
     std::fs::create_dir_all(dir).map_err(|error| CliError::write_failed(dir, error))?;
     if manifest_dir::repository_root(dir).is_none() {
-        git_remote::run_git(dir, &["init", "--quiet", "--initial-branch=main"])?;
+        git_remote::run_git(dir, &["init", "--quiet", "--initial-branch=main", "--object-format=sha1"])?;
     }
     Ok(())
 }

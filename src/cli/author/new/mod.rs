@@ -4,6 +4,7 @@
 
 mod adopted_files;
 mod cluster;
+mod distribution;
 mod recipes;
 mod service;
 #[cfg(test)]

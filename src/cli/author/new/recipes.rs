@@ -9,6 +9,7 @@
 //! - A secret is a file in [`SECRET_FILE_PREFIX`]. It becomes a stored secret of the same name.
 //! - The comment at its top names the packages, and the writes that a failover can lose.
 
+use super::distribution::Distribution;
 use super::{text_file, yaml_list, yaml_text};
 use hafen_manifest::{SourceFile, stored_secret};
 use ipnet::IpNet;
@@ -78,6 +79,7 @@ pub(super) struct Settings {
     pub nodes: Vec<String>,
     pub unit: Option<String>,
     pub disk: Option<String>,
+    pub distribution: Distribution,
 }
 
 /// A secret that a service needs.
@@ -158,14 +160,17 @@ impl Recipe {
         let (example, name) = (self.example(), &settings.name);
         let mut files = vec![text_file(format!("{name}/{name}.yaml"), self.manifest(settings))];
         for (file_name, text) in example.templates {
-            files.push(text_file(format!("{name}/{file_name}"), text.replace(example.name, name)));
+            files.push(text_file(
+                format!("{name}/{file_name}"),
+                settings.distribution.adapt(self, text).replace(example.name, name),
+            ));
         }
         files
     }
 
     pub fn manifest(self, settings: &Settings) -> String {
         let name = &settings.name;
-        let mut text = self.example().manifest.replace(self.example().name, name);
+        let mut text = settings.distribution.adapt(self, self.example().manifest).replace(self.example().name, name);
         if let Some(unit) = &settings.unit {
             text = text.replace(&format!("--now {name}\n"), &format!("--now {unit}\n"));
             text = text.replace(&format!("systemd:{name}\n"), &format!("systemd:{unit}\n"));

@@ -1,6 +1,7 @@
 //! `hafen new service`: writes the manifests of a service from a recipe.
 
 use super::adopted_files::{self, FileArgument};
+use super::distribution::Distribution;
 use super::recipes::{NeededSecret, Recipe, SecretSource, Settings};
 use super::{
     change_directory_step, commit_and_push_step, existing_files, exists, print_next_steps, text_file, write_new_files,
@@ -51,6 +52,9 @@ pub(super) struct ServiceArgs {
     /// For `mariadb`: a shared device with ext4, an NFS export (HOST:/PATH), or a directory that all nodes share
     #[arg(long)]
     disk: Option<String>,
+    /// The distribution of the eligible nodes [default: what the nodes say, else debian]
+    #[arg(long, value_enum)]
+    distribution: Option<Distribution>,
     #[command(flatten)]
     repository: RepositoryArgs,
 }
@@ -100,7 +104,9 @@ pub(super) async fn run(args: &ServiceArgs, context: &CliContext) -> Result<Exit
         nodes: args.nodes.clone(),
         unit: args.unit.clone(),
         disk: args.disk.clone(),
+        distribution: choose_distribution(args, context).await?,
     };
+    settings.distribution.ensure_supports(args.recipe)?;
     if exists(dir, &settings.name) {
         let message = format!("`{}` exists already, so nothing was written", dir.join(&settings.name).display());
         return Err(CliError::new(CliErrorKind::Failed, message).hint("choose another name with `--name`"));
@@ -132,6 +138,21 @@ pub(super) async fn run(args: &ServiceArgs, context: &CliContext) -> Result<Exit
     steps.push(commit_and_push_step(&settings.name, cluster_remote.as_deref()));
     print_next_steps(&steps);
     Ok(Exit::Ok)
+}
+
+async fn choose_distribution(args: &ServiceArgs, context: &CliContext) -> Result<Distribution, CliError> {
+    if args.distribution.is_some() || matches!(args.recipe, Recipe::Unit | Recipe::Job | Recipe::Hosts) {
+        return Ok(args.distribution.unwrap_or_default());
+    }
+    if let Ok(connection) = ClusterConnection::open(&args.repository, context)
+        && let Ok(client) = connection.into_client()
+        && let Ok(view) = client.call(hafen_api::endpoints::MEMBERS).await
+        && let Some(distribution) = Distribution::of_nodes(&view.members, &args.nodes)?
+    {
+        return Ok(distribution);
+    }
+    term::print_warning("the distribution of the nodes is unknown, so the files are for Debian; see `--distribution`");
+    Ok(Distribution::Debian)
 }
 
 /// Refuses options that the recipe would ignore, and demands those that it needs.

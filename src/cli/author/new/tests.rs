@@ -19,7 +19,12 @@ fn cluster_files(names: &[&str]) -> Vec<SourceFile> {
     for (index, name) in names.iter().enumerate() {
         let addresses = [format!("192.0.2.{}", index + 1), format!("2001:db8::{}", index + 1)];
         let addresses = addresses.iter().map(|address| address.parse().unwrap()).collect();
-        members.members.push(MemberView { name: (*name).to_owned(), addresses, recipient: None });
+        members.members.push(MemberView {
+            name: (*name).to_owned(),
+            addresses,
+            recipient: None,
+            distribution: Vec::new(),
+        });
     }
     cluster::cluster_files(&members)
 }

@@ -56,7 +56,8 @@ fn read_people(dir: &Path) -> Result<Vec<String>, CliError> {
         if !encrypt::is_valid_recipient(line) {
             let message = format!("{}:{}:1: this is not a public age key", path.display(), index + 1);
             return Err(CliError::result_unknown(message)
-                .hint("`hafen keygen --file ~/hafen.key` creates a key for you, and prints the line for this file"));
+                .hint("`hafen keygen --file ~/hafen.key` creates a key for you, and prints the line for this file")
+                .hint("for an SSH key of the type ed25519, `ssh-to-age` prints the line"));
         }
         people.push(line.to_owned());
     }

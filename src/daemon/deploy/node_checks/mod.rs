@@ -8,6 +8,7 @@ mod backends;
 pub(crate) mod certificates;
 pub(crate) mod files;
 pub(crate) mod health;
+pub(crate) mod selinux;
 pub(crate) mod units;
 
 use crate::peer::{self, PeerCall};
@@ -33,16 +34,17 @@ pub(crate) async fn check_on_nodes(
     spec: &Spec,
     state: &State,
 ) -> Result<Vec<String>, NodeCheckFailure> {
-    let (files, backends, addresses, certificates, health, units) = tokio::join!(
+    let (files, backends, addresses, certificates, health, units, selinux) = tokio::join!(
         files::check_files_on_all_nodes(daemon, spec, state),
         backends::try_backend_checks(spec, state),
         addresses::check_new_addresses(daemon, spec, state),
         certificates::check_certificates(daemon, spec, state),
         health::try_health_checks(daemon, spec, state),
         units::check_units(daemon, spec, state),
+        selinux::check_drbd_handlers(daemon, spec, state),
     );
     let mut warnings = [files?, backends?].concat();
-    for findings in [addresses, certificates, health, units] {
+    for findings in [addresses, certificates, health, units, selinux] {
         warnings.extend(findings.into_result()?);
     }
     Ok(warnings)
