@@ -4,6 +4,7 @@ mod alert_rules;
 mod bmc;
 mod ci;
 mod entry_points;
+mod new_cluster;
 mod rootless;
 mod test_all;
 mod tree;

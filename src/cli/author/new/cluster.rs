@@ -1,10 +1,11 @@
-//! `hafen new cluster`: writes the Cluster and Node documents of the nodes that have joined.
+//! `hafen new cluster`: writes the Cluster and Node documents of the nodes that have joined, or of named ones.
 
 use super::{
     change_directory_step, commit_and_push_step, existing_files, print_next_steps, text_file, write_new_files,
     yaml_list, yaml_text,
 };
 use crate::CliContext;
+use crate::cluster::init::{InvalidName, parse_name};
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::input::members::{CLUSTER_REMOTE, ClusterConnection, RepositoryArgs};
 use crate::input::{git_remote, manifest_dir};
@@ -15,17 +16,38 @@ use std::path::Path;
 /// The name of the secret that the fencing stubs suggest.
 const BMC_SECRET: &str = "bmc";
 
-/// Write the Cluster and Node documents for the nodes that have joined
+/// Write the Cluster and Node documents for the nodes that have joined, or for those of `--node`
 ///
 /// Each node gets a fencing device to fill in. If the directory is not in a git repository, one is created. The
 /// cluster becomes its remote `cluster`, unless it has a remote for the cluster already.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen new cluster --remote n1:/var/lib/hafen/repo.git --dir prod
+  hafen new cluster --name prod --node n1=192.0.2.1 --node n2=192.0.2.2 --node n3=192.0.2.3
   hafen new cluster      # on a node, or in a clone of a node's repository")]
 pub(super) struct ClusterArgs {
     #[command(flatten)]
     repository: RepositoryArgs,
+    /// A node with its addresses; can be repeated. No cluster is asked then, so it need not exist yet
+    #[arg(long, value_name = "NAME=A[,B]", value_parser = parse_node)]
+    node: Vec<MemberView>,
+    /// With `--node`: the name of the cluster
+    #[arg(long, default_value = "hafen", value_parser = parse_name, requires = "node")]
+    name: String,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum InvalidNode {
+    #[error("expected a name and IP addresses, such as n1=192.0.2.1,198.51.100.1")]
+    Form,
+    #[error(transparent)]
+    Name(#[from] InvalidName),
+}
+
+fn parse_node(text: &str) -> Result<MemberView, InvalidNode> {
+    let (name, addresses) = text.split_once('=').ok_or(InvalidNode::Form)?;
+    let addresses = addresses.split(',').map(str::parse).collect::<Result<_, _>>().map_err(|_| InvalidNode::Form)?;
+    Ok(MemberView { name: parse_name(name)?, addresses, recipient: None, distribution: Vec::new() })
 }
 
 pub(super) async fn run(args: &ClusterArgs, context: &CliContext) -> Result<Exit, CliError> {
@@ -33,6 +55,9 @@ pub(super) async fn run(args: &ClusterArgs, context: &CliContext) -> Result<Exit
     if hafen_manifest::has_cluster_document(&existing_files(dir)?) {
         return Err(CliError::new(CliErrorKind::Failed, format!("`{}` has a Cluster document already", dir.display()))
             .hint("to add a node, copy a Node document, and run `hafen secret rekey`"));
+    }
+    if !args.node.is_empty() {
+        return write_without_cluster(args);
     }
     let connection = ClusterConnection::choose(&args.repository, context)?;
     // Asking through git needs a repository.
@@ -52,6 +77,24 @@ pub(super) async fn run(args: &ClusterArgs, context: &CliContext) -> Result<Exit
         let _ = client.call(hafen_api::endpoints::STATUS).await;
     }
     print_next_steps(&next_steps(&members, dir, &remote));
+    Ok(Exit::Ok)
+}
+
+fn write_without_cluster(args: &ClusterArgs) -> Result<Exit, CliError> {
+    let dir = &args.repository.dir;
+    let members = MembersView { cluster: args.name.clone(), members: args.node.clone(), ..MembersView::default() };
+    let files = cluster_files(&members);
+    super::service::refuse_new_errors(&[], &files)?;
+    create_repository_if_missing(dir)?;
+    write_new_files(dir, &files)?;
+    let first_node = format!("{}:{}/{}", args.node[0].name, crate::DEFAULT_DATA_DIR, hafen_daemon::REPOSITORY_DIR);
+    let remote = add_remote(dir, args.repository.remote.as_ref().unwrap_or(&first_node))?;
+    let mut steps = next_steps(&members, dir, &remote);
+    steps.insert(
+        steps.len() - 1,
+        "run `hafen init` and `hafen join` on the nodes, with these names and addresses".to_owned(),
+    );
+    print_next_steps(&steps);
     Ok(Exit::Ok)
 }
 

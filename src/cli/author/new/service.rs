@@ -215,7 +215,7 @@ fn set_secret_step(secret: &NeededSecret) -> String {
 
 /// Refuses files that would add errors to the manifests, such as an unknown node or a name that is taken. A secret that
 /// is still to be set does not count.
-fn refuse_new_errors(existing_files: &[SourceFile], new_files: &[SourceFile]) -> Result<(), CliError> {
+pub(super) fn refuse_new_errors(existing_files: &[SourceFile], new_files: &[SourceFile]) -> Result<(), CliError> {
     let previous_errors = errors(existing_files);
     let mut new_errors = errors(&[existing_files, new_files].concat());
     new_errors.retain(|error| error.code != Code::BadSopsReference.to_string() && !previous_errors.contains(error));
