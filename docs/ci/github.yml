@@ -14,8 +14,9 @@ permissions:
   actions: read # for the findings of a private repository
 env:
   MANIFESTS: . # the directory that the cluster follows (`source.path`)
-  HAFEN_SOURCE: https://example.com/hafen.git # the git repository of hafen
-  HAFEN_VERSION: main # the branch or tag that your nodes run
+  HAFEN_RELEASES: https://example.com/hafen/releases/download # it has a directory vVERSION for each release
+  HAFEN_VERSION: 0.4.0 # the version that your nodes run
+  HAFEN_SHA256: fill-in # the checksum of its archive, from SHA256SUMS
   CODE_SECURITY: "no" # "yes" if the repository is private and has GitHub Code Security
 jobs:
   hafen:
@@ -23,7 +24,14 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - name: Install hafen
-        run: command -v hafen || (cd "$(mktemp -d)" && git clone --depth 1 --branch "$HAFEN_VERSION" "$HAFEN_SOURCE" . && cargo install --locked --path .)
+        run: |
+          if ! command -v hafen; then
+            name=hafen-$HAFEN_VERSION-$(uname -m) dir=$(mktemp -d)
+            curl -fsSL --retry 3 -o "$dir/archive" "$HAFEN_RELEASES/v$HAFEN_VERSION/$name.tar.gz"
+            echo "$HAFEN_SHA256  $dir/archive" | sha256sum --check
+            tar -xzf "$dir/archive" -C "$dir"
+            echo "$dir/$name/bin" >> "$GITHUB_PATH"
+          fi
       # Findings become annotations of their lines. Exit code 1 means findings, and 2 an unknown result.
       - name: Check
         run: hafen validate "$MANIFESTS" --agents snapshot --deny-warnings -o github

@@ -4,11 +4,12 @@
 # pushes that state to the branch `hafen-state` (see README.md beside this file). Without it, the plan is skipped.
 variables:
   MANIFESTS: . # the directory that the cluster follows (`source.path`)
-  HAFEN_SOURCE: https://example.com/hafen.git # the git repository of hafen
-  HAFEN_VERSION: main # the branch or tag that your nodes run
+  HAFEN_RELEASES: https://example.com/hafen/releases/download # it has a directory vVERSION for each release
+  HAFEN_VERSION: 0.4.0 # the version that your nodes run
+  HAFEN_SHA256: fill-in # the checksum of its archive, from SHA256SUMS
 
 .hafen:
-  image: rust:1-bookworm
+  image: buildpack-deps:bookworm-scm # any image with glibc, git and curl
   stage: test
   # A job without rules does not run in the pipeline of a merge request, which would then show no reports.
   rules:
@@ -17,7 +18,14 @@ variables:
       when: never
     - if: $CI_COMMIT_BRANCH || $CI_COMMIT_TAG
   before_script:
-    - command -v hafen || (cd "$(mktemp -d)" && git clone --depth 1 --branch "$HAFEN_VERSION" "$HAFEN_SOURCE" . && cargo install --locked --path .)
+    - |
+      if ! command -v hafen; then
+        name=hafen-$HAFEN_VERSION-$(uname -m) dir=$(mktemp -d)
+        curl -fsSL --retry 3 -o "$dir/archive" "$HAFEN_RELEASES/v$HAFEN_VERSION/$name.tar.gz"
+        echo "$HAFEN_SHA256  $dir/archive" | sha256sum --check
+        tar -xzf "$dir/archive" -C "$dir"
+        export PATH="$dir/$name/bin:$PATH"
+      fi
 
 hafen:validate:
   extends: .hafen

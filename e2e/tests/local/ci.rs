@@ -54,19 +54,11 @@ impl Repository {
         for (name, text) in [("base.yaml", base.as_str()), ("shop.yaml", service), ("scenarios/lost.yaml", SCENARIO)] {
             std::fs::write(repository.path("work").join(name), text).unwrap();
         }
-        // Stand-ins for programs that the host installs, or that only work there.
+
         std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_hafen"), repository.path("bin/hafen")).unwrap();
-        repository.program("cargo", "#!/bin/sh\necho 'hafen is installed' >&2; exit 99\n");
         repository.ok("git init -q --bare -b main ../origin && git init -q -b main && git remote add origin ../origin");
         repository.ok("git add . && git commit -qm manifests && git push -q origin main");
         repository
-    }
-
-    fn program(&self, name: &str, script: &str) {
-        use std::os::unix::fs::PermissionsExt;
-        let path = self.path("bin").join(name);
-        std::fs::write(&path, script).unwrap();
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
     }
 
     /// Writes the state of a healthy cluster with these manifests to the state branch, as a node does.
@@ -150,6 +142,11 @@ fn github_api(comment: PathBuf) -> (tokio::runtime::Runtime, String) {
     };
     let routes =
         Router::new().route("/api/v3/repos/ops/cluster/issues/7/comments", get(list_comments).post(create_comment));
+    serve(routes)
+}
+
+/// Serves on loopback until the runtime is dropped, and returns the URL.
+fn serve(routes: axum::Router) -> (tokio::runtime::Runtime, String) {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -396,4 +393,33 @@ fn pre_commit_itself_runs_the_hook() {
         output_text.contains("HA0603") && output_text.contains("shop.yaml:6:") && output_text.contains("exit code: 1"),
         "{output_text}"
     );
+}
+
+#[test]
+fn the_workflow_and_the_template_install_only_the_pinned_archive() {
+    let repository = Repository::new(SERVICE);
+    let name = format!("hafen-1.2.3-{}", std::env::consts::ARCH);
+    repository.ok(&format!(
+        "mkdir -p {name}/bin && mv ../bin/hafen {name}/bin && tar -czf archive {name} && sha256sum archive >sum"
+    ));
+    let archive = std::fs::read(repository.path("work/archive")).unwrap();
+    let (_runtime, url) =
+        serve(axum::Router::new().route(&format!("/v1.2.3/{name}.tar.gz"), axum::routing::get(archive)));
+    let (workflow, template) = (recipe("github.yml"), recipe("gitlab.yml"));
+    for (script, defaults) in [
+        (&workflow["jobs"]["hafen"]["steps"][1]["run"], &workflow["env"]),
+        (&template[".hafen"]["before_script"][0], &template["variables"]),
+    ] {
+        let script = format!(
+            "export TMPDIR=$RUNNER_TEMP; GITHUB_PATH=$(mktemp)\n{}\nPATH=$(cat $GITHUB_PATH):$PATH hafen --version",
+            script.as_str().unwrap()
+        );
+        for (checksum, is_installed) in
+            [(&repository.read("work/sum")[..64], true), (&"0".repeat(64), false), ("fill-in", false)]
+        {
+            let settings = [("HAFEN_RELEASES", url.as_str()), ("HAFEN_VERSION", "1.2.3"), ("HAFEN_SHA256", checksum)];
+            let output = repository.sh(&script, &variables(defaults, &settings));
+            assert_eq!(output.status.success(), is_installed, "{output:?}");
+        }
+    }
 }

@@ -5,6 +5,7 @@ mod bmc;
 mod ci;
 mod entry_points;
 mod new_cluster;
+mod portable;
 mod rootless;
 mod test_all;
 mod tree;
