@@ -19,11 +19,15 @@ FISHDIR ?= $(PREFIX)/share/fish/vendor_completions.d
 EXAMPLEDIR ?= $(PREFIX)/share/doc/hafen/examples
 DOCDIR ?= $(PREFIX)/share/doc/hafen
 SCHEMADIR ?= $(PREFIX)/share/hafen/schemas
+ANSIBLEDIR ?= $(PREFIX)/share/hafen/ansible
 INSTALL ?= install
 
 CARGO_DEB = target/deb-lab/bin/cargo-deb
 # dpkg and rpm sort 0.3.0~dev before 0.3.0.
 PACKAGE_VERSION = $(subst -,~,$(shell sed -n 's/^version = "\(.*\)"$$/\1/p' Cargo.toml))
+
+install_tree = (cd $(1) && find . -type f) | \
+  while read -r file; do $(INSTALL) -D -m 0644 "$(1)/$$file" "$(DESTDIR)$(2)/$$file" || exit 1; done
 
 .PHONY: release deb rpm install uninstall
 
@@ -60,11 +64,10 @@ install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
 	$(NATIVE_BIN) completion bash > $(DESTDIR)$(BASHDIR)/hafen
 	$(NATIVE_BIN) completion zsh > $(DESTDIR)$(ZSHDIR)/_hafen
 	$(NATIVE_BIN) completion fish > $(DESTDIR)$(FISHDIR)/hafen.fish
-	if [ -d manifests ]; then (cd manifests && find . -type f) | \
-	  while read -r file; do $(INSTALL) -D -m 0644 "manifests/$$file" "$(DESTDIR)$(EXAMPLEDIR)/$$file" || exit 1; done; fi
-	(cd docs && find . -type f) | \
-	  while read -r file; do $(INSTALL) -D -m 0644 "docs/$$file" "$(DESTDIR)$(DOCDIR)/$$file" || exit 1; done
-	$(INSTALL) -m 0644 LICENSE-APACHE LICENSE-MIT src/console/assets/vendor/*.LICENSE $(DESTDIR)$(DOCDIR)/
+	$(call install_tree,manifests,$(EXAMPLEDIR))
+	$(call install_tree,docs,$(DOCDIR))
+	$(call install_tree,dist/ansible,$(ANSIBLEDIR))
+	$(INSTALL) -m 0644 CHANGELOG.md LICENSE-APACHE LICENSE-MIT src/console/assets/vendor/*.LICENSE $(DESTDIR)$(DOCDIR)/
 	if [ -d schemas ]; then $(INSTALL) -d $(DESTDIR)$(SCHEMADIR) && \
 	  $(INSTALL) -m 0644 schemas/*.json $(DESTDIR)$(SCHEMADIR)/; fi
 
@@ -77,4 +80,4 @@ uninstall: ## remove what `install` installed; data in /var/lib/hafen stays
 	rm -f $(DESTDIR)$(NEEDRESTARTDIR)/hafen.conf
 	rm -f $(DESTDIR)$(MANDIR)/hafen.1 $(DESTDIR)$(MANDIR)/hafen-*.1
 	rm -f $(DESTDIR)$(BASHDIR)/hafen $(DESTDIR)$(ZSHDIR)/_hafen $(DESTDIR)$(FISHDIR)/hafen.fish
-	rm -rf $(DESTDIR)$(DOCDIR) $(DESTDIR)$(EXAMPLEDIR) $(DESTDIR)$(SCHEMADIR)
+	rm -rf $(DESTDIR)$(DOCDIR) $(DESTDIR)$(EXAMPLEDIR) $(DESTDIR)$(SCHEMADIR) $(DESTDIR)$(ANSIBLEDIR)

@@ -175,7 +175,7 @@ need() {
         ;;
     ansible)
         need test
-        need_packages ansible-core:/usr/bin/ansible-playbook python3-apt:/usr/lib/python3/dist-packages/apt
+        need_packages ansible-core:/usr/bin/ansible-playbook
         ;;
     distro)
         need build

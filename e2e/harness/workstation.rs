@@ -10,7 +10,7 @@ use std::fs;
 use tempfile::TempDir;
 
 /// A host that runs sshd passes its enabled unit on to the nodes, so port 22 may be taken.
-const SSH_PORT: u16 = 2222;
+pub const SSH_PORT: u16 = 2222;
 
 /// Creates the accounts and starts sshd. Call it before the daemons start, which read the groups.
 pub fn prepare_nodes(lab: &Lab) {

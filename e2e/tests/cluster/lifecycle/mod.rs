@@ -1,5 +1,6 @@
 //! What happens to a cluster over the years: keys are revoked, hafen is upgraded, and packages change under it.
 
+mod ansible;
 mod keys;
 mod packages;
 mod previous_release;

@@ -1,0 +1,4 @@
+- name: Create or extend a hafen cluster
+  hosts: hafen
+  become: true
+  roles: [hafen]
