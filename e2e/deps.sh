@@ -31,6 +31,8 @@ iproute2:/usr/sbin/ip|/usr/bin/ip|/sbin/ip
 nftables:/usr/sbin/nft
 resource-agents:/usr/lib/ocf/resource.d/heartbeat/IPaddr2
 nginx-light:/usr/sbin/nginx
+dbus:/usr/bin/dbus-daemon
+systemd:/lib/systemd/systemd
 "
 TEST_PACKAGES="
 python3-psycopg2:/usr/lib/python3/dist-packages/psycopg2
@@ -43,8 +45,6 @@ gnupg:/usr/bin/gpg-agent
 openssh-client:/usr/bin/ssh-keygen
 openssh-server:/usr/sbin/sshd
 openssl:/usr/bin/openssl
-dbus:/usr/bin/dbus-daemon
-systemd:/lib/systemd/systemd
 fence-agents:/usr/sbin/fence_ipmilan
 openipmi:/usr/bin/ipmi_sim
 ipmitool:/usr/bin/ipmitool

@@ -15,6 +15,7 @@ mod help;
 mod input;
 mod inspect;
 mod operate;
+mod playground;
 mod print;
 mod remote;
 mod sim;
@@ -114,6 +115,7 @@ enum CliCommand {
     Upgrade(cluster::upgrade::UpgradeArgs),
     Notify(operate::notify::NotifyArgs),
     Metrics(inspect::metrics::MetricsArgs),
+    Playground(playground::PlaygroundArgs),
     #[command(hide = true)]
     Relay(remote::relay::RelayArgs),
     #[command(hide = true)]
@@ -131,6 +133,7 @@ impl CliCommand {
                 | Self::Renumber(_)
                 | Self::Keygen(_)
                 | Self::Agent(_)
+                | Self::Playground(_)
         )
     }
 }
@@ -319,6 +322,7 @@ fn dispatch(cli: Cli, commit: Option<&str>) -> Result<Exit, CliError> {
         CliCommand::Notify(args) => block_on(operate::notify::run(args, &context)),
         CliCommand::Keys(args) => block_on(cluster::keys::run(args, &context)),
         CliCommand::Upgrade(args) => block_on(cluster::upgrade::run(args, &context)),
+        CliCommand::Playground(args) => playground::run(args),
         CliCommand::Relay(_) => remote::relay::run(&context),
         CliCommand::GitRemote(args) => block_on(remote::git_helper::run(args)),
         CliCommand::Ack(args) => block_on(operate::ack::run(args, &context)),
@@ -328,7 +332,11 @@ fn dispatch(cli: Cli, commit: Option<&str>) -> Result<Exit, CliError> {
 /// The metadata of the named agents. Installed agents are asked for their metadata. For other agents, hafen's built-in
 /// metadata is used.
 fn read_agent_catalogue(names: &std::collections::BTreeSet<String>) -> hafen_model::AgentCatalogue {
-    let config = hafen_agent::RunnerConfig::new(PathBuf::new(), PathBuf::new(), hafen_model::NodeId::default());
+    let mut config = hafen_agent::RunnerConfig::new(PathBuf::new(), PathBuf::new(), hafen_model::NodeId::default());
+    if let Some(playground) = hafen_playground::Playground::find(Path::new(".")) {
+        config.ocf_root = playground.ocf_root();
+        config.fence_dirs = vec![playground.bin_dir()];
+    }
     let read_catalogue = async { Ok(hafen_agent::read_catalogue(names, &config.ocf_root, &config.fence_dirs).await) };
     hafen_manifest::agent_snapshot::complete(block_on(read_catalogue).unwrap_or_default(), names)
 }

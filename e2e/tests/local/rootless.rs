@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use hafen_harness::lab::{Probe, ProbeKind};
 use hafen_harness::rootless::Rootless;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,33 +55,6 @@ fn push(demo: &Rootless, edit: impl Fn(String) -> String) {
     demo.sh("n1", "cd manifests && git push $HAFEN_DATA_DIR/repo.git HEAD:main").ok();
 }
 
-#[test]
-fn without_root_a_killed_node_is_fenced_its_service_moves_and_it_comes_back() {
-    let demo = Rootless::new().unwrap();
-    start_cluster(&demo);
-
-    let probe = Probe::local(&demo.web(), ProbeKind::Http);
-    let probe_started_at = Instant::now();
-    wait_until("the service answers", || probe.responder_after(probe_started_at).is_some());
-    let victim = probe.responder_after(probe_started_at).unwrap_or_default();
-    let survivor = if victim == "n1" { "n2" } else { "n1" };
-    wait_until("all vote", || status(&demo, survivor)["voters"].as_array().map(Vec::len) == Some(3));
-    let cut_at = Instant::now();
-    demo.off(&victim);
-    assert!(!demo.is_on(&victim), "nothing of {victim} runs");
-    wait_until("another node answers", || probe.responder_after(cut_at).is_some_and(|responder| responder != victim));
-    eprintln!("{victim} was killed, {} ms until another node answered", cut_at.elapsed().as_millis());
-    wait_until("the victim is back", || online_count(&demo, survivor) == 3);
-    let responder = probe.finish().responders();
-    assert_eq!(responder.len(), 2, "the service moved once: {responder:?}");
-    let events = demo.sh(survivor, "hafen events").ok();
-    assert!(events.contains("FenceSucceeded"), "{events}");
-
-    let dir = demo.dir().to_owned();
-    drop(demo);
-    assert!(!dir.exists(), "{} is left", dir.display());
-}
-
 fn membership(demo: &Rootless, node: &str) -> Option<String> {
     let status = status(demo, "n1");
     let node_view = status["nodes"].as_array()?.iter().find(|node_view| node_view["name"] == node)?.clone();
@@ -91,7 +63,8 @@ fn membership(demo: &Rootless, node: &str) -> Option<String> {
 
 #[test]
 fn a_machine_takes_the_place_of_a_dead_one_which_is_not_let_in_again() {
-    let demo = Rootless::new().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let demo = Rootless::new(dir.path());
     start_cluster(&demo);
     let all_vote =
         || online_count(&demo, "n1") == 3 && status(&demo, "n1")["voters"].as_array().map(Vec::len) == Some(3);
@@ -142,7 +115,8 @@ fn a_machine_takes_the_place_of_a_dead_one_which_is_not_let_in_again() {
 
 #[test]
 fn nodes_move_to_new_addresses_by_a_push_and_all_at_once_without_one() {
-    let demo = Rootless::new().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let demo = Rootless::new(dir.path());
     start_cluster(&demo);
     wait_until("all are online", || online_count(&demo, "n1") == 3);
     push(&demo, |text| text.replace("[127.0.0.3]", "[127.0.0.13]"));

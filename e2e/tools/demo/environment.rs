@@ -1,15 +1,17 @@
 //! The environment of the demo: the lab, or processes without root. The demo uses both through the same trait.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
-use hafen_harness::lab::{Lab, Output, Probe, ProbeKind, check_host, http_get, services};
+use hafen_harness::lab::{Lab, Output, Probe, ProbeKind, check_host, http_get};
 use hafen_harness::rootless::Rootless;
-use hafen_harness::{cluster, manifests};
+use hafen_harness::{manifests, units};
+
+const LAB_SERVICE: &str = "10.77.0.100:8080";
 
 /// Three nodes, a client and a power switch.
 pub trait DemoEnvironment {
     fn introduction(&self) -> String;
-    fn about_manifests(&self) -> String;
     fn about_power_cut(&self) -> String;
     fn nodes(&self) -> Vec<String>;
     /// The node's addresses, in the form that `--addresses` expects.
@@ -19,50 +21,42 @@ pub trait DemoEnvironment {
     /// The path of a node's repository on that node.
     fn repository(&self, node: &str) -> String;
     fn manifests(&self) -> BTreeMap<String, String>;
-    /// The resource that the demo is about.
-    fn resource(&self) -> &'static str;
     fn sh(&self, node: &str, command: &str) -> Output;
     fn start_daemon(&self, node: &str);
     fn off(&self, node: &str);
     fn url(&self) -> String;
     /// Runs a shell command on the client.
     fn client(&self, command: &str) -> Output;
-    /// Sends a request from the client, and returns the name of the node that answers.
+    /// Sends a request from the client, and returns the page.
     fn request_page(&self) -> std::io::Result<String>;
     fn probe(&self) -> Probe;
-    fn logs(&self) -> String;
 }
 
 /// Creates the lab if this machine allows it, and otherwise the environment without root.
-pub fn open(rootless: bool) -> Option<Box<dyn DemoEnvironment>> {
+pub fn open(rootless: bool, playground_dir: &Path) -> Box<dyn DemoEnvironment> {
     if !rootless && nix::unistd::geteuid().is_root() {
-        match check_host() {
+        match check_host().and_then(|()| check_cgroups()) {
             Ok(()) => {
-                let lab = Lab::new(3);
-                lab.set_daemon_command(cluster::DAEMON_COMMAND);
-                services::prepare_web(&lab);
-                return Some(Box::new(lab));
+                let lab = Lab::with_systemd(3);
+                units::install_hafen_units(&lab);
+                return Box::new(lab);
             }
             Err(reason) => println!("Machines cannot be made here ({reason}), so the demo does what works without.\n"),
         }
     }
-    let machines = Rootless::new().inspect_err(|error| eprintln!("error: {error}")).ok()?;
-    Some(Box::new(machines))
+    Box::new(Rootless::new(playground_dir))
+}
+
+fn check_cgroups() -> Result<(), String> {
+    let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
+    if mounts.contains(" cgroup2 rw") { Ok(()) } else { Err("systemd needs cgroup v2".to_owned()) }
 }
 
 impl DemoEnvironment for Lab {
     fn introduction(&self) -> String {
         "Three machines are up: n1, n2 and n3. They are made of Linux namespaces: each has its own processes, network cards, \
-         disk and\npower. A fourth, the client, is on the same network. The programs are the real ones: hafen, git, nginx."
+         disk and\npower. A fourth, the client, is on the same network. The programs are the real ones: hafen, git, systemd, nginx."
             .into()
-    }
-
-    fn about_manifests(&self) -> String {
-        format!(
-            "The manifests say what shall run: nginx behind the virtual address 10.77.0.100.\n\
-             Its config file, {}, lets nginx answer with the name of its node.\n",
-            services::WEB_CONF
-        )
     }
 
     fn about_power_cut(&self) -> String {
@@ -86,11 +80,7 @@ impl DemoEnvironment for Lab {
     }
 
     fn manifests(&self) -> BTreeMap<String, String> {
-        manifests::quickstart()
-    }
-
-    fn resource(&self) -> &'static str {
-        "web-server"
+        manifests::example("quickstart")
     }
 
     fn sh(&self, node: &str, command: &str) -> Output {
@@ -106,7 +96,7 @@ impl DemoEnvironment for Lab {
     }
 
     fn url(&self) -> String {
-        "http://10.77.0.100/".into()
+        format!("http://{LAB_SERVICE}/")
     }
 
     fn client(&self, command: &str) -> Output {
@@ -114,16 +104,11 @@ impl DemoEnvironment for Lab {
     }
 
     fn request_page(&self) -> std::io::Result<String> {
-        self.client_http("10.77.0.100")
+        self.client_http(LAB_SERVICE)
     }
 
     fn probe(&self) -> Probe {
-        Lab::probe(self, "10.77.0.100:80", ProbeKind::Http)
-    }
-
-    fn logs(&self) -> String {
-        // Nothing to return: the lab itself prints its logs after a panic.
-        String::new()
+        Lab::probe(self, LAB_SERVICE, ProbeKind::Http)
     }
 }
 
@@ -133,13 +118,6 @@ impl DemoEnvironment for Rootless {
          with their files in a temporary folder; the service is a small web server, and no address moves. The rest is real:\n\
          hafen, git, and a fence agent that kills everything on a machine. As root, `make demo` makes real networks."
             .into()
-    }
-
-    fn about_manifests(&self) -> String {
-        format!(
-            "The manifests (e2e/harness/rootless/manifests) say what shall run: one web server, on {}.\n",
-            self.web()
-        )
     }
 
     fn about_power_cut(&self) -> String {
@@ -155,7 +133,7 @@ impl DemoEnvironment for Rootless {
     }
 
     fn listen_option(&self) -> String {
-        if self.node_port() == 7443 { String::new() } else { format!(" --listen {}", self.node_port()) }
+        format!(" --listen {}", self.node_port())
     }
 
     fn repository(&self, _node: &str) -> String {
@@ -164,10 +142,6 @@ impl DemoEnvironment for Rootless {
 
     fn manifests(&self) -> BTreeMap<String, String> {
         self.manifests()
-    }
-
-    fn resource(&self) -> &'static str {
-        "web"
     }
 
     fn sh(&self, node: &str, command: &str) -> Output {
@@ -187,7 +161,7 @@ impl DemoEnvironment for Rootless {
     }
 
     fn client(&self, command: &str) -> Output {
-        self.sh("admin", command)
+        self.sh("n1", command)
     }
 
     fn request_page(&self) -> std::io::Result<String> {
@@ -196,10 +170,5 @@ impl DemoEnvironment for Rootless {
 
     fn probe(&self) -> Probe {
         Probe::local(&self.web(), ProbeKind::Http)
-    }
-
-    fn logs(&self) -> String {
-        // Nothing to return: after a panic, `Rootless` prints its logs itself.
-        String::new()
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The first process only watches. It starts the same program again to run the demo. However that ends, the first
 //! process then waits until everything that the demo made is removed. As root, the nodes are machines of the lab;
-//! otherwise see `rootless`.
+//! otherwise they are those of `hafen playground`.
 
 mod environment;
 
@@ -14,22 +14,21 @@ use environment::DemoEnvironment;
 use hafen_harness::lab;
 use serde_json::Value;
 
-/// This argument tells the program to run the demo, not to watch.
-const RUN_DEMO_ARGUMENT: &str = "--story";
+/// This variable names an empty directory, and tells the program to run the demo, not to watch.
+const DIR_VARIABLE: &str = "HAFEN_DEMO_DIR";
 /// How long to wait for the clean-up: three times the slowest one seen.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for each step, also on a busy machine with two cores.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn main() -> ExitCode {
-    if std::env::args().any(|word| word == RUN_DEMO_ARGUMENT) {
-        // Make the kernel kill this process when the supervising process ends. The clean-up scripts (`janitor.sh`) then
-        // remove the nodes.
+    if let Some(dir) = std::env::var_os(DIR_VARIABLE) {
+        // Make the kernel kill this process when the supervising process ends. The nodes then remove themselves.
         if let Err(error) = nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL) {
             eprintln!("warning: {error}");
         }
         let rootless = std::env::args().any(|word| word == "--rootless");
-        let Some(environment) = environment::open(rootless) else { return ExitCode::FAILURE };
+        let environment = environment::open(rootless, dir.as_ref());
         run_demo(environment.as_ref());
         say("\nThat was all. Removing the three nodes...");
         return ExitCode::SUCCESS;
@@ -45,6 +44,7 @@ fn main() -> ExitCode {
 
 /// Runs the demo in another process, and waits until everything that it made is removed.
 fn supervise_demo() -> std::io::Result<ExitCode> {
+    let dir = tempfile::tempdir()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         use tokio::signal::unix::{SignalKind, signal};
@@ -52,7 +52,7 @@ fn supervise_demo() -> std::io::Result<ExitCode> {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut hangup = signal(SignalKind::hangup())?;
         let mut demo_process = tokio::process::Command::new(std::env::current_exe()?);
-        let mut demo_process = demo_process.arg(RUN_DEMO_ARGUMENT).args(std::env::args_os().skip(1)).spawn()?;
+        let mut demo_process = demo_process.env(DIR_VARIABLE, dir.path()).args(std::env::args_os().skip(1)).spawn()?;
         let id = demo_process.id().unwrap_or_default();
         let exit_status = tokio::select! {
             status = demo_process.wait() => Some(status?),
@@ -63,6 +63,9 @@ fn supervise_demo() -> std::io::Result<ExitCode> {
         if exit_status.is_none() {
             eprintln!("\ninterrupted: removing the three nodes...");
             demo_process.kill().await?;
+        }
+        if let Some(playground) = hafen_playground::Playground::find(dir.path()) {
+            playground.wait_until_stopped()?;
         }
         let started_at = Instant::now();
         while let Some(leftover_dir) = leftovers(id) {
@@ -75,7 +78,9 @@ fn supervise_demo() -> std::io::Result<ExitCode> {
         match exit_status {
             None => Ok(ExitCode::from(130)),
             Some(status) if status.success() => {
-                say("Nothing is left of them.");
+                let program = hafen_harness::paths::hafen_binary().unwrap_or("hafen".into());
+                say("Nothing is left of them. For a cluster that stays, follow docs/tutorial.md in the playground:\n");
+                say(&format!("  {} playground", program.display()));
                 Ok(ExitCode::SUCCESS)
             }
             Some(_) => Ok(ExitCode::FAILURE),
@@ -85,12 +90,14 @@ fn supervise_demo() -> std::io::Result<ExitCode> {
 
 /// A folder of the demo that still exists. The janitor removes it last, so when it is gone, the rest is gone too.
 fn leftovers(demo_pid: u32) -> Option<PathBuf> {
-    let roots = [lab::labs_root(), std::env::temp_dir()];
-    let entries = roots.into_iter().flat_map(|root| std::fs::read_dir(root).into_iter().flatten().flatten());
-    entries.map(|entry| entry.path()).find(|path| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        ["hafen-lab", "hafen-demo"].iter().any(|kind| name.starts_with(&format!("{kind}.{demo_pid}.")))
-    })
+    let mut entries = std::fs::read_dir(lab::labs_root()).ok()?.flatten();
+    let prefix = format!("hafen-lab.{demo_pid}.");
+    entries.find(|entry| entry.file_name().to_string_lossy().starts_with(&prefix)).map(|entry| entry.path())
+}
+
+/// The pages of both environments read "served by NODE".
+fn node_of(page: &str) -> &str {
+    page.split_whitespace().last().unwrap_or_default()
 }
 
 fn run_demo(environment: &dyn DemoEnvironment) {
@@ -113,9 +120,7 @@ fn create_cluster(environment: &dyn DemoEnvironment) {
         &format!("hafen init --name {first_node} --addresses {}{listen}", environment.addresses(&first_node)),
     );
     start(environment, &first_node);
-    wait(environment, "the first node leads", || {
-        status(environment, &first_node).is_some_and(|s| !s["leader"].is_null())
-    });
+    wait("the first node leads", || status(environment, &first_node).is_some_and(|s| !s["leader"].is_null()));
     for node in &environment.nodes()[1..] {
         prompt(&first_node, "hafen token");
         let token = environment.sh(&first_node, "hafen token").ok();
@@ -127,17 +132,17 @@ fn create_cluster(environment: &dyn DemoEnvironment) {
         );
         start(environment, node);
     }
-    wait(environment, "all nodes are online", || online_count(environment, &first_node) == environment.nodes().len());
+    wait("all nodes are online", || online_count(environment, &first_node) == environment.nodes().len());
 }
 
 fn start(environment: &dyn DemoEnvironment, node: &str) {
-    prompt(node, "systemctl enable --now hafen    # here: `hafen agent` in the background");
+    prompt(node, "systemctl enable --now hafen");
     environment.start_daemon(node);
 }
 
 fn push(environment: &dyn DemoEnvironment) {
     title("2. A push");
-    say(&environment.about_manifests());
+    say("The manifests say what shall run. This is the whole service:\n");
     let first_node = &environment.nodes()[0];
     for (name, text) in environment.manifests() {
         environment
@@ -151,27 +156,28 @@ fn push(environment: &dyn DemoEnvironment) {
              git config --global init.defaultBranch main && git config --global advice.detachedHead false",
         )
         .ok();
+    show(environment, first_node, "grep -v '^#' manifests/web.yaml");
     let repository = environment.repository(first_node);
     show(environment, first_node, "cd manifests && git init -q && git add . && git commit -q -m 'A web server'");
     show(environment, first_node, &format!("cd manifests && git push {repository} main 2>&1"));
     say("\nThe push was checked, planned and agreed on by the nodes before git said so. Now it is being done:\n");
     let started_at = Instant::now();
-    wait(environment, "the service answers", || environment.request_page().is_ok());
-    wait(environment, "nothing is left to do", || is_settled(environment, first_node));
+    wait("the service answers", || environment.request_page().is_ok());
+    wait("nothing is left to do", || is_settled(environment, first_node));
     say(&format!("(all done {} ms later)", started_at.elapsed().as_millis()));
 }
 
 /// Shows the service, and returns the node that runs it.
 fn show_service(environment: &dyn DemoEnvironment) -> String {
     title("3. The service");
-    let victim = environment.request_page().unwrap_or_else(|error| panic!("the service does not answer: {error}"));
+    let page = environment.request_page().unwrap_or_else(|error| panic!("the service does not answer: {error}"));
     curl(environment);
     say("(the web server answers with the name of its node)\n");
     show(environment, &environment.nodes()[0], "hafen status");
     say(
         "\nDegraded says only this: no fencing device was ever tested, as `hafen fence test NODE` does. It is about to be used.",
     );
-    victim
+    node_of(&page).to_owned()
 }
 
 fn curl(environment: &dyn DemoEnvironment) {
@@ -202,19 +208,15 @@ fn power_cut(environment: &dyn DemoEnvironment, victim: &str) {
     say(&format!("*** the power of {victim} goes off ***"));
     let (cut_at, cut_ms) = (Instant::now(), wall_ms());
     environment.off(victim);
-    wait(environment, "another node answers", || {
-        probe.responder_after(cut_at).is_some_and(|responder| responder.trim() != victim)
-    });
+    wait("another node answers", || probe.responder_after(cut_at).is_some_and(|responder| !responder.contains(victim)));
     let successor = probe.responder_after(cut_at).unwrap_or_default();
-    wait(environment, "the take-over is recorded", || {
-        !events(environment, &survivor, index_before, "Started").is_empty()
-    });
+    wait("the take-over is recorded", || !events(environment, &survivor, index_before, "Started").is_empty());
     std::thread::sleep(Duration::from_millis(200));
     let report = probe.finish();
-    let time_until_answer = report.answered_after(cut_at, |responder| responder.trim() != victim).unwrap_or_default();
+    let time_until_answer = report.answered_after(cut_at, |responder| !responder.contains(victim)).unwrap_or_default();
     let mut lines = vec![
         (0, format!("{victim} loses power")),
-        (time_until_answer.as_millis() as u64, format!("{successor} answers")),
+        (time_until_answer.as_millis() as u64, format!("{} answers", node_of(&successor))),
     ];
     for kind in ["Suspected", "FenceStarted", "FenceSucceeded", "Started"] {
         for event in events(environment, &survivor, index_before, kind) {
@@ -234,9 +236,9 @@ fn power_cut(environment: &dyn DemoEnvironment, victim: &str) {
         report.longest_gap().as_millis()
     ));
     show(environment, &survivor, "hafen events -n 12");
-    let resource = environment.resource();
+
     println!();
-    show(environment, &survivor, &format!("hafen why {resource}"));
+    show(environment, &survivor, "hafen why web");
 }
 
 fn show_recovery(environment: &dyn DemoEnvironment, victim: &str) {
@@ -245,8 +247,8 @@ fn show_recovery(environment: &dyn DemoEnvironment, victim: &str) {
         "Fencing ended with switching {victim} on again. It boots, joins and is ready to take over.\nIts fencing has proved itself and counts as tested now.\n"
     ));
     let survivor = environment.nodes().iter().find(|node| *node != victim).expect("there are three").clone();
-    wait(environment, "the node is back", || online_count(environment, &survivor) == environment.nodes().len());
-    wait(environment, "nothing is left to do", || is_settled(environment, &survivor));
+    wait("the node is back", || online_count(environment, &survivor) == environment.nodes().len());
+    wait("nothing is left to do", || is_settled(environment, &survivor));
     show(environment, &survivor, "hafen status");
 }
 
@@ -283,14 +285,10 @@ fn event_list(environment: &dyn DemoEnvironment, node: &str, options: &str) -> V
     document["events"].as_array().cloned().unwrap_or_default()
 }
 
-fn wait(environment: &dyn DemoEnvironment, description: &str, mut condition: impl FnMut() -> bool) {
+fn wait(description: &str, mut condition: impl FnMut() -> bool) {
     let started_at = Instant::now();
     while !condition() {
-        assert!(
-            started_at.elapsed() < STEP_TIMEOUT,
-            "not within {STEP_TIMEOUT:?}: {description}\n{}",
-            environment.logs()
-        );
+        assert!(started_at.elapsed() < STEP_TIMEOUT, "not within {STEP_TIMEOUT:?}: {description}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

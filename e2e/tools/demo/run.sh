@@ -5,7 +5,7 @@ cd "$(dirname "$0")/../../.."
 PATH=$PATH:${CARGO_HOME:-$HOME/.cargo}/bin
 built=${CARGO_TARGET_DIR:-target}/demo
 
-[ -e "$built/hafen" ] || echo "The first run builds hafen, which takes about four minutes on two cores. The demo takes ten seconds." >&2
+[ -e "$built/hafen" ] || echo "The first run builds hafen, which takes about four minutes on two cores. The demo takes twenty seconds." >&2
 e2e/deps.sh build
 # The compiler does not need the other packages, so they are installed while it works.
 e2e/deps.sh demo &

@@ -41,6 +41,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
     (
         "Setup and administration",
         &[
+            "playground",
             "import",
             "init",
             "token",

@@ -38,12 +38,18 @@ impl GitRemote {
     }
 }
 
-/// A client for the first of these: `--remote`, the daemon of this node, a token, a remote of the repository at `dir`.
-/// It uses `avoided_node` only if no other node has a quorum.
+/// A client for the first of these: `--remote`, the playground at `dir`, the daemon of this node, a token, a remote of
+/// the repository at `dir`. It uses `avoided_node` only if no other node has a quorum.
 pub fn client(context: &CliContext, dir: &Path, avoided_node: Option<&str>) -> Result<Client, CliError> {
     let avoided_node = avoided_node.map(str::to_owned);
     if let Some(remote) = &context.remote {
         return client_for_remote(dir, remote, avoided_node);
+    }
+    if context.data_dir == Path::new(DEFAULT_DATA_DIR)
+        && let Some(playground) = hafen_playground::Playground::find(dir)
+    {
+        crate::playground::ensure_a_node_is_on(&playground)?;
+        return client_for_remote(dir, CLUSTER_REMOTE, avoided_node);
     }
     if is_node(&context.data_dir) {
         return context.local_client();

@@ -86,12 +86,19 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
 
     let executable_path = std::env::current_exe().map_err(DaemonError::file("/proc/self/exe"))?;
     let socket = data_dir.join("hafen.sock");
-    let agent_config = agent::RunnerConfig {
+    let mut agent_config = agent::RunnerConfig {
         socket: socket.clone(),
         ..agent::RunnerConfig::new(data_dir.clone(), run_dir, node_config.name.clone())
     };
     install_shims(&agent_config.shim_dir, &executable_path)?;
-    crate::databases::install_programs();
+    match hafen_playground::root_of_this_node() {
+        Some(root) => {
+            agent_config.file_root = root;
+            // This is a plain directory, so even root creates no cgroups.
+            agent_config.cgroup_dir = Some(agent_config.run_dir.join("cgroups"));
+        }
+        None => crate::databases::install_programs(),
+    }
     let (exit_sender, process_exits) = mpsc::channel(MAX_QUEUED_PROCESS_EXITS);
     let runner = AgentRunner::new(agent_config, exit_sender)?;
     for interrupted in runner.clean_up_interrupted_operations().await {

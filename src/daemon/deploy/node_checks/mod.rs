@@ -8,6 +8,7 @@ mod backends;
 pub(crate) mod certificates;
 pub(crate) mod files;
 pub(crate) mod health;
+mod playground;
 pub(crate) mod selinux;
 pub(crate) mod units;
 
@@ -34,6 +35,9 @@ pub(crate) async fn check_on_nodes(
     spec: &Spec,
     state: &State,
 ) -> Result<Vec<String>, NodeCheckFailure> {
+    if hafen_playground::root_of_this_node().is_some() {
+        playground::check_fits_playground(spec).into_result()?;
+    }
     let (files, backends, addresses, certificates, health, units, selinux) = tokio::join!(
         files::check_files_on_all_nodes(daemon, spec, state),
         backends::try_backend_checks(spec, state),

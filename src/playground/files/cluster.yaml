@@ -1,13 +1,15 @@
-# What the quickstart is, for machines that are no machines: everything is a process of one user on one host.
+# The three nodes of the playground, and the device that switches them off.
 apiVersion: hafen/v1alpha1
 kind: Cluster
-metadata: { name: rootless }
-spec: {}
+metadata: { name: playground }
+spec:
+  # A fenced node stays off until `hafen playground on NODE`. By default, hafen would switch it on again.
+  fencing: { action: "Off", maxFences: 100 }
 ---
 apiVersion: hafen/v1alpha1
 kind: FencingDevice
 metadata: { name: switch }
-spec: { agent: fence_demo }
+spec: { agent: fence_playground }
 ---
 apiVersion: hafen/v1alpha1
 kind: Node
