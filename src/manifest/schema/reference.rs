@@ -12,6 +12,9 @@ use serde_json::{Map, Value};
 
 /// The fields that a Resource, a Group, a Clone, a Bundle and the Cluster's `defaults` share.
 const INHERITED_FIELDS_SCHEMA_NAME: &str = "RawDefaults";
+/// The objects that several kinds have, with the headings of their tables.
+const SHARED_OBJECTS: [(&str, &str); 3] =
+    [("RawSecret", "Fields of a secret"), ("RawFile", "Fields of a file"), ("RawHealth", "Fields of a health check")];
 /// The maximum number of sentences in one table cell. Longer explanations belong in the prose of `docs/manifests.md`.
 const MAX_SENTENCES_PER_CELL: usize = 2;
 const MAX_LINE_WIDTH: usize = 120;
@@ -29,6 +32,10 @@ pub fn field_reference_markdown() -> String {
     }
     text += "\n### Fields that resources inherit\n";
     text += &FieldTable::build(&schemas, "", inherited_schema).to_markdown();
+    for (name, heading) in SHARED_OBJECTS {
+        text += &format!("\n### {heading}\n");
+        text += &FieldTable::build(&schemas, "", schemas.definition(name)).to_markdown();
+    }
     text
 }
 
@@ -71,11 +78,21 @@ impl<'a> FieldTable<'a> {
     /// Adds rows for the fields of an object, and for the fields below them.
     fn add_object(&mut self, prefix: &str, object: &'a Value) {
         let Some(fields) = object["properties"].as_object() else { return };
+        if let Some((_, heading)) =
+            SHARED_OBJECTS.iter().find(|(name, _)| std::ptr::eq(self.schemas.definition(name), object))
+            && !prefix.is_empty()
+        {
+            let heading = heading.to_lowercase();
+            return self.add_row(&format!("`{prefix}…`"), &format!("The [{heading}](#{}).", heading.replace(' ', "-")));
+        }
         if self.ancestors.iter().any(|other| std::ptr::eq(*other, object)) {
             return;
         }
         self.ancestors.push(object);
-        let can_inherit = prefix.is_empty() && !std::ptr::eq(self.inherited_schema, object);
+        // A Colocation has a field with the name of an inherited one, but with another meaning.
+        let inherited_count =
+            fields.keys().filter(|name| self.inherited_schema["properties"].get(name).is_some()).count();
+        let can_inherit = prefix.is_empty() && !std::ptr::eq(self.inherited_schema, object) && inherited_count > 1;
         let common_schema = self.schema_shared_by_all_fields(fields);
         for (name, schema) in fields {
             if can_inherit && self.inherited_schema["properties"].get(name).is_some() {
