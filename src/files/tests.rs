@@ -160,7 +160,7 @@ fn variables_below(prefix: &str) -> Vec<String> {
 #[test]
 fn the_manual_lists_every_template_variable() {
     let templates_section =
-        include_str!("../../docs/services.md").split("## Templates").nth(1).unwrap().split("\n## ").next().unwrap();
+        include_str!("../../docs/templates.md").split("## Templates").nth(1).unwrap().split("\n## ").next().unwrap();
     let mut documented_variables: Vec<&str> =
         templates_section.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
 

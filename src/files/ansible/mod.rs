@@ -1,6 +1,6 @@
 //! The filters, tests and operators with which templates give the same bytes as in Ansible.
 //!
-//! An input or an argument for which Ansible's result is not reproduced is an error. docs/services.md lists the known
+//! An input or an argument for which Ansible's result is not reproduced is an error. docs/templates.md lists the known
 //! exceptions.
 
 mod collections;

@@ -319,7 +319,7 @@ codes! {
     UnreadableTemplate = 801 Error "a template that cannot be read"
         "A template is a text file in the same repository, with a path relative to the manifest. Symbolic links are not followed. A name that ends in `.yaml` is read as a manifest: use `.yaml.j2`."
     BadTemplate = 802 Error "a template that cannot be rendered"
-        "Each template is rendered for each node and role. An undefined name is an error, even in `if`; use `is defined` or `default()`. A value with a line break is also an error, unless it passes through `safe` or an escaping filter. docs/services.md lists the names and the limits."
+        "Each template is rendered for each node and role. An undefined name is an error, even in `if`; use `is defined` or `default()`. A value with a line break is also an error, unless it passes through `safe` or an escaping filter. docs/templates.md lists the names and the limits."
     FilePathConflict = 803 Error "two documents that manage the same path"
         "The config files of a service are written to all its eligible nodes. Two documents that write the same path on the same node would overwrite each other's file."
     ForbiddenFilePath = 804 Error "a path that hafen does not write to"
