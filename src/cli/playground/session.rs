@@ -51,8 +51,7 @@ fn print_introduction(machines: &Machines, opens_shell: bool) -> Result<(), CliE
     if std::fs::read_to_string(machines.playground.dir().join("web.yaml")).is_ok_and(|text| text.contains(&url)) {
         steps.insert(1, (&request, "ask the service of web.yaml"));
     }
-    let rows: Vec<_> =
-        steps.iter().map(|(command, purpose)| vec![format!("  {command}"), term::dim(purpose)]).collect();
+    let rows: Vec<_> = steps.iter().map(|(command, purpose)| vec![command.to_string(), term::dim(purpose)]).collect();
     term::print_stderr(&format!(
         "This is a new shell, in the repository of the cluster. Try:\n{}",
         term::format_table(&rows)
