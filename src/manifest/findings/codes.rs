@@ -295,8 +295,8 @@ codes! {
     ShortExplicitTimeout = 610 Note "a timeout that is shorter than the agent recommends"
         "The agent's metadata recommends more time for this operation. An operation that times out is killed and counts as failed, and after a failed `stop` the node is fenced. If you have measured the time, suppress this finding."
 
-    NotMigratable = 611 Warning "an agent that does not support live migration"
-        "`migratable: true` needs the actions `migrate_to` (on the source node) and `migrate_from` (on the destination), but the agent's metadata does not list them. Every migration would fail and end in a stop and a start. Remove `migratable`; the resource then moves by a regular stop and start."
+    NotMigratable = 611 Warning "an agent or a node that does not support live migration"
+        "`migratable: true` needs the actions `migrate_to` (on the source node) and `migrate_from` (on the destination), but the agent's metadata does not list them. Every migration would fail and end in a stop and a start. Remove `migratable`; the resource then moves by a regular stop and start. A node with a watchdog in any of its fencing levels takes no part in live migrations either."
     NeedsPacemaker = 612 Error "an agent that works only with Pacemaker"
         "hafen answers the calls that agents make to `crm_attribute`, `attrd_updater`, `crm_mon` and similar tools. This agent needs more of Pacemaker or Corosync than that, and would fail or silently do nothing. The finding says what to use instead. Suppress it if your version of the agent works."
     ConflictingResources = 613 Error "two resources that can use one address, device or service at the same time"

@@ -151,14 +151,36 @@ mod tests {
             text += &posts(&request, &[Down]).unwrap();
             assert!(matches!(posts(&request, &[Down; 100]), Err(PostError::TooLong)));
         }
-        expect![[""]].assert_eq(&text);
+        expect![[r#"
+            {"content-type": "application/json"}
+            {"text":"hafen prod: db is down\n```\n1970-01-01T00:00:00Z db is down\n  \"&lt;!here&gt;\" ''`\n```"}
+            {"content-type": "application/json"}
+            {"attachments":[{"content":{"body":[{"inlines":[{"text":"hafen prod: db is down","type":"TextRun","weight":"Bolder"}],"type":"RichTextBlock"},{"inlines":[{"text":"1970-01-01T00:00:00Z db is down","type":"TextRun","weight":"Default"}],"type":"RichTextBlock"},{"inlines":[{"text":"\"<!here>\" ```","type":"TextRun","weight":"Default"}],"type":"RichTextBlock"}],"type":"AdaptiveCard","version":"1.2"},"contentType":"application/vnd.microsoft.card.adaptive"}],"type":"message"}
+            {"content-type": "application/json"}
+            {"allowed_mentions":{"parse":[]},"content":"hafen prod: db is down\n```\n1970-01-01T00:00:00Z db is down\n  \"<!here>\" ''`\n```"}
+            {"authorization": "Bearer key", "priority": "urgent", "title": "hafen prod: db is down"}
+            1970-01-01T00:00:00Z db is down
+              "<!here>" ```
+
+        "#]].assert_eq(&text);
     }
 
     #[test]
     fn an_outage_is_an_alert_of_its_own_and_is_resolved() {
         let request = request_for(NotificationProvider::PagerDuty);
-        expect![[""]].assert_eq(&posts(&request, &[Degraded, Down]).unwrap());
-        expect![[""]].assert_eq(&posts(&request, &[Down, Fenced, Healthy]).unwrap());
+        expect![[r#"
+            {"content-type": "application/json"}
+            {"dedup_key":"hafen/prod/outage","event_action":"trigger","payload":{"custom_details":{"text":"\"<!here>\" ```"},"severity":"critical","source":"prod","summary":"hafen prod: db is down"},"routing_key":"key"}
+            {"content-type": "application/json"}
+            {"dedup_key":"hafen/prod/problems","event_action":"trigger","payload":{"custom_details":{"text":"\"<!here>\" ```"},"severity":"warning","source":"prod","summary":"hafen prod: degraded"},"routing_key":"key"}
+        "#]].assert_eq(&posts(&request, &[Degraded, Down]).unwrap());
+        expect![[r#"
+            {"content-type": "application/json"}
+            {"dedup_key":"hafen/prod/outage","event_action":"resolve","routing_key":"key"}
+            {"content-type": "application/json"}
+            {"dedup_key":"hafen/prod/problems","event_action":"resolve","routing_key":"key"}
+        "#]]
+        .assert_eq(&posts(&request, &[Down, Fenced, Healthy]).unwrap());
     }
 
     #[test]
@@ -168,6 +190,9 @@ mod tests {
             headers: [("Key".into(), "{{ token }}".into()), ("Text".into(), "{{ text }}".into())].into(),
             ..WebhookRequest::default()
         };
-        expect![[""]].assert_eq(&posts(&request, &[Down, Fenced]).unwrap());
+        expect![[r#"
+            {"content-type": "application/json", "key": "key", "text": "1970-01-01T00:00:00Z db is down   \"<!here>\" ``` 1970-01-01T00:00:00Z n3 went down   \"<!here>\" ```"}
+            ["Down", ["db"], "hafen prod: db is down (and 1 more)"]
+        "#]].assert_eq(&posts(&request, &[Down, Fenced]).unwrap());
     }
 }

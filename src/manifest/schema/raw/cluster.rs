@@ -62,7 +62,7 @@ documents! {
         /// any time.
         #[schemars(length(max = 50))]
         change_windows: Option<Vec<RawChangeWindow>>,
-        /// The webhooks and commands that are told of fencing, of changes of health, and of a lost quorum.
+        /// The webhooks and commands that get notifications of outages, other problems, fencing and a lost quorum.
         #[schemars(length(max = 100))]
         notify: Option<Vec<RawReceiver>>,
         /// A URL that the leader calls regularly, so that another service notices when the whole cluster is down.
