@@ -6,7 +6,7 @@ use crate::serve::viewer::viewer_status;
 use crate::shared::Daemon;
 use hafen_api::report::notifications::health_change;
 use hafen_api::report::overview::map::placement_table_view;
-use hafen_api::report::overview::outages::outages;
+use hafen_api::report::overview::outages::{interrupted_resource, outages};
 use hafen_api::transport::backend::ClusterBackend;
 use hafen_net::clock::time_since_boot;
 use hafen_state::notifications::NotificationCommand;
@@ -17,6 +17,9 @@ use std::time::Duration;
 
 /// How long a change of health must last. A new leader needs some of this time to learn what is lost.
 const HEALTH_CHANGE_DELAY: Duration = Duration::from_secs(5);
+/// This covers the time between two looks at the status, and that before the first look of a new leader.
+const RECENT_EVENT_MS: u64 = 5_000;
+const MAX_RECENT_EVENTS: usize = 2_000;
 
 pub(super) async fn report_health_changes(daemon: &Arc<Daemon>) {
     while next_round(daemon).await.is_some() {
@@ -40,6 +43,10 @@ async fn watch_health(daemon: &Arc<Daemon>) {
             let Ok(status) = viewer_status(daemon).await else { return };
             let state = daemon.state();
             if state.has(Feature::OutageNotifications) {
+                let events = daemon.events().newest(MAX_RECENT_EVENTS);
+                let recent_events =
+                    events.iter().filter(|event| event.at_ms + RECENT_EVENT_MS >= daemon.log_clock_ms());
+                down_services.extend(recent_events.filter_map(interrupted_resource));
                 down_services = outages(&placement_table_view(&state, &status), &status, &down_services);
             }
             change = health_change(&status, &down_services, &state.notifications);

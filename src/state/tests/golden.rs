@@ -343,6 +343,15 @@ fn format5_sample() -> (Entry, State) {
     commands.push(Command::OutdateReplica { resource: "db".into(), node: "n2".into() });
     commands.push(Command::VerifyTurn { clone: "dbs".into(), node: "n1".into(), since: hafen_model::LogIndex(7) });
     add_replication_of_format_5(&mut fixture.state, &mut commands);
+    let (problems, services) = (["node n2".into()].into(), ["db".into()].into());
+    let outage = Command::Notification(crate::notifications::NotificationCommand::OutageChanged {
+        problems,
+        services,
+        text: "lost".into(),
+    });
+    fixture.state.notifications.outbox.set_receivers(&["chat".to_owned()]);
+    fixture.apply_ok(outage.clone());
+    commands.push(outage);
     let update = fixture.state.updates.entry("dbs".into()).or_default();
     update.unverified.insert("n1".into());
     update.untried_checks.insert("n2".into());

@@ -121,8 +121,12 @@ fn an_outage_names_its_service_and_passes_a_refused_message() {
         node.sh(&format!("echo {SECRET} >/etc/token")).ok();
     }
     let receiver = format!("provider: Ntfy, url: 'http://{CLIENT_ADDRESS}:8080/', tokenFile: /etc/token");
-    let mut manifests = manifests_with(&format!("notify: [{{ {receiver} }}], fencing: {{ action: 'Off' }}"));
-    manifests.insert("home.yaml".into(), document("Location", "home", "resource: db, nodes: [n3], strength: Required"));
+    let mut manifests = manifests_with(&format!("notify: [{{ {receiver} }}]"));
+    manifests
+        .insert("home.yaml".into(), document("Location", "home", "resource: db, nodes: [n3], strength: Preferred"));
+    // The fencing is over at once, and the start on any other node does not end.
+    let spec = "agent: 'ocf:heartbeat:Dummy', health: { command: [grep, n3, /etc/hostname] }, operations: { start: { timeout: 1h } }";
+    manifests.insert("db.yaml".into(), document("Resource", "db", spec));
     cluster.push_and_settle(&manifests);
 
     lab.node("n3").off();

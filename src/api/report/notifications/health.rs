@@ -39,7 +39,9 @@ pub fn health_change(
     }
     let text = match status.health {
         Health::Unconfigured | Health::NoQuorum | Health::Other => return None,
-        _ if subjects.is_empty() && !outages.is_empty() => single_line(&status.summary),
+        _ if subjects.is_empty() && !outages.is_empty() => {
+            "recovering from a failure or a lost node; `hafen events` has the cause".to_owned()
+        }
         Health::Converging if subjects.is_empty() => return None,
         Health::Healthy if subjects.is_empty() => single_line(&status.summary),
         Health::Healthy | Health::Converging | Health::Degraded => problem_lines(&descriptions).join("\n"),
@@ -52,7 +54,9 @@ pub fn health_change(
     if services.is_empty() {
         return Some(NotificationCommand::HealthChanged { problems, text });
     }
-    Some(NotificationCommand::OutageChanged { problems, services, text })
+    // Less trouble is no reason to page again.
+    let is_known = services == reported.reported_outages && problems.is_subset(&reported.reported_problems);
+    (!is_known).then_some(NotificationCommand::OutageChanged { problems, services, text })
 }
 
 fn problem_lines(problems: &[String]) -> Vec<String> {

@@ -35,10 +35,11 @@ pub(super) fn events(message: Message<'_>, routing_key: &str) -> Vec<Value> {
                 events.resolve(PROBLEMS);
             }
             NotificationKind::QuorumLost => events.trigger(&quorum, "critical", notification),
-            NotificationKind::QuorumRestored => events.resolve(&quorum),
+            // A node that was off has forgotten that it must report its quorum again.
+            NotificationKind::QuorumRestored | NotificationKind::Fenced => events.resolve(&quorum),
             NotificationKind::Test => events.trigger(TEST, "info", notification),
             // Nothing would resolve these. What lasts of them is reported as a change of health.
-            NotificationKind::Fenced | NotificationKind::FencingFailed | NotificationKind::FencingTested => {}
+            NotificationKind::FencingFailed | NotificationKind::FencingTested => {}
         }
     }
     events.by_alert.into_values().collect()

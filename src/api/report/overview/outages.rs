@@ -1,7 +1,9 @@
 //! Tells an outage, which clients notice, from other problems and from planned interruptions.
 
-use crate::report::text::{describe_start_after_failure, join_names_with_verb, resource_of};
-use crate::types::{MapView, ProblemKind, StatusView};
+use crate::report::text::{join_names_with_verb, resource_of};
+use crate::types::{MapRow, MapView, ProblemKind, StatusView};
+use hafen_model::Reason;
+use hafen_state::{Event, EventKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Marks the resources that run, but that clients cannot use.
@@ -28,20 +30,36 @@ pub(super) fn mark_unusable_resources(map: &mut MapView, status: &StatusView) {
     }
 }
 
-/// The services that are down because of a problem. Those of `previous_outages` count until they are up, because the
-/// start that ends a failover is no problem, and may take minutes.
-pub fn outages(map: &MapView, status: &StatusView, previous_outages: &BTreeSet<String>) -> BTreeSet<String> {
-    let affected_resources = resources_with_problems(status);
+/// The services that are down because of a problem. Those in `interrupted`, which also may name resources, count until
+/// they are up: the start that ends a failover is no problem, and may take minutes.
+pub fn outages(map: &MapView, status: &StatusView, interrupted: &BTreeSet<String>) -> BTreeSet<String> {
+    let mut affected = resources_with_problems(status);
+    affected.extend(interrupted.iter().map(String::as_str));
     let names: BTreeSet<&str> = map.rows.iter().map(|row| row.name.as_str()).collect();
     let mut services = BTreeSet::new();
-    for row in map.rows.iter().filter(|row| row.is_down()) {
+    for row in map.rows.iter().filter(|row| row.is_down() && !is_on_node_in_maintenance(map, row)) {
         let owner = hafen_manifest::service_of_address(&row.name).filter(|owner| names.contains(owner));
         let service = owner.unwrap_or(&row.name);
-        if row.unusable || affected_resources.contains(row.name.as_str()) || previous_outages.contains(service) {
+        if row.unusable || affected.contains(row.name.as_str()) || affected.contains(service) {
             services.insert(service.to_owned());
         }
     }
     services
+}
+
+/// The resource that has failed or lost its node in this event. A status shows that only until its recovery begins.
+pub fn interrupted_resource(event: &Event) -> Option<String> {
+    let has_lost_node = event.kind == EventKind::Assigned && matches!(event.reason, Some(Reason::NodeLost { .. }));
+    if event.kind != EventKind::Failed && !has_lost_node {
+        return None;
+    }
+    Some(event.instance.as_ref()?.resource.to_string())
+}
+
+/// An operator may stop a service by hand there.
+fn is_on_node_in_maintenance(map: &MapView, row: &MapRow) -> bool {
+    let mut nodes = map.nodes.iter().filter(|node| row.marks.is_empty() || row.marks.contains_key(&node.name));
+    nodes.all(|node| node.maintenance)
 }
 
 /// A sentence such as "db and shop are down". None without services.
@@ -55,9 +73,6 @@ fn resources_with_problems(status: &StatusView) -> BTreeSet<&str> {
         resources.extend(problem.waiting.iter().map(String::as_str).chain(problem.kind.instance()).map(resource_of));
         resources.extend(problem.kind.resource_without_primary().map(|resource| resource.as_str()));
     }
-    for row in status.resources.iter().filter(|row| describe_start_after_failure(row).is_some()) {
-        resources.insert(row.resource());
-    }
     resources
 }
 
@@ -65,25 +80,31 @@ fn resources_with_problems(status: &StatusView) -> BTreeSet<&str> {
 mod tests {
     use super::*;
     use crate::report::overview::overview;
-    use crate::report::status::tests::{DEFAULT_CONTEXT, StatusContext, healthy_state, status_of};
+    use crate::report::status::tests::{DEFAULT_CONTEXT, StatusContext, status_of};
+    use crate::testing::{group_on_n1, state_with_target};
     use hafen_state::Phase;
 
     #[test]
     fn a_running_service_that_clients_cannot_use_is_down() {
-        let state = healthy_state();
+        let state = state_with_target(&group_on_n1());
         let conditions = vec![ProblemKind::WritesBlocked { resource: "db".into() }];
         let view = overview(&state, &status_of(&state, StatusContext { conditions, ..DEFAULT_CONTEXT }), &|_| None);
         assert_eq!((view.verdict.as_str(), view.outages), ("db is down", vec!["db".to_owned()]));
-        assert!(view.map.rows[0].is_down() && view.map.rows[0].wrong);
+        assert!(view.map.rows[1].is_down() && view.map.rows[1].wrong);
+
+        let mut map = view.map;
+        map.nodes[0].maintenance = true;
+        assert!(outages(&map, &status_of(&state, DEFAULT_CONTEXT), &BTreeSet::new()).is_empty());
     }
 
     #[test]
     fn a_start_is_an_outage_only_after_one() {
-        let mut state = healthy_state();
+        let mut state = state_with_target(&group_on_n1());
         let previous_outages = BTreeSet::from(["db".to_owned()]);
         for (phase, is_outage) in [(Phase::Starting, true), (Phase::Running, false)] {
             state.claims.values_mut().for_each(|claim| claim.phase = phase);
-            let status = status_of(&state, DEFAULT_CONTEXT);
+            let verdicts = vec![("db", hafen_plan::InstanceVerdict::Act)];
+            let status = status_of(&state, StatusContext { verdicts, ..DEFAULT_CONTEXT });
             let view = overview(&state, &status, &|_| None);
             assert_eq!(view.outages, [""; 0]);
             assert_eq!(outages(&view.map, &status, &previous_outages).contains("db"), is_outage);
