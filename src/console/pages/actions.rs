@@ -237,7 +237,7 @@ pub fn action_page(
                             p.refused { "Nothing was applied, because the plan has changed. Review the new plan." }
                         }
                         @if let ConsoleAction::Restart { .. } = action {
-                            p.sum { "These services stop, and then start again" }
+                            p.sum { "These services stop, and are down until they have started again" }
                             (plan_details(&current_preview.plan))
                         } @else {
                             (plan_summary(&current_preview.plan))

@@ -60,11 +60,11 @@ pub fn service_page(
                 @if let Some(failure_details) = failure_details {
                     (failure_details.agent_output_section(ctx, likely_cause_word))
                 }
-                @if let Some(journal) = journal { (journal_sections(ctx, journal)) }
                 (timeline::placement_history_chart(ctx, history, name))
                 (events::recent_events(ctx, events, &EventQuery::for_service(name)))
             }
         }
+        @if let Some(journal) = journal { .stack.below { (journal_sections(ctx, journal)) } }
     };
     Page::new(&title, "/", content)
 }

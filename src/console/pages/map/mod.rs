@@ -138,7 +138,8 @@ impl PlacementTable<'_> {
         let all_statuses = [Mark::Runs, Mark::Promoted, Mark::Changes, Mark::Waits, Mark::Gone, Mark::Failed];
         let current_marks = rows.iter().filter(|row| !has_only_old_failures(row)).flat_map(|row| row.marks.values());
         let serving_marks = rows.iter().flat_map(|row| row.marks.values()).filter(|mark| mark.serves());
-        let shown_marks: Vec<Mark> = current_marks.chain(serving_marks).copied().collect();
+        let unusable_mark = rows.iter().any(|row| row.unusable).then_some(Mark::Failed);
+        let shown_marks: Vec<Mark> = current_marks.chain(serving_marks).copied().chain(unusable_mark).collect();
         html! {
             p.key {
                 @for mark in all_statuses.into_iter().filter(|mark| shown_marks.contains(mark)) {
