@@ -33,7 +33,7 @@ impl Home {
         let mut command = Command::new("bash");
         command.args(["-c", &format!("exec 2>&1; exec {command_line}")]).current_dir(&self.0).env_clear();
         let path = format!("{}:/usr/local/bin:/usr/bin:/bin", self.0.path().display());
-        command.env("HOME", self.0.path()).env("PATH", path).env("SHELL", "bash");
+        command.env("HOME", self.0.path()).env("PATH", path).env("SHELL", "bash").env("GIT_SSH_COMMAND", "false");
         if nix::unistd::geteuid().is_root() {
             command.uid(NOBODY).gid(NOBODY);
         }
@@ -124,7 +124,7 @@ fn the_tutorial_works_as_printed() {
 }
 
 #[test]
-fn it_refuses_real_machines_survives_no_kill_and_starts_again() {
+fn it_refuses_real_machines_ends_with_its_owner_and_starts_again() {
     let home = Home::new();
     let mut shell = home.open_shell("hafen playground");
     let push =
@@ -140,9 +140,10 @@ fn it_refuses_real_machines_survives_no_kill_and_starts_again() {
 
     // The remote names n1. One process of the service leaves its session, its parent and its environment.
     shell.ok("hafen playground off n1; until hafen events | grep FenceSucceeded; do sleep 0.2; done");
-    let spec = "agent: 'ocf:playground:process', params: { command: 'setsid -f env -i sleep 600; sleep 600' }";
+    let spec = "agent: 'ocf:playground:process', params: { command: 'setsid -f env -i sleep 600; setsid -f sleep 601; sleep 600' }";
     shell.ok(&push(&document("Resource", "stray", spec)));
-    shell.ok("hafen wait --for synced");
+    shell.ok("hafen wait --for synced; hafen restart stray; test $(pgrep -cfx 'sleep 601') = 1");
+    assert!(!shell.run(&push("refused: true")).0);
     shell.0.kill().unwrap();
     drop(shell);
     let deadline = Instant::now() + Duration::from_secs(30);
@@ -152,5 +153,10 @@ fn it_refuses_real_machines_survives_no_kill_and_starts_again() {
     }
 
     assert_contains(&home.open_shell("bash").run("cd hafen-playground; git push").1, "is not running");
-    assert_contains(&home.open_shell("hafen playground").ok("hafen status"), "stray");
+    assert_contains(
+        &home
+            .open_shell("hafen playground")
+            .ok("hafen wait --for healthy --revision $(git rev-parse cluster/main); hafen status"),
+        "stray",
+    );
 }

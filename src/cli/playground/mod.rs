@@ -75,7 +75,7 @@ pub fn run(args: &PlaygroundArgs) -> Result<Exit, CliError> {
         None => return session::run(&dir, &args.program),
         Some(PlaygroundCommand::Off(NodeArgs { node })) => {
             playground()?.power(node, PowerAction::Off)?;
-            term::print_stderr(&format!("{node} is off; `hafen playground on {node}` switches it on"));
+            print_is_off(node);
         }
         Some(PlaygroundCommand::On(NodeArgs { node })) => {
             playground()?.power(node, PowerAction::On)?;
@@ -95,15 +95,23 @@ pub fn run(args: &PlaygroundArgs) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-/// Fails with advice for the playground where a client would advise `ssh` or `systemctl`.
-pub fn ensure_a_node_is_on(playground: &Playground) -> Result<(), CliError> {
+/// Names the nodes that are off, because the cluster's own advice is `ssh` or `systemctl`. Fails if all are off.
+pub fn report_nodes_that_are_off(playground: &Playground) -> Result<(), CliError> {
+    let mut off_count = 0;
     for node in NODES {
-        if playground.power(node, PowerAction::Read)? {
-            return Ok(());
+        if !playground.power(node, PowerAction::Read)? {
+            print_is_off(node);
+            off_count += 1;
         }
     }
-    Err(CliError::new(CliErrorKind::Unreachable, "all nodes of the playground are off")
-        .hint("run `hafen playground on n1`"))
+    if off_count == NODES.len() {
+        return Err(CliError::new(CliErrorKind::Unreachable, "all nodes of the playground are off"));
+    }
+    Ok(())
+}
+
+fn print_is_off(node: &str) {
+    term::print_stderr(&format!("{node} is off; `hafen playground on {node}` switches it on"));
 }
 
 /// Returns only if the relay was not started.

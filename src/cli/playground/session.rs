@@ -34,9 +34,9 @@ pub(super) fn run(dir: &Path, program: &[OsString]) -> Result<Exit, CliError> {
 fn print_introduction(machines: &Machines, opens_shell: bool) -> Result<(), CliError> {
     let link = setup::hafen_on(&machines.playground, CONSOLE_NODE, &["login"])?;
     term::print_stderr(&format!("\n{} {}", term::bold("console:"), link.trim_end()));
-    term::print_stderr(
-        "Accept its certificate. The link works once, within 5 minutes; `hafen login` prints another.\n",
-    );
+    term::print_stderr(&format!(
+        "Accept the certificate of {CONSOLE_NODE}. The link works once, within 5 minutes; `hafen login` prints another.\n"
+    ));
     if !opens_shell {
         return Ok(());
     }

@@ -17,15 +17,8 @@ use std::time::{Duration, Instant};
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// These would lead git or hafen to another repository or cluster.
-const REDIRECTING_VARIABLES: [&str; 7] = [
-    "GIT_DIR",
-    "GIT_WORK_TREE",
-    "GIT_INDEX_FILE",
-    "GIT_SSH_COMMAND",
-    "GIT_SSH_VARIANT",
-    "HAFEN_DATA_DIR",
-    "HAFEN_TOKEN",
-];
+const REDIRECTING_VARIABLES: [&str; 5] =
+    ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "HAFEN_DATA_DIR", "HAFEN_TOKEN"];
 
 /// A program of the user, in the repository.
 pub(super) fn user_command(playground: &Playground, program: impl AsRef<OsStr>) -> Command {
@@ -51,6 +44,7 @@ pub(super) fn prepare_repository(machines: &Machines) -> Result<(), CliError> {
         ("core.sshCommand", &format!("{program} playground --dir {dir} ssh")),
         ("ssh.variant", "simple"),
         ("branch.main.remote", CLUSTER_REMOTE),
+        ("branch.main.pushRemote", CLUSTER_REMOTE),
         ("branch.main.merge", "refs/heads/main"),
         ("commit.gpgSign", "false"),
     ] {
@@ -92,13 +86,19 @@ pub(super) fn create_cluster(machines: &Machines) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Fails if the user has left a commit that is refused, or whose services do not start.
+/// Deploys the last commit that a playground in this directory has accepted. The user may have come back to fix its
+/// services, so they get little time.
 pub(super) fn deploy(playground: &Playground) -> Result<(), CliError> {
-    git(playground, &["push", "--no-verify", CLUSTER_REMOTE, "HEAD:refs/heads/main"])?;
+    let accepted_commit = git(playground, &["rev-parse", "--verify", "refs/remotes/cluster/main"]);
+    let (commit, timeout) = match &accepted_commit {
+        Ok(commit) => (commit.trim_end(), "5s"),
+        Err(_) => ("HEAD", "60s"),
+    };
+    git(playground, &["push", "--no-verify", CLUSTER_REMOTE, &format!("{commit}:refs/heads/main")])?;
     for node in NODES {
         hafen_on(playground, NODES[0], &["fence", "trust", node, "--reason", "part of the playground"])?;
     }
-    hafen_on(playground, NODES[0], &["wait", "--for", "healthy", "--timeout", "30s"]).map(drop)
+    hafen_on(playground, NODES[0], &["wait", "--for", "healthy", "--timeout", timeout]).map(drop)
 }
 
 pub(super) fn hafen_on(playground: &Playground, node: &str, arguments: &[&str]) -> Result<String, CliError> {

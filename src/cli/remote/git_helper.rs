@@ -46,7 +46,7 @@ fn helper_key(remote: &str) -> String {
 pub async fn run(args: &GitHelperArgs) -> Result<Exit, CliError> {
     let Some(service) = read_requested_service()? else { return Ok(Exit::Ok) };
     if let Some(playground) = hafen_playground::Playground::find(Path::new(".")) {
-        crate::playground::ensure_a_node_is_on(&playground)?;
+        crate::playground::report_nodes_that_are_off(&playground)?;
     }
     let hint = format!("after `git config --unset {}`, git connects without hafen", helper_key(&args.name));
     let SshSession { mut process, input, output } = open(args, service).await.map_err(|error| error.hint(hint))?;

@@ -48,7 +48,7 @@ pub fn client(context: &CliContext, dir: &Path, avoided_node: Option<&str>) -> R
     if context.data_dir == Path::new(DEFAULT_DATA_DIR)
         && let Some(playground) = hafen_playground::Playground::find(dir)
     {
-        crate::playground::ensure_a_node_is_on(&playground)?;
+        crate::playground::report_nodes_that_are_off(&playground)?;
         return client_for_remote(dir, CLUSTER_REMOTE, avoided_node);
     }
     if is_node(&context.data_dir) {

@@ -66,7 +66,12 @@ pub(super) struct Ssh {
 impl Ssh {
     /// Follows `core.sshCommand` and `ssh.variant` in git-config(1).
     pub fn of_repository(dir: &Path) -> Self {
-        let setting = |variable, key| std::env::var(variable).ok().or_else(|| config_value(dir, key));
+        // With the user's ssh, the addresses of a playground would lead to the real daemon of this machine.
+        let is_playground = hafen_playground::Playground::find(dir).is_some();
+        let setting = |variable, key| match std::env::var(variable) {
+            Ok(value) if !is_playground => Some(value),
+            Ok(_) | Err(_) => config_value(dir, key),
+        };
         let program = std::env::var("GIT_SSH").unwrap_or_else(|_| "ssh".to_owned());
         let variant = setting("GIT_SSH_VARIANT", "ssh.variant");
         Self {

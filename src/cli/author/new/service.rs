@@ -98,6 +98,13 @@ fn parse_unit(text: &str) -> Result<String, InvalidArgument> {
 pub(super) async fn run(args: &ServiceArgs, context: &CliContext) -> Result<Exit, CliError> {
     check_options(args)?;
     let dir = args.repository.manifest_dir()?;
+    if args.recipe != Recipe::Hosts && hafen_playground::Playground::find(dir).is_some() {
+        return Err(CliError::new(
+            CliErrorKind::Failed,
+            "this recipe needs systemd, which the nodes of a playground lack",
+        )
+        .hint("copy web.yaml instead, or run this command in another directory to read the recipe"));
+    }
     let settings = Settings {
         name: args.name.clone().unwrap_or_else(|| args.recipe.name()),
         addresses: args.address.clone(),

@@ -100,6 +100,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
         let pending_reason = match &response {
             Ok(status) => {
                 let Some(pending_reason) = describe_unmet_condition(status, &conditions, revision) else {
+                    drop(progress_line);
                     if args.conditions.is_empty() && status.health == Health::Degraded {
                         term::print_warning(&status.summary);
                     }
