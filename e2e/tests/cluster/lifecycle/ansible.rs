@@ -40,7 +40,8 @@ fn run_role(lab: &Lab, options: &str) -> Output {
     let (shared, playbook) = (lab.shared(), repository_path("dist/ansible/site.yml"));
     let command = format!(
         "cd {} && export LC_ALL=C.UTF-8 ANSIBLE_HOME=$PWD/ansible ANSIBLE_PIPELINING=1 \
-         ANSIBLE_SSH_ARGS='-F /dev/null -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null' && \
+         ANSIBLE_SSH_ARGS='-F /dev/null -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null \
+         -o ControlMaster=auto -o ControlPersist=5 -o ServerAliveInterval=3' && \
          ansible-playbook -i inventory -u root --private-key user-key {options} {} 2>&1",
         shared.display(),
         playbook.display()

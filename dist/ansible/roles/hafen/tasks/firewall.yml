@@ -42,9 +42,14 @@
       register: hafen_nft
       changed_when: hafen_nft.stdout != ''
 
+    # Without the table, the rule would make the whole file fail at the next boot.
+    - name: Check that the file for the boot has the table; otherwise set hafen_open_port to false
+      ansible.builtin.command: grep -q '^table inet filter' {{ hafen_nft_file }}
+      changed_when: false
+
     - name: Keep the rule after a reboot
       ansible.builtin.lineinfile:
-        path: "{{ '/etc/nftables.conf' if hafen_is_deb else '/etc/sysconfig/nftables.conf' }}"
+        path: "{{ hafen_nft_file }}"
         regexp: comment "hafen"$
         line: "{{ hafen_nft_rule }}"
         validate: nft --check --file %s

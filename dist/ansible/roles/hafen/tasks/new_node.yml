@@ -1,3 +1,10 @@
+- name: Refuse a machine that has left its cluster
+  ansible.builtin.shell: |
+    for archive in /var/lib/hafen/left-*; do
+      [ ! -e "$archive" ] || { echo "Remove this host from the inventory, or delete $archive." >&2; exit 1; }
+    done
+  changed_when: false
+
 # All hosts of the group are asked, also those outside of `--limit`. Otherwise a new host could create a second cluster,
 # and both would run the services.
 - name: Find the nodes of the cluster
@@ -30,7 +37,8 @@
 
 - name: Create the cluster
   ansible.builtin.shell: >-
-    /usr/bin/hafen init {{ hafen_node_options }} --cluster {{ hafen_cluster_name | quote }} && systemctl start hafen
+    /usr/bin/hafen init {{ hafen_node_options }} --cluster {{ hafen_cluster_name | quote }} &&
+    systemctl enable --now hafen
   changed_when: true
   register: hafen_init
   when: hafen_is_new_cluster and inventory_hostname == hafen_first_node
@@ -49,8 +57,8 @@
       no_log: true
 
     - name: Join with the token
-      ansible.builtin.command:
-        cmd: /usr/bin/hafen join - {{ hafen_node_options }}
+      ansible.builtin.shell:
+        cmd: /usr/bin/hafen join - {{ hafen_node_options }} && systemctl enable --now hafen
         stdin: "{{ hafen_token.stdout }}"
       register: hafen_join
       changed_when: true
@@ -63,3 +71,17 @@
         that: hafen_join.rc == 0
         fail_msg: "{{ hafen_join.stderr }}"
         quiet: true
+
+- name: Wait until the node is online
+  ansible.builtin.command: /usr/bin/hafen status -o json
+  register: hafen_status
+  vars:
+    hafen_view: "{{ hafen_status.stdout | default('{}', true) | from_json }}"
+  until: >-
+    hafen_view.nodes | default([]) | selectattr('membership', 'eq', 'Online')
+    | selectattr('name', 'eq', hafen_view.node | default('')) | list | length > 0
+  retries: 30
+  delay: 2
+  changed_when: false
+  # A degraded cluster gives 1.
+  failed_when: false

@@ -5,3 +5,4 @@ hafen_node_options: >-
   --listen {{ hafen_port | int }}
 hafen_nft_rule: >-
   insert rule inet filter input meta l4proto { tcp, udp } th dport {{ hafen_port | int }} accept comment "hafen"
+hafen_nft_file: "{{ '/etc/nftables.conf' if hafen_is_deb else '/etc/sysconfig/nftables.conf' }}"
