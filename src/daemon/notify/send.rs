@@ -30,13 +30,21 @@ pub(super) enum SendError {
     BadUrl,
     #[error("cannot reach the server: {0}")]
     Unreachable(String),
-    #[error("the server answered with HTTP {0}")]
+    #[error("the server answered with HTTP {}{}", .0, advice_for_status(*.0))]
     Status(u16),
     #[error("no result within {} s", SEND_TIMEOUT.as_secs())]
     TimedOut,
     /// Only `hafen notify test` shows the cause.
     #[error("the command failed")]
     Command(#[source] CommandFailure),
+}
+
+fn advice_for_status(status: u16) -> &'static str {
+    match status {
+        401 | 403 => "; check the token and the URL",
+        300..=400 | 404 => "; check the URL and `provider`",
+        _ => "",
+    }
 }
 
 impl SendError {
@@ -125,10 +133,14 @@ pub(super) async fn call_webhook(webhook: &Webhook, post: Option<Post>) -> Resul
 }
 
 async fn send_request(webhook: &Webhook, post: Option<Post>) -> Result<(), SendError> {
-    let url = match &webhook.url {
+    let mut url = match &webhook.url {
         WebhookUrl::Text(url) => url.clone(),
         WebhookUrl::File(path) => read_secret(path).await?,
     };
+    // Discord otherwise answers before it knows whether it can store the message.
+    if webhook.request.provider == Some(NotificationProvider::Discord) && !url.contains("wait=") {
+        url += if url.contains('?') { "&wait=true" } else { "?wait=true" };
+    }
     // Creating a client reads all CAs of the machine.
     let ca_file = webhook.ca.clone();
     let client = tokio::task::spawn_blocking(move || http_client(ca_file.as_deref())).await;

@@ -165,6 +165,13 @@ impl State {
         text: &str,
     ) {
         self.notifications.failed_fencing.remove(node);
+        // The node may be back before the leader has reported a problem. With this one, it still reports the health.
+        if kind == NotificationKind::Fenced
+            && self.has(Feature::OutageNotifications)
+            && self.notifications.outbox.has_receivers()
+        {
+            self.notifications.reported_problems.insert(format!("lost {node}"));
+        }
         // The text may quote an operator, whose line breaks would imitate further problems.
         self.notifications.outbox.queue(ctx.at_ms, kind, Some(node), &text.replace('\n', " "));
     }

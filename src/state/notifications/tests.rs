@@ -75,6 +75,17 @@ fn a_failed_test_does_not_hide_a_real_failure() {
 }
 
 #[test]
+fn the_health_is_reported_after_a_fencing_that_has_left_no_problem() {
+    let mut fixture = cluster_with_receiver();
+    fence_n3_at_the_third_attempt(&mut fixture);
+    fixture.apply_ok(Command::Notification(NotificationCommand::HealthChanged {
+        problems: [].into(),
+        text: String::new(),
+    }));
+    assert_eq!(queued_kinds(&fixture).last(), Some(&NotificationKind::Healthy));
+}
+
+#[test]
 fn a_planned_reboot_is_not_reported() {
     let mut fixture = cluster_with_receiver();
     fixture.apply_ok(Command::Leave { node: "n3".into(), incarnation: fixture.state.nodes["n3"].incarnation.clone() });
