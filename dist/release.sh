@@ -50,6 +50,13 @@ try_with_old_glibc() { # ARCHITECTURE
         "$(program_of "$1")" validate manifests/quickstart --agents snapshot
 }
 
+# The tests run with another compiler and another profile.
+try_playground() (
+    directory=$(mktemp -d)
+    trap 'rm -r "$directory"' EXIT
+    "$(program_of x86_64)" playground --dir "$directory" -- hafen status
+)
+
 pack() { # ARCHITECTURE
     local name=hafen-$VERSION-$1
     # The manual pages and completions are printed by the program, so they come from the one that runs here.
@@ -71,6 +78,7 @@ for architecture in "$@"; do
 done
 install_tools
 build x86_64 "$@"
+try_playground
 rm -rf $OUTPUT
 mkdir -p $OUTPUT
 for architecture in "$@"; do

@@ -179,6 +179,8 @@ mod tests {
             {"dedup_key":"hafen/prod/outage","event_action":"resolve","routing_key":"key"}
             {"content-type": "application/json"}
             {"dedup_key":"hafen/prod/problems","event_action":"resolve","routing_key":"key"}
+            {"content-type": "application/json"}
+            {"dedup_key":"hafen/prod/quorum/n3","event_action":"resolve","routing_key":"key"}
         "#]]
         .assert_eq(&posts(&request, &[Down, Fenced, Healthy]).unwrap());
     }

@@ -2,6 +2,7 @@
 
 use super::recipes::Recipe;
 use crate::error::{CliError, CliErrorKind};
+use crate::print::term;
 use hafen_api::types::MemberView;
 use std::collections::BTreeMap;
 
@@ -27,6 +28,8 @@ impl Distribution {
         for member in members.iter().filter(|member| nodes.is_empty() || nodes.contains(&member.name)) {
             if let Some(distribution) = member.distribution.iter().find_map(|id| Self::from_id(id)) {
                 found.insert(distribution, format!("{} runs {}", member.name, member.distribution[0]));
+            } else {
+                term::print_warning(&format!("{} is not known to run Debian, Ubuntu or RHEL", member.name));
             }
         }
         if found.len() > 1 {
@@ -76,7 +79,10 @@ impl Distribution {
 fn rhel_replacements(recipe: Recipe) -> &'static [Replacement] {
     match recipe {
         Recipe::Postgresql => &[("apt install postgresql", "dnf module install postgresql:16/server")],
-        Recipe::MariadbReplicated => &[("apt install", "dnf module enable mariadb:10.11 &&\n# dnf install")],
+        Recipe::MariadbReplicated => &[
+            ("apt install", "dnf module enable mariadb:10.11 &&\n# dnf install"),
+            ("with `mariadb`. ", "with `mariadb -S /run/mysqld/mysqld.sock`.\n# "),
+        ],
         Recipe::Redis => &[("apt install redis-server", "dnf module install redis:7"), ("redis-server", "redis")],
         Recipe::Nginx => &[("procps", "procps-ng")],
         Recipe::Api => &[(

@@ -13,10 +13,14 @@
   ansible.builtin.shell: |
     set -e
     interface=$(ip -o address show to {{ item | quote }} | cut -d ' ' -f 2)
-    zone=$(firewall-cmd --get-zone-of-interface="$interface") || zone=$(firewall-cmd --get-default-zone)
-    for port in {{ hafen_port | int }}/tcp {{ hafen_port | int }}/udp; do
-      for scope in "" --permanent; do
-        firewall-cmd -q $scope --zone="$zone" --query-port=$port || firewall-cmd $scope --zone="$zone" --add-port=$port
+    zones=$(firewall-cmd --get-zone-of-interface="$interface") || zones=$(firewall-cmd --get-default-zone)
+    # A zone with sources comes before that of the interface.
+    zones="$zones $(firewall-cmd --get-active-zones | awk '/^[^ ]/ { z = $1 } /sources:/ && z !~ /^(drop|block)$/ { print z }')"
+    for zone in $zones; do
+      for port in {{ hafen_port | int }}/tcp {{ hafen_port | int }}/udp; do
+        for scope in "" --permanent; do
+          firewall-cmd -q $scope --zone="$zone" --query-port=$port || firewall-cmd $scope --zone="$zone" --add-port=$port
+        done
       done
     done
   register: hafen_firewalld
