@@ -59,21 +59,28 @@ def send(pool: Pool, is_post: bool, is_slow: bool) -> dict:
     return result
 
 
+def send_in_new_thread(pool: Pool, is_post: bool, is_slow: bool) -> concurrent.futures.Future:
+    """With Python 3.13 and OpenSSL 3.5, a thread that has seen a reset also reports it for later, healthy connections."""
+    thread = concurrent.futures.ThreadPoolExecutor(max_workers=1)
+    future = thread.submit(send, pool, is_post, is_slow)
+    thread.shutdown(wait=False)
+    return future
+
+
 def main() -> None:
     shared_pool: Pool = []
     idle_pools: list[Pool] = [[] for _ in range(10)]
     requests = []
     started_at = time.monotonic()
     tick = 0
-    with concurrent.futures.ThreadPoolExecutor(max_workers=1000) as threads:
-        while not (DIRECTORY / "stop").exists():
-            requests.append(threads.submit(send, shared_pool, tick % 2 == 0, tick % 40 in (0, 21)))
-            if tick % 70 == 0:
-                requests.append(threads.submit(send, idle_pools[tick // 70 % 10], True, False))
-            if tick == 100:
-                (DIRECTORY / "running").touch()
-            tick += 1
-            time.sleep(max(0, started_at + tick / 100 - time.monotonic()))
+    while not (DIRECTORY / "stop").exists():
+        requests.append(send_in_new_thread(shared_pool, tick % 2 == 0, tick % 40 in (0, 21)))
+        if tick % 70 == 0:
+            requests.append(send_in_new_thread(idle_pools[tick // 70 % 10], True, False))
+        if tick == 100:
+            (DIRECTORY / "running").touch()
+        tick += 1
+        time.sleep(max(0, started_at + tick / 100 - time.monotonic()))
     (DIRECTORY / "report.new").write_text(json.dumps([request.result() for request in requests]))
     (DIRECTORY / "report.new").rename(DIRECTORY / "report.json")
 

@@ -99,11 +99,7 @@ fn check_power_cuts(backend_count: usize) {
     println!("power cut of the Balancer's node: {report}");
     // A connection that was idle during the outage has died with the node, which its client learns only later.
     for failure in report.failures.iter().chain(&report.idle_races) {
-        assert!(
-            failure.sent_at - failure.idle_time <= back_at,
-            "this request came after the outage: {failure:?}\n{:?}",
-            report.failures
-        );
+        assert!(failure.sent_at - failure.idle_time <= back_at, "this request came after the outage: {failure:?}");
     }
 }
 
