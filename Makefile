@@ -76,9 +76,11 @@ db-agent-test: deps-databases ## ten power cuts each for Debian's agents of Post
 recipe-test: deps-recipes ## each recipe of `hafen new service` with Debian's service, through a power cut (ONLY=redis; as root, minutes)
 	$(CARGO) test --locked --workspace --test cluster services::recipes::$(ONLY) -- --ignored --nocapture --test-threads=1
 
-distro-test: debian-13 ## the recipes, and a Balancer's updates and power cuts, on nodes with Debian 13 (as root, half an hour)
-	$(CARGO) $(ON_DEBIAN_13) test --locked --workspace --test cluster -- --include-ignored --nocapture --test-threads=1 \
-	  $(or $(ONLY),services::recipes:: balancer::planned:: balancer::failures::power_cuts balancer::failures::a_reload)
+DISTRO_TESTS = services::recipes:: databases::mariadb:: databases::faults::galera \
+  balancer::planned:: balancer::failures::power_cuts balancer::failures::a_reload
+
+distro-test: debian-13 ## the recipes, and a Balancer's updates and power cuts, on nodes with Debian 13 (ONLY=redis; as root, an hour)
+	$(CARGO) $(ON_DEBIAN_13) test --locked --workspace --test cluster -- --include-ignored --nocapture --test-threads=1 $(or $(ONLY),$(DISTRO_TESTS))
 
 ansible-test: deps-ansible $(if $(DEB),,deb) ## the role installs the package on three nodes, which survive a power cut (DEB=FILE; as root, minutes)
 	DEB=$$(realpath $(or $(DEB),target/debian/*.deb)) $(CARGO) test --locked --workspace --test cluster lifecycle::ansible:: -- --ignored --nocapture
