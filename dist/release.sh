@@ -45,9 +45,10 @@ build() ( # ARCHITECTURE...
 
 # Proves that the program starts with the oldest supported glibc, with every symbol resolved.
 try_with_old_glibc() { # ARCHITECTURE
-    local root=$TOOLS/$1-conda-linux-gnu
-    "qemu-$1" -E LD_BIND_NOW=1 "$root/sysroot/lib64/ld-$GLIBC.so" --library-path "$root/sysroot/lib64:$root/lib" \
-        "$(program_of "$1")" validate manifests/quickstart --agents snapshot
+    local glibc=$TOOLS/$1-conda-linux-gnu/sysroot/lib64 libgcc
+    libgcc=$("$TOOLS/bin/$1-conda-linux-gnu-gcc" -print-file-name=libgcc_s.so.1)
+    "qemu-$1" -E LD_BIND_NOW=1 "$glibc/ld-$GLIBC.so" --library-path "$glibc:${libgcc%/*}" \
+        "$(program_of "$1")" validate manifests/quickstart --agents snapshot >/dev/null
 }
 
 # The tests run with another compiler and another profile.
