@@ -39,7 +39,8 @@ pub(super) async fn deliver<F: Future<Output = Result<(), Failure>>>(
     }
     let newest_urgent = batch.notifications.iter().rfind(|notification| notification.kind.is_urgent());
     let mut delivery = Delivery::default();
-    let (mut dropped_count, mut refusal_count) = (batch.dropped_count, 0);
+    let mut dropped_count = batch.dropped_count;
+    let mut refusal_count = 0;
     for notification in &batch.notifications {
         if refusal_count >= MAX_REFUSALS && ![newest_urgent, batch.notifications.last()].contains(&Some(notification)) {
             dropped_count += 1;
@@ -48,7 +49,8 @@ pub(super) async fn deliver<F: Future<Output = Result<(), Failure>>>(
         match send_alone(notification, dropped_count, &send).await {
             Ok(()) => {
                 delivery = Delivery { delivered_number: Some(notification.number), error: None };
-                (dropped_count, refusal_count) = (0, 0);
+                dropped_count = 0;
+                refusal_count = 0;
             }
             Err(Failure::Refused(error)) => {
                 delivery.error = Some(error);
