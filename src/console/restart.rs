@@ -32,8 +32,11 @@ impl Restart {
         }
     }
 
-    /// Requests the stop. The rest continues in a task, even if the browser goes away.
+    /// Requests the stop. The rest continues in the log or in a task, even if the browser goes away.
     pub async fn begin(self) -> Result<String, ApiError> {
+        if self.predict().await?.accepts_restart {
+            return Ok(self.send(self.steps.restart(TIMEOUT)).await?.summary);
+        }
         let summary = format!("restarting {}", self.steps.resource);
         let before = self.current().await?;
         let stop = self.send(self.steps.stop()).await?;

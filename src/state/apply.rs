@@ -118,6 +118,7 @@ impl State {
         self.review_updates(ctx);
         self.advance_key_renewals(ctx);
         self.update_guest_records(ctx);
+        self.advance_restarts(ctx);
     }
 
     /// The timestamp that events of a log entry show. It is the proposer's wall clock, unless that is obviously wrong.
@@ -292,6 +293,7 @@ impl State {
             Command::RollbackRefused { leader, revision, reason, refusal } => {
                 self.apply_rollback_refused(ctx, leader, revision, reason, refusal)
             }
+            Command::Restart { resource } => self.apply_restart(resource),
             Command::RollingRestart { resource, by, reason } => self.apply_rolling_restart(ctx, resource, by, reason),
             Command::GateFailed { key, reason } => {
                 let reason = truncate(reason, crate::claims::MAX_AGENT_OUTPUT_CHARS);

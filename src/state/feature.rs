@@ -155,6 +155,8 @@ pub enum Feature {
     OutageNotifications,
     /// A webhook may have `provider`, `body`, `headers` and `tokenFile`.
     WebhookRequests,
+    /// The log starts a service again that has stopped for a restart.
+    Restarts,
 }
 
 impl Feature {
@@ -232,6 +234,7 @@ impl Feature {
             | Self::ReplicationCommands
             | Self::OutageNotifications
             | Self::WebhookRequests
+            | Self::Restarts
             | Self::VerifiedTurns => 5,
         }
     }

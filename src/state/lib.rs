@@ -49,6 +49,7 @@ pub mod port;
 mod previous_names;
 pub mod query;
 mod refusal;
+mod restarts;
 mod sessions;
 pub mod storage;
 #[doc(hidden)]
@@ -113,6 +114,7 @@ pub use overrides::{COMPLETED_MOVE_ACTOR, Override, OverrideKind, OverrideScope,
 #[doc(hidden)]
 pub use previous_names::*;
 pub use refusal::Refusal;
+pub use restarts::Restart;
 pub use sessions::{Session, SessionChange, Sessions};
 pub use storage::document::{StateDocument, StateDocumentError};
 pub use storage::export::ExportedTarget;
@@ -283,6 +285,9 @@ pub struct State {
     /// The new resources that wait for removed ones to stop. Stored since format 5.
     #[serde(skip)]
     pub replacements: Vec<Replacement>,
+    /// The overrides that belong to a restart. Stored since format 5.
+    #[serde(skip)]
+    pub restarts: Vec<Restart>,
     /// How long each node of a pair needs for one call of its peer's slowest fencing device. Stored since format 5.
     #[serde(skip)]
     pub fencing_latencies: BTreeMap<NodeId, std::time::Duration>,

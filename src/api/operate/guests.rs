@@ -1,29 +1,21 @@
 //! Turns the operations that only guests have into commands. This module does no I/O.
 
 use super::overrides::OverrideRequest;
-use super::restart::restart_obstacle;
+use super::restart::stop_for_restart;
 use super::{PreparedOperation, state_after_commands};
 use crate::error::ApiError;
 use crate::report::guests::node_running_guest;
 use crate::types::WaitFor;
 use hafen_model::ResourceId;
-use hafen_state::{Command, GuestCommand, GuestStopKind, OverrideKind, OverrideScope, State};
+use hafen_state::{Command, GuestCommand, GuestStopKind, State};
 
 pub(super) fn reboot(request: &OverrideRequest<'_>, guest: &str) -> Result<PreparedOperation, ApiError> {
     let name = ResourceId::from(guest);
     node_running_guest(request.state, &name)?;
-    let scope = OverrideScope::Resource(name.clone());
-    if request.state.overrides.values().any(|stop| stop.kind == OverrideKind::Stop && stop.scope == scope) {
-        return Err(ApiError::refused(format!("{guest} is being stopped")));
-    }
-    let stop = request.stop(guest)?;
-    if let Some(obstacle) = restart_obstacle(request.state, &name, &stop.commands) {
-        return Err(ApiError::refused(obstacle));
-    }
-    let commands =
-        [stop.commands, vec![Command::Guest(GuestCommand::Stop { guest: name, kind: GuestStopKind::Reboot })]];
+    let mut commands = stop_for_restart(request, &name)?;
+    commands.push(Command::Guest(GuestCommand::Stop { guest: name, kind: GuestStopKind::Reboot }));
     let summary = format!("{guest} shuts down, and then starts again");
-    checked(request.state, PreparedOperation::new(commands.concat(), WaitFor::Nothing, summary))
+    checked(request.state, PreparedOperation::new(commands, WaitFor::Nothing, summary))
 }
 
 pub(super) fn power_off(request: &OverrideRequest<'_>, guest: &str) -> Result<PreparedOperation, ApiError> {

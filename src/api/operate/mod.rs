@@ -95,6 +95,7 @@ fn build_commands(state: &State, request: &OperateRequest, operator: &str) -> Re
         Operation::Unmove { resource } => override_request.unmove(resource),
         Operation::Stop { resource } => override_request.stop(resource),
         Operation::Start { resource } => override_request.start(resource),
+        Operation::Restart { resource } => restart::prepare(&override_request, resource),
         Operation::RollingRestart { resource } => rolling_restart::prepare(state, resource, &request.reason, operator),
         Operation::Maintenance { node, resource } => {
             Ok(override_request.begin_maintenance(resolve_override_scope(state, node.as_deref(), resource.as_deref())?))

@@ -1,16 +1,51 @@
-//! Predicts whether a service would start again after a stop, so that `hafen restart` does not leave it down.
+//! Prepares a restart, and predicts whether the service would start again, so that a restart does not leave it down.
 //!
 //! A running service may keep a node on which it could not start again. For example, a guest keeps the memory with
 //! which it was started, although its manifest now asks for more than any host has.
 
-use super::state_after_commands;
+use super::overrides::OverrideRequest;
+use super::rolling_restart::{self, needs_rolling_restart};
+use super::{PreparedOperation, member_resources, resolve_resource, state_after_commands};
+use crate::ApiError;
 use crate::report::hosts::missing_cdrom_finding;
 use crate::report::remedies::why_command_hint;
 use crate::report::verdicts::verdict_views;
-use crate::types::Verdict;
-use hafen_model::ResourceId;
+use crate::types::{Verdict, WaitFor};
+use hafen_model::{Dependencies, ResourceId};
 use hafen_plan::{self as plan, DryRun};
 use hafen_state::{Command, OverrideKind, OverrideScope, State};
+
+pub(super) fn prepare(request: &OverrideRequest<'_>, service: &str) -> Result<PreparedOperation, ApiError> {
+    let state = request.state;
+    let name = resolve_resource(state, service)?;
+    if needs_rolling_restart(state, &name) {
+        return rolling_restart::prepare(state, service, &request.request.reason, request.operator);
+    }
+    let mut commands = stop_for_restart(request, &name)?;
+    commands.push(Command::Restart { resource: name.clone() });
+    // If only the stop were applied, nothing would start the service again.
+    state_after_commands(state, &commands)?;
+
+    let members = member_resources(state, &name);
+    let dependants = Dependencies::of(state.spec().ok_or_else(ApiError::no_manifests)?).dependants_of(&members);
+    let active_resources = members.iter().chain(dependants).filter(|resource| state.has_claims(resource));
+    let resources = active_resources.map(ToString::to_string).collect();
+    let wait_for = WaitFor::StoppedForRestart { service: name.to_string(), resources };
+    Ok(PreparedOperation::new(commands, wait_for, format!("restarting {service}")))
+}
+
+/// The commands that stop a service, unless it is being stopped already or would not start again.
+pub(super) fn stop_for_restart(request: &OverrideRequest<'_>, name: &ResourceId) -> Result<Vec<Command>, ApiError> {
+    let scope = OverrideScope::Resource(name.clone());
+    if request.state.overrides.values().any(|stop| stop.kind == OverrideKind::Stop && stop.scope == scope) {
+        return Err(ApiError::refused(format!("{name} is being stopped")));
+    }
+    let commands = request.stop(name.as_str())?.commands;
+    match restart_obstacle(request.state, name, &commands) {
+        Some(obstacle) => Err(ApiError::refused(obstacle)),
+        None => Ok(commands),
+    }
+}
 
 /// Why `resource` would not run again after `stop_commands` and the end of that stop, with the next step. None if it
 /// would run again.

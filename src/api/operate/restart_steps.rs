@@ -1,6 +1,7 @@
-//! The requests that restart a service where it runs. The command line and the console send them, and wait in between.
+//! The requests that restart a service where it runs.
 //!
-//! Their overrides expire unless they are renewed, so a sender that dies leaves nothing stopped.
+//! Below feature level 5, the log cannot finish a restart. The command line and the console then send each step, and
+//! wait in between. Their overrides expire unless they are renewed, so a sender that dies leaves nothing stopped.
 
 use crate::error::{ApiError, ErrorCode};
 use crate::types::{OperateRequest, Operation, OverrideView, StatusView, WaitFor};
@@ -20,6 +21,12 @@ pub struct RestartSteps {
 impl RestartSteps {
     /// How often the stop is renewed while the service is still stopping.
     pub const RENEW_INTERVAL: Duration = Duration::from_secs(20);
+
+    /// The whole restart. It is cancelled if the service has not stopped soon after `timeout`.
+    pub fn restart(&self, timeout: Duration) -> OperateRequest {
+        let lasts_ms = Some((timeout + OVERRIDE_TTL).as_millis() as u64);
+        OperateRequest { lasts_ms, ..self.request(Operation::Restart { resource: self.resource.clone() }) }
+    }
 
     pub fn stop(&self) -> OperateRequest {
         self.expiring_request(Operation::Stop { resource: self.resource.clone() })

@@ -194,7 +194,9 @@ pub fn button_label_and_cli_command(operation: &Operation) -> (String, String) {
         }
         Operation::Unmove { resource } => (format!("Clear the move of {resource}"), format!("move {resource} --clear")),
         Operation::Stop { resource } => (format!("Stop {resource}"), format!("stop {resource}")),
-        Operation::RollingRestart { resource } => (format!("Restart {resource}"), format!("restart {resource}")),
+        Operation::Restart { resource } | Operation::RollingRestart { resource } => {
+            (format!("Restart {resource}"), format!("restart {resource}"))
+        }
         Operation::Start { resource } => (format!("Start {resource}"), format!("start {resource}")),
         Operation::Maintenance { node, resource } => (
             format!("Start maintenance of {}", maintenance_subject(node, resource)),

@@ -3,6 +3,7 @@
 use super::compat::resource_of;
 use super::{AttemptOutcome, MembershipView, ResourceView, StatusView, Verdict, WaitFor};
 use hafen_model::Role;
+use hafen_state::{OverrideKind, OverrideScope};
 use std::collections::BTreeSet;
 
 /// The progress towards a [`WaitFor`] condition.
@@ -37,6 +38,7 @@ impl WaitFor {
                     rows.filter(|row| row.phase.is_some() && resources.iter().any(|name| name == row.resource()));
                 progress_from_remaining(remaining_rows.collect(), &[], "not stopped yet")
             }
+            Self::StoppedForRestart { service, resources } => restart_progress(status, service, resources),
             Self::Started { instances } => start_progress(status, instances),
             Self::Updated { clone } => update_progress(status, clone),
             Self::RunsOn { instances, node } => move_progress(status, instances, node, None),
@@ -66,6 +68,7 @@ impl WaitFor {
             Self::Nothing
             | Self::NodeEmpty { .. }
             | Self::Stopped { .. }
+            | Self::StoppedForRestart { .. }
             | Self::Started { .. }
             | Self::Updated { .. }
             | Self::Attempt { .. }
@@ -96,6 +99,14 @@ impl WaitFor {
         }
         reason
     }
+}
+
+fn restart_progress(status: &StatusView, service: &str, resources: &[String]) -> Progress {
+    let scope = OverrideScope::Resource(service.into());
+    if !status.overrides.iter().any(|stop| stop.has_scope(&scope) && stop.has_kind(&OverrideKind::Stop)) {
+        return Progress::Reached;
+    }
+    WaitFor::Stopped { resources: resources.to_vec() }.progress(status)
 }
 
 fn update_progress(status: &StatusView, clone: &str) -> Progress {

@@ -101,6 +101,10 @@ pub enum Operation {
     Start {
         resource: String,
     },
+    /// Stops a resource, group or clone, and starts it again where it ran.
+    Restart {
+        resource: String,
+    },
     /// Restarts the instances of a clone with `update`, as a rolling update.
     RollingRestart {
         resource: String,
@@ -234,6 +238,9 @@ pub struct OperationView {
     /// For the dry run of a stop: whether a restart should use `rollingRestart` instead.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_rolling_restart: bool,
+    /// For the dry run of a stop: whether the cluster accepts the operation `restart` for this service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_restart: bool,
 }
 
 /// What a client must wait for in the cluster's status, until an operation has taken effect.
@@ -253,6 +260,8 @@ pub enum WaitFor {
     GoneFrom { instances: Vec<String>, node: String },
     /// No instance of these resources is left.
     Stopped { resources: Vec<String> },
+    /// The stop of a restart of `service` is over. The `resources` that it has stopped then start again.
+    StoppedForRestart { service: String, resources: Vec<String> },
     /// All these instances run, in the role that they should have.
     Started { instances: Vec<String> },
     /// The rolling update of this clone is over.

@@ -27,7 +27,7 @@ pub fn blocking_operator_task<'a>(condition: &WaitFor, status: &'a StatusView) -
         WaitFor::GoneFrom { instances, node }
         | WaitFor::RunsOn { instances, node }
         | WaitFor::PromotedOn { instances, node } => (node, instances.iter().collect()),
-        WaitFor::Stopped { resources } => {
+        WaitFor::Stopped { resources } | WaitFor::StoppedForRestart { resources, .. } => {
             let mut rows = status.resources.iter().filter(|row| resources.iter().any(|name| name == row.resource()));
             return rows.find_map(|row| task_for_lost_node_of(row, status));
         }

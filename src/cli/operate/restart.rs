@@ -22,7 +22,7 @@ const STARTS_BY_ITSELF_HINT: &str = "the service starts again automatically with
 ///
 /// Services that depend on it stop first and start afterwards. The service starts on the same node if that node may
 /// still run it, and the same replica is promoted. Nothing is stopped if no node could start it again. Waits until
-/// everything runs again. Ctrl-C starts the service again at once; if the command is killed, that takes up to a minute.
+/// everything runs again. Ctrl-C starts the service again at once; if the command is killed, the restart continues.
 ///
 /// A clone with `update` restarts as a rolling update, which continues after Ctrl-C.
 #[derive(Debug, clap::Args)]
@@ -55,7 +55,8 @@ pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliEr
     if !args.dry_run {
         restart.steps.ensure_not_stopped(&restart.fetch_status().await?)?;
     }
-    if restart.predict_stop().await?.has_rolling_restart {
+    let prediction = restart.predict_stop().await?;
+    if prediction.has_rolling_restart {
         return restart_in_turn(args, context).await;
     }
     if args.dry_run {
@@ -63,7 +64,7 @@ pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliEr
         return run_operation(context, Operation::Stop { resource: args.resource.clone() }, options).await;
     }
     tokio::select! {
-        result = restart.run() => result.map(|()| Exit::Ok),
+        result = restart.run(&prediction) => result.map(|()| Exit::Ok),
         _ = tokio::signal::ctrl_c() => Err(restart.abort_after_ctrl_c().await),
     }
 }
@@ -94,7 +95,37 @@ struct RestartOperation<'a> {
 }
 
 impl RestartOperation<'_> {
-    async fn run(&self) -> Result<(), CliError> {
+    async fn run(&self, prediction: &OperationView) -> Result<(), CliError> {
+        if !prediction.accepts_restart {
+            return self.run_step_by_step().await;
+        }
+        let response = self.send(self.steps.restart(self.args.timeout)).await?;
+        warn_about_stopped_services(&response);
+        term::print_stderr(&response.summary);
+        match OperationEffectWaiter::for_response(&self.client, &response).wait(self.args.timeout).await {
+            Ok(()) => self.ensure_no_other_stop_override().await?,
+            Err(error) if error.kind == CliErrorKind::TimedOut => {
+                return Err(self.abort(self.stop_timeout_error()).await);
+            }
+            Err(error) => return Err(self.abort(error).await),
+        }
+        if let WaitFor::StoppedForRestart { resources, .. } = response.wait_for {
+            let started = WaitFor::Started { instances: resources };
+            OperationEffectWaiter::new(&self.client, &started)
+                .continuing_since(self.started_at)
+                .wait(self.args.timeout)
+                .await?;
+        }
+        print_done(&self.args.resource);
+        Ok(())
+    }
+
+    fn stop_timeout_error(&self) -> CliError {
+        let error = timeout_error(self.args.timeout, &format!("{} has not stopped yet", self.args.resource));
+        CliError { hints: vec![CANCELLED_HINT.to_owned()], ..error }
+    }
+
+    async fn run_step_by_step(&self) -> Result<(), CliError> {
         let resource = &self.args.resource;
         let status_before = self.fetch_status().await?;
         let stop_response = self.send(self.steps.stop()).await?;
@@ -190,8 +221,7 @@ impl RestartOperation<'_> {
                 result => return result,
             }
             if self.started_at.elapsed() >= self.args.timeout {
-                let error = timeout_error(self.args.timeout, &format!("{} has not stopped yet", self.args.resource));
-                return Err(CliError { hints: vec![CANCELLED_HINT.to_owned()], ..error });
+                return Err(self.stop_timeout_error());
             }
             self.ensure_no_other_stop_override().await?;
             let renewal_response = self.send(self.steps.renew_stop()).await?;
@@ -244,6 +274,7 @@ mod tests {
             plan: None,
             restart_obstacle: None,
             has_rolling_restart: false,
+            accepts_restart: false,
         };
         assert!(no_instance_will_start(&start_response(&[], &["db stays stopped"])));
         assert!(

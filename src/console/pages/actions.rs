@@ -139,6 +139,7 @@ impl ConsoleAction {
             | Operation::CheckHosts
             | Operation::Promote { .. }
             | Operation::Rejoin { .. }
+            | Operation::Restart { .. }
             | Operation::RollingRestart { .. }
             | Operation::Acknowledge { .. } => return None,
         }))

@@ -83,6 +83,7 @@ impl Command {
             | Self::VerifyTurn { .. }
             | Self::ReportSync(_)
             | Self::ReportPosition { .. }
+            | Self::Restart { .. }
             | Self::CorrectClock { .. } => 5,
             Self::Advance { to, .. } => match to {
                 Phase::Reloading => 2,

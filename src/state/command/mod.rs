@@ -532,6 +532,10 @@ pub enum Command {
         began: LogIndex,
         position: Option<u64>,
     },
+    /// Makes a restart of the `Stop` override that the previous command has set.
+    Restart {
+        resource: ResourceId,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.

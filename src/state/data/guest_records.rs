@@ -8,7 +8,7 @@
 
 use super::guest_hosts::HostReport;
 use crate::apply::{ApplyContext, truncate};
-use crate::{EventKind, Feature, OverrideKind, OverrideScope, Refusal, State};
+use crate::{EventKind, Feature, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::guest::DiskImage;
 use hafen_model::{BootId, InstanceId, LogIndex, NodeId, OverrideId, ResourceId};
@@ -256,11 +256,7 @@ impl State {
                 emit_guest_event(ctx, guest, None, format!("{by} asked for a backup of {guest}"));
             }
             GuestCommand::Stop { guest, kind } => {
-                let id = self.last_override;
-                let scope = OverrideScope::Resource(guest.clone());
-                if !self.overrides.get(&id).is_some_and(|stop| stop.kind == OverrideKind::Stop && stop.scope == scope) {
-                    return Err(Refusal::not_allowed(format!("{guest} has not just been stopped")));
-                }
+                let id = self.last_stop_of(guest)?;
                 self.changed_guest_record(ctx, guest).stop = Some((id, *kind));
                 if *kind == GuestStopKind::PowerOff {
                     let text = format!("{guest} is powered off without a shutdown");

@@ -47,6 +47,7 @@ impl State {
             updates: _,
             switchovers: _,
             replacements: _,
+            restarts: _,
             // These are not about single resources.
             target: _,
             last_good: _,

@@ -71,9 +71,10 @@ pub fn preflight(
             predictor.predict_ban(&ResourceId::new(resource.as_str()), &NodeId::new(node.as_str()))
         }
         Operation::Drain { node } => predictor.predict_drain(&NodeId::new(node.as_str())),
-        Operation::Stop { resource } | Operation::PowerOffGuest { resource } | Operation::RebootGuest { resource } => {
-            predictor.predict_stop(&ResourceId::new(resource.as_str()))
-        }
+        Operation::Stop { resource }
+        | Operation::Restart { resource }
+        | Operation::PowerOffGuest { resource }
+        | Operation::RebootGuest { resource } => predictor.predict_stop(&ResourceId::new(resource.as_str())),
         Operation::Start { resource } => Ok(predictor.predict_start(&ResourceId::new(resource.as_str()))),
         Operation::Acknowledge { .. }
         | Operation::DestroyDisk { .. }

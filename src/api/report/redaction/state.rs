@@ -43,6 +43,7 @@ pub fn redacted_state(original: &State) -> State {
         keys: _,
         switchovers: _,
         replacements: _,
+        restarts: _,
         fencing_latencies: _,
         observations: _,
         fenced_for_stop_until_ms: _,

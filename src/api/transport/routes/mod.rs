@@ -372,12 +372,14 @@ pub async fn execute_operation(
         plan: None,
         restart_obstacle: None,
         has_rolling_restart: false,
+        accepts_restart: false,
     };
     if request.dry_run {
         if let Operation::Stop { resource } = &request.operation {
             let resource = resource.as_str().into();
             view.restart_obstacle = restart_obstacle(&state, &resource, &prepared_operation.commands);
             view.has_rolling_restart = operate::rolling_restart::needs_rolling_restart(&state, &resource);
+            view.accepts_restart = state.has(hafen_state::Feature::Restarts) && state.is_service_active(&resource);
         }
         view.plan = Some(backend.operator()?.predict(prepared_operation.commands).await?);
         return Ok(view);

@@ -62,6 +62,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         keys,
         switchovers,
         replacements,
+        restarts,
         fencing_latencies,
         observations,
         fenced_for_stop_until_ms,
@@ -144,6 +145,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         row("switchovers", Feature::Switchovers, Export::AsSection, Value(switchovers)),
         row("fencing_latencies", Feature::MeasuredTurns, Export::Omitted, Value(fencing_latencies)),
         row("replacements", Feature::Replacements, Export::AsSection, Value(replacements)),
+        row("restarts", Feature::Restarts, Export::Omitted, Value(restarts)),
         row("clock_set_back_ms", Feature::ClockCorrections, Export::Omitted, Value(clock_set_back_ms)),
         row("observations", Feature::Observations, Export::AsSection, Value(observations)),
         row(
