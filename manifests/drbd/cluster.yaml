@@ -1,12 +1,14 @@
 # A database on a replicated disk: two nodes hold the data, and fencing breaks the tie if they lose contact.
 #
-# Shows: a promotable Clone, an Order and a Colocation with its promoted role, a preferred Location by label, a pair,
-# and a fencing level in which both power supplies of a node must be off.
+# Shows: a volume on DRBD, a preferred Location by label, a pair, and a fencing level in which both power supplies of a
+# node must be off.
 apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: drbd }
 spec:
   pair: {}
+  # DRBD uses the second address of each node.
+  hosts: { link: 1 }
   detection: { profile: Default }
   fencing: { enabled: true, timeout: 60s, action: Reboot }
 ---

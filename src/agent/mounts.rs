@@ -3,6 +3,7 @@
 //! `umount` succeeds while another mount namespace, a bind mount or an open file after a lazy unmount keeps the file
 //! system alive. The kernel then goes on writing to the device. Only an exclusive `open` shows that it has let go.
 
+use crate::process_info::ProcessInfo;
 use hafen_model::spec::exclusive::ExclusiveMount;
 use hafen_model::{NodeId, ResourceId};
 use hafen_state::State;
@@ -86,7 +87,7 @@ impl MountEntry {
     }
 }
 
-fn unescape(path: &str) -> PathBuf {
+pub(crate) fn unescape(path: &str) -> PathBuf {
     path.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\").into()
 }
 
@@ -123,11 +124,77 @@ pub(crate) struct BlockDevice {
 }
 
 impl BlockDevice {
+    pub fn at(path: &str) -> Option<Self> {
+        Some(Self::with_number(path, block_device_number(Path::new(path))?))
+    }
+
+    pub fn with_number(path: &str, number: u64) -> Self {
+        Self { path: path.into(), number }
+    }
+
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    pub fn sysfs_directory(&self) -> PathBuf {
+        format!("/sys/dev/block/{}:{}", major(self.number), minor(self.number)).into()
+    }
+
+    /// Where the daemon's mount namespace has it, in the order of mounting.
+    pub fn own_mount_points(&self) -> Vec<PathBuf> {
+        self.mount_points(Path::new("/proc/self")).collect()
+    }
+
+    pub fn is_mounted_at(&self, directory: &str) -> bool {
+        self.own_mount_points().iter().any(|mount_point| is_same_directory(mount_point, directory))
+    }
+
+    pub fn find_own_mount(&self) -> Option<Holder> {
+        self.own_mount_points().into_iter().next().map(Holder::Mount)
+    }
+
+    /// A device that is built on this one, such as a logical volume or a multipath map.
+    pub fn find_stacked_device(&self) -> Option<Holder> {
+        let holder = entries_of(&self.sysfs_directory().join("holders")).next()?;
+        Some(Holder::Device(holder.file_name()?.to_string_lossy().into_owned()))
+    }
+
+    pub fn describe_holder(&self) -> String {
+        let user = process_dirs().find(|process_dir| self.has_files_of(process_dir));
+        let holder = user
+            .map(|process_dir| Holder::OpenFile { process: describe_process(&process_dir) })
+            .or_else(|| self.find_holder());
+        holder.map_or_else(
+            || "the kernel has it, for example for an NFS export or a loop device".to_owned(),
+            |holder| holder.to_string(),
+        )
+    }
+
+    /// The other processes that have a file or their working directory on this device.
+    pub fn users(&self) -> Vec<ProcessInfo> {
+        let ids = process_dirs()
+            .filter(|process_dir| self.has_files_of(process_dir))
+            .filter_map(|process_dir| process_id(&process_dir));
+        ids.filter(|id| *id != std::process::id()).filter_map(|id| ProcessInfo::read(id as i32)).collect()
+    }
+
+    /// Compares only paths, because a look at each open file would hang on any NFS server that is away.
+    fn has_files_of(&self, process_dir: &Path) -> bool {
+        let mount_points = Vec::from_iter(self.mount_points(process_dir));
+        let is_below_mount = |path: &Path| mount_points.iter().any(|mount_point| path.starts_with(mount_point));
+        let links = entries_of(&process_dir.join("fd")).chain([process_dir.join("cwd"), process_dir.join("exe")]);
+        if links.filter_map(|link| fs::read_link(link).ok()).any(|path| is_below_mount(&path)) {
+            return true;
+        }
+        let device = format!("{:02x}:{:02x}", major(self.number), minor(self.number));
+        let maps = fs::read(process_dir.join("maps")).unwrap_or_default();
+        String::from_utf8_lossy(&maps).lines().any(|line| line.split(' ').nth(3) == Some(&device))
+    }
+
     /// The device of a file system that its agent has unmounted. None if the device does not exist, or if another
     /// resource has it mounted too, whose stop then makes this check.
     pub fn of_unmounted(mount: &ExclusiveMount, managed: &ManagedMounts) -> Option<Self> {
-        let device =
-            Self { number: block_device_number(Path::new(&mount.device))?, path: PathBuf::from(&mount.device) };
+        let device = Self::at(&mount.device)?;
         let mut other_mount_points = managed.mount_points();
         other_mount_points.remove(&resolve_links(Path::new(&mount.directory)));
         let has_other_user =
@@ -143,8 +210,8 @@ impl BlockDevice {
 
     /// A mount of this device that any process sees.
     pub fn find_mount(&self) -> Option<Holder> {
-        if let Some(directory) = self.mount_points(Path::new("/proc/self")).next() {
-            return Some(Holder::Mount(directory));
+        if let Some(holder) = self.find_own_mount() {
+            return Some(holder);
         }
         let mut seen_namespaces = BTreeSet::new();
         for process_dir in process_dirs() {
@@ -158,12 +225,8 @@ impl BlockDevice {
     }
 
     pub fn find_holder(&self) -> Option<Holder> {
-        if let Some(holder) = self.find_mount() {
+        if let Some(holder) = self.find_mount().or_else(|| self.find_stacked_device()) {
             return Some(holder);
-        }
-        let holders_dir = format!("/sys/dev/block/{}:{}/holders", major(self.number), minor(self.number));
-        if let Some(holder) = entries_of(Path::new(&holders_dir)).next() {
-            return Some(Holder::Device(holder.file_name()?.to_string_lossy().into_owned()));
         }
         let process_dir = process_dirs().find(|process_dir| self.is_open_in(process_dir))?;
         Some(Holder::OpenFile { process: describe_process(&process_dir) })
@@ -187,12 +250,45 @@ impl BlockDevice {
     }
 }
 
+/// Links are resolved only if needed, because a file system that has failed answers with errors.
+fn is_same_directory(mount_point: &Path, directory: &str) -> bool {
+    mount_point == Path::new(directory) || mount_point == resolve_links(Path::new(directory))
+}
+
+/// What is mounted at a directory.
+pub(crate) fn mounted_source(directory: &str) -> Option<PathBuf> {
+    let directory = resolve_links(Path::new(directory));
+    Some(mount_table(Path::new("/proc/self")).ok()?.into_iter().rfind(|entry| entry.directory == directory)?.source)
+}
+
+/// Describes a process that has a file below this directory open for writing.
+pub(crate) fn find_writer_below(directory: &str) -> Option<String> {
+    let directory = resolve_links(Path::new(directory));
+    for process_dir in process_dirs() {
+        for link in entries_of(&process_dir.join("fd")) {
+            // The permissions of such a link show how its file was opened. In a container, the path may name another file.
+            if let Ok(path) = fs::read_link(&link)
+                && path.starts_with(&directory)
+                && fs::symlink_metadata(&link).is_ok_and(|link| link.mode() & 0o200 != 0)
+                && file_id(&link) == file_id(&path)
+            {
+                return Some(describe_process(&process_dir));
+            }
+        }
+    }
+    None
+}
+
+fn file_id(path: &Path) -> Option<(u64, u64)> {
+    fs::metadata(path).ok().map(|file| (file.dev(), file.ino()))
+}
+
 fn block_device_number(path: &Path) -> Option<u64> {
     let metadata = fs::metadata(path).ok()?;
     metadata.file_type().is_block_device().then(|| metadata.rdev())
 }
 
-fn entries_of(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+pub(crate) fn entries_of(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 

@@ -22,6 +22,7 @@ mod sim;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use error::{CliError, Exit};
+use hafen_agent::guest::storage::write_test;
 use hafen_api::Client;
 use hafen_daemon::DEFAULT_DATA_DIR;
 use std::future::Future;
@@ -75,6 +76,8 @@ enum CliCommand {
     Move(operate::move_::MoveArgs),
     Maintenance(operate::maintenance::MaintenanceArgs),
     Vm(operate::vm::VmArgs),
+    #[command(subcommand)]
+    Disk(operate::vm::disk::DiskSubcommand),
     Cleanup(operate::cleanup::CleanupArgs),
     Confirm(operate::rollout::ConfirmArgs),
     Rollback(operate::rollout::RollbackArgs),
@@ -102,6 +105,12 @@ enum CliCommand {
     Hook(cluster::hook::HookArgs),
     #[command(hide = true)]
     Shim(cluster::shim::ShimArgs),
+    /// Write and sync one block, for the monitor of a volume
+    #[command(hide = true, name = write_test::COMMAND)]
+    TestWrite {
+        /// A directory on the volume
+        directory: std::path::PathBuf,
+    },
     Stop(operate::stop::StopArgs),
     Start(operate::stop::StartArgs),
     Restart(operate::restart::RestartArgs),
@@ -312,6 +321,8 @@ fn dispatch(cli: Cli, commit: Option<&str>) -> Result<Exit, CliError> {
         CliCommand::Completion(args) => help::completion::run(args),
         CliCommand::Man(args) => help::man::run(args, build_command()),
         CliCommand::Hook(args) => block_on(cluster::hook::run(args, &context)),
+        CliCommand::Disk(command) => block_on(operate::vm::disk::run(command, &context)),
+        CliCommand::TestWrite { directory } => std::process::exit(write_test::run_in_child(directory)),
         CliCommand::Shim(args) => block_on(cluster::shim::run(args, &context)),
         CliCommand::Stop(args) => block_on(operate::stop::stop(args, &context)),
         CliCommand::Start(args) => block_on(operate::stop::start(args, &context)),

@@ -154,6 +154,7 @@ impl<'a> ActionRequest<'a> {
             | Operation::RebootGuest { .. }
             | Operation::PowerOffGuest { .. }
             | Operation::BackUpGuest { .. }
+            | Operation::FormatDisk { .. }
             | Operation::AdoptDisk { .. } => vec![summary],
             Operation::Maintenance { .. } => {
                 vec!["Services that fail during maintenance are not restarted or moved.".into()]

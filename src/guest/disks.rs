@@ -1,20 +1,31 @@
 //! Creates a disk once, grows it, and destroys it.
 
 use crate::{
-    DiskError, DrbdRequest, GuestError, GuestPeerRequest, GuestResult, GuestVolume, LibvirtRequest,
-    VolumeCreationStage, Work,
+    DiskError, DrbdRequest, FileSystemHost, GuestError, GuestPeerRequest, GuestResult, GuestVolume, LibvirtRequest,
+    RETRY_INTERVAL, RetryLoopOutcome, VolumeCreationStage, Work,
 };
 use hafen_model::DiskId;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::guest::{DiskLocation, Guest, GuestDisk, SizeMib};
+use hafen_model::spec::storage::VolumeMount;
 use hafen_state::{DiskReport, Feature, Membership};
 use std::time::Duration;
+
+const PEER_GROWTH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A volume that this cluster has created or adopted.
 #[derive(Clone, Copy)]
 pub(super) struct ClusterOwnedVolume {
     pub stage: VolumeCreationStage,
     pub size: SizeMib,
+}
+
+/// What must learn that a disk has grown.
+#[derive(Clone, Copy)]
+pub(super) enum DiskUser<'a> {
+    None,
+    Guest(&'a Guest),
+    FileSystem(&'a dyn FileSystemHost, &'a VolumeMount),
 }
 
 impl Work<'_> {
@@ -25,14 +36,10 @@ impl Work<'_> {
             return Err(DiskError::LocationDiffersFromManifest(volume.record.location).into());
         }
         if disk.location.is_drbd_pair() {
-            self.prepare_drbd_disk(&volume, disk, timeout)?;
+            self.prepare_drbd_disk(&volume, disk, timeout)
         } else {
-            self.prepare_unreplicated_disk(&volume, disk)?;
+            self.prepare_unreplicated_disk(&volume, disk)
         }
-        // Ignore an error: the guest can start with the old size. The next reconciliation tries to grow the disk again,
-        // and reports the error.
-        self.grow(&self.volume(id)?, None).ok();
-        Ok(())
     }
 
     fn prepare_unreplicated_disk(&self, volume: &GuestVolume, disk: &GuestDisk) -> GuestResult {
@@ -60,7 +67,7 @@ impl Work<'_> {
             self.host.remove_volume(volume)?;
             return Err(error);
         }
-        self.write_image_to_new_disk(volume, disk, size)
+        self.fill_new_disk(volume, disk, size)
     }
 
     /// Looks for the volume of a disk. Fails if the volume exists but this cluster did not create it, unless an
@@ -85,6 +92,9 @@ impl Work<'_> {
                 location: disk_record.location.clone(),
             }
             .into());
+        }
+        if disk_record.location.is_drbd_pair() && !self.host.has_drbd_metadata(volume)? {
+            return Err(DiskError::NoDrbdMetadata(disk_record.location.clone()).into());
         }
         self.host.set_volume_creation_stage(volume, VolumeCreationStage::Ready)?;
         Ok(Some(ClusterOwnedVolume { stage: VolumeCreationStage::Ready, size: existing_volume.size }))
@@ -138,8 +148,11 @@ impl Work<'_> {
         result
     }
 
-    /// Writes the image of a new disk, if it has one, and reports the disk as created.
-    pub(super) fn write_image_to_new_disk(&self, volume: &GuestVolume, disk: &GuestDisk, size: SizeMib) -> GuestResult {
+    /// Writes the image or the file system of a new disk, and reports the disk as created.
+    pub(super) fn fill_new_disk(&self, volume: &GuestVolume, disk: &GuestDisk, size: SizeMib) -> GuestResult {
+        if volume.record.volume.is_some() {
+            self.create_file_system(volume)?;
+        }
         if let Some(image) = &disk.image {
             self.host.write_image(volume, image, &|percent| {
                 // The percentage is only displayed, so a lost report does no harm.
@@ -153,12 +166,13 @@ impl Work<'_> {
     /// The size to which a disk must grow: the size in the manifest, if the disk exists and is smaller. Otherwise None.
     pub(super) fn size_to_grow_to(&self, volume: &GuestVolume) -> Option<SizeMib> {
         let state = self.cluster.state();
-        let desired_size = state.spec()?.guests.all.get(self.name)?.disks.get(&volume.id)?.size;
+        let (_, disk) = state.spec()?.disks_of(self.name).find(|(id, _)| **id == volume.id)?;
+        let desired_size = disk.size;
         if volume.record.created && desired_size > volume.record.size { desired_size } else { None }
     }
 
-    /// Grows a disk that this node has open. If the guest runs, libvirt is informed of the new size.
-    pub(super) fn grow(&self, volume: &GuestVolume, running_guest: Option<&Guest>) -> GuestResult {
+    /// Grows a disk that this node has open.
+    pub(super) fn grow(&self, volume: &GuestVolume, user: DiskUser<'_>) -> GuestResult {
         let Some(mut size) = self.size_to_grow_to(volume) else { return Ok(()) };
         let is_drbd_pair = volume.record.location.is_drbd_pair();
         if is_drbd_pair {
@@ -172,10 +186,15 @@ impl Work<'_> {
         }
         self.host.extend_volume(volume, size)?;
         if is_drbd_pair {
-            self.host.drbd(volume, DrbdRequest::Resize(size))?;
+            // The peer extends its volume at the same time. A later run would have to wait for the sync of the new blocks.
+            self.retry(PEER_GROWTH_TIMEOUT, RETRY_INTERVAL, || {
+                Ok(RetryLoopOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Resize(size))))
+            })?;
         }
-        if let Some(guest) = running_guest {
-            self.host.libvirt(guest, LibvirtRequest::Resize(volume, size))?;
+        match user {
+            DiskUser::None => {}
+            DiskUser::Guest(guest) => self.host.libvirt(guest, LibvirtRequest::Resize(volume, size))?,
+            DiskUser::FileSystem(host, mount) => host.grow(mount)?,
         }
         self.report_disk(&volume.id, DiskReport::Created(size))
     }

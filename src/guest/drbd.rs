@@ -89,7 +89,7 @@ impl Work<'_> {
         self.report_disk(id, DiskReport::Creating { size, percent: 0 })?;
         self.host.extend_volume(&volume, size)?;
         self.host.drbd(&volume, DrbdRequest::Resize(size))?;
-        self.write_image_to_new_disk(&volume, disk, size)
+        self.fill_new_disk(&volume, disk, size)
     }
 
     fn try_promote_drbd_disk(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult<RetryLoopOutcome> {
@@ -162,6 +162,7 @@ impl Work<'_> {
     ) -> Result<(), DiskError> {
         match disk_state {
             DrbdDiskState::UpToDate => Ok(()),
+            DrbdDiskState::Consistent if volume.record.was_last_written_by(self.node) => Ok(()),
             DrbdDiskState::Consistent | DrbdDiskState::Outdated
                 if volume.record.is_peer_replica_outdated(self.node) =>
             {
@@ -244,7 +245,8 @@ impl Work<'_> {
             }
             Some(VolumeCreationStage::Ready | VolumeCreationStage::Formatted) => {}
             Some(VolumeCreationStage::Allocated) | None => {
-                let size = disk_record.size.ok_or(DiskError::CreationNotBegun)?;
+                // The peer may have grown already, and DRBD refuses a smaller replica.
+                let size = self.size_to_grow_to(volume).or(disk_record.size).ok_or(DiskError::CreationNotBegun)?;
                 if stage.is_none() {
                     self.host.create_volume(volume, size)?;
                 } else {

@@ -26,6 +26,12 @@ pub enum GuestError {
     Migration(#[from] MigrationError),
     #[error(transparent)]
     PeerRefused(#[from] PeerRefusal),
+    #[error(transparent)]
+    Volume(#[from] crate::VolumeError),
+    #[error(transparent)]
+    Reservation(#[from] crate::ReservationError),
+    #[error("this host does not support volumes or reservations")]
+    UnsupportedByHost,
     #[error("disk {disk}: {cause}")]
     PrepareDiskFailed { disk: DiskId, cause: Box<GuestError> },
     #[error("{node} cannot take over: {cause}")]
@@ -34,7 +40,7 @@ pub enum GuestError {
     SharedStorageCheckFailed { node: NodeId, cause: Box<GuestError> },
     #[error("failed to turn off DRBD dual-primary mode: {0}")]
     DisableDualPrimaryFailed(Box<GuestError>),
-    #[error("virtual machines do not support the action `{0}`")]
+    #[error("this agent does not support the action `{0}`")]
     UnsupportedAction(ActionKind),
     #[error("{path} is still locked by another host; NFS 3 keeps the locks of a lost host until it is back")]
     DiskLocked { path: String },
@@ -63,7 +69,7 @@ pub enum DiskError {
     Missing(DiskLocation),
     #[error(
         "a disk already exists {location}, but this cluster did not create it; to use it, \
-         run `hafen vm disk adopt {disk}`"
+         run `hafen disk adopt {disk}`"
     )]
     NotCreatedByCluster { disk: DiskId, location: DiskLocation },
     #[error("the disk was adopted during the image download; the next start will use the adopted disk")]
@@ -95,6 +101,10 @@ pub enum DiskError {
     ReplicaMissing { peer: NodeId },
     #[error("the disk has not been created yet")]
     CreationNotBegun,
+    #[error(
+        "the volume {0} has no metadata of DRBD, and adding that would overwrite its end; rename it, and copy its data"
+    )]
+    NoDrbdMetadata(DiskLocation),
 }
 
 /// Why a live migration failed, or why its destination host is not ready.

@@ -1,6 +1,6 @@
 //! What a [`Work`](crate::Work) needs from its host and from the cluster. Every call has a time limit.
 
-use crate::{BackupHost, DiskReportError, GuestResult, PeerRefusal};
+use crate::{BackupHost, DiskReportError, FileSystemHost, GuestResult, PeerRefusal, ReservationHost};
 use hafen_model::spec::guest::{DiskImage, Guest, SizeMib};
 use hafen_model::{DiskId, LogIndex, NodeId, ResourceId};
 use hafen_state::{DiskRecord, DiskReport, GuestReport, State};
@@ -36,6 +36,12 @@ pub trait GuestHost {
     fn backups(&self) -> Option<&dyn BackupHost> {
         None
     }
+    fn file_systems(&self) -> Option<&dyn FileSystemHost> {
+        None
+    }
+    fn reservations(&self) -> Option<&dyn ReservationHost> {
+        None
+    }
 
     /// Starts `virsh migrate`, which outlives this daemon.
     fn begin_migration(&self, guest: &Guest, to: &NodeId, migration_id: LogIndex) -> GuestResult;
@@ -68,6 +74,14 @@ pub trait GuestHost {
     /// The DRBD status of a disk. None if its DRBD resource is not up on this host.
     fn drbd_status(&self, volume: &GuestVolume) -> GuestResult<Option<DrbdStatus>>;
     fn drbd(&self, volume: &GuestVolume, request: DrbdRequest) -> GuestResult;
+    /// Whether a volume that this cluster did not create has been a replica of DRBD.
+    fn has_drbd_metadata(&self, _volume: &GuestVolume) -> GuestResult<bool> {
+        Ok(true)
+    }
+    /// How far a running resync has got, in percent.
+    fn resync_percent(&self, _volume: &GuestVolume) -> Option<u8> {
+        None
+    }
 }
 
 /// The cluster, as one node sees it.

@@ -1,4 +1,5 @@
-//! Guests: what one node does to start, stop and migrate a virtual machine, and to maintain its disks.
+//! Guests and volumes: what one node does to start, stop and migrate a virtual machine, to mount the volume of a
+//! service, and to maintain the disks of both.
 //!
 //! The work is triggered by an action under a claim, a request of another node, or a periodic reconciliation. This
 //! crate then calls a [`GuestHost`] and sends reports to a [`GuestClusterView`]. The daemon and the simulator each
@@ -15,7 +16,7 @@
 //! The caller runs one operation on a guest at a time, apart from monitors and probes without a claim.
 //!
 //! Files: `host` (the traits), `error`, `lifecycle` (start, stop, probe), `migration`, `disks` (create, grow, destroy),
-//! `drbd` (replicated disks), `backup`, `reconcile` (repairs between actions).
+//! `drbd` (replicated disks), `backup`, `reconcile` (repairs between actions), `volume`, `reservation`.
 
 mod backup;
 mod disks;
@@ -26,6 +27,8 @@ mod lifecycle;
 mod migration;
 mod previous_names;
 mod reconcile;
+mod reservation;
+mod volume;
 
 pub use backup::{BackupError, BackupHost, BackupProgress, ThawOutcome};
 pub use drbd::DrbdFencePeerVerdict;
@@ -36,6 +39,8 @@ pub use host::{
 };
 #[doc(hidden)]
 pub use previous_names::*;
+pub use reservation::{HeldReservation, ReservationError, ReservationHost, ReservationKey, ReservationRequest};
+pub use volume::{FileSystemHost, Signature, StopSignal, VolumeError, WriteTestResult, identify_file_system};
 
 use hafen_model::spec::guest::Guest;
 use hafen_model::{ActionKind, AgentRequest, DiskId, ExecStatus, NodeId, ResourceId};
@@ -56,8 +61,16 @@ const GUEST_STATE_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const OCF_SUCCESS: ExecStatus = ExecStatus::Exited(0);
 const OCF_ERR_GENERIC: ExecStatus = ExecStatus::Exited(1);
 const OCF_NOT_RUNNING: ExecStatus = ExecStatus::Exited(7);
+const OCF_DEGRADED: ExecStatus = ExecStatus::Exited(190);
 
-/// The context for all operations on one guest on one node: start, stop, migration, and the care of its disks.
+fn action_result(result: GuestResult) -> (ExecStatus, String) {
+    match result {
+        Ok(()) => (OCF_SUCCESS, String::new()),
+        Err(error) => (OCF_ERR_GENERIC, error.to_string()),
+    }
+}
+
+/// The context for all operations on one guest, volume or reservation on one node.
 pub struct Work<'a> {
     pub host: &'a dyn GuestHost,
     pub cluster: &'a dyn GuestClusterView,
@@ -89,6 +102,12 @@ impl Work<'_> {
 
     /// Runs an action, and returns its status and output as an OCF agent would.
     pub fn run_action(&self, request: &AgentRequest) -> (ExecStatus, String) {
+        if let Some(disk) = request.definition.resource.volume_disk() {
+            return self.run_volume_action(request, &disk);
+        }
+        if let Some(storage) = request.definition.resource.reserved_storage() {
+            return self.run_reservation_action(request, &storage);
+        }
         let guest = self.requested_guest(request);
         let result = match request.kind {
             ActionKind::Monitor | ActionKind::Probe => return self.run_probe(&guest, request),
@@ -100,10 +119,7 @@ impl Work<'_> {
                 Err(GuestError::UnsupportedAction(request.kind))
             }
         };
-        match result {
-            Ok(()) => (OCF_SUCCESS, String::new()),
-            Err(error) => (OCF_ERR_GENERIC, error.to_string()),
-        }
+        action_result(result)
     }
 
     /// The guest that an action is about.

@@ -1,5 +1,6 @@
 //! Starts, stops and probes a guest.
 
+use crate::disks::DiskUser;
 use crate::{
     GUEST_STATE_CHANGE_TIMEOUT, GuestError, GuestResult, GuestStartKind, LibvirtRequest, POLL_INTERVAL, RETRY_INTERVAL,
     RetryLoopOutcome, Work,
@@ -72,6 +73,9 @@ impl Work<'_> {
             }
             self.prepare_disk_for_start(id, disk, timeout)
                 .map_err(|error| GuestError::PrepareDiskFailed { disk: id.clone(), cause: Box::new(error) })?;
+            // Ignore an error: the guest can start with the old size. The next reconciliation tries to grow the disk
+            // again, and reports the error.
+            self.grow(&self.volume(id)?, DiskUser::None).ok();
         }
         self.host.set_never_resumed_marker(true)?;
         self.retry(timeout, LOCKED_DISK_RETRY_INTERVAL, || self.try_create(guest))?;

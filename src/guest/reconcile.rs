@@ -1,10 +1,11 @@
 //! Runs between actions: compares a guest and its disks on this host with the cluster state, and repairs the
 //! differences.
 
+use crate::disks::DiskUser;
 use crate::{DrbdDiskState, DrbdStatus, GuestResult, GuestVolume, LibvirtRequest, MigrationProgress, Work};
 use hafen_model::spec::guest::Guest;
 use hafen_model::text::excerpt;
-use hafen_state::{Claim, DiskReplicaState, DiskReport, State};
+use hafen_state::{Claim, DiskReplicaState, DiskReport, Feature, State};
 use std::time::Duration;
 
 /// The delay until the next reconciliation while the guest or a disk still differs from the cluster state.
@@ -88,7 +89,7 @@ impl Work<'_> {
         } else if has_replica {
             self.take_down_drbd_resource(volume)
         } else {
-            self.grow_disk_of_running_guest(state, volume)
+            self.reconcile_disk_in_use(state, volume)
         };
 
         let replica_state = drbd_status.map_or(DiskReplicaState::Down, |status| replica_state(status.disk_state));
@@ -115,7 +116,9 @@ impl Work<'_> {
                 Some(SLOW_RECONCILE_INTERVAL)
             }
             Some(_) => Some(FAST_RECONCILE_INTERVAL),
-            None if result.is_err() => Some(SLOW_RECONCILE_INTERVAL),
+            None if result.is_err() || (disk_record.volume.is_some() && self.runs_here(state)) => {
+                Some(SLOW_RECONCILE_INTERVAL)
+            }
             None => None,
         }
     }
@@ -134,6 +137,7 @@ impl Work<'_> {
             if status.allows_two_primaries { self.disable_drbd_dual_primary(volume) } else { Ok(()) };
         self.report_drbd_sync_state(volume, status)?;
         disable_dual_primary_result?;
+        self.report_resync_progress(state, volume, status);
 
         let size_to_grow_to = self.size_to_grow_to(volume);
         let size = if !volume.record.created {
@@ -148,19 +152,33 @@ impl Work<'_> {
         if let Some(size) = size {
             self.host.extend_volume(volume, size)?;
         }
-        self.grow_disk_of_running_guest(state, volume)
+        self.reconcile_disk_in_use(state, volume)
     }
 
-    /// Grows a disk if its guest runs on this node.
-    fn grow_disk_of_running_guest(&self, state: &State, volume: &GuestVolume) -> GuestResult {
-        let runs_here = state.claim_on(self.name, self.node).is_some_and(Claim::is_running);
-        if runs_here
-            && state.is_disk_in_use(&volume.id)
-            && let Some(guest) = state.effective_guest_settings(self.name)
-        {
-            self.grow(volume, Some(guest))?;
+    /// Grows a disk if its guest or volume runs on this node.
+    fn reconcile_disk_in_use(&self, state: &State, volume: &GuestVolume) -> GuestResult {
+        if !self.runs_here(state) || !state.is_disk_in_use(&volume.id) {
+            return Ok(());
         }
-        Ok(())
+        match state.effective_guest_settings(self.name) {
+            Some(guest) => self.grow(volume, DiskUser::Guest(guest)),
+            None => self.reconcile_running_volume(state, volume),
+        }
+    }
+
+    fn runs_here(&self, state: &State) -> bool {
+        state.claim_on(self.name, self.node).is_some_and(Claim::is_running)
+    }
+
+    fn report_resync_progress(&self, state: &State, volume: &GuestVolume, status: DrbdStatus) {
+        if !state.has(Feature::Volumes) || status.disk_state != DrbdDiskState::Inconsistent {
+            return;
+        }
+        let percent = self.host.resync_percent(volume);
+        if percent != volume.record.resync_percent {
+            // The figure is only displayed, and the next run repeats it.
+            self.report_disk(&volume.id, DiskReport::ResyncProgress(percent)).ok();
+        }
     }
 }
 

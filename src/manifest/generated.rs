@@ -28,8 +28,15 @@ pub(super) fn parse_spec<T: serde::de::DeserializeOwned>(root: &YamlNode) -> Opt
 /// Copies these fields of a written document's `spec` into a generated document, with their source spans. A written
 /// value replaces a generated one.
 pub(super) fn copy_fields(written: &YamlNode, fields: &[&str], generated: &mut YamlNode) {
+    if let Some(written_spec) = written.get("spec") {
+        copy_entries(written_spec, fields, generated);
+    }
+}
+
+/// Like [`copy_fields`], from any map.
+pub(super) fn copy_entries(written: &YamlNode, fields: &[&str], generated: &mut YamlNode) {
     let Some(generated_spec) = generated.get_path_mut(&["spec"]) else { return };
-    let entries = written.entries_at(&["spec"]).iter().filter(|entry| fields.contains(&entry.key.text.as_str()));
+    let entries = written.entries_at(&[]).iter().filter(|entry| fields.contains(&entry.key.text.as_str()));
     merge(generated_spec, &YamlNode { span: written.span, value: YamlValue::Map(entries.cloned().collect()) });
 }
 

@@ -41,6 +41,7 @@ pub mod stored_secret;
 mod templates;
 #[doc(hidden)]
 pub mod testing;
+mod volumes;
 mod yaml;
 
 #[cfg(test)]
@@ -206,6 +207,7 @@ fn load_and_check(
     check::files::check(&tree, &topology, &files, &mut report);
     check::health::check(&tree, &topology, &mut report);
     guests::check::check(&tree, &topology, &files, first_version_guests, &mut report);
+    volumes::check::check(&tree, &mut report);
     databases::check::check_documents(&tree, &topology, &mut report);
     balancers::check::check_documents(&tree, &mut report);
     let mut spec = if report.has_errors() { None } else { resolve::resolve(&tree, &topology, &files, catalogue) };
@@ -214,6 +216,8 @@ fn load_and_check(
         let file_sets = resolve::file_sets::collect_file_sets(&tree, &files, spec, files_document_secrets);
         spec.files = check::file_sets::check(file_sets, spec, &files, &mut report).into();
         spec.guests = guests::resolve(&tree, &spec.files, first_version_guests);
+        spec.volumes = volumes::resolve(&tree);
+        volumes::conflicts::check(&tree, spec, &mut report);
         balancers::resolve(&tree, spec);
         databases::check::check_spec(&tree, spec, &mut report);
         balancers::check::check_spec(&tree, spec, &mut report);
@@ -280,7 +284,7 @@ fn agent_provides_metadata(name: &str) -> bool {
     }
 }
 
-/// The documents of one cluster, with overlays applied and Balancers, `nodes`, addresses and guests expanded.
+/// The documents of one cluster, with overlays applied and Balancers, volumes, `nodes`, addresses and guests expanded.
 fn apply_overlays_and_expand(
     files: &[&SourceFile],
     documents: Vec<(usize, YamlDocument)>,
@@ -290,6 +294,7 @@ fn apply_overlays_and_expand(
     let mut documents = overlay::apply_overlays(files, documents, report);
     databases::expand::add_defaults(&mut documents);
     documents.extend(balancers::expand::expand(&documents));
+    volumes::expand::expand(&mut documents);
     documents.extend(nodes::expand(&documents));
     documents.extend(address::expand(&documents));
     balancers::gates::add(&mut documents);

@@ -129,6 +129,8 @@ planted_faults! {
     OutdatedDiskNotRecorded,
     /// A disk that has gone missing is created again.
     MissingDiskRecreated,
+/// A new volume counts as complete before its files are copied.
+VolumeReadyBeforeCopy,
     /// A replica still counts as in sync although its `promoteIf` fails while the primary is healthy.
     FailedPromoteIfIgnored,
     /// A replica still counts as in sync while its node is suspect.

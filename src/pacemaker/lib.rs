@@ -256,6 +256,9 @@ fn convert_cib<'a>(
     let ConstraintDataOutsideSpec { mut skipped_probes, sets, temporary_constraints } =
         read_constraints(&mut spec, &context, &mut omissions);
     config::containers::apply_container_meta_attributes(&mut spec, &cib_resources);
+    if scope.is_for_running() && is_fencing_enabled {
+        config::disk_fencing::add_reservations(&mut spec, &cib_resources, &mut omissions);
+    }
     let reader = StatusReader::new(&spec, &context, &mut nodes);
     let mut state = reader.read();
     // On the cluster nodes, Pacemaker probes neither a bundle's remote connection nor the resource inside its
@@ -410,6 +413,7 @@ fn build_spec<'a>(
     };
     if scope.is_for_running() {
         report_drbd_handlers(cib_resources, omissions);
+        config::disk_fencing::convert_to_watchdog(&mut spec, options, configuration, omissions);
     }
     if scope.is_pair {
         config::pair::convert_to_pair(&mut spec, configuration, omissions);

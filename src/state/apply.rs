@@ -118,6 +118,7 @@ impl State {
         self.review_updates(ctx);
         self.advance_key_renewals(ctx);
         self.update_guest_records(ctx);
+        self.forget_adopted_reservations();
         self.advance_restarts(ctx);
     }
 

@@ -157,6 +157,8 @@ pub enum Feature {
     WebhookRequests,
     /// The log starts a service again that has stopped for a restart.
     Restarts,
+    /// Services may have `volumes` and reservations, and nodes report the progress of a resync.
+    Volumes,
 }
 
 impl Feature {
@@ -234,6 +236,7 @@ impl Feature {
             | Self::ReplicationCommands
             | Self::OutageNotifications
             | Self::WebhookRequests
+            | Self::Volumes
             | Self::Restarts
             | Self::VerifiedTurns => 5,
         }

@@ -88,6 +88,7 @@ pub use data::primaries::{PrimaryRecord, ReplicaBehindReason};
 pub use data::promote_if::PromoteIfTiming;
 pub use data::switchovers::{Switchover, SwitchoverPlan, SwitchoverStep};
 pub use data::synchronous::{SyncRecord, SyncReport};
+pub use data::volumes::{VolumeRecord, VolumeReport, VolumeUsage};
 pub use deploy::outbox::{
     CommitStatusEntry, CommitStatusOutbox, MAX_COMMIT_STATUS_CHARS, StatusDeliveryFailure, StatusDeliveryState,
 };
@@ -288,6 +289,9 @@ pub struct State {
     /// The overrides that belong to a restart. Stored since format 5.
     #[serde(skip)]
     pub restarts: Vec<Restart>,
+    /// The reservations whose next start may remove foreign keys. Stored since format 5.
+    #[serde(skip)]
+    pub adopted_reservations: BTreeSet<ResourceId>,
     /// How long each node of a pair needs for one call of its peer's slowest fencing device. Stored since format 5.
     #[serde(skip)]
     pub fencing_latencies: BTreeMap<NodeId, std::time::Duration>,

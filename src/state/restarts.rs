@@ -88,3 +88,52 @@ impl State {
         self.restarts.push(restart);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::StateFixture;
+    use crate::{Command, FEATURE_LEVEL};
+
+    fn stop(fixture: &mut StateFixture) {
+        let scope = OverrideScope::Resource("web".into());
+        fixture.apply_ok(Command::SetOverride {
+            scope,
+            kind: OverrideKind::Stop,
+            by: "ann".into(),
+            reason: String::new(),
+            expires_ms: None,
+        });
+    }
+
+    fn restarting_cluster() -> StateFixture {
+        let mut fixture = StateFixture::new();
+        fixture.state.feature_level = FEATURE_LEVEL;
+        fixture.run("web@n2");
+        stop(&mut fixture);
+        fixture.apply_ok(Command::Restart { resource: "web".into() });
+        fixture
+    }
+
+    fn overrides(fixture: &StateFixture) -> Vec<OverrideKind> {
+        fixture.state.overrides.values().map(|override_| override_.kind.clone()).collect()
+    }
+
+    #[test]
+    fn a_restart_needs_no_further_request() {
+        let mut fixture = restarting_cluster();
+        assert_eq!(overrides(&fixture), [OverrideKind::Stop]);
+        fixture.stop("web@n2");
+        assert_eq!(overrides(&fixture), [OverrideKind::Move { to: "n2".into() }]);
+        fixture.run("web@n2");
+        assert_eq!((overrides(&fixture), fixture.state.restarts), (vec![], vec![]));
+    }
+
+    #[test]
+    fn a_stop_during_a_restart_lasts() {
+        let mut fixture = restarting_cluster();
+        stop(&mut fixture);
+        fixture.stop("web@n2");
+        assert_eq!(overrides(&fixture), [OverrideKind::Stop]);
+    }
+}

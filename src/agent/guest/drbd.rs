@@ -1,10 +1,7 @@
 //! Runs DRBD's tools. Each replicated disk is a DRBD resource with its own configuration file outside of `/etc/drbd.d`,
 //! because one bad file in `/etc/drbd.d` stops `drbdadm` for all resources of a host.
 
-use super::{
-    HostError, HostResult, LocalGuestHost, create_world_readable_dir, read_if_exists, remove_if_exists,
-    run_read_only_command, volumes, with_path_context,
-};
+use super::{HostError, HostResult, LocalGuestHost, read_if_exists, remove_if_exists, run_read_only_command, volumes};
 use hafen_guest::{DrbdDiskState, DrbdFencePeerVerdict, DrbdPeer, DrbdRequest, DrbdStatus, GuestVolume};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use std::net::SocketAddr;
@@ -112,7 +109,7 @@ impl LocalGuestHost {
         match request {
             DrbdRequest::Format => self.drbdadm(volume, &["create-md", "--force"]),
             DrbdRequest::Up => {
-                symlink_drbd_device(volume)?;
+                volumes::link_device(volume, &format!("/dev/drbd{device_minor}"))?;
                 // If the volume grew while the DRBD resource was down, `check-resize` finds the metadata at its old
                 // position. Otherwise the command fails, which is harmless.
                 self.drbdadm(volume, &["check-resize"]).ok();
@@ -209,14 +206,10 @@ impl LocalGuestHost {
     }
 }
 
-/// Links the path under which the guest opens a disk to DRBD's device.
-fn symlink_drbd_device(volume: &GuestVolume) -> HostResult {
-    let link_path = volume.record.location.source_path(&volume.id);
-    if let Some(dir) = Path::new(&link_path).parent() {
-        create_world_readable_dir(dir)?;
-    }
-    remove_if_exists(&link_path)?;
-    with_path_context(&link_path, std::os::unix::fs::symlink(format!("/dev/drbd{}", volume.record.port), &link_path))
+/// DRBD 8 has this figure only in the output of `status`, as in `done:12.34`.
+pub(super) fn query_resync_percent(volume: &GuestVolume) -> Option<u8> {
+    let status = run_read_only_command(&["drbdsetup", "status", &drbd_resource_name(volume)]).ok()?;
+    status.split_whitespace().find_map(|word| word.strip_prefix("done:"))?.split('.').next()?.parse().ok()
 }
 
 /// Whether DRBD's device has at least this size.

@@ -109,6 +109,25 @@ pub enum HostError {
     DiskNotReplicated,
     #[error("the disk will grow to {0} after the volume on the other node has grown")]
     DrbdPeerVolumeTooSmall(SizeMib),
+
+    // Errors of the volumes of services.
+    #[error("there is no block device {0}")]
+    NoBlockDevice(String),
+    #[error("another file system is mounted at {0}")]
+    OtherMount(String),
+    #[error("{device} is still in use: {holder}")]
+    DeviceInUse { device: String, holder: String },
+    #[error("{directory} cannot be copied while process {process} writes to it")]
+    CopySourceInUse { directory: String, process: String },
+    #[error("{0} is only a part of a disk, and a reservation needs a whole one")]
+    NotWholeDisk(String),
+    #[error("the connection to {0} is broken")]
+    DiskUnreachable(String),
+
+    #[error("multipath.conf needs `reservation_key file`, so that new paths get the key")]
+    MultipathLacksKeyFile,
+    #[error("there is no user or group `{0}`")]
+    NoAccount(String),
 }
 
 impl HostError {

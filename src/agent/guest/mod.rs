@@ -16,6 +16,8 @@ mod images;
 mod libvirt;
 mod ownership;
 pub mod processes;
+mod rbd;
+pub mod storage;
 mod tpm;
 mod volumes;
 
@@ -33,8 +35,8 @@ use super::process::{MAX_METADATA_BYTES, OutputCapture, Program};
 use error::HostResult;
 use hafen_fs::FileMode;
 use hafen_guest::{
-    BackupHost, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestResult, GuestStartKind, GuestVolume,
-    LibvirtRequest, MigrationProgress, VolumeCreationStage, VolumeInfo,
+    BackupHost, DrbdRequest, DrbdStatus, FileSystemHost, GuestClusterView, GuestHost, GuestResult, GuestStartKind,
+    GuestVolume, LibvirtRequest, MigrationProgress, ReservationHost, VolumeCreationStage, VolumeInfo,
 };
 use hafen_model::spec::guest::{DiskImage, DiskLocation, Guest, GuestNetwork, SizeMib};
 use hafen_model::{ActionKind, ExecStatus, InstanceId, LogIndex, NodeId, Spec};
@@ -88,6 +90,10 @@ fn remove_if_exists(path: impl AsRef<Path>) -> HostResult {
 fn create_world_readable_dir(path: impl AsRef<Path>) -> HostResult {
     with_path_context(&path, std::fs::create_dir_all(&path))?;
     with_path_context(&path, std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755)))
+}
+
+fn is_installed(program: &str) -> bool {
+    crate::ocf::SEARCH_PATH.split(':').any(|directory| Path::new(directory).join(program).exists())
 }
 
 /// Runs a program, and returns its output if it succeeds.
@@ -277,6 +283,14 @@ impl GuestHost for LocalGuestHost {
         Some(self)
     }
 
+    fn file_systems(&self) -> Option<&dyn FileSystemHost> {
+        Some(self)
+    }
+
+    fn reservations(&self) -> Option<&dyn ReservationHost> {
+        Some(self)
+    }
+
     fn begin_migration(&self, guest: &Guest, to: &NodeId, migration_id: LogIndex) -> GuestResult {
         Ok(self.migrate(guest, to, migration_id)?)
     }
@@ -345,6 +359,16 @@ impl GuestHost for LocalGuestHost {
         Ok(read_if_exists(volumes::sidecar_file_path(volume, "token"))?
             .and_then(|text| text.parse().ok())
             .map(LogIndex))
+    }
+
+    fn has_drbd_metadata(&self, volume: &GuestVolume) -> GuestResult<bool> {
+        let DiskLocation::Volume { group, .. } = &volume.record.location else { return Ok(false) };
+        let device = format!("/dev/{}", volumes::activate_volume(self, volume, group)?);
+        Ok(storage::read_signatures(&device)?.iter().any(|signature| signature.kind == "drbd"))
+    }
+
+    fn resync_percent(&self, volume: &GuestVolume) -> Option<u8> {
+        drbd::query_resync_percent(volume)
     }
 
     fn drbd_status(&self, volume: &GuestVolume) -> GuestResult<Option<DrbdStatus>> {

@@ -2,9 +2,10 @@
 //! marker holds the cluster's id and says how far the volume's creation has got.
 
 use super::backup::is_directory;
+use super::rbd::RbdStorage;
 use super::{
-    HostError, HostResult, LocalGuestHost, processes, read_if_exists, remove_if_exists, run_for_json_output,
-    run_read_only_command, with_path_context,
+    HostError, HostResult, LocalGuestHost, create_world_readable_dir, processes, read_if_exists, remove_if_exists,
+    run_for_json_output, with_path_context,
 };
 use crate::files::none_if_missing;
 use hafen_fs::FileMode;
@@ -41,7 +42,7 @@ impl LocalGuestHost {
 
     /// The marker that is stored with a volume. It says that this cluster owns the volume, and how far its creation has
     /// got.
-    fn creation_stage_marker(&self, stage: VolumeCreationStage) -> String {
+    pub(super) fn creation_stage_marker(&self, stage: VolumeCreationStage) -> String {
         let stage_name = match stage {
             VolumeCreationStage::Allocated => "begun",
             VolumeCreationStage::Formatted => "formatted",
@@ -51,7 +52,7 @@ impl LocalGuestHost {
     }
 
     /// Finds this cluster's marker in the tags or metadata of a volume.
-    fn parse_creation_stage(&self, markers: &str) -> Option<VolumeCreationStage> {
+    pub(super) fn parse_creation_stage(&self, markers: &str) -> Option<VolumeCreationStage> {
         VOLUME_CREATION_STAGES.into_iter().find(|stage| markers.contains(&self.creation_stage_marker(*stage)))
     }
 }
@@ -63,6 +64,16 @@ pub fn sidecar_file_path(volume: &GuestVolume, extension: &str) -> String {
 
 pub fn write_synced(path: &str, text: &str) -> HostResult {
     with_path_context(path, hafen_fs::replace(Path::new(path), text.as_bytes(), FileMode::Default))
+}
+
+/// Links the path under which a guest or volume opens its disk to the kernel's device.
+pub(super) fn link_device(volume: &GuestVolume, device: &str) -> HostResult {
+    let link_path = volume.record.location.device_path(&volume.id);
+    if let Some(dir) = Path::new(&link_path).parent() {
+        create_world_readable_dir(dir)?;
+    }
+    remove_if_exists(&link_path)?;
+    with_path_context(&link_path, std::os::unix::fs::symlink(device, &link_path))
 }
 
 /// Whether two paths lead to one file or one block device.
@@ -249,60 +260,5 @@ impl VolumeStorage for LvmStorage<'_> {
 
     fn remove(&self) -> HostResult {
         self.host.run_with_journal_entry(&["lvremove", "--yes", &self.full_name()])
-    }
-}
-
-struct RbdStorage<'a> {
-    host: &'a LocalGuestHost,
-    /// The name of the Ceph image, as `POOL/IMAGE`.
-    image: String,
-}
-
-impl VolumeStorage for RbdStorage<'_> {
-    fn find(&self) -> HostResult<Option<VolumeInfo>> {
-        let (pool, name) = self.image.split_once('/').unwrap_or_default();
-        let images = run_for_json_output(&["rbd", "list", "--format", "json", pool])?;
-        if !images.as_array().ok_or(HostError::RbdOutputLacksImages)?.iter().any(|image_name| image_name == name) {
-            return Ok(None);
-        }
-        let bytes = run_for_json_output(&["rbd", "info", "--format", "json", &self.image])?["size"].as_u64();
-        let stage =
-            self.host.parse_creation_stage(&run_read_only_command(&["rbd", "image-meta", "list", &self.image])?);
-        Ok(Some(VolumeInfo {
-            stage,
-            size: SizeMib::from_bytes_ceil(bytes.ok_or(HostError::NoSizeInOutput { program: "rbd" })?),
-        }))
-    }
-
-    fn create(&self, size: SizeMib) -> HostResult {
-        self.host.run_with_journal_entry(&["rbd", "create", "--size", &format!("{}M", size.0), &self.image])?;
-        self.set_volume_creation_stage(VolumeCreationStage::Allocated)
-    }
-
-    fn set_volume_creation_stage(&self, stage: VolumeCreationStage) -> HostResult {
-        self.host.run_with_journal_entry(&[
-            "rbd",
-            "image-meta",
-            "set",
-            &self.image,
-            "hafen",
-            &self.host.creation_stage_marker(stage),
-        ])
-    }
-
-    fn extend(&self, size: SizeMib) -> HostResult {
-        self.host.run_with_journal_entry(&[
-            "rbd",
-            "resize",
-            "--no-progress",
-            "--size",
-            &format!("{}M", size.0),
-            &self.image,
-        ])
-    }
-
-    fn remove(&self) -> HostResult {
-        // If this times out, the next reconciliation continues the removal.
-        self.host.run_with_journal_entry(&["rbd", "remove", "--no-progress", &self.image])
     }
 }

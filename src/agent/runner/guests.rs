@@ -1,4 +1,4 @@
-//! Runs operations on guests, with this node as their host.
+//! Runs operations on guests, volumes and reservations, with this node as their host.
 
 use super::locks::{KeyedLocks, spawn_blocking_with_lock};
 use super::{ActionResult, AgentRunner, RunnerInner};
@@ -97,6 +97,20 @@ impl AgentRunner {
 }
 
 impl RunnerInner {
+    pub(super) fn cluster_state(&self) -> Option<Arc<hafen_state::State>> {
+        self.guests.cluster.get().map(|cluster| cluster.view.state())
+    }
+
+    /// This takes no lock, because its holder may be waiting for a blocked write.
+    pub(super) async fn unblock_stop(&self, volume: &ResourceId) -> GuestResult {
+        let host = self.local_guest_host(self.guests.cluster.get().ok_or(GuestRunError::ClusterViewNotSet)?, volume);
+        let node = self.config.node.clone();
+        let task = tokio::task::spawn_blocking(move || {
+            Work { host: &host, cluster: &*host.cluster, name: &host.instance.resource, node: &node }.unblock_stop()
+        });
+        task.await.map_err(GuestRunError::from)?
+    }
+
     pub(super) fn must_guest_leave(&self, guest: &ResourceId) -> bool {
         self.guests.cluster.get().is_some_and(|cluster| cluster.view.state().must_guest_leave(guest, &self.config.node))
     }
@@ -154,7 +168,7 @@ impl RunnerInner {
             Ok(Err(error)) => ActionResult::new(ExecStatus::Failed, error.to_string()),
             Err(_) => ActionResult::new(
                 ExecStatus::TimedOut,
-                "the operation is blocked in the kernel; check the guest's storage".into(),
+                "the operation is blocked in the kernel; check its storage".into(),
             ),
         }
     }

@@ -17,6 +17,7 @@ mod locks;
 mod mounts;
 mod replication;
 mod roles;
+mod volumes;
 
 use super::AgentError;
 use super::catalogue::Catalogue;
@@ -236,7 +237,7 @@ impl AgentRunner {
     pub async fn run(&self, request: AgentRequest) -> AgentOutcome {
         let inner = self.inner.clone();
         // Use a separate task: if the caller drops its future, the action and its journal entry must go on.
-        match tokio::spawn(async move { inner.run_behind_gate(&request).await }).await {
+        match tokio::spawn(async move { inner.run_and_unblock_volumes(&request).await }).await {
             Ok(outcome) => outcome,
             Err(error) => AgentOutcome {
                 status: ExecStatus::Failed,
@@ -322,7 +323,7 @@ impl RunnerInner {
             (_, Some(OnChange::Command(command))) => {
                 self.run_program(&request, JournalPolicy::Write, command::program(command, request.timeout)).await
             }
-            _ if agent.is_guest() => self.run_guest_action(&request).await,
+            _ if agent.is_built_in() => self.run_guest_action(&request).await,
             (AgentRef::Ocf { provider, name }, _) => match self.decrypt_secrets(&request).await {
                 Ok(ActionSecrets { decrypted_secrets, warning }) => {
                     redacted_values = secrets::values_to_redact(&decrypted_secrets);
@@ -527,6 +528,7 @@ impl RunnerInner {
         match agent {
             AgentRef::Foreign { .. } => {}
             _ if agent.is_guest() => self.watch_guest(instance),
+            _ if agent.is_built_in() => {}
             AgentRef::Ocf { .. } => {
                 if let Some(cgroup_dir) = self.cgroups.run_dir(instance) {
                     self.exit_watchers.watch_cgroup(instance, cgroup_dir);

@@ -125,6 +125,9 @@ fn build_commands(state: &State, request: &OperateRequest, operator: &str) -> Re
         Operation::DestroyDisk { disk } => {
             disks::prepare_disk_decision(state, request, disk, OperatorDiskDecision::Destroy, operator)
         }
+        Operation::FormatDisk { disk } => {
+            disks::prepare_disk_decision(state, request, disk, OperatorDiskDecision::Format, operator)
+        }
         Operation::AdoptDisk { disk } => {
             disks::prepare_disk_decision(state, request, disk, OperatorDiskDecision::Adopt, operator)
         }

@@ -1,12 +1,12 @@
 //! Builds the API views of guests and their disks, and describes how a commit would affect them.
 
-use super::problems;
+use super::{problems, volumes};
 use crate::report::text::describe_start_after_failure;
 use crate::types::{BackupView, DiskView, GuestBackupView, GuestState, GuestView, Problem, ResourceView};
 use crate::{ApiError, ErrorCode};
 use hafen_model::spec::guest::{DiskLocation, Guest};
 use hafen_model::{DiskId, NodeId, ResourceId, Spec};
-use hafen_state::{Claim, DiskRecord, GuestRecord, Phase, State};
+use hafen_state::{Claim, DiskRecord, DiskReplicaState, GuestRecord, Phase, State};
 
 /// The node on which a guest runs.
 pub fn node_running_guest(state: &State, name: &ResourceId) -> Result<NodeId, ApiError> {
@@ -139,10 +139,12 @@ fn guest_state(claim: Option<&Claim>) -> GuestState {
 
 /// All disks, sorted by name. This includes disks that no guest uses any more.
 pub fn disk_views(state: &State) -> Vec<DiskView> {
-    state.disks.iter().map(|(id, disk_record)| disk_view(id, disk_record)).collect()
+    state.disks.iter().map(|(id, disk_record)| disk_view(state, id, disk_record)).collect()
 }
 
-fn disk_view(id: &DiskId, disk_record: &DiskRecord) -> DiskView {
+fn disk_view(state: &State, id: &DiskId, disk_record: &DiskRecord) -> DiskView {
+    let is_resync_running = disk_record.location.nodes().iter().all(|node| state.is_online(node))
+        && disk_record.replicas.values().any(|replica| replica.state == DiskReplicaState::Partial);
     let is_being_filled = disk_record.size.is_some() && !disk_record.created;
     DiskView {
         name: id.to_string(),
@@ -154,6 +156,8 @@ fn disk_view(id: &DiskId, disk_record: &DiskRecord) -> DiskView {
         adopted: disk_record.adopted,
         destroying: disk_record.destroy_pending_on.iter().map(ToString::to_string).collect(),
         troubles: disk_faults(disk_record),
+        resync_percent: if is_resync_running { disk_record.resync_percent } else { None },
+        volume: volumes::volume_view(state, id, disk_record),
     }
 }
 
@@ -200,6 +204,7 @@ pub fn describe_guest_changes(next_spec: &Spec, state: &State) -> Vec<String> {
         }
         notes.extend(initial_content_notes(state, name, guest));
     }
+    notes.extend(volumes::describe_volume_changes(next_spec, state));
     for (id, disk_record) in &state.disks {
         notes.extend(disk_change_note(next_spec, id, disk_record));
     }
@@ -232,10 +237,10 @@ fn initial_content_notes(state: &State, name: &ResourceId, guest: &Guest) -> Vec
 fn disk_change_note(next_spec: &Spec, id: &DiskId, disk_record: &DiskRecord) -> Option<String> {
     let size = disk_record.size?;
     let is_orphaned = disk_record.orphaned_since_ms.is_some();
-    match next_spec.guests.all.values().find_map(|guest| guest.disks.get(id)) {
-        None if is_orphaned => None,
+    match next_spec.disks().find_map(|(_, other_id, disk)| (other_id == id).then_some(disk)) {
+        None if is_orphaned || disk_record.location.is_device() => None,
         None => Some(format!(
-            "disk {id} is no longer used, but is kept {}; `hafen vm disk destroy {id}` deletes it",
+            "disk {id} is no longer used, but is kept {}; `hafen disk destroy {id}` deletes it",
             disk_record.location
         )),
         Some(_) if is_orphaned => Some(format!("the unused disk {id} is attached again, with its existing data")),

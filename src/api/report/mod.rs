@@ -27,6 +27,7 @@ pub mod text;
 mod updates;
 pub mod upgrade;
 pub mod verdicts;
+mod volumes;
 pub mod why;
 
 pub use problems::causes::is_lost;

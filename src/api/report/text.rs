@@ -223,15 +223,16 @@ pub fn button_label_and_cli_command(operation: &Operation) -> (String, String) {
         Operation::ConfirmOff { node, .. } => {
             (format!("Confirm that {node} is off"), format!("fence confirm {node} --reason 'unplugged it'"))
         }
-        Operation::DestroyDisk { disk } => (format!("Destroy {disk}"), format!("vm disk destroy {disk}")),
+        Operation::DestroyDisk { disk } => (format!("Destroy {disk}"), format!("disk destroy {disk}")),
         Operation::AcceptDisk { disk, node } => {
-            (format!("Accept the copy of {disk} on {node}"), format!("vm disk accept {disk} --on {node}"))
+            (format!("Accept the copy of {disk} on {node}"), format!("disk accept {disk} --on {node}"))
         }
         Operation::RebootGuest { resource } => (format!("Reboot {resource}"), format!("vm reboot {resource}")),
         Operation::PowerOffGuest { resource } => (format!("Force {resource} off"), format!("vm power-off {resource}")),
         Operation::BackUpGuest { resource } => (format!("Back up {resource}"), format!("vm backup {resource}")),
         Operation::CheckHosts => ("Check the hosts".into(), "vm check".into()),
-        Operation::AdoptDisk { disk } => (format!("Adopt {disk}"), format!("vm disk adopt {disk}")),
+        Operation::FormatDisk { disk } => (format!("Format {disk}"), format!("disk format {disk}")),
+        Operation::AdoptDisk { disk } => (format!("Adopt {disk}"), format!("disk adopt {disk}")),
         Operation::Promote { resource, node, accept_loss } => {
             let option = if *accept_loss { " --accept-loss" } else { "" };
             (format!("Promote {resource} on {node}"), format!("promote {resource} --on {node}{option}"))

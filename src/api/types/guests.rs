@@ -96,12 +96,12 @@ impl GuestView {
     }
 }
 
-/// A virtual machine's disk that hafen creates and manages.
+/// A disk of a virtual machine that hafen creates, or the disk of a volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DiskView {
     pub name: String,
-    /// The guest that uses the disk, or that used it last.
+    /// The guest or volume that uses the disk, or that used it last.
     pub guest: String,
     /// Where the disk is stored, as text such as `in vg0 on n1 and n2`.
     pub place: String,
@@ -120,6 +120,36 @@ pub struct DiskView {
     /// The faults of the disk as messages: copies from which no guest can start, and errors that nodes have
     /// reported.
     pub troubles: Vec<String>,
+    /// How far a running resync of DRBD has got, in percent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resync_percent: Option<u8>,
+    /// Absent for the disk of a virtual machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<VolumeView>,
+}
+
+/// The volume of a service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeView {
+    /// Null if no manifest has the volume any more.
+    pub service: Option<String>,
+    pub path: Option<String>,
+    /// Whether it is complete, and may hold data.
+    pub created: bool,
+    /// Whether `hafen disk format` has yet to finish.
+    pub formatting: bool,
+    /// Null while it is not mounted.
+    pub usage: Option<VolumeUsageView>,
+}
+
+/// The figures of `df`. They are renewed whenever they change by one percent of the capacity.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeUsageView {
+    pub used_bytes: u64,
+    pub available_bytes: u64,
+    pub used_percent: u8,
 }
 
 impl DiskView {
@@ -127,21 +157,26 @@ impl DiskView {
     pub fn words(&self) -> String {
         let mut parts = vec![match self.size_mib {
             Some(mib) => format!("{} {}", SizeMib(mib), self.place),
+            None if self.volume.is_some() => self.place.clone(),
             None => format!("will be created {}", self.place),
         }];
         if !self.destroying.is_empty() {
             parts.push(format!("will be destroyed on {}", self.destroying.join(" and ")));
         } else if self.kept_since_ms.is_some() {
             parts.push(format!("unused, last used by {}", self.guest));
+        } else if let Some(volume) = &self.volume {
+            parts.extend((!volume.created).then(|| "not ready yet".to_owned()));
+            parts.extend(volume.usage.map(|usage| format!("{} % used", usage.used_percent)));
         } else if let Some(percent) = self.filled {
             parts.push(format!("copying the image: {percent} %"));
         }
         parts.extend(self.troubles.iter().cloned());
+        parts.extend(self.resync_percent.map(|percent| format!("resync at {percent} %")));
         parts.join("; ")
     }
 }
 
-/// The answer of `hafen vm list`, `hafen vm disk list` and `hafen vm check`.
+/// The answer of `hafen vm list`, `hafen disk list` and `hafen vm check`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GuestsView {

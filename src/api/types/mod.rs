@@ -44,7 +44,7 @@ pub use balancers::{BackendHealth, BackendView, BalancerAddressView, BalancerVie
 pub use compat::{ClusterComponent, GuestState, InstancePhase};
 pub use diff::{Change, ChangeKind, DiffView, FieldChange};
 pub use edit::{EditRequest, EditView, RevertRequest, TextView};
-pub use guests::{BackupView, DiskView, GuestBackupView, GuestView, GuestsView, HostView};
+pub use guests::{BackupView, DiskView, GuestBackupView, GuestView, GuestsView, HostView, VolumeUsageView, VolumeView};
 pub use history::{HistoryCommit, HistoryView, SignatureState, SignatureView, Standing};
 pub use logs::{LogLine, LogsView, ResourceLog};
 pub use notifications::{NotificationView, NotificationsView, NotifyTestResult, NotifyTestView};

@@ -159,6 +159,10 @@ pub enum Operation {
     AdoptDisk {
         disk: String,
     },
+    /// Makes a file system on the `device` of a volume, if that is blank.
+    FormatDisk {
+        disk: String,
+    },
     /// Shuts a virtual machine down and starts it again, which applies its pending changes.
     RebootGuest {
         resource: String,

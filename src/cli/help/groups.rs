@@ -31,6 +31,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
             "move",
             "maintenance",
             "vm",
+            "disk",
             "confirm",
         ],
     ),

@@ -156,7 +156,9 @@ pub fn warn_about_stopped_services(response: &OperationView) {
 fn format_dry_run(operation: &Operation, summary: &str, plan_view: &PlanView) -> String {
     let mut text = match operation {
         // Destroying or adopting a disk starts and stops nothing, so print only the summary, without the plan.
-        Operation::DestroyDisk { .. } | Operation::AdoptDisk { .. } => return format!("{summary}\n"),
+        Operation::DestroyDisk { .. } | Operation::FormatDisk { .. } | Operation::AdoptDisk { .. } => {
+            return format!("{summary}\n");
+        }
         // Print the summary before the plan, because only the summary names the commits or the writes that would be
         // lost.
         Operation::Rollback | Operation::AcceptDisk { .. } | Operation::Promote { .. } | Operation::Rejoin { .. } => {

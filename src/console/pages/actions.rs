@@ -133,6 +133,7 @@ impl ConsoleAction {
             | Operation::ConfirmOff { .. }
             | Operation::DestroyDisk { .. }
             | Operation::AcceptDisk { .. }
+            | Operation::FormatDisk { .. }
             | Operation::AdoptDisk { .. }
             | Operation::RebootGuest { .. }
             | Operation::BackUpGuest { .. }

@@ -75,7 +75,7 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
         table.facts.guests { @for disk in &orphaned_disks { tr {
             th scope="row" { (disk.name) }
             td { (render_backticks_as_code(&disk.words())) }
-            td { code.cmd { "hafen vm disk destroy " (disk.name) } }
+            td { code.cmd { "hafen disk destroy " (disk.name) } }
         } } }
     };
     let content = html! {

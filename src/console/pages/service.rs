@@ -53,6 +53,7 @@ pub fn service_page(
         .half {
             .stack {
                 @for balancer in &explanation.balancers { (backends_section(balancer)) }
+                (volumes_section(ctx, name))
                 (placement_reasons(ctx, explanation, row)) (start_order(map, row))
                 @if let Some(failure_details) = failure_details { (failure_details.manifest_section(ctx, None)) }
             }
@@ -87,6 +88,23 @@ fn icon_and_title(ctx: PageContext<'_>, name: &str, row: &MapRow) -> (&'static s
 pub(super) fn list_nodes_with_status(row: &MapRow, wanted_status: Mark) -> Option<String> {
     let nodes = row.marks.iter().filter(|(_, mark)| **mark == wanted_status).map(|(node, _)| node);
     Some(join_names_with_verb(nodes, "", "")?.trim_end().to_owned())
+}
+
+/// The volumes of a service, or the volume of this name.
+fn volumes_section(ctx: PageContext<'_>, name: &str) -> Markup {
+    let mut rows = Vec::new();
+    for disk in &ctx.cached_status.status.disks {
+        if let Some(volume) = &disk.volume
+            && volume.service.as_ref().is_some_and(|service| service == name || disk.guest == name)
+        {
+            rows.push((volume.path.as_ref().unwrap_or(&disk.name), disk.words()));
+        }
+    }
+    if rows.is_empty() {
+        return html! {};
+    }
+    let table = html! { table.facts { @for (path, text) in rows { tr { th scope="row" { (path) } td { (text) } } } } };
+    section("Volumes", html! { code.cmd { "hafen disk list" } }, table)
 }
 
 fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {

@@ -47,6 +47,7 @@ peer_calls![
     node_checks::files::CheckFileSets,
     node_checks::health::TryHealthChecks,
     node_checks::selinux::IsDrbdConfined,
+    node_checks::volumes::InspectStorage,
     crate::membership::distribution::ReadDistribution,
     node_checks::units::CheckUnits,
     source_poller::RecordRefusedCommit,

@@ -132,13 +132,15 @@ impl<'a> FileSetChecker<'a, '_> {
         }
     }
 
-    /// Sets `below_mount` on files that are on a file system mounted by a Filesystem resource. Such files can be
+    /// Sets `below_mount` on files that are on a volume, or on what a Filesystem resource mounts. Such files can be
     /// written only while it is mounted, so this also reports files whose service may start before the mount.
     fn check_files_below_mounts(&mut self, file_sets: &mut FileSets) {
-        let mounts =
-            self.spec.resources.iter().filter(|(_, resource)| resource.agent.to_string() == "ocf:heartbeat:Filesystem");
-        let mounts: BTreeMap<&Path, &ResourceId> =
-            mounts.filter_map(|(name, resource)| Some((Path::new(resource.params.get("directory")?), name))).collect();
+        let mut mounts: BTreeMap<&Path, &ResourceId> = BTreeMap::new();
+        for (name, resource) in &self.spec.resources {
+            if resource.agent.is_volume() || resource.agent.to_string() == "ocf:heartbeat:Filesystem" {
+                mounts.extend(resource.mount_directory().map(|directory| (Path::new(directory), name)));
+            }
+        }
         for (id, file_set) in &mut file_sets.sets {
             for (path, source) in
                 file_set.parts.iter_mut().flat_map(|part| part.files.iter_mut().chain(&mut part.directories))

@@ -58,7 +58,7 @@ pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
         };
         let conflict = match &resource.agent {
             AgentRef::Systemd { unit } => essential_unit_conflict(unit),
-            AgentRef::Ocf { name, .. } if name == "Filesystem" => mount_point_conflict(resource),
+            AgentRef::Ocf { .. } if resource.file_system_type().is_some() => mount_point_conflict(resource),
             AgentRef::Ocf { name, .. } if name == "portblock" => cluster_port_conflict(resource, &owner_by_address),
             AgentRef::Ocf { .. } => node_address_conflict(resource, &owner_by_address),
             AgentRef::Foreign { .. } => None,

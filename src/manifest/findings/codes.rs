@@ -305,6 +305,8 @@ codes! {
         "ext4, XFS and other local file systems are destroyed if two nodes mount one device. Even a read-only mount replays the journal. Remove the Clone, or use NFS, CephFS or OCFS2. If each node has a disk of its own under this path, set the parameter `force_clones`."
     FileSystemNeedsLockManager = 615 Warning "GFS2, which needs Corosync's lock manager"
         "GFS2 cannot be mounted without `dlm_controld`, which needs Corosync, and hafen runs neither. Mount a local file system on one node at a time, or use NFS, CephFS or OCFS2. Suppress the finding if you run the lock manager yourself."
+    UnstableDeviceName = 616 Error "a device whose name can change"
+        "The kernel numbers /dev/sdX, /dev/vdX and /dev/nvmeX in the order in which it finds them. The names in /dev/disk/by-id and /dev/mapper are the same on every node, and after every boot."
 
     LossNotSurvived = 701 Error "the cluster does not survive the failures that `survive` requires"
         "The Cluster's `survive` sets how many nodes, racks (nodes with the same `rack` label), links or fencing devices may fail at once while every service keeps an eligible node and the cluster keeps quorum. The message names a failure that the cluster does not survive, and the cause. Allow the resource on more nodes, add capacity, voters or another fencing level, or lower `survive`. If one service is meant to wait for its node, write `# hafen: ignore[HA0701] REASON` above its document; `survive` then still applies to all other services. `hafen simulate --survive K` shows every failure."
@@ -369,6 +371,11 @@ codes! {
         "cloud-init recognises user data by their first line, and gives `password` only to the image's default user. It skips anything else with a line in the guest's log, and nobody may be able to log in and read that."
     GatewayOutsideNetwork = 1011 Warning "a gateway outside of the guest's network"
         "A guest reaches its gateway directly. If that is outside of its network, the cloud-init of Debian 12 sets no default route. Newer versions assume that the gateway is on the same link, as some hosting providers have it."
+    XenDomain = 1012 Error "a VirtualMachine with a Xen domain"
+        "hafen recognises a running guest by its QEMU process. A Xen guest has none, so it would count as stopped, and could be started twice. The example `xen` runs one with `ocf:heartbeat:VirtualDomain`."
+
+    BadVolume = 1101 Error "a volume or reservation that cannot work"
+        "A volume is a logical `volume` on one or two nodes, a shared `device`, an `rbd` image, or the network file system in `source`. Only the last can be used on several nodes at once. docs/storage.md helps to choose."
 }
 
 impl fmt::Display for Code {

@@ -35,6 +35,11 @@ pub(super) fn check(doc: &ManifestDoc, guest: &GuestDocument<'_>, files: &[&Sour
         }
     };
     let domain = xml.root_element();
+    if domain.attribute("type") == Some("xen") {
+        let message = format!("a VirtualMachine would take the running Xen guest {} for a stopped one", guest.name);
+        let help = "use `ocf:heartbeat:VirtualDomain`, as /usr/share/doc/hafen/examples/xen does".to_owned();
+        return report.add(Code::XenDomain, file, tag_span(domain), message, Some(help));
+    }
     let mut mismatches = Vec::new();
     mismatches.extend(hypervisor_mismatch(guest, domain));
     mismatches.extend(memory_mismatch(guest, domain));
@@ -43,11 +48,14 @@ pub(super) fn check(doc: &ManifestDoc, guest: &GuestDocument<'_>, files: &[&Sour
     mismatches.extend(host_device_mismatch(guest, domain));
     mismatches.extend(tpm_mismatch(guest, domain));
     for Mismatch { element, message, help } in mismatches {
-        let position = xml.text_pos_at(element.range().start);
-        let column = position.col as usize;
-        let span = SourceSpan::in_line(position.row as usize, column..column + 1 + element.tag_name().name().len());
-        report.add(Code::DomainDiffersFromDocument, file, span, message, Some(help));
+        report.add(Code::DomainDiffersFromDocument, file, tag_span(element), message, Some(help));
     }
+}
+
+fn tag_span(element: Node<'_, '_>) -> SourceSpan {
+    let position = element.document().text_pos_at(element.range().start);
+    let column = position.col as usize;
+    SourceSpan::in_line(position.row as usize, column..column + 1 + element.tag_name().name().len())
 }
 
 fn has_jinja(text: &str) -> bool {

@@ -104,7 +104,7 @@ documents! {
         device: Option<String>,
         /// The format of a `device`; default Raw. It is never guessed from the content.
         format: Option<DiskFormat>,
-        /// The name of an existing disk to reuse, such as that of a removed guest, as `hafen vm disk list` shows it. By
+        /// The name of an existing disk to reuse, such as that of a removed guest, as `hafen disk list` shows it. By
         /// default a disk is named `GUEST-NAME`.
         from: Option<RawName>,
     }

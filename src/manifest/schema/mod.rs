@@ -14,3 +14,4 @@ pub mod scenario;
 pub mod source;
 pub mod structure;
 pub mod values;
+pub mod volume;

@@ -180,7 +180,7 @@ fn example_files(name: &str) -> Vec<SourceFile> {
 
 #[test]
 fn examples_load_without_findings() {
-    for (name, resource_count) in [("office", 5), ("quickstart", 2), ("mariadb", 3), ("drbd", 4)] {
+    for (name, resource_count) in [("office", 5), ("quickstart", 2), ("mariadb", 3), ("drbd-agent", 4)] {
         let files = example_files(name);
         let loaded = load(&files, &AgentCatalogue::default());
         assert_eq!(loaded.diagnostics, [], "{name}");
@@ -208,9 +208,16 @@ fn schemas_accept_the_examples() {
     let schemas = json_schemas();
     let validator = jsonschema::validator_for(&schemas["manifest.json"]).unwrap();
     let mut document_count = 0;
-    for name in
-        ["quickstart", "mariadb", "drbd", "containers", "office", "clusters/base", "clusters/prod", "clusters/test"]
-    {
+    for name in [
+        "quickstart",
+        "mariadb",
+        "drbd-agent",
+        "containers",
+        "office",
+        "clusters/base",
+        "clusters/prod",
+        "clusters/test",
+    ] {
         let files = example_files(name);
         let files: Vec<&SourceFile> = files.iter().collect();
         for (_, document) in parse_files(&files, &mut FindingReport::new(Purpose::Run, &files)) {
@@ -238,7 +245,7 @@ fn a_manifest_reads_the_same_however_it_was_saved() {
 
 #[test]
 fn the_order_of_files_does_not_matter() {
-    let mut files = example_files("drbd");
+    let mut files = example_files("drbd-agent");
     files.sort_by(|a, b| a.path.cmp(&b.path));
     let loaded_in_order = load(&files, &AgentCatalogue::default());
     files.reverse();
@@ -257,7 +264,7 @@ fn origins_give_the_location_of_every_document() {
 
 #[test]
 fn agents_named_are_those_of_resources_and_devices() {
-    let agents = referenced_agents(&example_files("drbd"));
+    let agents = referenced_agents(&example_files("drbd-agent"));
     let expected = [
         "fence_apc_snmp",
         "ocf:heartbeat:Filesystem",
@@ -415,7 +422,7 @@ fn installed_metadata(agent: &str) -> Option<AgentMetadata> {
 
 #[test]
 fn examples_suit_the_agents_of_this_machine() {
-    for name in ["quickstart", "mariadb", "drbd"] {
+    for name in ["quickstart", "mariadb", "drbd-agent"] {
         let files = example_files(name);
         let mut catalogue = AgentCatalogue::default();
         for agent in referenced_agents(&files) {
@@ -468,11 +475,11 @@ proptest! {
     /// After one random edit, valid manifests give either a spec or an error, but never both.
     #[test]
     fn every_edit_is_loaded_or_refused(edit_position in any::<proptest::sample::Index>(), inserted_text in "[ -~\\n]{0,3}", removed_len in 0..4_usize) {
-        let text = std::fs::read_to_string(repository_path("manifests/drbd/db.yaml")).unwrap();
+        let text = std::fs::read_to_string(repository_path("manifests/drbd-agent/db.yaml")).unwrap();
         let start = edit_position.index(text.len() - 4);
         prop_assume!(text.is_char_boundary(start) && text.is_char_boundary(start + removed_len));
         let edited_text = format!("{}{inserted_text}{}", &text[..start], &text[start + removed_len..]);
-        let mut files = example_files("drbd");
+        let mut files = example_files("drbd-agent");
         files.retain(|file| file.path != "db.yaml");
         files.push(file("db.yaml", edited_text));
         let loaded = load(&files, &AgentCatalogue::default());

@@ -108,6 +108,7 @@ fn serialize_manifests(spec: &Spec) -> Vec<u8> {
         depths,
         files,
         guests,
+        volumes,
         updates,
         min_healthy_times,
         balancing,
@@ -167,6 +168,9 @@ fn serialize_manifests(spec: &Spec) -> Vec<u8> {
     }
     if !ping.is_empty() || !devices_without_saved_memory.is_empty() {
         append(&mut bytes, &(ping, devices_without_saved_memory));
+    }
+    if !volumes.is_empty() {
+        append(&mut bytes, volumes);
     }
     if !min_healthy_times.is_empty() {
         append(&mut bytes, min_healthy_times);

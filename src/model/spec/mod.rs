@@ -19,6 +19,7 @@ pub(crate) mod replication;
 pub mod resource;
 pub mod rule;
 pub mod score;
+pub mod storage;
 pub(crate) mod ticket;
 pub mod window;
 
@@ -74,6 +75,10 @@ pub struct Spec {
     /// settings with which each guest was started.
     #[serde(skip)]
     pub guests: GuestSpecs,
+    /// The `volumes` of all services, by the names of their resources. Stored in an extension section
+    /// (`state::sections`).
+    #[serde(skip)]
+    pub volumes: BTreeMap<ResourceId, storage::Volume>,
     /// The `update` of each clone that has one, stored in an extension section (`state::sections`).
     #[serde(skip)]
     pub updates: BTreeMap<ResourceId, UpdatePolicy>,
@@ -105,6 +110,7 @@ impl Spec {
             depths: BTreeMap::new(),
             files: Arc::default(),
             guests: GuestSpecs::default(),
+            volumes: BTreeMap::new(),
             updates: BTreeMap::new(),
             min_healthy_times: BTreeMap::new(),
             balancing: Balancing::default(),
@@ -243,6 +249,7 @@ impl Spec {
         resource.has_same_run_settings(other_resource)
             && self.depths.get(name) == other.depths.get(other_name)
             && self.guests.all.get(name) == other.guests.all.get(other_name)
+            && self.volumes.get(name) == other.volumes.get(other_name)
             && self.files.versions_read_by(name) == other.files.versions_read_by(other_name)
             && self.secret_recipients(name) == other.secret_recipients(other_name)
     }
@@ -263,6 +270,7 @@ impl Spec {
             && self.files.of_resource(resource).map(|file_set| file_set.inputs_digest)
                 == other.files.of_resource(resource).map(|file_set| file_set.inputs_digest)
             && self.guests.all.get(resource) == other.guests.all.get(resource)
+            && self.volumes.get(resource) == other.volumes.get(resource)
     }
 
     /// Whether a Location applies to the promoted role of a resource.

@@ -5,6 +5,7 @@ pub(crate) mod bundles;
 pub(crate) mod cluster;
 pub(crate) mod constraints;
 pub(crate) mod containers;
+pub(crate) mod disk_fencing;
 pub(crate) mod fence_devices;
 pub(crate) mod fencing;
 pub(crate) mod location;

@@ -1,15 +1,15 @@
 //! Turns a Pacemaker cluster of two nodes into a pair. What keeps its nodes from fencing each other at the same time
-//! becomes the `pair` of the Cluster: fencing delays, `fence_heuristics_ping` and `fence_sbd`.
+//! becomes the `pair` of the Cluster: fencing delays, `fence_heuristics_ping`, and a disk for watchdogs.
 
 use crate::omissions::OmissionCollector;
 use crate::values::parse_duration_ms;
 use crate::xml::XmlElement;
-use hafen_model::watchdog::WATCHDOG_AGENT;
+
 use hafen_model::{FencingDevice, NodeRole, Pair, Spec};
 use std::time::Duration;
 
 const PING_AGENT: &str = "fence_heuristics_ping";
-const SBD_AGENT: &str = "fence_sbd";
+
 /// The settings with which Pacemaker itself gives a node a head start.
 const FENCER_DELAYS: [&str; 3] = ["pcmk_delay_base", "pcmk_delay_max", "priority-fencing-delay"];
 /// The device of sbd cannot be used, because it is not blank, and Pacemaker needs it until the cluster is switched.
@@ -22,7 +22,7 @@ pub(crate) fn can_become_pair(spec: &Spec) -> bool {
 
 /// Whether [`convert_to_pair`] replaces the fence devices of this agent, which hafen cannot run.
 pub(crate) fn is_replaced_in_pair(agent: &str) -> bool {
-    agent == PING_AGENT || agent == SBD_AGENT
+    agent == PING_AGENT
 }
 
 /// Sets `pair`, unless a node is then left without fencing.
@@ -31,9 +31,7 @@ pub(crate) fn convert_to_pair(spec: &mut Spec, configuration: XmlElement<'_>, om
     let mut longest_delay = longest_fencer_delay(configuration);
     for (name, device) in &mut spec.devices {
         longest_delay = longest_delay.max(device.delay.saturating_add(agent_delay(device)));
-        if device.agent == SBD_AGENT {
-            *device = FencingDevice::new(WATCHDOG_AGENT);
-        }
+
         if device.is_watchdog() {
             pair.disk = Some(DISK_PLACEHOLDER.to_owned());
         }

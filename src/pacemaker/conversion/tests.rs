@@ -150,7 +150,7 @@ fn what_is_only_planned_is_left_out_and_its_dependants_are_unmanaged() {
 fn a_level_is_left_out_with_a_device_that_cannot_run() {
     let devices = format!(
         r#"{PDU}<primitive id="old" class="stonith" type="external/rackpdu"/>
-        <primitive id="disk" class="stonith" type="fence_scsi"/>"#
+        <primitive id="disk" class="stonith" type="fence_brocade"/>"#
     );
     let topology =
         r#"<fencing-topology><fencing-level id="both" target="a" index="1" devices="pdu,old"/></fencing-topology>"#;
@@ -159,7 +159,7 @@ fn a_level_is_left_out_with_a_device_that_cannot_run() {
     assert_eq!((spec.devices.len(), spec.nodes["a"].fencing.len(), spec.nodes["b"].fencing.len()), (1, 0, 1));
     expect![[r#"
         [changes the plan] line 2: primitive old: hafen does not run `external/rackpdu`: write a FencingDevice with an agent named `fence_…`
-        [changes the plan] line 3: primitive disk: `fence_scsi` revokes access to storage and does not cut power: write a FencingDevice for a BMC, a PDU or the `watchdog`
+        [changes the plan] line 3: primitive disk: `fence_brocade` disables switch ports and does not cut power: write a FencingDevice for a BMC, a PDU or the `watchdog`
         [changes the plan] line 4: fencing-level both: its device `old` is not imported: write the level in `fencing` of the Node
     "#]].assert_eq(&format_omissions(&conversion.import.omissions));
 }
@@ -203,4 +203,36 @@ fn a_node_attribute_is_reported_because_agents_cannot_read_a_label() {
         [harmless] line 1: cib: this file has no status (a node's CIB file never does), so the plan assumes that all nodes are up and no resource is running; `cibadmin --query` includes the status
         [harmless] line 1: node 1: only rules, not agents, can read the attributes that became labels: `hana_site`
     "#]].assert_eq(&format_omissions(&conversion.import.omissions));
+}
+
+#[test]
+fn sbd_becomes_a_watchdog_after_the_other_levels() {
+    for agent in ["fence_sbd", "external/sbd"] {
+        let conversion = convert_to_run(&format!(r#"<primitive id="disk" class="stonith" type="{agent}"/>{PDU}"#), "");
+        let spec = loaded_spec(&conversion);
+        let agents = Vec::from_iter(spec.nodes["a"].fencing.iter().map(|level| spec.devices[&level[0]].is_watchdog()));
+        assert_eq!(agents, [false, true], "{agent}");
+    }
+}
+
+#[test]
+fn scsi_fencing_becomes_a_watchdog_and_a_reservation() {
+    let resources = r#"<primitive id="scsi" class="stonith" type="fence_mpath"><instance_attributes id="i">
+        <nvpair id="p" name="devices" value="/dev/mapper/mpatha,/dev/mapper/mpathb"/></instance_attributes></primitive>
+        <group id="db"><primitive id="vg" class="ocf" provider="heartbeat" type="LVM-activate"/></group>"#;
+    let conversion = convert_to_run(resources, "");
+    let spec = loaded_spec(&conversion);
+    assert!(spec.devices["scsi"].is_watchdog());
+    assert_eq!(spec.resources["db-reservation"].params["devices"], "/dev/mapper/mpatha,/dev/mapper/mpathb");
+    assert_eq!(spec.orders["db-reservation"].then.resource.as_str(), "db");
+    expect![[r#"
+        [changes the plan] line 1: configuration: the last fencing level is each node's watchdog: disable sbd or any other program that holds it; a node without a quorum stops all its services, and softdog in a virtual machine does not count
+        [changes the plan] line 1: configuration: watchdogs need a shared disk to break a tie: name a blank one in `pair.disk` of the Cluster
+        [changes the plan] line 2: primitive scsi: `db-reservation` reserves its disks for `db`: check that they are the whole disks with its data, and give multipath `reservation_key file`; once Pacemaker has stopped, run `hafen disk adopt db-reservation`
+    "#]].assert_eq(&format_omissions(&conversion.import.omissions));
+
+    let second_user = r#"<primitive id="guest" class="ocf" provider="heartbeat" type="Xen"/>"#;
+    let conversion = convert_to_run(&format!("{resources}{second_user}"), "");
+    let spec = loaded_spec(&conversion);
+    assert!(!spec.resources.values().any(|resource| resource.agent.is_reservation()));
 }

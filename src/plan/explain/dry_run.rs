@@ -189,6 +189,7 @@ impl<'a> DryRun<'a> {
         };
         self.state.last_epoch = claim.epoch;
         self.state.claims.insert(key.clone(), claim);
+        self.state.assume_volume_created(self.spec, &key.instance.resource);
         if let Some(guest) = self.spec.guests.all.get(&key.instance.resource) {
             self.state.started_guests.insert(key.instance.resource.clone(), Arc::clone(guest));
         }

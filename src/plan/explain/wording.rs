@@ -169,7 +169,7 @@ pub(crate) fn obstacle_hint(
             format!("`hafen vm reboot {user}` restarts {user} with the disks in its manifest")
         }
         ScoreSource::DiskBusy(DiskBusyReason::BeingDestroyed(_)) | ScoreSource::DiskReplicaUnusable(..) => {
-            "`hafen vm disk list`".to_owned()
+            "`hafen disk list`".to_owned()
         }
         ScoreSource::RejoinAwaitsPrimary => format!("`hafen why {resource}`"),
         ScoreSource::PromotionScore(_) | ScoreSource::PromotionBanned(_) => {

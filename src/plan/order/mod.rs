@@ -25,6 +25,7 @@ mod steps;
 mod switchovers;
 pub mod updates;
 mod verdicts;
+mod volumes;
 mod waits;
 
 use crate::InstanceVerdict;
@@ -86,6 +87,7 @@ fn build_graph(ctx: &PlanContext<'_>, coordination: Coordination) -> Graph {
     builder.add_ordered_clone_edges();
     let mut soft_edges = builder.orphan_stop_edges();
     builder.wait_for_exclusive_objects(&mut soft_edges);
+    builder.wait_for_users_of_storage(&mut soft_edges);
     builder.collect_capacity_edges(&mut soft_edges);
     builder.collect_replica_restart_edges(&mut soft_edges);
     for ordering in orderings.iter().filter(|ordering| ordering.strength == OrderStrength::Serialize) {

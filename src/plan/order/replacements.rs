@@ -104,7 +104,7 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    fn starts_of(&self, resource: ResourceIdx) -> Vec<StepIdx> {
+    pub(super) fn starts_of(&self, resource: ResourceIdx) -> Vec<StepIdx> {
         let steps = self.steps_by_resource[resource].iter().map(|step| &self.instance_steps[*step]);
         steps.filter(|step| step.kind == StepKind::Start).map(|step| step.vertex).collect()
     }

@@ -159,14 +159,14 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    /// Calls `sink` with a ban for each node on which the resource could damage replicated data or a guest's disks.
+    /// Calls `sink` with a ban for each node on which the resource could damage replicated data or its disks.
     pub fn visit_data_safety_bans(
         &self,
         resource: ResourceIdx,
         sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
     ) {
         let resource_info = &self.resources[resource];
-        if resource_info.file_set.is_none() {
+        if resource_info.file_set.is_none() && !self.spec.volumes.contains_key(resource_info.id) {
             return;
         }
         let disk_busy_reason =
@@ -178,7 +178,7 @@ impl<'a> PlanContext<'a> {
                     DiskBusyReason::BeingDestroyed(_) => true,
                 },
             );
-        let guest = self.spec.guests.all.get(resource_info.id);
+
         for (node, node_info) in self.nodes.iter_enumerated() {
             let live_claim = resource_info.claim_on(node);
             // `rejoin` may discard the replica's data, so it runs only while a primary can supply the data again.
@@ -200,9 +200,8 @@ impl<'a> PlanContext<'a> {
             if let Some(disk_busy_reason) = disk_busy_reason {
                 sink(node, Score::NEVER, ScoreSource::DiskBusy(disk_busy_reason));
             }
-            for disk in guest.into_iter().flat_map(|guest| guest.replicated_disks()) {
-                if let Some(problem) =
-                    self.state.disks.get(disk).and_then(|record| record.unusable_reason(node_info.id))
+            for (disk, _) in self.spec.disks_of(resource_info.id) {
+                if let Some(problem) = self.state.disk_unusable_reason(self.spec, resource_info.id, disk, node_info.id)
                 {
                     sink(node, Score::NEVER, ScoreSource::DiskReplicaUnusable(disk, problem));
                 }

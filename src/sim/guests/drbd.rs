@@ -1,7 +1,8 @@
 //! Simulates DRBD 8.4 on two hosts, with the setting `fencing resource-and-stonith`.
 
+use super::SimHostError;
 use super::tasks::GuestTaskKind;
-use super::{SimHostError, disk_id};
+use super::volumes::SimFileSystem;
 use crate::world::Sim;
 use hafen_guest::{
     DrbdDiskState, DrbdFencePeerVerdict, DrbdPeer, DrbdRequest, DrbdStatus, GuestResult, VolumeCreationStage,
@@ -15,6 +16,7 @@ pub(super) struct SimVolume {
     pub size: SizeMib,
     /// The sequence number of the last write that this volume has stored.
     pub last_write_number: u64,
+    pub file_system: Option<SimFileSystem>,
     /// The disk state that is recorded in the volume's DRBD metadata.
     disk_state: DrbdDiskState,
     /// Whether the metadata records that this volume has writes that the peer's volume lacks.
@@ -25,11 +27,18 @@ pub(super) struct SimVolume {
 }
 
 impl SimVolume {
+    /// What changes when the volume is created or grown.
+    #[cfg(test)]
+    pub fn layout(self) -> (VolumeCreationStage, SizeMib, Option<SimFileSystem>) {
+        (self.stage, self.size, self.file_system)
+    }
+
     pub fn new(size: SizeMib) -> Self {
         Self {
             stage: VolumeCreationStage::Allocated,
             size,
             last_write_number: 0,
+            file_system: None,
             disk_state: DrbdDiskState::Inconsistent,
             has_writes_peer_lacks: false,
             is_peer_outdated: false,
@@ -85,8 +94,8 @@ impl DrbdEndpoint {
 impl Sim {
     /// The other host of the DRBD pair. `None` if `host` has no disk replica.
     pub(super) fn drbd_peer(&self, host: usize) -> Option<usize> {
-        let disk_location = &self.spec.guests.all.values().next()?.disks.get(&disk_id())?.location;
-        disk_location.peer_of(&self.hosts[host].name).map(|peer| self.host_index(peer))
+        let (.., disk) = self.spec.disks().next()?;
+        disk.location.peer_of(&self.hosts[host].name).map(|peer| self.host_index(peer))
     }
 
     fn disk_state_on(&self, host: usize) -> DrbdDiskState {
@@ -144,8 +153,12 @@ impl Sim {
     /// The sequence number of the newest write that a guest on this host would see. `None` if the guest cannot open its
     /// disk here.
     pub(super) fn newest_readable_write(&self, host: usize) -> Option<u64> {
+        self.readable_volume(host).map(|volume| volume.last_write_number)
+    }
+
+    pub(super) fn readable_volume(&self, host: usize) -> Option<SimVolume> {
         if self.drbd_peer(host).is_none() {
-            return self.guests.shared_volume.map(|volume| volume.last_write_number);
+            return self.guests.shared_volume;
         }
         if !self.drbd_status(host)?.is_primary {
             return None;
@@ -154,14 +167,14 @@ impl Sim {
             .into_iter()
             .flatten()
             .find(|host| self.is_disk_up_to_date(*host))?;
-        self.hosts[source_host].hypervisor.volume.map(|volume| volume.last_write_number)
+        self.hosts[source_host].hypervisor.volume
     }
 
     /// Stores a write of the guest on all up-to-date disk replicas. Returns whether DRBD acknowledges the write to the
     /// guest.
-    pub(super) fn store_guest_write(&mut self, host: usize, write_number: u64) -> bool {
+    pub(super) fn store_write(&mut self, host: usize, write: impl Fn(&mut SimVolume)) -> bool {
         let Some(drbd_status) = self.drbd_status(host) else {
-            return self.guests.shared_volume.as_mut().map(|volume| volume.last_write_number = write_number).is_some();
+            return self.guests.shared_volume.as_mut().map(write).is_some();
         };
         let peer = self.connected_drbd_peer(host);
         if drbd_status.is_suspended
@@ -174,7 +187,7 @@ impl Sim {
             [Some(host), peer].into_iter().flatten().filter(|candidate| self.is_disk_up_to_date(*candidate)).collect();
         for host in &up_to_date_hosts {
             self.update_drbd(*host, |_, volume| {
-                volume.last_write_number = write_number;
+                write(volume);
                 volume.has_writes_peer_lacks |= up_to_date_hosts.len() == 1;
             });
         }
@@ -221,6 +234,7 @@ impl Sim {
         self.update_drbd(host, |replica, volume| {
             replica.sync_ends_at_ms = None;
             volume.last_write_number = source_volume.last_write_number;
+            volume.file_system = source_volume.file_system;
             volume.disk_state = DrbdDiskState::UpToDate;
         });
         self.update_drbd(peer, |_, volume| {

@@ -7,8 +7,8 @@ use super::tasks::{GUEST_TASK_REPLY_TIMEOUT_MS, GuestTaskKind, GuestTaskReplay, 
 use crate::check::Invariant;
 use crate::world::Sim;
 use hafen_guest::{
-    BackupHost, DiskReportError, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest,
-    GuestPeerResponse, GuestResult, GuestStartKind, GuestVolume, LibvirtRequest, MigrationProgress,
+    BackupHost, DiskReportError, DrbdRequest, DrbdStatus, FileSystemHost, GuestClusterView, GuestHost,
+    GuestPeerRequest, GuestPeerResponse, GuestResult, GuestStartKind, GuestVolume, LibvirtRequest, MigrationProgress,
     VolumeCreationStage, VolumeInfo,
 };
 use hafen_model::spec::guest::{DiskImage, Guest, SizeMib};
@@ -37,7 +37,7 @@ impl Sim {
         self.hosts[host].hypervisor.shared_dir_unmounted_until_ms <= self.now_ms
     }
 
-    fn check_disk_not_yet_created(&mut self, host: usize, verb: &str) {
+    pub(super) fn check_disk_not_yet_created(&mut self, host: usize, verb: &str) {
         if self.newest_state().disks.values().any(|record| record.created) {
             self.report_violation(Invariant::Guests, format!("n{} {verb} a disk that is made", host + 1));
         }
@@ -183,6 +183,10 @@ impl GuestHost for GuestTaskReplay<'_> {
     }
 
     fn backups(&self) -> Option<&dyn BackupHost> {
+        Some(self)
+    }
+
+    fn file_systems(&self) -> Option<&dyn FileSystemHost> {
         Some(self)
     }
 

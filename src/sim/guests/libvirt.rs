@@ -23,7 +23,7 @@ pub(super) struct SimulatedQemu {
     pub backup_ends_at_ms: Option<u64>,
 }
 
-const NEW_QEMU_PROCESS: SimulatedQemu = SimulatedQemu {
+pub(super) const NEW_QEMU_PROCESS: SimulatedQemu = SimulatedQemu {
     is_paused: true,
     has_been_resumed: false,
     last_write_known_to_guest: None,

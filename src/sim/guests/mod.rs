@@ -12,6 +12,9 @@ mod schedule;
 mod tasks;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod volume_tests;
+mod volumes;
 
 pub use schedule::{GuestFault, guest_schedule};
 pub use tasks::GuestTask;
@@ -63,6 +66,8 @@ enum SimHostError {
     DrbdRefuses(hafen_guest::DrbdRequest),
     #[error("DRBD refuses to promote")]
     DrbdRefusesPromotion,
+    #[error("DRBD blocks the write")]
+    WriteBlocked,
 }
 
 impl From<SimHostError> for GuestError {
@@ -112,7 +117,7 @@ pub struct Hypervisor {
 
 impl Sim {
     fn has_guest(&self) -> bool {
-        !self.spec.guests.all.is_empty()
+        self.spec.disks().next().is_some()
     }
 
     fn hypervisor_mut(&mut self, host: usize) -> &mut Hypervisor {
@@ -200,7 +205,7 @@ impl Sim {
 
     fn write_from_guest(&mut self, host: usize) {
         let write_number = self.guests.last_acked_write_number + 1;
-        if self.guest_runs_on(host) && self.store_guest_write(host, write_number) {
+        if self.guest_runs_on(host) && self.store_write(host, |volume| volume.last_write_number = write_number) {
             self.guests.last_acked_write_number = write_number;
             if let Some(process) = &mut self.hypervisor_mut(host).qemu_process {
                 process.last_write_known_to_guest = Some(write_number);

@@ -1,5 +1,6 @@
 //! Generates clusters with a guest, and the faults for them. Most faults happen while the guest migrates.
 
+use super::volumes::with_volume;
 use super::{GUEST_NAME, SimHostError, disk_id, guest_id};
 use crate::faults::Fault;
 use crate::rng::Rng;
@@ -14,6 +15,9 @@ use hafen_state::{OverrideKind, OverrideScope};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// In one of this many schedules, a volume takes the place of the guest.
+const VOLUME_SCHEDULE_ONE_IN: u64 = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GuestFault {
@@ -104,15 +108,13 @@ pub fn guest_schedule(seed: u64, host_count: usize) -> Schedule {
         }
         fault_at_ms += rng.range(1_500, 12_000);
     }
-    let cluster_id = 2 * DISTINCT_CLUSTER_COUNT + u64::from(is_replicated) + 2 * u64::from(freezes_on_quorum_loss);
-    Schedule {
-        seed,
-        cluster_id,
-        has_faults_during_startup: false,
-        spec: guest_cluster(host_count, is_replicated, freezes_on_quorum_loss),
-        feature_levels: BTreeMap::new(),
-        faults,
+    let mut cluster_id = 2 * DISTINCT_CLUSTER_COUNT + u64::from(is_replicated) + 2 * u64::from(freezes_on_quorum_loss);
+    let mut spec = guest_cluster(host_count, is_replicated, freezes_on_quorum_loss);
+    if seed % VOLUME_SCHEDULE_ONE_IN == 4 {
+        cluster_id += 4;
+        spec = with_volume(spec);
     }
+    Schedule { seed, cluster_id, has_faults_during_startup: false, spec, feature_levels: BTreeMap::new(), faults }
 }
 
 fn random_guest_fault(host_count: usize, is_replicated: bool, rng: &mut Rng) -> Fault {
@@ -163,7 +165,8 @@ impl Sim {
             GuestFault::DiskReplicaBreaks { host } => self.break_disk(host),
             GuestFault::DiskGrows => {
                 let disks = self.spec.guests.all.values_mut().flat_map(|guest| Arc::make_mut(guest).disks.values_mut());
-                for disk in disks {
+                let volume_disks = self.spec.volumes.values_mut().filter_map(|volume| volume.disk.as_mut());
+                for disk in disks.chain(volume_disks.map(|(_, disk)| disk)) {
                     disk.size = disk.size.map(|size| SizeMib(size.0 + 1));
                 }
                 self.push();

@@ -25,12 +25,12 @@ fn run_until_guest_is_on_n1(spec: Spec) -> Sim {
     sim
 }
 
-fn guest_host(sim: &Sim) -> Option<usize> {
+pub(super) fn guest_host(sim: &Sim) -> Option<usize> {
     sim.hosts.iter().position(|host| host.hypervisor.qemu_process.is_some_and(|process| !process.is_paused))
 }
 
 #[track_caller]
-fn run_until_condition(sim: &mut Sim, mut is_done: impl FnMut(&mut Sim) -> bool) {
+pub(super) fn run_until_condition(sim: &mut Sim, mut is_done: impl FnMut(&mut Sim) -> bool) {
     let deadline_ms = sim.now_ms + 90_000;
     while !is_done(sim) {
         assert!(sim.now_ms < deadline_ms, "{:?} {:?}", sim.convergence_problem(), sim.newest_state().disks);
@@ -38,7 +38,7 @@ fn run_until_condition(sim: &mut Sim, mut is_done: impl FnMut(&mut Sim) -> bool)
     }
 }
 
-fn power_off_for_good(sim: &mut Sim, host: usize) {
+pub(super) fn power_off_for_good(sim: &mut Sim, host: usize) {
     sim.hosts[host].stays_off = true;
     sim.power_off(host);
 }

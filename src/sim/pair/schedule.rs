@@ -89,7 +89,7 @@ fn make_pair(schedule: &mut Schedule) {
         DELAY
     };
     schedule.spec.cluster.pair = Some(Pair { delay, ping, disk });
-    if schedule.spec.files.is_empty() && schedule.spec.guests.all.is_empty() && rng.one_in(5) {
+    if schedule.spec.files.is_empty() && schedule.spec.disks().next().is_none() && rng.one_in(5) {
         schedule.spec.nodes.insert(WITNESS_NAME.into(), NodeDefinition::new(NodeRole::Witness));
     }
 }

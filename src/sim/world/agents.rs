@@ -224,7 +224,7 @@ impl Sim {
         let trace_level = if is_routine_action { TraceLevel::Detail } else { TraceLevel::Step };
         self.trace_at(trace_level, || format!("n{} begins to {} {}", host + 1, request.kind, request.instance));
         self.check_agent_action(host, &request);
-        if request.definition.resource.agent.is_guest() {
+        if request.definition.resource.agent.is_built_in() {
             return self.run_guest_action(host, op, request);
         }
         let service_id = instance_service_id(&request.instance, &request.definition);

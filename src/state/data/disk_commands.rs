@@ -2,9 +2,9 @@
 //! and their invariants.
 
 use crate::apply::{ApplyContext, truncate};
-use crate::{DiskRecord, DiskReplicaRecord, DiskReplicaState, EventKind, Feature, Refusal, State};
+use crate::{DiskRecord, DiskReplicaRecord, DiskReplicaState, EventKind, Feature, Refusal, State, VolumeReport};
 use hafen_model::spec::guest::SizeMib;
-use hafen_model::{BootId, DiskId, InstanceId, LogIndex, NodeId};
+use hafen_model::{BootId, DiskId, InstanceId, LogIndex, NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -27,6 +27,11 @@ pub enum DiskCommand {
         #[serde(rename = "order")]
         decision: OperatorDiskDecision,
     },
+    /// An operator lets the next start of a reservation remove foreign keys.
+    AdoptReservation {
+        resource: ResourceId,
+        by: String,
+    },
 }
 
 impl DiskCommand {
@@ -44,10 +49,13 @@ impl DiskCommand {
                 | DiskReport::Destroying
                 | DiskReport::Destroyed => 3,
                 DiskReport::InUse(_) => 4,
+                DiskReport::Volume(_) | DiskReport::ResyncProgress(_) => 5,
             },
             Self::Decision { decision, .. } => match decision {
                 OperatorDiskDecision::Adopt | OperatorDiskDecision::Accept(_) | OperatorDiskDecision::Destroy => 3,
+                OperatorDiskDecision::Format => 5,
             },
+            Self::AdoptReservation { .. } => 5,
         }
     }
 }
@@ -100,6 +108,9 @@ pub enum DiskReport {
     Destroyed,
     /// The node refuses to destroy the disk because it is in use. The string has the details. Needs feature level 4.
     InUse(String),
+    Volume(VolumeReport),
+    /// How much of its resync the reporting node has received, in percent.
+    ResyncProgress(Option<u8>),
 }
 
 /// An operator's decision about a disk.
@@ -110,6 +121,8 @@ pub enum OperatorDiskDecision {
     /// Use the disk replica on this node, although the peer's replica may be newer.
     Accept(NodeId),
     Destroy,
+    /// Make a file system on the `device` of a volume, if it is blank.
+    Format,
 }
 
 fn not_allowed_error<T>(reason: String) -> Result<T, Refusal> {
@@ -122,33 +135,53 @@ impl State {
         ctx: &mut ApplyContext<'_>,
         command: &DiskCommand,
     ) -> Result<(), Refusal> {
-        let (DiskCommand::Report { disk, .. } | DiskCommand::Decision { disk, .. }) = command;
-        let Some(mut disk_record) = self.disks.get(disk).cloned() else {
-            return not_allowed_error(format!("disk `{disk}` does not exist"));
-        };
-        let guest = InstanceId::plain(disk_record.guest.clone());
         match command {
-            DiskCommand::Report { node, boot, report, .. } => {
+            DiskCommand::Report { disk, node, boot, report } => {
+                let mut disk_record = self.existing_disk(disk)?;
                 self.check_boot_is_live(node, boot)?;
                 self.check_disk_report(disk, &disk_record, node, report)?;
                 if let Some(text) = self.apply_disk_report(ctx, disk, &mut disk_record, node, boot, report) {
-                    ctx.emit_event(EventKind::Disk, Some(node), Some(&guest), text);
+                    ctx.emit_event(
+                        EventKind::Disk,
+                        Some(node),
+                        Some(&InstanceId::plain(disk_record.guest.clone())),
+                        text,
+                    );
+                }
+                // Every change makes the nodes reconcile the disk, which mere figures do not call for.
+                if !matches!(report, DiskReport::ResyncProgress(_) | DiskReport::Volume(VolumeReport::Usage(_))) {
+                    disk_record.changed_at = ctx.index;
+                }
+                let is_fully_destroyed = disk_record.destroy_pending_on.is_empty() && *report == DiskReport::Destroyed;
+                self.disks.insert(disk.clone(), disk_record);
+                if is_fully_destroyed && let Some(spec) = self.spec().cloned() {
+                    self.disks.remove(disk);
+                    self.reconcile_disks(ctx, &spec);
                 }
             }
-            DiskCommand::Decision { by, decision, .. } => {
+            DiskCommand::Decision { disk, by, decision } => {
+                let mut disk_record = self.existing_disk(disk)?;
                 let text = self.apply_disk_decision(ctx, disk, &mut disk_record, decision)?;
-                ctx.emit_event(EventKind::Disk, None, Some(&guest), format!("{by} {text}"));
+                ctx.emit_event(
+                    EventKind::Disk,
+                    None,
+                    Some(&InstanceId::plain(disk_record.guest.clone())),
+                    format!("{by} {text}"),
+                );
+                disk_record.changed_at = ctx.index;
+                if *decision == OperatorDiskDecision::Destroy && disk_record.location.is_device() {
+                    self.disks.remove(disk);
+                } else {
+                    self.disks.insert(disk.clone(), disk_record);
+                }
             }
-        }
-        disk_record.changed_at = ctx.index;
-        let is_fully_destroyed = disk_record.destroy_pending_on.is_empty()
-            && matches!(command, DiskCommand::Report { report: DiskReport::Destroyed, .. });
-        self.disks.insert(disk.clone(), disk_record);
-        if is_fully_destroyed && let Some(spec) = self.spec().cloned() {
-            self.disks.remove(disk);
-            self.reconcile_disks(ctx, &spec);
+            DiskCommand::AdoptReservation { resource, by } => self.adopt_reservation(ctx, resource, by)?,
         }
         Ok(())
+    }
+
+    fn existing_disk(&self, disk: &DiskId) -> Result<DiskRecord, Refusal> {
+        self.disks.get(disk).cloned().ok_or_else(|| Refusal::not_allowed(format!("disk `{disk}` does not exist")))
     }
 
     /// Refuses a report that is stale, or that this node may not make.
@@ -160,7 +193,11 @@ impl State {
         report: &DiskReport,
     ) -> Result<(), Refusal> {
         match report {
-            DiskReport::Created(_) | DiskReport::ReplicaState { .. } => {}
+            DiskReport::Created(_) | DiskReport::ReplicaState { .. } | DiskReport::ResyncProgress(_) => {}
+            DiskReport::Volume(report) => {
+                self.check_volume_report(disk, disk_record, report)?;
+                self.check_node_writes_guest_disks(&disk_record.guest, reporter)?;
+            }
             DiskReport::Creating { .. } => {
                 if disk_record.created {
                     return not_allowed_error(format!("disk {disk} already exists"));
@@ -219,6 +256,11 @@ impl State {
         report: &DiskReport,
     ) -> Option<String> {
         match report {
+            DiskReport::Volume(report) => disk_record.apply_volume_report(disk, report),
+            DiskReport::ResyncProgress(percent) => {
+                disk_record.resync_percent = *percent;
+                None
+            }
             DiskReport::Creating { size, percent } => {
                 disk_record.size = Some(*size);
                 disk_record.filled_percent = *percent;
@@ -258,6 +300,7 @@ impl State {
                 if was_behind { None } else { Some(format!("the copy of disk {disk} on {node} is not in sync")) }
             }
             DiskReport::CaughtUp { node, .. } => {
+                disk_record.resync_percent = None;
                 disk_record.outdated_replicas.remove(node);
                 Some(format!("the copy of disk {disk} on {node} is in sync"))
             }
@@ -293,12 +336,38 @@ impl State {
     ) -> Result<String, Refusal> {
         let guest = disk_record.guest.clone();
         let location = disk_record.location.clone();
-        if *decision != OperatorDiskDecision::Adopt && self.is_disk_in_use(disk) {
-            return not_allowed_error(format!("{guest} is using {disk}; run `hafen vm stop {guest}` first"));
+        let service = disk_record.volume.as_ref().and_then(|volume| volume.service.clone());
+        let needs_stop = match decision {
+            // Do not advise a stop after which the decision would still be refused.
+            OperatorDiskDecision::Accept(node) if location.peer_of(node).is_none() => false,
+            OperatorDiskDecision::Destroy if service.is_some() && disk_record.orphaned_since_ms.is_none() => false,
+            OperatorDiskDecision::Accept(_) | OperatorDiskDecision::Destroy => self.is_disk_in_use(disk),
+            OperatorDiskDecision::Adopt => {
+                disk_record.volume.is_some() && self.claims_of(&guest).any(|(_, claim)| claim.is_running())
+            }
+            OperatorDiskDecision::Format => false,
+        };
+        if needs_stop {
+            let command = if disk_record.volume.is_some() { "stop" } else { "vm stop" };
+            return not_allowed_error(format!("{guest} is using {disk}; run `hafen {command} {guest}` first"));
         }
         match decision {
+            OperatorDiskDecision::Format => match &mut disk_record.volume {
+                _ if disk_record.created => {
+                    not_allowed_error(format!("{disk} has held data, so hafen does not format it"))
+                }
+                Some(volume) if location.is_device() && disk_record.orphaned_since_ms.is_none() => {
+                    volume.is_format_requested = true;
+                    Ok(format!("requested to format disk {disk} {location}"))
+                }
+                Some(_) | None => not_allowed_error(format!("{disk} is not the `device` of a volume")),
+            },
             OperatorDiskDecision::Adopt => {
                 disk_record.adopted = true;
+                if let Some(volume) = &mut disk_record.volume {
+                    volume.file_system = None;
+                    volume.is_format_requested = false;
+                }
                 Ok(format!("adopted the existing data {location} as disk {disk}"))
             }
             OperatorDiskDecision::Accept(node) => {
@@ -317,8 +386,12 @@ impl State {
                 disk_record.mark_replica_outdated(ctx, peer);
                 Ok(format!("chose the copy of disk {disk} on {node}; writes that exist only on {peer} are lost"))
             }
-            OperatorDiskDecision::Destroy if disk_record.orphaned_since_ms.is_none() => {
-                not_allowed_error(format!("{disk} is a disk of {guest}; remove it from that document first"))
+            OperatorDiskDecision::Destroy if disk_record.orphaned_since_ms.is_none() => not_allowed_error(format!(
+                "{disk} is a disk of {}; remove it from that document first",
+                service.unwrap_or(guest)
+            )),
+            OperatorDiskDecision::Destroy if location.is_device() => {
+                Ok(format!("removed the record of disk {disk}; its data stays {location}"))
             }
             OperatorDiskDecision::Destroy => {
                 let path = location.source_path(disk);

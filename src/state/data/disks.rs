@@ -1,4 +1,4 @@
-//! The disks of guests: which exist, which no guest uses any more, and which replica of a DRBD pair is behind.
+//! The disks of guests and volumes: which exist, which are no longer used, and which replica of a DRBD pair is behind.
 //!
 //! Invariants:
 //! - the initial image is written to a disk only until the disk counts as created, and its record ends only after an
@@ -9,17 +9,17 @@
 //!   is the first to notice a lost link. The command for that names the log entry that set the mark.
 
 use crate::apply::ApplyContext;
-use crate::{EventKind, Feature, Membership, Refusal, State};
+use crate::{EventKind, Feature, Membership, Refusal, State, VolumeRecord};
 use hafen_model::spec::guest::{DiskLocation, Guest, SizeMib};
 use hafen_model::{BootId, DiskId, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A disk that hafen creates. It is stored as JSON, so a new field needs only a default.
+/// A disk that hafen creates, or the `device` of a volume. It is stored as JSON, so a new field needs only a default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskRecord {
-    /// The guest that uses the disk, or used it last.
+    /// The guest or volume that uses the disk, or used it last.
     pub guest: ResourceId,
     /// Where the disk is stored.
     #[serde(rename = "place")]
@@ -49,6 +49,12 @@ pub struct DiskRecord {
     #[serde(rename = "copies")]
     pub replicas: BTreeMap<NodeId, DiskReplicaRecord>,
     pub changed_at: LogIndex,
+    /// None for the disk of a guest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<VolumeRecord>,
+    /// How far DRBD has got with the replica that is `Partial`. None if it makes no progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resync_percent: Option<u8>,
 }
 
 /// Records that a disk replica may lack writes that were acknowledged to the guest.
@@ -97,6 +103,8 @@ pub enum DiskUnusableReason {
     WaitsForDrbdPeer,
     NotSynced,
     Down,
+    /// The first start must be on the node of `copyFrom`.
+    AwaitsInitialCopy,
 }
 
 impl DiskUnusableReason {
@@ -107,6 +115,7 @@ impl DiskUnusableReason {
             Self::WaitsForDrbdPeer => "is waiting for the other copy, which may be newer",
             Self::NotSynced => "has not finished syncing",
             Self::Down => "is down",
+            Self::AwaitsInitialCopy => "is waiting for the files of the node in `copyFrom`",
         }
     }
 }
@@ -118,7 +127,7 @@ impl std::fmt::Display for DiskUnusableReason {
 }
 
 impl DiskRecord {
-    fn new(guest: &ResourceId, location: &DiskLocation, port: u16) -> Self {
+    pub(super) fn new(guest: &ResourceId, location: &DiskLocation, port: u16) -> Self {
         Self {
             guest: guest.clone(),
             location: location.clone(),
@@ -133,7 +142,21 @@ impl DiskRecord {
             outdated_replicas: BTreeMap::new(),
             replicas: BTreeMap::new(),
             changed_at: LogIndex::default(),
+            volume: None,
+            resync_percent: None,
         }
+    }
+
+    pub(super) fn set_user(&mut self, spec: &Spec, user: &ResourceId) {
+        self.guest.clone_from(user);
+        let previous = self.volume.take().unwrap_or_default();
+        self.volume =
+            spec.volumes.get(user).map(|volume| VolumeRecord { service: Some(volume.service.clone()), ..previous });
+    }
+
+    /// Whether a commit may name this location. A device may get another path, because its file system identifies it.
+    pub(super) fn may_be_at(&self, location: &DiskLocation) -> bool {
+        self.location == *location || (self.created && self.location.is_device() && location.is_device())
     }
 
     /// Whether data has been written at the disk's location. Until then, a commit may change the location.
@@ -151,6 +174,12 @@ impl DiskRecord {
         self.outdated_peer_replica(node).is_some_and(|outdated_mark| !outdated_mark.peer_may_be_outdated)
     }
 
+    /// Whether this node had the last claim on a volume, so that its peer cannot have written since. A guest's claim
+    /// says less, because of live migrations.
+    pub fn was_last_written_by(&self, node: &NodeId) -> bool {
+        self.volume.is_some() && self.last_node.as_ref() == Some(node) && self.outdated_replicas.is_empty()
+    }
+
     /// Why no guest may start from the disk replica on this node. None if the replica is usable.
     pub fn unusable_reason(&self, node: &NodeId) -> Option<DiskUnusableReason> {
         if self.outdated_replicas.contains_key(node) {
@@ -161,7 +190,7 @@ impl DiskRecord {
         }
         match self.replicas.get(node)?.state {
             DiskReplicaState::Current => None,
-            DiskReplicaState::Unsure if self.is_peer_replica_outdated(node) => None,
+            DiskReplicaState::Unsure if self.is_peer_replica_outdated(node) || self.was_last_written_by(node) => None,
             DiskReplicaState::Unsure => Some(DiskUnusableReason::WaitsForDrbdPeer),
             DiskReplicaState::Partial => Some(DiskUnusableReason::NotSynced),
             DiskReplicaState::Down => Some(DiskUnusableReason::Down),
@@ -209,12 +238,11 @@ impl State {
         self.disks.iter().filter(move |(_, disk_record)| disk_record.guest == *guest)
     }
 
-    /// Whether a guest with a claim was started with this disk.
+    /// Whether a guest or volume with a claim was started with this disk.
     pub fn is_disk_in_use(&self, disk: &DiskId) -> bool {
-        self.disks.get(disk).is_some_and(|disk_record| {
-            self.has_claims(&disk_record.guest)
-                && self.started_guests.get(&disk_record.guest).is_some_and(|guest| guest.disks.contains_key(disk))
-        })
+        let Some(DiskRecord { guest: user, .. }) = self.disks.get(disk) else { return false };
+        let is_disk_of_guest = self.started_guests.get(user).is_some_and(|guest| guest.disks.contains_key(disk));
+        (is_disk_of_guest && self.has_claims(user)) || self.has_volume_claim(user, disk)
     }
 
     /// Whether a node is online, and has reported in its current boot that its disk replica can be used.
@@ -229,16 +257,14 @@ impl State {
     /// Creates a record for each new disk in the spec, and marks the disks that the spec no longer has as orphaned.
     pub(crate) fn reconcile_disks(&mut self, ctx: &mut ApplyContext<'_>, spec: &Spec) {
         let mut spec_disks = BTreeMap::new();
-        for (name, guest) in &spec.guests.all {
-            for (id, disk) in &guest.disks {
-                if !matches!(disk.location, DiskLocation::Device(_)) {
-                    spec_disks.insert(id, (name, &disk.location));
-                }
+        for (name, id, disk) in spec.disks() {
+            if !disk.location.is_device() || spec.volumes.contains_key(name) {
+                spec_disks.insert(id, (name, &disk.location));
             }
         }
         self.disks.retain(|id, disk_record| match spec_disks.get(id) {
             Some((_, location)) => **location == disk_record.location || disk_record.holds_data(),
-            None => disk_record.size.is_some(),
+            None => disk_record.size.is_some() || disk_record.file_system().is_some(),
         });
         let used_ports: BTreeSet<u16> = self.disks.values().map(|disk_record| disk_record.port).collect();
         let mut free_ports = (spec.guests.network.first_port..=u16::MAX).filter(|port| !used_ports.contains(port));
@@ -250,12 +276,18 @@ impl State {
             });
             disk_record.orphaned_since_ms = None;
             if !is_in_use {
-                disk_record.guest.clone_from(guest);
+                disk_record.set_user(spec, guest);
+            }
+            if location.is_device() {
+                disk_record.location.clone_from(location);
             }
         }
         for (id, disk_record) in &mut self.disks {
             if !spec_disks.contains_key(id) && disk_record.orphaned_since_ms.is_none() {
                 disk_record.orphaned_since_ms = Some(ctx.at_ms);
+                if let Some(volume) = &mut disk_record.volume {
+                    volume.is_format_requested = false;
+                }
                 ctx.emit_event(
                     EventKind::Disk,
                     None,

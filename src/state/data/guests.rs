@@ -59,12 +59,12 @@ impl State {
         self.claims_of(resource).any(|(_, claim)| claim.phase.is_migrating())
     }
 
-    /// Whether this node has an outdated replica of one of the guest's disks.
+    /// Whether this node has an outdated replica of a disk of this guest or volume.
     fn has_stale_disk_on(&self, name: &ResourceId, node: &NodeId) -> bool {
-        let Some(guest) = self.effective_guest_settings(name) else { return false };
-        guest.replicated_disks().any(|disk| {
-            self.disks.get(disk).is_some_and(|disk_record| disk_record.outdated_replicas.contains_key(node))
-        })
+        let guest_disks = self.effective_guest_settings(name).into_iter().flat_map(|guest| guest.replicated_disks());
+        let volume_disk = self.spec().and_then(|spec| spec.volumes.get(name)?.disk_id());
+        let mut disk_records = guest_disks.chain(volume_disk).filter_map(|disk| self.disks.get(disk));
+        disk_records.any(|disk_record| disk_record.outdated_replicas.contains_key(node))
     }
 
     /// Whether a guest is migrating to a node whose disk replica has missed writes. The guest must not resume there.
@@ -88,10 +88,13 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a claim on a guest whose disks cannot be used on the claiming node now.
+    /// Refuses a claim on a guest or volume whose disks cannot be used on the claiming node now.
     pub(crate) fn check_guest_disks_usable(&self, key: &ClaimKey) -> Result<(), Refusal> {
         let name = &key.instance.resource;
-        let Some(spec) = self.spec().filter(|spec| spec.guests.all.contains_key(name)) else { return Ok(()) };
+        let Some(spec) = self.spec() else { return Ok(()) };
+        if !spec.guests.all.contains_key(name) && !spec.volumes.contains_key(name) {
+            return Ok(());
+        }
         if let Some(busy_reason) = self.disk_busy_reason(spec, name) {
             return Err(Refusal::not_allowed(busy_reason));
         }
@@ -101,17 +104,22 @@ impl State {
         Ok(())
     }
 
-    /// Which disk keeps a guest from starting on any node, and why. None if all its disks are free.
+    /// Which disk keeps a guest or volume from starting on any node, and why. None if all its disks are free.
     pub fn disk_busy_reason<'a>(&'a self, spec: &'a Spec, name: &'a ResourceId) -> Option<DiskBusyReason<'a>> {
-        let guest = spec.guests.all.get(name)?;
-        for (other_name, started_guest) in &self.started_guests {
-            if other_name != name && self.shares_disk(started_guest, guest) && self.has_claims(other_name) {
-                return Some(DiskBusyReason::InUse { user: other_name, guest: name });
+        if let Some(guest) = spec.guests.all.get(name) {
+            for (other_name, started_guest) in &self.started_guests {
+                if other_name != name && self.shares_disk(started_guest, guest) && self.has_claims(other_name) {
+                    return Some(DiskBusyReason::InUse { user: other_name, guest: name });
+                }
             }
         }
-        for disk in guest.disks.keys() {
-            if self.disks.get(disk).is_some_and(|disk_record| !disk_record.destroy_pending_on.is_empty()) {
+        for (disk, _) in spec.disks_of(name) {
+            let Some(disk_record) = self.disks.get(disk) else { continue };
+            if !disk_record.destroy_pending_on.is_empty() {
                 return Some(DiskBusyReason::BeingDestroyed(disk));
+            }
+            if self.has(Feature::Volumes) && disk_record.guest != *name && self.is_disk_in_use(disk) {
+                return Some(DiskBusyReason::InUse { user: &disk_record.guest, guest: name });
             }
         }
         None
@@ -126,16 +134,17 @@ impl State {
             && guest.disks.iter().any(|(id, disk)| started_guest.has_disk_at(&disk.location.source_path(id)))
     }
 
-    /// Records the settings with which a guest starts under a new claim. Does nothing for other resources.
+    /// Records who uses the disks of a new claim, and the settings with which a guest starts.
     pub(crate) fn record_started_guest(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey) {
         let name = &key.instance.resource;
-        let Some(guest) = self.guest_in_target_spec(name) else { return };
-        for disk in guest.disks.keys() {
+        let Some(spec) = self.spec().cloned() else { return };
+        for (disk, _) in spec.disks_of(name) {
             if let Some(disk_record) = self.disks.get_mut(disk) {
-                disk_record.guest = name.clone();
+                disk_record.set_user(&spec, name);
                 disk_record.last_node = Some(key.node.clone());
             }
         }
+        let Some(guest) = self.guest_in_target_spec(name) else { return };
         self.started_guests.insert(name.clone(), guest);
         self.raise_alarm_if_running_twice(ctx, name);
     }
@@ -170,9 +179,9 @@ impl State {
                 }
             }
         }
-        for (id, disk) in next_spec.guests.all.values().flat_map(|guest| &guest.disks) {
+        for (_, id, disk) in next_spec.disks() {
             if let Some(disk_record) = self.disks.get(id)
-                && disk_record.location != disk.location
+                && !disk_record.may_be_at(&disk.location)
                 && (disk_record.holds_data() || self.is_disk_in_use(id))
             {
                 return Some(GuestChangeError::DiskMoved { disk: id, location: &disk_record.location });

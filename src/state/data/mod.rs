@@ -14,3 +14,4 @@ pub(crate) mod promote_if;
 pub(crate) mod replication_loss;
 pub(crate) mod switchovers;
 pub(crate) mod synchronous;
+pub(crate) mod volumes;

@@ -47,6 +47,7 @@ impl State {
             updates: _,
             switchovers: _,
             replacements: _,
+            adopted_reservations: _,
             restarts: _,
             // These are not about single resources.
             target: _,

@@ -61,9 +61,12 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a spec that would harm a guest, or would lose a record of a renamed resource.
+    /// Refuses a spec that would harm a guest or a volume, or would lose a record of a renamed resource.
     pub fn check_acceptable_as_target(&self, next_spec: &Spec) -> Result<(), Refusal> {
         if let Some(error) = self.guest_change_error(next_spec) {
+            return Err(Refusal::not_allowed(error));
+        }
+        if let Some(error) = self.volume_change_error(next_spec) {
             return Err(Refusal::not_allowed(error));
         }
         self.detect_renames(next_spec).map_err(Refusal::not_allowed)?;

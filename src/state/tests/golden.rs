@@ -312,6 +312,28 @@ fn format4_guests_sample() -> (Entry, State) {
     (Entry { at_ms: 84, commands: commands.into_iter().map(Command::Guest).collect() }, fixture.state)
 }
 
+/// An entry and a state with a volume whose service is being restarted.
+fn format5_volumes_sample() -> (Entry, State) {
+    let (mut fixture, mut commands) = super::guests::volumes::cluster_with_running_volume();
+    fixture.state.feature_level = 5;
+    let scope = OverrideScope::Resource("shop".into());
+    for command in [
+        Command::SetOverride {
+            scope,
+            kind: OverrideKind::Stop,
+            by: "ann".into(),
+            reason: String::new(),
+            expires_ms: None,
+        },
+        Command::Restart { resource: "shop".into() },
+        Command::Disk(DiskCommand::AdoptReservation { resource: "web".into(), by: "ann".into() }),
+    ] {
+        fixture.apply_ok(command.clone());
+        commands.push(command);
+    }
+    (Entry { at_ms: 90, commands }, fixture.state)
+}
+
 /// An entry and a state that use what feature level 5 added.
 fn format5_sample() -> (Entry, State) {
     let mut fixture = super::replicas::replicated_cluster();
@@ -374,6 +396,7 @@ fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
     check_stored_format(4, format4_keys_sample(), include_str!("format4-keys.hex"));
     check_stored_format(4, format4_guests_sample(), include_str!("format4-guests.hex"));
     check_stored_format(5, format5_sample(), include_str!("format5.hex"));
+    check_stored_format(5, format5_volumes_sample(), include_str!("format5-volumes.hex"));
 }
 
 #[test]

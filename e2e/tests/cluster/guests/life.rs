@@ -126,7 +126,7 @@ fn has_its_disk_until_that_is_destroyed(hosts: &mut Hosts) {
     let disk_checksum = hosts.sh("n1", &format!("mv {disk}.backup {disk} && sha256sum {disk}"));
     hosts.manifests.insert("shop.yaml".into(), document);
     hosts.cluster.push("n1", &hosts.manifests, "").ok();
-    wait_for_command(&hosts.cluster, "n1", "hafen events | grep 'hafen vm disk adopt shop-root'");
+    wait_for_command(&hosts.cluster, "n1", "hafen events | grep 'hafen disk adopt shop-root'");
     assert_eq!(hosts.sh("n1", &format!("sha256sum {disk}")), disk_checksum);
     let earlier_write = hosts.read_disk("shop").0;
     hosts.sh("n1", "hafen vm disk adopt shop-root && hafen cleanup shop");

@@ -14,3 +14,4 @@ mod relocatable;
 mod replication;
 mod shared_storage;
 mod systemd;
+mod volumes;

@@ -28,3 +28,17 @@ tests:
       - { series: 'hafen_resource_failures{cluster="c",instance="a",resource="r",node="n"}', values: 1x30 stale _x29 1x60 }
     alert_rule_test:
       - { alertname: HafenResourceFailed, eval_time: 65m, exp_alerts: *resource_failed }
+
+  - name: a nearly full volume fires
+    interval: 1m
+    input_series:
+      - { series: 'hafen_quorum{cluster="c",instance="a"}', values: 1x20 }
+      - { series: 'hafen_volume_used_bytes{cluster="c",instance="a",disk="d"}', values: 80x10 95x10 }
+      - { series: 'hafen_volume_available_bytes{cluster="c",instance="a",disk="d"}', values: 20x10 5x10 }
+    alert_rule_test:
+      - { alertname: HafenVolumeNearlyFull, eval_time: 9m, exp_alerts: [] }
+      - alertname: HafenVolumeNearlyFull
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { cluster: c, disk: d, severity: warning }
+            exp_annotations: { summary: "c: The volume d is nearly full", description: Run `hafen status`. }

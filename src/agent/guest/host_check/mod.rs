@@ -10,7 +10,7 @@ use super::libvirt::{VIRSH, remote_uri};
 use super::{
     HostError, HostResult, free_space, host_address, run_for_json_output, run_for_stdout, run_read_only_command,
 };
-use crate::ocf::SEARCH_PATH;
+
 use hafen_model::spec::guest::{DiskImage, SizeMib};
 use hafen_model::{Digest, NodeId, Spec};
 use hafen_state::{HostFacts, HostFault, HostReport};
@@ -48,7 +48,7 @@ pub fn check_host(
         Err(error) => report.faults.push(HostFault::LibvirtUnavailable { error: error.to_string() }),
     }
     for program in &needs.programs {
-        if !SEARCH_PATH.split(':').any(|directory| Path::new(directory).join(program).exists()) {
+        if !super::is_installed(program) {
             report.faults.push(HostFault::ProgramMissing { program: (*program).to_owned() });
         }
     }
@@ -219,7 +219,7 @@ fn check_storage(
         }
     }
     for pool in &needs.pools {
-        if let Err(error) = run_read_only_command(&["rbd", "list", pool]) {
+        if let Err(error) = super::rbd::list_images(pool) {
             report.faults.push(HostFault::PoolUnreachable { pool: pool.clone(), error: error.to_string() });
         }
     }

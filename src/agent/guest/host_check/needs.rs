@@ -146,10 +146,9 @@ fn has_sibling(element: Node<'_, '_>, is_wanted: fn(Node<'_, '_>) -> bool) -> bo
 
 /// Whether a path is on a file system that a resource mounts. It then exists only where that resource runs.
 fn is_mounted_by_cluster(spec: &Spec, path: &str) -> bool {
-    spec.resources.values().any(|resource| {
-        resource.agent.to_string().ends_with(":Filesystem")
-            && resource.params.get("directory").is_some_and(|directory| Path::new(path).starts_with(directory))
-    })
+    spec.resources
+        .values()
+        .any(|resource| resource.mount_directory().is_some_and(|directory| Path::new(path).starts_with(directory)))
 }
 
 #[cfg(test)]

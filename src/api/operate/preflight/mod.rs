@@ -79,6 +79,7 @@ pub fn preflight(
         Operation::Acknowledge { .. }
         | Operation::DestroyDisk { .. }
         | Operation::AcceptDisk { .. }
+        | Operation::FormatDisk { .. }
         | Operation::AdoptDisk { .. }
         | Operation::BackUpGuest { .. }
         | Operation::CheckHosts

@@ -72,7 +72,13 @@ families! {
     REPLICA_LAG: Gauge "hafen_replica_lag_bytes" ["resource", "node"]
         "How much a connected replica of a synchronous primary has not received."
     DISK_IN_SYNC: Gauge "hafen_disk_in_sync" ["disk", "node"]
-        "1 if this replica of a guest's disk has all writes."
+        "1 if this replica of a disk on DRBD has all writes."
+    DISK_RESYNC: Gauge "hafen_disk_resync_ratio" ["disk"]
+        "How far a running resync of DRBD has got, from 0 to 1."
+    VOLUME_USED: Gauge "hafen_volume_used_bytes" ["disk"]
+        "The used space of a mounted volume, exact to one percent of its size."
+    VOLUME_AVAILABLE: Gauge "hafen_volume_available_bytes" ["disk"]
+        "The space that is left on a mounted volume."
     BACKUP_AGE: Gauge "hafen_guest_backup_age_seconds" ["guest"]
         "The time since the last complete backup of a guest began. There is no sample before the first one."
     BACKUP_FAILED: Gauge "hafen_guest_backup_failed" ["guest"]

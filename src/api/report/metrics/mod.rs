@@ -51,6 +51,7 @@ pub fn render(input: &MetricsInput, survivable_losses: Option<u32>) -> String {
     }
     add_failures_and_durations(&mut samples, state);
     add_backups(&mut samples, status);
+    add_disks(&mut samples, status);
     add_balancers(&mut samples, status);
     add_fencing(&mut samples, state, status);
     samples.into_text()
@@ -125,7 +126,9 @@ fn add_replicas(samples: &mut Samples, spec: &Spec, state: &State) {
             samples.add(metric::REPLICA_IN_SYNC, [resource.as_str(), node.as_str()], is_in_sync);
         }
     }
-    for (name, disk) in state.disks.iter().filter(|(_, disk)| disk.orphaned_since_ms.is_none()) {
+    for (name, disk) in
+        state.disks.iter().filter(|(_, disk)| disk.orphaned_since_ms.is_none() && disk.location.is_drbd_pair())
+    {
         for (node, replica) in &disk.replicas {
             let is_in_sync = replica.state == DiskReplicaState::Current && !disk.outdated_replicas.contains_key(node);
             samples.add(metric::DISK_IN_SYNC, [name.as_str(), node.as_str()], is_in_sync);
@@ -140,6 +143,18 @@ fn add_replication(samples: &mut Samples, status: &StatusView) {
             if let Some(bytes) = replica.lag_bytes {
                 samples.add(metric::REPLICA_LAG, [view.resource.as_str(), replica.node.as_str()], bytes as f64);
             }
+        }
+    }
+}
+
+fn add_disks(samples: &mut Samples, status: &StatusView) {
+    for disk in &status.disks {
+        if let Some(percent) = disk.resync_percent {
+            samples.add(metric::DISK_RESYNC, [&disk.name], f64::from(percent) / 100.0);
+        }
+        if let Some(usage) = disk.volume.as_ref().and_then(|volume| volume.usage) {
+            samples.add(metric::VOLUME_USED, [&disk.name], usage.used_bytes as f64);
+            samples.add(metric::VOLUME_AVAILABLE, [&disk.name], usage.available_bytes as f64);
         }
     }
 }

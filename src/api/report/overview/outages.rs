@@ -39,7 +39,8 @@ pub fn outages(map: &MapView, status: &StatusView, interrupted: &BTreeSet<String
     let mut services = BTreeSet::new();
     for row in map.rows.iter().filter(|row| row.is_down() && !is_on_node_in_maintenance(map, row)) {
         let owner = hafen_manifest::service_of_address(&row.name).filter(|owner| names.contains(owner));
-        let service = owner.unwrap_or(&row.name);
+        let disk = status.disks.iter().find(|disk| disk.guest == row.name);
+        let service = owner.or_else(|| disk?.volume.as_ref()?.service.as_deref()).unwrap_or(&row.name);
         if row.unusable || affected.contains(row.name.as_str()) || affected.contains(service) {
             services.insert(service.to_owned());
         }

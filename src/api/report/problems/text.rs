@@ -357,7 +357,7 @@ fn describe(kind: &ProblemKind) -> Description {
 
         ProblemKind::DiskFaulty { disk, faults } => Description::new(format!("disk {disk} has a problem"))
             .detail(faults.join("; "))
-            .next_step("`hafen vm disk list`"),
+            .next_step("`hafen disk list`"),
         ProblemKind::Alarm { message, needs_ack } => {
             let description = Description::new("alarm").detail(message);
             if *needs_ack { description.next_step("acknowledge the alarm with `hafen ack --all`") } else { description }
@@ -497,7 +497,7 @@ mod tests {
             fencing is not verified: it has never been tested for n1 (level 1), n2 (level 2). Next: on another node, run `hafen drain n1 && hafen fence test n1 && hafen undrain n1` (this reboots n1)
             fencing is not verified: it has never been tested for n1 (level 1). Next: bring n2 online first, because a fencing test takes a node down
             the cluster runs an older revision than git has, because commit aaaaaaaaaa was rolled back: db is down. Next: push a fix, or run `hafen revert`, which adds a commit that undoes it
-            disk root has a problem: on n1: full; on n2: gone. Next: `hafen vm disk list`
+            disk root has a problem: on n1: full; on n2: gone. Next: `hafen disk list`
             alarm: db ran twice: on n1 and n2. Next: acknowledge the alarm with `hafen ack --all`
         "#]]
         .assert_eq(&lines);

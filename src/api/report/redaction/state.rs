@@ -43,6 +43,7 @@ pub fn redacted_state(original: &State) -> State {
         keys: _,
         switchovers: _,
         replacements: _,
+        adopted_reservations: _,
         restarts: _,
         fencing_latencies: _,
         observations: _,

@@ -55,6 +55,7 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
     let hosts = super::hosts::host_views(state);
     let mut warnings = guests::frozen_guest_warnings(state);
     warnings.extend(guests::overdue_backup_warnings(state, input.now_ms()));
+    warnings.extend(super::volumes::nearly_full_warnings(&disks));
     if !guests.is_empty() {
         warnings.extend(hosts.iter().flat_map(|host| host.findings.iter().cloned()));
     }

@@ -53,6 +53,8 @@ impl Distribution {
         let reason = match (self, recipe) {
             (Self::Rhel, Recipe::Mariadb) => "its unit prepares another data directory; use `mariadb-replicated`",
             (Self::Rhel, Recipe::Galera) => "Galera has other paths there, and needs rules for SELinux",
+            (Self::Rhel, Recipe::Nfs) => "its records of clients on the volume need rules for SELinux",
+            (Self::Rhel, Recipe::Ocfs2) => "its kernel has no OCFS2",
             (Self::Rhel, Recipe::Ldap) => "it has no OpenLDAP server",
             (Self::Rhel, Recipe::Bind) => "its BIND reads only /etc/named.conf, and listens only on loopback",
             _ => return Ok(()),
@@ -96,9 +98,15 @@ fn rhel_replacements(recipe: Recipe) -> &'static [Replacement] {
             ("chrony.drift", "drift"),
             ("debian.pool", "rhel.pool"),
         ],
-        Recipe::Unit | Recipe::Job | Recipe::Hosts | Recipe::Mariadb | Recipe::Galera | Recipe::Ldap | Recipe::Bind => {
-            &[]
-        }
+        Recipe::Unit
+        | Recipe::Job
+        | Recipe::Nfs
+        | Recipe::Ocfs2
+        | Recipe::Hosts
+        | Recipe::Mariadb
+        | Recipe::Galera
+        | Recipe::Ldap
+        | Recipe::Bind => &[],
     }
 }
 

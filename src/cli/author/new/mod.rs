@@ -7,6 +7,7 @@ mod cluster;
 mod distribution;
 mod recipes;
 mod service;
+mod storage;
 #[cfg(test)]
 mod tests;
 

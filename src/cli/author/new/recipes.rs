@@ -10,6 +10,7 @@
 //! - The comment at its top names the packages, and the writes that a failover can lose.
 
 use super::distribution::Distribution;
+use super::storage::StorageArgs;
 use super::{text_file, yaml_list, yaml_text};
 use hafen_manifest::{SourceFile, stored_secret};
 use ipnet::IpNet;
@@ -19,7 +20,6 @@ const ADDRESS_LINE_PREFIX: &str = "  address: ";
 const NODES: &str = "[n1, n2]";
 const FIRST_NODE: &str = "nodes: [n1]";
 const NETWORKS: &str = "[10.77.0.0/24]";
-const DISK: &str = "device: /dev/disk/by-label/mysql, fstype: ext4";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Recipe {
@@ -27,7 +27,7 @@ pub(super) enum Recipe {
     Unit,
     /// A REST service on several nodes, behind a Balancer
     Api,
-    /// MariaDB on a shared disk
+    /// MariaDB on DRBD or a shared disk
     Mariadb,
     /// MariaDB with a synchronous replica
     MariadbReplicated,
@@ -45,6 +45,10 @@ pub(super) enum Recipe {
     Bind,
     /// A web server with TLS
     Nginx,
+    /// An NFS server on DRBD or a shared disk
+    Nfs,
+    /// A shared disk that several nodes mount at once
+    Ocfs2,
     /// A job that runs regularly on one node
     Job,
     /// The file /etc/hosts
@@ -78,7 +82,7 @@ pub(super) struct Settings {
     /// Empty if all nodes are eligible.
     pub nodes: Vec<String>,
     pub unit: Option<String>,
-    pub disk: Option<String>,
+    pub storage: StorageArgs,
     pub distribution: Distribution,
 }
 
@@ -119,6 +123,8 @@ impl Recipe {
             Self::Ntp => example!("ntp", "mytime", "ntp.yaml", ["chrony.conf.j2", "health.sh.j2"]),
             Self::Bind => example!("bind", "mydns", "bind.yaml", ["zone.j2", "control.sh.j2"]),
             Self::Nginx => example!("nginx", "shop", "nginx.yaml", ["site.conf.j2", "control.sh.j2"]),
+            Self::Nfs => example!("nfs", "myshare", "nfs.yaml", []),
+            Self::Ocfs2 => example!("ocfs2", "mydisk", "ocfs2.yaml", []),
             Self::Job => example!("job", "report", "job.yaml", []),
             Self::Hosts => example!("hosts", "hostnames", "hosts.yaml", []),
         }
@@ -134,7 +140,7 @@ impl Recipe {
     }
 
     pub fn needs_node_names(self) -> bool {
-        self == Self::Galera || self.example().manifest.contains(FIRST_NODE)
+        matches!(self, Self::Galera | Self::Ocfs2) || self.example().manifest.contains(FIRST_NODE)
     }
 
     pub fn secret(self, service_name: &str) -> Option<NeededSecret> {
@@ -149,6 +155,8 @@ impl Recipe {
             | Self::Galera
             | Self::Ntp
             | Self::Bind
+            | Self::Nfs
+            | Self::Ocfs2
             | Self::Job
             | Self::Hosts => return None,
         };
@@ -179,9 +187,7 @@ impl Recipe {
             let reference = stored_secret::reference(&format!("../{}", stored_secret::path(&secret.name)));
             text = text.replace(&format!("{SECRET_FILE_PREFIX}{} }}", secret.name), &reference);
         }
-        if let Some(disk) = &settings.disk {
-            text = text.replace(DISK, &disk_parameters(disk));
-        }
+        text = settings.storage.adapt(self, text);
         if self == Self::Galera {
             text = text.replace("[n1, n2, n3]", NODES).replace("n1,n2,n3", &settings.nodes.join(","));
             text = text.replace("{ max: 3 }", &format!("{{ max: {} }}", settings.nodes.len()));
@@ -211,17 +217,4 @@ fn adapt_line(line: &str, settings: &Settings) -> Option<String> {
     let first_node = format!("nodes: {}", yaml_list(settings.nodes.first()));
     let networks = yaml_list(settings.addresses.iter().map(IpNet::trunc));
     Some(line.replace(FIRST_NODE, &first_node).replace(NETWORKS, &networks))
-}
-
-/// The parameters with which the agent Filesystem mounts a device, an NFS export, or a directory that all nodes have
-/// mounted already.
-fn disk_parameters(disk: &str) -> String {
-    let file_system = if disk.starts_with("/dev/") || disk.starts_with("UUID=") || disk.starts_with("LABEL=") {
-        "fstype: ext4"
-    } else if disk.starts_with('/') {
-        "fstype: none, options: bind"
-    } else {
-        "fstype: nfs"
-    };
-    format!("device: {}, {file_system}", yaml_text(disk))
 }

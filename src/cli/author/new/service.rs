@@ -3,6 +3,7 @@
 use super::adopted_files::{self, FileArgument};
 use super::distribution::Distribution;
 use super::recipes::{NeededSecret, Recipe, SecretSource, Settings};
+use super::storage::StorageArgs;
 use super::{
     change_directory_step, commit_and_push_step, existing_files, exists, print_next_steps, text_file, write_new_files,
     yaml_text,
@@ -27,7 +28,7 @@ use ipnet::IpNet;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen new service postgresql --name orders --address 192.0.2.80/24 --nodes n1,n2
-  hafen new service mariadb --name shop --address 192.0.2.81/24 --disk /dev/disk/by-label/shop
+  hafen new service mariadb --name shop --address 192.0.2.81/24 --nodes n1,n2 --volume vg0
   hafen new service unit --name mail --unit postfix --file /etc/postfix/main.cf --nodes n1,n2
   hafen new service api --name shop --unit shop-api --address 192.0.2.82/24
   hafen new service job --name backup")]
@@ -49,9 +50,8 @@ pub(super) struct ServiceArgs {
     /// For `unit`: a config file to take over, read from its path or from a copy; can be repeated
     #[arg(long, value_name = "PATH[=COPY]")]
     file: Vec<FileArgument>,
-    /// For `mariadb`: a shared device with ext4, an NFS export (HOST:/PATH), or a directory that all nodes share
-    #[arg(long)]
-    disk: Option<String>,
+    #[command(flatten)]
+    storage: StorageArgs,
     /// The distribution of the eligible nodes [default: what the nodes say, else debian]
     #[arg(long, value_enum)]
     distribution: Option<Distribution>,
@@ -110,7 +110,7 @@ pub(super) async fn run(args: &ServiceArgs, context: &CliContext) -> Result<Exit
         addresses: args.address.clone(),
         nodes: args.nodes.clone(),
         unit: args.unit.clone(),
-        disk: args.disk.clone(),
+        storage: args.storage.clone(),
         distribution: choose_distribution(args, context).await?,
     };
     settings.distribution.ensure_supports(args.recipe)?;
@@ -165,11 +165,14 @@ async fn choose_distribution(args: &ServiceArgs, context: &CliContext) -> Result
 /// Refuses options that the recipe would ignore, and demands those that it needs.
 fn check_options(args: &ServiceArgs) -> Result<(), CliError> {
     let recipe = args.recipe;
+    let has_volume = matches!(recipe, Recipe::Mariadb | Recipe::Nfs | Recipe::Unit);
     let options = [
         ("--address", !args.address.is_empty(), recipe.takes_address()),
         ("--unit", args.unit.is_some(), matches!(recipe, Recipe::Unit | Recipe::Api)),
         ("--file", !args.file.is_empty(), recipe == Recipe::Unit),
-        ("--disk", args.disk.is_some(), recipe == Recipe::Mariadb),
+        ("--disk", args.storage.disk.is_some(), has_volume || recipe == Recipe::Ocfs2),
+        ("--volume", args.storage.volume.is_some(), has_volume),
+        ("--data", args.storage.data.is_some(), recipe == Recipe::Unit),
     ];
     for (option, is_given, is_taken) in options {
         if is_given && !is_taken {
@@ -187,7 +190,7 @@ fn check_options(args: &ServiceArgs) -> Result<(), CliError> {
         return Err(CliError::usage(format!("the recipe `{}` needs `--nodes`", recipe.name()))
             .hint("begin with the node that is to serve first, for example: `--nodes n1,n2`"));
     }
-    Ok(())
+    args.storage.check(recipe)
 }
 
 /// Returns `None` if the user must set the secret: because clients need its value, or because the cluster cannot be

@@ -2,6 +2,7 @@
 
 use super::adopted_files::literal_template;
 use super::recipes::{Recipe, Settings};
+use super::storage::StorageArgs;
 use super::{cluster, service, text_file};
 use crate::author::secret::store::{self, Recipients};
 use clap::ValueEnum;
@@ -78,7 +79,7 @@ fn every_recipe_is_valid_for_other_names_nodes_and_addresses() {
     let recipients = Recipients { nodes: vec![RECIPIENT.to_owned()], people: Vec::new() };
     for recipe in Recipe::value_variants() {
         let all_nodes = match recipe {
-            Recipe::MariadbReplicated => vec!["alpha", "3"],
+            Recipe::MariadbReplicated | Recipe::Nfs => vec!["alpha", "3"],
             _ if recipe.needs_node_names() => vec!["alpha", "no", "3"],
             _ => vec![],
         };
@@ -120,12 +121,32 @@ fn a_unit_and_a_disk_take_the_place_of_the_examples() {
         assert!(manifest.contains(part), "{manifest}");
     }
     for (disk, parameters) in [
-        ("/dev/sdb1", "device: /dev/sdb1, fstype: ext4 }"),
-        ("filer:/export/db", "device: \"filer:/export/db\", fstype: nfs }"),
-        ("/mnt/my db", "device: \"/mnt/my db\", fstype: none, options: bind }"),
+        ("/dev/sdb1", "device: /dev/sdb1 } # hafen: ignore[HA0616]"),
+        ("UUID=12-ab", "device: /dev/disk/by-uuid/12-ab }"),
+        ("filer:/export/db", "source: \"filer:/export/db\", type: nfs }"),
+        ("/mnt/my db", "source: \"/mnt/my db\", type: none, options: bind }"),
     ] {
-        let settings = Settings { name: "db".into(), disk: Some(disk.into()), ..Settings::default() };
+        let settings = Settings {
+            name: "db".into(),
+            storage: StorageArgs { disk: Some(disk.into()), ..Default::default() },
+            ..Settings::default()
+        };
         assert!(Recipe::Mariadb.manifest(&settings).contains(parameters), "{disk}");
+        let files = [Recipe::Mariadb.files(&settings), filled_in_cluster_files(&["a", "b", "c"])].concat();
+        assert_eq!(finding_codes(&files), [""; 0], "{disk}");
+    }
+}
+
+#[test]
+fn a_volume_group_gives_a_recipe_a_volume_on_drbd() {
+    for recipe in [Recipe::Mariadb, Recipe::Nfs, Recipe::Unit] {
+        let storage =
+            StorageArgs { volume: Some("fast".into()), data: Some("/var/lib/my app".into()), ..StorageArgs::default() };
+        let settings =
+            Settings { name: "db".into(), nodes: vec!["b".into(), "a".into()], storage, ..Settings::default() };
+        let spec = load(&[recipe.files(&settings), filled_in_cluster_files(&["a", "b"])].concat()).spec.unwrap();
+        let locations = Vec::from_iter(spec.disks().map(|(.., disk)| disk.location.to_string()));
+        assert_eq!(locations, ["in fast on a and b"], "{recipe:?}");
     }
 }
 

@@ -97,8 +97,16 @@ fn retain_documents_generated_from(documents: &mut Vec<RenderedDocument>, name: 
         );
     }
     let address_prefix = format!("{name}-address");
+    let named_documents = documents.iter().filter(|document| has_name(document, name));
+    let volumes = named_documents.filter_map(|document| document.value["spec"]["volumes"].as_object());
+    let volume_names: Vec<String> =
+        volumes.flat_map(|volumes| volumes.keys()).map(|key| format!("{name}-{key}")).collect();
+    // All that an entry of `volumes` implies has the origin of its resource.
+    let volume_documents = documents.iter().filter(|document| volume_names.iter().any(|name| has_name(document, name)));
+    let volume_origins: Vec<_> = volume_documents.map(|document| document.origin.clone()).collect();
     documents.retain(|document| {
         named_document_origins.contains(&document.origin)
+            || volume_origins.contains(&document.origin)
             || named_document_origins.iter().any(|origin| has_field_from(document, origin))
             || is_address_document(document, &address_prefix)
             || has_name(document, &format!("{name}-nodes"))

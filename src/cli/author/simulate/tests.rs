@@ -74,7 +74,7 @@ fn a_monitor_that_fails_restarts_and_a_stop_that_fails_fences() {
 }
 #[test]
 fn a_lost_primary_has_a_successor() {
-    expect_simulation("promoted", &example_spec("drbd"), &["--node-down", "n1"]);
+    expect_simulation("promoted", &example_spec("drbd-agent"), &["--node-down", "n1"]);
 }
 
 #[test]

@@ -120,6 +120,16 @@ groups:
             On another node, run `hafen drain {{ $labels.node }}`,
             `hafen fence test {{ $labels.node }} --level {{ $labels.level }}` and `hafen undrain {{ $labels.node }}`.
 
+      - alert: HafenVolumeNearlyFull
+        expr: >-
+          max by (cluster, disk) (hafen_volume_used_bytes / (hafen_volume_used_bytes + hafen_volume_available_bytes)
+          and on (cluster, instance) instance:hafen_quorum:current) > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.cluster }}: The volume {{ $labels.disk }} is nearly full"
+          description: Run `hafen status`.
+
       - alert: HafenOverrideForgotten
         expr: max by (cluster, kind, scope) (hafen_override_age_seconds and on (cluster, instance) instance:hafen_quorum:current) > 86400
         labels: { severity: info }

@@ -15,7 +15,7 @@ type Row = Vec<String>;
 /// The complete status as styled text.
 pub fn format_text(status: &StatusView) -> String {
     let last_fencing = status.fencing.first().map(|attempt| fencing_attempt_rows(attempt, status));
-    let sections: [(&str, Vec<Row>); 12] = [
+    let sections: [(&str, Vec<Row>); 13] = [
         ("nodes", status.nodes.iter().map(|node| node_row(node, status)).collect()),
         ("resources", status.resources.iter().map(|row| resource_row(row, status)).collect()),
         ("updates", status.updates.iter().map(|update| vec![update.clone.clone(), update.summary()]).collect()),
@@ -23,6 +23,7 @@ pub fn format_text(status: &StatusView) -> String {
         ("fencing levels", fencing_level_rows(status)),
         ("fencing devices", device_rows(status)),
         ("replication", status.replication.iter().map(|view| vec![view.resource.clone(), view.summary()]).collect()),
+        ("volumes", volume_rows(status)),
         ("virtual machines", guest_rows(status)),
         ("overrides", status.overrides.iter().map(|override_| override_row(override_, status.now_ms)).collect()),
         ("alarms", alarm_rows(status)),
@@ -313,10 +314,19 @@ fn device_rows(status: &StatusView) -> Vec<Row> {
     rows
 }
 
-/// The disks whose image is being written, the guests with changes that need a restart, and the age of backups.
+fn volume_rows(status: &StatusView) -> Vec<Row> {
+    let disks = status.disks.iter().filter(|disk| disk.volume.is_some() && disk.kept_since_ms.is_none());
+    disks.map(|disk| vec![disk.guest.clone(), disk.words()]).collect()
+}
+
+/// The disks that are being written or synced, the guests with changes that need a restart, and the age of backups.
 fn guest_rows(status: &StatusView) -> Vec<Row> {
     let mut rows = Vec::new();
-    for disk in status.disks.iter().filter(|disk| disk.filled.is_some()) {
+    for disk in status
+        .disks
+        .iter()
+        .filter(|disk| disk.volume.is_none() && (disk.filled.is_some() || disk.resync_percent.is_some()))
+    {
         rows.push(vec![format!("{}: {}", disk.name, disk.words())]);
     }
     for guest in &status.guests {

@@ -3,18 +3,19 @@
 mod backup;
 mod check;
 mod console;
+pub(crate) mod disk;
 
 use super::effect::STATUS_POLL_INTERVAL;
 use super::request::{OperationOptions, WaitForEffectArgs, basic_request, run_operation};
 use super::{restart, stop};
-use crate::error::{CliError, CliErrorKind, Exit};
-use crate::print::progress::ProgressLine;
+use crate::error::{CliError, Exit};
+
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::endpoints;
 use hafen_api::types::{DiskView, GuestView, GuestsView, Operation, OperationView, StatusView};
 use hafen_model::spec::guest::SizeMib;
-use std::io::IsTerminal;
+
 use std::time::{Duration, Instant};
 
 /// List, start, stop and back up virtual machines, open their consoles, and manage their disks
@@ -26,8 +27,7 @@ use std::time::{Duration, Instant};
   hafen vm check
   hafen vm console shop
   hafen vm backup shop
-  hafen vm stop wiki --until 18:00
-  hafen vm disk destroy old-root --dry-run")]
+  hafen vm stop wiki --until 18:00")]
 pub struct VmArgs {
     #[command(subcommand)]
     command: VmSubcommand,
@@ -61,51 +61,9 @@ enum VmSubcommand {
     Console(console::VmConsoleArgs),
     Backup(backup::BackupArgs),
     Check(check::CheckArgs),
-    /// List disks, destroy those of removed guests, and choose between the copies of a replicated disk
+    /// The same as `hafen disk`
     #[command(subcommand, after_help = "Examples:\n  hafen vm disk list")]
-    Disk(DiskSubcommand),
-}
-
-#[derive(Debug, clap::Subcommand)]
-enum DiskSubcommand {
-    /// List the disks, including those left over from removed guests
-    #[command(after_help = "Examples:\n  hafen vm disk list")]
-    List(OutputFormatArgs),
-    /// Destroy a disk that no manifest refers to any more. This cannot be undone
-    ///
-    /// On a terminal, the command asks you to type the name of the disk. Without a terminal, a disk from
-    /// `hafen vm disk adopt` needs `--yes`.
-    #[command(after_help = "Examples:\n  hafen vm disk destroy old-root --dry-run\n  hafen vm disk destroy old-root")]
-    Destroy {
-        #[command(flatten)]
-        disk_args: DiskArgs,
-        /// Do not ask for confirmation
-        #[arg(long)]
-        yes: bool,
-        #[command(flatten)]
-        wait: WaitForEffectArgs,
-    },
-    /// Continue with one copy of a replicated disk although the lost copy may be newer. Any newer writes are lost
-    #[command(after_help = "Examples:\n  hafen vm disk accept shop-root --on n2 --dry-run")]
-    Accept {
-        #[command(flatten)]
-        disk_args: DiskArgs,
-        /// The node with the copy of the disk to keep
-        #[arg(long, value_name = "NODE")]
-        on: String,
-    },
-    /// Take over an existing file or volume that this cluster did not create, and keep its data
-    #[command(after_help = "Examples:\n  hafen vm disk adopt shop-root")]
-    Adopt(DiskArgs),
-}
-
-#[derive(Debug, clap::Args)]
-struct DiskArgs {
-    /// The disk, as `hafen vm disk list` names it
-    disk: String,
-    /// Show what would happen, but do nothing
-    #[arg(long)]
-    dry_run: bool,
+    Disk(disk::DiskSubcommand),
 }
 
 pub async fn run(args: &VmArgs, context: &CliContext) -> Result<Exit, CliError> {
@@ -121,82 +79,7 @@ pub async fn run(args: &VmArgs, context: &CliContext) -> Result<Exit, CliError> 
         VmSubcommand::Backup(args) => backup::run(args, context).await,
         VmSubcommand::Check(args) => check::run(args, context).await,
         VmSubcommand::Console(args) => console::run(args, context).await,
-        VmSubcommand::Disk(command) => run_disk_command(command, context).await,
-    }
-}
-
-async fn run_disk_command(command: &DiskSubcommand, context: &CliContext) -> Result<Exit, CliError> {
-    match command {
-        DiskSubcommand::List(format) => print_guests_or_disks(context, format, format_disks).await,
-        DiskSubcommand::Adopt(disk_args) => {
-            run_operation(context, Operation::AdoptDisk { disk: disk_args.disk.clone() }, disk_args.options()).await
-        }
-        DiskSubcommand::Accept { disk_args, on } => {
-            let operation = Operation::AcceptDisk { disk: disk_args.disk.clone(), node: on.clone() };
-            run_operation(context, operation, disk_args.options()).await
-        }
-        DiskSubcommand::Destroy { disk_args, yes, wait } => {
-            let disk = &disk_args.disk;
-            if !yes && !disk_args.dry_run {
-                confirm_disk_destruction(context, disk).await?;
-            }
-            run_operation(context, Operation::DestroyDisk { disk: disk.clone() }, disk_args.options()).await?;
-            if !disk_args.dry_run
-                && let Some(timeout) = wait.timeout()
-            {
-                wait_until_disk_destroyed(context, disk, timeout).await?;
-            }
-            Ok(Exit::Ok)
-        }
-    }
-}
-
-impl DiskArgs {
-    fn options(&self) -> OperationOptions<'static> {
-        OperationOptions { dry_run: self.dry_run, ..Default::default() }
-    }
-}
-
-/// Gets the operator's confirmation to destroy a disk. On a terminal, the operator must type the name of the disk.
-/// Without a terminal, `--yes` is required only for an adopted disk (one that hafen did not create), so that existing
-/// scripts keep working.
-async fn confirm_disk_destruction(context: &CliContext, name: &str) -> Result<(), CliError> {
-    let status: StatusView = context.client()?.call(endpoints::STATUS).await?;
-    // Only a disk that no manifest names any more can be destroyed. For any other disk, skip the prompt: the daemon
-    // refuses the request and says why.
-    let Some(disk) = status.disks.iter().find(|disk| disk.name == name && disk.kept_since_ms.is_some()) else {
-        return Ok(());
-    };
-    if std::io::stdin().is_terminal() {
-        term::print_stderr(&format!("This permanently destroys {name}: {}.", disk.words()));
-        return term::confirm_by_typing(name);
-    }
-    if disk.adopted {
-        return Err(CliError::usage(format!("not confirmed: {name} is an adopted disk, which hafen did not create"))
-            .hint("add `--yes` to confirm"));
-    }
-    Ok(())
-}
-
-async fn wait_until_disk_destroyed(context: &CliContext, name: &str, timeout: Duration) -> Result<(), CliError> {
-    let client = context.client()?;
-    let deadline = Instant::now() + timeout;
-    let mut progress_line = ProgressLine::new();
-    loop {
-        let status: StatusView = client.call(endpoints::STATUS).await?;
-        let Some(disk) = status.disks.iter().find(|disk| disk.name == name && disk.size_mib.is_some()) else {
-            return Ok(());
-        };
-        if disk.destroying.is_empty() {
-            return Err(CliError::new(CliErrorKind::Failed, format!("{name} was not destroyed, because it is in use"))
-                .hint("`hafen events` shows what is using the disk"));
-        }
-        progress_line.show(&format!("{name}: {}", disk.words()));
-        if Instant::now() > deadline {
-            let error = CliError::new(CliErrorKind::TimedOut, format!("{name} is not destroyed yet: {}", disk.words()));
-            return Err(error.hint("the nodes keep trying; an offline node tries again when it is back"));
-        }
-        tokio::time::sleep(STATUS_POLL_INTERVAL).await;
+        VmSubcommand::Disk(command) => disk::run(command, context).await,
     }
 }
 
@@ -234,7 +117,9 @@ async fn print_guests_or_disks(
         OutputFormat::Text => {
             let text = format_text(&view, now_ms);
             if text.is_empty() {
-                term::print_stderr("none found; define a virtual machine with a manifest of `kind: VirtualMachine`");
+                term::print_stderr(
+                    "none found; a VirtualMachine defines a guest, and `volumes` the disks of a service",
+                );
             } else {
                 term::print(&text)?;
             }
@@ -274,11 +159,6 @@ fn guest_row(guest: &GuestView, disks: &[DiskView], now_ms: u64) -> Vec<String> 
         SizeMib(guest.memory_mib).to_string(),
         details.join("  "),
     ]
-}
-
-fn format_disks(view: &GuestsView, _now_ms: u64) -> String {
-    let rows: Vec<Vec<String>> = view.disks.iter().map(|disk| vec![disk.name.clone(), disk.words()]).collect();
-    term::format_table(&rows)
 }
 
 #[cfg(test)]

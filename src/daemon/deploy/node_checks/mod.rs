@@ -11,6 +11,7 @@ pub(crate) mod health;
 mod playground;
 pub(crate) mod selinux;
 pub(crate) mod units;
+pub(crate) mod volumes;
 
 use crate::peer::{self, PeerCall};
 use crate::shared::Daemon;
@@ -38,7 +39,7 @@ pub(crate) async fn check_on_nodes(
     if hafen_playground::root_of_this_node().is_some() {
         playground::check_fits_playground(spec).into_result()?;
     }
-    let (files, backends, addresses, certificates, health, units, selinux) = tokio::join!(
+    let (files, backends, addresses, certificates, health, units, selinux, volumes) = tokio::join!(
         files::check_files_on_all_nodes(daemon, spec, state),
         backends::try_backend_checks(spec, state),
         addresses::check_new_addresses(daemon, spec, state),
@@ -46,9 +47,10 @@ pub(crate) async fn check_on_nodes(
         health::try_health_checks(daemon, spec, state),
         units::check_units(daemon, spec, state),
         selinux::check_drbd_handlers(daemon, spec, state),
+        volumes::check_volumes(daemon, spec, state),
     );
     let mut warnings = [files?, backends?].concat();
-    for findings in [addresses, certificates, health, units, selinux] {
+    for findings in [addresses, certificates, health, units, selinux, volumes] {
         warnings.extend(findings.into_result()?);
     }
     Ok(warnings)

@@ -1,4 +1,4 @@
-//! Warns if SELinux would keep the handler of `ocf:linbit:drbd` from reaching hafen. Writes would then stay blocked after
+//! Warns if SELinux would keep DRBD's handler from reaching hafen. Writes would then stay blocked after
 //! the loss of a replica. Hosts of guests check the same by themselves.
 
 use super::Findings;
@@ -12,7 +12,9 @@ use std::time::Duration;
 pub(super) async fn check_drbd_handlers(daemon: &Daemon, spec: &Spec, state: &State) -> Findings {
     let mut findings = Findings::default();
     let drbd = AgentRef::Ocf { provider: "linbit".into(), name: "drbd".into() };
-    let Some((name, _)) = spec.resources.iter().find(|(_, resource)| resource.agent == drbd) else { return findings };
+    let resources = spec.resources.iter().filter(|(_, resource)| resource.agent == drbd).map(|(name, _)| name);
+    let volumes = spec.volumes.keys().filter(|name| spec.disks_of(name).any(|(_, disk)| disk.location.is_drbd_pair()));
+    let Some(name) = resources.chain(volumes).next() else { return findings };
     let requests = spec.resource_nodes().filter(|node| state.is_online(node)).map(|node| (node, ())).collect();
     for (node, is_confined) in findings.ask_nodes::<IsDrbdConfined>(daemon, "SELinux's rules", requests).await {
         if is_confined {

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::address::parse_cidr;
 use crate::schema::files::command_line;
+use crate::schema::volume::RawVolume;
 use hafen_model::spec::defaults;
 use hafen_model::{
     HealthCheckMethod, Influence, MultipleActive, OnFail, OpName, QuorumLoss, Requires, Runtime, ScoresOf, TargetRole,
@@ -36,6 +37,8 @@ inheritable! {
         /// A floating IP address such as `192.0.2.10/24`, or a list of those or of `{ ip: …, interface: … }`. Each
         /// comes up before the service starts, or follows a clone's primary.
         address: Option<RawServiceAddresses>,
+        /// Data that follows the service, by name. Each entry becomes a resource `SERVICE-NAME` that starts before it.
+        volumes: Option<BTreeMap<String, RawVolume>>,
         /// Files that are rendered on each node that may run the service, by absolute path. Their templates see
         /// `params` and `secrets`.
         files: Option<BTreeMap<String, RawFile>>,

@@ -94,7 +94,7 @@ impl Spec {
         // One kernel may mount or export a device twice, for example for two subvolumes.
         let is_same_use = matches!(object, ExclusiveObject::BlockDevice(_))
             && resources[0].agent == resources[1].agent
-            && !self.guests.all.contains_key(first);
+            && !resources[0].agent.is_built_in();
         !(is_same_use && (self.always_share_node(first, second) || resources.into_iter().all(never_writes)))
     }
 

@@ -6,8 +6,9 @@ mod conflicts;
 mod mount;
 
 pub use conflicts::Conflict;
-pub use mount::ExclusiveMount;
+pub use mount::{ExclusiveMount, block_device_path};
 
+use crate::spec::storage::reservation::ReservedStorage;
 use crate::{AgentRef, Resource, Spec};
 use mount::canonical_device_name;
 use std::collections::BTreeMap;
@@ -50,7 +51,7 @@ const PER_NODE_PARAMS: [&str; 8] =
 /// The agents whose unique parameters name an attribute of the node.
 const ATTRIBUTE_AGENTS: [&str; 2] = ["attribute", "ethmonitor"];
 /// The agents whose configuration file stands for a guest with shared disks.
-const GUEST_AGENTS: [&str; 2] = ["VirtualDomain", "Xen"];
+pub const GUEST_AGENTS: [&str; 2] = ["VirtualDomain", "Xen"];
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ExclusiveObject {
@@ -116,6 +117,13 @@ impl Spec {
         }
         if let Some(mount) = resource.exclusive_mount() {
             return vec![ExclusiveObject::BlockDevice(canonical_device_name(&mount.device))];
+        }
+        if let Some(ReservedStorage::Devices(devices)) = resource.reserved_storage() {
+            let to_object = |path: &String| ExclusiveObject::Params {
+                agent: resource.agent.clone(),
+                values: BTreeMap::from([("devices".to_owned(), canonical_device_name(path))]),
+            };
+            return devices.iter().map(to_object).collect();
         }
         let mut objects = Vec::from_iter(exported_device(resource));
         for group in self.unique_param_groups(&resource.agent) {

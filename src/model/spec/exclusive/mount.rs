@@ -1,4 +1,4 @@
-//! What a resource of the agent `Filesystem` mounts.
+//! What a volume or a resource of the agent `Filesystem` mounts.
 
 use crate::{AgentRef, Resource};
 
@@ -26,12 +26,17 @@ pub struct ExclusiveMount {
 }
 
 impl Resource {
-    /// The `fstype` of a `Filesystem` resource.
+    /// The `fstype` of a volume or a `Filesystem` resource.
     pub fn file_system_type(&self) -> Option<&str> {
-        if !matches!(&self.agent, AgentRef::Ocf { name, .. } if name == "Filesystem") {
+        if !self.agent.is_volume() && !matches!(&self.agent, AgentRef::Ocf { name, .. } if name == "Filesystem") {
             return None;
         }
         Some(self.params.get("fstype").map_or("auto", String::as_str))
+    }
+
+    pub fn mount_directory(&self) -> Option<&str> {
+        self.file_system_type()?;
+        self.params.get("directory").map(String::as_str)
     }
 
     pub fn exclusive_mount(&self) -> Option<ExclusiveMount> {
@@ -51,7 +56,7 @@ impl Resource {
 }
 
 /// None for anything but a block device, such as an NFS export.
-fn block_device_path(device: &str) -> Option<String> {
+pub fn block_device_path(device: &str) -> Option<String> {
     for (tag, directory) in DEVICE_TAGS {
         if let Some(name) = device.strip_prefix(tag) {
             return Some(format!("/dev/disk/{directory}/{}", name.trim_matches([' ', '=', '"'])));

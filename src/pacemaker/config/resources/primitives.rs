@@ -50,6 +50,7 @@ impl<'a> ResourceReader<'_, 'a> {
         }
         if self.scope.is_for_running()
             && !(self.scope.is_pair && crate::config::pair::is_replaced_in_pair(agent_type))
+            && !(class == "stonith" && crate::config::disk_fencing::becomes_watchdog(agent_type))
             && let Some(reason) = why_primitive_cannot_run(agent, &params, &meta)
         {
             self.leave_out(element, reason);

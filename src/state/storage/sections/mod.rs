@@ -170,6 +170,9 @@ impl State {
     /// The first setting of a spec that this cluster cannot store yet, as a phrase, and the feature that it needs.
     /// [`clear_unsupported_fields`] deals with the settings that are as old as sections.
     pub fn unsupported_setting(&self, spec: &Spec) -> Option<(&'static str, Feature)> {
+        if !self.has(Feature::Volumes) && spec.resources.values().any(|resource| resource.agent.is_reservation()) {
+            return Some(("a reservation", Feature::Volumes));
+        }
         for row in spec_rows(&mut spec.clone()) {
             if row.feature.level() > Feature::Sections.level() && !self.has(row.feature) && !row.contents.is_default() {
                 return Some((row.setting.unwrap_or(row.name), row.feature));

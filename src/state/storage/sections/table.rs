@@ -36,7 +36,13 @@ fn row<'a>(name: &'static str, feature: Feature, export: Export, contents: Conte
 pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut NestedFields) -> Vec<Row<'a>> {
     // With the later features, these sections have fields that an older program would drop.
     let files_feature = if state.has(Feature::ReplicaTracking) { Feature::ReplicaTracking } else { Feature::FileSets };
-    let guests_feature = if state.has(Feature::ExtendedGuests) { Feature::ExtendedGuests } else { Feature::Guests };
+    let guests_feature = if state.has(Feature::Volumes) {
+        Feature::Volumes
+    } else if state.has(Feature::ExtendedGuests) {
+        Feature::ExtendedGuests
+    } else {
+        Feature::Guests
+    };
     let notifications_feature =
         if state.has(Feature::OutageNotifications) { Feature::OutageNotifications } else { Feature::Notifications };
     let State {
@@ -62,6 +68,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         keys,
         switchovers,
         replacements,
+        adopted_reservations,
         restarts,
         fencing_latencies,
         observations,
@@ -146,6 +153,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         row("fencing_latencies", Feature::MeasuredTurns, Export::Omitted, Value(fencing_latencies)),
         row("replacements", Feature::Replacements, Export::AsSection, Value(replacements)),
         row("restarts", Feature::Restarts, Export::Omitted, Value(restarts)),
+        row("adopted_reservations", Feature::Volumes, Export::Omitted, Value(adopted_reservations)),
         row("clock_set_back_ms", Feature::ClockCorrections, Export::Omitted, Value(clock_set_back_ms)),
         row("observations", Feature::Observations, Export::AsSection, Value(observations)),
         row(
@@ -163,6 +171,7 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
         depths,
         files,
         guests,
+        volumes,
         updates,
         min_healthy_times,
         balancing,
@@ -242,6 +251,7 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
             setting: Some("`minHealthy`"),
             ..row("min_healthy_times", Feature::VerifiedTurns, Export::AsSection, Value(min_healthy_times))
         },
+        Row { setting: Some("`volumes`"), ..row("volumes", Feature::Volumes, Export::AsSection, Value(volumes)) },
         Row { setting: guests_setting, ..row("guests", guests_feature, Export::AsFields, Value(guests)) },
         Row { setting: files_setting, ..row("files", files_feature, Export::AsFields, Value(files)) },
         Row { setting: Some("`pair`"), ..row("pair", Feature::Pairs, Export::AsFields, Value(pair)) },

@@ -57,6 +57,7 @@ const ACTIONS: &[(&str, CoveredBy)] = &[
     ("promote", NoButton),
     ("rejoin", NoButton),
     ("rollingRestart", NoButton),
+    ("formatDisk", NoButton),
     ("destroyDisk", NoButton),
     ("acceptDisk", NoButton),
     ("adoptDisk", NoButton),

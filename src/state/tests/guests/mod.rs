@@ -1,5 +1,7 @@
 //! Guests and their disks.
 
+pub(super) mod volumes;
+
 use super::*;
 use crate::data::guests::GuestChangeError;
 use hafen_model::spec::guest::{DiskLocation, GUEST_AGENT, Guest, GuestDisk, SizeMib};

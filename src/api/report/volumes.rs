@@ -1,0 +1,76 @@
+//! Builds the API views of volumes, and describes how a commit would affect them.
+
+use crate::types::{DiskView, VolumeUsageView, VolumeView};
+use hafen_model::{DiskId, Spec};
+use hafen_state::{DiskRecord, State};
+
+const NEARLY_FULL_PERCENT: u8 = 90;
+
+pub(super) fn volume_view(state: &State, id: &DiskId, record: &DiskRecord) -> Option<VolumeView> {
+    let reported_usage = record.volume.as_ref()?.usage;
+    let usage = if state.is_disk_in_use(id) { reported_usage } else { None };
+    let spec = state.spec()?;
+    let settings = spec.volumes.get(&record.guest).filter(|volume| volume.disk_id() == Some(id));
+    let resource = settings.and(spec.resources.get(&record.guest));
+    Some(VolumeView {
+        service: settings.map(|volume| volume.service.to_string()),
+        path: resource.and_then(|resource| resource.mount_directory()).map(str::to_owned),
+        created: record.created,
+        formatting: record.is_format_requested(),
+        usage: usage.map(|usage| VolumeUsageView {
+            used_bytes: usage.used_bytes,
+            available_bytes: usage.available_bytes,
+            used_percent: usage.used_percent(),
+        }),
+    })
+}
+
+pub(super) fn nearly_full_warnings(disks: &[DiskView]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for disk in disks {
+        if let Some(VolumeView { usage: Some(usage), path: Some(path), .. }) = &disk.volume
+            && usage.used_percent >= NEARLY_FULL_PERCENT
+        {
+            warnings.push(format!(
+                "{} is {} % full. Next: enlarge it, or delete files in {path}",
+                disk.guest, usage.used_percent
+            ));
+        }
+    }
+    warnings
+}
+
+/// Names the volumes that a commit creates, and the changes that have no effect.
+pub(super) fn describe_volume_changes(next_spec: &Spec, state: &State) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (name, volume) in &next_spec.volumes {
+        let Some((id, disk)) = &volume.disk else { continue };
+        let previous = state.spec().and_then(|spec| spec.volumes.get(name));
+        if previous == Some(volume) {
+            continue;
+        }
+        let Some(record) = state.disks.get(id).filter(|record| record.created) else {
+            notes.extend(disk.size.map(|size| format!("disk {id} is created {} with {size}", disk.location)));
+            notes.extend(volume.copy_source().map(|node| {
+                format!("{} is stopped while its files on {node} are copied to disk {id}", volume.service)
+            }));
+            continue;
+        };
+        if volume.copy_source().is_some() && previous.is_none_or(|previous| previous.initial != volume.initial) {
+            notes.push(format!("disk {id} exists and keeps its data; `copyFrom` applies only to a new disk"));
+        }
+        if let Some(size) = record.size.filter(|size| disk.size.is_some_and(|next_size| next_size < *size)) {
+            notes.push(format!("disk {id} keeps its {size}, because a disk never shrinks"));
+        }
+    }
+    notes.extend(state.disks.iter().filter_map(|(id, record)| forgotten_disk_note(next_spec, state, id, record)));
+    notes
+}
+
+/// A removed service may return in a version from before its volume.
+fn forgotten_disk_note(next_spec: &Spec, state: &State, id: &DiskId, record: &DiskRecord) -> Option<String> {
+    let service = record.volume.as_ref()?.service.as_ref()?;
+    let is_returning = next_spec.resources.contains_key(service) && !state.has_resource(service);
+    let is_forgotten = record.created && is_returning && !next_spec.disks().any(|(_, used, _)| used == id);
+    is_forgotten.then(|| format!("{service} starts without disk {id}, which has its previous data"))
+}

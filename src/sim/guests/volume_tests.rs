@@ -1,0 +1,166 @@
+//! Tests the creation, the growth and the identity of a volume on simulated clusters.
+
+use super::drbd::SimVolume;
+use super::schedule::guest_cluster;
+use super::tests::{guest_host, power_off_for_good, run_until_condition};
+use super::volumes::{COPY_SOURCE, SERVICE_NAME, SimFileSystem, with_volume};
+use super::*;
+use crate::Schedule;
+use crate::faults::Fault;
+use hafen_model::spec::guest::{DiskLocation, GuestDisk, SizeMib};
+use hafen_state::{Command, DiskCommand, OperatorDiskDecision};
+
+fn new_sim(is_replicated: bool) -> Sim {
+    Sim::new(&Schedule::without_faults(1, with_volume(guest_cluster(3, is_replicated, false))))
+}
+
+fn sim_with_blank_device() -> Sim {
+    let mut spec = with_volume(guest_cluster(3, false, false));
+    let disk = GuestDisk { location: DiskLocation::Device("/dev/data".into()), size: None, image: None };
+    spec.volumes.get_mut(GUEST_NAME).unwrap().disk = Some((disk_id(), disk));
+    let mut sim = Sim::new(&Schedule::without_faults(1, spec));
+    sim.guests.shared_volume = Some(SimVolume::new(SizeMib(8)));
+    run_until_failure(&mut sim, "is blank");
+    sim
+}
+
+fn decide(sim: &mut Sim, decision: OperatorDiskDecision) {
+    let command = Command::Disk(DiskCommand::Decision { disk: disk_id(), by: "ann".into(), decision });
+    assert!(sim.submit_as_operator(vec![command]));
+}
+
+#[track_caller]
+fn run_until_failure(sim: &mut Sim, text: &str) {
+    run_until_condition(sim, |sim| {
+        sim.newest_state().history.values().any(|history| history.last_failure.contains(text))
+    });
+}
+
+fn is_mounted_with(sim: &Sim, size: SizeMib) -> bool {
+    guest_host(sim).and_then(|host| sim.file_system_on(host)).is_some_and(|file_system| file_system.size == size)
+        && sim.newest_state().disks[DISK_NAME].size == Some(size)
+}
+
+fn converge(sim: &mut Sim) {
+    run_until_condition(sim, |sim| guest_host(sim).is_some() && sim.convergence_problem().is_none());
+}
+
+/// Continues until the volume is mounted with this size. After each change of a disk or of its record, a copy of the
+/// cluster loses each node or its daemon, and must get there too. Returns the number of those changes.
+fn crash_at_each_step(sim: &mut Sim, size: SizeMib) -> usize {
+    let snapshot = |sim: &Sim| {
+        let hosts =
+            [0, 1].map(|host| (sim.hosts[host].hypervisor.volume.map(SimVolume::layout), sim.drbd_status(host)));
+        (hosts, sim.guests.shared_volume.map(SimVolume::layout), sim.newest_state().disks.clone())
+    };
+    let deadline_ms = sim.now_ms + 90_000;
+    let mut step_count = 0;
+    while !is_mounted_with(sim, size) {
+        let previous = snapshot(sim);
+        assert!(sim.now_ms < deadline_ms, "{previous:?}");
+        sim.run_until(sim.now_ms + 1).unwrap();
+        if snapshot(sim) == previous {
+            continue;
+        }
+        step_count += 1;
+        for host in [0, 1] {
+            for fault in [Fault::PowerCut { host, duration_ms: 3_000 }, Fault::DaemonKilled { host, duration_ms: 300 }]
+            {
+                let mut crashed = sim.clone();
+                crashed.inject_fault(fault);
+                run_until_condition(&mut crashed, |sim| {
+                    is_mounted_with(sim, size) && sim.convergence_problem().is_none()
+                });
+            }
+        }
+    }
+    step_count
+}
+
+#[test]
+fn a_crash_at_any_step_of_the_creation_or_the_copy_loses_no_file() {
+    for is_replicated in [false, true] {
+        assert!(crash_at_each_step(&mut new_sim(is_replicated), SizeMib(8)) >= 7);
+    }
+}
+
+hafen_model::found_by!(
+    planted_volume_ready_before_copy,
+    VolumeReadyBeforeCopy,
+    a_crash_at_any_step_of_the_creation_or_the_copy_loses_no_file
+);
+
+#[test]
+fn a_crash_at_any_step_of_the_growth_only_delays_it() {
+    for is_replicated in [false, true] {
+        let mut sim = new_sim(is_replicated);
+        converge(&mut sim);
+        sim.inject_fault(Fault::Guest(GuestFault::DiskGrows));
+        assert!(crash_at_each_step(&mut sim, SizeMib(9)) >= 3);
+        assert_eq!(sim.guests.boot_count, 1, "it stays mounted");
+    }
+}
+
+#[test]
+fn an_interrupted_format_of_a_device_is_repeated() {
+    let mut sim = sim_with_blank_device();
+    decide(&mut sim, OperatorDiskDecision::Format);
+    assert!(crash_at_each_step(&mut sim, SizeMib(8)) >= 4);
+}
+
+const FOREIGN_FILE_SYSTEM: SimFileSystem = SimFileSystem { uuid: 0, has_files: true, size: SizeMib(8) };
+
+#[test]
+fn a_device_with_a_signature_is_not_formatted_then_or_later() {
+    let mut sim = sim_with_blank_device();
+    sim.guests.shared_volume.as_mut().unwrap().file_system = Some(FOREIGN_FILE_SYSTEM);
+    decide(&mut sim, OperatorDiskDecision::Format);
+    sim.run_until(sim.now_ms + 40_000).unwrap();
+    assert_eq!(sim.guests.shared_volume.as_mut().unwrap().file_system.take(), Some(FOREIGN_FILE_SYSTEM));
+    run_until_failure(&mut sim, "is blank");
+}
+
+#[test]
+fn a_wiped_or_swapped_disk_fails_the_start_until_it_is_adopted() {
+    let mut sim = new_sim(false);
+    converge(&mut sim);
+    power_off_for_good(&mut sim, COPY_SOURCE);
+    for (file_system, error) in [(None, "has lost its file system"), (Some(FOREIGN_FILE_SYSTEM), "another file system")]
+    {
+        sim.guests.shared_volume.as_mut().unwrap().file_system = file_system;
+        run_until_failure(&mut sim, error);
+        assert_eq!((guest_host(&sim), sim.file_system_on(0)), (None, file_system));
+    }
+    decide(&mut sim, OperatorDiskDecision::Adopt);
+    run_until_condition(&mut sim, |sim| guest_host(sim).is_some());
+}
+
+#[test]
+fn a_running_service_stops_before_its_files_are_copied() {
+    let next_spec = with_volume(guest_cluster(3, true, false));
+    let mut spec = next_spec.clone();
+    spec.resources.remove(GUEST_NAME);
+    spec.volumes.clear();
+    spec.orders.clear();
+    spec.colocations.clear();
+    spec.locations.clear();
+    spec.add_location(SERVICE_NAME, "n2", hafen_model::Strength::Required, 1);
+    let mut sim = Sim::new(&Schedule::without_faults(1, spec));
+    run_until_condition(&mut sim, |sim| {
+        sim.newest_state().has_claims(&SERVICE_NAME.into()) && sim.convergence_problem().is_none()
+    });
+    sim.spec = next_spec;
+    sim.push();
+    run_until_condition(&mut sim, |sim| sim.newest_state().has_claims(&guest_id()));
+    assert!(!sim.newest_state().has_claims(&SERVICE_NAME.into()));
+    converge(&mut sim);
+}
+
+#[test]
+fn the_last_writer_starts_without_its_peer_after_both_have_lost_power() {
+    let mut sim = new_sim(true);
+    converge(&mut sim);
+    power_off_for_good(&mut sim, 0);
+    sim.inject_fault(Fault::PowerCut { host: COPY_SOURCE, duration_ms: 3_000 });
+    run_until_condition(&mut sim, |sim| sim.guests.boot_count == 2);
+}
