@@ -6,7 +6,7 @@ export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/n
 # Property tests get the same cases in every run, so that a failure can be repeated. Set another seed to try new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help deps build build-release dist verify fix debian-13 agents book distro-test ansible-test test test-all pack-test demo db-test db-agent-test db-vm-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
+.PHONY: help deps build build-release dist verify fix debian-13 agents book distro-test ansible-test test test-all pack-test demo db-test db-agent-test db-vm-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test storage-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
@@ -113,6 +113,10 @@ drbd-test: build-release ## DRBD in virtual machines, with a witness and as a pa
 	@./e2e/vm/drbd.sh
 	@PAIR=1 ./e2e/vm/drbd.sh
 	@./e2e/vm/drbd-agent.sh
+
+storage-test: deps-storage build-release ## volumes, NFS, OCFS2, Ceph and Xen in virtual machines (ONLY=nfs, ROUNDS=10; as root, two hours)
+	$(if $(ONLY),,./e2e/test.sh volume)
+	@for suite in $(or $(ONLY),nfs ocfs2 scsi ceph xen drbd); do ./e2e/vm/storage/$$suite.sh || exit; done
 
 vm-test: deb ## the package on three Debian machines with systemd, DRBD and MariaDB (as root, minutes; apt installs qemu)
 	@./e2e/vm/systemd.sh

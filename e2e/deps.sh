@@ -189,8 +189,13 @@ need() {
         need test
         need_packages "$MACHINE_PACKAGES"
         ;;
+    storage)
+        need machines
+        need_packages python3-pymysql:/usr/lib/python3/dist-packages/pymysql glusterfs-server:/usr/sbin/glusterd
+        need_packages ceph-mon:/usr/bin/ceph-mon ceph-osd:/usr/bin/ceph-osd ceph-mds:/usr/bin/ceph-mds xz-utils:/usr/bin/xz
+        ;;
     *)
-        echo "usage: deps.sh build|demo|test|verify|book|databases|recipes|ansible|distro|bench|machines|guests|rpm|release..." >&2
+        echo "usage: deps.sh build|demo|test|verify|book|databases|recipes|ansible|distro|bench|machines|storage|guests|rpm|release..." >&2
         exit 64
         ;;
     esac

@@ -24,6 +24,7 @@ SUITES=(
     vm-test
     ansible-test
     drbd-test
+    storage-test
 )
 NAMES=("${SUITES[@]%% *}")
 

@@ -3,7 +3,7 @@
 # Each is emulated (no KVM needed), has one network card on a bridge in the network namespace $NS, and answers shell
 # commands on TCP 2323 there. Nothing leaves that namespace. Processes are ended by the ids that were noted for them.
 DIR=${VM_DIR:-/var/tmp/hafen-vm} NS=${VM_NS:-hafen-vm} NET=10.79.7
-RUN=$DIR/run
+RUN=${VM_RUN:-$DIR/run}
 mkdir -p "$RUN"
 
 say() { echo "[$(date +%T)] $*"; }
@@ -30,35 +30,50 @@ vm_payload() {
     rm -rf "$RUN/payload"
 }
 
-# vm_start I KIND [fresh]: starts machine I, with `systemd`, or without it and with the watchdog `i6300esb` or `softdog`.
-# `fresh` forgets what its disks held.
+# vm_start I KIND [fresh]: starts machine I, with `systemd`, or without it: with the watchdog `i6300esb` or `softdog`, or
+# as a host of `xen`. `fresh` forgets what its disks held. /dev/vdc is its own, and /dev/vdd is $RUN/shared if that exists.
 vm_start() {
     local i=$1 r=$RUN/n$1 options=(-no-reboot) cpu=Nehalem boot="VM_INIT=/usr/local/sbin/vm-init vm.watchdog=$2"
+    local card=virtio-net-pci drives=("$r.img,format=qcow2" "$RUN/payload.ext4,format=raw,file.locking=off" "$r.data,format=raw") n
     if [ "${3:-}" = fresh ]; then
         qemu-img create -q -f qcow2 -F raw -b "$DIR/base.ext4" "$r.img"
-        qemu-img create -q -f raw "$r.data" 128M
+        qemu-img create -q -f raw "$r.data" "${VM_DATA_SIZE:-128M}"
     fi
     case $2 in
     systemd) options=() boot=VM_INIT=/sbin/init ;;
     i6300esb) options+=(-device i6300esb -action watchdog=poweroff) ;;
     # A timer of a guest's kernel is refused as evidence. This guest says that it is none, and nobody pauses it.
     softdog) cpu=Nehalem,-hypervisor ;;
+    # The first domain of Xen cannot use virtio.
+    xen) cpu=qemu64,+svm,+npt card=e1000 boot=VM_INIT=/usr/local/sbin/vm-init ;;
     esac
+    boot+=" quiet root=/dev/vda mitigations=off norandmaps no_timer_check cryptomgr.notests random.trust_cpu=on audit=0"
+    boot+=" selinux=0 apparmor=0 net.ifnames=0 vm.host=n$i vm.ip=$NET.$i"
+    if [ "$2" = xen ]; then
+        options+=(-m 1400 -kernel "$DIR/xen" -initrd "$DIR/vmlinux console=hvc0 $boot,$DIR/initrd-xen"
+            -append "console=com1 dom0_mem=768M,max:768M bootscrub=0 spec-ctrl=no xpti=no pv-l1tf=no")
+    else
+        # The clock is read from the emulated HPET: the TSC is calibrated at boot, and on a busy machine it then runs
+        # several times too fast.
+        options+=(-m "${VM_MEMORY:-512}" -kernel "$DIR/vmlinuz" -initrd "$DIR/initrd.gz" -device virtio-rng-pci
+            -append "console=ttyS0 tsc=unstable clocksource=hpet $boot")
+    fi
+    [ ! -e "$RUN/shared" ] || drives+=("$RUN/shared,format=raw,file.locking=off")
+    for n in "${!drives[@]}"; do
+        options+=(-drive "file=${drives[n]},if=none,id=d$n,cache=unsafe")
+        if [ "$2" = xen ]; then options+=(-device "ide-hd,bus=ide.$n,drive=d$n"); else options+=(-device "virtio-blk-pci,drive=d$n"); fi
+    done
     ip -n "$NS" link show "n$i" >/dev/null 2>&1 || ip -n "$NS" tuntap add "n$i" mode tap
     ip -n "$NS" link set "n$i" master br0 up
-    # The clock is read from the emulated HPET: the TSC is calibrated at boot, and on a busy machine it then runs several
-    # times too fast. VM_NICE: whoever tests timing on a machine that is busy otherwise may want less than 0.
-    ip netns exec "$NS" nice -n "${VM_NICE:-0}" qemu-system-x86_64 -name "hafen-n$i" -accel tcg -M q35 -cpu "$cpu" -m 512 -nodefaults \
-        -display none -kernel "$DIR/vmlinuz" -initrd "$DIR/initrd.gz" \
-        -append "console=ttyS0 quiet root=/dev/vda mitigations=off norandmaps tsc=unstable clocksource=hpet no_timer_check cryptomgr.notests random.trust_cpu=on audit=0 selinux=0 apparmor=0 net.ifnames=0 vm.host=n$i vm.ip=$NET.$i $boot" \
-        -drive "file=$r.img,format=qcow2,if=none,id=d0,cache=unsafe" -device virtio-blk-pci,drive=d0 \
-        -drive "file=$RUN/payload.ext4,format=raw,if=none,id=d1,read-only=on" -device virtio-blk-pci,drive=d1 \
-        -drive "file=$r.data,format=raw,if=none,id=d2,cache=unsafe" -device virtio-blk-pci,drive=d2 \
-        -netdev "tap,id=nn,ifname=n$i,script=no,downscript=no" \
-        -device "virtio-net-pci,netdev=nn,mac=52:54:00:79:07:0$i,romfile=" -device virtio-rng-pci \
-        "${options[@]}" -serial "file:$r.console" -pidfile "$r.pid" >"$r.err" 2>&1 </dev/null &
+    # VM_NICE: a test of timing on a machine that is busy otherwise may want less than 0.
+    ip netns exec "$NS" nice -n "${VM_NICE:-0}" qemu-system-x86_64 -name "hafen-n$i" -accel tcg -M q35 -cpu "$cpu" -nodefaults \
+        -display none -netdev "tap,id=nn,ifname=n$i,script=no,downscript=no" -device "$card,netdev=nn,mac=52:54:00:79:07:0$i,romfile=" \
+        "${options[@]}" -monitor "unix:$r.monitor,server=on,wait=off" -serial "file:$r.console" -pidfile "$r.pid" >"$r.err" 2>&1 </dev/null &
     disown
 }
+
+# vm_monitor I stop|cont: pauses or resumes a machine, together with its clocks and its watchdog.
+vm_monitor() { echo "$2" | socat - "UNIX:$RUN/n$1.monitor" >/dev/null; }
 
 # vm_sh I COMMANDS: runs them there and prints what they say.
 vm_sh() {

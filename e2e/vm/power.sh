@@ -1,8 +1,9 @@
 #!/bin/bash
-# The power switch of the machines of systemd.sh and drbd.sh. Answers one line of fence_lab.
+# The power switch of the machines. Answers one line of fence_lab.
 # shellcheck source=e2e/vm/lib.sh
 . "$(dirname "$0")/lib.sh"
 read -r action node
+[ ! -e "$RUN/switch-is-down" ] || { echo "error: the switch is down"; exit; }
 case "$action $node" in
 "list all") echo n1 n2 n3 ;;
 "status n"[123]) if vm_lives "${node#n}"; then echo on; else echo off; fi ;;

@@ -6,9 +6,10 @@ fail() { say "FAILED: $*" >&2; exit 1; }
 # on I COMMANDS: like vm_sh, but fails if they do.
 on() {
     local said
-    said=$(vm_sh "$1" "(set -e; $2) </dev/null; echo \"exit \$?\"")
-    [[ $said = *"exit 0" ]] || fail "on n$1: $2"$'\n'"$said"
-    printf %s "${said%exit 0}"
+    # socat there can miss the end of its shell, so this does not wait for the end of the connection.
+    said=$(sed '/\[exit [0-9]*\]$/q' < <(vm_sh "$1" "(set -e; $2) </dev/null; echo \"[exit \$?]\""))
+    [[ $said = *"[exit 0]" ]] || fail "on n$1: $2"$'\n'"$said"
+    printf %s "${said%'[exit 0]'}"
 }
 
 # on_each "I J" COMMANDS: at the same time.
@@ -48,7 +49,7 @@ join_three() {
 
 # push_from I DIRECTORY MESSAGE: commits the files of a directory of this machine, and pushes them on machine I.
 push_from() {
-    on "$1" "rm -rf /tmp/m; git clone -q /var/lib/hafen/repo.git /tmp/m; cd /tmp/m; rm -f ./*
+    on "$1" "rm -rf /tmp/m; git clone -q /var/lib/hafen/repo.git /tmp/m; cd /tmp/m; rm -rf /tmp/m/*
         echo $(tar -C "$2" --exclude=.git -cz . | base64 -w0) | base64 -d | tar -xz; git add -A
         git -c user.name=admin -c user.email=admin@example.net commit -qm '$3'; git push -q -o allow-removals origin HEAD:main" >/dev/null
 }

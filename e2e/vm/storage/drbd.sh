@@ -1,0 +1,220 @@
+#!/bin/bash
+# The recipe `mariadb` on DRBD, from an empty volume group on. A client writes throughout, and must lose no row.
+# ROUNDS=10; see lib.sh for the usage.
+VM_KIND=systemd
+# shellcheck source=e2e/vm/storage/lib.sh
+. "$(dirname "$0")/lib.sh"
+ROUNDS=${ROUNDS:-10} DATA=/srv/shop SERVICE=$MANIFESTS/shop/shop.yaml
+CLIENT=(ip netns exec "$NS" env SLOWNESS=10 /usr/bin/python3 ../../harness/databases/client.py)
+
+row_count() { wc -l <"$RUN/acknowledged"; }
+has_rows() { [ "$(row_count)" -ge "$1" ]; }
+client_writes() { wait_for "rows are acknowledged" has_rows $(($(row_count) + 5)); }
+read_rows() { "${CLIENT[@]}" read mariadb "$ADDRESS" >"$RUN/stored"; }
+size_mib() { on $ACTIVE "df -m --output=size $1 | tail -n 1"; }
+has_size() { [ "$(size_mib "$1")" -gt "$2" ]; }
+
+check_rows() {
+    local lost
+    # The client ends when this script closes its input.
+    [ -n "${HAS_CLIENT:-}" ] || exec 3> >("${CLIENT[@]}" write mariadb "$ADDRESS" >>"$RUN/acknowledged")
+    HAS_CLIENT=1
+    client_writes
+    sort "$RUN/acknowledged" >"$RUN/expected"
+    wait_for "the rows can be read" read_rows
+    lost=$(sort "$RUN/stored" | comm -23 "$RUN/expected" - | wc -l)
+    [ "$lost" = 0 ] || fail "$lost acknowledged rows are lost"
+}
+
+recover() { check_rows; settle $DATA; }
+
+create_table() {
+    : >"$RUN/acknowledged"
+    on $ACTIVE "mariadb -e \"CREATE DATABASE shop; CREATE TABLE shop.orders (id bigint PRIMARY KEY);
+        GRANT ALL ON shop.* TO shop IDENTIFIED BY 'hush'\""
+}
+
+case_install() {
+    boot_pair
+    on_each "1 2" 'vgcreate vg0 /dev/vdc'
+    join_slowly
+    write_cluster
+    new_service mariadb --name shop --address "$ADDRESS/24" --nodes n1,n2 --volume vg0 --size 128MiB
+    push "Add a database"
+    trust_fencing
+    settle $DATA
+    create_table
+    check_rows
+    shows 'shop-disk .* % used'
+    echo
+}
+
+case_moves() { for _ in $(seq "$ROUNDS"); do recover; move shop; done; check_rows; nobody_was_fenced; }
+
+drbd_link() { on_each "1 2" "for end in sport dport; do ip rule $1 ipproto tcp \$end 7900 blackhole; done"; }
+
+# Odd rounds cut only DRBD's connection, and then move to the copy that has caught up.
+case_cut_links() {
+    local round
+    for round in $(seq "$ROUNDS"); do
+        recover
+        if [ $((round % 2)) = 0 ]; then cut_link_until_one_is_off; continue; fi
+        drbd_link add
+        wait_for "the other copy is behind" shows "n$OTHER is not in sync"
+        client_writes
+        if (hafen move shop --to "n$OTHER") >/dev/null 2>&1; then fail "it has moved to the copy that is behind"; fi
+        drbd_link del
+        recover
+        move shop
+    done
+    recover
+}
+
+# power_cuts COUNT: prints the client's outages in seconds.
+power_cuts() {
+    local began count outages=()
+    for _ in $(seq "$1"); do
+        recover
+        began=$(now)
+        cut_power
+        count=$(row_count)
+        wait_for "the database is back" has_rows $((count + 3))
+        outages+=("$(since "$began")")
+    done
+    recover
+    say "outages: ${outages[*]}; $(row_count) rows were acknowledged"
+}
+
+case_power_cuts() { power_cuts "$ROUNDS"; }
+
+case_grow() {
+    local pid
+    recover
+    pid=$(on $ACTIVE 'pidof mariadbd')
+    sed -i 's/128MiB/1TiB/' "$SERVICE"
+    push_is_refused "has only"
+    sed -i 's/1TiB/256MiB/' "$SERVICE"
+    push "Grow the volume"
+    wait_for "it has grown" has_size $DATA 200
+    [ "$(on $ACTIVE 'pidof mariadbd')" = "$pid" ] || fail "the database was restarted"
+    recover
+}
+
+case_shell() {
+    recover
+    in_background $ACTIVE "cd $DATA; trap '' TERM; sleep 900"
+    move shop
+    recover
+    nobody_was_fenced
+}
+
+# A private copy of the mounts, as a container has it.
+case_container() {
+    recover
+    in_background $ACTIVE 'exec unshare --mount sh -c "touch /run/copied; exec sleep 900"'
+    wait_for "the mounts are copied" on $ACTIVE 'test -e /run/copied'
+    hafen move shop --to "n$OTHER" --no-wait >/dev/null
+    swap_roles
+    wait_for "n$ACTIVE has the volume" is_mounted $ACTIVE $DATA
+    is_off $OTHER || fail "it is mounted twice"
+    on $ACTIVE "hafen events -n 100 | grep -q 'sleep) has it mounted'"
+    recover
+}
+
+# Without its peer and without fencing, DRBD blocks the database's writes for good.
+case_blocked_writes() {
+        sed -i 's/^  volumes:/  quorumLoss: Stop\n&/' "$SERVICE"
+    push "Stop without quorum"
+    recover
+    touch "$RUN/switch-is-down"
+    vm_off $OTHER
+    wait_for "the volume has stopped" on $ACTIVE "! grep -q ' $DATA ' /proc/mounts && drbdsetup status | grep -q role:Secondary"
+        rm "$RUN/switch-is-down"
+    recover
+    sed -i '/quorumLoss/d' "$SERVICE"
+    push "Use the default again"
+
+}
+
+case_rename() {
+    recover
+    sed -i 's/^    disk:/    data:/; s/shop-disk/shop-data/' "$MANIFESTS"/shop/*
+    push_is_refused "from: shop-disk"
+    sed -i 's/volume: vg0/&, from: shop-disk/' "$SERVICE"
+    push "Rename the volume"
+    settle $DATA
+    recover
+    nobody_was_fenced
+}
+
+other_service() { doc Resource notes "agent: 'ocf:heartbeat:Dummy', nodes: [n1, n2], volumes: { $1 }" >"$MANIFESTS/notes.yaml"; }
+
+# A second service with XFS and a bare device: the first copy, growth, removal and destruction.
+case_copy() {
+    local volume='path: /srv/notes, type: xfs, volume: vg0' bare='bare: { size: 16MiB, volume: vg0 }'
+    on_each "1 2" 'mkdir -p /srv/notes; hostname >/srv/notes/origin'
+    other_service "data: { $volume, size: 300MiB }"
+    push_is_refused "would hide"
+    other_service "data: { $volume, size: 300MiB, initial: { copyFrom: n2 } }, $bare"
+    push "Copy the files of n2"
+    wait_for "the resync shows" shows 'resync at [0-9]+ %'
+    settle /srv/notes
+    move notes
+    on 1 'grep -qx n2 /srv/notes/origin; echo hello >/dev/hafen/notes-bare'
+    on 2 'grep -qx n2 /srv/notes/origin'
+    sed -i 's/300MiB/400MiB/' "$MANIFESTS/notes.yaml"
+    push "Grow XFS"
+    wait_for "it has grown" has_size /srv/notes 300
+    rm "$MANIFESTS/notes.yaml"
+    push "Remove the service"
+    settle
+    on_each "1 2" 'lvs vg0/hafen-notes-data; grep -qx $(hostname) /srv/notes/origin'
+    hafen disk destroy notes-data >/dev/null
+    on_each "1 2" '! lvs vg0/hafen-notes-data'
+    nobody_was_fenced
+}
+
+# A logical volume that has the name of a disk, but was never a part of DRBD.
+case_foreign() {
+    local before
+    on_each "1 2" 'lvcreate --yes --name hafen-notes-old --size 20m vg0; mkfs.ext4 -q /dev/vg0/hafen-notes-old'
+    before=$(on 1 'cksum /dev/vg0/hafen-notes-old')
+    other_service "old: { path: /srv/old, volume: vg0, size: 16MiB }"
+    push "Use a foreign volume"
+    wait_for "it is not used" shows 'hafen disk adopt notes-old'
+    hafen disk adopt notes-old >/dev/null
+    wait_for "it is not adopted" shows 'no metadata of DRBD'
+    rm "$MANIFESTS/notes.yaml"
+    push "Remove the service"
+    settle
+    [ "$(on 1 'cksum /dev/vg0/hafen-notes-old')" = "$before" ] || fail "the volume was changed"
+}
+
+# For comparison with `power_cuts`: the same database on DRBD's own agent, as in the example `drbd-agent`.
+case_by_hand() {
+    local example=../../../manifests/drbd-agent/storage.yaml
+    rm -r "$MANIFESTS/shop"
+    push "Remove the database"
+    settle
+    on_each "1 2" "lvcreate --yes --name db --size 128m vg0
+        echo '$(sed -n 's/^#  //p' $example | sed "s/10.78.0.1/$NET./")' >/etc/drbd.d/db.res
+        drbdadm create-md --force db; drbdadm up db; drbdadm wait-connect db"
+    on 1 'drbdadm new-current-uuid --clear-bitmap db/0; drbdadm primary db; mkfs.ext4 -q -T default /dev/drbd0; drbdadm secondary db'
+    on_each "1 2" 'drbdadm down db'
+    new_service mariadb --name shop --address "$ADDRESS/24" --nodes n1,n2
+    sed -i '/^  volumes:/,+1d' "$SERVICE"
+    {
+        sed '/operations:/,/monitorPromoted/s/timeout: [0-9]*s/timeout: 3m/; s/interval: [0-9]*s/interval: 30s/' $example
+        doc Resource shop-disk "agent: 'ocf:heartbeat:Filesystem', params: { device: /dev/drbd0, directory: $DATA, fstype: ext4 }"
+        doc Group stack 'members: [shop-disk, shop]'
+        doc Order stack 'first: { resource: drbd-db, action: Promote }, then: { resource: stack, action: Start }'
+        doc Colocation stack 'resource: stack, with: { resource: drbd-db, role: Promoted }'
+    } >"$MANIFESTS/stack.yaml"
+    push "Add the database by hand"
+    settle $DATA
+    create_table
+    power_cuts $((ROUNDS < 4 ? ROUNDS : 4))
+}
+
+[ $# -gt 0 ] || set -- image install moves grow shell container blocked_writes rename copy foreign cut_links power_cuts by_hand
+run_cases "$@"
