@@ -17,11 +17,35 @@ import urllib.parse
 URL = urllib.parse.urlsplit(sys.argv[1])
 DIRECTORY = pathlib.Path(sys.argv[2])
 TIMEOUT = 15
+MAX_HANDSHAKES = 8
 TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 TLS.check_hostname = False
 TLS.verify_mode = ssl.CERT_NONE
 
 Pool = list[tuple[http.client.HTTPConnection, float]]
+
+
+class TlsConnection(http.client.HTTPConnection):
+    default_port = http.client.HTTPS_PORT
+    in_handshake: set[http.client.HTTPConnection] = set()
+    last_handshake_at = time.monotonic()
+
+    def connect(self) -> None:
+        super().connect()
+        self.in_handshake.add(self)
+        try:
+            self.sock = TLS.wrap_socket(self.sock)
+            TlsConnection.last_handshake_at = time.monotonic()
+        finally:
+            self.in_handshake.remove(self)
+
+
+def is_server_overloaded() -> bool:
+    """Each late response causes another handshake, so on a busy machine HAProxy would never catch up without a pause.
+
+    A server that finishes no handshake is down, and gets the full load.
+    """
+    return len(TlsConnection.in_handshake) >= MAX_HANDSHAKES and time.monotonic() < TlsConnection.last_handshake_at + 2
 
 
 def take_connection(pool: Pool) -> tuple[http.client.HTTPConnection, float]:
@@ -37,7 +61,7 @@ def take_connection(pool: Pool) -> tuple[http.client.HTTPConnection, float]:
             return connection, time.time() - idle_since
         connection.close()
     if URL.scheme == "https":
-        return http.client.HTTPSConnection(URL.netloc, timeout=TIMEOUT, context=TLS), 0
+        return TlsConnection(URL.netloc, timeout=TIMEOUT), 0
     return http.client.HTTPConnection(URL.netloc, timeout=TIMEOUT), 0
 
 
@@ -74,7 +98,8 @@ def main() -> None:
     started_at = time.monotonic()
     tick = 0
     while not (DIRECTORY / "stop").exists():
-        requests.append(send_in_new_thread(shared_pool, tick % 2 == 0, tick % 40 in (0, 21)))
+        if shared_pool or not is_server_overloaded():
+            requests.append(send_in_new_thread(shared_pool, tick % 2 == 0, tick % 40 in (0, 21)))
         if tick % 70 == 0:
             requests.append(send_in_new_thread(idle_pools[tick // 70 % 10], True, False))
         if tick == 100:
