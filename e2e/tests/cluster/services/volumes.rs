@@ -41,6 +41,10 @@ fn a_volume_takes_the_files_of_its_service_to_another_node() {
     }
     assert_refused(&cluster, &with_volume(""), "write `initial: { copyFrom: n2 }`");
     assert_refused(&cluster, &with_volume("initial: { copyFrom: n1 }"), "its service runs on n2");
+    n2.sh("hafen stop app && hafen cleanup app").ok();
+    assert_refused(&cluster, &with_volume(""), "write `initial: { copyFrom: n2 }`");
+    assert_refused(&cluster, &with_volume("initial: { copyFrom: n1 }"), "its service last ran on n2");
+    n2.sh("hafen start app && hafen move app --to n2").ok();
 
     cluster.push("n3", &with_volume("initial: { copyFrom: n2 }"), "").ok();
     wait_for_command(&cluster, "n3", "hafen status | grep 'hafen disk format app-data'");

@@ -5,13 +5,13 @@ use super::Findings;
 use crate::peer::{PeerCall, PeerMethod};
 use crate::shared::Daemon;
 use hafen_agent::guest::storage::{self, StorageFacts, StorageQuery};
+use hafen_api::transport::backend::ClusterBackend;
 use hafen_guest::{VolumeError, identify_file_system};
 use hafen_model::spec::guest::{DiskLocation, GuestDisk, SizeMib};
 use hafen_model::spec::storage::{InitialContent, Volume};
 use hafen_model::{DiskId, NodeId, Resource, ResourceId, Spec, TargetRole};
 use hafen_net::RequestRetryPolicy;
-use hafen_state::{DiskRecord, State};
-
+use hafen_state::{DiskRecord, Event, EventKind, State};
 use std::time::Duration;
 
 /// The rest is for the journal, the inodes and the blocks that are reserved for root.
@@ -28,7 +28,7 @@ pub(super) async fn check_volumes(daemon: &Daemon, spec: &Spec, state: &State) -
             change.eligible_nodes().into_iter().partition(|node| state.is_online(node));
         let requests = online.into_iter().map(|node| (node, change.query(node))).collect();
         let answers = findings.ask_nodes::<InspectStorage>(daemon, &format!("the disks of {name}"), requests).await;
-        match change.judge(&answers, &offline) {
+        match change.judge(&answers, &offline, &daemon.events().newest(usize::MAX)) {
             Ok(warnings) => warnings.into_iter().for_each(|warning| findings.warn(spec, name, warning)),
             Err(refusal) => findings.refuse(spec, name, format!("{name}: {refusal}")),
         }
@@ -93,6 +93,10 @@ enum Refusal<'a> {
     ReplacesMount(&'a ResourceId),
     #[error("its service runs on {0}, so the files there are the current ones; write `copyFrom: {0}`")]
     CopiesFromStandby(&'a NodeId),
+    #[error(
+        "its service last ran on {0}, so the files there are the current ones; write `copyFrom: {0}`, or move them away"
+    )]
+    CopiesOutdatedFiles(&'a NodeId),
     #[error("the files to copy take {0}, and the file system needs room too; make the volume larger")]
     TooSmallForFiles(SizeMib),
     #[error("its volume group has only {free} free on {node}; lower `size`, or extend the group")]
@@ -211,7 +215,12 @@ impl<'a> StorageChange<'a> {
     }
 
     /// Returns the warnings.
-    fn judge(&self, answers: &'a [Answer<'a>], offline: &[&'a NodeId]) -> Result<Vec<String>, Refusal<'a>> {
+    fn judge(
+        &self,
+        answers: &'a [Answer<'a>],
+        offline: &[&'a NodeId],
+        events: &'a [Event],
+    ) -> Result<Vec<String>, Refusal<'a>> {
         for (node, facts) in answers {
             if let Some(error) = &facts.error {
                 return Err(Refusal::Unusable { node, error });
@@ -225,9 +234,15 @@ impl<'a> StorageChange<'a> {
         }
         let Some(volume) = self.volume() else { return Ok(warnings) };
         self.check_creation(volume, offline)?;
-        // If the service runs, the advice must be to copy the files of its node.
+        let current_node = self.running_node(volume).or_else(|| self.last_node(volume, events));
+        if let Some(node) = current_node {
+            let may_have_files =
+                offline.contains(&node) || answers.iter().any(|(other, facts)| *other == node && facts.has_files);
+            self.check_copy_source(volume, node, may_have_files)?;
+        }
+        // The advice must be to copy the current files.
         let mut answers = Vec::from_iter(answers);
-        answers.sort_by_key(|(node, _)| self.state.claim_on(&volume.service, node).is_none());
+        answers.sort_by_key(|(node, _)| Some(*node) != current_node);
         for (node, facts) in answers {
             self.check_volume_group(volume, node, facts)?;
             self.check_directory(volume, node, facts)?;
@@ -250,10 +265,55 @@ impl<'a> StorageChange<'a> {
         {
             return Err(Refusal::ReplacesMount(previous));
         }
-        match (volume.copy_source(), self.state.claims_of(&volume.service).next()) {
-            (Some(source), Some((key, _))) if key.node != *source => Err(Refusal::CopiesFromStandby(&key.node)),
-            _ => Ok(()),
+        Ok(())
+    }
+
+    fn check_copy_source(
+        &self,
+        volume: &'a Volume,
+        current_node: &'a NodeId,
+        may_have_files: bool,
+    ) -> Result<(), Refusal<'a>> {
+        if self.is_created() || volume.copy_source().is_none_or(|source| source == current_node) {
+            return Ok(());
         }
+        if self.running_node(volume).is_some() {
+            return Err(Refusal::CopiesFromStandby(current_node));
+        }
+        if may_have_files {
+            return Err(Refusal::CopiesOutdatedFiles(current_node));
+        }
+        Ok(())
+    }
+
+    /// The name that the volume's service has before this push.
+    fn deployed_service(&self, volume: &'a Volume) -> &'a ResourceId {
+        let Some(service) = self.spec.resources.get(&volume.service) else { return &volume.service };
+        for (name, previous) in self.state.spec().into_iter().flat_map(|deployed| &deployed.resources) {
+            if !self.spec.resources.contains_key(name) && self.spec.is_same_service(previous, service) {
+                return name;
+            }
+        }
+        &volume.service
+    }
+
+    fn running_node(&self, volume: &'a Volume) -> Option<&'a NodeId> {
+        self.state.claims_of(self.deployed_service(volume)).next().map(|(key, _)| &key.node)
+    }
+
+    /// Where the stopped service ran last. A cleanup deletes the records of the state, and old events are dropped.
+    fn last_node(&self, volume: &'a Volume, events: &'a [Event]) -> Option<&'a NodeId> {
+        let service = self.deployed_service(volume);
+        for event in events.iter().rev() {
+            if matches!(event.kind, EventKind::Started | EventKind::Found)
+                && event.instance.as_ref().is_some_and(|instance| instance.resource == *service)
+            {
+                return event.node.as_ref();
+            }
+        }
+        let records =
+            self.state.history.iter().filter(|(key, record)| key.instance.resource == *service && !record.start_failed);
+        records.max_by_key(|(_, record)| record.at_ms).map(|(key, _)| &key.node)
     }
 
     fn check_directory(&self, volume: &Volume, node: &'a NodeId, facts: &StorageFacts) -> Result<(), Refusal<'a>> {

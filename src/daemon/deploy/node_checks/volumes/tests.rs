@@ -22,7 +22,7 @@ fn judge(fields: &str, first: StorageFacts, second: StorageFacts) -> String {
     let (name, resource) = spec.resources.get_key_value("db-data").unwrap();
     let change = StorageChange { spec: &spec, state: &State::default(), name, resource };
     let answers = Vec::from_iter(change.eligible_nodes().into_iter().zip([first, second]));
-    match change.judge(&answers, &[]) {
+    match change.judge(&answers, &[], &[]) {
         Ok(warnings) => format!("accepted: {warnings:?}\n"),
         Err(refusal) => format!("{refusal}\n"),
     }
