@@ -71,7 +71,10 @@ impl Work<'_> {
     /// Makes this node the DRBD primary of a disk. If the disk is new, also writes its image.
     pub(super) fn prepare_drbd_disk(&self, volume: &GuestVolume, disk: &GuestDisk, timeout: Duration) -> GuestResult {
         let id = &volume.id;
-        if !volume.record.created {
+        // Look first, because a creation withdraws the permission to adopt what is there.
+        if !volume.record.created
+            && self.find_cluster_owned_volume(volume)?.is_none_or(|found| found.stage != VolumeCreationStage::Ready)
+        {
             self.begin_disk_creation(id, disk)?;
         }
         self.retry(timeout, RETRY_INTERVAL, || {

@@ -17,6 +17,8 @@ pub(super) struct SimVolume {
     /// The sequence number of the last write that this volume has stored.
     pub last_write_number: u64,
     pub file_system: Option<SimFileSystem>,
+    /// Whether somebody else has made it, so that it has neither hafen's marker nor DRBD's metadata.
+    pub is_foreign: bool,
     /// The disk state that is recorded in the volume's DRBD metadata.
     disk_state: DrbdDiskState,
     /// Whether the metadata records that this volume has writes that the peer's volume lacks.
@@ -39,6 +41,7 @@ impl SimVolume {
             size,
             last_write_number: 0,
             file_system: None,
+            is_foreign: false,
             disk_state: DrbdDiskState::Inconsistent,
             has_writes_peer_lacks: false,
             is_peer_outdated: false,

@@ -207,8 +207,16 @@ impl GuestHost for GuestTaskReplay<'_> {
             if !sim.is_storage_mounted(self.host) {
                 return None;
             }
-            sim.stored_volume_mut(self.host, volume)
-                .map(|stored_volume| VolumeInfo { stage: Some(stored_volume.stage), size: stored_volume.size })
+            sim.stored_volume_mut(self.host, volume).map(|stored_volume| VolumeInfo {
+                stage: (!stored_volume.is_foreign).then_some(stored_volume.stage),
+                size: stored_volume.size,
+            })
+        })
+    }
+
+    fn has_drbd_metadata(&self, volume: &GuestVolume) -> GuestResult<bool> {
+        self.query(|sim| {
+            sim.stored_volume_mut(self.host, volume).is_some_and(|stored_volume| !stored_volume.is_foreign)
         })
     }
 

@@ -136,6 +136,18 @@ fn a_wiped_or_swapped_disk_fails_the_start_until_it_is_adopted() {
 }
 
 #[test]
+fn a_start_on_drbd_does_not_withdraw_an_adoption() {
+    let mut sim = new_sim(true);
+    for host in [0, 1] {
+        sim.hosts[host].hypervisor.volume.insert(SimVolume::new(SizeMib(8))).is_foreign = true;
+    }
+    run_until_failure(&mut sim, "hafen disk adopt");
+    decide(&mut sim, OperatorDiskDecision::Adopt);
+    run_until_failure(&mut sim, "no metadata of DRBD");
+    assert!(sim.newest_state().disks[DISK_NAME].adopted);
+}
+
+#[test]
 fn a_running_service_stops_before_its_files_are_copied() {
     let next_spec = with_volume(guest_cluster(3, true, false));
     let mut spec = next_spec.clone();
