@@ -123,7 +123,6 @@ pub enum HostError {
     NotWholeDisk(String),
     #[error("the connection to {0} is broken")]
     DiskUnreachable(String),
-
     #[error("multipath.conf needs `reservation_key file`, so that new paths get the key")]
     MultipathLacksKeyFile,
     #[error("there is no user or group `{0}`")]

@@ -187,7 +187,7 @@ impl LocalGuestHost {
         let progress_file = self.state_file("progress").to_string_lossy().into_owned();
         let destination = match disk_location {
             DiskLocation::Folder(_) => super::volumes::incomplete_file_path(volume),
-            DiskLocation::Rbd(_) => format!("rbd:{}", disk_location.source_path(&volume.id)),
+            DiskLocation::Rbd(_) => super::rbd::qemu_file_name(&disk_location.source_path(&volume.id)),
             DiskLocation::Volume { .. } | DiskLocation::Device(_) => disk_location.source_path(&volume.id),
         };
         let mut args = vec!["sh", "-c", r#"exec "$@" >"$0""#, &progress_file, "qemu-img", "convert", "-p", "-n"];

@@ -15,11 +15,25 @@ const USER_KEYRING: &str = "/etc/ceph/ceph.client.hafen.keyring";
 const ADMIN_KEYRINGS: [&str; 3] =
     ["/etc/ceph/ceph.client.admin.keyring", "/etc/ceph/ceph.keyring", "/etc/ceph/keyring"];
 
-/// Runs `rbd` as the Ceph user `hafen`, if this node has its keyring and not that of `admin`.
+/// The Ceph user `hafen`, if this node has its keyring and not that of `admin`.
+fn ceph_user() -> Option<&'static str> {
+    let has_admin_key = ADMIN_KEYRINGS.iter().any(|path| Path::new(path).exists());
+    (Path::new(USER_KEYRING).exists() && !has_admin_key).then_some("hafen")
+}
+
 fn run_rbd<T>(args: &[&str], run: impl FnOnce(&[&str]) -> T) -> T {
-    let is_admin = !Path::new(USER_KEYRING).exists() || ADMIN_KEYRINGS.iter().any(|path| Path::new(path).exists());
-    let command: &[&str] = if is_admin { &["rbd"] } else { &["rbd", "--id", "hafen"] };
-    run(&[command, args].concat())
+    match ceph_user() {
+        Some(user) => run(&[&["rbd", "--id", user], args].concat()),
+        None => run(&[&["rbd"], args].concat()),
+    }
+}
+
+/// The name under which `qemu-img` opens `POOL/IMAGE`.
+pub(super) fn qemu_file_name(image: &str) -> String {
+    match ceph_user() {
+        Some(user) => format!("rbd:{image}:id={user}"),
+        None => format!("rbd:{image}"),
+    }
 }
 
 pub(super) fn list_images(pool: &str) -> HostResult<Vec<Value>> {
@@ -75,6 +89,7 @@ impl LocalGuestHost {
     pub(super) fn map_rbd_image(&self, volume: &GuestVolume) -> HostResult {
         let location = &volume.record.location;
         if mapped_device(volume)?.is_none() {
+            // With `--exclusive`, the image could not grow while it is mapped.
             self.rbd(&["device", "map", &location.source_path(&volume.id)])?;
         }
         link_device(volume, &mapped_device(volume)?.ok_or_else(|| HostError::VolumeMissing(location.clone()))?)

@@ -10,7 +10,6 @@ use super::libvirt::{VIRSH, remote_uri};
 use super::{
     HostError, HostResult, free_space, host_address, run_for_json_output, run_for_stdout, run_read_only_command,
 };
-
 use hafen_model::spec::guest::{DiskImage, SizeMib};
 use hafen_model::{Digest, NodeId, Spec};
 use hafen_state::{HostFacts, HostFault, HostReport};

@@ -173,7 +173,6 @@ mod tests {
     }
 
     #[test]
-
     fn keys_are_read_from_both_programs() {
         for (output, keys) in [
             (
