@@ -51,6 +51,14 @@ pub fn to_json(node: &YamlNode) -> Json {
     }
 }
 
+/// Whether these entries are the fields of one object of this schema, and cannot be several such objects.
+fn are_fields_of(schema: &Json, entries: &[YamlEntry]) -> bool {
+    entries.len() > 1
+        && schema["type"] == "object"
+        && entries.iter().all(|entry| schema["properties"].get(&entry.key.text).is_some())
+        && entries.iter().any(|entry| matches!(entry.value.value, YamlValue::Scalar(_)))
+}
+
 struct SchemaChecker<'a, 'r> {
     schemas: &'a ManifestSchemas,
     /// The index of the file in the list of source files.
@@ -266,6 +274,11 @@ impl SchemaChecker<'_, '_> {
         let properties = schema.get("properties").and_then(Json::as_object).unwrap_or(&no_properties);
         // schemars writes a schema in `additionalProperties` for maps with free keys, and `false` for structs.
         let additional_schema = schema.get("additionalProperties").filter(|schema| schema.is_object());
+        if additional_schema.is_some_and(|schema| are_fields_of(self.schemas.resolve_ref(schema), entries)) {
+            let help = format!("write `{field}: {{ NAME: {{ {}: … }} }}`", entries[0].key.text);
+            let message = format!("each entry of `{field}` needs a name");
+            return self.add_finding(Code::WrongType, entries[0].key_span, message, Some(help));
+        }
         for entry in entries {
             let key = entry.key.text.as_str();
             self.scan_for_confusable_char(key);

@@ -136,10 +136,19 @@ impl VolumeChecker<'_, '_> {
             }
         }
         self.check_path();
+        self.check_group();
         self.check_initial_content();
         match self.entry.location() {
             Some(location) => self.check_block_volume(storage, &location),
             None => self.check_source(),
+        }
+    }
+
+    fn check_group(&mut self) {
+        let name = self.entry.name();
+        if self.entry.service.group_members().any(|member| member == name) {
+            let help = format!("remove `{name}` from `members`; it starts before its service anyway");
+            self.add(Code::BadVolume, "", "a volume cannot be in the Group of its service", help);
         }
     }
 

@@ -109,7 +109,7 @@ impl<'a> Expansion<'a> {
     /// Keeps a piece of storage on the node of the entry's service.
     fn place(&mut self, file: usize, entry: &VolumeEntry<'a>, storage: &str) {
         let service = entry.service.outermost_name();
-        let members = strings(entry.service.group.and_then(|group| group.get_path(&["spec", "members"])));
+        let members = entry.service.group_members();
         let is_colocated =
             members.chain([service, entry.service.name]).any(|name| self.colocated_services.contains(name));
         let first_choice = if is_colocated { service } else { storage };

@@ -60,6 +60,10 @@ impl<'a> Service<'a> {
         self.clone.or(self.group).and_then(YamlNode::name).unwrap_or(self.name)
     }
 
+    fn group_members(self) -> impl Iterator<Item = &'a str> {
+        strings(self.group.and_then(|group| group.get_path(&["spec", "members"])))
+    }
+
     /// A field of the service, or else of its group or clone.
     fn setting(self, field: &str) -> Option<&'a YamlNode> {
         self.document_with(field)?.get_path(&["spec", field])

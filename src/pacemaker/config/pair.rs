@@ -4,12 +4,10 @@
 use crate::omissions::OmissionCollector;
 use crate::values::parse_duration_ms;
 use crate::xml::XmlElement;
-
 use hafen_model::{FencingDevice, NodeRole, Pair, Spec};
 use std::time::Duration;
 
 const PING_AGENT: &str = "fence_heuristics_ping";
-
 /// The settings with which Pacemaker itself gives a node a head start.
 const FENCER_DELAYS: [&str; 3] = ["pcmk_delay_base", "pcmk_delay_max", "priority-fencing-delay"];
 /// The device of sbd cannot be used, because it is not blank, and Pacemaker needs it until the cluster is switched.
@@ -31,7 +29,6 @@ pub(crate) fn convert_to_pair(spec: &mut Spec, configuration: XmlElement<'_>, om
     let mut longest_delay = longest_fencer_delay(configuration);
     for (name, device) in &mut spec.devices {
         longest_delay = longest_delay.max(device.delay.saturating_add(agent_delay(device)));
-
         if device.is_watchdog() {
             pair.disk = Some(DISK_PLACEHOLDER.to_owned());
         }

@@ -218,7 +218,8 @@ fn sbd_becomes_a_watchdog_after_the_other_levels() {
 #[test]
 fn scsi_fencing_becomes_a_watchdog_and_a_reservation() {
     let resources = r#"<primitive id="scsi" class="stonith" type="fence_mpath"><instance_attributes id="i">
-        <nvpair id="p" name="devices" value="/dev/mapper/mpatha,/dev/mapper/mpathb"/></instance_attributes></primitive>
+        <nvpair id="p" name="devices" value="/dev/mapper/mpatha,/dev/mapper/mpathb"/>
+        <nvpair id="k" name="pcmk_host_argument" value="key"/></instance_attributes></primitive>
         <group id="db"><primitive id="vg" class="ocf" provider="heartbeat" type="LVM-activate"/></group>"#;
     let conversion = convert_to_run(resources, "");
     let spec = loaded_spec(&conversion);

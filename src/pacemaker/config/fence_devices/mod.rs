@@ -121,7 +121,7 @@ fn set_plug_for_each_node(
     omissions: &mut OmissionCollector,
 ) {
     let host_argument = params.consume("host_argument").unwrap_or("plug");
-    if host_argument == "none" {
+    if host_argument == "none" || super::disk_fencing::becomes_watchdog(&device.agent) {
         return;
     }
     if PLUG_SELECTION_PARAMS.contains(&host_argument) {
