@@ -27,7 +27,7 @@ const STATS: [Stat; 6] = [
 ];
 
 /// The title of each graph, its metric, and the labels that tell its lines apart.
-const GRAPHS: [(&str, &str, &[&str]); 10] = [
+const GRAPHS: [(&str, &str, &[&str]); 12] = [
     ("Online nodes", "hafen_node_online", &["node"]),
     ("Links", "hafen_link_up", &["instance", "node", "link"]),
     ("Running instances", "hafen_resource_instances_running", &["resource"]),
@@ -38,6 +38,8 @@ const GRAPHS: [(&str, &str, &[&str]); 10] = [
     ("Backends", "hafen_balancer_backends", &["balancer", "health"]),
     ("Age of the fencing proofs", "hafen_fencing_level_proof_age_seconds", &["node", "level"]),
     ("Age of the overrides", "hafen_override_age_seconds", &["kind", "scope"]),
+    ("Free space of volumes", "hafen_volume_available_bytes", &["disk"]),
+    ("Disks in sync", "hafen_disk_in_sync", &["disk", "node"]),
 ];
 
 pub fn dashboard() -> Value {
@@ -87,7 +89,11 @@ fn stat_panel(position: usize, stat: &Stat) -> Value {
 fn graph_panel(position: usize, title: &str, metric: &str, labels: &[&str]) -> Value {
     let width = GRID_WIDTH / GRAPHS_PER_ROW;
     let (row, column) = (position / GRAPHS_PER_ROW, position % GRAPHS_PER_ROW);
-    let unit = if metric.ends_with("_seconds") { "s" } else { "none" };
+    let unit = match metric.rsplit('_').next() {
+        Some("seconds") => "s",
+        Some("bytes") => "bytes",
+        _ => "none",
+    };
     let query = format!("max by ({}) ({})", labels.join(", "), current_samples(metric));
     let legend: Vec<String> = labels.iter().map(|label| ["{{", label, "}}"].concat()).collect();
     json!({

@@ -9,13 +9,11 @@ use super::effect::STATUS_POLL_INTERVAL;
 use super::request::{OperationOptions, WaitForEffectArgs, basic_request, run_operation};
 use super::{restart, stop};
 use crate::error::{CliError, Exit};
-
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::endpoints;
 use hafen_api::types::{DiskView, GuestView, GuestsView, Operation, OperationView, StatusView};
 use hafen_model::spec::guest::SizeMib;
-
 use std::time::{Duration, Instant};
 
 /// List, start, stop and back up virtual machines, open their consoles, and manage their disks
