@@ -115,7 +115,7 @@ drbd-test: build-release ## DRBD in virtual machines, with a witness and as a pa
 	@./e2e/vm/drbd-agent.sh
 
 storage-test: deps-storage build-release ## volumes, NFS, OCFS2, Ceph and Xen in virtual machines (ONLY=nfs, ROUNDS=10; as root, two hours)
-	$(if $(ONLY),,./e2e/test.sh volume)
+	$(if $(ONLY),,./e2e/test.sh volume reservation mounts:: sbd_ cases_produce every_code_has)
 	@for suite in $(or $(ONLY),nfs ocfs2 scsi ceph xen drbd); do ./e2e/vm/storage/$$suite.sh || exit; done
 
 vm-test: deb ## the package on three Debian machines with systemd, DRBD and MariaDB (as root, minutes; apt installs qemu)

@@ -38,7 +38,8 @@ printf '%s\n' '127.0.0.1 localhost' '10.79.7.1 n1' '10.79.7.2 n2' '10.79.7.3 n3'
 # An empty id is made at the boot, and enables no units.
 : >"$ROOT/etc/machine-id"
 chroot "$ROOT" systemctl -q --root=/ enable vm-access needed
-rm -f "$ROOT"/etc/systemd/system/multi-user.target.wants/{mariadb,postgresql,logd,e2scrub_reap,nfs-server,o2cb,ocfs2,rpcbind}.service
+rm -f "$ROOT"/etc/systemd/system/multi-user.target.wants/{mariadb,postgresql,logd,e2scrub_reap,nfs-server,rpcbind}.service
+rm -f "$ROOT"/etc/rc?.d/S??{o2cb,ocfs2}
 rm -f "$ROOT"/etc/systemd/system/*.wants/{nfs-client.target,{iscsid,open-iscsi,multipathd,lvm2-monitor,blk-availability}.*}
 # These only cost time.
 for unit in {timers,getty}.target systemd-{udev-trigger,modules-load,binfmt,pstore,sysusers,random-seed}.service modprobe@.service \

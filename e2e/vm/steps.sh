@@ -23,7 +23,7 @@ wait_for() { # WHAT COMMAND...
     local deadline=$((SECONDS + VM_TIMEOUT))
     until ("${@:2}") >/dev/null 2>&1; do
         [ $SECONDS -lt $deadline ] || fail "not within $VM_TIMEOUT s: $1"
-        sleep 3
+        sleep "${POLL_SECONDS:-3}"
     done
 }
 

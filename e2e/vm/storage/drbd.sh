@@ -75,10 +75,12 @@ power_cuts() {
     local began count outages=()
     for _ in $(seq "$1"); do
         recover
+        # The replica of `by_hand` counts as healthy while it begins to catch up.
+        wait_for "the other copy is in sync" on $ACTIVE "! hafen status | grep 'not in sync'"
         began=$(now)
         cut_power
         count=$(row_count)
-        wait_for "the database is back" has_rows $((count + 3))
+        POLL_SECONDS=0.2 wait_for "the database is back" has_rows $((count + 3))
         outages+=("$(since "$began")")
     done
     recover
@@ -121,19 +123,17 @@ case_container() {
     recover
 }
 
-# Without its peer and without fencing, DRBD blocks the database's writes for good.
+# Without its peer and without fencing, DRBD blocks the database's writes for good. Its writer then survives SIGKILL, and
+# the restart in place must stop it all the same.
 case_blocked_writes() {
-        sed -i 's/^  volumes:/  quorumLoss: Stop\n&/' "$SERVICE"
-    push "Stop without quorum"
     recover
     touch "$RUN/switch-is-down"
     vm_off $OTHER
+    wait_for "DRBD blocks writes" on $ACTIVE 'drbdsetup status | grep -q suspended:fencing'
+    on $ACTIVE 'pkill -KILL -x mariadbd'
     wait_for "the volume has stopped" on $ACTIVE "! grep -q ' $DATA ' /proc/mounts && drbdsetup status | grep -q role:Secondary"
-        rm "$RUN/switch-is-down"
+    rm "$RUN/switch-is-down"
     recover
-    sed -i '/quorumLoss/d' "$SERVICE"
-    push "Use the default again"
-
 }
 
 case_rename() {
@@ -169,9 +169,25 @@ case_copy() {
     push "Remove the service"
     settle
     on_each "1 2" 'lvs vg0/hafen-notes-data; grep -qx $(hostname) /srv/notes/origin'
-    hafen disk destroy notes-data >/dev/null
-    on_each "1 2" '! lvs vg0/hafen-notes-data'
+    hafen disk destroy notes-bare >/dev/null
+    on_each "1 2" '! lvs vg0/hafen-notes-bare'
     nobody_was_fenced
+}
+
+# Without its name and its tags, the disk that `copy` has left is like one of a previous cluster.
+case_adopt() {
+    # shellcheck disable=SC2016 # for the machine's shell
+    on_each "1 2" 'lvrename vg0 hafen-notes-data hafen-notes-kept
+        for tag in $(lvs --noheadings -o tags vg0/hafen-notes-kept | tr , " "); do lvchange --deltag $tag vg0/hafen-notes-kept; done'
+    other_service "kept: { path: /srv/kept, type: xfs, volume: vg0, size: 400MiB }"
+    push "Use the disk of a previous cluster"
+    wait_for "it is not used" shows 'hafen disk adopt notes-kept'
+    hafen disk adopt notes-kept >/dev/null
+    settle /srv/kept
+    on $ACTIVE 'grep -qx n2 /srv/kept/origin'
+    rm "$MANIFESTS/notes.yaml"
+    push "Remove the service"
+    settle
 }
 
 # A logical volume that has the name of a disk, but was never a part of DRBD.
@@ -197,24 +213,27 @@ case_by_hand() {
     push "Remove the database"
     settle
     on_each "1 2" "lvcreate --yes --name db --size 128m vg0
-        echo '$(sed -n 's/^#  //p' $example | sed "s/10.78.0.1/$NET./")' >/etc/drbd.d/db.res
+        echo '$(sed -n 's/^#  //p' $example | sed "s/10.78.0.1/$NET./; s/disk { /&c-min-rate 10M; resync-rate 50M; /")' >/etc/drbd.d/db.res
         drbdadm create-md --force db; drbdadm up db; drbdadm wait-connect db"
     on 1 'drbdadm new-current-uuid --clear-bitmap db/0; drbdadm primary db; mkfs.ext4 -q -T default /dev/drbd0; drbdadm secondary db'
     on_each "1 2" 'drbdadm down db'
+    # These machines activate no logical volume at boot.
+    on_each "1 2" "sed -i '/^ExecStart=/i ExecStartPre=lvchange --activate y vg0/db' /etc/systemd/system/hafen.service"
     new_service mariadb --name shop --address "$ADDRESS/24" --nodes n1,n2
     sed -i '/^  volumes:/,+1d' "$SERVICE"
     {
         sed '/operations:/,/monitorPromoted/s/timeout: [0-9]*s/timeout: 3m/; s/interval: [0-9]*s/interval: 30s/' $example
         doc Resource shop-disk "agent: 'ocf:heartbeat:Filesystem', params: { device: /dev/drbd0, directory: $DATA, fstype: ext4 }"
-        doc Group stack 'members: [shop-disk, shop]'
-        doc Order stack 'first: { resource: drbd-db, action: Promote }, then: { resource: stack, action: Start }'
-        doc Colocation stack 'resource: stack, with: { resource: drbd-db, role: Promoted }'
+        doc Order disk 'first: { resource: drbd-db, action: Promote }, then: { resource: shop-disk, action: Start }'
+        doc Colocation disk 'resource: shop-disk, with: { resource: drbd-db, role: Promoted }'
+        doc Order service 'first: { resource: shop-disk }, then: { resource: shop }'
+        doc Colocation service 'resource: shop, with: { resource: shop-disk }'
     } >"$MANIFESTS/stack.yaml"
     push "Add the database by hand"
     settle $DATA
     create_table
-    power_cuts $((ROUNDS < 4 ? ROUNDS : 4))
+    power_cuts $((ROUNDS < 5 ? ROUNDS : 5))
 }
 
-[ $# -gt 0 ] || set -- image install moves grow shell container blocked_writes rename copy foreign cut_links power_cuts by_hand
+[ $# -gt 0 ] || set -- image install moves grow shell container blocked_writes rename copy adopt foreign cut_links power_cuts by_hand
 run_cases "$@"

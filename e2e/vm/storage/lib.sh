@@ -119,7 +119,7 @@ finish() {
     [ $code = 0 ] || for i in 1 2; do
         echo "--- n$i"
         VM_TIMEOUT=60 vm_sh $i 'hafen status; hafen events -n 25; dmesg | tail -n 15' || tail "$RUN/n$i.console"
-    done
+    done >&2
     [ ${#HELPERS[@]} = 0 ] || kill "${HELPERS[@]}" || true
     [ -n "${KEEP:-}" ] || vm_down
 }

@@ -83,10 +83,9 @@ case_target_restart() {
     vm_start 3 ''
     writer_continues $ACTIVE
     wait_for "all paths are back" only_the_owner_can_write
-        settle /srv/one
+    settle /srv/one
     writer_continues $ACTIVE
     on $ACTIVE "! hafen events -n 50 | grep 'does not have the reservation'"
-
 }
 
 case_lost_key() {
