@@ -28,7 +28,9 @@ impl AgentRunner {
 }
 
 impl RunnerInner {
-    /// Turns the agent's "stopped" into a failure while the device is in use. A stop waits for it until its timeout.
+    /// Turns the agent's "stopped" into a failure while the device is in use. Under a claim, this waits until the
+    /// action's timeout, also in a probe: a tool such as `mkfs` may have the device for a moment, and a failed probe
+    /// after a stop gets the node fenced.
     pub(super) async fn verify_unmounted(
         &self,
         request: &AgentRequest,
@@ -36,18 +38,21 @@ impl RunnerInner {
         result: ActionResult,
     ) -> ActionResult {
         let Some(mount) = request.definition.resource.exclusive_mount() else { return result };
-        let wait = match (request.kind, result.status) {
-            (ActionKind::Stop, ExecStatus::Exited(0)) => request.timeout.saturating_sub(started_at.elapsed()),
-            // OCF 1.1, exit status 7: not running.
-            (ActionKind::Probe, ExecStatus::Exited(7)) => Duration::ZERO,
-            _ => return result,
-        };
+        // OCF 1.1, exit status 7: not running.
+        let is_reported_stopped = matches!(
+            (request.kind, result.status),
+            (ActionKind::Stop, ExecStatus::Exited(0)) | (ActionKind::Probe, ExecStatus::Exited(7))
+        );
+        if !is_reported_stopped {
+            return result;
+        }
         let managed = self.file_host.managed_mounts();
         let has_claim = request.epoch.is_some();
         // On a node that never runs the resource, the path may name another disk.
         if !has_claim && !managed.startable.contains(&request.instance.resource) {
             return result;
         }
+        let wait = if has_claim { request.timeout.saturating_sub(started_at.elapsed()) } else { Duration::ZERO };
         let device = mount.device.clone();
         let check = tokio::task::spawn_blocking(move || {
             if has_claim { wait_until_free(&mount, &managed, wait) } else { check_not_mounted(&mount, &managed) }

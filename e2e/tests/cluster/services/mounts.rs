@@ -47,6 +47,27 @@ fn a_stop_fails_and_names_the_container_that_keeps_the_file_system_mounted() {
 }
 
 #[test]
+fn a_tool_that_has_the_device_for_a_moment_does_not_fail_a_stop() {
+    let (cluster, _devices) = cluster_with_disks();
+    let n1 = cluster.lab.node("n1");
+    // The agent's next run without the mount is the probe that verifies the stop. It waits until the tool has the device.
+    n1.sh(&format!(
+        r#"sed -i '1a {IS_MOUNTED} -q || until test -e /run/held; do touch /run/probing; sleep 0.1; done' \
+            /usr/lib/ocf/resource.d/heartbeat/Filesystem
+        hafen stop disk --no-wait"#
+    ))
+    .ok();
+    wait_for_command(&cluster, "n1", "test -e /run/probing");
+    n1.sh(&format!(
+        r#"python3 -c 'import os, time; os.open("{DISK_PATH}", os.O_EXCL); open("/run/held", "w"); time.sleep(2)'"#
+    ))
+    .ok();
+    n1.sh("hafen wait --for synced --timeout 20s").ok();
+    let events = cluster.events("n3");
+    assert!(events.contains("disk stopped") && !events.contains("failed"), "{events}");
+}
+
+#[test]
 fn a_running_check_keeps_no_file_system_mounted() {
     let (cluster, _devices) = cluster_with_disks();
     for (node, propagation, dir) in

@@ -48,8 +48,7 @@ fn a_volume_takes_the_files_of_its_service_to_another_node() {
 
     cluster.push("n3", &with_volume("initial: { copyFrom: n2 }"), "").ok();
     wait_for_command(&cluster, "n3", "hafen status | grep 'hafen disk format app-data'");
-    n2.sh(&format!("truncate -s 1M swap && mkswap swap && dd if=swap of={DISK_PATH} bs=1M conv=fsync")).ok();
-    n2.sh(&format!("! hafen disk format app-data && wipefs --all --force {DISK_PATH} | grep swap")).ok();
+    n2.sh(&format!("mkswap {DISK_PATH} && ! hafen disk format app-data && wipefs --all {DISK_PATH} | grep swap")).ok();
     n2.sh("hafen disk format app-data && hafen wait --for synced && ! hafen disk format app-data").ok();
 
     n2.sh("cd /srv/app && setsid sh -c 'trap \"\" TERM; sleep 200' >/dev/null 2>&1 &").ok();
