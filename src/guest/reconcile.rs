@@ -110,17 +110,26 @@ impl Work<'_> {
         }
 
         match drbd_status {
-            Some(status)
-                if status.is_in_sync() && !status.allows_two_primaries && disk_record.outdated_replicas.is_empty() =>
-            {
-                Some(SLOW_RECONCILE_INTERVAL)
-            }
+            Some(status) if self.is_drbd_settled(volume, status) => Some(SLOW_RECONCILE_INTERVAL),
             Some(_) => Some(FAST_RECONCILE_INTERVAL),
             None if result.is_err() || (disk_record.volume.is_some() && self.runs_here(state)) => {
                 Some(SLOW_RECONCILE_INTERVAL)
             }
             None => None,
         }
+    }
+
+    /// Whether this node has nothing to do for DRBD. That includes a primary whose peer is known to be away, where
+    /// frequent runs would only slow down the service that starts after a failover.
+    fn is_drbd_settled(&self, volume: &GuestVolume, status: DrbdStatus) -> bool {
+        if status.allows_two_primaries {
+            return false;
+        }
+        if status.is_in_sync() {
+            return volume.record.outdated_replicas.is_empty();
+        }
+        let waits_for_peer = status.peer.is_none() && !status.is_standalone && !status.is_suspended;
+        status.is_primary && waits_for_peer && volume.record.is_peer_replica_outdated(self.node)
     }
 
     /// Reconciles the DRBD role, options and size of a disk whose DRBD resource is up on this node.
