@@ -184,7 +184,7 @@ fn convert_cib<'a>(
         .unwrap_or_default();
 
     let is_fencing_enabled = status::nodes::is_fencing_enabled(&options);
-    let no_quorum_policy = options.get(&["no-quorum-policy"]).unwrap_or("stop");
+    let no_quorum_policy = options.get(&["no-quorum-policy"]).unwrap_or("stop").to_ascii_lowercase();
     // Pacemaker sets `no-quorum-panic` once the partition has had quorum. A partition that never had quorum does not
     // fence itself. That says nothing about the future of a running cluster.
     let had_quorum_before = config::rules::is_true(root.attr("no-quorum-panic"));
@@ -379,7 +379,7 @@ fn build_spec<'a>(
     let configured_nodes = nodes.iter().filter(|node| node.is_configured);
     let node_names: Vec<&str> =
         configured_nodes.clone().map(|node| context.node_properties[node.node_properties_index].name).collect();
-    let fence_devices = read_fence_devices(cib_resources, options, status, &node_names, omissions);
+    let fence_devices = read_fence_devices(cib_resources, options, status, &node_names, scope, omissions);
     let mut node_definitions = BTreeMap::new();
     for node in configured_nodes {
         let node_properties = &context.node_properties[node.node_properties_index];
@@ -391,6 +391,9 @@ fn build_spec<'a>(
         // `standby` and `maintenance` become overrides in the state, not node labels.
         definition.labels.remove("standby");
         definition.labels.remove("maintenance");
+        if scope.is_for_running() {
+            config::runnable::remove_promotion_scores(&mut definition, node.element, cib_resources, omissions);
+        }
         if scope.is_for_running() && !definition.labels.is_empty() {
             let names = Vec::from_iter(definition.labels.keys().map(String::as_str)).join("`, `");
             let message = format!("only rules, not agents, can read the attributes that became labels: `{names}`");
@@ -412,26 +415,13 @@ fn build_spec<'a>(
         ..Spec::new(config::cluster::read_cluster(options, quorum_loss))
     };
     if scope.is_for_running() {
-        report_drbd_handlers(cib_resources, omissions);
+        config::runnable::report_needs_of_agents(cib_resources, omissions);
         config::disk_fencing::convert_to_watchdog(&mut spec, options, configuration, omissions);
     }
     if scope.is_pair {
         config::pair::convert_to_pair(&mut spec, configuration, omissions);
     }
     spec
-}
-
-/// DRBD's own configuration is not in the CIB, but its usual handler works only with Pacemaker.
-fn report_drbd_handlers(cib_resources: &CibResources<'_>, omissions: &mut OmissionCollector) {
-    for (name, resource) in &cib_resources.resources {
-        if resource.drbd_resource().is_some()
-            && let Some(primitive) = cib_resources.primitives.get(name.as_str())
-        {
-            let message = "DRBD's `crm-fence-peer` handler needs Pacemaker: replace it by `hafen-fence-peer`, and add a \
-                           `promoteIf` (see `hafen explain HA0568`)";
-            omissions.add_harmless_omission(primitive.element, message);
-        }
-    }
 }
 
 /// Maps each CIB tag to the objects that have the tag, and each resource template to the primitives that use it.

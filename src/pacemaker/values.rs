@@ -22,11 +22,18 @@ pub(super) fn parse_score(text: &str) -> Option<Score> {
     match text.trim() {
         "red" => Some(Score::NEVER),
         "yellow" | "green" => Some(Score::ZERO),
-        number => Score::parse(number),
+        number => Score::parse(number).or_else(|| Score::parse(leading_integer(number))),
     }
 }
 
+/// Pacemaker ignores what follows a number, so `1,000` is 1.
+fn leading_integer(text: &str) -> &str {
+    let rest = text.trim_start_matches(['+', '-']).trim_start_matches(|c: char| c.is_ascii_digit());
+    &text[..text.len() - rest.len()]
+}
+
 /// Parses a duration to milliseconds. The text is a number with a unit (default: seconds), or ISO 8601 (`PT5M`).
+/// Pacemaker drops a fraction, and knows a unit by its first letters in any case.
 pub(super) fn parse_duration_ms(text: &str) -> Option<u64> {
     let text = text.trim();
     if let Some(iso_duration) = text.strip_prefix('P') {
@@ -34,12 +41,13 @@ pub(super) fn parse_duration_ms(text: &str) -> Option<u64> {
     }
     let digit_count = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let number: u64 = text[..digit_count].parse().ok()?;
-    let (multiplier, divisor) = match text[digit_count..].trim() {
-        "" | "s" | "sec" => (1000, 1),
-        "ms" | "msec" => (1, 1),
-        "us" | "usec" => (1, 1000),
-        "m" | "min" => (60_000, 1),
-        "h" | "hr" => (3_600_000, 1),
+    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.').trim().to_ascii_lowercase();
+    let (multiplier, divisor) = match unit.as_bytes() {
+        [] | [b's', ..] => (1000, 1),
+        [b'm', b's', ..] => (1, 1),
+        [b'u', b's', ..] => (1, 1000),
+        [b'm', ..] => (60_000, 1),
+        [b'h', ..] => (3_600_000, 1),
         _ => return None,
     };
     Some(number.saturating_mul(multiplier) / divisor)
@@ -134,6 +142,31 @@ mod tests {
         assert_eq!(parse_duration_ms("2min"), Some(120_000));
         assert_eq!(parse_duration_ms("PT1H30M"), Some(5_400_000));
         assert_eq!((parse_duration_ms("soon"), parse_duration_ms("P1"), parse_duration_ms("")), (None, None, None));
+    }
+
+    /// The expected values are those of `crm_simulate` 2.1.5.
+    #[test]
+    fn unusual_spellings_have_the_value_that_pacemaker_gives_them() {
+        for (text, ms) in [
+            ("30S", 30_000),
+            ("30 seconds", 30_000),
+            ("30s,", 30_000),
+            ("2M", 120_000),
+            ("2mins", 120_000),
+            ("1.5m", 60_000),
+            ("1hour", 3_600_000),
+            ("500MS", 500),
+        ] {
+            assert_eq!(parse_duration_ms(text), Some(ms), "{text}");
+        }
+        for text in ["1d", "+30", "-5", "INFINITY"] {
+            assert_eq!(parse_duration_ms(text), None, "{text}");
+        }
+        for (text, score) in
+            [("100s", Some(100)), ("1.9", Some(1)), ("1,000", Some(1)), ("infinity", None), ("-inf", None)]
+        {
+            assert_eq!(parse_score(text).map(Score::value), score, "{text}");
+        }
     }
 
     #[test]

@@ -1,4 +1,6 @@
-//! Facts about particular agents of `resource-agents`, `drbd-utils` and Pacemaker that their metadata does not state.
+//! Facts about particular agents that their metadata does not state.
+
+use crate::AgentRef;
 
 /// Why an agent cannot work without Pacemaker, and what to use instead.
 pub fn why_agent_needs_pacemaker(agent: &str) -> Option<(&'static str, &'static str)> {
@@ -22,6 +24,22 @@ pub fn why_agent_needs_pacemaker(agent: &str) -> Option<(&'static str, &'static 
         }
         _ => return None,
     })
+}
+
+/// The calls of Pacemaker's tools that belong to an agent which runs, but that hafen does not answer, with advice.
+pub fn unanswered_calls(agent: &AgentRef) -> &'static [&'static str] {
+    let AgentRef::Ocf { provider, name } = agent else { return &[] };
+    match (provider.as_str(), name.as_str()) {
+        (_, "SAPHana" | "SAPHanaController") => &[
+            "HANA's replication hook calls `/usr/sbin/crm_attribute`: make that a link to \
+             /run/hafen/shims/crm_attribute, or a secondary that is behind may take over",
+            "the hook `susTkOver` and `SAPHanaSR-showAttr` read the configuration with `cibadmin`, and get none: \
+             remove the hook",
+            "the hook `susChkSrv` cannot fence by the attribute `terminate`: give it `action_on_lost = kill`",
+        ],
+        ("mssql", "agv2") => &["the calls of its service `mssql-pcsag` are not known: use `ocf:mssql:ag`"],
+        _ => &[],
+    }
 }
 
 /// Whether the action `reload` of this OCF 1.0 agent applies new parameters. In most agents it does not: nginx only

@@ -35,7 +35,7 @@ pub(crate) fn read_quorum_loss(
     omissions: &mut OmissionCollector,
 ) -> QuorumLoss {
     let Some(pair) = options.pair(&["no-quorum-policy"]) else { return QuorumLoss::Stop };
-    let quorum_loss = match pair.value {
+    let quorum_loss = match pair.value.to_ascii_lowercase().as_str() {
         "stop" => QuorumLoss::Stop,
         "freeze" => QuorumLoss::Freeze,
         "demote" => QuorumLoss::Demote,
@@ -93,7 +93,7 @@ fn consume_fixed_switches(options: &NvPairs<'_>) {
 }
 
 fn parse_fencing_action(text: &str) -> Option<FencingAction> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "off" | "poweroff" => Some(FencingAction::Off),
         "reboot" => Some(FencingAction::Reboot),
         _ => None,
@@ -101,7 +101,7 @@ fn parse_fencing_action(text: &str) -> Option<FencingAction> {
 }
 
 fn parse_placement(text: &str) -> Option<Placement> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "default" => Some(Placement::Spread),
         "utilization" => Some(Placement::Utilization),
         "balanced" => Some(Placement::Balanced),

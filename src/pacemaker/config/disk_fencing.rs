@@ -14,7 +14,9 @@ use hafen_model::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-const SBD_AGENTS: [&str; 2] = ["fence_sbd", "external/sbd"];
+const SBD_AGENTS: [&str; 3] = ["fence_sbd", "external/sbd", WATCHDOG_SELECTION_AGENT];
+/// Its device says which nodes have watchdog fencing. Without one, all have.
+const WATCHDOG_SELECTION_AGENT: &str = "fence_watchdog";
 const SCSI_AGENTS: [&str; 2] = ["fence_scsi", "fence_mpath"];
 /// The agents that use shared disks without naming them.
 const VOLUME_MANAGERS: [&str; 5] = ["LVM", "LVM-activate", "Raid1", "ZFS", "mdraid"];
@@ -37,7 +39,8 @@ pub(crate) fn convert_to_watchdog(
     };
     let replaced: Vec<DeviceId> =
         spec.devices.iter().filter(|(_, device)| is_replaced(device)).map(|(name, _)| name.clone()).collect();
-    let fences_all_nodes = has_watchdog_timeout(options);
+    let fences_all_nodes =
+        has_watchdog_timeout(options) && spec.devices.values().all(|device| device.agent != WATCHDOG_SELECTION_AGENT);
     if replaced.is_empty() && !fences_all_nodes {
         return;
     }
@@ -63,11 +66,11 @@ pub(crate) fn convert_to_watchdog(
     omissions.add_plan_changing_omission(configuration, WATCHDOG_MESSAGE);
 }
 
-/// With a negative timeout, Pacemaker derives it from that of sbd.
+/// With a negative timeout, Pacemaker derives it from that of sbd. Only a cluster that has run has `have-watchdog`.
 fn has_watchdog_timeout(options: &NvPairs<'_>) -> bool {
     let Some(timeout) = options.get(&["fencing-watchdog-timeout", "stonith-watchdog-timeout"]) else { return false };
     parse_duration_ms(timeout.trim_start_matches('-')).is_some_and(|ms| ms > 0)
-        && options.bool_or(&["have-watchdog"], false)
+        && options.bool_or(&["have-watchdog"], true)
 }
 
 fn unused_name(wanted: &str, is_taken: impl Fn(&str) -> bool) -> String {

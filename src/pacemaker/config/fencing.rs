@@ -21,15 +21,13 @@ pub(crate) fn read_fence_devices<'a>(
     options: &NvPairs<'a>,
     status: Option<XmlElement<'a>>,
     nodes: &[&str],
+    scope: &ImportScope,
     omissions: &mut OmissionCollector,
 ) -> BTreeMap<DeviceId, ImportedFenceDevice> {
     let mut devices = BTreeMap::new();
     let primitives = cib_resources.primitives.iter().filter(|(_, primitive)| primitive.is_fence_device());
     for (name, primitive) in primitives.chain(&cib_resources.fence_devices) {
-        devices.insert(
-            DeviceId::new(*name),
-            read_fence_device(primitive, fence_device_with_defaults(primitive.agent_type), nodes, omissions),
-        );
+        devices.insert(DeviceId::new(*name), read_fence_device(primitive, nodes, scope, omissions));
     }
     for element in node_states(status).flat_map(|state| lrm_resources(Some(state))) {
         // Strip the replica number (`id:N`): all replicas of a cloned fence device count as one device.

@@ -204,7 +204,7 @@ pub(crate) fn parse_on_fail(
     is_for_promoted_role: bool,
     is_fencing_enabled: bool,
 ) -> Option<OnFail> {
-    Some(match text {
+    Some(match text.to_ascii_lowercase().as_str() {
         "ignore" | "nothing" => OnFail::Ignore,
         "block" => OnFail::Block,
         "stop" => OnFail::Stop,

@@ -35,6 +35,18 @@ fn primitive(id: &str, agent_type: &str, params: &[(&str, &str)]) -> String {
     )
 }
 
+fn fence_device(agent_type: &str, params: &[(&str, &str)]) -> String {
+    primitive("device", agent_type, params).replace(r#""ocf" provider="heartbeat""#, r#""stonith""#)
+}
+
+fn cluster_option(name: &str, value: &str) -> String {
+    format!(r#"<crm_config><cluster_property_set id="o">{}</cluster_property_set></crm_config>"#, nvpair(name, value))
+}
+
+fn nodes_with_fencing(spec: &Spec) -> Vec<&str> {
+    spec.nodes.iter().filter(|(_, node)| !node.fencing.is_empty()).map(|(name, _)| name.as_str()).collect()
+}
+
 fn dummy(id: &str) -> String {
     primitive(id, "Dummy", &[])
 }
@@ -116,7 +128,7 @@ fn a_fence_device_is_written_once() {
 #[test]
 fn what_is_only_planned_is_left_out_and_its_dependants_are_unmanaged() {
     let resources = format!(
-        r#"{PDU}<group id="office">{}<primitive id="mail" class="lsb" type="postfix"/>{}</group>
+        r#"{PDU}<group id="office">{}<primitive id="mail" class="nagios" type="postfix"/>{}</group>
         <clone id="locks"><primitive id="dlm" class="ocf" provider="pacemaker" type="controld"/></clone>{}
         <primitive id="far" class="ocf" provider="pacemaker" type="remote"/>
         <bundle id="box"><podman image="box"/></bundle>{}"#,
@@ -149,7 +161,7 @@ fn what_is_only_planned_is_left_out_and_its_dependants_are_unmanaged() {
 #[test]
 fn a_level_is_left_out_with_a_device_that_cannot_run() {
     let devices = format!(
-        r#"{PDU}<primitive id="old" class="stonith" type="external/rackpdu"/>
+        r#"{PDU}<primitive id="old" class="stonith" type="external/ssh"/>
         <primitive id="disk" class="stonith" type="fence_brocade"/>"#
     );
     let topology =
@@ -158,7 +170,7 @@ fn a_level_is_left_out_with_a_device_that_cannot_run() {
     let spec = loaded_spec(&conversion);
     assert_eq!((spec.devices.len(), spec.nodes["a"].fencing.len(), spec.nodes["b"].fencing.len()), (1, 0, 1));
     expect![[r#"
-        [changes the plan] line 2: primitive old: hafen does not run `external/rackpdu`: write a FencingDevice with an agent named `fence_…`
+        [changes the plan] line 2: primitive old: hafen does not run `external/ssh`: write a FencingDevice with an agent named `fence_…`
         [changes the plan] line 3: primitive disk: `fence_brocade` disables switch ports and does not cut power: write a FencingDevice for a BMC, a PDU or the `watchdog`
         [changes the plan] line 4: fencing-level both: its device `old` is not imported: write the level in `fencing` of the Node
     "#]].assert_eq(&format_omissions(&conversion.import.omissions));
@@ -195,8 +207,9 @@ fn defaults_reach_unlisted_operations_and_self_fencing_is_kept() {
 fn a_node_attribute_is_reported_because_agents_cannot_read_a_label() {
     let text = format!(
         r#"<cib><configuration><nodes><node id="1" uname="a"><instance_attributes id="a">{}</instance_attributes></node>
-        </nodes><resources/></configuration></cib>"#,
-        nvpair("hana_site", "east")
+        </nodes><resources>{}</resources></configuration></cib>"#,
+        nvpair("hana_site", "east") + &nvpair("master-db", "1001"),
+        dummy("db")
     );
     let conversion = convert(&text, None, Purpose::Run, &read_test_domain).unwrap();
     expect![[r#"
@@ -207,7 +220,7 @@ fn a_node_attribute_is_reported_because_agents_cannot_read_a_label() {
 
 #[test]
 fn sbd_becomes_a_watchdog_after_the_other_levels() {
-    for agent in ["fence_sbd", "external/sbd"] {
+    for agent in ["fence_sbd", "external/sbd", "fence_watchdog"] {
         let conversion = convert_to_run(&format!(r#"<primitive id="disk" class="stonith" type="{agent}"/>{PDU}"#), "");
         let spec = loaded_spec(&conversion);
         let agents = Vec::from_iter(spec.nodes["a"].fencing.iter().map(|level| spec.devices[&level[0]].is_watchdog()));
@@ -236,4 +249,64 @@ fn scsi_fencing_becomes_a_watchdog_and_a_reservation() {
     let conversion = convert_to_run(&format!("{resources}{second_user}"), "");
     let spec = loaded_spec(&conversion);
     assert!(!spec.resources.values().any(|resource| resource.agent.is_reservation()));
+}
+
+#[test]
+fn fence_watchdog_selects_the_nodes_that_have_a_watchdog() {
+    let options = cluster_option("stonith-watchdog-timeout", "10");
+    assert_eq!(nodes_with_fencing(&convert_to_run("", &options).import.spec), ["a", "b"]);
+    let device = fence_device("fence_watchdog", &[("pcmk_host_list", "b")]);
+    assert_eq!(nodes_with_fencing(&convert_to_run(&device, &options).import.spec), ["b"]);
+}
+
+#[test]
+fn external_plugins_become_fence_agents_for_their_own_hosts() {
+    let mut text = String::new();
+    for device in [
+        fence_device(
+            "external/ipmi",
+            &[("hostname", "B"), ("ipaddr", "192.0.2.2"), ("interface", "lanplus"), ("priv", "OPERATOR")],
+        ),
+        fence_device("external/ipmi", &[("hostname", "gone"), ("passwd", "/etc/bmc"), ("passwd_method", "file")]),
+        fence_device("external/ipmi", &[("hostname", "a.lan"), ("pcmk_host_map", "a:a.lan;b:b.lan")]),
+        fence_device(
+            "external/libvirt",
+            &[("hostlist", "a:vm1,b"), ("hypervisor_uri", "qemu+ssh://ha@kvm:2222/system")],
+        ),
+        fence_device(
+            "external/vcenter",
+            &[("HOSTLIST", "a=VM 1;b=VM 2"), ("VI_SERVER", "vc"), ("VI_CREDSTORE", "/etc/vi")],
+        ),
+        fence_device("external/rackpdu", &[("hostlist", "AUTO"), ("pduip", "192.0.2.9")]),
+    ] {
+        let import = convert_to_run(&device, "").import;
+        let hafen_model::FencingDevice { agent, params, secrets, targets, .. } = &import.spec.devices["device"];
+        text += &format!("{agent} for {:?}: {params:?} {secrets:?} {targets:?}\n", nodes_with_fencing(&import.spec));
+        text += &format_omissions(&import.omissions);
+    }
+    expect![""].assert_eq(&text);
+}
+
+#[test]
+fn init_scripts_and_services_become_units_with_their_timeouts_and_constraints() {
+    let resources = format!(
+        r#"{PDU}<primitive id="mail" class="lsb" type="/etc/init.d/mail.sh"/>
+        <primitive id="phone" class="service" type="asterisk">
+        <operations><op id="s" name="start" interval="0" timeout="2Minutes"/></operations></primitive>"#
+    );
+    let constraints = r#"<constraints><rsc_order id="o" first="mail" then="phone"/></constraints>"#;
+    let conversion = convert_to_run(&resources, &(cluster_option("no-quorum-policy", "Freeze") + constraints));
+    assert_runnable(&conversion);
+    let spec = loaded_spec(&conversion);
+    let agents = Vec::from_iter(spec.resources.values().map(|resource| resource.agent.to_string()));
+    assert_eq!(agents, ["systemd:mail", "systemd:asterisk"]);
+    assert_eq!(spec.resources["phone"].operations[&OpName::Start].timeout.as_secs(), 120);
+    assert_eq!((spec.orders.len(), spec.cluster.quorum_loss), (1, QuorumLoss::Freeze));
+}
+
+#[test]
+fn the_calls_of_hana_that_hafen_does_not_answer_are_named() {
+    let conversion = convert_to_run(&primitive("hana", "SAPHana", &[]), "");
+    assert_eq!(resource_names(&conversion), ["hana"]);
+    assert!(format_omissions(&conversion.import.omissions).contains("`/usr/sbin/crm_attribute`"));
 }

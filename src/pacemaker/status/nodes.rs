@@ -237,7 +237,7 @@ fn remote_connection_names<'a>(node_state_by_id: &BTreeMap<&str, XmlElement<'a>>
 
 /// Whether the placement strategy takes the capacity of nodes into account.
 pub(crate) fn uses_utilization(options: &NvPairs<'_>) -> bool {
-    options.get(&["placement-strategy"]).is_some_and(|strategy| strategy != "default")
+    options.get(&["placement-strategy"]).is_some_and(|strategy| !strategy.eq_ignore_ascii_case("default"))
 }
 
 pub(crate) fn is_fencing_enabled(options: &NvPairs<'_>) -> bool {
@@ -346,7 +346,7 @@ impl NodeHealthScores {
 
     /// Reads the health scores from the cluster options. Returns `None` if the cluster ignores node health.
     fn from_options(options: &NvPairs<'_>) -> Option<Self> {
-        match options.get(&["node-health-strategy"])? {
+        match options.get(&["node-health-strategy"])?.to_ascii_lowercase().as_str() {
             "migrate-on-red" => Some(Self::DEFAULT),
             "only-green" => Some(Self { yellow: Score::NEVER, ..Self::DEFAULT }),
             "progressive" | "custom" => Some(Self {

@@ -24,7 +24,7 @@
       <primitive id="power" class="stonith" type="fence_ipmilan">
         <instance_attributes id="pi"><nvpair id="pi1" name="ip" value="192.0.2.9"/><nvpair id="pi2" name="pcmk_host_list" value="alfa"/></instance_attributes>
       </primitive>
-      <primitive id="switch" class="stonith" type="external/rackpdu"/>
+      <primitive id="switch" class="stonith" type="external/ssh"/>
       <primitive id="disk" class="ocf" provider="linbit" type="Filesystem">
         <instance_attributes id="di"><nvpair id="di1" name="device" value="/dev/vg/data"/><nvpair id="di2" name="options" value="no"/></instance_attributes>
         <operations><op id="dm" name="monitor" interval="20s" on-fail="fence"/><op id="ds" name="stop" timeout="100s"/></operations>

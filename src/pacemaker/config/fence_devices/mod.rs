@@ -6,9 +6,13 @@
 //! must be fenced, not with which devices. One case is reported as serious: a device controls a single machine, and the
 //! CIB does not say which. Such a device could switch off a healthy node.
 
+pub(super) mod external;
+
+use super::fencing::fence_device_with_defaults;
 use super::nvpairs::NvPair;
 use super::resources::CibPrimitive;
 use crate::omissions::OmissionCollector;
+use crate::scope::ImportScope;
 use crate::values::parse_duration_ms;
 use hafen_model::{FencingDevice, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,16 +67,15 @@ impl<'a> FencerParams<'_, 'a> {
     }
 }
 
-/// Reads a fence device from a `stonith` primitive. `fence_device_with_defaults` is the starting point: it has the
-/// primitive's agent, and default values in all other fields.
+/// Reads a fence device from a `stonith` primitive.
 pub(crate) fn read_fence_device(
     primitive: &CibPrimitive<'_>,
-    fence_device_with_defaults: FencingDevice,
     nodes: &[&str],
+    scope: &ImportScope,
     omissions: &mut OmissionCollector,
 ) -> ImportedFenceDevice {
     let params = FencerParams(primitive);
-    let mut device = fence_device_with_defaults;
+    let mut device = fence_device_with_defaults(primitive.agent_type);
     device.params = primitive.params.consume_matching(|name| !name.starts_with(FENCER_PARAM_PREFIX));
     if AGENTS_WITH_DOMAIN_AS_PORT.contains(&device.agent.as_str())
         && !device.params.contains_key("port")
@@ -80,9 +83,19 @@ pub(crate) fn read_fence_device(
     {
         device.params.insert("port".to_owned(), domain);
     }
-    let plug_by_node = parse_per_node_values(params.consume("host_map").unwrap_or_default(), nodes);
+    let mut own_hosts = None;
+    if scope.is_for_running() {
+        own_hosts = external::replace_agent(&mut device, primitive, omissions);
+    }
+    let mut plug_by_node = parse_per_node_values(params.consume("host_map").unwrap_or_default(), nodes);
     let fixed_node = PLUG_SELECTION_PARAMS.iter().find_map(|name| find_node(device.params.get(*name)?, nodes));
-    let fenceable_nodes = find_fenceable_nodes(&params, &plug_by_node, fixed_node, nodes);
+    let mut fenceable_nodes = find_fenceable_nodes(&params, &plug_by_node, fixed_node, nodes);
+    if let Some(hosts) = own_hosts {
+        plug_by_node = external::find_plugs(&hosts, &plug_by_node, nodes);
+        plug_by_node.retain(|node, _| fenceable_nodes.as_ref().is_none_or(|nodes| nodes.contains(node)));
+        fenceable_nodes = Some(plug_by_node.keys().cloned().collect());
+        plug_by_node.retain(|node, plug| node.as_str() != plug && !device.controls_one_machine());
+    }
     let only_node = fenceable_nodes.as_ref().filter(|nodes| nodes.len() == 1).and_then(BTreeSet::first);
 
     set_plug_for_each_node(&mut device, &params, plug_by_node, only_node, omissions);

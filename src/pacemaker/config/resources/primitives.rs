@@ -6,7 +6,7 @@ use crate::config::operations::{
     OperationReader, monitor_check_levels, parse_check_level, report_dropped_operations, to_hafen_operations,
 };
 use crate::config::rules::{CibRuleInput, ResourceAgentRuleInput};
-use crate::config::runnable::why_primitive_cannot_run;
+use crate::config::runnable::{replace_by_unit, why_primitive_cannot_run};
 use crate::values::{parse_duration_ms, parse_score};
 use crate::xml::XmlElement;
 use hafen_model::{
@@ -79,6 +79,7 @@ impl<'a> ResourceReader<'_, 'a> {
         let mut resource = self.build_resource(&primitive, utilization, rank);
         if self.scope.is_for_running() {
             let is_promotable = parent.is_some_and(|parent| parent.is_promotable);
+            replace_by_unit(&primitive, &mut resource, self.omissions);
             operation_reader.apply_defaults_to_unlisted(&mut resource, &primitive.operations, is_promotable);
             self.make_runnable(&primitive, &mut resource, is_promotable);
         }
@@ -231,7 +232,7 @@ fn attr_with_template_fallback<'a>(
 }
 
 fn parse_requires(text: &str) -> Option<Requires> {
-    Some(match text {
+    Some(match text.to_ascii_lowercase().as_str() {
         "nothing" => Requires::Nothing,
         "quorum" => Requires::Quorum,
         "fencing" => Requires::Fencing,
@@ -241,7 +242,7 @@ fn parse_requires(text: &str) -> Option<Requires> {
 }
 
 fn parse_multiple_active(text: &str) -> Option<MultipleActive> {
-    Some(match text {
+    Some(match text.to_ascii_lowercase().as_str() {
         "stop_start" => MultipleActive::StopStart,
         "stop_only" => MultipleActive::StopOnly,
         "block" => MultipleActive::Block,
