@@ -70,7 +70,7 @@ db-vm-test: deps-databases build-release ## power cuts of synchronous databases 
 	@./e2e/vm/databases.sh postgresql
 	@./e2e/vm/databases.sh mariadb-replicated
 
-db-agent-test: deps-databases ## ten power cuts each for Debian's agents of PostgreSQL, MariaDB, Galera and Redis, and MariaDB on shared storage (DB=redis, ROUNDS=10; as root, minutes)
+db-agent-test: deps-databases ## ten power cuts each for Debian's agents of PostgreSQL (also PAF), MariaDB, Galera and Redis, and MariaDB on shared storage (DB=redis, ROUNDS=10; as root, minutes)
 	$(CARGO) test --locked --workspace --test cluster $(if $(DB),databases::replicated_$(DB),services::) -- --ignored --skip services::recipes:: --nocapture --test-threads=1
 
 recipe-test: deps-recipes ## each recipe of `hafen new service` with Debian's service, through a power cut (ONLY=redis; as root, minutes)

@@ -151,6 +151,7 @@ need() {
     databases)
         need test
         need_packages "$DATABASE_PACKAGES"
+        need_tool paf "$TARGET/paf-lab/usr"
         ;;
     recipes)
         need test
@@ -276,12 +277,17 @@ install_yaml-language-server() {
         npm install --prefix "$TARGET/schema-lab" --silent --no-audit --no-fund 'yaml-language-server@1.25.0'
 }
 
-# The agents of DRBD and Pacemaker are only unpacked. A test reads which cluster tools they call.
-install_pacemaker-agents() (
-    mkdir -p "$TARGET/agent-lab" && cd "$TARGET/agent-lab" &&
-        apt-get download -qq -o APT::Sandbox::User="$(id -un)" drbd-utils pacemaker-resource-agents &&
+unpack_packages() ( # DIRECTORY PACKAGE...
+    mkdir -p "$TARGET/$1" && cd "$TARGET/$1" &&
+        apt-get download -qq -o APT::Sandbox::User="$(id -un)" "${@:2}" &&
         for deb in *.deb; do dpkg -x "$deb" . || exit; done
 )
+
+# The agents of DRBD and Pacemaker are only unpacked. A test reads which cluster tools they call.
+install_pacemaker-agents() { unpack_packages agent-lab drbd-utils pacemaker-resource-agents; }
+
+# Its package would install Pacemaker.
+install_paf() { unpack_packages paf-lab resource-agents-paf; }
 
 # axe checks in the browser that the console is accessible.
 install_axe-core() {

@@ -151,7 +151,11 @@ fn set_variable(env: &mut Environment, name: &str, value: String) {
 }
 
 fn set_meta_attribute(env: &mut Environment, name: &str, value: String) {
-    env.insert(format!("OCF_RESKEY_CRM_meta_{name}"), value);
+    env.insert(meta_variable(name), value);
+}
+
+pub(crate) fn meta_variable(attribute: &str) -> String {
+    format!("OCF_RESKEY_CRM_meta_{}", attribute.replace('-', "_"))
 }
 
 fn set_clone_variables(clone: &CloneMeta, number: Option<u32>, env: &mut Environment) {

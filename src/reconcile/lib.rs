@@ -170,6 +170,8 @@ pub enum NodeEvent {
     PositionRead { resource: ResourceId, position: Option<u64> },
     /// All databases whose file system on this node is full.
     FullDisks(BTreeSet<ResourceId>),
+    /// The daemon has refused a call of one of Pacemaker's tools by this resource's agent.
+    ToolCallRefused { resource: ResourceId, reason: String },
     /// The result of [`Effect::ReconcileGuest`]: the pause until the next run, if one is needed.
     GuestReconciled { guest: ResourceId, requeue_after: Option<Duration> },
     /// `hafen recover` has restarted the cluster from this node's log, and the entry that records this is not committed

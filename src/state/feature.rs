@@ -159,6 +159,8 @@ pub enum Feature {
     Restarts,
     /// Services may have `volumes` and reservations, and nodes report the progress of a resync.
     Volumes,
+    /// A failed replica is notified of its own recovery, and a promotion names the primary that was demoted for it.
+    RecoveryNotifications,
 }
 
 impl Feature {
@@ -237,6 +239,7 @@ impl Feature {
             | Self::OutageNotifications
             | Self::WebhookRequests
             | Self::Volumes
+            | Self::RecoveryNotifications
             | Self::Restarts
             | Self::VerifiedTurns => 5,
         }

@@ -6,6 +6,8 @@ const NOT_CONNECTED_PHRASE: &str = "not connected";
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UsageError {
+    #[error("hafen does not emulate this tool")]
+    UnsupportedTool,
     #[error("`{0}` is not supported")]
     UnknownOption(String),
     #[error("`{0}` needs a value")]
@@ -22,7 +24,7 @@ pub(super) enum UsageError {
     // Errors of `crm_attribute`, `crm_master` and `attrd_updater`.
     #[error("utilization is declared in git: `capacity` of nodes, `utilization` of resources")]
     NodeUtilizationUnsupported,
-    #[error("selecting by pattern, or all nodes at once, is not supported")]
+    #[error("selecting by pattern is not supported")]
     PatternUnsupported,
     #[error("no resource was specified and OCF_RESOURCE_INSTANCE is not set")]
     NoResourceForPromotionScore,
@@ -34,6 +36,8 @@ pub(super) enum UsageError {
     InvalidLifetime(String),
     #[error("attributes of type `{0}` are not supported")]
     UnsupportedAttributeType(String),
+    #[error("the attribute `terminate` fences nobody; run `hafen fence`")]
+    TerminateUnsupported,
 
     // Errors of `crm_node`.
     #[error("`{0}` is not a valid node number")]
@@ -50,6 +54,8 @@ pub(super) enum UsageError {
     /// warning.
     #[error("agents are {NOT_CONNECTED_PHRASE} to utilization: declare it in git, as `utilization`")]
     ResourceUtilizationUnsupported,
-    #[error("only `--ban` and `--locate` are supported")]
+    #[error("only `--ban`, `--locate` and `--meta --get-parameter` are supported")]
     UnsupportedCrmResourceCommand,
+    #[error("an agent can read only its own meta-attributes")]
+    MetaAttributeOfOtherResource,
 }

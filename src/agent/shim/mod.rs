@@ -5,7 +5,7 @@
 //! output and the exit code of the real tool. The caller sends the call to the daemon's socket; this module does not
 //! use the socket. The tools themselves are scripts that [`install_shims`] writes: they run `hafen shim NAME …`.
 //!
-//! Supported are the calls that the agents of Debian's `resource-agents` make. Every other call is
+//! Supported are the calls of Debian's `resource-agents`, PAF, SQL Server and SAP HANA. Every other call is
 //! [`ShimRequest::Unsupported`], which fails with a reason and never claims success. Promotion scores are attributes
 //! called `master-INSTANCE`, as in Pacemaker.
 
@@ -21,7 +21,7 @@ use super::AgentError;
 use error::UsageError;
 use hafen_fs::FileMode;
 use hafen_model::{NodeId, ResourceId};
-use options::{OptionTable, ParsedOption, has_option, option_table_of, option_value, parse_options};
+use options::{ParsedOption, has_option, option_table_of, option_value, parse_options};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -31,6 +31,9 @@ use std::time::Duration;
 /// The tools that agents find in their search path.
 pub const PACEMAKER_TOOLS: [&str; 7] =
     ["crm_attribute", "crm_master", "crm_node", "crm_resource", "attrd_updater", "crm_mon", "cibadmin"];
+/// The tools whose calls are all refused. Without a script, nobody would learn of such a call.
+const UNSUPPORTED_TOOLS: [&str; 7] =
+    ["crm_simulate", "crm_failcount", "crm_standby", "crm_ticket", "crm_verify", "crmadmin", "stonith_admin"];
 /// A stand-in for `pacemakerd`. The agents' function `ocf_local_nodename` asks `crm_node` for the node's name only if
 /// this program exists.
 const PACEMAKERD_STUB_SCRIPT: &str = "#!/bin/sh\necho 'Pacemaker 2.1.5 (hafen answers for its tools)'\n";
@@ -101,8 +104,14 @@ pub enum ShimRequest {
     Status(ShimStatusQuery),
     /// The call needs no change, such as deleting a value that cannot exist. The tool just succeeds.
     NoOp,
+    /// Asks for a meta-attribute of the caller's resource, which is in this variable of its environment.
+    GetMetaAttribute {
+        variable: String,
+    },
     Unsupported {
         reason: String,
+        /// Whether the agents that make this call are known to work without it.
+        is_harmless: bool,
     },
 }
 
@@ -168,25 +177,17 @@ impl ShimOutput {
 /// Parses the command line of one of Pacemaker's tools. `instance` is `OCF_RESOURCE_INSTANCE` of the calling agent. It
 /// is the default if a call about a promotion score names no resource.
 pub fn parse(tool: &str, args: &[String], instance: Option<&str>) -> ShimRequest {
-    let Some(option_table) = option_table_of(tool) else {
-        return ShimRequest::Unsupported {
-            reason: format!("`{tool}` is not one of the Pacemaker tools that hafen emulates"),
-        };
-    };
-    parse_tool_command_line(tool, option_table, args, instance)
-        .unwrap_or_else(|error| ShimRequest::Unsupported { reason: format!("{tool}: {error}") })
+    parse_tool_command_line(tool, args, instance).unwrap_or_else(|error| ShimRequest::Unsupported {
+        reason: format!("{tool}: {error}"),
+        is_harmless: matches!(error, UsageError::ResourceUtilizationUnsupported),
+    })
 }
 
-fn parse_tool_command_line(
-    tool: &str,
-    option_table: OptionTable,
-    args: &[String],
-    instance: Option<&str>,
-) -> Result<ShimRequest, UsageError> {
-    let options = parse_options(option_table, args)?;
+fn parse_tool_command_line(tool: &str, args: &[String], instance: Option<&str>) -> Result<ShimRequest, UsageError> {
+    let options = parse_options(option_table_of(tool).ok_or(UsageError::UnsupportedTool)?, args)?;
     match tool {
         "crm_node" => parse_crm_node(&options),
-        "crm_resource" => parse_crm_resource(&options),
+        "crm_resource" => parse_crm_resource(&options, instance),
         "crm_mon" if has_option(&options, 'X') || option_value(&options, '=') == Some("xml") => {
             Ok(ShimRequest::Status(ShimStatusQuery::CrmMon))
         }
@@ -195,6 +196,8 @@ fn parse_tool_command_line(
             ShimStatusQuery::from_xpath(option_value(&options, 'A')).map(ShimRequest::Status)
         }
         "cibadmin" => Err(UsageError::CibChangeUnsupported),
+        // `--refresh` copies all attributes to the CIB, and hafen keeps them in one place.
+        "attrd_updater" if has_option(&options, 'R') => Ok(ShimRequest::NoOp),
         "attrd_updater" => parse_attribute_call(&options, AttributeTool::AttrdUpdater, instance),
         "crm_master" => parse_attribute_call(&options, AttributeTool::CrmMaster, instance),
         _ => parse_attribute_call(&options, AttributeTool::CrmAttribute, instance),
@@ -204,7 +207,7 @@ fn parse_tool_command_line(
 /// The output and exit code that Pacemaker's real tool would have for this request and response.
 pub fn render(request: &ShimRequest, response: &ShimResponse) -> ShimOutput {
     match (request, response) {
-        (ShimRequest::Unsupported { reason }, _) => ShimOutput::failure(EXIT_USAGE, reason),
+        (ShimRequest::Unsupported { reason, .. }, _) => ShimOutput::failure(EXIT_USAGE, reason),
         (_, ShimResponse::Failed(reason)) => ShimOutput::failure(EXIT_UNAVAILABLE, reason),
         (ShimRequest::GetAttribute { owner, name, default, output_format }, ShimResponse::Value { node, value }) => {
             render_attribute(owner, name, value.as_ref().or(default.as_ref()), *output_format, node.as_ref())
@@ -213,6 +216,9 @@ pub fn render(request: &ShimRequest, response: &ShimResponse) -> ShimOutput {
             Some(text) => ShimOutput::success(text),
             None => ShimOutput::failure(EXIT_NO_SUCH_OBJECT, "no such object"),
         },
+        (ShimRequest::GetMetaAttribute { .. }, ShimResponse::Value { value: None, .. }) => {
+            ShimOutput::failure(EXIT_NO_SUCH_OBJECT, "no such meta-attribute")
+        }
         (_, ShimResponse::Done | ShimResponse::Status(_)) => ShimOutput::success(String::new()),
         (_, ShimResponse::Value { value, .. }) => ShimOutput::success(value.clone().unwrap_or_default() + "\n"),
         (_, ShimResponse::Name(name)) => ShimOutput::success(format!("{name}\n")),
@@ -237,7 +243,7 @@ fn crm_node_list_line(node: &ShimNode) -> String {
 pub fn install_shims(shim_dir: &Path, hafen_binary: &Path) -> Result<(), AgentError> {
     fs::create_dir_all(shim_dir).map_err(|source| AgentError::CreateDir { path: shim_dir.into(), source })?;
     let escaped_binary_path = hafen_binary.display().to_string().replace('\'', r"'\''");
-    for tool in PACEMAKER_TOOLS {
+    for tool in PACEMAKER_TOOLS.into_iter().chain(UNSUPPORTED_TOOLS) {
         write_script(shim_dir, tool, &tool_script(&escaped_binary_path, tool))?;
     }
     write_script(shim_dir, "pacemakerd", PACEMAKERD_STUB_SCRIPT)?;
@@ -286,18 +292,16 @@ fn render_attribute(
             format!("scope={scope}  name={name} value={}\n", value.map_or("(null)", String::as_str))
         }
         (AttributeFormat::AttrdUpdaterOutput, Some(value)) => {
-            let host = node.map_or("", NodeId::as_str);
-            format!(
-                "name=\"{}\" host=\"{}\" value=\"{}\"\n",
-                shell_escape(name),
-                shell_escape(host),
-                shell_escape(value)
-            )
+            attrd_updater_line(name, node.map_or("", NodeId::as_str), value)
         }
         (AttributeFormat::ValueOnly | AttributeFormat::AttrdUpdaterOutput, None) => String::new(),
     };
     let stderr = if is_missing { format!("no attribute `{name}`\n") } else { String::new() };
     ShimOutput { stdout, stderr, exit_code: if is_missing { EXIT_NO_SUCH_OBJECT } else { 0 } }
+}
+
+fn attrd_updater_line(name: &str, host: &str, value: &str) -> String {
+    format!("name=\"{}\" host=\"{}\" value=\"{}\"\n", shell_escape(name), shell_escape(host), shell_escape(value))
 }
 
 /// Escapes a text for use within double quotes in a shell.
@@ -328,7 +332,7 @@ fn parse_attribute_call(
     if has_option(options, 'z') {
         return Err(UsageError::NodeUtilizationUnsupported);
     }
-    if has_option(options, 'P') || has_option(options, 'A') {
+    if has_option(options, 'P') {
         return Err(UsageError::PatternUnsupported);
     }
     let name = parse_attribute_name(options, tool, instance)?;
@@ -349,7 +353,13 @@ fn parse_attribute_call(
     if !has_option(options, 'G')
         && let Some(value) = ['v', 'U', 'B'].into_iter().find_map(|short| option_value(options, short))
     {
+        if name == "terminate" {
+            return Err(UsageError::TerminateUnsupported);
+        }
         return Ok(ShimRequest::SetAttribute { owner, name, value: Some(value.into()), delay });
+    }
+    if has_option(options, 'A') {
+        return Ok(ShimRequest::Status(ShimStatusQuery::AttributeOfAllNodes { name }));
     }
     let output_format = match tool {
         AttributeTool::AttrdUpdater => AttributeFormat::AttrdUpdaterOutput,
@@ -387,8 +397,8 @@ fn parse_attribute_name(
 fn parse_attribute_owner(options: &[ParsedOption], tool: AttributeTool) -> Result<AttributeOwner, UsageError> {
     let lifetime = match (option_value(options, 'l'), option_value(options, 't')) {
         _ if tool == AttributeTool::AttrdUpdater => AttributeLifetime::Reboot,
-        (Some("reboot"), _) | (None, Some("status")) => AttributeLifetime::Reboot,
-        (Some("forever"), _) | (None, Some("nodes")) => AttributeLifetime::Forever,
+        (Some("reboot"), _) | (None, Some("status" | "reboot")) => AttributeLifetime::Reboot,
+        (Some("forever"), _) | (None, Some("nodes" | "forever")) => AttributeLifetime::Forever,
         (Some(other), _) => return Err(UsageError::InvalidLifetime(other.to_owned())),
         (None, Some("crm_config")) => return Ok(AttributeOwner::Cluster),
         (None, Some(other)) => return Err(UsageError::UnsupportedAttributeType(other.to_owned())),
@@ -417,7 +427,15 @@ fn parse_crm_node(options: &[ParsedOption]) -> Result<ShimRequest, UsageError> {
     })
 }
 
-fn parse_crm_resource(options: &[ParsedOption]) -> Result<ShimRequest, UsageError> {
+fn parse_crm_resource(options: &[ParsedOption], instance: Option<&str>) -> Result<ShimRequest, UsageError> {
+    if has_option(options, 'm')
+        && let Some(name) = option_value(options, 'g')
+    {
+        if option_value(options, 'r') != instance {
+            return Err(UsageError::MetaAttributeOfOtherResource);
+        }
+        return Ok(ShimRequest::GetMetaAttribute { variable: crate::ocf::meta_variable(name) });
+    }
     // Drop the replica number, as in `db:1`: these calls are about all replicas of a clone.
     let resource = option_value(options, 'r').and_then(|name| name.split(':').next());
     let resource = resource.map(ResourceId::from).ok_or(UsageError::NoResource);

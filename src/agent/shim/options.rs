@@ -55,6 +55,8 @@ const ATTRD_UPDATER_OPTIONS: OptionTable = &[
     ('A', &["all"], Flag),
     ('N', &["node"], Required),
     ('S', &["section"], Required),
+    ('l', &["lifetime"], Required),
+    ('R', &["refresh"], Flag),
     ('s', &["set"], Required),
     ('d', &["delay"], Required),
     ('p', &["private"], Flag),
@@ -95,7 +97,7 @@ const CRM_MON_OPTIONS: OptionTable = &[
     ('X', &["as-xml"], Flag),
     ('=', &["output-as"], Required),
 ];
-const CIBADMIN_OPTIONS: OptionTable = &[('Q', &["query"], Flag), ('A', &["xpath"], Required)];
+const CIBADMIN_OPTIONS: OptionTable = &[('Q', &["query"], Flag), ('A', &["xpath"], Required), ('l', &["local"], Flag)];
 
 pub(super) fn option_table_of(tool: &str) -> Option<OptionTable> {
     Some(match tool {

@@ -3,8 +3,8 @@
 //! Agents search this XML with `grep`. So each element has a line of its own, and its attributes have Pacemaker's
 //! order.
 
-use super::ShimNode;
 use super::error::UsageError;
+use super::{ShimNode, attrd_updater_line};
 use hafen_model::{NodeId, ResourceId};
 use quick_xml::escape::escape;
 
@@ -16,6 +16,8 @@ pub enum ShimStatusQuery {
     Cib,
     /// One attribute of all nodes, or of those that are online.
     Attribute { name: String, online_only: bool },
+    /// One attribute of the online nodes (`attrd_updater --query --all`).
+    AttributeOfAllNodes { name: String },
     /// The nodes on which a resource runs (`crm_resource --locate`).
     Locate(ResourceId),
 }
@@ -73,13 +75,22 @@ impl ShimClusterStatus {
                 }
                 Some(format!("<xpath-query>\n{nvpairs}</xpath-query>\n"))
             }
-            ShimStatusQuery::Locate(resource) => Some(
-                self.instances
-                    .iter()
-                    .filter(|instance| instance.resource == *resource)
-                    .map(crm_resource_locate_line)
-                    .collect(),
-            ),
+            ShimStatusQuery::AttributeOfAllNodes { name } => {
+                let mut lines = String::new();
+                for node in self.nodes.iter().filter(|node| node.is_online) {
+                    if let Some(value) = node.attributes.get(name) {
+                        lines += &attrd_updater_line(name, node.name.as_str(), value);
+                    }
+                }
+                if lines.is_empty() { None } else { Some(lines) }
+            }
+            ShimStatusQuery::Locate(resource) => {
+                let mut instances =
+                    Vec::from_iter(self.instances.iter().filter(|instance| instance.resource == *resource));
+                // The pattern of SAPHanaController finds the primary only in the first line.
+                instances.sort_by_key(|instance| instance.role != "Promoted");
+                Some(instances.into_iter().map(crm_resource_locate_line).collect())
+            }
         }
     }
 

@@ -18,6 +18,9 @@ fn attributes_are_set_as_agents_do_it() {
     use AttributeLifetime::{Forever, Reboot};
     for (line, owner, name, value) in [
         ("crm_attribute -p -v 5", node_owner("", Reboot), "master-db", "5"),
+        ("crm_attribute '' '' -v 150 --promotion", node_owner("", Reboot), "master-db", "150"),
+        ("attrd_updater --private --lifetime reboot --name a --update 1", node_owner("", Reboot), "a", "1"),
+        ("attrd_updater -n db-lease-expiry -U '' -p", node_owner("", Reboot), "db-lease-expiry", ""),
         ("crm_attribute -p -N n2 -v -INFINITY", node_owner("n2", Reboot), "master-db", "-INFINITY"),
         ("crm_attribute --promotion=other -v 1", node_owner("", Reboot), "master-other", "1"),
         ("crm_master -Q -l reboot -v 100", node_owner("", Reboot), "master-db", "100"),
@@ -118,9 +121,12 @@ fn other_calls_are_node_queries_bans_or_unsupported() {
         "crm_mon -1",
         "attrd_updater -n a -U 1 -d soon",
         "crm_node -N x",
+        "crm_resource -r other --meta -g notify",
+        "crm_attribute -t status -n terminate -v true -N n1",
+        "stonith_admin --reboot n1",
     ] {
         let request = parse_line(line);
-        assert!(matches!(&request, ShimRequest::Unsupported { reason } if !reason.is_empty()), "{line}");
+        assert!(matches!(&request, ShimRequest::Unsupported { reason, .. } if !reason.is_empty()), "{line}");
         assert_eq!(render(&request, &ShimResponse::Done).exit_code, EXIT_USAGE);
     }
 }
@@ -190,7 +196,8 @@ fn agents_find_the_primary_and_their_peers() {
     };
     let resource = "db".into();
     let agent = "ocf:heartbeat:redis".into();
-    let instances = vec![ShimInstance { resource, agent, node: "n1".into(), role: "Promoted", has_failed: false }];
+    let primary = ShimInstance { resource, agent, node: "n1".into(), role: "Promoted", has_failed: false };
+    let instances = vec![ShimInstance { node: "n2".into(), role: "Unpromoted", ..primary.clone() }, primary];
     let status = ShimClusterStatus { is_quorate: true, nodes: vec![node("n1", true), node("n2", false)], instances };
     let stdout_of = |line: &str| render(&parse_line(line), &ShimResponse::Status(status.clone())).stdout;
     for line in ["crm_mon -1 --output-as=xml", "crm_mon -1X", "crm_mon -r --as-xml"] {
@@ -203,7 +210,18 @@ fn agents_find_the_primary_and_their_peers() {
     let query_broker_attributes = |nodes| stdout_of(&format!("cibadmin -Q --xpath //{nodes}//nvpair[@name='broker']"));
     assert_eq!(query_broker_attributes("node_state").matches("<nvpair").count(), 2);
     assert_eq!(query_broker_attributes("node_state[@crmd='online']").matches("<nvpair").count(), 1);
-    assert_eq!(stdout_of("crm_resource --resource db:0 --locate"), "resource db is running on: n1 Master\n");
+    assert_eq!(
+        stdout_of("crm_resource --resource db:0 --locate"),
+        "resource db is running on: n1 Master\nresource db is running on: n2\n"
+    );
+    assert_eq!(stdout_of("attrd_updater -n broker -QA"), "name=\"broker\" host=\"n1\" value=\"<n1>\"\n");
+}
+
+#[test]
+fn a_meta_attribute_comes_from_the_environment_of_the_agent() {
+    let request = parse_line("crm_resource --resource db --meta --get-parameter master-max");
+    assert_eq!(request, ShimRequest::GetMetaAttribute { variable: "OCF_RESKEY_CRM_meta_master_max".into() });
+    assert_eq!(render(&request, &ShimResponse::Value { node: None, value: None }).exit_code, EXIT_NO_SUCH_OBJECT);
 }
 
 #[test]
@@ -217,8 +235,6 @@ fn utilization_calls_of_vm_agents_cause_no_warning() {
 
 /// The cluster tools that a script names in a command, each with the options that follow it.
 fn tool_calls_in(script: &str) -> Vec<(&str, Vec<&str>)> {
-    const UNSUPPORTED_TOOLS: [&str; 7] =
-        ["crm_simulate", "crm_failcount", "crm_standby", "crm_ticket", "crm_verify", "crmadmin", "stonith_admin"];
     let (before_metadata, from_metadata) = script.split_once("<resource-agent").unwrap_or((script, ""));
     let lines =
         before_metadata.lines().chain(from_metadata.rsplit_once("</resource-agent>").unwrap_or_default().1.lines());

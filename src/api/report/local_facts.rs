@@ -74,6 +74,7 @@ impl LocalFacts {
         warnings.extend(self.target_warnings.iter().cloned());
         warnings.extend(certificate_warnings(&self.proxy_reports, wall_ms));
         warnings.extend(deleted_library_warnings(state, &self.deleted_libraries));
+        warnings.extend(refused_call_warnings(state));
         warnings.extend(key_warnings(state));
         warnings.extend(unfinished_upgrade_warning(state));
         warnings
@@ -117,6 +118,20 @@ impl LocalFacts {
         }
         self
     }
+}
+
+/// Agents often hide the errors of Pacemaker's tools, and then fail for a reason that misleads.
+fn refused_call_warnings(state: &State) -> Vec<String> {
+    let mut warnings = BTreeMap::new();
+    for (node, observations) in &state.observations {
+        for (resource, reason) in &observations.refused_calls {
+            let warning = format!(
+                "the agent of {resource} may not work, because {node} has refused its call of a Pacemaker tool ({reason})"
+            );
+            warnings.entry(resource).or_insert(warning);
+        }
+    }
+    warnings.into_values().collect()
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@ use hafen_agent::shim::{
 };
 use hafen_api::types::{ShimCall, ShimView};
 use hafen_log::RaftLog;
-use hafen_model::{NodeId, QuorumLoss, Role};
+use hafen_model::{InstanceId, NodeId, QuorumLoss, Role};
+use hafen_reconcile::NodeEvent;
 use hafen_state::port::{Log, ProposeError};
 use hafen_state::{
     Claim, ClaimKey, Command, Membership, NodeState, OverrideKind, OverrideScope, Phase, Refusal, State,
@@ -30,13 +31,25 @@ enum ShimError {
     NotJoined,
     #[error("`{name}` is read-only; set it in the Cluster document in git")]
     ReadOnlyOption { name: String },
-    /// hafen does not support this tool or these arguments. The string says why.
-    #[error("{0}")]
-    Unsupported(String),
+    /// hafen does not support this tool or these arguments.
+    #[error("{reason}")]
+    Unsupported { reason: String, is_harmless: bool },
     #[error(transparent)]
     Propose(#[from] ProposeError),
     #[error(transparent)]
     Refused(#[from] Refusal),
+}
+
+impl ShimError {
+    /// Whether the same call would fail again in a healthy cluster.
+    fn needs_attention(&self) -> bool {
+        match self {
+            Self::Unsupported { is_harmless, .. } => !is_harmless,
+            Self::ReadOnlyOption { .. } | Self::UnknownNode(_) | Self::UnknownNodeNumber(_) => true,
+            Self::Refused(refusal) => matches!(refusal, Refusal::TooLarge { .. }),
+            Self::NotJoined | Self::Propose(_) => false,
+        }
+    }
 }
 
 /// Executes an agent's call of a Pacemaker tool, and returns the output and exit code that the real tool would give.
@@ -48,8 +61,18 @@ pub(crate) async fn handle_shim_call(daemon: &Daemon, request: ShimCall) -> Shim
     }
     let instance = request.environment.get("OCF_RESOURCE_INSTANCE").map(String::as_str);
     let shim_request = shim::parse(&request.name, &request.arguments, instance);
-    let response =
-        execute(daemon, shim_request.clone()).await.unwrap_or_else(|error| ShimResponse::Failed(error.to_string()));
+    let response = match execute(daemon, &request, shim_request.clone()).await {
+        Ok(response) => response,
+        Err(error) => {
+            if let Some(instance) = instance.and_then(|name| name.parse::<InstanceId>().ok())
+                && error.needs_attention()
+            {
+                let event = NodeEvent::ToolCallRefused { resource: instance.resource, reason: error.to_string() };
+                let _ = daemon.parts.events.send(event);
+            }
+            ShimResponse::Failed(error.to_string())
+        }
+    };
     let tool_output = shim::render(&shim_request, &response);
     ShimView {
         exit: u8::try_from(tool_output.exit_code).unwrap_or(1),
@@ -58,7 +81,7 @@ pub(crate) async fn handle_shim_call(daemon: &Daemon, request: ShimCall) -> Shim
     }
 }
 
-async fn execute(daemon: &Daemon, shim_request: ShimRequest) -> Result<ShimResponse, ShimError> {
+async fn execute(daemon: &Daemon, call: &ShimCall, shim_request: ShimRequest) -> Result<ShimResponse, ShimError> {
     let state = daemon.log().state();
     let this_node = &daemon.node_config().name;
     let is_write = matches!(shim_request, ShimRequest::SetAttribute { .. } | ShimRequest::Ban { .. });
@@ -134,7 +157,10 @@ async fn execute(daemon: &Daemon, shim_request: ShimRequest) -> Result<ShimRespo
             ShimResponse::Done
         }
         ShimRequest::NoOp => ShimResponse::Done,
-        ShimRequest::Unsupported { reason } => return Err(ShimError::Unsupported(reason)),
+        ShimRequest::GetMetaAttribute { variable } => {
+            ShimResponse::Value { node: None, value: call.environment.get(&variable).cloned() }
+        }
+        ShimRequest::Unsupported { reason, is_harmless } => return Err(ShimError::Unsupported { reason, is_harmless }),
     })
 }
 
@@ -148,6 +174,8 @@ fn cluster_option(state: &State, name: &str) -> Option<&'static str> {
     let cluster = &state.spec()?.cluster;
     match name {
         "stonith-enabled" => Some(if cluster.fencing.enabled { "true" } else { "false" }),
+        // SAPHana learns from this how to read the output of `crm_node --list`.
+        "cluster-infrastructure" => Some("corosync"),
         "no-quorum-policy" => Some(match cluster.quorum_loss {
             QuorumLoss::Stop => "stop",
             QuorumLoss::Freeze => "freeze",

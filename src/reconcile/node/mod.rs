@@ -400,6 +400,9 @@ impl Node {
                 self.position_commands.on_finished(&resource, position, now)
             }
             NodeEvent::FullDisks(resources) => self.observations.set_full_disks(resources),
+            NodeEvent::ToolCallRefused { resource, reason } => {
+                self.observations.on_tool_call_refused(resource, &reason, self.cx.now)
+            }
             NodeEvent::GuestReconciled { guest, requeue_after } => {
                 self.guests.on_reconciled(&guest, requeue_after, now)
             }

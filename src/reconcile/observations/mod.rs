@@ -9,6 +9,7 @@ use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::ResourceId;
 use hafen_model::planted::{Planted, planted};
+use hafen_model::text::excerpt;
 use hafen_state::{ClientLink, Command, Feature, LinkFault, LinkFaultKind, NodeObservations, Symptom};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,6 +19,9 @@ use turns::TurnTimers;
 const LINK_DOWN_AFTER: Duration = Duration::from_millis(2_800);
 /// The losses of a link are forgotten when it has had a carrier for this long.
 const LINK_STABLE_AFTER: Duration = Duration::from_secs(30);
+/// How long a refused call of a tool is shown after its last repetition. A call during a failover at night is made once.
+const REFUSED_CALL_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+const MAX_REFUSED_CALL_CHARS: usize = 200;
 
 /// The interfaces without a carrier and the silent routers, each with the resources that need it on this node.
 pub type LostLinks = BTreeMap<ClientLink, BTreeSet<ResourceId>>;
@@ -29,7 +33,14 @@ pub(crate) struct ObservationReporter {
     symptoms: BTreeSet<Symptom>,
     full_disks: BTreeSet<ResourceId>,
     failing_syncs: BTreeSet<ResourceId>,
+    refused_calls: BTreeMap<ResourceId, RefusedCall>,
     turn_timers: TurnTimers,
+}
+
+#[derive(Debug, Clone)]
+struct RefusedCall {
+    reason: String,
+    expires_at: Duration,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -81,6 +92,14 @@ impl ObservationReporter {
         self.failing_syncs = resources;
     }
 
+    /// Keeps the first reason, so that an agent with two such calls does not write to the log at each monitor.
+    pub fn on_tool_call_refused(&mut self, resource: ResourceId, reason: &str, now: Duration) {
+        let reason = excerpt::shorten(reason, MAX_REFUSED_CALL_CHARS);
+        if self.refused_calls.get(&resource).is_none_or(|call| call.reason == reason) {
+            self.refused_calls.insert(resource, RefusedCall { reason, expires_at: now + REFUSED_CALL_LIFETIME });
+        }
+    }
+
     pub fn set_symptoms(&mut self, symptoms: BTreeSet<Symptom>) {
         self.symptoms = symptoms;
     }
@@ -94,7 +113,7 @@ impl ObservationReporter {
 
     pub fn next_due(&self, now: Duration) -> Option<Duration> {
         let due_times = self.unstable_links.values().map(UnstableLink::settles_at).chain(self.turn_timers.end_times());
-        due_times.filter(|due_at| *due_at > now).min()
+        due_times.chain(self.refused_calls.values().map(|call| call.expires_at)).filter(|due_at| *due_at > now).min()
     }
 
     /// Proposes the observations if they differ from the committed ones.
@@ -105,12 +124,19 @@ impl ObservationReporter {
             let kind = if cx.now < link.settles_at() { LinkFaultKind::Unstable } else { LinkFaultKind::Down };
             link_faults.insert(id.clone(), LinkFault { kind, resources: link.resources.clone() });
         }
+        self.refused_calls
+            .retain(|resource, call| cx.now < call.expires_at && cx.state.current_definition(resource).is_some());
         let observations = NodeObservations {
             link_faults,
             failing_checks: self.failing_checks.clone(),
             symptoms: self.symptoms.clone(),
             full_disks: self.full_disks.clone(),
             failing_syncs: self.failing_syncs.clone(),
+            refused_calls: self
+                .refused_calls
+                .iter()
+                .map(|(resource, call)| (resource.clone(), call.reason.clone()))
+                .collect(),
         };
         let is_committed =
             observations == *cx.state.observations.get(cx.node()).unwrap_or(&NodeObservations::default());

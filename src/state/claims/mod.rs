@@ -15,6 +15,7 @@ pub(crate) mod history;
 pub(crate) mod limits;
 pub mod migration;
 pub(crate) mod multiple_active;
+mod notice_lists;
 pub(crate) mod notices;
 mod probes;
 pub(crate) mod reload;

@@ -7,7 +7,8 @@
 //! when a claim changes or ends.
 //!
 //! Invariants:
-//! - nobody waits for a replica that cannot answer: it is stopped, failed or in maintenance, or its node is not online;
+//! - nobody waits for a replica that cannot answer: it is stopped, failed or in maintenance, or its node is not online.
+//!   A failed one is notified only before its own demotion or stop, where PAF recovers a crashed server;
 //! - a notice is deleted when all its operations have failed, were withdrawn or lost their claim;
 //! - a start and a promotion do not overlap, because a starting replica cannot learn which replica is promoted. The
 //!   operation that begins first continues, and the other one is announced again afterwards;
@@ -23,15 +24,14 @@ use crate::overrides::reason_suffix;
 use crate::{ClaimKey, EventKind, Feature, Phase, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{
-    ActionKind, Epoch, ExecStatus, Incarnation, InstanceId, InstanceOnNode, NodeId, NotifyPhase, NotifyReplicaLists,
-    ResourceId, Role,
+    ActionKind, Epoch, ExecStatus, Incarnation, NodeId, NotifyPhase, NotifyReplicaLists, ResourceId, Role,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The maximum number of operations in one [`CloneNotificationRequest`], and in its list of planned operations. No
 /// clone has nearly as many replicas, and a log entry with this many is still well below its size limit.
-const MAX_OPERATIONS_PER_NOTIFICATION: usize = 1_000;
+pub(super) const MAX_OPERATIONS_PER_NOTIFICATION: usize = 1_000;
 
 /// A pending notification about starts, stops, promotions or demotions of replicas of one clone. All active replicas
 /// receive it before and after the operations.
@@ -185,7 +185,14 @@ impl State {
         }
         let notification_id = self.next_epoch();
         let member_names: Vec<String> = operations.keys().map(ToString::to_string).collect();
-        let awaited_answers = self.notification_recipients(resource);
+        let mut awaited_answers = self.notification_recipients(resource);
+        for key in operations.keys() {
+            if let Some(epoch) = self.failed_recipient_epoch(*operation, key) {
+                awaited_answers.insert(key.clone(), epoch);
+            }
+        }
+        let mut replica_lists = self.notification_lists(resource, planned_operations);
+        self.track_outgoing_primary(resource, *operation, &mut replica_lists);
         let text = format!(
             "notifying {} before the {operation} of {}",
             counted(awaited_answers.len(), "instance"),
@@ -197,7 +204,7 @@ impl State {
             stage: CloneNotificationStage::Before,
             members: operations,
             awaited_answers,
-            replica_lists: self.notification_lists(resource, planned_operations),
+            replica_lists,
         };
         self.notices.insert(notification_id, notification);
         ctx.emit_event(EventKind::Announced, None, None, text);
@@ -227,6 +234,7 @@ impl State {
             if !self.has(Feature::CloneNotificationsFollowClaims) || !self.has_notify(resource) {
                 continue;
             }
+            self.forget_lost_outgoing_primary(key);
             let mut planned_operations = Vec::new();
             if self.claims.get(key).is_some_and(|claim| claim.role == Role::Promoted) {
                 planned_operations.push((ActionKind::Demote, key.clone()));
@@ -330,7 +338,12 @@ impl State {
             *member_progress = progress;
             true
         });
-        notification.awaited_answers.retain(|key, epoch| self.can_be_notified(key, *epoch));
+        notification.awaited_answers.retain(|key, epoch| {
+            let is_before_own_operation =
+                notification.stage == CloneNotificationStage::Before && notification.members.contains_key(key);
+            self.can_be_notified(key, *epoch)
+                || (is_before_own_operation && self.failed_recipient_epoch(operation, key) == Some(*epoch))
+        });
         if notification.members.is_empty() {
             return false;
         }
@@ -371,7 +384,7 @@ impl State {
     }
 
     /// The progress of an announced operation. None: it failed, or will not take place.
-    fn operation_progress(
+    pub(super) fn operation_progress(
         &self,
         operation: ActionKind,
         key: &ClaimKey,
@@ -422,66 +435,19 @@ impl State {
         is_active && self.is_online(&key.node) && !self.is_claim_unmanaged(key)
     }
 
+    /// The epoch of a failed replica that can be notified before this operation on itself.
+    fn failed_recipient_epoch(&self, operation: ActionKind, key: &ClaimKey) -> Option<Epoch> {
+        let claim = self.claims.get(key)?;
+        let failure = claim.failure.as_ref()?;
+        let is_recovering = matches!(operation, ActionKind::Demote | ActionKind::Stop)
+            && claim.phase == Phase::Running
+            && !failure.blocked
+            && !failure.fence;
+        let can_answer = self.is_online(&key.node) && !self.is_claim_unmanaged(key);
+        (self.has(Feature::RecoveryNotifications) && is_recovering && can_answer).then_some(claim.epoch)
+    }
+
     fn is_claim_unmanaged(&self, key: &ClaimKey) -> bool {
         self.is_unmanaged_on(&key.instance.resource, &key.node)
     }
-
-    /// The lists of replicas and nodes that agents receive with a notification.
-    fn notification_lists(
-        &self,
-        resource: &ResourceId,
-        planned_operations: &[(ActionKind, ClaimKey)],
-    ) -> NotifyReplicaLists {
-        let mut lists = NotifyReplicaLists::default();
-        for (operation, key) in planned_operations {
-            // The proposer's plan may be old, so leave out operations that are already done.
-            let epoch = self.claims.get(key).map(|claim| claim.epoch);
-            let is_pending =
-                matches!(self.operation_progress(*operation, key, epoch), Some(NotifiedOperationProgress::Pending(_)));
-            if key.instance.resource != *resource || !is_pending {
-                continue;
-            }
-            match operation {
-                ActionKind::Start => lists.start.push(instance_on_node(key)),
-                ActionKind::Stop => lists.stop.push(instance_on_node(key)),
-                ActionKind::Promote => lists.promote.push(instance_on_node(key)),
-                ActionKind::Demote => lists.demote.push(instance_on_node(key)),
-                ActionKind::Probe
-                | ActionKind::Monitor
-                | ActionKind::MigrateTo
-                | ActionKind::MigrateFrom
-                | ActionKind::Notify
-                | ActionKind::Reload => {}
-            }
-        }
-        for (key, claim) in self.claims_of(resource) {
-            if claim.phase == Phase::Starting {
-                continue;
-            }
-            lists.active.push(instance_on_node(key));
-            match claim.role {
-                Role::Promoted => lists.promoted.push(instance_on_node(key)),
-                Role::Unpromoted => lists.unpromoted.push(instance_on_node(key)),
-                Role::Started => {}
-            }
-        }
-        let max_instances =
-            self.limits(resource).map_or(0, |limits| limits.total).min(MAX_OPERATIONS_PER_NOTIFICATION as u32);
-        for number in 0..max_instances {
-            let instance = InstanceId::numbered(resource.clone(), number);
-            if !lists.active.iter().any(|(active, _)| *active == instance) {
-                lists.inactive.push(instance);
-            }
-        }
-        for (name, node) in &self.nodes {
-            if self.is_online(name) && node.may_run_resources() {
-                lists.available.push(name.clone());
-            }
-        }
-        lists
-    }
-}
-
-fn instance_on_node(key: &ClaimKey) -> InstanceOnNode {
-    (key.instance.clone(), key.node.clone())
 }

@@ -130,6 +130,7 @@ impl State {
             ActionKind::Promote => {
                 claim.mark_running(ctx);
                 claim.role = Role::Promoted;
+                self.outgoing_primaries.remove(&key.instance.resource);
                 ctx.emit_timed_event(EventKind::Promoted, key, &format!("was promoted on {node}"), duration_ms);
             }
             ActionKind::Demote => {

@@ -22,6 +22,9 @@ pub struct NodeObservations {
     /// The primaries on this node whose `sync` keeps failing.
     #[serde(default)]
     pub failing_syncs: BTreeSet<ResourceId>,
+    /// The resources whose agents have made a call of Pacemaker's tools that hafen refuses, each with the reason.
+    #[serde(default)]
+    pub refused_calls: BTreeMap<ResourceId, String>,
 }
 
 /// A part of the way from the clients to a node. It is stored as text, because JSON has no other keys.

@@ -345,6 +345,7 @@ fn format5_sample() -> (Entry, State) {
         failing_checks: ["db".into()].into(),
         full_disks: ["db".into()].into(),
         failing_syncs: ["db".into()].into(),
+        refused_calls: [("db".into(), "crmadmin".into())].into(),
         symptoms: [crate::Symptom {
             key: crate::ClaimKey { instance: "db:0".parse().unwrap(), node: "n1".into() },
             since: hafen_model::LogIndex(7),
@@ -377,6 +378,7 @@ fn format5_sample() -> (Entry, State) {
     let update = fixture.state.updates.entry("dbs".into()).or_default();
     update.unverified.insert("n1".into());
     update.untried_checks.insert("n2".into());
+    fixture.state.outgoing_primaries.insert("db".into(), "n1".into());
     fixture.state.clock_set_back_ms = 300_000;
     fixture.state.primaries.values_mut().next().unwrap().rebooted_replicas.insert("n2".into());
     let (removed, added) = (["mysql".into()].into(), ["db".into()].into());

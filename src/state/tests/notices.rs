@@ -301,3 +301,44 @@ fn of_a_start_and_a_promotion_announced_together_the_later_one_is_announced_agai
         );
     }
 }
+
+#[test]
+fn a_failed_replica_is_notified_before_its_own_stop_only() {
+    for (level, stopped, expected) in [
+        (5, "drbd:1@n2", "Before drbd:0@n1 drbd:1@n2"),
+        (5, "drbd:0@n1", "Before drbd:0@n1"),
+        (4, "drbd:1@n2", "Before drbd:0@n1"),
+    ] {
+        let mut fixture = notifying_cluster();
+        fixture.state.feature_level = level;
+        fixture.monitor("drbd:1@n2", MonitorResult::Failed).unwrap();
+        fixture.announce(ActionKind::Stop, &[stopped]);
+        assert_eq!(fixture.notice_summary(), expected);
+    }
+}
+
+#[test]
+fn a_promotion_names_the_primary_that_was_demoted_for_it() {
+    let mut fixture = notifying_cluster();
+    fixture.state.feature_level = 5;
+    fixture.state.claims.get_mut(&claim_key("drbd:0@n1")).unwrap().role = Role::Promoted;
+    let Command::RequestNotification(mut request) = fixture.announce_command(ActionKind::Demote, &["drbd:0@n1"]) else {
+        unreachable!()
+    };
+    request.planned.push((ActionKind::Promote, claim_key("drbd:1@n2")));
+    fixture.apply_ok(Command::RequestNotification(request));
+    fixture.advance("drbd:0@n1", Phase::Demoting).unwrap();
+    fixture.report("drbd:0@n1", ActionKind::Demote, 0).unwrap();
+
+    fixture.add_assignment("drbd:1@n2", Role::Promoted);
+    fixture.announce(ActionKind::Promote, &["drbd:1@n2"]);
+    let lists = &fixture.state.notices.values().next_back().unwrap().replica_lists;
+    assert_eq!(lists.promoted, [(instance_id("drbd:0"), "n1".into())]);
+    assert_eq!((&lists.demote, &lists.unpromoted), (&lists.promoted, &lists.promote));
+
+    fixture.answer_notice("drbd:0@n1");
+    fixture.answer_notice("drbd:1@n2");
+    fixture.advance("drbd:1@n2", Phase::Promoting).unwrap();
+    fixture.report("drbd:1@n2", ActionKind::Promote, 0).unwrap();
+    assert!(fixture.state.outgoing_primaries.is_empty());
+}

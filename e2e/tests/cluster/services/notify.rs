@@ -4,6 +4,7 @@
 use hafen_harness::checks::wait_for_command;
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{Manifests, example};
+use hafen_harness::units::write_file;
 
 /// An agent with two roles. All its copies record their actions in one shared file.
 const AGENT: &str = r#"#!/bin/sh
@@ -153,4 +154,17 @@ fn copies_are_told_before_and_after_each_operation_and_a_hanging_one_is_not_wait
     assert!(events.contains("timed out"), "{events}");
     let status = cluster.status(&hanging_node).expect("it answers");
     assert_eq!(status["resources"].as_array().map_or(0, Vec::len), 2, "{status}");
+}
+
+#[test]
+fn every_node_shows_a_refused_call_whose_error_the_agent_hides() {
+    let cluster = Cluster::new(3);
+    let calls = "crm_resource -r db --meta -g notify >/run/answer; [ $me != n2 ] || crm_failcount -G 2>/dev/null;";
+    for node in cluster.lab.nodes() {
+        write_file(node, "/usr/lib/ocf/resource.d/test/told", &AGENT.replace("start)", &format!("start) {calls}")));
+        node.sh("chmod +x /usr/lib/ocf/resource.d/test/told").ok();
+    }
+    cluster.push("n1", &manifests(), "").ok();
+    wait_for_command(&cluster, "n3", "hafen status -o json | grep 'n2 has refused its call.*crm_failcount'");
+    assert_eq!(cluster.lab.node("n2").sh("cat /run/answer").ok(), "true");
 }

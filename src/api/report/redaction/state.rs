@@ -24,6 +24,7 @@ pub fn redacted_state(original: &State) -> State {
         file_reports,
         disks,
         guest_records,
+        observations,
         // The other fields hold no output of a program.
         feature_level: _,
         generation: _,
@@ -46,7 +47,7 @@ pub fn redacted_state(original: &State) -> State {
         adopted_reservations: _,
         restarts: _,
         fencing_latencies: _,
-        observations: _,
+        outgoing_primaries: _,
         fenced_for_stop_until_ms: _,
         clock_set_back_ms: _,
         last_attempt: _,
@@ -103,6 +104,7 @@ pub fn redacted_state(original: &State) -> State {
     for host in guest_records.hosts.values_mut() {
         host.faults.iter_mut().filter_map(hafen_state::HostFault::error_mut).for_each(redact_output);
     }
+    observations.values_mut().flat_map(|node| node.refused_calls.values_mut()).for_each(redact_output);
     nodes.values_mut().for_each(redact_node);
     attempts.values_mut().for_each(redact_fence_attempt);
     distrusted_devices.values_mut().flat_map(|devices| devices.values_mut()).for_each(redact_output);

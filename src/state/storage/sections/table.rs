@@ -72,6 +72,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         restarts,
         fencing_latencies,
         observations,
+        outgoing_primaries,
         fenced_for_stop_until_ms,
         clock_set_back_ms,
         // Formats 1 and 2 store these by position. No field may be added to them.
@@ -154,6 +155,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         row("replacements", Feature::Replacements, Export::AsSection, Value(replacements)),
         row("restarts", Feature::Restarts, Export::Omitted, Value(restarts)),
         row("adopted_reservations", Feature::Volumes, Export::Omitted, Value(adopted_reservations)),
+        row("outgoing_primaries", Feature::RecoveryNotifications, Export::Omitted, Value(outgoing_primaries)),
         row("clock_set_back_ms", Feature::ClockCorrections, Export::Omitted, Value(clock_set_back_ms)),
         row("observations", Feature::Observations, Export::AsSection, Value(observations)),
         row(

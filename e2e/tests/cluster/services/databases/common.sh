@@ -29,3 +29,22 @@ SQL
     (umask 077 && echo hunter2 >/etc/db.password)
 }
 sql() { mariadb --no-defaults --socket=/run/mysqld/mysqld.sock -NBe "$1"; }
+
+DATA=/var/lib/postgresql/db
+pg() { runuser -u postgres -- /usr/local/pg/"$1" "${@:2}"; }
+query() { pg psql -h /run/postgresql -Atc "$1"; }
+
+new_postgresql() {
+    ln -s "$(dirname "$(find /usr/lib/postgresql -name initdb | sort -V | tail -1)")" /usr/local/pg
+    if [ ! -e /srv/shared/first ]; then
+        pg initdb --no-sync --wal-segsize=1 $DATA
+        printf '%s\n' "listen_addresses = '*'" 'wal_keep_size = 16MB' >>$DATA/postgresql.conf
+        echo 'host replication postgres 10.77.0.0/24 trust' >>$DATA/pg_hba.conf
+        echo 'CREATE TABLE orders (id bigint)' | pg postgres --single -D $DATA
+        mv $DATA /srv/shared/first
+    fi
+    cp -a /srv/shared/first $DATA
+}
+copy_primary() {
+    until rm -rf $DATA && PGCONNECT_TIMEOUT=2 pg pg_basebackup -h 10.77.0.100 -D $DATA --checkpoint=fast --no-sync; do sleep 1; done
+}
