@@ -6,7 +6,7 @@ export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/n
 # Property tests get the same cases in every run, so that a failure can be repeated. Set another seed to try new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help deps build build-release dist verify fix debian-13 agents book distro-test ansible-test test test-all pack-test demo db-test db-agent-test db-vm-test recipe-test guest-test pair-test balancer-test upgrade-test drbd-test storage-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
+.PHONY: help deps build build-release dist verify fix debian-13 agents book distro-test ansible-test test test-all pack-test demo db-test db-agent-test db-vm-test recipe-test guest-test pair-test cut-over-test balancer-test upgrade-test drbd-test storage-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
@@ -93,6 +93,9 @@ guest-test: deps-guests ## guests of libvirt: Debian from the browser to a resto
 
 pair-test: deps-test ## the slow tests of a pair: twenty power cuts, a crash at each step of a tie, and more (as root, a quarter of an hour)
 	$(CARGO) test --locked --workspace --test cluster pair::$(ONLY) -- --ignored --nocapture --test-threads=1
+
+cut-over-test: deps-pacemaker ## take running services from a real Pacemaker, and give them back (as root, five minutes)
+	$(CARGO) test --locked --workspace --test cluster lifecycle::cut_over:: -- --ignored --nocapture --test-threads=1
 
 balancer-test: deps-test ## the slow tests of Balancers: updates, moves and power cuts under load (ONLY=planned; as root, 45 minutes)
 	$(CARGO) test --locked --workspace --test cluster balancer::$(ONLY) -- --ignored --nocapture --test-threads=1

@@ -157,11 +157,14 @@ need() {
         need test
         need_packages "$RECIPE_PACKAGES"
         ;;
-    bench)
+    pacemaker)
         need test
+        need_packages pacemaker:/usr/sbin/pacemakerd pacemaker-cli-utils:/usr/sbin/cibadmin corosync:/usr/sbin/corosync
+        ;;
+    bench)
+        need pacemaker
         need_packages patroni:/usr/bin/patroni etcd-server:/usr/bin/etcd python3-etcd:/usr/lib/python3/dist-packages/etcd
         need_packages keepalived:/usr/sbin/keepalived wrk:/usr/bin/wrk
-        need_packages pacemaker:/usr/sbin/pacemakerd pacemaker-cli-utils:/usr/sbin/cibadmin corosync:/usr/sbin/corosync
         ;;
     rpm)
         need_packages rpm:/usr/bin/rpmbuild
@@ -196,7 +199,7 @@ need() {
         need_packages ceph-mon:/usr/bin/ceph-mon ceph-osd:/usr/bin/ceph-osd ceph-mds:/usr/bin/ceph-mds xz-utils:/usr/bin/xz
         ;;
     *)
-        echo "usage: deps.sh build|demo|test|verify|book|databases|recipes|ansible|distro|bench|machines|storage|guests|rpm|release..." >&2
+        echo "usage: deps.sh build|demo|test|verify|book|databases|recipes|ansible|distro|pacemaker|bench|machines|storage|guests|rpm|release..." >&2
         exit 64
         ;;
     esac

@@ -19,6 +19,7 @@ SUITES=(
     chaos
     'sim SEEDS=100000'
     pair-test
+    cut-over-test
     balancer-test
     guest-test
     vm-test

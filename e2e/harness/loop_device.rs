@@ -13,8 +13,12 @@ pub struct LoopDevice {
 
 impl LoopDevice {
     pub fn new(lab: &Lab, name: &str) -> Self {
+        Self::with_size(lab, name, 2)
+    }
+
+    pub fn with_size(lab: &Lab, name: &str, size_mib: usize) -> Self {
         let file = lab.shared().join(name);
-        std::fs::write(&file, vec![0; 2 << 20]).expect("the lab's directory is writable");
+        std::fs::write(&file, vec![0; size_mib << 20]).expect("the lab's directory is writable");
         let output =
             Command::new("losetup").args(["--find", "--show"]).arg(file).output().expect("losetup is installed");
         assert!(output.status.success(), "{output:?}");

@@ -38,6 +38,7 @@ mod leftovers;
 pub mod metadata;
 pub mod mounts;
 mod ocf;
+pub mod pacemaker;
 mod presence;
 mod process;
 mod process_info;

@@ -20,11 +20,13 @@
 //! - `leftovers` reports what `config` has not consumed, and `omissions` collects everything that is left out.
 //! - `manifests` writes the spec as documents.
 //! - `conversion` makes manifests that a cluster can run. It tells the readers in a `scope` what to leave out.
+//! - `managed` finds the services that both a Pacemaker and hafen have.
 
 mod config;
 mod conversion;
 mod detect_format;
 mod leftovers;
+mod managed;
 pub mod manifests;
 mod omissions;
 mod renames;
@@ -39,6 +41,7 @@ mod xml;
 pub use config::constraints::ResourceSetConstraints;
 pub use config::transient::TemporaryConstraint;
 pub use conversion::{Conversion, convert};
+pub use managed::ManagedServices;
 pub use omissions::ImportOmission;
 pub use xml::{MAX_XML_BYTES, XmlError, XmlErrorKind};
 

@@ -111,7 +111,9 @@ pub use nodes::types::{
     NodeState, PowerOnAfterFenceState, StoredNodeManifest, Suspicion, UnusableDevice, WatchdogReport,
 };
 pub use nodes::watchdog::{WatchdogEvidenceError, is_watchdog};
-pub use overrides::{COMPLETED_MOVE_ACTOR, Override, OverrideKind, OverrideScope, STOPPED_DAEMON_ACTOR};
+pub use overrides::{
+    COMPLETED_MOVE_ACTOR, Override, OverrideKind, OverrideScope, PACEMAKER_ACTOR, STOPPED_DAEMON_ACTOR,
+};
 #[doc(hidden)]
 pub use previous_names::*;
 pub use refusal::Refusal;

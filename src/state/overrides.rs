@@ -13,6 +13,9 @@ pub const COMPLETED_MOVE_ACTOR: &str = "done";
 /// The author of the overrides that last while a daemon is stopped beside running services.
 pub const STOPPED_DAEMON_ACTOR: &str = "hafen.service";
 
+/// The author of the maintenance that lasts while a Pacemaker manages a resource.
+pub const PACEMAKER_ACTOR: &str = "pacemaker.service";
+
 /// The maximum number of overrides. Operators set far fewer by hand.
 const MAX_OVERRIDES: usize = 1_000;
 

@@ -9,7 +9,7 @@ use crate::report::text::button_label_and_cli_command;
 use crate::types::compat::override_label;
 use crate::types::{OperateRequest, WaitFor};
 use hafen_model::{NodeId, ResourceId};
-use hafen_state::{Command, Membership, NodeState, Override, OverrideKind, OverrideScope, State};
+use hafen_state::{Command, Membership, NodeState, Override, OverrideKind, OverrideScope, PACEMAKER_ACTOR, State};
 use std::collections::BTreeSet;
 
 /// An operator's request to set or end an override, with the current state and the operator's name.
@@ -145,6 +145,10 @@ impl OverrideRequest<'_> {
     }
 
     pub fn end_maintenance(&self, scope: OverrideScope) -> Result<PreparedOperation, ApiError> {
+        if self.state.overrides_of(&scope).any(|(_, other)| other.by == PACEMAKER_ACTOR) {
+            return Err(ApiError::refused(format!("Pacemaker manages {scope} too"))
+                .hint("the maintenance ends by itself after `crm_attribute --name maintenance-mode --update true`"));
+        }
         let result = self.prepare_clearing_overrides(format!("{scope} is not in maintenance"), |other_scope, kind| {
             *other_scope == scope && *kind == OverrideKind::Maintenance
         });

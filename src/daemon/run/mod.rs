@@ -10,6 +10,7 @@ mod latency;
 pub(crate) mod lease_rounds;
 mod links;
 mod outage_file;
+pub(crate) mod pacemaker;
 pub(crate) mod pair;
 pub(crate) mod port_probes;
 pub(crate) mod proxy_reports;
@@ -259,6 +260,7 @@ fn spawn_background_tasks(
     tasks.spawn("verification", verification::watch_instances(daemon.clone()));
     tasks.spawn("secret files", secret_files::compare_periodically(daemon.clone()));
     tasks.spawn("check of the target", recheck::follow_target(daemon.clone()));
+    tasks.spawn("pacemaker", pacemaker::watch(daemon.clone()));
     tasks.spawn("deleted libraries", deleted_libraries::collect_periodically(daemon.clone()));
     tasks.spawn("guests", guests::look_after_guests(daemon.clone()));
     tasks.spawn("latencies", latency::watch_latencies(daemon.clone()));

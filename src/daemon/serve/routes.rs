@@ -52,6 +52,7 @@ peer_calls![
     node_checks::units::CheckUnits,
     source_poller::RecordRefusedCommit,
     deleted_libraries::ReportDeletedLibraries,
+    crate::run::pacemaker::ListPacemakerServices,
     super::device_checks::CheckDevices,
     guests::QueryGuest,
     logs::ReadJournal,

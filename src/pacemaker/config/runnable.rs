@@ -51,7 +51,7 @@ pub(crate) fn why_primitive_cannot_run(
 }
 
 /// systemd generates a unit for each script in /etc/init.d that has none, and drops `.sh` from its name.
-fn equivalent_unit(class: &str, agent_type: &str) -> Option<AgentRef> {
+pub(crate) fn equivalent_unit(class: &str, agent_type: &str) -> Option<AgentRef> {
     if !matches!(class, "lsb" | "service" | "upstart") {
         return None;
     }

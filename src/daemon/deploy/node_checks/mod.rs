@@ -8,6 +8,7 @@ mod backends;
 pub(crate) mod certificates;
 pub(crate) mod files;
 pub(crate) mod health;
+mod pacemaker;
 mod playground;
 pub(crate) mod selinux;
 pub(crate) mod units;
@@ -39,7 +40,7 @@ pub(crate) async fn check_on_nodes(
     if hafen_playground::root_of_this_node().is_some() {
         playground::check_fits_playground(spec).into_result()?;
     }
-    let (files, backends, addresses, certificates, health, units, selinux, volumes) = tokio::join!(
+    let (files, backends, addresses, certificates, health, units, selinux, volumes, pacemaker) = tokio::join!(
         files::check_files_on_all_nodes(daemon, spec, state),
         backends::try_backend_checks(spec, state),
         addresses::check_new_addresses(daemon, spec, state),
@@ -48,9 +49,10 @@ pub(crate) async fn check_on_nodes(
         units::check_units(daemon, spec, state),
         selinux::check_drbd_handlers(daemon, spec, state),
         volumes::check_volumes(daemon, spec, state),
+        pacemaker::check_no_second_manager(daemon, spec, state),
     );
     let mut warnings = [files?, backends?].concat();
-    for findings in [addresses, certificates, health, units, selinux, volumes] {
+    for findings in [pacemaker, addresses, certificates, health, units, selinux, volumes] {
         warnings.extend(findings.into_result()?);
     }
     Ok(warnings)
