@@ -27,6 +27,8 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
     let operator_stops = plan::operator_stops(spec, state, &verdicts);
 
     let steps = steps_by_instance(graph);
+    let probes = graph.vertex_by_step.keys().filter(|(kind, _)| *kind == StepKind::Probe);
+    let pending_probes = BTreeMap::from_iter(probes.map(|(_, key)| (&key.instance.resource, &key.node)));
     let instances_in_progress = plan::instances_in_progress(&verdicts);
     let views_after_maintenance = LazyCell::new(|| views_after_maintenance(spec, state));
     let mut views = BTreeMap::new();
@@ -39,6 +41,18 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
             && view.verdict == Verdict::Keep
         {
             views.insert(instance.clone(), view.clone());
+            continue;
+        }
+        // Until the probes are back, it is unknown whether somebody else has started it.
+        if !is_active
+            && *verdict == InstanceVerdict::Blocked(Reason::Unmanaged)
+            && let Some(node) = pending_probes.get(&instance.resource)
+        {
+            let verdict = InstanceVerdict::Wait(Reason::NotProbed { node: (*node).clone() });
+            views.insert(
+                instance.clone(),
+                view_hiding_harmless_waits(state, instance, &verdict, &instances_in_progress),
+            );
             continue;
         }
         let mut view = match operator_stops.stop_affecting(instance, verdict) {

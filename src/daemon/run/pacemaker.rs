@@ -1,14 +1,14 @@
 //! Keeps each resource in maintenance while a Pacemaker manages it, because both would start it.
 //!
-//! Invariant: such a maintenance ends only when every online node has answered that its Pacemaker does not.
+//! Invariant: such a maintenance ends only when every node that is not fenced has answered that its Pacemaker does not.
 
 use crate::peer::{self, PeerCall, PeerMethod};
 use crate::shared::Daemon;
 use crate::tasks::sleep_until_next_poll;
-use hafen_model::{NodeId, OverrideId, ResourceId};
+use hafen_model::{OverrideId, ResourceId};
 use hafen_pacemaker::ManagedServices;
 use hafen_state::port::Log;
-use hafen_state::{Command, OverrideKind, OverrideScope, PACEMAKER_ACTOR, State};
+use hafen_state::{Command, Membership, OverrideKind, OverrideScope, PACEMAKER_ACTOR, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,12 +94,11 @@ async fn commands_to_end_maintenance(daemon: &Daemon, state: &State) -> Vec<Comm
 
 /// The resources that any node's Pacemaker manages. None if that is unknown.
 async fn find_on_all_nodes(daemon: &Daemon, state: &State) -> Option<BTreeSet<ResourceId>> {
-    let nodes: Vec<&NodeId> = state.nodes.keys().filter(|node| state.is_online(node)).collect();
+    let spec = state.spec()?;
     let mut managed = BTreeSet::new();
-    for node in nodes {
-        match peer::ask::<ListPacemakerServices>(daemon, node, &()).await {
-            Err(error) if error.is_unsupported() => {}
-            answer => managed.extend(answer.ok()?.ok()?.find_in(state.spec()?)),
+    for name in spec.resource_nodes() {
+        if state.nodes.get(name).is_none_or(|node| node.membership != Membership::Fenced) {
+            managed.extend(peer::ask::<ListPacemakerServices>(daemon, name, &()).await.ok()?.ok()?.find_in(spec));
         }
     }
     Some(managed)

@@ -145,7 +145,7 @@ fn what_is_only_planned_is_left_out_and_its_dependants_are_unmanaged() {
     let managed: Vec<(&str, bool)> = resources.map(|(name, resource)| (name.as_str(), resource.managed)).collect();
     assert_eq!(managed, [("after", false), ("before", true), ("db", false), ("gfs", false)]);
     expect![[r#"
-        [changes the plan] line 3: primitive mail: hafen does not run the agent `postfix` of the class `lsb`: write a Resource with `agent: systemd:postfix`, if that unit exists
+        [changes the plan] line 3: primitive mail: hafen does not run the agent `postfix` of the class `nagios`: write a Resource with an `ocf:` or `systemd:` agent
         [changes the plan] line 3: primitive after: it depends on `mail`, which is not fully imported, so it has `managed: false`: remove that line after you have written a replacement
         [harmless] line 5: clone locks: none of its members is imported
         [changes the plan] line 5: primitive dlm: `ocf:pacemaker:controld` works only with Pacemaker, because it starts a lock manager that needs Corosync: use a file system that one node mounts at a time
@@ -215,6 +215,7 @@ fn a_node_attribute_is_reported_because_agents_cannot_read_a_label() {
     expect![[r#"
         [harmless] line 1: cib: this file has no status (a node's CIB file never does), so the plan assumes that all nodes are up and no resource is running; `cibadmin --query` includes the status
         [harmless] line 1: node 1: only rules, not agents, can read the attributes that became labels: `hana_site`
+        [harmless] line 1: node 1: the promotion score of `db` is not imported: if hafen finds no running primary, run `hafen shim crm_master -r db -l forever -v 1` on the node of the last one
     "#]].assert_eq(&format_omissions(&conversion.import.omissions));
 }
 
@@ -284,7 +285,21 @@ fn external_plugins_become_fence_agents_for_their_own_hosts() {
         text += &format!("{agent} for {:?}: {params:?} {secrets:?} {targets:?}\n", nodes_with_fencing(&import.spec));
         text += &format_omissions(&import.omissions);
     }
-    expect![""].assert_eq(&text);
+    expect![[r#"
+        fence_ipmilan for ["b"]: {"ip": "192.0.2.2", "lanplus": "1", "privlvl": "operator"} {} {}
+        [harmless] line 2: primitive device: `external/ipmi` becomes `fence_ipmilan`
+        fence_ipmilan for []: {} {"password": File { file: "/etc/bmc" }} {}
+        [harmless] line 2: primitive device: `external/ipmi` becomes `fence_ipmilan`
+        [changes the plan] line 2: primitive device: `gone` names no node: add the device to `fencing` of the Nodes that it can fence
+        fence_ipmilan for ["a"]: {} {} {}
+        [harmless] line 2: primitive device: `external/ipmi` becomes `fence_ipmilan`
+        fence_virsh for ["a", "b"]: {"ip": "kvm", "ipport": "2222", "username": "ha"} {} {NodeId("a"): "vm1"}
+        [changes the plan] line 2: primitive device: `external/libvirt` becomes `fence_virsh`: name root's ssh key in `identity_file`
+        fence_vmware_soap for ["a", "b"]: {"ip": "vc", "ssl_secure": "1"} {} {NodeId("a"): "VM 1", NodeId("b"): "VM 2"}
+        [changes the plan] line 2: primitive device: `external/vcenter` becomes `fence_vmware_soap` without `VI_CREDSTORE`: add the `username` and `password` from the credential store
+        fence_apc_snmp for ["a", "b"]: {"ip": "192.0.2.9"} {} {}
+        [changes the plan] line 2: primitive device: `external/rackpdu` becomes `fence_apc_snmp`: add each node's outlet in `targets`, unless it has the node's name
+    "#]].assert_eq(&text);
 }
 
 #[test]

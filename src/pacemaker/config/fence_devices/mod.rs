@@ -93,6 +93,11 @@ pub(crate) fn read_fence_device(
     if let Some(hosts) = own_hosts {
         plug_by_node = external::find_plugs(&hosts, &plug_by_node, nodes);
         plug_by_node.retain(|node, _| fenceable_nodes.as_ref().is_none_or(|nodes| nodes.contains(node)));
+        if plug_by_node.is_empty() {
+            let message =
+                format!("`{hosts}` names no node: add the device to `fencing` of the Nodes that it can fence");
+            omissions.add_plan_changing_omission(primitive.element, message);
+        }
         fenceable_nodes = Some(plug_by_node.keys().cloned().collect());
         plug_by_node.retain(|node, plug| node.as_str() != plug && !device.controls_one_machine());
     }
