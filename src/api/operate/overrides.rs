@@ -8,7 +8,7 @@ use crate::report::remedies::operation_that_ends_override;
 use crate::report::text::button_label_and_cli_command;
 use crate::types::compat::override_label;
 use crate::types::{OperateRequest, WaitFor};
-use hafen_model::{NodeId, ResourceId};
+use hafen_model::{NodeId, ResourceId, Role};
 use hafen_state::{Command, Membership, NodeState, Override, OverrideKind, OverrideScope, PACEMAKER_ACTOR, State};
 use std::collections::BTreeSet;
 
@@ -53,9 +53,10 @@ impl OverrideRequest<'_> {
                 .hint("`hafen status` shows which nodes are online"));
         }
         let instances = assigned_instances(self.state, &name);
-        let moves_promoted_role = member_resources(self.state, &name)
-            .iter()
-            .all(|member| self.state.spec().is_some_and(|spec| spec.files.hafen_chooses_primary(member)));
+        let moves_promoted_role = member_resources(self.state, &name).iter().all(|member| {
+            self.state.spec().is_some_and(|spec| spec.files.hafen_chooses_primary(member))
+                || self.state.claim_on(member, &node).is_some_and(|claim| claim.role != Role::Started)
+        });
         let wait_for = if moves_promoted_role {
             WaitFor::PromotedOn { instances, node: to.to_owned() }
         } else {
@@ -147,7 +148,8 @@ impl OverrideRequest<'_> {
     pub fn end_maintenance(&self, scope: OverrideScope) -> Result<PreparedOperation, ApiError> {
         if self.state.overrides_of(&scope).any(|(_, other)| other.by == PACEMAKER_ACTOR) {
             return Err(ApiError::refused(format!("Pacemaker manages {scope} too"))
-                .hint("the maintenance ends by itself after `crm_attribute --name maintenance-mode --update true`"));
+                .hint("the maintenance ends by itself after `crm_attribute --name maintenance-mode --update true`")
+                .hint("that needs an answer from every node; without one, replace it by `hafen maintenance on --resource`, and end that"));
         }
         let result = self.prepare_clearing_overrides(format!("{scope} is not in maintenance"), |other_scope, kind| {
             *other_scope == scope && *kind == OverrideKind::Maintenance

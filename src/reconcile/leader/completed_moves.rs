@@ -3,7 +3,7 @@
 //! This module compares the overrides with the claims in the newest state, and returns the commands that clear the
 //! fulfilled overrides.
 
-use hafen_model::{NodeId, ResourceId, Role, Spec};
+use hafen_model::{NodeId, ResourceId, Role, Score, Spec};
 use hafen_plan as plan;
 use hafen_state::{Claim, ClaimKey, Command, Override, OverrideKind, OverrideScope, State};
 
@@ -33,7 +33,9 @@ fn awaits_switchover(state: &State, override_entry: &Override) -> bool {
 fn is_move_completed(spec: &Spec, state: &State, resource: &ResourceId, kind: &OverrideKind) -> bool {
     let mut primitives = spec.primitives_of(resource).into_iter();
     match kind {
-        OverrideKind::Move { to } => primitives.all(|primitive| runs_on_destination(spec, state, primitive, to)),
+        OverrideKind::Move { to } => primitives.all(|primitive| {
+            runs_on_destination(spec, state, primitive, to) && !would_scores_undo_move(spec, state, primitive)
+        }),
         OverrideKind::Ban { node } => primitives.all(|primitive| runs_elsewhere(spec, state, primitive, node)),
         OverrideKind::Drain
         | OverrideKind::Maintenance
@@ -58,12 +60,29 @@ fn runs_elsewhere(spec: &Spec, state: &State, resource: &ResourceId, node: &Node
         && !state.claims_of(resource).any(|(key, claim)| awaits_promotion(spec, state, key, claim))
 }
 
-/// Whether the plan wants an instance promoted that is not promoted yet. This applies only to resources whose role
-/// hafen chooses itself (`FileSets::hafen_chooses_primary`).
+/// Whether the plan wants an instance promoted that is not promoted yet.
 fn awaits_promotion(spec: &Spec, state: &State, key: &ClaimKey, claim: &Claim) -> bool {
-    if !spec.files.hafen_chooses_primary(&key.instance.resource) || claim.role == Role::Promoted {
+    if claim.role != Role::Unpromoted {
         return false;
     }
     let plan = plan::assign(spec, state);
     matches!(plan.placements.get(&key.instance), Some(Some(placement)) if placement.role == Role::Promoted)
+}
+
+/// Whether the agent still prefers another replica to the primary. PAF corrects its scores only in its next monitor.
+fn would_scores_undo_move(spec: &Spec, state: &State, resource: &ResourceId) -> bool {
+    if spec.files.hafen_chooses_primary(resource) {
+        return false;
+    }
+    let mut primaries = state.claims_of(resource).filter(|(_, claim)| claim.role == Role::Promoted);
+    let (Some((primary, _)), None) = (primaries.next(), primaries.next()) else { return false };
+    let Some(score) = promotion_score(state, resource, &primary.node) else { return false };
+    state
+        .claims_of(resource)
+        .any(|(key, claim)| claim.is_running() && promotion_score(state, resource, &key.node) > Some(score))
+}
+
+fn promotion_score(state: &State, resource: &ResourceId, node: &NodeId) -> Option<Score> {
+    let (node, name) = (state.nodes.get(node)?, plan::promotion_attribute_name(resource, None));
+    Score::parse(node.attributes.get(&name).or(node.permanent_attributes.get(&name))?)
 }
