@@ -303,8 +303,8 @@ pub struct State {
     /// What each node has last reported about its links and health checks. Stored since format 5.
     #[serde(skip)]
     pub observations: BTreeMap<NodeId, NodeObservations>,
-    /// For each clone with `notify`, the node whose primary was demoted for a promotion that has not succeeded yet. Stored
-    /// since format 5.
+    /// For each clone with `notify`, the node whose primary was demoted, and has no successor yet. Stored since
+    /// format 5.
     #[serde(skip)]
     pub outgoing_primaries: BTreeMap<ResourceId, NodeId>,
     /// How far the last `CorrectClock` has set the agreed time back. Stored since format 5.

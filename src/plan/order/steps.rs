@@ -118,7 +118,9 @@ impl StepGraphBuilder<'_, '_> {
                 }
             }
             Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading
-                if self.must_demote_before_stop(claim) || self.must_report_position(live_claim.key, claim) =>
+                if self.must_demote_before_stop(claim)
+                    || self.is_found_primary_to_recover(instance, live_claim)
+                    || self.must_report_position(live_claim.key, claim) =>
             {
                 self.add_step(
                     StepKind::Demote,
@@ -155,6 +157,15 @@ impl StepGraphBuilder<'_, '_> {
                 }
             }
         }
+    }
+
+    /// PAF recovers a primary that was found crashed only when it is notified of a demotion.
+    fn is_found_primary_to_recover(&self, instance: InstanceIdx, live_claim: &LiveClaim<'_>) -> bool {
+        let (claim, state) = (live_claim.claim, self.ctx.state);
+        claim.role == Role::Promoted
+            && claim.failure.as_ref().is_some_and(|failure| failure.action == ActionKind::Probe)
+            && self.instance_plans.instances[instance].should_be_in_promoted_role()
+            && state.is_paf(&live_claim.key.instance.resource)
     }
 
     fn must_demote_before_stop(&self, claim: &Claim) -> bool {

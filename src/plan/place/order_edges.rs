@@ -128,9 +128,16 @@ fn add_orders_after_promotions(ctx: &PlanContext<'_>, orderings: &mut Vec<OrderE
         if first == then || !ctx.is_promotable(first) || is_ordered_after(orderings, first, then) {
             continue;
         }
+        // PAF keeps the address until the demoted primary has sent all of its log.
+        let stops_after_demotion = orderings.iter().any(|ordering| {
+            (ordering.first_action, ordering.then_action) == (OrderAction::Demote, OrderAction::Stop)
+                && ctx.members(&colocation.with.resource).contains(&ordering.first)
+                && is_ordered_after(orderings, ordering.then, then)
+        });
         orderings.push(OrderEdge {
             first_action: OrderAction::Promote,
             strength: OrderStrength::Advisory,
+            symmetric: !stops_after_demotion,
             names_primitives_directly: false,
             ..OrderEdge::implied(first, then, instance_pairing_of(ctx, first, then))
         });

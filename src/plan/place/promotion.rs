@@ -66,6 +66,11 @@ impl<'a> Placer<'_, 'a> {
             });
         }
         candidates.sort();
+        if let Some(position) = position_of_stale_primary(self.ctx, clone, &instances) {
+            instances[position].is_promoted = false;
+            // Its claim still counts in the log, which would refuse any new promotion.
+            candidates.retain(|candidate| candidate.is_promoted_now.0);
+        }
         let mut promoted_count = instances.iter().filter(|instance| instance.is_promoted).count();
         for PromotionCandidate { position, .. } in candidates {
             let node = instances[position].node;
@@ -363,6 +368,27 @@ fn is_currently_promoted(ctx: &PlanContext<'_>, clone: CloneIdx, instance: &Plac
     claims.any(|live_claim| {
         live_claim.claim.role == Role::Promoted && (accepts_any_node || Some(live_claim.node) == instance.node)
     })
+}
+
+/// A replica that was found as a failed primary beside a healthy one, and cannot be stopped. PAF reports that for a
+/// primary that has lost its power, and demoting the successor would only add an outage.
+fn position_of_stale_primary(ctx: &PlanContext<'_>, clone: CloneIdx, instances: &[PlacedInstance]) -> Option<usize> {
+    let resource = &ctx.resources[*ctx.clones[clone].members.first()?];
+    if !ctx.state.is_paf(resource.id) {
+        return None;
+    }
+    let primaries = resource.claims.iter().filter(|live_claim| live_claim.claim.role == Role::Promoted);
+    let healthy = primaries.clone().find(|live_claim| live_claim.claim.is_running())?;
+    for live_claim in primaries {
+        let claim = live_claim.claim;
+        let is_blocked = claim.failure.as_ref().is_some_and(|failure| failure.blocked);
+        if is_blocked && claim.found_by_probe && claim.granted_at > healthy.claim.granted_at {
+            return instances
+                .iter()
+                .position(|instance| instance.is_immovable && instance.node == Some(live_claim.node));
+        }
+    }
+    None
 }
 
 fn was_demoted_after_failure(ctx: &PlanContext<'_>, resource: ResourceIdx, node: NodeIdx) -> bool {

@@ -92,6 +92,29 @@ fn the_best_promotion_score_is_promoted() {
 }
 
 #[test]
+fn an_order_can_keep_the_address_of_a_primary_until_its_demotion() {
+    let mut cluster = two_nodes();
+    add_promotable_clone(&mut cluster);
+    cluster.add_resources(&["ip"]).colocate("ip", "db", Strength::Required, 0).with.role = Some(Role::Promoted);
+    cluster.add_order("db.Demote", "ip.Stop").symmetric = false;
+    cluster.add_running(&["db:1@n2", "ip@n1"]).add_promoted("db:0@n1").set_attribute("n2", "master-db", "10");
+    assert_eq!(cluster.run_plan(), "Demote db:0@n1, Stop ip@n1, Promote db:1@n2, Start ip@n2");
+}
+
+#[test]
+fn a_crashed_primary_that_returns_and_cannot_stop_does_not_displace_its_successor() {
+    let mut cluster = two_nodes();
+    add_promotable_clone(&mut cluster);
+    cluster.resource_mut("db").agent = "ocf:heartbeat:pgsqlms".parse().unwrap();
+    cluster.store_definitions().add_promoted("db:1@n2").set_attribute("n2", "master-db", "10");
+    let claim = cluster.add_claim("db:0@n1", Phase::Stopping, Role::Promoted);
+    claim.found_by_probe = true;
+    claim.granted_at.0 += 100;
+    cluster.add_failure("db:0@n1", FailureKind::Failed).blocked = true;
+    assert_eq!(cluster.placement_text(), "db:0@n1 db:1@n2*");
+}
+
+#[test]
 fn a_promoted_instance_is_demoted_before_it_stops() {
     let mut cluster = two_nodes();
     add_promotable_clone(&mut cluster);

@@ -1,8 +1,8 @@
-//! Builds the lists of replicas that agents receive with a clone notification.
+//! Builds the lists of replicas that agents receive with a clone notification, and tracks the previous primary.
 
-use super::notices::{MAX_OPERATIONS_PER_NOTIFICATION, NotifiedOperationProgress};
+use super::notices::{CloneNotificationRequest, MAX_OPERATIONS_PER_NOTIFICATION, NotifiedOperationProgress};
 use crate::{ClaimKey, Feature, Phase, State};
-use hafen_model::{ActionKind, InstanceId, InstanceOnNode, NotifyReplicaLists, ResourceId, Role};
+use hafen_model::{ActionKind, AgentRef, InstanceId, InstanceOnNode, NotifyReplicaLists, ResourceId, Role};
 
 impl State {
     /// The lists of replicas and nodes that agents receive with a notification.
@@ -13,11 +13,15 @@ impl State {
     ) -> NotifyReplicaLists {
         let mut lists = NotifyReplicaLists::default();
         for (operation, key) in planned_operations {
+            let follows_stop = matches!(operation, ActionKind::Start | ActionKind::Promote)
+                && self.has(Feature::RecoveryNotifications)
+                && self.claims.contains_key(key)
+                && planned_operations.contains(&(ActionKind::Stop, key.clone()));
             // The proposer's plan may be old, so leave out operations that are already done.
             let epoch = self.claims.get(key).map(|claim| claim.epoch);
             let is_pending =
                 matches!(self.operation_progress(*operation, key, epoch), Some(NotifiedOperationProgress::Pending(_)));
-            if key.instance.resource != *resource || !is_pending {
+            if key.instance.resource != *resource || !(is_pending || follows_stop) {
                 continue;
             }
             match operation {
@@ -64,13 +68,19 @@ impl State {
     /// for it. PAF verifies only then that the successor has all of its data.
     pub(super) fn track_outgoing_primary(
         &mut self,
-        resource: &ResourceId,
-        operation: ActionKind,
+        request: &CloneNotificationRequest,
         lists: &mut NotifyReplicaLists,
     ) {
-        if !self.has(Feature::RecoveryNotifications) || lists.promote.is_empty() {
-            self.outgoing_primaries.remove(resource);
+        let (resource, operation) = (&request.resource, request.operation);
+        if !self.has(Feature::RecoveryNotifications) {
             return;
+        }
+        // While a replica is stopped, an operator may replace its data.
+        if operation == ActionKind::Stop
+            && let Some(key) = request.keys.iter().find(|key| self.outgoing_primaries.get(resource) == Some(&key.node))
+            && !request.planned.contains(&(ActionKind::Promote, key.clone()))
+        {
+            self.outgoing_primaries.remove(resource);
         }
         if let [primary] = lists.promoted.as_slice()
             && operation == ActionKind::Demote
@@ -86,6 +96,28 @@ impl State {
             let primary = lists.unpromoted.remove(position);
             lists.demote.push(primary.clone());
             lists.promoted.push(primary);
+        }
+    }
+
+    /// Whether the special rules for PAF apply to a resource.
+    pub fn is_paf(&self, resource: &ResourceId) -> bool {
+        let agent = self.current_definition(resource).map(|(_, definition)| &definition.resource.agent);
+        self.has(Feature::RecoveryNotifications)
+            && matches!(agent, Some(AgentRef::Ocf { name, .. }) if name == "pgsqlms")
+    }
+
+    /// A node that misses a promotion has outdated data, but PAF leaves it its promotion score, even across boots. With
+    /// that, a previous primary could take its role back as soon as it returns. The lasting scores of other resources
+    /// may be an operator's preferences.
+    pub(super) fn forget_previous_primary(&mut self, resource: &ResourceId) {
+        self.outgoing_primaries.remove(resource);
+        if !self.is_paf(resource) {
+            return;
+        }
+        let running_claims = self.claims_of(resource).filter(|(_, claim)| claim.is_running());
+        let current_nodes = Vec::from_iter(running_claims.map(|(key, _)| key.node.clone()));
+        for (_, node) in self.nodes.iter_mut().filter(|(name, _)| !current_nodes.contains(name)) {
+            node.permanent_attributes.remove(&format!("master-{resource}"));
         }
     }
 

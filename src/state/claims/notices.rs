@@ -192,7 +192,7 @@ impl State {
             }
         }
         let mut replica_lists = self.notification_lists(resource, planned_operations);
-        self.track_outgoing_primary(resource, *operation, &mut replica_lists);
+        self.track_outgoing_primary(request, &mut replica_lists);
         let text = format!(
             "notifying {} before the {operation} of {}",
             counted(awaited_answers.len(), "instance"),

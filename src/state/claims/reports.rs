@@ -130,7 +130,7 @@ impl State {
             ActionKind::Promote => {
                 claim.mark_running(ctx);
                 claim.role = Role::Promoted;
-                self.outgoing_primaries.remove(&key.instance.resource);
+                self.forget_previous_primary(&key.instance.resource);
                 ctx.emit_timed_event(EventKind::Promoted, key, &format!("was promoted on {node}"), duration_ms);
             }
             ActionKind::Demote => {
@@ -146,6 +146,7 @@ impl State {
                     claim.changed_at = ctx.index;
                     let text = format!("{} was found promoted on {node}, but hafen did not promote it", key.instance);
                     ctx.emit_claim_event(EventKind::Found, key, text);
+                    self.forget_previous_primary(&key.instance.resource);
                 }
             }
             // The claim switches to the new definition only now. A stop during the reload would have used the old
@@ -258,6 +259,7 @@ impl State {
                     claim.phase = Phase::Running;
                     claim.role = Role::Promoted;
                     claim.changed_at = ctx.index;
+                    self.forget_previous_primary(&key.instance.resource);
                     return;
                 }
                 ActionKind::Demote | ActionKind::Reload | ActionKind::MigrateTo | ActionKind::MigrateFrom => {}

@@ -322,11 +322,7 @@ fn a_promotion_names_the_primary_that_was_demoted_for_it() {
     let mut fixture = notifying_cluster();
     fixture.state.feature_level = 5;
     fixture.state.claims.get_mut(&claim_key("drbd:0@n1")).unwrap().role = Role::Promoted;
-    let Command::RequestNotification(mut request) = fixture.announce_command(ActionKind::Demote, &["drbd:0@n1"]) else {
-        unreachable!()
-    };
-    request.planned.push((ActionKind::Promote, claim_key("drbd:1@n2")));
-    fixture.apply_ok(Command::RequestNotification(request));
+    fixture.announce(ActionKind::Demote, &["drbd:0@n1"]);
     fixture.advance("drbd:0@n1", Phase::Demoting).unwrap();
     fixture.report("drbd:0@n1", ActionKind::Demote, 0).unwrap();
 
@@ -339,6 +335,26 @@ fn a_promotion_names_the_primary_that_was_demoted_for_it() {
     fixture.answer_notice("drbd:0@n1");
     fixture.answer_notice("drbd:1@n2");
     fixture.advance("drbd:1@n2", Phase::Promoting).unwrap();
+    fixture.manifests.resource_mut("drbd").agent = "ocf:heartbeat:pgsqlms".parse().unwrap();
+    fixture.push("3");
+    for node in fixture.state.nodes.values_mut() {
+        node.permanent_attributes.insert("master-drbd".into(), "1001".into());
+    }
     fixture.report("drbd:1@n2", ActionKind::Promote, 0).unwrap();
     assert!(fixture.state.outgoing_primaries.is_empty());
+    let score_counts = Vec::from_iter(fixture.state.nodes.values().map(|node| node.permanent_attributes.len()));
+    assert_eq!(score_counts, [1, 1, 0], "n3 has missed the promotion");
+}
+
+#[test]
+fn the_stop_of_a_restart_names_the_start() {
+    let mut fixture = notifying_cluster();
+    fixture.state.feature_level = 5;
+    let Command::RequestNotification(mut request) = fixture.announce_command(ActionKind::Stop, &["drbd:0@n1"]) else {
+        unreachable!()
+    };
+    request.planned.extend(["drbd:0@n1", "drbd:1@n2"].map(|key| (ActionKind::Start, claim_key(key))));
+    fixture.apply_ok(Command::RequestNotification(request));
+    let lists = &fixture.state.notices.values().next().unwrap().replica_lists;
+    assert_eq!(lists.start, [(instance_id("drbd:0"), "n1".into())]);
 }

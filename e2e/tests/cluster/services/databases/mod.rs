@@ -3,7 +3,7 @@
 //!
 //! Each database has two files in this directory: its manifests in `NAME.yaml`, and its commands in `NAME.sh`.
 
-mod paf;
+mod replicated_paf;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -157,17 +157,4 @@ fn replicated_mariadb() {
 #[ignore = "takes minutes: make db-agent-test"]
 fn replicated_galera() {
     survives_power_cuts("galera", 3, 3);
-}
-
-#[test]
-#[ignore = "takes minutes: make db-agent-test"]
-fn replicated_paf() {
-    let mut database = paf::deploy();
-    paf::switch_over(&mut database);
-    paf::crash_servers(&database);
-    paf::switch_over_to_a_standby_that_is_behind(&mut database);
-    let events = database.cluster.events("n3");
-    assert!(!events.contains("Fenc"), "{events}");
-    paf::cut_power_of_a_standby(&mut database);
-    database.cut_power_of_primaries();
 }

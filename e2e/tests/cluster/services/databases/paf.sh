@@ -14,7 +14,7 @@ prepare() {
 # PAF's manual demands a new copy for a primary that has crashed.
 at_boot() {
     install -d -o postgres /run/postgresql
-    [ ! -e $DATA/standby.signal ] || return 0
+    [ ! -e $DATA/standby.signal ] && [ ! -e /srv/shared/unattended ] || return 0
     copy_primary
     configure
     touch $DATA/standby.signal

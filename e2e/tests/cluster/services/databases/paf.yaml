@@ -34,9 +34,9 @@ spec: { resource: primary, with: { resource: copies, role: Promoted } }
 apiVersion: hafen/v1alpha1
 kind: Order
 metadata: { name: promote-first }
-spec: { first: { resource: copies, action: Promote }, then: { resource: primary, action: Start }, symmetrical: false }
+spec: { first: { resource: copies, action: Promote }, then: { resource: primary, action: Start }, symmetric: false }
 ---
 apiVersion: hafen/v1alpha1
 kind: Order
 metadata: { name: demote-first }
-spec: { first: { resource: copies, action: Demote }, then: { resource: primary, action: Stop }, symmetrical: false }
+spec: { first: { resource: copies, action: Demote }, then: { resource: primary, action: Stop }, symmetric: false }
