@@ -28,6 +28,15 @@ pub fn quickstart() -> Manifests {
     files
 }
 
+/// The example `stateless`, with the web server of [`quickstart`].
+pub fn stateless_web() -> Manifests {
+    let mut files = example("stateless");
+    let agent = format!("agent: \"ocf:heartbeat:nginx\", params: {{ configfile: {} }}", services::WEB_CONF);
+    let spec = format!("{agent}, address: [10.77.0.100/24], stateless: true");
+    files.insert("web.yaml".into(), document("Resource", "web", &spec));
+    files
+}
+
 /// The quickstart for tests that cut the power more often than `maxFences` allows by default.
 pub fn with_high_fence_limit(mut quickstart: Manifests) -> Manifests {
     let cluster = quickstart.get_mut("cluster.yaml").expect("the quickstart has it");

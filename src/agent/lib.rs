@@ -54,6 +54,7 @@ mod systemd;
 mod tests;
 mod watchdog;
 
+pub use address::leases::{AddAddressError, IP_SHIM, add_with_lifetime};
 pub use address::links::LinkWatcher;
 pub use address::probe::{AddressProbe, AddressStatus, probe_addresses};
 pub use catalogue::{Catalogue, read_catalogue};

@@ -265,6 +265,7 @@ pub mod tests {
             files: None,
             health: None,
             gate: None,
+            is_leased: false,
         }
     }
 

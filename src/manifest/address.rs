@@ -15,7 +15,7 @@ use std::net::IpAddr;
 
 /// The settings that the generated address resource copies from its service, so that the address stays up as long as
 /// the service does.
-const FIELDS_COPIED_FROM_SERVICE: [&str; 3] = ["managed", "maintenance", "quorumLoss"];
+const FIELDS_COPIED_FROM_SERVICE: [&str; 4] = ["managed", "maintenance", "quorumLoss", "stateless"];
 
 /// Parses `IP` or `IP/PREFIX` into the IP address and the optional prefix length.
 pub(super) fn parse_cidr(text: &str) -> Option<(IpAddr, Option<u8>)> {

@@ -278,6 +278,16 @@ ReplicaAheadStaysJoined,
 SwitchoverIgnoresDemotedPrimary,
 /// `rejoin` may discard writes although an operator has promoted a replica that lacks them.
 RejoinDiscardsLostWrites,
+/// An expired lease also ends the claims of services that are not stateless.
+LeaseEndsAllClaims,
+/// An address is renewed although the lease of its node is not.
+AddressOutlastsLease,
+/// A node gets a new lease before it knows that its claims have ended.
+LeaseRenewedBeforeExpiryIsKnown,
+/// A claim stays leased during a maintenance.
+LeaseExpiresInMaintenance,
+/// A node that returns does not stop the services whose claims have expired.
+ExpiredServicesKeepRunning,
 }
 
 /// Whether this fault is switched on in this thread.

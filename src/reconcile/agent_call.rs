@@ -1,6 +1,7 @@
 //! Builds the request for one run of an agent, from the definition of the instance and the newest state.
 
 use crate::OpId;
+use crate::address_lifetimes::has_lifetime;
 use crate::context::Context;
 use crate::file_sets::files_for_action;
 use crate::gates::gate_for_action;
@@ -89,6 +90,7 @@ impl<'a> AgentCall<'a> {
             files,
             health: cx.state.health_check_for(self.key, self.kind).cloned().map(Box::new),
             gate: gate_for_action(&cx.state, self.key, self.kind).map(Box::new),
+            is_leased: cx.own_claim(self.key).is_some_and(|claim| has_lifetime(cx, self.key, claim)),
         })
     }
 

@@ -22,12 +22,13 @@
 //! - `ops`: operations under claims. `probes`: what runs here without a claim. `agent_call`: the request for an agent.
 //! - `file_sets`: rendered configuration files. `sync_checks`: whether a replica may be promoted. `guests`: guests and
 //!   their disks.
-//! - `observations`: lost links and failing health checks.
+//! - `observations`: lost links and failing health checks. `address_lifetimes`: the addresses of stateless services.
 //! - `leader`: what only the leader proposes. `fencing`: fencing attempts, device checks and the watchdog.
 //! - `pair`: how one of two nodes continues without the other.
 //! - `isolation`: a node without a quorum. `retired`: a node that is no longer a part of the cluster. `local_stops`:
 //!   the order of stops on a node that cannot use the log.
 
+mod address_lifetimes;
 mod agent_call;
 mod contacts;
 mod context;
@@ -70,6 +71,7 @@ pub use previous_names::*;
 pub use retired::RetirementReason;
 
 use hafen_files::{FileJobResult, Job};
+use hafen_model::spec::stateless::AddressLifetime;
 use hafen_model::{
     AgentOutcome, AgentRef, AgentRequest, AttemptId, BootId, CommandLine, CommitStatus, DeviceId, FencingDevice,
     FileSetId, ForgeStatusDestination, Incarnation, InstanceId, NodeId, ResourceId, StatusDelivery, WatchdogInfo,
@@ -78,6 +80,7 @@ use hafen_plan::Graph;
 use hafen_state::port::{Applied, Leadership, ProposeError};
 use hafen_state::{ClaimKey, Command, FenceOutcome, NodeJoinInfo, State};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -281,6 +284,9 @@ pub enum Effect {
     },
     /// Close the watchdog in such a way that it does not fire.
     DisarmWatchdog,
+    /// Give these addresses their lifetimes, if this node has them, before any later effect. An address that is not
+    /// listed keeps the lifetime that it has, and no start with a lease may add it.
+    SetAddressLifetimes(BTreeMap<IpAddr, AddressLifetime>),
     /// The leader is silent and reads "off". Stand for election as soon as the other voters would grant a vote.
     StandForElection,
     /// The leader is alive, but does not reach every node. Try to take its place.

@@ -43,6 +43,8 @@ pub(crate) enum ProposalTag {
     DeviceCheck(DeviceId),
     /// The report about this node's watchdog.
     Watchdog,
+    /// The report about the lease of this node's stateless services.
+    Lease,
     /// The number of this node's win of the shared disk.
     DiskWin,
     FencingLatency,
@@ -78,6 +80,7 @@ impl ProposalTag {
             | Self::Watchdog
             | Self::DiskWin
             | Self::FencingLatency
+            | Self::Lease
             | Self::Observations
             | Self::FileReport(_)
             | Self::InSync(_)

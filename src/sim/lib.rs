@@ -12,6 +12,7 @@
 //! - `faults` injects faults, and ends them later.
 //! - `commits`, `files` and `guests` add clusters with changing manifests, rendered files and virtual machines.
 //! - `pair` adds clusters of two nodes, of which one may continue alone.
+//! - `stateless` adds services that fail over without fencing.
 //! - `check` has one file per invariant. `mutants` lists deliberate errors, and the checkers that must find them.
 //! - `availability` checks what clients see while a fault lasts.
 //! - `shrink` finds fewer faults that cause the same violation.
@@ -38,6 +39,7 @@ mod rng;
 mod schedule;
 pub mod script;
 mod shrink;
+mod stateless;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

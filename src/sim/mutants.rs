@@ -106,10 +106,22 @@ const EXPECTED_VIOLATIONS_BY_AVAILABILITY_MUTANT: &[(Planted, &[Invariant])] = &
     (Planted::PairPrimaryStopsForStandby, &[I::HealthyServicesKeepRunning]),
 ];
 
+/// The same for the bugs that need a stateless service.
+const EXPECTED_VIOLATIONS_BY_STATELESS_MUTANT: &[(Planted, &[Invariant])] = &[
+    (Planted::LeaseEndsAllClaims, &[I::Evidence, I::InstanceLimits, I::Claims]),
+    (Planted::AddressOutlastsLease, &[I::Evidence, I::InstanceLimits]),
+    (Planted::LeaseRenewedBeforeExpiryIsKnown, &[I::Evidence, I::InstanceLimits]),
+];
+
 /// Every bug that can be injected, with the invariants that it may violate.
 pub fn all_mutants() -> Vec<(Planted, &'static [Invariant])> {
-    [EXPECTED_VIOLATIONS_BY_MUTANT, EXPECTED_VIOLATIONS_BY_PAIR_MUTANT, EXPECTED_VIOLATIONS_BY_AVAILABILITY_MUTANT]
-        .concat()
+    [
+        EXPECTED_VIOLATIONS_BY_MUTANT,
+        EXPECTED_VIOLATIONS_BY_PAIR_MUTANT,
+        EXPECTED_VIOLATIONS_BY_AVAILABILITY_MUTANT,
+        EXPECTED_VIOLATIONS_BY_STATELESS_MUTANT,
+    ]
+    .concat()
 }
 
 /// The first violation that the checkers reported for an injected bug.
@@ -131,6 +143,8 @@ pub fn detect_mutant(fault: Planted, expected_invariants: &[Invariant], seed_cou
         crate::schedule::FIRST_SEED_OF_PAIRS_ONLY
     } else if EXPECTED_VIOLATIONS_BY_AVAILABILITY_MUTANT.iter().any(|(other, _)| *other == fault) {
         crate::schedule::FIRST_SEED_OF_LASTING_FAULTS_ONLY
+    } else if EXPECTED_VIOLATIONS_BY_STATELESS_MUTANT.iter().any(|(other, _)| *other == fault) {
+        crate::schedule::FIRST_SEED_OF_STATELESS_ONLY
     } else {
         1
     };

@@ -98,6 +98,7 @@ impl State {
 
     /// Updates the records that follow from claims and nodes. Called after every accepted command.
     fn update_records_after_command(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) {
+        self.update_leases(ctx);
         self.prune_reloads();
         self.update_clone_notifications();
         // After these commands, the node's disk may have been replaced or restored from a backup.
@@ -295,6 +296,7 @@ impl State {
                 self.apply_rollback_refused(ctx, leader, revision, reason, refusal)
             }
             Command::Restart { resource } => self.apply_restart(resource),
+            Command::Lease(command) => self.apply_lease_command(ctx, command),
             Command::RollingRestart { resource, by, reason } => self.apply_rolling_restart(ctx, resource, by, reason),
             Command::GateFailed { key, reason } => {
                 let reason = truncate(reason, crate::claims::MAX_AGENT_OUTPUT_CHARS);

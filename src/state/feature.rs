@@ -161,6 +161,8 @@ pub enum Feature {
     Volumes,
     /// A failed replica is notified of its own recovery, and a promotion names the primary that was demoted for it.
     RecoveryNotifications,
+    /// The claims of `stateless` services end with the lease of their node.
+    StatelessServices,
 }
 
 impl Feature {
@@ -240,6 +242,7 @@ impl Feature {
             | Self::WebhookRequests
             | Self::Volumes
             | Self::RecoveryNotifications
+            | Self::StatelessServices
             | Self::Restarts
             | Self::VerifiedTurns => 5,
         }

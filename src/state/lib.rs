@@ -6,9 +6,9 @@
 //!
 //! Invariants (a test checks each of them):
 //! - the live claims of a resource never exceed its limits, except for claims on instances that a probe *found*
-//!   running;
+//!   running, or that a returning node must stop;
 //! - a claim ends only by evidence: `Released`, `Rebooted`, `FenceConfirmed`, `WatchdogElapsed`, `ConfirmedOff`;
-//!   or if a commit removes an unmanaged resource;
+//!   or if a commit removes an unmanaged resource. That of a stateless service also ends with its node's lease;
 //! - a boot that is proven off never joins again;
 //! - `apply` is total and deterministic: it never panics, and a refused command changes nothing.
 //!
@@ -105,6 +105,7 @@ pub use nodes::admission::{AdmittedNode, StoredToken, StoredTokenRole};
 pub use nodes::devices::MAX_REASON_CHARS as MAX_DEVICE_ERROR_CHARS;
 pub use nodes::feature_level::needs_finished_upgrade;
 pub use nodes::fencing::FENCING_RETRY_PAUSE_MS;
+pub use nodes::leases::{LeaseCommand, LeaseExpiry, NodeLease, RESTART_GRACE};
 pub use nodes::observations::{ClientLink, LinkFault, LinkFaultKind, NodeObservations};
 pub use nodes::types::{
     BootWithDiskRollback, FenceAttempt, FencingLevelVerification, FencingLevelVerificationKey, Leader, Membership,
@@ -307,6 +308,9 @@ pub struct State {
     /// format 5.
     #[serde(skip)]
     pub outgoing_primaries: BTreeMap<ResourceId, NodeId>,
+    /// The claims of stateless services that depend on the lease of each node. Stored since format 5.
+    #[serde(skip)]
+    pub leases: BTreeMap<NodeId, NodeLease>,
     /// How far the last `CorrectClock` has set the agreed time back. Stored since format 5.
     #[serde(skip)]
     pub clock_set_back_ms: u64,

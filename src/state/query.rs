@@ -136,7 +136,8 @@ impl State {
     /// before that.
     ///
     /// Only nodes that may run resources have to report, and only if they have joined and are neither `Left` nor proven
-    /// off. A live claim on a node counts as a report, because the limits include it.
+    /// off. A live claim on a node counts as a report, because the limits include it. For a stateless resource, so does
+    /// an expired lease.
     pub fn first_unprobed_node(&self, resource: &ResourceId) -> Option<&NodeId> {
         self.nodes.keys().find(|node| self.awaits_probe(resource, node))
     }
@@ -148,7 +149,8 @@ impl State {
             Membership::Joining | Membership::Online | Membership::Suspect => node.may_run_resources(),
             Membership::Fenced | Membership::Left => false,
         };
-        must_report && !self.is_probed(resource, name) && self.claim_on(resource, name).is_none()
+        let has_lost_resource = self.lease_expiry(name).is_some() && self.is_stateless(resource);
+        must_report && !has_lost_resource && !self.is_probed(resource, name) && self.claim_on(resource, name).is_none()
     }
 
     pub fn is_online(&self, node: &NodeId) -> bool {

@@ -4,7 +4,7 @@
 //! final state of the cluster.
 //!
 //! Time is counted in rounds: events in the same round happen at the same time. A node is proven off as soon as
-//! something waits for it. A node's watchdog counts as elapsed only when nothing else is left to do.
+//! something waits for it. A node's lease expires only when nothing else is left to do.
 //!
 //! Every simulation step terminates. `State::apply` handles the failures of operations, as it does for real agents.
 //!
@@ -71,6 +71,10 @@ pub enum SimulationEventKind {
     },
     /// The node's watchdog has reset it, and its lease has ended.
     WatchdogExpired {
+        node: NodeId,
+    },
+    /// The node has lost its stateless services.
+    LeaseExpired {
         node: NodeId,
     },
     StepDone {
@@ -316,6 +320,7 @@ impl FaultSimulation {
         }
         self.state.claims.retain(|key, _| &key.node != name);
         self.state.history.retain(|key, _| &key.node != name);
+        self.state.leases.remove(name);
     }
 
     /// Finds out which nodes are online after the faults, and whether there is a quorum.
@@ -364,6 +369,7 @@ impl FaultSimulation {
             Membership::Suspect if !is_lost => {
                 node.membership = Membership::Online;
                 node.suspicion = None;
+                self.state.leases.remove(&name);
                 Some(SimulationEventKind::Reconnected { node: name })
             }
             // The node was proven off while it was cut off. So it was reset, and it boots again now.
@@ -419,6 +425,10 @@ impl FaultSimulation {
             }
             round += 1;
             if is_idle(&next_round) {
+                if let Some(node) = self.expire_next_lease(&mut dry_run.state) {
+                    events.push(SimulationEvent { round, kind: SimulationEventKind::LeaseExpired { node } });
+                    continue;
+                }
                 let expired_node = next_round.nodes_to_prove_off.iter().find(|node| {
                     self.connectivity.has_quorum
                         && fence_evidence_source(&self.effective_spec, node, &self.failed_components.devices)
@@ -460,6 +470,14 @@ impl FaultSimulation {
         }
         events.push(SimulationEvent { round: round + 1, kind: SimulationEventKind::NeverSettles });
         self.state = dry_run.state;
+    }
+
+    /// Ends the lease of one lost node, and returns that node.
+    fn expire_next_lease(&self, state: &mut State) -> Option<NodeId> {
+        if !self.connectivity.has_quorum {
+            return None;
+        }
+        self.connectivity.lost_nodes().find(|node| state.assume_lease_expired(&self.original_spec, node)).cloned()
     }
 
     /// Carries out steps that happen at the same time. Returns whether something happened that needs a new plan.

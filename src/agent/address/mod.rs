@@ -1,6 +1,8 @@
 //! Relates a floating address to the network interfaces of this node.
 
+pub(crate) mod leases;
 pub(crate) mod links;
+mod netlink;
 pub(crate) mod probe;
 
 use hafen_model::Resource;
@@ -66,6 +68,13 @@ pub(crate) fn find_neighbor(floating_address: IpAddr, node_addresses: &[IpAddr])
 
 pub(crate) fn is_local(address: IpAddr) -> bool {
     interface_addresses().unwrap_or_default().iter().any(|local| local.address == address)
+}
+
+/// Linux gives the route of an IPv6 subnet the lifetime of the address that was changed last. If the node has another
+/// address there, that one would lose its route together with the floating address.
+fn must_leave_prefix_route_alone(address: IpAddr) -> bool {
+    let is_neighbor = |local: &InterfaceAddress| local.address != address && local.is_in_same_subnet(address);
+    address.is_ipv6() && interface_addresses().unwrap_or_default().iter().any(is_neighbor)
 }
 
 fn interface_addresses() -> Option<Vec<InterfaceAddress>> {

@@ -12,6 +12,7 @@ mod file_sets;
 mod gates;
 mod guests;
 mod health;
+mod leases;
 mod libraries;
 mod locks;
 mod mounts;
@@ -36,6 +37,7 @@ use super::process_info::ProcessInfo;
 use super::redact::{redact, secret_values};
 use super::secrets::{self, DecryptedSecrets};
 use super::systemd::{ReloadMethod, Systemd, UnitLogEntry, UnitLogError, UnusableUnit};
+use crate::address::leases::AddressLeases;
 use crate::address::{describe_missing_network, wait_for_network};
 use crate::exit_watcher::{ExitWatchers, ProcessDeath};
 use action_secrets::ActionSecrets;
@@ -127,6 +129,7 @@ struct RunnerInner {
     file_host: LocalFileHost,
     off_readings: OffReadings,
     gates: gates::Gates,
+    address_leases: AddressLeases,
     guests: guests::GuestRunnerState,
     health_records: health::HealthRecords,
     /// The file sets of the newest commit, which have its health checks. `None` until the daemon has passed them.
@@ -180,6 +183,9 @@ impl AgentRunner {
         let agent_runs_dir = config.run_dir.join("agents");
         let agent_run_tracker = AgentRunTracker::open(agent_runs_dir.clone(), boot_id)
             .map_err(|source| AgentError::CreateDir { path: agent_runs_dir, source })?;
+        let lease_dir = config.run_dir.join("leases");
+        let address_leases = AddressLeases::new(lease_dir.clone())
+            .map_err(|source| AgentError::CreateDir { path: lease_dir, source })?;
         let journal = Arc::new(journal);
         let systemd = Arc::new(Systemd::new());
         let store = Arc::new(FileSetStore::new(&config.data_dir, &config.run_dir));
@@ -194,6 +200,7 @@ impl AgentRunner {
             },
             file_set_locks: Default::default(),
             gates: gates::Gates::new(config.run_dir.join("gates")),
+            address_leases,
             guests: Default::default(),
             health_records: Default::default(),
             off_readings: Default::default(),
@@ -327,7 +334,7 @@ impl RunnerInner {
             (AgentRef::Ocf { provider, name }, _) => match self.decrypt_secrets(&request).await {
                 Ok(ActionSecrets { decrypted_secrets, warning }) => {
                     redacted_values = secrets::values_to_redact(&decrypted_secrets);
-                    let result = self.run_ocf(&request, provider, name, decrypted_secrets).await;
+                    let result = self.run_ocf_with_lease(&request, provider, name, &decrypted_secrets).await;
                     ActionResult { output: warning + &result.output, ..result }
                 }
                 Err(error) => ActionResult::not_run(error),
@@ -405,7 +412,8 @@ impl RunnerInner {
         request: &AgentRequest,
         provider: &str,
         name: &str,
-        secrets: DecryptedSecrets,
+        secrets: &DecryptedSecrets,
+        extra_env: &[(String, String)],
     ) -> ActionResult {
         let path = self.config.ocf_root.join("resource.d").join(provider).join(name);
         let agent = format!("{provider}:{name}");
@@ -416,10 +424,12 @@ impl RunnerInner {
                 format!("agent `{}` is not installed on {THIS_NODE_PHRASE}", path.display()),
             );
         }
+        let mut env = ocf::environment(request, provider, name, &self.ocf_context(&self.config.scratch_dir()), secrets);
+        env.extend(extra_env.iter().cloned());
         let program = Program {
             path,
             args: vec![ocf::action_argument(request).to_owned()],
-            env: ocf::environment(request, provider, name, &self.ocf_context(&self.config.scratch_dir()), &secrets),
+            env,
             stdin: None,
             timeout: request.timeout,
             capture: OutputCapture::StdoutAndStderr,

@@ -490,7 +490,7 @@ fn is_virtual_machine() -> bool {
 }
 
 /// The time since boot, including suspend (`CLOCK_BOOTTIME`). Leases are measured with this clock.
-fn time_since_boot() -> Duration {
+pub(crate) fn time_since_boot() -> Duration {
     let time = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME)
         .expect("CLOCK_BOOTTIME exists since Linux 2.6.39, older than anything Rust supports");
     Duration::new(u64::try_from(time.tv_sec()).unwrap_or(0), u32::try_from(time.tv_nsec()).unwrap_or(0))

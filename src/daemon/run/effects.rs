@@ -159,6 +159,7 @@ impl EffectExecutor {
                 });
             }
             Effect::PetWatchdog { until } => self.watchdog.pet_until(until),
+            Effect::SetAddressLifetimes(lifetimes) => self.runner.set_address_lifetimes(&lifetimes),
             Effect::StandForElection => {
                 let log = self.log.clone();
                 self.spawn(async move { log.stand_for_election_early().await });

@@ -155,7 +155,7 @@ pub(crate) async fn run(
             () = tokio::time::sleep(time_until_wake.unwrap_or(Duration::MAX)), if time_until_wake.is_some() => NodeEvent::Tick,
         };
         if let NodeEvent::Contacts(contacts) = &first_event {
-            is_idle_polling_enough = !node.is_watchdog_armed()
+            is_idle_polling_enough = !node.depends_on_lease()
                 && contacts.has_no_pending_suspicion(failure_detection.heartbeat, failure_detection.suspect_after);
             contact_update_times.mark_unchanged();
             next_idle_poll_at = next_poll_time(idle_poll_interval(failure_detection.suspect_after));

@@ -2,16 +2,15 @@
 //! may run services only while it holds a lease, which its heartbeats extend. A heartbeat extends the lease only if the
 //! leadership is confirmed after the heartbeat arrived.
 //!
-//! This is needed only if some node is fenced by its watchdog. The order of the steps is essential: first read the
-//! heartbeats, then the time, and only then ask the majority. This ensures that the confirmation is newer than every
-//! heartbeat that it covers.
+//! The addresses of stateless services depend on the same lease, and nothing else needs it. The order of the steps is
+//! essential: first read the heartbeats, then the time, and only then ask the majority. This ensures that the
+//! confirmation is newer than every heartbeat that it covers.
 
 use super::transport::PeerTransport;
 use crate::tasks::sleep_until_next_poll;
 use hafen_log::RaftLog;
 use hafen_net::{HeartbeatService, clock};
 use hafen_reconcile::NodeEvent;
-use hafen_state::State;
 use hafen_state::port::Log;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +29,7 @@ pub(crate) async fn confirm_leadership_periodically(
 ) {
     let mut states = log.watch_state();
     loop {
-        if states.wait_for(|state| has_watchdog_fencing(state)).await.is_err() {
+        if states.wait_for(|state| state.needs_leases()).await.is_err() {
             return;
         }
         sleep_until_next_poll(LEADERSHIP_CONFIRMATION_INTERVAL).await;
@@ -48,8 +47,4 @@ pub(crate) async fn confirm_leadership_periodically(
             return;
         }
     }
-}
-
-fn has_watchdog_fencing(state: &State) -> bool {
-    state.nodes.keys().any(|node| state.watchdog_device_of(node).is_some())
 }

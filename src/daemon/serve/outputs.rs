@@ -261,6 +261,7 @@ mod tests {
             files: None,
             health: None,
             gate: None,
+            is_leased: false,
         };
         let outcome = AgentOutcome {
             status: ExecStatus::Exited(code),

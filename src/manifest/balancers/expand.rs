@@ -13,8 +13,9 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-const FIELDS_COPIED_TO_RESOURCE: [&str; 11] = [
+const FIELDS_COPIED_TO_RESOURCE: [&str; 12] = [
     "address",
+    "stateless",
     "operations",
     "failure",
     "priority",

@@ -25,5 +25,6 @@ pub mod references;
 pub mod resources;
 pub mod secret_refs;
 pub mod signatures;
+pub mod stateless;
 pub mod storage;
 pub mod timing;

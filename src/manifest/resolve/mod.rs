@@ -28,7 +28,7 @@ use hafen_model::{
     Colocation, CommitConfirmation, DeepMonitor, DeviceId, DocumentRef, FailureDetection, FailurePolicy, FencingDevice,
     FencingPolicy, ForgeStatusDestination, GitSource, Group, Kind, LeaseTiming, Location, MonitorDepths,
     NodeDefinition, NodeId, NodeSelector, OnLoss, OpName, OperationSettings, Order, Origin, Pair, Promotable,
-    QuorumLoss, Resource, ResourceId, SecretFile, SignatureRule, Signers, SiteCertificate, Spec, Ticket,
+    QuorumLoss, Requires, Resource, ResourceId, SecretFile, SignatureRule, Signers, SiteCertificate, Spec, Ticket,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -86,7 +86,15 @@ fn add_services(spec: &mut Spec, tree: &DocumentTree, topology: &ResourceTopolog
         if depths != MonitorDepths::default() {
             spec.depths.insert(id.clone(), depths);
         }
-        if let Some(resource) = resolve_resource(raw, &settings, &spec.cluster, position_by_name[id.as_str()]) {
+        if let Some(mut resource) = resolve_resource(raw, &settings, &spec.cluster, position_by_name[id.as_str()]) {
+            if raw.is_stateless() {
+                resource.requires = Requires::Quorum;
+                // Another node takes over whatever this one does, so a default of the Cluster cannot keep it running.
+                if resource.quorum_loss != QuorumLoss::Fence {
+                    resource.quorum_loss = QuorumLoss::Stop;
+                }
+                spec.stateless.insert(id.clone());
+            }
             spec.resources.insert(id, resource);
         }
     }

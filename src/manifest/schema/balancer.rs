@@ -44,6 +44,8 @@ inheritable! {
         template: Option<String>,
         /// The only nodes that may run HAProxy: names or `matchLabels`; default all.
         nodes: Option<RawSelector>,
+        /// HAProxy and the address fail over without fencing, as in a Resource; default false.
+        stateless: Option<bool>,
     }
 }
 

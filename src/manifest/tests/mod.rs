@@ -180,7 +180,9 @@ fn example_files(name: &str) -> Vec<SourceFile> {
 
 #[test]
 fn examples_load_without_findings() {
-    for (name, resource_count) in [("office", 5), ("quickstart", 2), ("mariadb", 3), ("drbd-agent", 4)] {
+    for (name, resource_count) in
+        [("office", 5), ("quickstart", 2), ("mariadb", 3), ("drbd-agent", 4), ("stateless", 2)]
+    {
         let files = example_files(name);
         let loaded = load(&files, &AgentCatalogue::default());
         assert_eq!(loaded.diagnostics, [], "{name}");

@@ -122,6 +122,8 @@ pub struct AgentRequest {
     pub health: Option<Box<HealthCheck>>,
     /// The resource's gate in the target commit. None: it has none, or this action does not use it.
     pub gate: Option<Box<ActionGate>>,
+    /// Whether the claim ends with the lease of its node, so that an address must be added with a lifetime.
+    pub is_leased: bool,
 }
 
 /// How the run of an agent ended.

@@ -112,6 +112,7 @@ fn serialize_manifests(spec: &Spec) -> Vec<u8> {
         updates,
         min_healthy_times,
         balancing,
+        stateless,
         // The spec's own serialization has the other fields.
         nodes: _,
         devices: _,
@@ -174,6 +175,9 @@ fn serialize_manifests(spec: &Spec) -> Vec<u8> {
     }
     if !min_healthy_times.is_empty() {
         append(&mut bytes, min_healthy_times);
+    }
+    if !stateless.is_empty() {
+        append(&mut bytes, stateless);
     }
     bytes
 }

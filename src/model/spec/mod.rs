@@ -19,6 +19,7 @@ pub(crate) mod replication;
 pub mod resource;
 pub mod rule;
 pub mod score;
+pub mod stateless;
 pub mod storage;
 pub(crate) mod ticket;
 pub mod window;
@@ -30,7 +31,7 @@ use super::{
 };
 use guest::GuestSpecs;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -88,6 +89,9 @@ pub struct Spec {
     /// The Balancers and gates, stored in an extension section (`state::sections`).
     #[serde(skip)]
     pub balancing: Balancing,
+    /// The resources with `stateless: true`, stored in an extension section (`state::sections`).
+    #[serde(skip)]
+    pub stateless: BTreeSet<ResourceId>,
 }
 
 impl Spec {
@@ -114,6 +118,7 @@ impl Spec {
             updates: BTreeMap::new(),
             min_healthy_times: BTreeMap::new(),
             balancing: Balancing::default(),
+            stateless: BTreeSet::new(),
         }
     }
 

@@ -110,7 +110,9 @@ impl StepGraphBuilder<'_, '_> {
         match claim.phase {
             Phase::Stopping => {
                 let retry_reason = self.failed_migration_cleanup_reason(live_claim);
-                self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), retry_reason.is_none());
+                let is_under_way =
+                    retry_reason.is_none() && !self.ctx.state.has_returned_after_expiry(live_claim.key, claim);
+                self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), is_under_way);
                 if let Some(reason) = retry_reason
                     && let Some(vertex) = self.stop_step_of(live_claim.key)
                 {

@@ -227,6 +227,9 @@ impl StepGraphBuilder<'_, '_> {
     pub(super) fn wait_for_fencing(&mut self, node: NodeIdx, step: StepIdx) {
         let node_info = &self.ctx.nodes[node];
         let id = node_info.id.clone();
+        if self.ctx.waits_only_for_lease(&self.graph.step_graph[step].step.key.instance.resource, node) {
+            return self.block_step(step, InstanceVerdict::Wait(Reason::NodeLost { node: id }));
+        }
         match &node_info.fence_method {
             FenceMethod::Device => {
                 let Step { kind, key, reason } = Step::fence(&id);

@@ -243,5 +243,8 @@ fn lost_claim_verdict(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> Opti
     if !ctx.nodes[live_claim.node].is_unclean() {
         return None;
     }
+    if ctx.waits_only_for_lease(&live_claim.key.instance.resource, live_claim.node) {
+        return Some(InstanceVerdict::Wait(Reason::NodeLost { node: live_claim.key.node.clone() }));
+    }
     Some(unclean_node_verdict(ctx, live_claim.node))
 }

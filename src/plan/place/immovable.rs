@@ -226,13 +226,16 @@ impl Placer<'_, '_> {
             return None;
         }
         let is_fixed_by_container = self.ctx.is_fixed_by_container_restart(resource, live_claim);
+        let waits_for_lease = self.ctx.waits_only_for_lease(&live_claim.key.instance.resource, live_claim.node);
         let reason = match (&live_claim.claim.failure, &node_info.fence_method) {
             (Some(failure), _)
                 if failure.blocked || (failure.fence && !node_info.is_unclean() && !is_fixed_by_container) =>
             {
                 self.ctx.blocked_reason(failure, live_claim.node)
             }
-            (_, FenceMethod::Impossible(obstacle)) if node_info.is_unclean() => obstacle.to_reason(node_info.id),
+            (_, FenceMethod::Impossible(obstacle)) if node_info.is_unclean() && !waits_for_lease => {
+                obstacle.to_reason(node_info.id)
+            }
             (_, _) if node_info.is_unclean() && !self.ctx.justifies_fencing(resource) => Reason::Unmanaged,
             // No other node may run the instance. It stays assigned to the lost node until that node returns.
             (_, _) if node_info.is_unclean() && !has_other_eligible_node(self.ctx, resource, live_claim.node) => {

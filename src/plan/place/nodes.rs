@@ -363,6 +363,21 @@ impl PlanContext<'_> {
             || self.state.primary_to_fence_despite_maintenance(self.resources[resource].id).is_some()
     }
 
+    /// Whether nothing can prove a lost node off, but the expiry of its lease will free this resource.
+    pub fn waits_only_for_lease(&self, resource: &ResourceId, node: NodeIdx) -> bool {
+        let NodeInfo { id, fence_method, .. } = &self.nodes[node];
+        if !matches!(fence_method, FenceMethod::Impossible(_))
+            || self.state.without_quorum
+            || self.state.lease_expiry_wait(id).is_none()
+        {
+            return false;
+        }
+        match self.state.claims_of(resource).find(|(key, _)| key.node == **id) {
+            Some((key, claim)) => self.state.is_claim_leased(key, claim),
+            None => self.spec.stateless.contains(resource),
+        }
+    }
+
     /// A node that must be proven off before the resource can start, because it can no longer probe it.
     pub fn lost_node_without_probe(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         if self.quirks.has(Quirk::AssumesPendingActionsSucceed) {

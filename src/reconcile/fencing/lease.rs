@@ -153,6 +153,10 @@ impl Lease {
         if self.is_armed() && stop_services_at > cx.now { Some(stop_services_at) } else { None }
     }
 
+    pub fn renewed_at(&self) -> Option<Duration> {
+        self.renewed_at
+    }
+
     /// Renews the lease, because the leader has acknowledged the heartbeat that this node sent at `sent_at`.
     pub fn renew(&mut self, sent_at: Duration, now: Duration) {
         self.renewed_at = self.renewed_at.max(Some(sent_at.min(now)));

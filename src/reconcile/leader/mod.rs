@@ -99,6 +99,7 @@ impl LeaderDuties {
         let health = ClusterHealth { plan_verdicts: &self.plan_verdicts, is_plan_idle: plan_commands.is_empty() };
         commands.extend(plan_commands);
         commands.extend(self.peer_leases.watchdog_elapsed_commands(cx));
+        commands.extend(self.peer_leases.stateless_expiry_commands(cx));
         commands.extend(completed_moves::commands_to_clear_overrides(&cx.state));
         commands.extend(membership::commands_to_remove_nodes(&cx.state));
         commands.extend(self.boots_with_restored_disk.commands_to_fence_boots(cx));

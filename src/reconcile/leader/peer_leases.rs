@@ -1,11 +1,11 @@
-//! The leader's side of watchdog leases. Some nodes can be fenced only by their own watchdog. This module decides when
-//! such a node must be off. The node's own side is in `fencing::lease`.
+//! The leader's side of leases. This module decides when a node with a watchdog must be off, and when any node must have
+//! lost the addresses of its stateless services. The node's own side is in `fencing::lease` and `address_lifetimes`.
 //!
 //! The leader acknowledges a heartbeat only after a majority of the voters has confirmed its leadership, in a
 //! confirmation round that began after the heartbeat had arrived. It never acknowledges a suspect node. The lease of a
 //! silent node counts from the later of two times: the start of the first round that acknowledged the node's last
 //! heartbeat, and the time when the leader applied its own `LeaderStart`. When the lease has expired, the leader
-//! proposes [`Command::WatchdogElapsed`].
+//! proposes [`Command::WatchdogElapsed`] or [`LeaseCommand::Expire`].
 //!
 //! This is safe across elections. An older leader acknowledged a heartbeat only after a majority had confirmed that
 //! leader. At least one voter of that majority later voted for the new leader. So the heartbeat was sent before the new
@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::output::Output;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, NodeId};
-use hafen_state::{Command, Membership, NodeState};
+use hafen_state::{Command, LeaseCommand, Membership, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -66,9 +66,11 @@ impl PeerLeases {
         self.nodes_awaiting_off_proof = nodes;
     }
 
-    /// When the next lease expires, among the silent nodes that the plan waits for.
+    /// When the next lease expires that a service may wait for.
     pub fn next_expiry(&self, cx: &Context) -> Option<Duration> {
-        let lease_countdowns = self.nodes_awaiting_off_proof.iter().filter_map(|name| self.lease_countdown(cx, name));
+        let watchdogs = self.nodes_awaiting_off_proof.iter().filter_map(|name| self.lease_countdown(cx, name));
+        let lease_countdowns =
+            watchdogs.chain(cx.state.nodes.keys().filter_map(|name| self.stateless_countdown(cx, name)));
         lease_countdowns.map(|lease_countdown| lease_countdown.expires_at).filter(|at| *at > cx.now).min()
     }
 
@@ -158,17 +160,49 @@ impl PeerLeases {
     /// The period after which a suspect node's watchdog must have reset it. Returns `None` if the node is not suspect,
     /// or if no watchdog can prove it off.
     fn lease_countdown(&self, cx: &Context, name: &NodeId) -> Option<LeaseCountdown> {
-        let mut started_at = self.term_start?.applied_at.max(self.disk_renewals_ended_at);
         let node = cx.state.nodes.get(name)?;
         if node.membership != Membership::Suspect || node.fenced_boots.contains(&node.incarnation.boot) {
             return None;
         }
+        self.countdown(name, node, cx.state.watchdog_lease_expiry_wait(name).ok()?)
+    }
+
+    /// The commands for the suspect nodes whose stateless services may now start elsewhere.
+    pub fn stateless_expiry_commands(&self, cx: &Context) -> Vec<Command> {
+        let mut commands = Vec::new();
+        for (name, node) in &cx.state.nodes {
+            if let Some(countdown) = self.stateless_countdown(cx, name)
+                && countdown.expires_at <= cx.now
+                && let Some(suspicion) = &node.suspicion
+            {
+                commands.push(Command::Lease(LeaseCommand::Expire {
+                    leader: cx.incarnation().clone(),
+                    node: name.clone(),
+                    boot: node.incarnation.boot.clone(),
+                    suspicion: suspicion.number,
+                    waited_ms: cx.elapsed(countdown.started_at).as_millis() as u64,
+                }));
+            }
+        }
+        commands
+    }
+
+    /// A leader renews its own lease, also while it is suspect.
+    fn stateless_countdown(&self, cx: &Context, name: &NodeId) -> Option<LeaseCountdown> {
+        if name == cx.node() {
+            return None;
+        }
+        self.countdown(name, cx.state.nodes.get(name)?, cx.state.lease_expiry_wait(name)?)
+    }
+
+    fn countdown(&self, name: &NodeId, node: &NodeState, ttl: Duration) -> Option<LeaseCountdown> {
+        let mut started_at = self.term_start?.applied_at.max(self.disk_renewals_ended_at);
         if let Some(last_ack) = self.last_acknowledged_heartbeats.get(name)
             && last_ack.incarnation.boot == node.incarnation.boot
         {
             started_at = started_at.max(last_ack.confirmation_round_started_at);
         }
-        Some(LeaseCountdown { started_at, expires_at: started_at + cx.state.watchdog_lease_expiry_wait(name).ok()? })
+        Some(LeaseCountdown { started_at, expires_at: started_at.saturating_add(ttl) })
     }
 }
 

@@ -8,13 +8,9 @@ use crate::log_progress::LogProgressTracker;
 use hafen_model::compat::SuspicionCause;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, NodeId};
-use hafen_state::{Command, Membership, NodeState, State};
+use hafen_state::{Command, Membership, NodeState, RESTART_GRACE, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// How long a daemon that has announced its restart may send no heartbeats before it becomes suspect. A normal start of
-/// the daemon takes less than this.
-const RESTART_GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct FailureDetector {
@@ -141,6 +137,14 @@ impl FailureDetector {
         if !has_recovered || node.fenced_boots.contains(observed_node.boot()) {
             return None;
         }
+        // With a new lease, a node that still believes in its claims would add their addresses again.
+        if let Some(expiry) = cx.state.lease_expiry(name)
+            && name != cx.node()
+            && !observations.log_progress.has_reported_index(name, expiry.index)
+            && !planted(Planted::LeaseRenewedBeforeExpiryIsKnown)
+        {
+            return None;
+        }
         if cx.state.fence_request_reason(name).is_some() && cx.state.can_fencing_succeed(name) {
             return None;
         }
@@ -225,6 +229,16 @@ impl ObservedNode<'_> {
         if self.node.restarting { suspect_after.max(RESTART_GRACE) } else { suspect_after }
     }
 
+    /// The grace keeps a node from being fenced while it boots. Without devices, it would only delay stateless services.
+    fn join_grace(&self) -> Duration {
+        let has_devices = self.node.document.as_ref().is_none_or(|document| !document.node.fencing.is_empty());
+        if has_devices || !self.cx.state.has_stateless_services() {
+            self.cx.join_grace()
+        } else {
+            self.allowed_silence()
+        }
+    }
+
     fn time_since_join(&self) -> Duration {
         self.cx.joins.time_since_join(self.name, self.cx.now)
     }
@@ -244,8 +258,7 @@ impl ObservedNode<'_> {
             Some(silence) => silence > allowed_silence,
             // This daemon has never heard the boot, but it may not have listened for long enough yet.
             None => {
-                self.cx.elapsed(self.cx.started_at) > self.cx.join_grace()
-                    || self.have_peers_lost_contact(allowed_silence)
+                self.cx.elapsed(self.cx.started_at) > self.join_grace() || self.have_peers_lost_contact(allowed_silence)
             }
         }
     }

@@ -54,7 +54,7 @@ fn should_take_over(cx: &Context) -> bool {
 }
 
 fn could_election_end_leases(cx: &Context) -> bool {
-    cx.state.shortest_lease().is_some_and(|lease| lease < LeaseTiming::DEFAULT.self_stop_after)
+    cx.state.shortest_watchdog_lease().is_some_and(|lease| lease < LeaseTiming::DEFAULT.self_stop_after)
 }
 
 /// A link counts as broken after this time.

@@ -286,10 +286,15 @@ impl LogProgressTracker {
 
     /// Whether a peer's heartbeats say that it has applied the log entry at `index`. Also true if this node receives no
     /// heartbeats from the peer, because then nothing says otherwise.
-    pub fn has_applied(&self, cx: &Context, peer_progress: &NodeId, index: LogIndex) -> bool {
-        let Some(peer_progress) = self.snapshot.peers.get(peer_progress) else { return true };
-        peer_progress.age > cx.suspect_after()
-            || peer_progress.progress.is_some_and(|progress| progress.applied_index >= index.0)
+    pub fn has_applied(&self, cx: &Context, peer: &NodeId, index: LogIndex) -> bool {
+        let Some(peer_progress) = self.snapshot.peers.get(peer) else { return true };
+        peer_progress.age > cx.suspect_after() || self.has_reported_index(peer, index)
+    }
+
+    /// Like [`Self::has_applied`], but false for a peer that is not heard.
+    pub fn has_reported_index(&self, peer: &NodeId, index: LogIndex) -> bool {
+        let progress = self.snapshot.peers.get(peer).and_then(|peer_progress| peer_progress.progress);
+        progress.is_some_and(|progress| progress.applied_index >= index.0)
     }
 
     /// Whether this node has a leader and has applied all entries that a majority of the voters has. After a stall of

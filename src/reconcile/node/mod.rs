@@ -6,6 +6,7 @@
 
 mod queries;
 
+use crate::address_lifetimes::AddressLifetimes;
 use crate::context::Context;
 use crate::fencing::device_checks::DeviceChecks;
 use crate::fencing::early_power_check::SilentNodes;
@@ -74,6 +75,7 @@ pub struct Node {
 
     // These components stop this node's services when it loses the quorum, is fenced, or is retired.
     lease: Lease,
+    address_lifetimes: AddressLifetimes,
     isolation: QuorumLossHandler,
     fenced_boot: FencedBoot,
     retirement: Retirement,
@@ -115,6 +117,7 @@ impl Node {
             silent_nodes: SilentNodes::default(),
             tie_breaker: TieBreaker::default(),
             lease: Lease::default(),
+            address_lifetimes: AddressLifetimes::default(),
             isolation: QuorumLossHandler::default(),
             fenced_boot: FencedBoot::default(),
             retirement: Retirement::default(),
@@ -199,6 +202,7 @@ impl Node {
         self.update_quorum();
         let local_services = LocalServices { ops: &self.ops, isolation: &self.isolation, probes: &self.probes };
         self.lease.reconcile_watchdog(&self.cx, &local_services, &mut self.out);
+        self.address_lifetimes.run(&self.cx, self.lease.renewed_at(), &mut self.out);
         self.run_tie_breaker();
         self.outdate_late_replicas();
 
@@ -376,7 +380,9 @@ impl Node {
             NodeEvent::LeaseRenewed { sent_at } => self.lease.renew(sent_at, now),
             NodeEvent::LeadershipConfirmed { term, started_at, heartbeats } => {
                 let leadership = &self.cx.leadership;
-                if leadership.is_self && leadership.term == term && !self.cx.is_boot_fenced() {
+                // A new leader may not have applied an expiry that its predecessor has committed.
+                let knows_expiries = self.cx.has_started_leading() || !self.cx.state.has_stateless_services();
+                if leadership.is_self && leadership.term == term && !self.cx.is_boot_fenced() && knows_expiries {
                     self.lease.renew(started_at, now);
                     self.leader.acknowledge_heartbeats(&self.cx, started_at, heartbeats, &mut self.out);
                 }
@@ -534,6 +540,7 @@ impl Node {
                 | ProposalTag::Shutdown
                 | ProposalTag::DeviceCheck(_)
                 | ProposalTag::Watchdog
+                | ProposalTag::Lease
                 | ProposalTag::DiskWin
                 | ProposalTag::FencingLatency
                 | ProposalTag::Observations

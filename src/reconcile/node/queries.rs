@@ -42,6 +42,11 @@ impl Node {
         self.lease.is_armed()
     }
 
+    /// Whether a watchdog or an address of this node depends on each renewal of its lease.
+    pub fn depends_on_lease(&self) -> bool {
+        self.lease.is_armed() || self.cx.state.leases.contains_key(self.cx.node())
+    }
+
     /// Why this node of a pair does not continue without its lost peer.
     pub fn tie_obstacle(&self) -> Option<&TieObstacle> {
         self.tie_breaker.obstacle()

@@ -1,5 +1,6 @@
 //! Decides whether a floating address that something else has removed is simply added again. A restart of
-//! systemd-networkd removes it, and a reported failure would also restart its service.
+//! systemd-networkd removes it, and so does a late renewal of its lease. A reported failure would also restart its
+//! service.
 
 use crate::context::Context;
 use hafen_model::{OnFail, OpName};
@@ -38,6 +39,10 @@ fn is_restartable_address(cx: &Context, claim: &Claim) -> bool {
 
 /// During a maintenance, an operator may have moved the address to another node.
 fn belongs_only_here(cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
+    // Such a start waits for the lease, which is renewed only while the claim holds.
+    if cx.state.is_claim_leased(key, claim) {
+        return cx.has_joined() && !cx.is_isolated();
+    }
     let resource = &key.instance.resource;
     // A node of a pair keeps its services during a tie, because its peer must fence it first.
     let must_stop = cx.is_isolated() && cx.quorum_loss_scope.includes(&cx.state, key, claim);

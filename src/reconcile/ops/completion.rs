@@ -74,7 +74,7 @@ impl InstanceOperations {
             ActionKind::Monitor => {
                 self.monitors.on_finished(cx, key, claim, outcome.monitor_result());
                 if self.has_vanished(cx, &finished_op) && self.address_repairs.try_begin(cx, key, claim) {
-                    out.log_instance(key, "was removed from its interface by another program, and is added again");
+                    out.log_instance(key, "has vanished from its interface, and is added again");
                     self.run_action_without_commit(cx, key, claim, ActionKind::Start, out);
                 } else if !is_running_in_claimed_role(claim, outcome.monitor_result())
                     || finished_op.is_monitor_result_awaited(cx)

@@ -22,6 +22,8 @@ impl Sim {
             _ if self.has_lease_expired(action) && matches!(request.kind, ActionKind::Stop | ActionKind::Probe) => {
                 return;
             }
+            // The node has not learned yet that the claim of its stateless service has expired.
+            _ if self.has_lost_lease_of(action.host, &action.service_id()) => return,
             // The node has released the claim itself, but it is isolated and does not know that the release was
             // committed.
             None if action.is_isolated && request.kind == ActionKind::Stop => return,

@@ -35,7 +35,11 @@ impl Sim {
             }
             let is_running =
                 self.hosts[host].services.get(&service_id).is_some_and(|service| !service.is_outside_cluster_control());
-            if is_same_boot && is_running && !self.hosts[host].is_ignored_by_checkers() {
+            if is_same_boot
+                && is_running
+                && !self.hosts[host].is_ignored_by_checkers()
+                && !self.is_allowed_copy(host, &service_id)
+            {
                 self.report_violation(Invariant::Evidence, format!("the claim on {key} ended although it runs there"));
             }
         }

@@ -43,8 +43,12 @@ impl Sim {
             return hosts;
         }
         let service_id = action.service_id();
+        // An address is checked when it is added, because its start may wait for the lease until then.
+        if self.has_lost_lease_of(action.host, &service_id) {
+            return hosts;
+        }
         for (host, machine) in self.hosts.iter().enumerate() {
-            if host == action.host || machine.is_ignored_by_checkers() {
+            if host == action.host || machine.is_ignored_by_checkers() || self.is_allowed_copy(host, &service_id) {
                 continue;
             }
             let service = machine

@@ -187,6 +187,8 @@ pub struct InvariantChecker {
     pub services_with_stop_faults: BTreeSet<(usize, ServiceId)>,
     /// The services, by host, that have migrated to another host and were not yet stopped on this one.
     pub(super) migrated_away: BTreeSet<(usize, ServiceId)>,
+    /// The stateless services, by host, whose claim has expired, and that the host has not released since.
+    pub services_with_expired_lease: BTreeSet<(usize, ServiceId)>,
     /// The boot that was last fenced for a failed stop of each resource.
     boots_fenced_for_failed_stop: BTreeMap<ResourceId, (NodeId, BootId)>,
     pub update_turns: crate::updates::UpdateTurns,
@@ -273,6 +275,7 @@ impl InvariantChecker {
         self.reloads_with_unknown_outcome.retain(|(other_host, _)| *other_host != host);
         self.services_with_stop_faults.retain(|(other_host, _)| *other_host != host);
         self.migrated_away.retain(|(other_host, _)| *other_host != host);
+        self.services_with_expired_lease.retain(|(other_host, _)| *other_host != host);
     }
 
     pub fn record_service_stop(&mut self, host: usize, service_id: &ServiceId) {
@@ -389,6 +392,9 @@ impl Sim {
         let state_before = Arc::clone(self.newest_state());
         self.check_refusal_changes_nothing(&state_before, state, entry, answers);
         self.ignore_manual_moves_to_leaving_nodes(entry, answers);
+        for command in accepted_commands(entry, answers) {
+            self.track_expired_leases(&state_before, command);
+        }
         self.check_new_claims(&state_before, state);
         self.check_ended_claims_not_running(&state_before, state);
         self.check_fenced_boots_are_off(state);

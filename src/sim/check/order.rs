@@ -63,6 +63,13 @@ impl Sim {
         let Some(document) = spec.resources.get(&prerequisite.resource) else { return true };
         let service_id = resource_service_id(&prerequisite.resource, document);
         let running_services = self.hosts.iter().filter_map(|host| host.services.get(&service_id));
+        // An address may expire at any time, so it is enough that the log has it running.
+        let state = self.newest_state();
+        if document.floating_address().is_some()
+            && state.claims_of(&prerequisite.resource).any(|(_, claim)| claim.is_running())
+        {
+            return true;
+        }
         self.checker.died_services.iter().any(|(_, died_service_id)| *died_service_id == service_id)
             || running_services.into_iter().any(|service| service.is_promoted || !prerequisite.must_be_promoted)
     }
@@ -100,6 +107,10 @@ impl Sim {
             key.node != action.key.node && is_active && (!is_promoted || claim.role == Role::Promoted)
         });
         if is_taken_over && !action.is_isolated {
+            return;
+        }
+        // An address that has expired has nothing left to take away.
+        if action.request.is_leased && !self.hosts[action.host].services.contains_key(&action.service_id()) {
             return;
         }
         // The stop after a live migration takes nothing away, even if the service has since been lost on its new host.

@@ -146,6 +146,12 @@ impl Sim {
                 }
                 self.push();
             }
+            Fault::StatelessChangePushed { resource } => {
+                if !self.spec.stateless.remove(&resource) {
+                    self.spec.stateless.insert(resource);
+                }
+                self.push();
+            }
             Fault::ResourceRemovalPushed { duration_ms } => {
                 if let Some(removed_resource) = self.remove_web_resource() {
                     self.enqueue(

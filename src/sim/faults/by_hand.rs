@@ -31,7 +31,10 @@ impl Sim {
     /// An admin migrates a running service without telling the cluster.
     pub(super) fn move_by_hand(&mut self, resource: &ResourceId, destination_host: usize) {
         let Some(service_id) = self.spec_service_id(resource) else { return };
-        let is_migratable = self.spec.resources.get(resource).is_some_and(|resource| resource.migratable);
+        // Only hafen can migrate an address.
+        let document = self.spec.resources.get(resource);
+        let is_migratable =
+            document.is_some_and(|resource| resource.migratable && resource.floating_address().is_none());
         let state = self.newest_state();
         let [source_host] = self.hosts_running(&service_id)[..] else { return };
         let can_move = is_migratable

@@ -141,6 +141,7 @@ impl fmt::Display for Fault {
                 write!(f, "{} does not vote{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
             Self::ParameterChangePushed { resource } => write!(f, "git changes a parameter of {resource}"),
+            Self::StatelessChangePushed { resource } => write!(f, "git changes `stateless` of {resource}"),
             Self::ResourceRemovalPushed { duration_ms } => write!(f, "git removes web, for {duration_ms} ms"),
             Self::ResourceRenamePushed => write!(f, "git renames web"),
             Self::HigherCloneMaxPushed => write!(f, "git allows one more copy of each clone"),

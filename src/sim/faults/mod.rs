@@ -194,6 +194,10 @@ pub enum Fault {
     ParameterChangePushed {
         resource: ResourceId,
     },
+    /// A commit adds or removes `stateless`.
+    StatelessChangePushed {
+        resource: ResourceId,
+    },
     /// A commit removes the resource `web`, and another one adds it again after `duration_ms`.
     ResourceRemovalPushed {
         duration_ms: u64,
@@ -340,6 +344,7 @@ impl Fault {
             | Self::StartedByHand { .. }
             | Self::MovedByHand { .. }
             | Self::ParameterChangePushed { .. }
+            | Self::StatelessChangePushed { .. }
             | Self::ResourceRenamePushed
             | Self::HigherCloneMaxPushed
             | Self::Move { .. }

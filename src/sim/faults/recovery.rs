@@ -173,7 +173,7 @@ impl Sim {
             return false;
         }
         if !self.has_watchdogs {
-            return true;
+            return self.spec.stateless.is_empty() || !self.spec.devices.is_empty();
         }
         node.is_some_and(|node| node.incarnation.boot == self.boot_id(host) && node.watchdog.is_some())
             && !self.is_command_in_flight(|command| matches!(command, Command::Watchdog { node, .. } if node == name))

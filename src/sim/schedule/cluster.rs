@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// Creates the spec of a random cluster. It has a group and services that depend on each other, and sometimes a
 /// promotable clone on which the group depends.
-pub(super) fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
+pub fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
     let mut spec = Spec::with_voters(nodes);
     spec.add_resources(&["db", "fs", "ip", "web"]);
     spec.add_group("g", &["fs", "ip"]);

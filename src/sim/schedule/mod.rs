@@ -7,12 +7,11 @@ mod cluster;
 mod random_faults;
 mod scenarios;
 
-pub use cluster::{make_migratable, shorten_timeouts};
+pub use cluster::{make_migratable, random_cluster, shorten_timeouts};
 pub use random_faults::random_fault;
 
 use crate::faults::Fault;
 use crate::rng::Rng;
-use cluster::random_cluster;
 use hafen_model::{NodeId, Spec};
 use scenarios::random_scenario;
 use std::collections::BTreeMap;
@@ -34,6 +33,10 @@ const MANIFEST_CHANGE_SCHEDULE_ONE_IN: u64 = 6;
 const PAIR_SCHEDULE_ONE_IN: u64 = 12;
 /// In one of this many seeds, the cluster has clones with `update`.
 const UPDATE_SCHEDULE_ONE_IN: u64 = 24;
+/// In one of this many seeds, some services are stateless.
+const STATELESS_SCHEDULE_ONE_IN: u64 = 24;
+/// From this seed up to [`FIRST_SEED_OF_DATABASES_ONLY`], they are in every seed.
+pub const FIRST_SEED_OF_STATELESS_ONLY: u64 = 810_000_000_000;
 /// In one of this many seeds, a database has synchronous replication.
 const DATABASE_SCHEDULE_ONE_IN: u64 = 12;
 /// From this seed up to [`FIRST_SEED_OF_LASTING_FAULTS_ONLY`], it has in every seed.
@@ -101,6 +104,11 @@ impl Schedule {
     }
 
     pub fn from_seed(seed: u64) -> Self {
+        if seed < FIRST_SEED_OF_DATABASES_ONLY
+            && (seed >= FIRST_SEED_OF_STATELESS_ONLY || seed % STATELESS_SCHEDULE_ONE_IN == 14)
+        {
+            return super::stateless::stateless_schedule(seed);
+        }
         if seed < FIRST_SEED_OF_LASTING_FAULTS_ONLY
             && (seed >= FIRST_SEED_OF_DATABASES_ONLY || seed % DATABASE_SCHEDULE_ONE_IN == 11)
         {

@@ -16,6 +16,8 @@ pub type ServiceId = Arc<str>;
 
 /// The maximum duration of a slow agent action, in ms. It is just below the action timeout of 3 s.
 const MAX_SLOW_ACTION_MS: u64 = 2_900;
+/// How often the start of an address looks whether it has a lease, in ms.
+const LEASE_POLL_MS: u64 = 20;
 
 // The exit statuses of OCF 1.1 that the simulated agents return.
 const OCF_SUCCESS: ExecStatus = ExecStatus::Exited(0);
@@ -79,6 +81,8 @@ pub struct RunningService {
     /// Set if an admin migrated this service here without telling the cluster. It is the earliest time at which a
     /// monitor on the previous host can notice the move.
     pub moved_by_hand_at_ms: Option<u64>,
+    /// When the kernel removes this address. None: it is permanent, or no address.
+    pub expires_at_ms: Option<u64>,
 }
 
 impl RunningService {
@@ -90,6 +94,7 @@ impl RunningService {
             is_ignored_by_checkers: false,
             started_by_hand_at_ms: None,
             moved_by_hand_at_ms: None,
+            expires_at_ms: None,
         }
     }
 
@@ -250,7 +255,12 @@ impl Sim {
         }
         self.last_unique_id += 1;
         let action_id = self.last_unique_id;
-        let service_starts_when_action_ends = action_id.is_multiple_of(2);
+        let has_lifetime = request.is_leased && request.definition.resource.floating_address().is_some();
+        // A process that outlives its agent gets no lease either, so it is like a start that hangs.
+        if has_lifetime && behavior == SimulatedBehavior::TakesEffectLate {
+            behavior = SimulatedBehavior::Hangs;
+        }
+        let service_starts_when_action_ends = action_id.is_multiple_of(2) || has_lifetime;
         let services = &mut self.hosts[host].services;
         match request.kind {
             _ if has_exec_failed => {}
@@ -356,7 +366,11 @@ impl Sim {
                     && !reports_falsely
                     && action.behavior != SimulatedBehavior::NotInstalled =>
             {
-                services.entry(service_id).or_insert_with(|| RunningService::started_by(&action.request));
+                let is_new = !services.contains_key(&service_id);
+                services.entry(service_id.clone()).or_insert_with(|| RunningService::started_by(&action.request));
+                if is_new && action.leased_address().is_some() {
+                    self.add_leased_address(host, &service_id);
+                }
             }
             ActionKind::Stop if took_effect => {
                 services.remove(&service_id);
@@ -470,7 +484,11 @@ impl Sim {
         self.stats.migration_count += 1;
         self.trace_step(|| format!("{service_id} goes on on n{}", destination_host + 1));
         self.checker.record_migration(host, destination_host, &service_id);
-        self.hosts[destination_host].services.insert(service_id, service);
+        let has_lifetime = service.expires_at_ms.is_some();
+        self.hosts[destination_host].services.insert(service_id.clone(), service);
+        if has_lifetime {
+            self.add_leased_address(destination_host, &service_id);
+        }
     }
 
     /// Ends an action, and passes its result to the daemon that began it.
@@ -479,6 +497,16 @@ impl Sim {
             return;
         }
         let Some(mut action) = self.hosts[host].running_actions.remove(&action_id) else { return };
+        if let Some(address) = action.leased_address().filter(|_| action.behavior.succeeds()) {
+            match self.has_lease_for(host, address) {
+                Some(true) => {}
+                Some(false) => {
+                    self.hosts[host].running_actions.insert(action_id, action);
+                    return self.enqueue(LEASE_POLL_MS, SimEvent::AgentDone { host, boot_count, action_id });
+                }
+                None => action.behavior = SimulatedBehavior::Fails,
+            }
+        }
         let failure_took_effect = self.rng.one_in(2);
         let kind = action.request.kind;
         let service_id = action.service_id();
@@ -531,6 +559,10 @@ impl Sim {
         self.trace_step(|| format!("{service_id} dies on n{}", host + 1));
         self.hosts[host].services.remove(service_id);
         self.checker.record_service_death(host, service_id);
+        self.report_service_death(host, service_id);
+    }
+
+    pub fn report_service_death(&mut self, host: usize, service_id: &ServiceId) {
         let Some(daemon) = &self.hosts[host].daemon else { return };
         let daemon_id = daemon.id;
         let state = &self.states[daemon.state_index];

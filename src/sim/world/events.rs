@@ -52,6 +52,10 @@ pub enum SimEvent {
         boot_count: u64,
         service_id: ServiceId,
     },
+    AddressExpires {
+        host: usize,
+        service_id: ServiceId,
+    },
     ProcessDied {
         host: usize,
         daemon_id: u64,
@@ -145,6 +149,7 @@ impl SimEvent {
             | Self::ProposalAnswered { host, .. }
             | Self::AgentDone { host, .. }
             | Self::OrphanedStartCompletes { host, .. }
+            | Self::AddressExpires { host, .. }
             | Self::ProcessDied { host, .. }
             | Self::DeliverEvent { host, .. }
             | Self::GuestTaskStep { host, .. }
@@ -180,6 +185,7 @@ impl Sim {
             let suspended_until_ms = match &sim_event {
                 SimEvent::AgentDone { .. }
                 | SimEvent::OrphanedStartCompletes { .. }
+                | SimEvent::AddressExpires { .. }
                 | SimEvent::EntriesStored { .. } => machine.machine_paused_until_ms,
                 _ => machine.machine_paused_until_ms.max(machine.daemon_stalled_until_ms),
             };
@@ -213,6 +219,7 @@ impl Sim {
             SimEvent::OrphanedStartCompletes { host, boot_count, service_id } => {
                 self.complete_orphaned_start(host, boot_count, &service_id)
             }
+            SimEvent::AddressExpires { host, service_id } => self.expire_address(host, &service_id),
             SimEvent::ProcessDied { host, daemon_id, instance } => {
                 self.deliver_event(host, daemon_id, NodeEvent::ProcessDied { instance });
             }

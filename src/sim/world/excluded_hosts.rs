@@ -40,8 +40,10 @@ impl Sim {
     /// Takes a snapshot of a machine, and restores it after `delay_ms`.
     pub(crate) fn snapshot_machine(&mut self, host: usize, delay_ms: u64) {
         // Watchdogs of restored machines are not simulated, and older versions do not fence such machines.
-        let can_snapshot =
-            self.hosts[host].is_up && !self.has_watchdogs && self.newest_state().has(Feature::DiskRollbackFencing);
+        let can_snapshot = self.hosts[host].is_up
+            && !self.has_watchdogs
+            && !self.spec.devices.is_empty()
+            && self.newest_state().has(Feature::DiskRollbackFencing);
         if can_snapshot && self.hosts[host].exclusion.is_none() {
             let snapshot = MachineSnapshot {
                 host: Box::new(self.hosts[host].clone()),

@@ -112,6 +112,8 @@ pub struct SimHost {
     /// The `boot_count` of a boot that a fencing device wrongly reported as off. The cluster cannot prevent the
     /// services of that boot from also running on another host.
     pub falsely_fenced_boot: Option<u64>,
+    /// The lifetimes that the daemon has last asked for.
+    pub address_lifetimes: BTreeMap<std::net::IpAddr, spec::stateless::AddressLifetime>,
     /// The watchdog of the machine, if it is armed.
     pub watchdog: Option<SimWatchdog>,
     /// The last deadline for pets, by the monotonic clock. It also applies to a watchdog that is armed later.
@@ -193,6 +195,7 @@ impl SimHost {
             heartbeat_inbox: Vec::new(),
             heartbeats_by_peer: BTreeMap::new(),
             falsely_fenced_boot: None,
+            address_lifetimes: BTreeMap::new(),
             watchdog: None,
             pet_deadline: Duration::ZERO,
             stays_off: false,
@@ -375,6 +378,7 @@ impl Sim {
         let heartbeat_table = self.new_heartbeat_table(host, self.hosts[host].daemon_start_count + 1);
         let machine = &mut self.hosts[host];
         machine.daemon_start_count += 1;
+        machine.address_lifetimes.clear();
         machine.heartbeats_by_peer.clear();
         // Drop the heartbeats that arrived while no daemon was listening.
         machine.heartbeat_inbox.retain(|(at, _)| *at > now_ms);
@@ -542,6 +546,7 @@ impl Sim {
             }
             Effect::ArmWatchdog { timeout, .. } => self.arm_watchdog(host, daemon_id, timeout),
             Effect::PetWatchdog { until } => self.pet_watchdog(host, until),
+            Effect::SetAddressLifetimes(lifetimes) => self.set_address_lifetimes(host, lifetimes),
             // The simulated log holds its elections at random times, which include the earliest one.
             Effect::StandForElection => {}
             Effect::ReplaceLeader => self.replace_leader(host),

@@ -142,7 +142,7 @@ impl Sim {
                 NodeEvent::LogProgress(progress),
                 NodeEvent::Contacts(contacts),
             ];
-            if self.has_watchdogs {
+            if self.has_watchdogs || self.newest_state().has_stateless_services() {
                 events.extend(lease_renewal);
                 events.extend(self.leadership_confirmation(host));
             }

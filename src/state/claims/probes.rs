@@ -17,10 +17,11 @@ impl State {
         let node = self.check_current_daemon_run(&report.node, &report.incarnation)?;
         // A report can arrive late, because a node repeats it if the reply was lost. Refuse it if the probe began
         // before the node joined, or before somebody may have moved the service by hand. Also refuse all reports of a
-        // node whose disk lost data or was restored from a backup.
+        // node whose disk lost data or was restored from a backup, or that has yet to get its expired claims back.
         let predates_reprobe = self.reprobe_since.get(&report.resource).is_some_and(|since| report.began < *since);
         if report.began < node.joined_at
             || predates_reprobe
+            || self.lease_expiry(&report.node).is_some()
             || self.has_disk_rolled_back(&report.node, &report.incarnation.boot)
         {
             return Err(Refusal::StaleObservation);

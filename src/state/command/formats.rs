@@ -84,6 +84,7 @@ impl Command {
             | Self::ReportSync(_)
             | Self::ReportPosition { .. }
             | Self::Restart { .. }
+            | Self::Lease(_)
             | Self::CorrectClock { .. } => 5,
             Self::Advance { to, .. } => match to {
                 Phase::Reloading => 2,

@@ -536,6 +536,8 @@ pub enum Command {
     Restart {
         resource: ResourceId,
     },
+    /// A node reports on the lease of its stateless services, or the leader ends it.
+    Lease(crate::LeaseCommand),
 }
 
 /// The verdict of a scheduled check of a fencing device.

@@ -50,6 +50,7 @@ impl State {
             replacements: _,
             adopted_reservations: _,
             restarts: _,
+            leases: _,
             // These are not about single resources.
             target: _,
             last_good: _,
@@ -111,7 +112,8 @@ impl State {
     pub(crate) fn prune_unreferenced_records(&mut self) {
         let needed_specs: Vec<Digest> = self.target.iter().chain(&self.last_good).map(|target| target.spec).collect();
         self.specs.retain(|digest, _| needed_specs.contains(digest));
-        let claim_digests = self.claims.values().map(|claim| claim.definition).chain(self.reloads.values().copied());
+        let claims = self.claims.values().chain(self.expired_claims().map(|(_, claim)| claim));
+        let claim_digests = claims.map(|claim| claim.definition).chain(self.reloads.values().copied());
         let primary_digests = self.primaries.values().filter_map(|primary_record| primary_record.definition);
         let used_digests: BTreeSet<Digest> =
             claim_digests.chain(primary_digests).chain(self.current_definitions.values().copied()).collect();

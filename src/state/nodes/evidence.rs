@@ -1,12 +1,14 @@
 //! Lost nodes: suspicion, and the evidence that ends the claims of a boot.
 //!
-//! Invariant: a claim is normally released by the node that holds it. Only [`State::mark_boot_ended`], and a commit
-//! that removes an unmanaged resource, end claims without that node.
+//! Invariant: a claim is normally released by the node that holds it. Only [`State::mark_boot_ended`], an expired lease
+//! (`leases`), and a commit that removes an unmanaged resource, end claims without that node.
 
 use super::devices::false_power_off_message;
 use crate::apply::ApplyContext;
 use crate::event::{counted, describe_suspicion};
-use crate::{AlarmCause, BootWithDiskRollback, EventKind, Feature, Membership, OverrideKind, Refusal, State};
+use crate::{
+    AlarmCause, BootWithDiskRollback, Claim, ClaimKey, EventKind, Feature, Membership, OverrideKind, Refusal, State,
+};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, NodeId};
 
@@ -329,9 +331,15 @@ impl State {
                 ended_claims.push(key.clone());
             }
         }
-        self.notify_replicas_of_lost_claims(&ended_claims);
         self.record_fencing_for_failed_stop(node_name);
-        for key in &ended_claims {
+        self.end_claims(&ended_claims).len()
+    }
+
+    /// Removes claims without their node, and returns them without their failures.
+    pub(super) fn end_claims(&mut self, keys: &[ClaimKey]) -> Vec<(ClaimKey, Claim)> {
+        let mut ended_claims = Vec::new();
+        self.notify_replicas_of_lost_claims(keys);
+        for key in keys {
             self.record_promotion_with_unknown_outcome(key);
             self.fence_for_blocked_recovery(key);
             let Some(claim) = self.claims.remove(key) else { continue };
@@ -343,7 +351,8 @@ impl State {
             if self.has(Feature::MigrationRecovery) && self.is_manually_migratable(&claim) {
                 self.require_reprobe(&key.instance.resource);
             }
+            ended_claims.push((key.clone(), Claim { failure: None, ..claim }));
         }
-        ended_claims.len()
+        ended_claims
     }
 }

@@ -238,7 +238,8 @@ impl State {
     }
 
     fn check_no_claims_on(&self, node_name: &NodeId) -> Result<(), Refusal> {
-        if let Some((key, _)) = self.claims_on(node_name).next() {
+        let expired_claim = self.expired_claims().map(|(key, _)| key).find(|key| key.node == *node_name);
+        if let Some(key) = self.claims_on(node_name).next().map(|(key, _)| key).or(expired_claim) {
             return Err(Refusal::not_allowed(format!("{} may still be running on {node_name}", key.instance)));
         }
         Ok(())

@@ -7,6 +7,7 @@ mod evidence;
 pub(crate) mod failure_fencing;
 pub(crate) mod feature_level;
 pub(crate) mod fencing;
+pub(crate) mod leases;
 pub(crate) mod members;
 pub(crate) mod observations;
 pub(crate) mod types;

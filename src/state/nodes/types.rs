@@ -257,6 +257,14 @@ impl NodeState {
         });
     }
 
+    /// Makes the log refuse all commands that were decided about the current suspicion so far.
+    pub(crate) fn renumber_suspicion(&mut self) {
+        self.last_suspicion += 1;
+        if let Some(suspicion) = &mut self.suspicion {
+            suspicion.number = self.last_suspicion;
+        }
+    }
+
     /// How many fencings of this node count towards `maxFences`.
     pub fn recent_fences(&self, now_ms: u64) -> usize {
         self.fence_times_ms.iter().filter(|fenced_ms| FencingPolicy::is_recent_fence(**fenced_ms, now_ms)).count()

@@ -24,6 +24,7 @@ use crate::{
     WatchdogReport,
 };
 use hafen_model::planted::{Planted, planted};
+use hafen_model::spec::stateless::address_deadline;
 use hafen_model::watchdog::{LeaseInequality, MIN_WATCHDOG_VOTERS};
 use hafen_model::{
     BootId, DeviceId, FencingDevice, Incarnation, InstanceId, LeaseTiming, NodeId, ResourceId, Spec, WatchdogKind,
@@ -94,8 +95,15 @@ impl State {
         self.spec().map_or(LeaseTiming::DEFAULT, |spec| spec.cluster.watchdog)
     }
 
+    /// After how long without a leader the first node stops its services or loses an address.
+    pub fn shortest_lease(&self) -> Option<Duration> {
+        let address_lifetime = address_deadline(Duration::ZERO, self.configured_lease_ttl());
+        let address_lifetime = self.has_stateless_services().then_some(address_lifetime);
+        self.shortest_watchdog_lease().into_iter().chain(address_lifetime).min()
+    }
+
     /// After how long without a leader the first node with a watchdog stops its services.
-    pub fn shortest_lease(&self) -> Option<std::time::Duration> {
+    pub fn shortest_watchdog_lease(&self) -> Option<Duration> {
         let reports = self.nodes.values().filter_map(|node| node.watchdog.as_ref());
         reports.map(|report| report.timing.self_stop_after).min()
     }

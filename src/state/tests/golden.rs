@@ -334,6 +334,15 @@ fn format5_volumes_sample() -> (Entry, State) {
     (Entry { at_ms: 90, commands }, fixture.state)
 }
 
+/// An entry and a state with a stateless service whose lease has expired.
+fn format5_leases_sample() -> (Entry, State) {
+    let mut fixture = StateFixture::with_stateless_web();
+    fixture.suspect("n3");
+    let commands = vec![fixture.lease_report_command(), fixture.expire_command(5_000)];
+    fixture.apply_ok(commands[1].clone());
+    (Entry { at_ms: 91, commands }, fixture.state)
+}
+
 /// An entry and a state that use what feature level 5 added.
 fn format5_sample() -> (Entry, State) {
     let mut fixture = super::replicas::replicated_cluster();
@@ -399,6 +408,7 @@ fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
     check_stored_format(4, format4_guests_sample(), include_str!("format4-guests.hex"));
     check_stored_format(5, format5_sample(), include_str!("format5.hex"));
     check_stored_format(5, format5_volumes_sample(), include_str!("format5-volumes.hex"));
+    check_stored_format(5, format5_leases_sample(), include_str!("format5-leases.hex"));
 }
 
 #[test]

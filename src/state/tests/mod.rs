@@ -9,6 +9,7 @@ mod failures;
 mod fencing;
 mod golden;
 mod guests;
+mod leases;
 mod members;
 mod migration;
 mod notices;

@@ -19,7 +19,10 @@ use crate::connectivity::{
 };
 use crate::healthy::healthy_state;
 use crate::unplaced::{UnplacedResource, unplaced_resources};
-use hafen_model::{CloneSpec, NodeId, OnFail, OpName, OrderAction, OrderStrength, ResourceId, Spec, duration};
+use hafen_model::spec::stateless::lease_ttl;
+use hafen_model::{
+    CloneSpec, NodeId, OnFail, OpName, OrderAction, OrderStrength, ResourceId, Spec, Strength, duration,
+};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -95,8 +98,11 @@ pub fn worst_case_outages(spec: &Spec) -> Vec<WorstCaseOutage> {
         unplaced_resources(spec, &healthy_state(spec), &connectivity_after(spec, &FailedComponents::default()));
     let unplaced_by_resource: BTreeMap<&ResourceId, &UnplacedResource> =
         unplaced.iter().map(|entry| (&entry.resource, entry)).collect();
+    let lease_bound = OutageBound::Bounded(DurationSum(vec![(lease_ttl(spec.cluster.detection), "the lease".into())]));
+    let freed_by_lease = resources_freed_by_lease(spec, &chains);
     let mut outages = Vec::new();
     for resource in spec.resources.keys() {
+        let evidence_bound = if freed_by_lease.contains(resource) { &lease_bound } else { &fencing_bound };
         if let Some(entry) = unplaced_by_resource.get(resource) {
             let unbounded_outage = OutageBound::Unbounded(format!("it cannot run{}", entry.blockers_text()));
             outages.push(WorstCaseOutage {
@@ -108,13 +114,34 @@ pub fn worst_case_outages(spec: &Spec) -> Vec<WorstCaseOutage> {
         } else if chains.clones.get(resource).is_none_or(|clone| clone.promotable.is_some()) {
             outages.push(WorstCaseOutage {
                 resource: resource.clone(),
-                after_node_loss: outage_bound_after_node_loss(spec, &chains, &fencing_bound, resource),
+                after_node_loss: outage_bound_after_node_loss(spec, &chains, evidence_bound, resource),
                 after_failure: outage_bound_after_failure(&chains, &fencing_bound, resource),
                 is_unplaced: false,
             });
         }
     }
     outages
+}
+
+/// The stateless resources that neither follow nor need one that waits for fencing.
+fn resources_freed_by_lease<'a>(spec: &'a Spec, chains: &DependencyChains<'a>) -> BTreeSet<&'a ResourceId> {
+    let is_stateless =
+        |name: &ResourceId| spec.primitives_of(name).iter().all(|member| spec.stateless.contains(*member));
+    let mut freed = BTreeSet::from_iter(&spec.stateless);
+    for colocation in spec.colocations.values() {
+        if colocation.strength == Strength::Required && !is_stateless(&colocation.with.resource) {
+            for member in spec.primitives_of(&colocation.resource.resource) {
+                freed.remove(member);
+            }
+        }
+    }
+    for resource in &chains.topological_order {
+        let mut requirements = chains.requirements_by_resource.get(resource).into_iter().flatten();
+        if requirements.any(|requirement| !freed.contains(requirement)) {
+            freed.remove(resource);
+        }
+    }
+    freed
 }
 
 fn outage_bound_after_node_loss(

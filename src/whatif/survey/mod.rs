@@ -320,6 +320,7 @@ impl<'a> LossSurvey<'a> {
                 node.membership = Membership::Suspect;
                 let boot = node.incarnation.boot.clone();
                 node.suspicion = Some(Suspicion { number: 1, boot, since_ms: 0, reason: "silent".into() });
+                next_state.assume_lease_expired(self.spec, name);
             } else {
                 node.membership = Membership::Fenced;
                 node.suspicion = None;

@@ -7,3 +7,4 @@ mod failover;
 mod links;
 mod quorum;
 mod recover;
+mod stateless;

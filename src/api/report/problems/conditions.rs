@@ -39,7 +39,9 @@ fn missing_recipients(spec: &Spec, state: &State) -> Option<ProblemKind> {
 /// tested.
 fn disabled_or_untested_fencing(spec: &Spec, state: &State) -> Option<ProblemKind> {
     if !spec.cluster.fencing.enabled {
-        return (spec.resource_nodes().count() > 1).then_some(ProblemKind::FencingDisabled);
+        let has_only_stateless_services = !spec.stateless.is_empty() && spec.stateless.len() == spec.resources.len();
+        return (spec.resource_nodes().count() > 1 && !has_only_stateless_services)
+            .then_some(ProblemKind::FencingDisabled);
     }
     let mut untested_levels = Vec::new();
     for (name, node) in state.nodes.iter().filter(|(_, node)| node.membership != Membership::Left) {

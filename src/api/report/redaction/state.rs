@@ -48,6 +48,7 @@ pub fn redacted_state(original: &State) -> State {
         restarts: _,
         fencing_latencies: _,
         outgoing_primaries: _,
+        leases: _,
         fenced_for_stop_until_ms: _,
         clock_set_back_ms: _,
         last_attempt: _,

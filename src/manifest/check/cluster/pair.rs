@@ -1,6 +1,7 @@
 //! Checks that a cluster with `pair` can break a tie, and warns of the settings that weaken a pair.
 
 use crate::check::nodes::check_duration_not_zero;
+use crate::check::stateless::OPTIONS_FOR_TWO_NODES;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use hafen_model::{FencingDevice, Kind, NodeDefinition, Pair, QuorumLoss, Spec};
@@ -16,7 +17,7 @@ pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
         return;
     }
     if !spec.cluster.fencing.enabled {
-        let help = "enable fencing, or remove `pair`".to_owned();
+        let help = format!("enable fencing, or remove `pair`; {OPTIONS_FOR_TWO_NODES}");
         let message = "one node of a pair takes over only after it has fenced the other, but fencing is disabled";
         report.add(Code::PairCannotBreakTie, doc.file, doc.key_span(&["pair"]), message, Some(help));
         return;
@@ -51,7 +52,7 @@ fn check_node_fencing(doc: &ManifestDoc, node: &NodeDefinition, pair: &Pair, spe
         node.fencing.iter().flatten().filter_map(|name| spec.devices.get(name)).collect();
     if devices.is_empty() {
         let message = format!("`{}` has no fencing, so its peer could never continue without it", doc.name);
-        let help = "list its fencing devices, as in `fencing: [[pdu]]`".to_owned();
+        let help = format!("list its fencing devices, as in `fencing: [[pdu]]`; {OPTIONS_FOR_TWO_NODES}");
         report.add(Code::PairCannotBreakTie, doc.file, doc.name_span(), message, Some(help));
     } else if devices.iter().any(|device| device.is_watchdog()) {
         if pair.disk.is_some() {

@@ -10,6 +10,7 @@ pub mod redfish;
 use super::eligibility::NodeEligibility;
 use super::nodes::check_duration_not_zero;
 use super::secret_refs::check_params_secrets_overlap;
+use super::stateless::OPTIONS_FOR_TWO_NODES;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::topology::ResourceTopology;
@@ -149,7 +150,7 @@ fn check_fencing_policy(tree: &DocumentTree, report: &mut FindingReport) -> bool
             );
             report.add(Code::AssumeOff, doc.file, span, message, Some("use fencing devices instead".into()));
         }
-    } else if !is_fencing_enabled && tree.nodes().count() > 1 {
+    } else if !is_fencing_enabled && tree.nodes().count() > 1 && !has_only_stateless_services(tree) {
         let message = "fencing is disabled: the services of a lost node stay down until it returns or an operator \
             confirms that it is off";
         let help = "when a node is lost, make sure that it is off, then run `hafen fence confirm NODE --reason WHY`"
@@ -157,6 +158,10 @@ fn check_fencing_policy(tree: &DocumentTree, report: &mut FindingReport) -> bool
         report.add(Code::FencingDisabled, doc.file, doc.span(&["fencing", "enabled"]), message, Some(help));
     }
     is_fencing_enabled
+}
+
+fn has_only_stateless_services(tree: &DocumentTree) -> bool {
+    tree.resources().next().is_some() && tree.resources().all(|(_, raw)| raw.is_stateless())
 }
 
 /// Reports nodes that have no fencing devices, but may run a resource that another node would have to take over.
@@ -170,7 +175,8 @@ fn check_nodes_without_fencing(tree: &DocumentTree, topology: &ResourceTopology,
             unfenced_nodes.insert(index);
         }
     }
-    for (resource, _) in tree.resources() {
+    let voter_count = tree.nodes().filter(|(_, node)| node.role().votes()).count();
+    for (resource, _) in tree.resources().filter(|(_, raw)| !raw.is_stateless()) {
         if unfenced_nodes.is_empty() {
             break;
         }
@@ -189,8 +195,17 @@ fn check_nodes_without_fencing(tree: &DocumentTree, topology: &ResourceTopology,
                 resource.name,
                 nodes.len()
             );
-            let help =
-                "list its fencing devices, as in `fencing: [[pdu]]`, or disable fencing in the Cluster".to_owned();
+            let help = if voter_count == 2 {
+                format!("list its fencing devices, as in `fencing: [[pdu]]`; {OPTIONS_FOR_TWO_NODES}")
+            } else {
+                let service =
+                    crate::service_of_address(&resource.name).filter(|name| tree.find(Kind::Resource, name).is_some());
+                format!(
+                    "list its fencing devices, as in `fencing: [[pdu]]`; or write `stateless: true` in `{}` if a second \
+                     copy of it destroys nothing",
+                    service.unwrap_or(&resource.name)
+                )
+            };
             report.add(Code::NoFencing, doc.file, doc.name_span(), message, Some(help));
         }
     }
@@ -226,7 +241,7 @@ fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
     }
     let default_quorum_loss = tree.cluster().and_then(|cluster| cluster.quorum_loss).unwrap_or(QuorumLoss::Stop);
     let eligibility = NodeEligibility::from_tree(tree);
-    for (doc, resource) in tree.resources() {
+    for (doc, resource) in tree.resources().filter(|(_, raw)| !raw.is_stateless()) {
         let quorum_loss = InheritedSettingsChain::for_resource(tree, topology, &doc.name, resource)
             .quorum_loss()
             .unwrap_or(default_quorum_loss);

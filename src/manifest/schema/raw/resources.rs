@@ -37,6 +37,9 @@ inheritable! {
         /// A floating IP address such as `192.0.2.10/24`, or a list of those or of `{ ip: …, interface: … }`. Each
         /// comes up before the service starts, or follows a clone's primary.
         address: Option<RawServiceAddresses>,
+        /// A second copy of this service destroys nothing, so it fails over without fencing; default false. It needs
+        /// three voters, and also applies to `address`.
+        stateless: Option<bool>,
         /// Data that follows the service, by name. Each entry becomes a resource `SERVICE-NAME` that starts before it.
         volumes: Option<BTreeMap<String, RawVolume>>,
         /// Files that are rendered on each node that may run the service, by absolute path. Their templates see
@@ -366,5 +369,11 @@ impl RawOperations {
         ]
         .into_iter()
         .filter_map(|(name, operation)| operation.as_ref().map(|operation| (name, operation)))
+    }
+}
+
+impl RawResource {
+    pub fn is_stateless(&self) -> bool {
+        self.stateless == Some(true)
     }
 }

@@ -205,6 +205,11 @@ impl<'a> PlanContext<'a> {
             for live_claim in &resource_info.claims {
                 has_reported[live_claim.node] = true;
             }
+            if self.spec.stateless.contains(resource_info.id) {
+                for (node, id) in node_ids.iter_enumerated() {
+                    has_reported[node] |= self.state.lease_expiry(id).is_some();
+                }
+            }
             // A running cluster does not probe resources that hafen cannot start, so nothing may wait for these probes.
             if !resource_info.is_runnable && !self.quirks.has(Quirk::RunsUnsupportedResources) {
                 continue;

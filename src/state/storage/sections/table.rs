@@ -73,6 +73,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         fencing_latencies,
         observations,
         outgoing_primaries,
+        leases,
         fenced_for_stop_until_ms,
         clock_set_back_ms,
         // Formats 1 and 2 store these by position. No field may be added to them.
@@ -156,6 +157,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         row("restarts", Feature::Restarts, Export::Omitted, Value(restarts)),
         row("adopted_reservations", Feature::Volumes, Export::Omitted, Value(adopted_reservations)),
         row("outgoing_primaries", Feature::RecoveryNotifications, Export::Omitted, Value(outgoing_primaries)),
+        row("leases", Feature::StatelessServices, Export::AsSection, Value(leases)),
         row("clock_set_back_ms", Feature::ClockCorrections, Export::Omitted, Value(clock_set_back_ms)),
         row("observations", Feature::Observations, Export::AsSection, Value(observations)),
         row(
@@ -177,6 +179,7 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
         updates,
         min_healthy_times,
         balancing,
+        stateless,
         // Formats 1 and 2 store these by position. No field may be added to them.
         nodes: _,
         devices: _,
@@ -254,6 +257,10 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
             ..row("min_healthy_times", Feature::VerifiedTurns, Export::AsSection, Value(min_healthy_times))
         },
         Row { setting: Some("`volumes`"), ..row("volumes", Feature::Volumes, Export::AsSection, Value(volumes)) },
+        Row {
+            setting: Some("`stateless`"),
+            ..row("stateless", Feature::StatelessServices, Export::AsSection, Value(stateless))
+        },
         Row { setting: guests_setting, ..row("guests", guests_feature, Export::AsFields, Value(guests)) },
         Row { setting: files_setting, ..row("files", files_feature, Export::AsFields, Value(files)) },
         Row { setting: Some("`pair`"), ..row("pair", Feature::Pairs, Export::AsFields, Value(pair)) },

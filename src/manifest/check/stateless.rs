@@ -1,0 +1,151 @@
+//! Checks that a service with `stateless` has no data that hafen knows of, and that a majority can end its lease.
+
+use crate::document::{DocumentTree, ManifestDoc};
+use crate::findings::{Code, FindingReport};
+use crate::resolve::InheritedSettingsChain;
+use crate::resolve::topology::ResourceTopology;
+use crate::schema::raw::RawResource;
+use hafen_model::spec::exclusive::GUEST_AGENTS;
+use hafen_model::{AgentRef, Kind, QuorumLoss};
+use std::collections::BTreeSet;
+
+/// The agents of Debian and LINBIT that use a disk or keep a database.
+const AGENTS_WITH_DATA: [&str; 25] = [
+    "Filesystem",
+    "LVM",
+    "LVM-activate",
+    "Raid1",
+    "SAPDatabase",
+    "ZFS",
+    "crypt",
+    "db2",
+    "drbd",
+    "exportfs",
+    "galera",
+    "iSCSILogicalUnit",
+    "lxc",
+    "mariadb",
+    "mdraid",
+    "mpathpersist",
+    "mysql",
+    "nfsserver",
+    "nvmet-namespace",
+    "oracle",
+    "pgsql",
+    "pgsqlms",
+    "redis",
+    "sg_persist",
+    "slapd",
+];
+/// The agents whose addresses cannot get a lifetime.
+const OTHER_ADDRESS_AGENTS: [&str; 2] = ["IPaddr", "IPv6addr"];
+
+/// What two machines without fencing hardware can do.
+pub const OPTIONS_FOR_TWO_NODES: &str = "without a BMC or a power switch, use watchdogs and a shared disk in \
+    `pair.disk`, or the fence agent of the hypervisor; or add a witness, and write `stateless: true` in services without data";
+
+pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
+    let stateless = Vec::from_iter(tree.resources().filter(|(_, raw)| raw.is_stateless()));
+    let Some((first_doc, _)) = stateless.first() else { return };
+    check_majority(tree, first_doc, report);
+    let mut addresses_of_services = BTreeSet::new();
+    for (doc, _) in &stateless {
+        let count = crate::address::written_addresses(&doc.root).len();
+        addresses_of_services.extend((0..count).map(|index| crate::address::address_resource_name(&doc.name, index)));
+    }
+    for (doc, raw) in stateless {
+        if !addresses_of_services.contains(&doc.name) {
+            check_data(tree, topology, doc, raw, report);
+            check_quorum_loss(tree, topology, doc, raw, report);
+        }
+        check_address(doc, raw, report);
+    }
+}
+
+fn check_majority(tree: &DocumentTree, doc: &ManifestDoc, report: &mut FindingReport) {
+    let voter_count = tree.nodes().filter(|(_, node)| node.role().votes()).count();
+    if voter_count == 2 && !tree.has_unreadable_documents && !tree.kinds_with_invalid_docs.contains(&Kind::Node) {
+        let message = format!("`{}` is stateless, but one of two voters is no majority", doc.name);
+        let help = "add a Node with `role: Witness`; or remove `stateless`, and fence the two nodes as a `pair` with \
+            watchdogs and `pair.disk`, or with the agent of their hypervisor";
+        report.add(Code::StatelessWithoutMajority, doc.file, doc.span(&["stateless"]), message, Some(help.to_owned()));
+    }
+}
+
+fn check_data(
+    tree: &DocumentTree,
+    topology: &ResourceTopology,
+    doc: &ManifestDoc,
+    raw: &RawResource,
+    report: &mut FindingReport,
+) {
+    let reason = if let Some(reason) = own_data(raw) {
+        reason
+    } else if topology.enclosing_clone(&doc.name).is_some_and(|(_, clone)| clone.promotable.is_some()) {
+        "its Clone is promotable".to_owned()
+    } else if let Some(member) = earlier_member_with_data(tree, &doc.name) {
+        format!("it runs on the data of `{member}` in its Group")
+    } else {
+        return;
+    };
+    let message = format!("`{}` cannot be stateless, because {reason}", doc.name);
+    let help = "remove `stateless`, and give its nodes fencing devices".to_owned();
+    report.add(Code::StatelessWithData, doc.file, doc.span(&["stateless"]), message, Some(help));
+}
+
+/// Why a resource has data, as the end of a sentence.
+fn own_data(raw: &RawResource) -> Option<String> {
+    let agent: AgentRef = raw.agent.parse().ok()?;
+    if raw.volumes.as_ref().is_some_and(|volumes| !volumes.is_empty()) {
+        Some("it has `volumes`".to_owned())
+    } else if raw.database.is_some() {
+        Some("it is a `database`".to_owned())
+    } else if agent.is_built_in() || is_one_of(&agent, &AGENTS_WITH_DATA) || is_one_of(&agent, &GUEST_AGENTS) {
+        Some(format!("`{agent}` keeps data"))
+    } else {
+        None
+    }
+}
+
+fn earlier_member_with_data<'a>(tree: &'a DocumentTree, name: &str) -> Option<&'a str> {
+    let (_, group) = tree.groups().find(|(_, group)| group.members.iter().any(|member| member.0 == name))?;
+    for member in group.members.iter().take_while(|member| member.0 != name) {
+        if tree.resources().any(|(doc, raw)| doc.name == member.0 && own_data(raw).is_some()) {
+            return Some(&member.0);
+        }
+    }
+    None
+}
+
+fn check_quorum_loss(
+    tree: &DocumentTree,
+    topology: &ResourceTopology,
+    doc: &ManifestDoc,
+    raw: &RawResource,
+    report: &mut FindingReport,
+) {
+    let settings = InheritedSettingsChain::for_resource(tree, topology, &doc.name, raw);
+    if let Some(policy @ (QuorumLoss::Freeze | QuorumLoss::Demote)) = settings.quorum_loss() {
+        let message = format!("`quorumLoss: {policy:?}` has no effect on `{}`, which is stateless", doc.name);
+        let help = "write `quorumLoss: Stop` in this document".to_owned();
+        report.add(Code::NoEffect, doc.file, doc.span(&["stateless"]), message, Some(help));
+    }
+}
+
+fn check_address(doc: &ManifestDoc, raw: &RawResource, report: &mut FindingReport) {
+    let Ok(agent) = raw.agent.parse::<AgentRef>() else { return };
+    let has_namespace = raw.params.as_ref().is_some_and(|params| params.contains_key("network_namespace"));
+    let (path, help): (&[&str], &str) = if is_one_of(&agent, &OTHER_ADDRESS_AGENTS) {
+        (&["agent"], "use `ocf:heartbeat:IPaddr2`, or the field `address` of the service")
+    } else if agent.is_floating_address() && has_namespace {
+        (&["params", "network_namespace"], "remove `network_namespace`, or `stateless`")
+    } else {
+        return;
+    };
+    let message = format!("the address of `{}` cannot get a lifetime, so two nodes could have it", doc.name);
+    report.add(Code::ContradictingFields, doc.file, doc.span(path), message, Some(help.to_owned()));
+}
+
+fn is_one_of(agent: &AgentRef, names: &[&str]) -> bool {
+    matches!(agent, AgentRef::Ocf { name, .. } if names.contains(&name.as_str()))
+}

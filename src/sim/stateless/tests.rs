@@ -1,0 +1,130 @@
+//! What clients see of stateless services in a cluster without fencing. The checkers watch all of it.
+
+use super::schedule::{add_stateless_services, remove_fencing};
+use crate::faults::{FOREVER_MS, Fault};
+use crate::testing::{for_each_seed, run_for, run_until_condition, settled_sim};
+use crate::world::Sim;
+use hafen_model::{FailureDetection, NodeRole, Spec, Strength};
+use hafen_state::{OverrideKind, OverrideScope};
+
+const SEED_COUNT: u64 = 6;
+/// The time of docs/safety.md.
+const RECOVERY_MS: u64 = 10_000;
+
+/// Two nodes and a witness. `db` has data, and runs beside the stateless `site`.
+fn cluster() -> Sim {
+    let mut spec = Spec::with_voters(&["n1", "n2"]);
+    spec.add_node("n3", NodeRole::Witness);
+    spec.cluster.detection = FailureDetection::DEFAULT;
+    add_stateless_services(&mut spec);
+    spec.add_resource("db");
+    spec.add_colocation("db", "site", Strength::Preferred, 100);
+    remove_fencing(&mut spec);
+    settled_sim(spec, |_| {})
+}
+
+fn hosts(sim: &Sim, resource: &str) -> Vec<usize> {
+    sim.hosts_running(&sim.spec_service_id(&resource.into()).unwrap())
+}
+
+/// Gives the scenario the host of `site`, which is the leader in some of the runs.
+fn for_each_leader(scenario: impl Fn(&mut Sim, usize)) {
+    for_each_seed(&cluster(), SEED_COUNT, |sim, _| {
+        sim.inject_fault(Fault::LeaderStepsDown);
+        run_for(sim, 8_000);
+        let host = hosts(sim, "site")[0];
+        assert_eq!([hosts(sim, "vip"), hosts(sim, "db")], [[host], [host]]);
+        scenario(sim, host);
+    });
+}
+
+#[track_caller]
+fn assert_stays(sim: &mut Sim, resources: &[&str], host: usize, duration_ms: u64) {
+    for _ in 0..duration_ms / 10 {
+        run_for(sim, 10);
+        for resource in resources {
+            assert!(hosts(sim, resource).contains(&host), "{resource} has ended at {} ms", sim.now_ms);
+        }
+    }
+}
+
+#[test]
+fn only_stateless_services_leave_a_lost_node_and_its_return_stops_nothing_elsewhere() {
+    let faults: [fn(usize, u64) -> Fault; 4] = [
+        |host, duration_ms| Fault::PowerCut { host, duration_ms },
+        |host, duration_ms| Fault::Isolated { host, duration_ms },
+        |host, duration_ms| Fault::DaemonStalled { host, duration_ms },
+        |host, duration_ms| Fault::DaemonKilled { host, duration_ms },
+    ];
+    for fault in faults {
+        for_each_leader(|sim, host| {
+            let other_host = 1 - host;
+            sim.inject_fault(fault(host, 2 * RECOVERY_MS));
+            run_for(sim, RECOVERY_MS);
+            assert_eq!([hosts(sim, "vip"), hosts(sim, "front")], [[other_host], [other_host]]);
+            assert!(!hosts(sim, "db").contains(&other_host));
+            assert_stays(sim, &["site", "vip", "front", "proxy"], other_host, 3 * RECOVERY_MS);
+            assert_eq!(hosts(sim, "site"), [other_host]);
+            assert_eq!(sim.convergence_problem(), None);
+        });
+    }
+}
+
+hafen_model::found_by!(
+    planted_expired_services_keep_running,
+    ExpiredServicesKeepRunning,
+    only_stateless_services_leave_a_lost_node_and_its_return_stops_nothing_elsewhere
+);
+
+#[test]
+fn a_cut_between_the_two_nodes_moves_nothing() {
+    for_each_leader(|sim, host| {
+        sim.inject_fault(Fault::LinkCut {
+            host: 0,
+            other_host: 1,
+            cuts_both_directions: true,
+            duration_ms: FOREVER_MS,
+        });
+        assert_stays(sim, &["site"], host, RECOVERY_MS);
+        assert_stays(sim, &["site", "vip"], host, 3 * RECOVERY_MS);
+    });
+}
+
+#[test]
+fn an_address_outlasts_the_restart_of_its_daemon() {
+    for_each_leader(|sim, host| {
+        sim.inject_fault(Fault::DaemonRestart { host });
+        assert_stays(sim, &["site", "vip"], host, RECOVERY_MS);
+        assert!(!sim.newest_state().can_shorten_lease(&sim.hosts[host].name));
+    });
+}
+
+#[test]
+fn an_address_stays_without_its_daemon_in_a_maintenance() {
+    for_each_leader(|sim, host| {
+        let scope = OverrideScope::Node(sim.hosts[host].name.clone());
+        sim.inject_fault(Fault::Override { scope, kind: OverrideKind::Maintenance, duration_ms: RECOVERY_MS });
+        run_for(sim, 2_000);
+        sim.inject_fault(Fault::DaemonStalled { host, duration_ms: 3 * RECOVERY_MS });
+        // The node does not learn that the maintenance is over.
+        assert_stays(sim, &["site", "vip"], host, 2 * RECOVERY_MS);
+        assert_eq!(hosts(sim, "vip"), [host]);
+        run_until_condition(sim, |sim| sim.newest_state().leases.contains_key(&sim.hosts[host].name));
+    });
+}
+
+hafen_model::found_by!(
+    planted_lease_expires_in_maintenance,
+    LeaseExpiresInMaintenance,
+    an_address_stays_without_its_daemon_in_a_maintenance
+);
+
+#[test]
+fn a_cold_start_does_not_wait_for_a_missing_node() {
+    for_each_leader(|sim, host| {
+        sim.power_off_permanently(host);
+        sim.inject_fault(Fault::AllPowerCut { duration_ms: 1_000 });
+        run_for(sim, 3 * RECOVERY_MS);
+        assert_eq!([hosts(sim, "vip"), hosts(sim, "site")], [[1 - host], [1 - host]]);
+    });
+}

@@ -1,0 +1,127 @@
+//! The claims of stateless services: when an expired lease ends them, and when it does not.
+
+use super::*;
+
+const TTL_MS: u64 = 4_500;
+
+impl StateFixture {
+    /// `n3` runs `db` and `web`. Only `web` is stateless.
+    pub(super) fn with_stateless_web() -> Self {
+        let mut fixture = Self::with_feature_level_5();
+        fixture.set_stateless(&["web"], "2");
+        fixture.run("db@n3");
+        fixture.run("web@n3");
+        fixture
+    }
+
+    fn with_feature_level_5() -> Self {
+        let mut fixture = Self::new();
+        fixture.state.feature_level = 5;
+        fixture.manifests.spec.cluster.detection = FailureDetection::DEFAULT;
+        fixture
+    }
+
+    fn set_stateless(&mut self, resources: &[&str], revision: &str) {
+        self.manifests.spec.stateless = resources.iter().map(|name| (*name).into()).collect();
+        self.push(revision);
+    }
+
+    pub(super) fn expire_command(&self, waited_ms: u64) -> Command {
+        let node = &self.state.nodes["n3"];
+        let (boot, suspicion) = (node.incarnation.boot.clone(), node.last_suspicion);
+        Command::Lease(LeaseCommand::Expire { leader: self.leader(), node: "n3".into(), boot, suspicion, waited_ms })
+    }
+
+    pub(super) fn lease_report_command(&self) -> Command {
+        let incarnation = self.state.nodes["n3"].incarnation.clone();
+        Command::Lease(LeaseCommand::Report { node: "n3".into(), incarnation, seen_index: self.state.index })
+    }
+
+    fn clear_suspicion_of_n3(&self) -> Command {
+        let node = &self.state.nodes["n3"];
+        let (boot, number) = (node.incarnation.boot.clone(), node.last_suspicion);
+        Command::ClearSuspicion { leader: self.leader(), node: "n3".into(), boot, number }
+    }
+
+    /// The claims that would be left if n3 were lost now.
+    fn claims_after_expiry(&self) -> Vec<String> {
+        let mut fixture = Self { state: self.state.clone(), manifests: TestCluster::new(&[]) };
+        fixture.suspect("n3");
+        fixture.apply_ok(fixture.expire_command(60_000));
+        fixture.state.claims.keys().map(|key| key.instance.to_string()).collect()
+    }
+}
+
+#[test]
+fn an_expired_lease_ends_only_the_stateless_claims_and_the_node_stays_suspect() {
+    let mut fixture = StateFixture::with_stateless_web();
+    assert_not_allowed(fixture.try_apply(fixture.expire_command(TTL_MS)), expect!["n3 has responded again"]);
+    fixture.suspect("n3");
+    assert_not_allowed(
+        fixture.try_apply(fixture.expire_command(TTL_MS - 1)),
+        expect!["the lease of n3 lasts 4500 ms; only 4499 ms have passed"],
+    );
+    fixture.apply_ok(fixture.expire_command(TTL_MS));
+    assert_eq!(Vec::from_iter(fixture.state.claims.keys()), [&claim_key("db@n3")]);
+    assert_eq!(fixture.membership("n3"), Membership::Suspect);
+    fixture.run("web@n1");
+    fixture.add_assignment("db@n1", Role::Started);
+    assert!(fixture.claim("db@n1").is_err());
+}
+
+#[test]
+fn a_node_returns_only_after_the_expiry_and_must_stop_its_services() {
+    let mut fixture = StateFixture::with_stateless_web();
+    fixture.suspect("n3");
+    let decided_before_expiry = fixture.clear_suspicion_of_n3();
+    fixture.apply_ok(fixture.expire_command(TTL_MS));
+    assert!(fixture.try_apply(decided_before_expiry).is_err());
+    fixture.apply_ok(fixture.clear_suspicion_of_n3());
+    assert_eq!(["db@n3", "web@n3"].map(|key| fixture.claim_at(key).phase), [Phase::Running, Phase::Stopping]);
+    fixture.release("web@n3").unwrap();
+    assert!(fixture.state.leases.is_empty());
+}
+
+#[test]
+fn a_service_that_runs_becomes_leased_by_the_report_of_its_node() {
+    let mut fixture = StateFixture::with_feature_level_5();
+    fixture.run("web@n3");
+    let report_before_commit = fixture.lease_report_command();
+    fixture.set_stateless(&["web"], "2");
+    assert_eq!(fixture.try_apply(report_before_commit), Err(Refusal::StaleObservation));
+    assert_eq!(fixture.claims_after_expiry(), ["web"], "its address has no lifetime yet");
+    fixture.apply_ok(fixture.lease_report_command());
+    assert!(fixture.claims_after_expiry().is_empty());
+    fixture.set_stateless(&["db"], "3");
+    assert_eq!(fixture.claims_after_expiry(), ["web"]);
+}
+
+#[test]
+fn a_claim_is_not_leased_from_a_maintenance_until_the_next_report() {
+    for scope in [OverrideScope::Cluster, OverrideScope::Node("n3".into()), OverrideScope::Resource("web".into())] {
+        let mut fixture = StateFixture::with_stateless_web();
+        let (kind, by, reason) = (OverrideKind::Maintenance, "ann".to_owned(), String::new());
+        fixture.apply_ok(Command::SetOverride { scope, kind, by, reason, expires_ms: None });
+        let report_in_maintenance = fixture.lease_report_command();
+        assert_eq!(fixture.claims_after_expiry(), ["db", "web"]);
+        fixture.apply_ok(Command::ClearOverride { id: fixture.state.last_override, by: "ann".into() });
+        assert_eq!(fixture.try_apply(report_in_maintenance), Err(Refusal::NothingToDo));
+        assert_eq!(fixture.claims_after_expiry(), ["db", "web"]);
+        fixture.apply_ok(fixture.lease_report_command());
+        assert_eq!(fixture.claims_after_expiry(), ["db"]);
+    }
+}
+
+#[test]
+fn a_commit_lengthens_a_lease_at_once_but_only_the_node_shortens_it() {
+    let mut fixture = StateFixture::with_stateless_web();
+    let ttl_ms = |fixture: &StateFixture| fixture.state.leases["n3"].ttl.as_millis();
+    fixture.manifests.spec.cluster.detection.suspect_after = std::time::Duration::from_secs(10);
+    fixture.push("3");
+    assert_eq!(ttl_ms(&fixture), 11_000);
+    fixture.manifests.spec.cluster.detection = FailureDetection::DEFAULT;
+    fixture.push("4");
+    assert_eq!(ttl_ms(&fixture), 11_000);
+    fixture.apply_ok(fixture.lease_report_command());
+    assert_eq!(ttl_ms(&fixture), 4_500);
+}
