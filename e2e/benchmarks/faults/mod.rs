@@ -5,6 +5,7 @@
 
 mod rows;
 mod stacks;
+mod stateless;
 
 use hafen_harness::cluster::{Cluster, VIP};
 use hafen_harness::lab::{ProbeKind, ProbeReport};
@@ -46,19 +47,22 @@ type Row = [Outage; COLUMNS.len()];
 
 #[test]
 fn bench_faults() {
-    let round_count: usize = std::env::var("ROUNDS").map_or(1, |text| text.parse().expect("ROUNDS is a number"));
     let selection = std::env::var("ROW").unwrap_or_default();
     println!("\n| outage in s | hafen | Pacemaker | hafen, pair | Pacemaker, pair | keepalived |");
     println!("|---|---|---|---|---|---|");
     let mut rows = Vec::new();
     for (label, fault) in Fault::ALL.into_iter().filter(|(label, _)| label.contains(&selection)) {
-        let rounds = Vec::from_iter((0..round_count).map(|_| measure_row(fault)));
+        let rounds = Vec::from_iter((0..round_count()).map(|_| measure_row(fault)));
         let row = std::array::from_fn(|column| median(&rounds, column));
         print_row(label, row);
         rows.push(row);
     }
     let ([a, b], [c, d]) = (sums_where_both_recover(&rows, 0), sums_where_both_recover(&rows, 2));
     print_row("sum where both recover", [a, b, c, d, Outage::NotApplicable]);
+}
+
+fn round_count() -> usize {
+    std::env::var("ROUNDS").map_or(1, |text| text.parse().expect("ROUNDS is a number"))
 }
 
 fn print_row(label: &str, row: Row) {

@@ -3,7 +3,7 @@
 use crate::pacemaker;
 use hafen_harness::cluster::{Cluster, VIP};
 use hafen_harness::lab::Lab;
-use hafen_harness::manifests::{as_pair, base_manifests, document, edit};
+use hafen_harness::manifests::{as_pair, base_manifests, document, edit, example};
 use hafen_harness::units::write_file;
 
 /// hafen would treat the unknown `fence_lab` as the agent of a hypervisor.
@@ -13,6 +13,7 @@ const INSTALL_AGENTS: &str =
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Stack {
     Hafen,
+    HafenWithoutFencing,
     Pacemaker,
     Keepalived,
 }
@@ -20,7 +21,7 @@ pub enum Stack {
 impl Stack {
     pub fn daemon_name(self) -> &'static str {
         match self {
-            Self::Hafen => "hafen",
+            Self::Hafen | Self::HafenWithoutFencing => "hafen",
             Self::Pacemaker => "pacemakerd",
             Self::Keepalived => "keepalived",
         }
@@ -28,7 +29,7 @@ impl Stack {
 
     pub fn data_dirs(self) -> &'static str {
         match self {
-            Self::Hafen => "/var/lib/hafen",
+            Self::Hafen | Self::HafenWithoutFencing => "/var/lib/hafen",
             Self::Pacemaker => "/var/lib/pacemaker /var/lib/corosync /var/log/pacemaker",
             Self::Keepalived => "",
         }
@@ -49,6 +50,7 @@ impl Stack {
         }
         let cluster = match self {
             Self::Hafen => start_hafen(lab),
+            Self::HafenWithoutFencing => start_hafen_without_fencing(lab),
             Self::Pacemaker => start_pacemaker(lab),
             Self::Keepalived => start_keepalived(lab),
         };
@@ -67,6 +69,20 @@ fn start_hafen(lab: Lab) -> Cluster {
         document("Group", "web", "members: [web-ip, web-server]"),
         document("Resource", "web-ip", &address),
         document("Resource", "web-server", "agent: \"ocf:lab:Web\""),
+    ];
+    manifests.insert("web.yaml".into(), documents.concat());
+    let cluster = Cluster::in_lab(lab);
+    cluster.push_and_settle(&manifests);
+    cluster
+}
+
+/// As under keepalived, the web server runs on both nodes, and only the address moves.
+fn start_hafen_without_fencing(lab: Lab) -> Cluster {
+    lab.set_daemon_command("hafen agent");
+    let mut manifests = example("stateless");
+    let documents = [
+        document("Resource", "web", &format!("agent: \"ocf:lab:Web\", address: {VIP}/24, stateless: true")),
+        document("Clone", "webs", "resource: web"),
     ];
     manifests.insert("web.yaml".into(), documents.concat());
     let cluster = Cluster::in_lab(lab);
