@@ -97,7 +97,7 @@ pair-test: deps-test ## the slow tests of a pair: twenty power cuts, a crash at 
 cut-over-test: deps-pacemaker ## take running services from a real Pacemaker, and give them back (as root, five minutes)
 	$(CARGO) test --locked --workspace --test cluster lifecycle::cut_over:: -- --ignored --nocapture --test-threads=1
 
-balancer-test: deps-test ## the slow tests of Balancers: updates, moves and power cuts under load (ONLY=planned; as root, 45 minutes)
+balancer-test: deps-balancers ## the slow tests of Balancers: updates, moves and power cuts under load, and ACME (ONLY=planned; as root, 45 minutes)
 	$(CARGO) test --locked --workspace --test cluster balancer::$(ONLY) -- --ignored --nocapture --test-threads=1
 
 PREVIOUS_RELEASE = 344c330 6fec0e7

@@ -74,6 +74,11 @@ python3-pymysql:/usr/lib/python3/dist-packages/pymysql
 python3-redis:/usr/lib/python3/dist-packages/redis
 redis-server:/usr/bin/redis-server
 "
+ACME_PACKAGES="
+certbot:/usr/bin/certbot
+jq:/usr/bin/jq
+pebble:/usr/bin/pebble
+"
 RECIPE_PACKAGES="
 bind9:/usr/sbin/named
 bind9-dnsutils:/usr/bin/dig
@@ -152,6 +157,10 @@ need() {
         need test
         need_packages "$DATABASE_PACKAGES"
         need_tool paf "$TARGET/paf-lab/usr"
+        ;;
+    balancers)
+        need test
+        need_packages "$ACME_PACKAGES"
         ;;
     recipes)
         need test

@@ -1,7 +1,8 @@
-//! Reads the dates of the certificate that a Balancer serves.
+//! Reads the dates of the certificates that a Balancer serves.
 
 use hafen_model::{Balancer, ResourceId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use x509_parser::pem::Pem;
 use x509_parser::time::ASN1Time;
 use zeroize::Zeroizing;
@@ -24,8 +25,16 @@ impl CertificateValidity {
         Some(Self { begins_ms: unix_ms(validity.not_before), expires_ms: unix_ms(validity.not_after) })
     }
 
-    pub async fn of_installed(balancer: &ResourceId) -> Option<Self> {
-        Self::from_pem(&Zeroizing::new(tokio::fs::read(Balancer::certificate_file(balancer.as_str())).await.ok()?))
+    /// The installed certificates that can be read, by their index in `tls`.
+    pub async fn of_installed(balancer: &ResourceId) -> BTreeMap<usize, Self> {
+        let mut certificates = BTreeMap::new();
+        for index in 0.. {
+            let Ok(file) = tokio::fs::read(Balancer::nth_certificate_file(balancer.as_str(), index)).await else {
+                break;
+            };
+            certificates.extend(Self::from_pem(&Zeroizing::new(file)).map(|validity| (index, validity)));
+        }
+        certificates
     }
 
     pub fn includes(self, now_ms: u64) -> bool {

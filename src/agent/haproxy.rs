@@ -27,10 +27,14 @@ pub struct ReloadError(ResourceId);
 /// The statistics and the certificate of a Balancer on this node.
 pub async fn proxy_report(balancer: &ResourceId) -> ProxyReport {
     let statistics = request(balancer, "@1 show stat -1 4 -1 typed").await;
-    ProxyReport {
-        servers: statistics.ok().map(|text| parse_servers(&text)),
-        certificate_expires_ms: CertificateValidity::of_installed(balancer).await.map(|validity| validity.expires_ms),
+    let mut report = statistics.map(|text| parse_servers(&text)).unwrap_or_default();
+    for (index, validity) in CertificateValidity::of_installed(balancer).await {
+        match index {
+            0 => report.certificate_expires_ms = Some(validity.expires_ms),
+            _ => _ = report.other_certificates_expire_ms.insert(index, validity.expires_ms),
+        }
     }
+    report
 }
 
 /// Starts a new worker. The previous one closes each of its connections after the next response.
@@ -140,19 +144,32 @@ fn parse_source(source: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(address.parse().ok()?, port.parse().ok()?))
 }
 
-/// Parses lines such as `S.3.1.17.status.1:SGP:str:UP`. The name of a server comes before its other fields.
-fn parse_servers(statistics: &str) -> BTreeMap<String, ServerStatistics> {
-    let mut servers: Vec<(String, ServerStatistics)> = Vec::new();
+#[derive(Default)]
+struct ListedServer {
+    name: String,
+    is_checked: bool,
+    statistics: ServerStatistics,
+}
+
+/// Parses lines such as `S.3.1.17.status.1:SGP:str:UP`. The names of a proxy and of its server come before the other
+/// fields.
+fn parse_servers(statistics: &str) -> ProxyReport {
+    let mut servers: Vec<ListedServer> = Vec::new();
     let mut broken_responses = 0;
     for line in statistics.lines() {
         let [position, _tags, _type, value] = line.splitn(4, ':').collect::<Vec<_>>()[..] else { continue };
         let field = position.split('.').nth(4).unwrap_or_default();
-        if field == "svname" {
-            servers.push((value.to_owned(), ServerStatistics::default()));
+        if field == "pxname" {
+            servers.push(ListedServer::default());
         }
-        let Some((_, server)) = servers.last_mut() else { continue };
+        let Some(ListedServer { name, is_checked, statistics: server }) = servers.last_mut() else { continue };
         match field {
-            "status" => server.is_up = value.starts_with("UP") || value == "no check",
+            "pxname" => value.clone_into(&mut server.proxy),
+            "svname" => value.clone_into(name),
+            "status" => {
+                *is_checked = value != "no check";
+                server.is_up = value.starts_with("UP") || !*is_checked;
+            }
             "scur" => server.sessions = value.parse().unwrap_or(0),
             "rate" => server.sessions_per_second = value.parse().unwrap_or(0),
             "hrsp_1xx" | "hrsp_2xx" | "hrsp_3xx" | "hrsp_4xx" => server.responses += value.parse().unwrap_or(0),
@@ -168,8 +185,15 @@ fn parse_servers(statistics: &str) -> BTreeMap<String, ServerStatistics> {
             _ => {}
         }
     }
-    // Of the servers with one name, the first is the one with checks.
-    servers.into_iter().rev().collect()
+    let mut report = ProxyReport::default();
+    let first_servers = report.servers.insert(BTreeMap::new());
+    for ListedServer { name, is_checked, statistics } in servers {
+        first_servers.entry(name.clone()).or_insert_with(|| statistics.clone());
+        if is_checked {
+            report.servers_by_proxy.entry(statistics.proxy.clone()).or_default().insert(name, statistics);
+        }
+    }
+    report
 }
 
 #[cfg(test)]

@@ -80,6 +80,7 @@ pub use spec::resource::{
     AgentRef, CloneSpec, FailurePolicy, Group, Influence, MAX_CLONE_INSTANCES, MultipleActive, OnFail, OpName,
     OperationSettings, Promotable, QuorumLoss, Requires, Resource, Role, TargetRole, UpdatePolicy,
 };
+pub use spec::routes::{BackendService, Route, Routing};
 pub use spec::rule::{CalendarRange, CompareAs, Field, LabelComparison, Operator, Rule, UnixTime};
 pub use spec::score::Score;
 pub use spec::ticket::{OnLoss, Ticket};

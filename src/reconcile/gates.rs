@@ -50,7 +50,7 @@ pub fn gated_resources_served_elsewhere(state: &State, own_node: &NodeId) -> BTr
 /// The nodes that run HAProxy for this backend. All of them count, because the address may move at any time.
 fn balancer_nodes<'a>(spec: &'a Spec, state: &'a State, backend: &ResourceId) -> BTreeSet<&'a NodeId> {
     let mut nodes = BTreeSet::new();
-    for (name, _) in spec.balancing.balancers.iter().filter(|(_, balancer)| balancer.backend == *backend) {
+    for (name, _) in spec.balancing.balancers.iter().filter(|(_, balancer)| balancer.has_backend(backend)) {
         for (key, claim) in state.claims_of(name) {
             if claim.is_running() && state.is_online(&key.node) {
                 nodes.insert(&key.node);

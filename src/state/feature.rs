@@ -163,6 +163,8 @@ pub enum Feature {
     RecoveryNotifications,
     /// The claims of `stateless` services end with the lease of their node.
     StatelessServices,
+    /// A Balancer has several ports, services or certificates.
+    BalancerRoutes,
 }
 
 impl Feature {
@@ -243,6 +245,7 @@ impl Feature {
             | Self::Volumes
             | Self::RecoveryNotifications
             | Self::StatelessServices
+            | Self::BalancerRoutes
             | Self::Restarts
             | Self::VerifiedTurns => 5,
         }

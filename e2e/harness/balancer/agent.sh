@@ -1,13 +1,16 @@
 #!/bin/sh
 # An OCF agent for backend.py. A change of its parameter `version` needs a restart.
+unit=${OCF_RESKEY_unit:-api}
 case $1 in
 start)
-    systemctl -q is-active api || systemd-run -q --collect --unit api python3 /srv/shared/backend.py "$OCF_RESKEY_version"
+    systemctl -q is-active "$unit" ||
+        systemd-run -q --collect --unit "$unit" python3 /srv/shared/backend.py "$OCF_RESKEY_version" ${OCF_RESKEY_port:-}
     ;;
-stop) ! systemctl -q is-active api || systemctl stop api ;;
-monitor) systemctl -q is-active api || exit 7 ;;
+stop) ! systemctl -q is-active "$unit" || systemctl stop "$unit" ;;
+monitor) systemctl -q is-active "$unit" || exit 7 ;;
 meta-data)
-    echo '<resource-agent name="Api"><version>1.1</version><parameters><parameter name="version"/></parameters>'
+    echo '<resource-agent name="Api"><version>1.1</version><parameters><parameter name="version"/>'
+    echo '<parameter name="unit"/><parameter name="port"/></parameters>'
     echo '<actions><action name="start"/><action name="stop"/><action name="monitor"/></actions></resource-agent>'
     ;;
 *) exit 3 ;;

@@ -1,4 +1,4 @@
-"""backend.py VERSION: a REST service that makes a balancer's faults visible.
+"""backend.py VERSION [PORT]: a REST service that makes a balancer's faults visible.
 
 It listens at once, but answers 503 for its first two seconds, and SIGTERM ends it in the middle of its
 requests. If its version or /etc/api.conf is "bad", it answers 500. With "shallow" only /health works, and with "late"
@@ -14,7 +14,8 @@ import sys
 import time
 
 PORT_FILE = pathlib.Path("/etc/api.port")
-PORT = int(PORT_FILE.read_text()) if PORT_FILE.exists() else 8080
+DEFAULT_PORT = int(PORT_FILE.read_text()) if PORT_FILE.exists() else 8080
+PORT = int(sys.argv[2]) if len(sys.argv) > 2 else DEFAULT_PORT
 READY_AT = time.monotonic() + 2
 VERSIONS = [sys.argv[1], pathlib.Path("/etc/api.conf").read_text().strip()]
 
@@ -36,7 +37,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             status = 404
         elif time.monotonic() < READY_AT:
             status = 503
-        elif self.path == "/slow":
+        elif self.path.endswith("/slow"):
             time.sleep(2)
         body = " ".join([socket.gethostname(), *VERSIONS]).encode()
         self.send_response_only(status)

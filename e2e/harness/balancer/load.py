@@ -69,7 +69,8 @@ def send(pool: Pool, is_post: bool, is_slow: bool) -> dict:
     connection, idle_seconds = take_connection(pool)
     result = {"sent": time.time(), "idle": idle_seconds, "slow": is_slow, "error": None, "closed": False}
     try:
-        connection.request("POST" if is_post else "GET", "/slow" if is_slow else "/", b"order" if is_post else None)
+        path = URL.path + ("/slow" if is_slow else "/")
+        connection.request("POST" if is_post else "GET", path, b"order" if is_post else None)
         response = connection.getresponse()
         response.read()
         if response.status != 200:

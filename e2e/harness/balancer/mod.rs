@@ -134,11 +134,18 @@ impl Shop {
         answer
     }
 
-    /// Replaces a version by one that answers 500, and waits until the cluster has taken it back.
+    /// Like [`Self::push_and_await_rollback`], and checks that it has reached only the first instance of `api`.
     pub fn push_bad_version(&self, manifests: &Manifests, version: &str) {
-        let good_revision = self.cluster.target("n1");
         let invocation_id = || self.cluster.lab.node("n2").sh("systemctl show -p InvocationID api").ok();
         let invocation_before = invocation_id();
+        self.push_and_await_rollback(manifests, version);
+        assert_contains(&self.backend_answer("n1"), version);
+        assert_eq!(invocation_id(), invocation_before, "the update has not halted at the first instance");
+    }
+
+    /// Replaces a version by one that answers 500, and waits until the cluster has taken it back.
+    pub fn push_and_await_rollback(&self, manifests: &Manifests, version: &str) {
+        let good_revision = self.cluster.target("n1");
         let mut bad_manifests = manifests.clone();
         edit(&mut bad_manifests, MANIFEST, version, "bad");
         self.cluster.push("n1", &bad_manifests, "").ok();
@@ -146,8 +153,6 @@ impl Shop {
             status["target"]["revision"] == good_revision.as_str() && status["rollout"]["trial"] == "Passed"
         });
         self.wait_until_ready();
-        assert_contains(&self.backend_answer("n1"), version);
-        assert_eq!(invocation_id(), invocation_before, "the update has not halted at the first instance");
     }
 
     pub fn renew_certificate(&self, days: u32) {

@@ -10,9 +10,10 @@ use hafen_files::{
     FileError, FileJobResult, FileResult, FileSetProblem, Installer, Job, LoadedFilesDigest, check_file_sets,
 };
 use hafen_model::{
-    ActionFileHandling, ActionKind, AgentOutcome, AgentRequest, ExecStatus, FileSetId, FileSets, OnChange, ResourceId,
-    Role, SecretRefs, ServicePlacements,
+    ActionFileHandling, ActionKind, AgentOutcome, AgentRequest, Balancer, ExecStatus, FileSetId, FileSets, OnChange,
+    ResourceId, Role, SecretRefs, ServicePlacements,
 };
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -61,11 +62,17 @@ impl AgentRunner {
         Some(problems)
     }
 
-    /// The dates of the certificate in the secrets of a Balancer. None if it cannot be read.
-    pub async fn certificate_validity(&self, secrets: SecretRefs) -> Option<CertificateValidity> {
+    /// The dates of the certificates in the secrets of a Balancer that can be read, by their index in `tls`.
+    pub async fn certificate_validities(&self, secrets: SecretRefs) -> BTreeMap<usize, CertificateValidity> {
         let key_file = self.inner.file_host.key_file.clone();
         let decryption = tokio::task::spawn_blocking(move || crate::secrets::decrypt_all(&secrets, &key_file));
-        CertificateValidity::from_pem(decryption.await.ok()?.ok()?.get("certificate")?.as_bytes())
+        let mut certificates = BTreeMap::new();
+        let Ok(Ok(values)) = decryption.await else { return certificates };
+        for index in 0.. {
+            let Some(text) = values.get(&Balancer::secret_name("certificate", index)) else { break };
+            certificates.extend(CertificateValidity::from_pem(text.as_bytes()).map(|validity| (index, validity)));
+        }
+        certificates
     }
 
     /// Runs a `promoteIf` command, and returns whether it allows the promotion. Returns None if the command could not

@@ -53,9 +53,11 @@ pub(super) fn prepare(state: &State, name: &str, reason: &str, operator: &str) -
 fn ensure_no_balancer(state: &State, service: &ResourceId) -> Result<(), ApiError> {
     let Some((name, balancer)) = balancer_of(state, service) else { return Ok(()) };
     let unit = Balancer::unit(name.as_str());
-    Err(ApiError::new(ErrorCode::Unsafe, format!("a restart of {name} would refuse all its clients"))
-        .hint(format!("to restart its backends, run `hafen restart {}`", balancer.backend))
-        .hint(format!("after an upgrade of HAProxy, run `systemctl reload {unit}` on each node")))
+    let mut error = ApiError::new(ErrorCode::Unsafe, format!("a restart of {name} would refuse all its clients"));
+    for backend in balancer.backend_resources() {
+        error = error.hint(format!("to restart its backends, run `hafen restart {backend}`"));
+    }
+    Err(error.hint(format!("after an upgrade of HAProxy, run `systemctl reload {unit}` on each node")))
 }
 
 fn lasting_obstacle(state: &State, clone: &ResourceId, commands: &[Command]) -> Option<UpdateObstacle> {

@@ -4,14 +4,24 @@
 use super::text::join_names;
 use crate::format::format_timestamp;
 use crate::types::{BackendHealth, BackendView, BalancerAddressView, BalancerView, ProblemKind};
-use hafen_model::{Balancer, NodeId, ProxyReports, ResourceId, ServerStatistics, Spec};
+use hafen_model::{
+    BackendService, Balancer, NodeId, ProxyReport, ProxyReports, ResourceId, Route, ServerStatistics, Spec,
+};
 use hafen_state::{Phase, State};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 const CERTIFICATE_WARNING_MS: u64 = 30 * 24 * 3600 * 1000;
 /// For this long after an action, a backend that is down is no problem, because HAProxy's report may be older.
 const REPORT_DELAY_MS: u64 = 5_000;
+
+/// One server of a route.
+struct Backend<'a> {
+    view: BackendView,
+    /// None for an external server.
+    service: Option<&'a BackendService>,
+    statistics: Option<&'a ServerStatistics>,
+}
 
 pub fn balancer_views(state: &State, reports: &ProxyReports) -> Vec<BalancerView> {
     let Some(spec) = state.spec() else { return Vec::new() };
@@ -28,7 +38,13 @@ pub fn balancer_views_of(state: &State, reports: &ProxyReports, service: &Resour
     let members = spec.primitives_of(service);
     let mut views = Vec::new();
     for (name, balancer) in &spec.balancing.balancers {
-        if balancer.addresses.iter().chain([name, &balancer.backend]).any(|part| members.contains(&part)) {
+        if balancer
+            .addresses
+            .iter()
+            .chain([name])
+            .chain(balancer.backend_resources())
+            .any(|part| members.contains(&part))
+        {
             views.push(balancer_view(spec, state, reports, name, balancer));
         }
     }
@@ -40,38 +56,88 @@ pub fn balancer_problems(state: &State, reports: &ProxyReports, now_ms: u64) -> 
     let Some(spec) = state.spec() else { return Vec::new() };
     let mut problems = Vec::new();
     for (name, balancer) in &spec.balancing.balancers {
-        let backends = balancer_view(spec, state, reports, name, balancer).backends;
-        let is_serving = backends.iter().any(|backend| backend.health == BackendHealth::Up);
-        for backend in backends {
-            let node = NodeId::new(backend.node);
-            if backend.health != BackendHealth::Down || has_just_acted(state, &balancer.backend, &node, now_ms) {
-                continue;
+        let report = serving_report(state, reports, name, balancer);
+        for route in balancer.routes() {
+            // Routes may share a backend.
+            for problem in route_problems(state, name, balancer, &route, report, now_ms) {
+                if !problems.contains(&problem) {
+                    problems.push(problem);
+                }
             }
-            let (resource, port) = (balancer.backend.clone(), balancer.backend_port);
-            let last_check = backend.last_check.unwrap_or_default();
-            if !is_serving {
-                problems.push(ProblemKind::AllBackendsDown { balancer: name.clone(), resource, last_check });
-                break;
-            }
-            problems.push(ProblemKind::BackendDown { balancer: name.clone(), resource, node, port, last_check });
         }
     }
-    for ((balancer, expires_ms), nodes) in nodes_by_certificate(reports) {
+    for ((balancer, index, expires_ms), nodes) in nodes_by_certificate(reports) {
         if expires_ms <= now_ms {
             let nodes = nodes.into_iter().map(str::to_owned).collect();
-            problems.push(ProblemKind::CertificateExpired { balancer: balancer.clone(), nodes, expires_ms });
+            problems.push(ProblemKind::CertificateExpired { balancer: balancer.clone(), index, nodes, expires_ms });
         }
     }
     problems
 }
 
+fn route_problems(
+    state: &State,
+    name: &ResourceId,
+    balancer: &Balancer,
+    route: &Route,
+    report: Option<&ProxyReport>,
+    now_ms: u64,
+) -> Vec<ProblemKind> {
+    let backends = route_backends(state, balancer, route, report);
+    let is_serving = backends.iter().any(|backend| backend.view.health == BackendHealth::Up);
+    let has_one_service = balancer.routing.is_none();
+    let mut problems = Vec::new();
+    for Backend { view, service, .. } in backends {
+        let node = NodeId::new(view.node.as_str());
+        if view.health != BackendHealth::Down
+            || service.is_some_and(|service| has_just_acted(state, &service.resource, &node, now_ms))
+        {
+            continue;
+        }
+        let (balancer, last_check) = (name.clone(), view.last_check.unwrap_or_default());
+        match service {
+            Some(BackendService { resource, port, .. }) if is_serving => {
+                problems.push(ProblemKind::BackendDown {
+                    balancer,
+                    resource: resource.clone(),
+                    node,
+                    port: *port,
+                    last_check,
+                });
+            }
+            None if is_serving => {
+                problems.push(ProblemKind::ExternalServerDown { balancer, server: view.node, last_check })
+            }
+            Some(BackendService { resource, .. }) if has_one_service => {
+                return vec![ProblemKind::AllBackendsDown { balancer, resource: resource.clone(), last_check }];
+            }
+            _ => return vec![ProblemKind::RouteDown { balancer, route: route.name.clone(), last_check }],
+        }
+    }
+    problems
+}
+
+/// These are only warnings, because a template may check for something that only one server passes.
+pub fn template_backend_warnings(state: &State, reports: &ProxyReports) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for balancer in balancer_views(state, reports) {
+        for backend in balancer.template_backends.iter().filter(|backend| backend.health == BackendHealth::Down) {
+            let route = Route::describe(&balancer.name, backend.route.as_deref());
+            warnings
+                .push(format!("the server {} gets no requests from {route}, because it fails its check", backend.node));
+        }
+    }
+    warnings
+}
+
 /// One warning for each certificate that expires soon.
 pub fn certificate_warnings(reports: &ProxyReports, now_ms: u64) -> Vec<String> {
     let mut warnings = Vec::new();
-    for ((balancer, expires_ms), nodes) in nodes_by_certificate(reports) {
+    for ((balancer, index, expires_ms), nodes) in nodes_by_certificate(reports) {
         if expires_ms > now_ms && expires_ms - now_ms < CERTIFICATE_WARNING_MS {
             let (nodes, time) = (join_names(&nodes), format_timestamp(expires_ms));
-            warnings.push(format!("the certificate of {balancer} on {nodes} expires at {time}; renew its secret"));
+            let certificate = Balancer::describe_certificate(balancer.as_str(), index);
+            warnings.push(format!("{certificate} on {nodes} expires at {time}; renew its secret"));
         }
     }
     warnings
@@ -87,12 +153,23 @@ fn node_of_address<'a>(state: &'a State, address: &'a ResourceId) -> Option<&'a 
     claims.find(|(_, claim)| claim.is_running() || claim.phase.is_migration_source()).map(|(key, _)| &key.node)
 }
 
-fn nodes_by_certificate(reports: &ProxyReports) -> BTreeMap<(&ResourceId, u64), Vec<&str>> {
-    let mut nodes: BTreeMap<(&ResourceId, u64), Vec<&str>> = BTreeMap::new();
+fn serving_report<'a>(
+    state: &State,
+    reports: &'a ProxyReports,
+    name: &ResourceId,
+    balancer: &Balancer,
+) -> Option<&'a ProxyReport> {
+    reports.get(serving_node(state, balancer)?)?.get(name)
+}
+
+/// The key is the Balancer, the index in its `tls`, and the expiry.
+fn nodes_by_certificate(reports: &ProxyReports) -> BTreeMap<(&ResourceId, usize, u64), Vec<&str>> {
+    let mut nodes: BTreeMap<(&ResourceId, usize, u64), Vec<&str>> = BTreeMap::new();
     for (node, node_reports) in reports {
         for (balancer, report) in node_reports {
-            if let Some(expires_ms) = report.certificate_expires_ms {
-                nodes.entry((balancer, expires_ms)).or_default().push(node.as_str());
+            let first = report.certificate_expires_ms.map(|expires_ms| (0, expires_ms));
+            for (index, expires_ms) in first.into_iter().chain(report.other_certificates_expire_ms.clone()) {
+                nodes.entry((balancer, index, expires_ms)).or_default().push(node.as_str());
             }
         }
     }
@@ -118,25 +195,77 @@ fn balancer_view(
         };
         addresses.push(BalancerAddressView {
             address: SocketAddr::new(address, balancer.port).to_string(),
+            other_ports: balancer.ports().into_iter().filter(|port| *port != balancer.port).collect(),
             node: node_of_address(state, resource).map(ToString::to_string),
         });
     }
-    let servers = serving_node(state, balancer).and_then(|node| reports.get(node)?.get(name)?.servers.as_ref());
+    let report = serving_report(state, reports, name, balancer);
+    let routes = balancer.routes();
     let mut backends = Vec::new();
-    for node in &balancer.backend_nodes {
-        let server = servers.and_then(|servers| servers.get(node.as_str()));
-        backends.push(backend_view(node, why_instance_is_out(state, &balancer.backend, node), server));
+    let mut wanted_backends = 0;
+    for route in &routes {
+        backends.extend(route_backends(state, balancer, route, report));
+        wanted_backends += route.external_servers.len();
+        for service in &route.services {
+            wanted_backends += spec.max_instances(&service.resource, service.nodes.len());
+        }
     }
     BalancerView {
         name: name.to_string(),
         addresses,
         backend_resource: balancer.backend.to_string(),
-        wanted_backends: spec.max_instances(&balancer.backend, balancer.backend_nodes.len()),
-        backends,
+        wanted_backends,
+        template_backends: report.map(|report| template_backends(report, &backends)).unwrap_or_default(),
+        backends: backends.into_iter().map(|backend| backend.view).collect(),
     }
 }
 
-fn backend_view(node: &NodeId, why_out: Option<String>, server: Option<&ServerStatistics>) -> BackendView {
+fn route_backends<'a>(
+    state: &State,
+    balancer: &Balancer,
+    route: &'a Route,
+    report: Option<&'a ProxyReport>,
+) -> Vec<Backend<'a>> {
+    let mut backends = Vec::new();
+    for (index, service) in route.services.iter().enumerate() {
+        for node in &service.nodes {
+            let statistics = report.and_then(|report| report.server(route, &Route::server_name(index, node)));
+            let why_out = why_instance_is_out(state, &service.resource, node);
+            let view = BackendView {
+                resource: balancer.routing.as_ref().map(|_| service.resource.to_string()),
+                ..backend_view(node.as_str(), route.name.as_deref(), why_out, statistics)
+            };
+            backends.push(Backend { view, service: Some(service), statistics });
+        }
+    }
+    for address in &route.external_servers {
+        let name = Route::external_server_name(*address);
+        let statistics = report.and_then(|report| report.server(route, &name));
+        let view = BackendView { is_external: true, ..backend_view(&name, route.name.as_deref(), None, statistics) };
+        backends.push(Backend { view, service: None, statistics });
+    }
+    backends
+}
+
+/// The servers in the sections that belong to no route. Their section stands for the route.
+fn template_backends(report: &ProxyReport, known_backends: &[Backend<'_>]) -> Vec<BackendView> {
+    let known_proxies =
+        BTreeSet::from_iter(known_backends.iter().filter_map(|backend| Some(&backend.statistics?.proxy)));
+    let mut views = Vec::new();
+    for (proxy, servers) in report.servers_by_proxy.iter().filter(|(proxy, _)| !known_proxies.contains(proxy)) {
+        for (name, statistics) in servers {
+            views.push(BackendView { is_external: true, ..backend_view(name, Some(proxy), None, Some(statistics)) });
+        }
+    }
+    views
+}
+
+fn backend_view(
+    name: &str,
+    route: Option<&str>,
+    why_out: Option<String>,
+    server: Option<&ServerStatistics>,
+) -> BackendView {
     let last_check = server.map(describe_last_check).filter(|text| !text.is_empty());
     let (health, reason) = match (why_out, server) {
         (Some(reason), _) => (BackendHealth::Out, Some(reason)),
@@ -145,7 +274,10 @@ fn backend_view(node: &NodeId, why_out: Option<String>, server: Option<&ServerSt
         (None, Some(server)) => (BackendHealth::Down, Some(format!("last check: {}", describe_last_check(server)))),
     };
     BackendView {
-        node: node.to_string(),
+        node: name.to_owned(),
+        is_external: false,
+        route: route.map(str::to_owned),
+        resource: None,
         health,
         sessions: server.map(|server| server.sessions),
         sessions_per_second: server.map(|server| server.sessions_per_second),

@@ -1,6 +1,6 @@
 //! What only one node knows, and the problems and warnings that follow from it.
 
-use super::balancers::{balancer_problems, certificate_warnings};
+use super::balancers::{balancer_problems, certificate_warnings, template_backend_warnings};
 use super::keys::key_warnings;
 use super::libraries::{DeletedLibraryReports, deleted_library_warnings};
 use super::redaction::{redact_message, redact_output};
@@ -73,6 +73,7 @@ impl LocalFacts {
         }
         warnings.extend(self.target_warnings.iter().cloned());
         warnings.extend(certificate_warnings(&self.proxy_reports, wall_ms));
+        warnings.extend(template_backend_warnings(state, &self.proxy_reports));
         warnings.extend(deleted_library_warnings(state, &self.deleted_libraries));
         warnings.extend(refused_call_warnings(state));
         warnings.extend(key_warnings(state));

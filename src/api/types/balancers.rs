@@ -10,12 +10,15 @@ use serde::{Deserialize, Serialize};
 pub struct BalancerView {
     pub name: String,
     pub addresses: Vec<BalancerAddressView>,
-    /// The resource whose instances serve the requests.
+    /// The resource whose instances serve the requests; of several, the first. Empty if all backends are external.
     pub backend_resource: String,
     /// How many backends run when nothing is wrong.
     pub wanted_backends: usize,
-    /// One entry for each node that may run a backend.
+    /// For each route, one entry for each node that may run a backend, and one for each external server.
     pub backends: Vec<BackendView>,
+    /// The servers that only its `template` names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub template_backends: Vec<BackendView>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -23,6 +26,9 @@ pub struct BalancerView {
 pub struct BalancerAddressView {
     /// The address and the port to which clients connect.
     pub address: String,
+    /// Its other ports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_ports: Vec<u16>,
     /// The node that has the address. Null if none has.
     pub node: Option<String>,
 }
@@ -30,7 +36,17 @@ pub struct BalancerAddressView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackendView {
+    /// The node, or the name that an external server has in HAProxy.
     pub node: String,
+    /// Whether hafen does not run this server.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_external: bool,
+    /// Absent for the default route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub route: Option<String>,
+    /// Absent for an external server, and for a Balancer with only one port and service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resource: Option<String>,
     pub health: BackendHealth,
     /// The requests or connections in progress. Null if HAProxy has not answered.
     pub sessions: Option<u64>,
@@ -68,12 +84,26 @@ impl BackendHealth {
     }
 }
 
+impl BackendView {
+    /// What precedes `node` in a table, such as "images: cache on ".
+    pub fn label_prefix(&self) -> String {
+        let route = self.route.as_ref().map(|route| format!("{route}: ")).unwrap_or_default();
+        let resource = self.resource.as_ref().map(|resource| format!("{resource} on ")).unwrap_or_default();
+        route + &resource
+    }
+}
+
 impl BalancerView {
+    pub fn all_backends(&self) -> impl Iterator<Item = &BackendView> {
+        self.backends.iter().chain(&self.template_backends)
+    }
+
     /// One line such as "192.0.2.80:443 on n1, 2 of 3 backends".
     pub fn summary(&self) -> String {
         let mut parts = Vec::new();
-        for BalancerAddressView { address, node } in &self.addresses {
-            parts.push(format!("{address} on {}", node.as_deref().unwrap_or("no node")));
+        for BalancerAddressView { address, other_ports, node } in &self.addresses {
+            let other_ports: String = other_ports.iter().map(|port| format!(",{port}")).collect();
+            parts.push(format!("{address}{other_ports} on {}", node.as_deref().unwrap_or("no node")));
         }
         let count = |health: BackendHealth| self.backends.iter().filter(|backend| backend.health == health).count();
         parts.push(match count(BackendHealth::Unknown) {

@@ -143,9 +143,23 @@ pub enum ProblemKind {
         resource: ResourceId,
         last_check: String,
     },
+    /// A server outside the cluster fails the check of its Balancer.
+    ExternalServerDown {
+        balancer: ResourceId,
+        server: String,
+        last_check: String,
+    },
+    /// No backend of this route passes its check. The default route has no name.
+    RouteDown {
+        balancer: ResourceId,
+        route: Option<String>,
+        last_check: String,
+    },
     /// These nodes serve a certificate that has expired.
     CertificateExpired {
         balancer: ResourceId,
+        /// Its index in `tls`.
+        index: usize,
         nodes: Vec<String>,
         expires_ms: u64,
     },

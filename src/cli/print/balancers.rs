@@ -5,7 +5,7 @@ use hafen_api::types::{BackendHealth, BackendView, BalancerView};
 
 /// A heading with the summary, and one line for each backend.
 pub fn format_balancer(balancer: &BalancerView) -> String {
-    let rows: Vec<Vec<String>> = balancer.backends.iter().map(backend_row).collect();
+    let rows: Vec<Vec<String>> = balancer.all_backends().map(backend_row).collect();
     let heading = term::bold(&format!("balancer {}:", balancer.name));
     format!("{heading} {}\n{}", balancer.summary(), term::format_table(&rows))
 }
@@ -18,7 +18,7 @@ fn backend_row(backend: &BackendView) -> Vec<String> {
     };
     let last_check = backend.last_check.as_ref().map(|check| format!("last check: {check}"));
     vec![
-        backend.node.clone(),
+        backend.label_prefix() + &backend.node,
         style(backend.health.as_str()),
         backend.sessions.map(|count| term::pluralize(count as usize, "session", "sessions")).unwrap_or_default(),
         backend.sessions_per_second.map(|rate| format!("{rate}/s")).unwrap_or_default(),

@@ -23,8 +23,11 @@ pub(super) fn backends_section(balancer: &BalancerView) -> Markup {
                 th scope="col" { "Node" } th scope="col" { "Health" }
                 th.num scope="col" { "Sessions" } th.num scope="col" { "Per second" }
             } }
-            tbody { @for backend in &balancer.backends { tr {
-                th scope="row" { (icon(health_icon(backend.health))) a href=(node_url(&backend.node)) { (backend.node) } }
+            tbody { @for backend in balancer.all_backends() { tr {
+                th scope="row" {
+                    (icon(health_icon(backend.health))) (backend.label_prefix())
+                    @if backend.is_external { (backend.node) } @else { a href=(node_url(&backend.node)) { (backend.node) } }
+                }
                 td {
                     (backend.health.as_str())
                     @if let Some(detail) = backend.reason.as_ref().or(backend.last_check.as_ref()) { " " span.soft { (detail) } }

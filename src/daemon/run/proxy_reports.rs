@@ -55,6 +55,7 @@ async fn collect(daemon: &Daemon, includes_standbys: bool) {
     reports.retain(|node, _| proxy_nodes.contains(node) && !asked_nodes.contains(node));
     for report in reports.values_mut().flat_map(BTreeMap::values_mut) {
         report.servers = None;
+        report.servers_by_proxy.clear();
     }
     reports.extend(answers);
 }

@@ -112,14 +112,15 @@ async fn sample_backends(daemon: &Daemon, state: &State) -> Vec<BackendSample> {
         if serving_node(state, balancer) != Some(&daemon.node_config().name) {
             continue;
         }
-        let mut servers = hafen_agent::proxy_report(name).await.servers.unwrap_or_default();
-        for (key, claim) in state.claims_of(&balancer.backend) {
+        let report = hafen_agent::proxy_report(name).await;
+        let routes = balancer.routes();
+        for (key, claim) in balancer.backend_resources().into_iter().flat_map(|resource| state.claims_of(resource)) {
             // A broken link says nothing about the version behind it.
             let is_reachable = key.node == daemon.node_config().name
                 || contacts.hears(&key.node, spec.cluster.detection.suspect_after);
             if is_reachable
                 && claim.is_running_and_idle()
-                && let Some(statistics) = servers.remove(key.node.as_str())
+                && let Some(statistics) = report.instance(&routes, &key.instance.resource, &key.node)
             {
                 let since = state.verification_start(key);
                 samples.push(BackendSample { balancer: name.clone(), key: key.clone(), since, statistics });

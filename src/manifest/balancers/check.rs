@@ -1,11 +1,11 @@
 //! Checks Balancers, gates and `update`. The generated documents pass all other checks too.
 
 use super::expand::agent;
-use super::own_template;
+use super::routes::{FieldPath, ListeningPort, RouteSettings};
+use super::{fields, own_template};
 use crate::check::nodes::check_duration_not_zero;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
-use crate::schema::balancer::{BalancerMode, RawBalancer, SessionAffinity};
 use hafen_model::{Balancer, DEFAULT_PORT, Kind, NodeId, ResourceId, Spec, TemplateService};
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ type Services = BTreeMap<ResourceId, TemplateService>;
 pub fn check_documents(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, raw) in tree.balancers() {
         check_name_is_free(tree, doc, report);
-        check_fields(doc, raw, report);
+        fields::check(doc, raw, report);
     }
     for (doc, resource) in tree.resources() {
         let Some(gate) = &resource.gate else { continue };
@@ -38,7 +38,12 @@ pub fn check_spec(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) 
     }
     for (doc, raw) in tree.balancers() {
         let Some(balancer) = spec.balancing.balancers.get(doc.name.as_str()) else { continue };
-        check_backend(doc, balancer, spec, report);
+        for route in raw.all_routes() {
+            for service in route.services() {
+                check_backend(doc, service.field, service.name, route.backends.len() > 1, spec, report);
+            }
+            check_external_servers(doc, &route, balancer, spec, report);
+        }
         check_addresses_are_free(doc, balancer, spec, report);
         if raw.template.is_some() {
             own_template::check(doc, balancer, spec, report);
@@ -54,35 +59,6 @@ fn check_name_is_free(tree: &DocumentTree, doc: &ManifestDoc, report: &mut Findi
         let message = format!("the name `{}` is already used by a {} at {location}", doc.name, namesake.kind);
         let help = "rename one of them: a Balancer runs HAProxy as a resource of its own name".to_owned();
         report.add(Code::DuplicateName, doc.file, doc.name_span(), message, Some(help));
-    }
-}
-
-fn check_fields(doc: &ManifestDoc, raw: &RawBalancer, report: &mut FindingReport) {
-    check_duration_not_zero(doc, &["drain"], raw.drain, report);
-    check_duration_not_zero(doc, &["timeout"], raw.timeout, report);
-    check_duration_not_zero(doc, &["check", "interval"], raw.check.as_ref().and_then(|check| check.interval), report);
-    if super::address_names(&doc.root).is_empty() {
-        let help = "write it as in `address: 192.0.2.80/24`".to_owned();
-        report.add(Code::MissingField, doc.file, doc.span(&["address"]), "a Balancer needs an address", Some(help));
-    }
-    let is_tcp = raw.mode == Some(BalancerMode::Tcp);
-    if is_tcp && raw.sticky == Some(SessionAffinity::Cookie) {
-        let help = "write `sticky: SourceAddress`".to_owned();
-        report.add(
-            Code::ContradictingFields,
-            doc.file,
-            doc.span(&["sticky"]),
-            "`mode: Tcp` has no cookies",
-            Some(help),
-        );
-    }
-    if is_tcp && raw.reuse == Some(true) {
-        let message = "`reuse` has no effect with `mode: Tcp`";
-        report.add(Code::NoEffect, doc.file, doc.span(&["reuse"]), message, Some("remove it".to_owned()));
-    }
-    if raw.balance.is_some() && raw.sticky == Some(SessionAffinity::SourceAddress) {
-        let message = "`balance` has no effect with `sticky: SourceAddress`";
-        report.add(Code::NoEffect, doc.file, doc.span(&["balance"]), message, Some("remove it".to_owned()));
     }
 }
 
@@ -106,9 +82,17 @@ fn check_at_least(doc: &ManifestDoc, spec: &Spec, services: &Services, report: &
     report.add(code, doc.file, doc.span(&["update", "atLeast"]), message, Some(help));
 }
 
-fn check_backend(doc: &ManifestDoc, balancer: &Balancer, spec: &Spec, report: &mut FindingReport) {
-    let backend = &balancer.backend;
-    let span = doc.span(&["backends", "resource"]);
+/// `has_alternative` says whether the route has other backends than the service `name`.
+fn check_backend(
+    doc: &ManifestDoc,
+    field: &FieldPath,
+    name: &str,
+    has_alternative: bool,
+    spec: &Spec,
+    report: &mut FindingReport,
+) {
+    let Some(TemplateService { resource: backend, eligible_nodes, .. }) = spec.files.services.get(name) else { return };
+    let span = doc.span(&field.join("resource").keys());
     let Some(resource) = spec.resources.get(backend) else { return };
     if resource.agent.is_guest()
         || resource.agent.is_floating_address()
@@ -119,7 +103,7 @@ fn check_backend(doc: &ManifestDoc, balancer: &Balancer, spec: &Spec, report: &m
         report.add(Code::WrongReferenceKind, doc.file, span, message, Some(help));
         return;
     }
-    let max = spec.max_instances(backend, balancer.backend_nodes.len());
+    let max = spec.max_instances(backend, eligible_nodes.len());
     let clone = spec.clone_of(backend);
     if clone.is_some_and(|(_, clone)| clone.promotable.is_some()) {
         let message = format!("the clients of `{}` reach the replicas of `{backend}` as well as its primary", doc.name);
@@ -129,7 +113,12 @@ fn check_backend(doc: &ManifestDoc, balancer: &Balancer, spec: &Spec, report: &m
     if clone.is_some_and(|(_, clone)| clone.per_node > 1) {
         let message = format!("several instances of `{backend}` on one node would share its port and its gate");
         report.add(Code::PortTaken, doc.file, span, message, Some("remove `perNode` from its Clone".to_owned()));
-    } else if max < 2 {
+        return;
+    }
+    if has_alternative {
+        return;
+    }
+    if max < 2 {
         let message = format!("`{backend}` has only one instance, so requests fail while it restarts");
         let help = "run it as a Clone on at least two nodes".to_owned();
         report.add(Code::NoSpareBackend, doc.file, span, message, Some(help));
@@ -143,6 +132,31 @@ fn check_backend(doc: &ManifestDoc, balancer: &Balancer, spec: &Spec, report: &m
     }
 }
 
+fn check_external_servers(
+    doc: &ManifestDoc,
+    route: &RouteSettings<'_>,
+    balancer: &Balancer,
+    spec: &Spec,
+    report: &mut FindingReport,
+) {
+    for (field, backend) in &route.backends {
+        let Some(server) = backend.external_address() else { continue };
+        let mut own_addresses =
+            balancer.addresses.iter().filter_map(|name| spec.resources.get(name)?.floating_address());
+        if own_addresses.any(|address| address == server.ip()) && balancer.ports().contains(&server.port()) {
+            let message = format!("`{}` would send requests to itself", doc.name);
+            let help = "write the address of the server that answers".to_owned();
+            report.add(
+                Code::ContradictingFields,
+                doc.file,
+                doc.span(&field.join("address").keys()),
+                message,
+                Some(help),
+            );
+        }
+    }
+}
+
 /// Two resources with one address would bring it up on two nodes.
 fn check_addresses_are_free(doc: &ManifestDoc, balancer: &Balancer, spec: &Spec, report: &mut FindingReport) {
     for name in &balancer.addresses {
@@ -150,7 +164,11 @@ fn check_addresses_are_free(doc: &ManifestDoc, balancer: &Balancer, spec: &Spec,
         let mut others = spec.resources.iter().filter(|(other, _)| *other != name);
         if let Some((other, _)) = others.find(|(_, resource)| resource.floating_address() == Some(address)) {
             let message = format!("the address {address} is also that of `{other}`");
-            let help = "give the Balancer an address of its own".to_owned();
+            let help = if spec.balancing.balancer_of_address(other).is_some() {
+                "serve both ports from one Balancer, with `port: [80, 443]`, `redirectFrom: 80` or `routes`".to_owned()
+            } else {
+                "give the Balancer an address of its own".to_owned()
+            };
             report.add(Code::DuplicateAddress, doc.file, doc.span(&["address"]), message, Some(help));
         }
     }
@@ -159,7 +177,7 @@ fn check_addresses_are_free(doc: &ManifestDoc, balancer: &Balancer, spec: &Spec,
 /// A port on which a resource listens, and the field that says so.
 struct PortUse<'a> {
     doc: &'a ManifestDoc,
-    field: &'static [&'static str],
+    field: FieldPath,
     resource: &'a str,
     port: u16,
     /// A service behind a gate takes the port on all addresses of its node, because the gate does.
@@ -179,19 +197,24 @@ fn check_ports(tree: &DocumentTree, spec: &Spec, services: &Services, report: &m
         } else {
             continue;
         };
-        report.add(Code::PortTaken, doc.file, doc.span(field), message, Some("choose another port".to_owned()));
+        report.add(Code::PortTaken, doc.file, doc.span(&field.keys()), message, Some("choose another port".to_owned()));
     }
 }
 
 fn port_uses<'a>(tree: &'a DocumentTree, spec: &'a Spec) -> Vec<PortUse<'a>> {
     let mut backend_uses = Vec::new();
     let mut balancer_uses = Vec::new();
-    for (doc, _) in tree.balancers() {
-        let Some(balancer) = spec.balancing.balancers.get(doc.name.as_str()) else { continue };
-        let (resource, port) = (balancer.backend.as_str(), balancer.backend_port);
-        backend_uses.push(PortUse { doc, field: &["backends", "port"], resource, port, is_on_all_addresses: true });
-        let (resource, port) = (doc.name.as_str(), balancer.port);
-        balancer_uses.push(PortUse { doc, field: &["port"], resource, port, is_on_all_addresses: false });
+    for (doc, raw) in tree.balancers().filter(|(doc, _)| spec.balancing.balancers.contains_key(doc.name.as_str())) {
+        for route in raw.all_routes() {
+            for backend in route.services() {
+                let Some(service) = spec.files.services.get(backend.name) else { continue };
+                let (field, resource) = (backend.field.join("port"), service.resource.as_str());
+                backend_uses.push(PortUse { doc, field, resource, port: backend.raw.port, is_on_all_addresses: true });
+            }
+        }
+        for ListeningPort { field, number: port, .. } in raw.listening_ports() {
+            balancer_uses.push(PortUse { doc, field, resource: &doc.name, port, is_on_all_addresses: false });
+        }
     }
     for (name, gate) in &spec.balancing.gates {
         let Some(doc) = tree.find(Kind::Resource, name.as_str()) else { continue };
@@ -201,7 +224,8 @@ fn port_uses<'a>(tree: &'a DocumentTree, spec: &'a Spec) -> Vec<PortUse<'a>> {
         for &port in &gate.ports {
             let resource = name.as_str();
             if !backend_uses.iter().any(|listed| listed.resource == resource && listed.port == port) {
-                backend_uses.push(PortUse { doc, field: &["gate", "port"], resource, port, is_on_all_addresses: true });
+                let field = FieldPath::of("gate").join("port");
+                backend_uses.push(PortUse { doc, field, resource, port, is_on_all_addresses: true });
             }
         }
     }

@@ -5,10 +5,11 @@ use super::address_names;
 use crate::generated::{copy_fields, document_roots_of_kind, set_default, set_field};
 use crate::schema::balancer::{RawBalancer, RawPorts};
 use crate::schema::structure::to_json;
-use crate::yaml::tree::{YamlDocument, YamlNode};
-use hafen_model::{Kind, UpdatePolicy, duration};
+use crate::yaml::tree::{SourceSpan, YamlDocument, YamlNode};
+use hafen_model::{HealthCheckMethod, Kind, UpdatePolicy, duration};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 type Documents = [(usize, YamlDocument)];
 
@@ -17,37 +18,63 @@ struct BalancerDocument {
     raw: RawBalancer,
 }
 
+/// One route of a Balancer sends requests to a resource.
+struct BackendUse {
+    span: SourceSpan,
+    port: u16,
+    check: HealthCheckMethod,
+    interval: Duration,
+    drain: Duration,
+}
+
 /// Call it after the addresses have been expanded.
 pub fn add(documents: &mut Documents) {
-    let mut balancers_by_backend: BTreeMap<String, Vec<BalancerDocument>> = BTreeMap::new();
+    let mut balancers = Vec::new();
     for (file, root) in document_roots_of_kind(documents, Kind::Balancer) {
         let Some(raw) = RawBalancer::parse(root) else { continue };
         let mut root = root.clone();
         // The generated values go into documents of other files, so their span must name the file.
         root.span = root.name_span().with_default_file(file);
-        let backend = serving_resource(documents, &raw.backends.resource.0).to_owned();
-        balancers_by_backend.entry(backend).or_default().push(BalancerDocument { root, raw });
+        balancers.push(BalancerDocument { root, raw });
     }
-    for (backend, balancers) in &balancers_by_backend {
-        for balancer in balancers {
-            add_to_addresses(documents, balancer);
+    for balancer in &balancers {
+        add_to_addresses(documents, balancer);
+    }
+    for (backend, uses) in uses_by_backend(documents, &balancers) {
+        if let Some(resource) = find_mut(documents, Kind::Resource, &backend) {
+            add_backend_gate(resource, &uses);
+            add_health(resource, &uses);
         }
-        if let Some(resource) = find_mut(documents, Kind::Resource, backend) {
-            add_backend_gate(resource, balancers);
-            add_health(resource, balancers);
-        }
-        if let Some(clone_name) = enclosing_clone(documents, backend)
+        if let Some(clone_name) = enclosing_clone(documents, &backend)
             && let Some(clone) = find_mut(documents, Kind::Clone, &clone_name)
         {
             let update = json!({ "atOnce": UpdatePolicy::DEFAULT.at_once });
-            set_default(clone, &["spec"], "update", &update, balancers[0].root.span);
+            set_default(clone, &["spec"], "update", &update, uses[0].span);
         }
     }
 }
 
+fn uses_by_backend(documents: &Documents, balancers: &[BalancerDocument]) -> BTreeMap<String, Vec<BackendUse>> {
+    let mut uses: BTreeMap<String, Vec<BackendUse>> = BTreeMap::new();
+    for BalancerDocument { root, raw } in balancers {
+        for route in raw.all_routes() {
+            for service in route.services() {
+                uses.entry(serving_resource(documents, service.name).to_owned()).or_default().push(BackendUse {
+                    span: root.span,
+                    port: service.raw.port,
+                    check: route.check_method(service.raw.port),
+                    interval: route.check_interval,
+                    drain: raw.drain_time(),
+                });
+            }
+        }
+    }
+    uses
+}
+
 fn add_to_addresses(documents: &mut Documents, balancer: &BalancerDocument) {
     let span = balancer.root.span;
-    let gate = json!({ "port": balancer.raw.port, "drain": duration::format(balancer.raw.drain_time()) });
+    let gate = json!({ "port": balancer.raw.port_numbers(), "drain": duration::format(balancer.raw.drain_time()) });
     for name in address_names(&balancer.root) {
         let Some(address) = find_mut(documents, Kind::Resource, &name) else { continue };
         copy_fields(&balancer.root, &["migratable", "stickiness"], address);
@@ -60,12 +87,12 @@ fn add_to_addresses(documents: &mut Documents, balancer: &BalancerDocument) {
     }
 }
 
-/// Balancers that share a backend share its gate, which then suits the slowest of them.
-fn add_backend_gate(resource: &mut YamlNode, balancers: &[BalancerDocument]) {
-    let span = balancers[0].root.span;
-    let drain = balancers.iter().map(|balancer| balancer.raw.drain_time()).max().unwrap_or_default();
-    let interval = balancers.iter().map(|balancer| balancer.raw.check_interval()).max().unwrap_or_default();
-    let mut ports: BTreeSet<u16> = balancers.iter().map(|balancer| balancer.raw.backends.port).collect();
+/// Routes that share a backend share its gate, which then suits the slowest of them.
+fn add_backend_gate(resource: &mut YamlNode, uses: &[BackendUse]) {
+    let span = uses[0].span;
+    let drain = uses.iter().map(|backend_use| backend_use.drain).max().unwrap_or_default();
+    let interval = uses.iter().map(|backend_use| backend_use.interval).max().unwrap_or_default();
+    let mut ports: BTreeSet<u16> = uses.iter().map(|backend_use| backend_use.port).collect();
     if let Some(written_ports) = resource.get_path(&["spec", "gate", "port"]) {
         let Ok(written_ports) = serde_json::from_value::<RawPorts>(to_json(written_ports)) else { return };
         ports.extend(written_ports.as_slice());
@@ -77,13 +104,15 @@ fn add_backend_gate(resource: &mut YamlNode, balancers: &[BalancerDocument]) {
 }
 
 /// The check uses the node's address, as HAProxy does, so that a service that listens elsewhere fails to start.
-fn add_health(resource: &mut YamlNode, balancers: &[BalancerDocument]) {
-    let balancer = balancers.iter().find(|balancer| balancer.raw.check_path().is_some()).unwrap_or(&balancers[0]);
-    let health = match balancer.raw.check_url() {
-        Some(url) => json!({ "http": url }),
-        None => json!({ "tcp": balancer.raw.backend_address() }),
+fn add_health(resource: &mut YamlNode, uses: &[BackendUse]) {
+    let http_use = uses.iter().find(|backend_use| matches!(backend_use.check, HealthCheckMethod::Http(_)));
+    let BackendUse { check, span, .. } = http_use.unwrap_or(&uses[0]);
+    let health = match check {
+        HealthCheckMethod::Http(url) => json!({ "http": url }),
+        HealthCheckMethod::Tcp(address) => json!({ "tcp": address }),
+        HealthCheckMethod::Command(_) => return,
     };
-    set_default(resource, &["spec"], "health", &health, balancer.root.span);
+    set_default(resource, &["spec"], "health", &health, *span);
 }
 
 /// The resource that serves for a clone or a group. It is the last member, which starts last and stops first.

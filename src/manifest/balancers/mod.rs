@@ -2,9 +2,13 @@
 //! gates to backends and addresses, and `check` validates them. This file converts them to the model.
 
 pub mod check;
+mod conditions;
 pub mod expand;
+mod fields;
 pub mod gates;
 mod own_template;
+mod params;
+mod routes;
 #[cfg(test)]
 mod tests;
 
@@ -16,7 +20,8 @@ use crate::resolve::duration_or_default;
 use crate::schema::formats::is_url_path;
 use crate::schema::raw::{RawBalancer, RawGate, RawUpdate};
 use crate::yaml::tree::YamlNode;
-use hafen_model::{Balancer, Gate, HealthCheckMethod, NODE_ADDRESS_PLACEHOLDER, ResourceId, Spec, UpdatePolicy};
+use hafen_model::{BackendService, Balancer, Gate, ResourceId, Route, Routing, Spec, UpdatePolicy};
+use routes::RouteSettings;
 use std::time::Duration;
 
 impl RawBalancer {
@@ -24,33 +29,23 @@ impl RawBalancer {
     fn parse(root: &YamlNode) -> Option<Self> {
         let raw: Self = parse_spec(root)?;
         let is_valid = is_valid_name(root.name()?)
-            && raw.port != 0
-            && raw.backends.port != 0
-            && raw.check_path().is_none_or(is_url_path)
+            && raw.first_port() != 0
+            && !raw.port_numbers().contains(&0)
             && !raw.drain_time().is_zero()
-            && !raw.check_interval().is_zero();
+            && raw.all_routes().iter().all(is_valid_route);
         is_valid.then_some(raw)
-    }
-
-    fn check_path(&self) -> Option<&str> {
-        self.check.as_ref()?.path.as_deref()
-    }
-
-    fn backend_address(&self) -> String {
-        format!("{NODE_ADDRESS_PLACEHOLDER}:{}", self.backends.port)
-    }
-
-    fn check_url(&self) -> Option<String> {
-        Some(format!("http://{}{}", self.backend_address(), self.check_path()?))
-    }
-
-    fn check_interval(&self) -> Duration {
-        duration_or_default(self.check.as_ref().and_then(|check| check.interval), Gate::DEFAULT_INTERVAL)
     }
 
     fn drain_time(&self) -> Duration {
         duration_or_default(self.drain, Gate::DEFAULT_DRAIN)
     }
+}
+
+fn is_valid_route(route: &RouteSettings<'_>) -> bool {
+    route.name().is_none_or(is_valid_name)
+        && route.backends.iter().all(|(_, backend)| backend.port != 0)
+        && route.check_path.is_none_or(is_url_path)
+        && !route.check_interval.is_zero()
 }
 
 /// The names of the resources for the addresses of a Balancer document.
@@ -67,17 +62,7 @@ pub(super) fn resolve(tree: &DocumentTree, spec: &mut Spec) {
         }
     }
     for (doc, raw) in tree.balancers() {
-        let Some(service) = spec.files.services.get(raw.backends.resource.0.as_str()) else { continue };
-        let balancer = Balancer {
-            addresses: address_names(&doc.root).iter().map(|name| ResourceId::new(name.as_str())).collect(),
-            port: raw.port,
-            backend: service.resource.clone(),
-            backend_port: raw.backends.port,
-            check: raw
-                .check_url()
-                .map_or_else(|| HealthCheckMethod::Tcp(raw.backend_address()), HealthCheckMethod::Http),
-            backend_nodes: service.eligible_nodes.clone(),
-        };
+        let Some(balancer) = resolve_balancer(&doc.root, raw, spec) else { continue };
         spec.balancing.balancers.insert(ResourceId::new(doc.name.as_str()), balancer);
     }
     for (doc, raw) in tree.clones() {
@@ -92,6 +77,47 @@ pub(super) fn resolve(tree: &DocumentTree, spec: &mut Spec) {
     }
 }
 
+/// None if a backend does not exist.
+fn resolve_balancer(root: &YamlNode, raw: &RawBalancer, spec: &Spec) -> Option<Balancer> {
+    let settings = raw.all_routes();
+    let mut routes = Vec::new();
+    for route in settings.iter().filter(|route| !route.backends.is_empty()) {
+        routes.push(resolve_route(route, spec)?);
+    }
+    let first_service = routes.iter().flat_map(|route| &route.services).next().cloned();
+    let BackendService { resource, port, check, nodes } = first_service.unwrap_or_else(|| BackendService {
+        resource: ResourceId::new(""),
+        port: 0,
+        check: settings[0].check_method(0),
+        nodes: Vec::new(),
+    });
+    let plain_ports = raw.listening_ports().iter().filter(|port| !port.has_tls).map(|port| port.number).collect();
+    Some(Balancer {
+        addresses: address_names(root).iter().map(|name| ResourceId::new(name.as_str())).collect(),
+        port: raw.first_port(),
+        backend: resource,
+        backend_port: port,
+        check,
+        backend_nodes: nodes,
+        routing: (!raw.is_basic()).then(|| Routing { ports: raw.port_numbers(), plain_ports, routes }),
+    })
+}
+
+fn resolve_route(route: &RouteSettings<'_>, spec: &Spec) -> Option<Route> {
+    let mut services = Vec::new();
+    for backend in route.services() {
+        let service = spec.files.services.get(backend.name)?;
+        services.push(BackendService {
+            resource: service.resource.clone(),
+            port: backend.raw.port,
+            check: route.check_method(backend.raw.port),
+            nodes: service.eligible_nodes.clone(),
+        });
+    }
+    let external_servers = route.external_servers().map(|(address, _)| address).collect();
+    Some(Route { name: route.name().map(str::to_owned), services, external_servers })
+}
+
 fn resolve_update(raw: RawUpdate, spec: &Spec, clone: &ResourceId) -> UpdatePolicy {
     UpdatePolicy {
         at_once: raw.at_once.unwrap_or(UpdatePolicy::DEFAULT.at_once),
@@ -102,8 +128,8 @@ fn resolve_update(raw: RawUpdate, spec: &Spec, clone: &ResourceId) -> UpdatePoli
 /// A Balancer keeps its last backend while the others are lost, unless it never has a second one.
 fn default_at_least(spec: &Spec, clone: &ResourceId) -> u32 {
     let members = spec.primitives_of(clone);
-    for Balancer { backend, backend_nodes, .. } in spec.balancing.balancers.values() {
-        if members.contains(&backend) && spec.max_instances(backend, backend_nodes.len()) > 1 {
+    for BackendService { resource, nodes, .. } in spec.balancing.balancers.values().flat_map(Balancer::services) {
+        if members.contains(&&resource) && spec.max_instances(&resource, nodes.len()) > 1 {
             return 1;
         }
     }

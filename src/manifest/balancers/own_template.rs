@@ -17,9 +17,10 @@ const OTHER_SECTIONS: [&str; 8] =
 pub(super) fn check(doc: &ManifestDoc, balancer: &Balancer, spec: &Spec, report: &mut FindingReport) {
     let Some(config) = rendered_config(spec, &doc.name) else { return };
     let span = doc.span(&["template"]);
-    if !binds_port(&config, balancer.port) {
-        let message = format!("the template has no `bind` for port {}, so clients are refused", balancer.port);
-        let help = "write `bind {{ service().address }}:{{ params.port }} transparent` in its frontend".to_owned();
+    for port in balancer.ports().into_iter().filter(|port| !binds_port(&config, *port)) {
+        let message = format!("the template has no `bind` for port {port}, so clients are refused");
+        let port = if port == balancer.port { "{{ params.port }}".to_owned() } else { port.to_string() };
+        let help = format!("write `bind {{{{ service().address }}}}:{port} transparent` in its frontend");
         report.add(Code::UnsuitableBalancerTemplate, doc.file, span, message, Some(help));
     }
     let settings = reserved_settings(&config);

@@ -145,7 +145,14 @@ impl<'a> ReferenceChecker<'a, '_> {
 
     fn check_balancer_references(&mut self) {
         for (doc, balancer) in self.tree.balancers() {
-            self.resolve_reference_at(doc, &["backends", "resource"], Kind::Resource, &balancer.backends.resource);
+            for (field, backend) in balancer.all_routes().into_iter().flat_map(|route| route.backends) {
+                if let Some(name) = &backend.resource {
+                    self.resolve_reference_at(doc, &field.join("resource").keys(), Kind::Resource, name);
+                }
+                for node in backend.node_weights().into_iter().flat_map(BTreeMap::keys) {
+                    self.check_reference_in_key(doc, &field.join("weight").join(node).keys(), Kind::Node);
+                }
+            }
         }
     }
 

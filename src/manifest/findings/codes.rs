@@ -123,8 +123,8 @@ codes! {
         "Text copied from a web page or a word processor can contain no-break spaces, invisible characters, curly quotes and dashes. Agents receive them unchanged, so an option or a path differs from what you see. Retype the text, or suppress the finding if the character is intended."
     NonStandardDepth = 316 Warning "a monitor depth that OCF does not define"
         "OCF defines the depths 0, 10, 20 and 30; a higher depth is a more thorough check. Some agents, such as `ocf:heartbeat:Filesystem`, fail at any other number, so their service is restarted repeatedly. The agent's manual lists the supported depths (`OCF_CHECK_LEVEL`)."
-    BadCheckPath = 317 Error "an invalid path for the check of a Balancer"
-        "The path begins with `/`, and may have a query. It is written into HAProxy's configuration, so spaces, quotes and other special characters must be percent-encoded."
+    BadCheckPath = 317 Error "an invalid path in a Balancer"
+        "The path begins with `/`, and that of a check may have a query. It is written into HAProxy's configuration, so spaces, quotes and other special characters must be percent-encoded."
 
     DuplicateName = 401 Error "duplicate name"
         "Resources, groups and clones share one namespace; every other kind has its own. The message shows where the name was first used."

@@ -1,12 +1,14 @@
 //! The fields of Balancer documents, of a Resource's `gate` and of a Clone's `update`, before defaults are applied.
 
 use super::raw::{
-    InheritableSettings, RawDuration, RawFailure, RawName, RawOperations, RawSecret, RawSelector, RawServiceAddresses,
-    documents, inheritable,
+    InheritableSettings, RawAddress, RawDuration, RawFailure, RawName, RawOperations, RawSecret, RawSelector,
+    RawServiceAddresses, documents, inheritable,
 };
+use super::values::{RawHost, RawRoutePath, RawThumbprint};
 use hafen_model::{Influence, MultipleActive, QuorumLoss, Requires, TargetRole};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 inheritable! {
     /// HAProxy with a floating address, in front of the instances of a clone. The settings of resources apply to
@@ -14,11 +16,16 @@ inheritable! {
     struct RawBalancer {
         /// The floating address, such as `192.0.2.80/24`, or a list as in a Resource.
         address: RawServiceAddresses,
-        /// The port to which clients connect.
+        /// The port to which clients connect, or a list of ports. In a list, port 80 serves no TLS.
+        port: RawPorts,
+        /// A further port, usually 80, that redirects all requests to HTTPS.
         #[schemars(range(min = 1, max = 65_535))]
-        port: u16,
-        /// The service that answers the requests.
-        backends: RawBackends,
+        redirect_from: Option<u16>,
+        /// The service or server that answers the requests that no route selects, or a list of them. Without it, those
+        /// requests get the status 404.
+        backends: Option<RawBackends>,
+        /// Other backends for some hosts, paths or ports, by the name of the route.
+        routes: Option<BTreeMap<String, RawRoute>>,
         /// How HAProxy tests a backend. It is also the `health` of a backend that has none.
         check: Option<RawBalancerCheck>,
         /// Whether requests or whole connections are balanced; default Http.
@@ -35,11 +42,15 @@ inheritable! {
         /// How long a client or a backend may be silent; default 65s. Tunnels and `Tcp` sessions get at least 1h,
         /// and the headers of a request 30s.
         timeout: Option<RawDuration>,
-        /// The number of client connections above which further clients wait; default 8000.
+        /// The number of client connections above which further clients wait; default 8000. The redirect and each
+        /// route with a `port` count their own.
         #[schemars(range(min = 1, max = 1_000_000))]
         max_connections: Option<u32>,
-        /// Serves TLS to clients. The connections to the backends are not encrypted.
+        /// The certificate for clients, or a list from which the requested name selects; the first is the default. The
+        /// connections to the backends are not encrypted.
         tls: Option<RawTls>,
+        /// The thumbprint of an ACME account. HAProxy then answers the HTTP challenges of that account.
+        acme_thumbprint: Option<RawThumbprint>,
         /// A template that replaces the generated `haproxy.cfg`, by its path relative to this manifest.
         template: Option<String>,
         /// The only nodes that may run HAProxy: names or `matchLabels`; default all.
@@ -50,13 +61,40 @@ inheritable! {
 }
 
 documents! {
-    /// The backends of a Balancer.
-    struct RawBackends {
+    /// A service or a server behind a Balancer.
+    struct RawBackend {
         /// The name of a Clone. In a cloned group the last member serves, unless this names another member.
-        resource: RawName,
-        /// The port on which each instance listens, at the first address of its node.
+        resource: Option<RawName>,
+        /// The IP address of a server that hafen does not run, instead of `resource`.
+        address: Option<RawAddress>,
+        /// The port on which it listens. An instance does so at the first address of its node.
         #[schemars(range(min = 1, max = 65_535))]
         port: u16,
+        /// The share of the requests for each of its servers, from 1 to 256, or such numbers by node; default 1.
+        weight: Option<RawBackendWeight>,
+    }
+
+    /// The requests that go to other backends. The most specific host wins, and then the longest path.
+    struct RawRoute {
+        /// A name such as `api.example.org` or `*.example.org`, or a list. With `mode: Tcp`, it is that of TLS.
+        host: Option<RawHosts>,
+        /// A path such as `/images`, which includes all below it, or a list.
+        path: Option<RawRoutePaths>,
+        /// A further port that serves only this route, instead of `host` and `path`.
+        #[schemars(range(min = 1, max = 65_535))]
+        port: Option<u16>,
+        /// The mode of that port; default: that of the Balancer.
+        mode: Option<BalancerMode>,
+        /// Whether that port serves TLS; default true if the Balancer has `tls`, except for port 80 and `mode: Tcp`.
+        tls: Option<bool>,
+        /// The service or server that answers, or a list of them.
+        backends: RawBackends,
+        /// As in the Balancer, from which it inherits only `interval`.
+        check: Option<RawBalancerCheck>,
+        /// How a backend is chosen; default: as in the Balancer.
+        balance: Option<BalanceAlgorithm>,
+        /// What keeps a client with its backend; default: as in the Balancer.
+        sticky: Option<SessionAffinity>,
     }
 
     /// How a Balancer tests its backends.
@@ -69,8 +107,8 @@ documents! {
         interval: Option<RawDuration>,
     }
 
-    /// The certificate of a Balancer.
-    struct RawTls {
+    /// A certificate of a Balancer.
+    struct RawCertificate {
         /// The certificate and its chain in PEM format, with the private key unless `key` is set.
         certificate: RawSecret,
         /// The private key in PEM format.
@@ -105,19 +143,69 @@ documents! {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
-#[serde(untagged)]
-pub enum RawPorts {
-    One(#[schemars(range(min = 1, max = 65_535))] u16),
-    List(#[schemars(inner(range(min = 1, max = 65_535)))] Vec<u16>),
+/// Declares the types of fields that take one value or a list.
+macro_rules! one_or_list {
+    ($($name:ident($item:ty $(, $range:meta)?);)*) => { $(
+        #[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
+        #[serde(untagged)]
+        pub enum $name {
+            One($(#[schemars($range)])? $item),
+            List($(#[schemars(inner($range))])? Vec<$item>),
+        }
+
+        impl $name {
+            pub fn as_slice(&self) -> &[$item] {
+                match self {
+                    Self::One(item) => std::slice::from_ref(item),
+                    Self::List(items) => items,
+                }
+            }
+        }
+    )* };
 }
 
-impl RawPorts {
-    pub fn as_slice(&self) -> &[u16] {
-        match self {
-            Self::One(port) => std::slice::from_ref(port),
-            Self::List(ports) => ports,
+one_or_list! {
+    RawPorts(u16, range(min = 1, max = 65_535));
+    RawBackends(RawBackend);
+    RawTls(RawCertificate);
+    RawHosts(RawHost);
+    RawRoutePaths(RawRoutePath);
+}
+
+#[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
+#[serde(untagged)]
+pub enum RawBackendWeight {
+    Common(ServerWeight),
+    ByNode(BTreeMap<String, ServerWeight>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct ServerWeight(#[schemars(range(min = 1, max = 256))] u16);
+
+impl RawBackend {
+    pub fn common_weight(&self) -> Option<ServerWeight> {
+        match self.weight.as_ref()? {
+            RawBackendWeight::Common(weight) => Some(*weight),
+            RawBackendWeight::ByNode(_) => None,
         }
+    }
+
+    pub fn node_weights(&self) -> Option<&BTreeMap<String, ServerWeight>> {
+        match self.weight.as_ref()? {
+            RawBackendWeight::Common(_) => None,
+            RawBackendWeight::ByNode(weights) => Some(weights),
+        }
+    }
+}
+
+impl RawRoute {
+    pub fn hosts(&self) -> &[RawHost] {
+        self.host.as_ref().map_or(&[], RawHosts::as_slice)
+    }
+
+    pub fn paths(&self) -> &[RawRoutePath] {
+        self.path.as_ref().map_or(&[], RawRoutePaths::as_slice)
     }
 }
 

@@ -9,8 +9,14 @@ use std::net::{IpAddr, Ipv6Addr};
 
 /// The fence agents that are built into hafen, and so need no external program.
 const BUILT_IN_FENCE_AGENTS: [&str; 2] = ["redfish", "watchdog"];
+/// The limit of DNS.
+const MAX_HOST_LEN: usize = 253;
+/// A SHA-256 digest in base64url.
+const THUMBPRINT_LEN: usize = 43;
 
 /// The finding for a string that does not have the format of its field.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 pub(super) struct FormatError {
     pub code: Code,
     pub message: String,
@@ -51,6 +57,32 @@ fn check_url_path(text: &str) -> Result<(), FormatError> {
     Err(FormatError::new(Code::BadCheckPath, format!("{text:?} is not the path of a URL"), help))
 }
 
+pub(super) fn parse_route_path(text: &str) -> Result<String, FormatError> {
+    check_url_path(text)?;
+    if text.contains(['?', '*']) {
+        let help = "write only the beginning of the path, such as `/images`";
+        return Err(FormatError::new(Code::BadCheckPath, format!("a route cannot select by `{text}`"), help));
+    }
+    Ok(text.to_owned())
+}
+
+pub(super) fn parse_host(text: &str) -> Result<String, FormatError> {
+    let is_label = |label: &str| !label.is_empty() && !label.starts_with('-') && label.chars().all(is_name_char);
+    if text.len() <= MAX_HOST_LEN && text.strip_prefix("*.").unwrap_or(text).split('.').all(is_label) {
+        return Ok(text.to_owned());
+    }
+    let help = "write a name such as `api.example.org` or `\"*.example.org\"`, in ASCII and without a port";
+    Err(FormatError::new(Code::BadName, format!("{text:?} is not a host name"), help))
+}
+
+pub(super) fn parse_thumbprint(text: &str) -> Result<String, FormatError> {
+    if text.len() == THUMBPRINT_LEN && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
+        return Ok(text.to_owned());
+    }
+    let help = format!("write the {THUMBPRINT_LEN} letters, digits, `-` and `_` that your ACME client shows");
+    Err(FormatError::new(Code::BadName, format!("{text:?} is not the thumbprint of an ACME account"), help))
+}
+
 /// Checks a string against a format. An unknown format accepts every string.
 pub(super) fn check_format(format: &str, text: &str) -> Result<(), FormatError> {
     match format {
@@ -58,12 +90,15 @@ pub(super) fn check_format(format: &str, text: &str) -> Result<(), FormatError> 
         "hafen-agent" => _ = text.parse::<AgentRef>()?,
         "hafen-duration" => _ = duration::parse(text)?,
         "hafen-fence-agent" => check_fence_agent(text)?,
+        "hafen-host" => _ = parse_host(text)?,
         "hafen-integer" => check_quantity(text)?,
         "hafen-moment" => _ = text.parse::<UnixTime>()?,
         "hafen-name" => check_name(text)?,
         "hafen-path" => check_absolute_path(text)?,
         "hafen-range" => _ = text.parse::<CalendarRange>()?,
+        "hafen-route-path" => _ = parse_route_path(text)?,
         "hafen-size" => _ = text.parse::<SizeMib>()?,
+        "hafen-thumbprint" => _ = parse_thumbprint(text)?,
         "hafen-time-of-day" => _ = window::parse_time_of_day(text)?,
         "hafen-time-zone" => _ = window::parse_time_zone(text)?,
         "hafen-url-path" => check_url_path(text)?,

@@ -5,6 +5,7 @@
 //!
 //! Deliberately absent: the documents that contain these values (`raw`).
 
+use super::formats::{parse_host, parse_route_path, parse_thumbprint};
 use crate::names::NAME_PATTERN;
 use hafen_model::spec::guest::SizeMib;
 use hafen_model::spec::window;
@@ -70,6 +71,9 @@ parsed_string_type!(
 parsed_string_type!(RawName(String), "hafen-name", NAME_PATTERN, parse_as_unchanged_string);
 parsed_string_type!(RawAddress(IpAddr), "hafen-address", "^[0-9A-Fa-f:.]+$", str::parse);
 parsed_string_type!(RawString(String), "hafen-param", "^", parse_as_unchanged_string);
+parsed_string_type!(RawHost(String), "hafen-host", "^(\\*\\.)?[A-Za-z0-9_][A-Za-z0-9_.-]*$", parse_host);
+parsed_string_type!(RawRoutePath(String), "hafen-route-path", "^/", parse_route_path);
+parsed_string_type!(RawThumbprint(String), "hafen-thumbprint", "^[A-Za-z0-9_-]{43}$", parse_thumbprint);
 
 parsed_string_type!(
     #[derive(Copy)]

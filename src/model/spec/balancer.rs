@@ -2,7 +2,7 @@
 //!
 //! These types are stored as JSON (`state::sections`), so a new field needs a default value.
 
-use crate::{Digest, HealthCheckMethod, NodeId, ResourceId};
+use crate::{BackendService, Digest, HealthCheckMethod, NodeId, ResourceId, Route, Routing};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -33,6 +33,8 @@ impl Balancing {
     }
 }
 
+/// With `routing`, the fields from `port` to `backend_nodes` describe only its first port and service, and `backend` is
+/// empty if it has no service. [`Self::ports`] and [`Self::routes`] are right for every Balancer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balancer {
     /// The resources of its floating addresses.
@@ -45,9 +47,44 @@ pub struct Balancer {
     pub check: HealthCheckMethod,
     /// The nodes that may run a backend. HAProxy has one server for each, with the name of the node.
     pub backend_nodes: Vec<NodeId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub routing: Option<Routing>,
 }
 
 impl Balancer {
+    pub fn ports(&self) -> BTreeSet<u16> {
+        self.routing.as_ref().map_or_else(|| [self.port].into(), |routing| routing.ports.clone())
+    }
+
+    /// The routes that have backends.
+    pub fn routes(&self) -> Vec<Route> {
+        if let Some(routing) = &self.routing {
+            return routing.routes.clone();
+        }
+        let service = BackendService {
+            resource: self.backend.clone(),
+            port: self.backend_port,
+            check: self.check.clone(),
+            nodes: self.backend_nodes.clone(),
+        };
+        vec![Route { name: None, services: vec![service], external_servers: Vec::new() }]
+    }
+
+    /// The services of all routes.
+    pub fn services(&self) -> Vec<BackendService> {
+        self.routes().into_iter().flat_map(|route| route.services).collect()
+    }
+
+    /// The resources whose instances serve the requests of any route.
+    pub fn backend_resources(&self) -> BTreeSet<&ResourceId> {
+        let Some(routing) = &self.routing else { return [&self.backend].into() };
+        routing.routes.iter().flat_map(|route| &route.services).map(|service| &service.resource).collect()
+    }
+
+    pub fn has_backend(&self, resource: &ResourceId) -> bool {
+        self.backend_resources().contains(resource)
+    }
+
     /// The directory below `/run` with the sockets of a Balancer's HAProxy.
     pub fn runtime_directory(name: &str) -> String {
         if name.len() <= MAX_RUNTIME_NAME_LEN {
@@ -69,7 +106,21 @@ impl Balancer {
     }
 
     pub fn certificate_file(name: &str) -> String {
-        format!("{}/certificate.pem", Self::config_directory(name))
+        Self::nth_certificate_file(name, 0)
+    }
+
+    pub fn nth_certificate_file(name: &str, index: usize) -> String {
+        format!("{}/{}.pem", Self::config_directory(name), Self::secret_name("certificate", index))
+    }
+
+    /// The name of the secret with the `certificate` or `key` of an entry of `tls`.
+    pub fn secret_name(field: &str, index: usize) -> String {
+        if index == 0 { field.to_owned() } else { format!("{field}{}", index + 1) }
+    }
+
+    /// "the certificate of shop", or "certificate 2 of shop".
+    pub fn describe_certificate(name: &str, index: usize) -> String {
+        if index == 0 { format!("the certificate of {name}") } else { format!("certificate {} of {name}", index + 1) }
     }
 }
 
@@ -126,15 +177,46 @@ pub struct ActionGate {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProxyReport {
-    /// The servers by name. None if HAProxy did not answer.
+    /// The first server of each name. None if HAProxy did not answer.
     pub servers: Option<BTreeMap<String, ServerStatistics>>,
-    /// When the installed certificate expires, in ms since 1970.
+    /// All servers that HAProxy checks, by the name of their section and their own.
+    pub servers_by_proxy: BTreeMap<String, BTreeMap<String, ServerStatistics>>,
+    /// When the first installed certificate expires, in ms since 1970.
     pub certificate_expires_ms: Option<u64>,
+    /// The same for the other certificates, by their index in `tls`.
+    pub other_certificates_expire_ms: BTreeMap<usize, u64>,
+}
+
+impl ProxyReport {
+    /// In a user's template, the section of the default route may have any name.
+    pub fn server(&self, route: &Route, name: &str) -> Option<&ServerStatistics> {
+        match &route.name {
+            None => self.servers.as_ref()?.get(name),
+            Some(route) => self.servers_by_proxy.get(&Route::proxy_name(Some(route)))?.get(name),
+        }
+    }
+
+    /// The figures of the instance on a node, over all routes that use it.
+    pub fn instance(&self, routes: &[Route], resource: &ResourceId, node: &NodeId) -> Option<ServerStatistics> {
+        let mut total: Option<ServerStatistics> = None;
+        for route in routes {
+            for (index, _) in route.services.iter().enumerate().filter(|(_, service)| service.resource == *resource) {
+                let Some(server) = self.server(route, &Route::server_name(index, node)) else { continue };
+                match &mut total {
+                    Some(total) => total.add(server),
+                    None => total = Some(server.clone()),
+                }
+            }
+        }
+        total
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServerStatistics {
+    /// The name of its section in HAProxy's configuration.
+    pub proxy: String,
     pub is_up: bool,
     pub sessions: u64,
     pub sessions_per_second: u64,
@@ -148,6 +230,17 @@ pub struct ServerStatistics {
     pub responses: u64,
     /// How many of them were broken, missing, or had a status from 500 to 599.
     pub errors: u64,
+}
+
+impl ServerStatistics {
+    fn add(&mut self, other: &Self) {
+        self.is_up &= other.is_up;
+        self.is_http |= other.is_http;
+        self.sessions += other.sessions;
+        self.sessions_per_second += other.sessions_per_second;
+        self.responses += other.responses;
+        self.errors += other.errors;
+    }
 }
 
 /// The reports of the nodes that have answered a moment ago, by node and Balancer.

@@ -215,7 +215,8 @@ impl TurnBudget {
 fn node_with_pending_balancer_reload(ctx: &PlanContext<'_>, clone_info: &CloneInfo<'_>) -> Option<NodeId> {
     let (spec, state) = (ctx.spec, ctx.state);
     for (name, balancer) in &spec.balancing.balancers {
-        if spec.clone_with_update_of(&balancer.backend) != Some(clone_info.id) {
+        if !balancer.backend_resources().iter().any(|backend| spec.clone_with_update_of(backend) == Some(clone_info.id))
+        {
             continue;
         }
         let next_node = state.next_node_to_reload_files(spec, name);

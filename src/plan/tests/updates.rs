@@ -98,7 +98,15 @@ fn no_turn_begins_while_the_balancer_reloads() {
     let mut cluster = outdated_clone(1, 0);
     cluster.add_resources(&["web"]).add_running(&["web@n3"]);
     let (addresses, backend_nodes, check) = (Vec::new(), Vec::new(), HealthCheckMethod::Tcp("localhost:8080".into()));
-    let balancer = Balancer { addresses, port: 80, backend: "api".into(), backend_port: 8080, check, backend_nodes };
+    let balancer = Balancer {
+        addresses,
+        port: 80,
+        backend: "api".into(),
+        backend_port: 8080,
+        check,
+        backend_nodes,
+        routing: None,
+    };
     cluster.spec.balancing.balancers.insert("web".into(), balancer);
     assert_eq!(verdict(&cluster, "api:0"), InstanceVerdict::Act);
     cluster.state.claims.get_mut(&claim_key("web@n3")).unwrap().phase = Phase::Reloading;

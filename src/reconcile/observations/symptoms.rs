@@ -45,8 +45,8 @@ pub struct BackendSample {
 pub struct SymptomDetector {
     check_failures: BTreeMap<(ClaimKey, LogIndex), u32>,
     backends: BTreeMap<(ResourceId, ClaimKey, Option<LogIndex>), BackendRecord>,
-    /// The requests of each Balancer to backends that were not under verification.
-    baselines: BTreeMap<ResourceId, RequestCounts>,
+    /// The requests of each Balancer to the instances of each resource that were not under verification.
+    baselines: BTreeMap<(ResourceId, ResourceId), RequestCounts>,
 }
 
 #[derive(Debug, Default)]
@@ -152,7 +152,7 @@ impl SymptomDetector {
         let mut previous_records = std::mem::take(&mut self.backends);
         let mut symptoms = Vec::new();
         for BackendSample { balancer, key, since, statistics } in samples {
-            let baseline = self.baselines.entry(balancer.clone()).or_default();
+            let baseline = self.baselines.entry((balancer.clone(), key.instance.resource.clone())).or_default();
             let id = (balancer, key.clone(), since);
             let record = previous_records.remove(&id).unwrap_or_default();
             let record = self.backends.entry(id).or_insert(record);

@@ -101,7 +101,7 @@ impl State {
             return false;
         }
         let Some(last_good_spec) = self.last_good_spec() else { return true };
-        let balancers = spec.balancing.balancers.iter().filter(|(_, balancer)| balancer.backend == *resource);
+        let balancers = spec.balancing.balancers.iter().filter(|(_, balancer)| balancer.has_backend(resource));
         balancers
             .map(|(name, _)| name)
             .chain([resource])

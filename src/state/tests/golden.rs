@@ -208,7 +208,15 @@ fn format4_balancer_sample() -> (Entry, State) {
     let gate = Gate { ports: [8080].into(), drain: Gate::DEFAULT_DRAIN, interval: Gate::DEFAULT_INTERVAL, rise: 2 };
     let (addresses, backend_nodes) = (vec!["web-address".into()], vec!["n1".into()]);
     let check = HealthCheckMethod::Tcp("{{ node.address }}:8080".into());
-    let balancer = Balancer { addresses, port: 80, backend: "api".into(), backend_port: 8080, check, backend_nodes };
+    let balancer = Balancer {
+        addresses,
+        port: 80,
+        backend: "api".into(),
+        backend_port: 8080,
+        check,
+        backend_nodes,
+        routing: None,
+    };
     fixture.manifests.spec.balancing =
         Balancing { balancers: [("web".into(), balancer)].into(), gates: [("api".into(), gate)].into() };
     fixture.push("4");
@@ -343,6 +351,20 @@ fn format5_leases_sample() -> (Entry, State) {
     (Entry { at_ms: 91, commands }, fixture.state)
 }
 
+/// An entry and a state with a Balancer that has routes.
+fn format5_routes_sample() -> (Entry, State) {
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = 5;
+    let mut balancing = format4_balancer_sample().1.spec().unwrap().balancing.clone();
+    let balancer = balancing.balancers.get_mut("web").unwrap();
+    let external_servers = vec!["192.0.2.50:80".parse().unwrap()];
+    let routes = vec![Route { name: Some("images".into()), services: balancer.services(), external_servers }];
+    balancer.routing = Some(Routing { ports: [80, 443].into(), plain_ports: [80].into(), routes });
+    fixture.manifests.spec.balancing = balancing;
+    fixture.push("2");
+    (Entry { at_ms: 92, commands: vec![Command::Restart { resource: "web".into() }] }, fixture.state)
+}
+
 /// An entry and a state that use what feature level 5 added.
 fn format5_sample() -> (Entry, State) {
     let mut fixture = super::replicas::replicated_cluster();
@@ -409,6 +431,7 @@ fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
     check_stored_format(5, format5_sample(), include_str!("format5.hex"));
     check_stored_format(5, format5_volumes_sample(), include_str!("format5-volumes.hex"));
     check_stored_format(5, format5_leases_sample(), include_str!("format5-leases.hex"));
+    check_stored_format(5, format5_routes_sample(), include_str!("format5-routes.hex"));
 }
 
 #[test]

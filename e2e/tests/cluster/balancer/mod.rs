@@ -2,9 +2,11 @@
 //!
 //! `make test` runs one short pass through the planned events, and `make balancer-test` runs the others.
 
+mod acme;
 mod commits;
 mod failures;
 mod planned;
+mod site;
 mod variants;
 
 use hafen_harness::balancer::Shop;

@@ -280,8 +280,13 @@ impl OperationPredictor<'_> {
         }
         let mut stopped_service_warnings = Vec::new();
         for (name, balancer) in &self.spec.balancing.balancers {
-            if is_placed(&current_assignment, &balancer.backend) && !is_placed(&next_assignment, &balancer.backend) {
-                stopped_service_warnings.push(format!("{name} loses all its backends"));
+            for route in balancer.routes().iter().filter(|route| route.external_servers.is_empty()) {
+                let is_served =
+                    |assignment| route.services.iter().any(|service| is_placed(assignment, &service.resource));
+                if is_served(&current_assignment) && !is_served(&next_assignment) {
+                    let route = hafen_model::Route::describe(name.as_str(), route.name.as_deref());
+                    stopped_service_warnings.push(format!("{route} loses all its backends"));
+                }
             }
         }
         for name in self.spec.resources.keys() {

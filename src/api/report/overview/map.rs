@@ -246,7 +246,7 @@ fn resource_rows_in_start_order(spec: &Spec) -> Vec<MapRow> {
 fn balancers_by_resource(spec: &Spec) -> BTreeMap<&ResourceId, &ResourceId> {
     let mut balancers = BTreeMap::new();
     for (name, balancer) in &spec.balancing.balancers {
-        for resource in balancer.addresses.iter().chain([name, &balancer.backend]) {
+        for resource in balancer.addresses.iter().chain([name]).chain(balancer.backend_resources()) {
             balancers.entry(resource).or_insert(name);
         }
     }

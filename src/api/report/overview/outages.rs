@@ -16,6 +16,9 @@ pub(super) fn mark_unusable_resources(map: &mut MapView, status: &StatusView) {
             }
             ProblemKind::CheckFailsEverywhere { resource } => (vec![resource.as_str()], "fails its health check"),
             ProblemKind::AllBackendsDown { balancer, .. } => (vec![balancer.as_str()], "has no working backend"),
+            ProblemKind::RouteDown { balancer, .. } => {
+                (vec![balancer.as_str()], "has a route without a working backend")
+            }
             ProblemKind::CertificateExpired { balancer, .. } => (vec![balancer.as_str()], "has an expired certificate"),
             ProblemKind::WritesBlocked { resource } => (vec![resource.as_str()], "accepts no writes"),
             _ => continue,

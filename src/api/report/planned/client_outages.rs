@@ -2,7 +2,7 @@
 
 use super::database_settings::startup_settings;
 use crate::types::{OutageView, PlanView};
-use hafen_model::{Balancer, Kind, ResourceId, Spec};
+use hafen_model::{BackendService, Balancer, Kind, ResourceId, Spec};
 use hafen_state::State;
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ pub(super) fn add_to_plan(spec: &Spec, state: &State, plan: &mut PlanView) {
         }
         let outage = match (deployed.balancing.balancers.get(name), spec.balancing.balancers.get(name)) {
             (Some(previous), Some(next)) => {
-                changed_balancer(previous, next).or_else(|| changed_tls(deployed, spec, name))
+                changed_listeners(deployed, spec, name).or_else(|| changed_backends(previous, next))
             }
             _ => changed_address(deployed, spec, name)
                 .or_else(|| changed_port(deployed, spec, name))
@@ -39,27 +39,51 @@ pub(super) fn add_to_plan(spec: &Spec, state: &State, plan: &mut PlanView) {
     }
 }
 
-fn changed_balancer(previous: &Balancer, next: &Balancer) -> Option<ClientOutage> {
-    if previous.port != next.port {
-        return Some(lost_port(previous.port));
-    }
-    if (&previous.backend, previous.backend_port) != (&next.backend, next.backend_port) {
-        let (backend, port) = (&next.backend, next.backend_port);
-        return Some(ClientOutage::Temporary(format!("has no backend until {backend} listens on port {port}")));
+fn changed_listeners(deployed: &Spec, spec: &Spec, balancer: &ResourceId) -> Option<ClientOutage> {
+    let next_ports = spec.balancing.balancers.get(balancer)?.ports();
+    for port in deployed.balancing.balancers.get(balancer)?.ports() {
+        if !next_ports.contains(&port) {
+            return Some(lost_port(port));
+        }
+        match (has_tls(deployed, balancer, port), has_tls(spec, balancer, port)) {
+            (Some(false), Some(true)) => {
+                return Some(ClientOutage::Permanent("refuses clients without TLS".to_owned()));
+            }
+            (Some(true), Some(false)) => return Some(ClientOutage::Permanent("refuses clients with TLS".to_owned())),
+            _ => {}
+        }
     }
     None
 }
 
-fn changed_tls(deployed: &Spec, spec: &Spec, balancer: &ResourceId) -> Option<ClientOutage> {
-    let certificate_file = Balancer::certificate_file(balancer.as_str());
-    // An exported state does not list the files.
-    let has_tls =
-        |spec: &Spec| Some(spec.files.of_resource(balancer)?.parts.first()?.files.contains_key(&certificate_file));
-    match (has_tls(deployed)?, has_tls(spec)?) {
-        (false, true) => Some(ClientOutage::Permanent("refuses clients without TLS".to_owned())),
-        (true, false) => Some(ClientOutage::Permanent("refuses clients with TLS".to_owned())),
-        _ => None,
+/// None if that is unknown, because an exported state does not list the files.
+fn has_tls(spec: &Spec, balancer: &ResourceId, port: u16) -> Option<bool> {
+    if let Some(routing) = &spec.balancing.balancers.get(balancer)?.routing {
+        return Some(!routing.plain_ports.contains(&port));
     }
+    let files = &spec.files.of_resource(balancer)?.parts.first()?.files;
+    Some(files.contains_key(&Balancer::certificate_file(balancer.as_str())))
+}
+
+/// Finds a route that keeps none of its backends.
+fn changed_backends(previous: &Balancer, next: &Balancer) -> Option<ClientOutage> {
+    let previous_routes = previous.routes();
+    for route in next.routes() {
+        let Some(previous_route) = previous_routes.iter().find(|other| other.name == route.name) else { continue };
+        let keeps_service = route.services.iter().any(|service| {
+            previous_route
+                .services
+                .iter()
+                .any(|other| (&other.resource, other.port) == (&service.resource, service.port))
+        });
+        if let Some(BackendService { resource, port, .. }) = route.services.first()
+            && !keeps_service
+            && route.external_servers.is_empty()
+        {
+            return Some(ClientOutage::Temporary(format!("has no backend until {resource} listens on port {port}")));
+        }
+    }
+    None
 }
 
 fn changed_address(deployed: &Spec, spec: &Spec, name: &ResourceId) -> Option<ClientOutage> {
@@ -74,7 +98,7 @@ fn changed_address(deployed: &Spec, spec: &Spec, name: &ResourceId) -> Option<Cl
 /// hafen does not understand config files. It knows the ports of a service only from its `gate` and its `health`.
 fn changed_port(deployed: &Spec, spec: &Spec, name: &ResourceId) -> Option<ClientOutage> {
     let next_ports = known_ports(spec, name);
-    if next_ports.is_empty() || spec.balancing.balancers.values().any(|balancer| balancer.backend == *name) {
+    if next_ports.is_empty() || spec.balancing.balancers.values().any(|balancer| balancer.has_backend(name)) {
         return None;
     }
     known_ports(deployed, name).difference(&next_ports).next().copied().map(lost_port)

@@ -80,6 +80,8 @@ impl ProblemDetector<'_> {
             | ProblemKind::UpdateStalled { .. }
             | ProblemKind::BackendDown { .. }
             | ProblemKind::AllBackendsDown { .. }
+            | ProblemKind::ExternalServerDown { .. }
+            | ProblemKind::RouteDown { .. }
             | ProblemKind::CertificateExpired { .. }
             | ProblemKind::ReplicaBehind { .. }
             | ProblemKind::WritesBlocked { .. }

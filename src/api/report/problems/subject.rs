@@ -27,6 +27,8 @@ pub(crate) fn subject(problem: &ProblemKind) -> String {
         Kind::UpdateHalted { clone, .. } | Kind::UpdateStalled { clone, .. } => format!("update {clone}"),
         Kind::BackendDown { balancer, node, .. } => format!("backend {balancer} {node}"),
         Kind::AllBackendsDown { balancer, .. } => format!("backends {balancer}"),
+        Kind::ExternalServerDown { balancer, server, .. } => format!("backend {balancer} {server}"),
+        Kind::RouteDown { balancer, route, .. } => format!("route {balancer} {}", route.as_deref().unwrap_or_default()),
         Kind::CertificateExpired { balancer, .. } => format!("certificate {balancer}"),
         Kind::ReplicaDiverged { resource, node } => format!("diverged {resource} {node}"),
         Kind::ReplicaBehind { resource, node, .. } => format!("replica {resource} {node}"),

@@ -243,9 +243,23 @@ fn describe(kind: &ProblemKind) -> Description {
                     "read `hafen logs {resource}`, and compare `check.path` and `backends.port` with what it serves"
                 ))
         }
-        ProblemKind::CertificateExpired { balancer, nodes, expires_ms } => {
+        ProblemKind::ExternalServerDown { balancer, server, last_check } => {
+            Description::new(format!("the server {server} gets no requests from {balancer}"))
+                .detail(format!("its last check gave \"{last_check}\""))
+                .next_step("repair that server, or remove it from `backends`")
+        }
+        ProblemKind::RouteDown { balancer, route, last_check } => {
+            let route = route.as_ref().map_or_else(|| "default route".to_owned(), |name| format!("route {name}"));
+            Description::new(format!("the {route} of {balancer} serves no requests"))
+                .detail(format!("none of its backends passes the check, which gave \"{last_check}\""))
+                .next_step(format!(
+                    "`hafen why {balancer}` lists them; compare `check.path` and `port` with what they serve"
+                ))
+        }
+        ProblemKind::CertificateExpired { balancer, index, nodes, expires_ms } => {
+            let certificate = hafen_model::Balancer::describe_certificate(balancer.as_str(), *index);
             let (nodes, time) = (join_first_names(nodes).unwrap_or_default(), format_timestamp(*expires_ms));
-            Description::new(format!("the certificate of {balancer} on {nodes} expired at {time}"))
+            Description::new(format!("{certificate} on {nodes} expired at {time}"))
                 .next_step("renew the secret in `tls`; hafen then reloads HAProxy")
         }
 

@@ -4,7 +4,7 @@
 
 use futures_util::future::join_all;
 use hafen_agent::{HealthCheckResult, run_health_check};
-use hafen_model::{Balancer, HealthCheck, NodeId, ResourceId, Spec};
+use hafen_model::{BackendService, Balancer, HealthCheck, NodeId, ResourceId, Spec};
 use hafen_state::State;
 
 #[derive(Debug, thiserror::Error)]
@@ -25,31 +25,34 @@ pub(crate) async fn try_backend_checks(spec: &Spec, state: &State) -> Result<Vec
     let mut warnings = Vec::new();
     for (name, balancer) in &spec.balancing.balancers {
         let previous = state.spec().and_then(|deployed_spec| deployed_spec.balancing.balancers.get(name));
-        let previous = previous.filter(|previous| previous.backend == balancer.backend);
-        if previous.is_some_and(|previous| previous.check == balancer.check) {
-            continue;
+        let previous_services = previous.map(Balancer::services).unwrap_or_default();
+        for service in balancer.services() {
+            let previous = Vec::from_iter(previous_services.iter().filter(|other| other.resource == service.resource));
+            if previous.iter().any(|previous| previous.check == service.check) {
+                continue;
+            }
+            let Some((node, reason)) = failure_of_all_backends(spec, state, &service).await else { continue };
+            let backend = service.resource;
+            let has_new_port = previous.iter().all(|previous| previous.port != service.port);
+            if has_new_port && has_planned_action(spec, state, &backend) {
+                warnings.push(format!("{name} has no backend until an instance of {backend} has been updated"));
+                continue;
+            }
+            let position = super::position_of(spec, name);
+            return Err(Box::new(FailingBackendCheck { position, balancer: name.clone(), backend, node, reason }));
         }
-        let Some((node, reason)) = failure_of_all_backends(spec, state, balancer).await else { continue };
-        let backend = balancer.backend.clone();
-        let has_new_port = previous.is_none_or(|previous| previous.backend_port != balancer.backend_port);
-        if has_new_port && has_planned_action(spec, state, &backend) {
-            warnings.push(format!("{name} has no backend until an instance of {backend} has been updated"));
-            continue;
-        }
-        let position = super::position_of(spec, name);
-        return Err(Box::new(FailingBackendCheck { position, balancer: name.clone(), backend, node, reason }));
     }
     Ok(warnings)
 }
 
 /// The failure on the first node, if backends run and the check fails for each of them.
-async fn failure_of_all_backends(spec: &Spec, state: &State, balancer: &Balancer) -> Option<(NodeId, String)> {
+async fn failure_of_all_backends(spec: &Spec, state: &State, service: &BackendService) -> Option<(NodeId, String)> {
     let mut checks = Vec::new();
-    for node in balancer.backend_nodes.iter().filter(|node| state.is_online(node)) {
-        if state.claim_on(&balancer.backend, node).is_some_and(|claim| claim.is_running())
+    for node in service.nodes.iter().filter(|node| state.is_online(node)) {
+        if state.claim_on(&service.resource, node).is_some_and(|claim| claim.is_running())
             && let Some(address) = spec.files.nodes.get(node).and_then(|node| node.addresses.first())
         {
-            let method = balancer.check.with_node_address(address);
+            let method = service.check.with_node_address(address);
             checks.push(async move { (node, run_health_check(&method, HealthCheck::DEFAULT_TIMEOUT).await) });
         }
     }

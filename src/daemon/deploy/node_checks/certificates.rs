@@ -6,7 +6,7 @@ use crate::shared::Daemon;
 use hafen_agent::CertificateValidity;
 use hafen_api::format::format_timestamp;
 use hafen_api::report::text::join_names;
-use hafen_model::{NodeId, ResourceId, SecretRefs, Spec};
+use hafen_model::{Balancer, NodeId, ResourceId, SecretRefs, Spec};
 use hafen_net::RequestRetryPolicy;
 use hafen_state::State;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,9 @@ type SecretsByBalancer = BTreeMap<ResourceId, SecretRefs>;
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct CertificateChange {
     balancer: ResourceId,
+    /// Its index in `tls`.
+    #[serde(default)]
+    index: usize,
     installed: Option<CertificateValidity>,
     next: CertificateValidity,
 }
@@ -34,13 +37,12 @@ impl PeerCall for ReadCertificates {
     async fn answer(daemon: &Daemon, balancers: SecretsByBalancer) -> Vec<CertificateChange> {
         let mut changes = Vec::new();
         for (balancer, secrets) in balancers {
+            let installed = CertificateValidity::of_installed(&balancer).await;
             // The check of the files reports a certificate that cannot be read.
-            let Some(next) = daemon.runner().certificate_validity(secrets).await else { continue };
-            changes.push(CertificateChange {
-                installed: CertificateValidity::of_installed(&balancer).await,
-                balancer,
-                next,
-            });
+            for (index, next) in daemon.runner().certificate_validities(secrets).await {
+                let installed = installed.get(&index).copied();
+                changes.push(CertificateChange { balancer: balancer.clone(), index, installed, next });
+            }
         }
         changes
     }
@@ -56,15 +58,15 @@ pub(super) async fn check_certificates(daemon: &Daemon, spec: &Spec, state: &Sta
             nodes_by_change.entry(change).or_default().push(node.as_str());
         }
     }
-    for (CertificateChange { balancer, installed, next }, nodes) in nodes_by_change {
+    for (CertificateChange { balancer, index, installed, next }, nodes) in nodes_by_change {
         let problem = if next.expires_ms <= now_ms {
             format!("expired at {}", format_timestamp(next.expires_ms))
         } else {
             format!("is not valid before {}", format_timestamp(next.begins_ms))
         };
         let nodes = join_names(&nodes);
-        let message =
-            format!("the certificate of {balancer} on {nodes} {problem}; set `tls.certificate` to a valid one");
+        let certificate = Balancer::describe_certificate(balancer.as_str(), index);
+        let message = format!("{certificate} on {nodes} {problem}; set `tls.certificate` to a valid one");
         if state.has_claims(&balancer) && installed.is_none_or(|installed| installed.includes(now_ms)) {
             findings.refuse(spec, &balancer, message);
         } else {

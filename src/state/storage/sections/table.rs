@@ -219,7 +219,13 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
         drift_policy: _,
     } = cluster;
 
-    let balancing_setting = if balancing.balancers.is_empty() { "`gate`" } else { "a Balancer" };
+    let (balancing_setting, balancing_feature) = if balancing.balancers.is_empty() {
+        ("`gate`", Feature::Balancers)
+    } else if balancing.balancers.values().any(|balancer| balancer.routing.is_some()) {
+        ("a Balancer with more than one port, service or certificate", Feature::BalancerRoutes)
+    } else {
+        ("a Balancer", Feature::Balancers)
+    };
     let guests_setting = guests.feature_of_level_4();
     let guests_feature = if guests_setting.is_some() { Feature::ExtendedGuests } else { Feature::Guests };
     let (files_setting, files_feature) = if files.has_replication() {
@@ -239,7 +245,7 @@ pub(super) fn spec_rows(spec: &mut Spec) -> Vec<Row<'_>> {
         row("monitors", Feature::Sections, Export::AsFields, Fields(vec![field("depths", depths)])),
         Row {
             setting: Some(balancing_setting),
-            ..row("balancing", Feature::Balancers, Export::AsFields, Value(balancing))
+            ..row("balancing", balancing_feature, Export::AsFields, Value(balancing))
         },
         Row { setting: Some("`update`"), ..row("updates", Feature::RollingUpdates, Export::AsFields, Value(updates)) },
         Row { setting: Some(notify_setting), ..row("notify", notify_feature, Export::Omitted, Value(notify)) },
