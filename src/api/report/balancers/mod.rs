@@ -1,6 +1,9 @@
 //! Describes Balancers from two sources: the log knows what hafen does with each backend, and HAProxy knows whether it
 //! gets requests.
 
+#[cfg(test)]
+mod tests;
+
 use super::text::join_names;
 use crate::format::format_timestamp;
 use crate::types::{BackendHealth, BackendView, BalancerAddressView, BalancerView, ProblemKind};
