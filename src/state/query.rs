@@ -144,13 +144,20 @@ impl State {
 
     /// The rule of [`Self::first_unprobed_node`] for one node.
     pub fn awaits_probe(&self, resource: &ResourceId, name: &NodeId) -> bool {
+        let has_lost_resource = self.lease_expiry(name).is_some()
+            && self.spec().is_some_and(|spec| self.does_expiry_replace_probe(spec, resource, name));
+        self.must_report_probes(name)
+            && !has_lost_resource
+            && !self.is_probed(resource, name)
+            && self.claim_on(resource, name).is_none()
+    }
+
+    pub(crate) fn must_report_probes(&self, name: &NodeId) -> bool {
         let Some(node) = self.nodes.get(name) else { return false };
-        let must_report = match node.membership {
+        match node.membership {
             Membership::Joining | Membership::Online | Membership::Suspect => node.may_run_resources(),
             Membership::Fenced | Membership::Left => false,
-        };
-        let has_lost_resource = self.lease_expiry(name).is_some() && self.is_stateless(resource);
-        must_report && !has_lost_resource && !self.is_probed(resource, name) && self.claim_on(resource, name).is_none()
+        }
     }
 
     pub fn is_online(&self, node: &NodeId) -> bool {

@@ -82,6 +82,8 @@ pub enum StoryWord {
     Fail,
     /// The cluster never settles: the same events repeat without end.
     NoEnd,
+    /// The node loses its stateless services.
+    LeaseExpired,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

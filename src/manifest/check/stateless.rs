@@ -8,6 +8,7 @@ use crate::schema::raw::RawResource;
 use hafen_model::spec::exclusive::GUEST_AGENTS;
 use hafen_model::{AgentRef, Kind, QuorumLoss};
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 /// The agents of Debian and LINBIT that use a disk or keep a database.
 const AGENTS_WITH_DATA: [&str; 25] = [
@@ -135,10 +136,13 @@ fn check_quorum_loss(
 fn check_address(doc: &ManifestDoc, raw: &RawResource, report: &mut FindingReport) {
     let Ok(agent) = raw.agent.parse::<AgentRef>() else { return };
     let has_namespace = raw.params.as_ref().is_some_and(|params| params.contains_key("network_namespace"));
+    let ip = raw.params.as_ref().and_then(|params| params.get("ip"));
     let (path, help): (&[&str], &str) = if is_one_of(&agent, &OTHER_ADDRESS_AGENTS) {
         (&["agent"], "use `ocf:heartbeat:IPaddr2`, or the field `address` of the service")
     } else if agent.is_floating_address() && has_namespace {
         (&["params", "network_namespace"], "remove `network_namespace`, or `stateless`")
+    } else if agent.is_floating_address() && ip.is_some_and(|ip| ip.0.parse::<IpAddr>().is_err()) {
+        (&["params", "ip"], "write only the IP address in `ip`, and the length of its prefix in `cidr_netmask`")
     } else {
         return;
     };

@@ -4,7 +4,7 @@ use crate::InstanceVerdict;
 use crate::index::NodeIdx;
 use crate::order::StepGraphBuilder;
 use crate::order::instance_plans::{ClaimDisposition, InstancePlan};
-use crate::place::fencing::unclean_node_verdict;
+use crate::place::fencing::lost_resource_verdict;
 use crate::place::nodes::NodeAvailability;
 use hafen_model::{InstanceId, Reason, UpdateObstacle};
 use std::collections::BTreeMap;
@@ -18,7 +18,9 @@ impl StepGraphBuilder<'_, '_> {
             let claim_verdict = instance_plan.claims.iter().find_map(|(live_claim, disposition)| match disposition {
                 ClaimDisposition::LeaveAlone(reason) => Some(InstanceVerdict::Blocked(reason.clone())),
                 ClaimDisposition::AdoptWhereFound => Some(InstanceVerdict::Wait(Reason::Placed)),
-                ClaimDisposition::AwaitNodeProvenOff => Some(unclean_node_verdict(self.ctx, live_claim.node)),
+                ClaimDisposition::AwaitNodeProvenOff => {
+                    Some(lost_resource_verdict(self.ctx, &instance_plan.id.resource, live_claim.node))
+                }
                 ClaimDisposition::Stay | ClaimDisposition::Stop(_) => None,
             });
             let awaits_start = instance_plan.assigned.is_some() && instance_plan.claims.is_empty();
@@ -51,7 +53,7 @@ impl StepGraphBuilder<'_, '_> {
 
     fn verdict_of_queued_update(&self, instance_plan: &InstancePlan<'_>, obstacle: UpdateObstacle) -> InstanceVerdict {
         match instance_plan.resource.and_then(|resource| self.ctx.lost_node_without_probe(resource)) {
-            Some(lost_node) => unclean_node_verdict(self.ctx, lost_node),
+            Some(lost_node) => lost_resource_verdict(self.ctx, &instance_plan.id.resource, lost_node),
             None => InstanceVerdict::Wait(Reason::UpdateQueued { obstacle }),
         }
     }

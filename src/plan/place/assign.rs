@@ -13,7 +13,7 @@ use crate::InstanceVerdict;
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::evictions::solve_placement;
-use crate::place::fencing::{FenceDecision, decide_fencing, nodes_to_prove_off, unclean_node_verdict};
+use crate::place::fencing::{FenceDecision, decide_fencing, lost_resource_verdict, nodes_to_prove_off};
 use crate::place::order_edges::{OrderEdge, order_edges};
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::reasons::reason_for_role;
@@ -243,8 +243,5 @@ fn lost_claim_verdict(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> Opti
     if !ctx.nodes[live_claim.node].is_unclean() {
         return None;
     }
-    if ctx.waits_only_for_lease(&live_claim.key.instance.resource, live_claim.node) {
-        return Some(InstanceVerdict::Wait(Reason::NodeLost { node: live_claim.key.node.clone() }));
-    }
-    Some(unclean_node_verdict(ctx, live_claim.node))
+    Some(lost_resource_verdict(ctx, &live_claim.key.instance.resource, live_claim.node))
 }

@@ -23,7 +23,7 @@ use crate::place::context::PlanContext;
 use crate::place::nodes::{FenceMethod, NodeAvailability, NodeInfo};
 use crate::place::order_edges::order_edges;
 use crate::place::score::has_other_eligible_node;
-use hafen_model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason};
+use hafen_model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason, ResourceId};
 use hafen_state::event::describe_suspicion;
 use hafen_state::{
     AssignedPlacement, ClaimKey, FENCING_RETRY_PAUSE_MS, FenceAttempt, FenceOutcome, OverrideKind, OverrideScope,
@@ -375,6 +375,14 @@ pub fn is_being_fenced(ctx: &PlanContext<'_>, node: NodeIdx) -> bool {
     let has_untried_level =
         node_info.needs_fence_attempt() && (1..level_count).contains(&fence_attempts_against(ctx, node).count());
     has_untried_level || (node_info.is_unclean() && matches!(unclean_node_verdict(ctx, node), InstanceVerdict::Wait(_)))
+}
+
+/// The verdict for a resource that may run on an unclean node.
+pub fn lost_resource_verdict(ctx: &PlanContext<'_>, resource: &ResourceId, node: NodeIdx) -> InstanceVerdict {
+    if ctx.waits_only_for_lease(resource, node) {
+        return InstanceVerdict::Wait(Reason::NodeLost { node: ctx.nodes[node].id.clone() });
+    }
+    unclean_node_verdict(ctx, node)
 }
 
 /// The verdict for instances on an unclean node.

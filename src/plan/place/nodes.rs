@@ -374,7 +374,7 @@ impl PlanContext<'_> {
         }
         match self.state.claims_of(resource).find(|(key, _)| key.node == **id) {
             Some((key, claim)) => self.state.is_claim_leased(key, claim),
-            None => self.spec.stateless.contains(resource),
+            None => self.state.does_expiry_replace_probe(self.spec, resource, id),
         }
     }
 

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// The pause between two takeovers by one node. Links that come and go must not keep the cluster electing.
 const TAKEOVER_PAUSE: Duration = Duration::from_secs(30);
+/// A node that does not reach the leader loses its stateless addresses, which is worse than another election.
+const TAKEOVER_PAUSE_WITH_STATELESS_SERVICES: Duration = Duration::from_secs(2);
 /// The first heartbeats after a gap still report that gap, so the reports must last for this many intervals.
 const CONFIRMING_HEARTBEAT_COUNT: u32 = 5;
 /// A broken link must be noticed in this fraction of `selfStopAfter`. On slow links, the age of the last renewal, the
@@ -31,8 +33,9 @@ impl LeadTakeover {
             return;
         }
         let needed_since = *self.needed_since.get_or_insert(cx.now);
+        let pause = if cx.state.leases.is_empty() { TAKEOVER_PAUSE } else { TAKEOVER_PAUSE_WITH_STATELESS_SERVICES };
         if cx.elapsed(needed_since) >= cx.failure_detection().heartbeat * CONFIRMING_HEARTBEAT_COUNT
-            && self.last_tried_at.is_none_or(|tried_at| cx.elapsed(tried_at) >= TAKEOVER_PAUSE)
+            && self.last_tried_at.is_none_or(|tried_at| cx.elapsed(tried_at) >= pause)
         {
             self.last_tried_at = Some(cx.now);
             out.log("standing for election, because this node reaches all others and the leader does not");

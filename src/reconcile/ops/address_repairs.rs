@@ -9,6 +9,8 @@ use std::time::Duration;
 
 /// An address that vanishes more often than this within [`REPAIR_WINDOW`] has failed.
 const MAX_REPAIRS: usize = 3;
+/// The same for an address with a lifetime, which cannot expire this often.
+const MAX_REPAIRS_WITH_LEASE: usize = 30;
 const REPAIR_WINDOW: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default)]
@@ -21,7 +23,12 @@ impl AddressRepairs {
     pub fn try_begin(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
         self.recent_repairs.retain(|(_, began_at)| cx.elapsed(*began_at) < REPAIR_WINDOW);
         let repair_count = self.recent_repairs.iter().filter(|(other, _)| other == key).count();
-        if repair_count >= MAX_REPAIRS || !is_restartable_address(cx, claim) || !belongs_only_here(cx, key, claim) {
+        let is_leased = cx.state.is_claim_leased(key, claim);
+        let max_repairs = if is_leased { MAX_REPAIRS_WITH_LEASE } else { MAX_REPAIRS };
+        if repair_count >= max_repairs
+            || !is_restartable_address(cx, claim, is_leased)
+            || !belongs_only_here(cx, key, claim)
+        {
             return false;
         }
         self.recent_repairs.push((key.clone(), cx.now));
@@ -29,12 +36,16 @@ impl AddressRepairs {
     }
 }
 
-fn is_restartable_address(cx: &Context, claim: &Claim) -> bool {
+/// A late renewal is no failure of the address, so `onFail` does not apply to it.
+fn is_restartable_address(cx: &Context, claim: &Claim, is_leased: bool) -> bool {
     let Some(definition) = cx.state.definitions.get(&claim.definition) else { return false };
     let resource = &definition.resource;
     resource.floating_address().is_some()
         && claim.is_running_and_idle()
-        && resource.operations.get(&OpName::Monitor).is_some_and(|monitor| monitor.on_fail == OnFail::Restart)
+        && resource
+            .operations
+            .get(&OpName::Monitor)
+            .is_some_and(|monitor| is_leased || monitor.on_fail == OnFail::Restart)
 }
 
 /// During a maintenance, an operator may have moved the address to another node.

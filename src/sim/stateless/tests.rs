@@ -91,6 +91,22 @@ fn a_cut_between_the_two_nodes_moves_nothing() {
 }
 
 #[test]
+fn an_address_outlasts_repeated_cuts_to_the_leader_and_late_renewals_restart_nothing() {
+    for_each_leader(|sim, host| {
+        for round in 0..4 {
+            let other_host = [1 - host, 2][round % 2];
+            sim.inject_fault(Fault::LinkCut { host, other_host, cuts_both_directions: true, duration_ms: 7_000 });
+            assert_stays(sim, &["site"], host, 5_000);
+            assert_stays(sim, &["site", "vip"], host, 5_000);
+        }
+        for _ in 0..8 {
+            sim.inject_fault(Fault::DaemonStalled { host, duration_ms: 3_100 });
+            assert_stays(sim, &["site"], host, 7_000);
+        }
+    });
+}
+
+#[test]
 fn an_address_outlasts_the_restart_of_its_daemon() {
     for_each_leader(|sim, host| {
         sim.inject_fault(Fault::DaemonRestart { host });
@@ -109,7 +125,9 @@ fn an_address_stays_without_its_daemon_in_a_maintenance() {
         // The node does not learn that the maintenance is over.
         assert_stays(sim, &["site", "vip"], host, 2 * RECOVERY_MS);
         assert_eq!(hosts(sim, "vip"), [host]);
-        run_until_condition(sim, |sim| sim.newest_state().leases.contains_key(&sim.hosts[host].name));
+        run_until_condition(sim, |sim| {
+            sim.newest_state().leases.get(&sim.hosts[host].name).is_some_and(|lease| !lease.claims.is_empty())
+        });
     });
 }
 

@@ -32,6 +32,10 @@ pub struct NodeLease {
     /// The epochs of the claims that end with this lease.
     pub claims: BTreeSet<Epoch>,
     pub expiry: Option<LeaseExpiry>,
+    /// The stateless resources that the node has not probed since a maintenance. An operator may have started them
+    /// there, with a permanent address.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unprobed_after_maintenance: BTreeSet<ResourceId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,8 +99,14 @@ impl State {
             && (!self.is_unmanaged_on(resource, &key.node) || planted(Planted::LeaseExpiresInMaintenance))
     }
 
-    pub(crate) fn is_stateless(&self, resource: &ResourceId) -> bool {
+    fn is_stateless(&self, resource: &ResourceId) -> bool {
         self.spec().is_some_and(|spec| spec.stateless.contains(resource))
+    }
+
+    /// Whether a start elsewhere needs no probe from this node, once its lease has expired.
+    pub fn does_expiry_replace_probe(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
+        spec.stateless.contains(resource)
+            && self.leases.get(node).is_none_or(|lease| !lease.unprobed_after_maintenance.contains(resource))
     }
 
     /// The duration of a lease by the target's manifests.
@@ -262,18 +272,34 @@ impl State {
                 epochs_by_node.entry(key.node.clone()).or_default().insert(claim.epoch);
             }
         }
-        let mut leases = std::mem::take(&mut self.leases);
-        leases.retain(|name, lease| lease.expiry.is_some() || epochs_by_node.contains_key(name));
-        for lease in leases.values_mut() {
-            lease.claims.clear();
-        }
-        for (name, epochs) in epochs_by_node {
-            let ttl = self.current_lease_ttl(&name);
-            let lease = leases.entry(name).or_default();
-            lease.ttl = lease.ttl.max(ttl);
-            lease.claims = epochs;
+        let mut leases = BTreeMap::new();
+        for name in self.nodes.keys() {
+            let previous = self.leases.get(name);
+            let lease = NodeLease {
+                ttl: previous.map_or(Duration::ZERO, |lease| lease.ttl).max(self.current_lease_ttl(name)),
+                claims: epochs_by_node.remove(name).unwrap_or_default(),
+                expiry: previous.and_then(|lease| lease.expiry.clone()),
+                unprobed_after_maintenance: self.unprobed_after_maintenance(name),
+            };
+            if !lease.claims.is_empty() || lease.expiry.is_some() || !lease.unprobed_after_maintenance.is_empty() {
+                leases.insert(name.clone(), lease);
+            }
         }
         self.leases = leases;
+    }
+
+    fn unprobed_after_maintenance(&self, name: &NodeId) -> BTreeSet<ResourceId> {
+        let mut resources = BTreeSet::new();
+        let Some(spec) = self.spec().filter(|_| self.must_report_probes(name)) else { return resources };
+        for resource in &spec.stateless {
+            let is_still_unprobed = !self.does_expiry_replace_probe(spec, resource, name)
+                && !self.is_probed(resource, name)
+                && self.claim_on(resource, name).is_none();
+            if is_still_unprobed || self.is_unmanaged_on(resource, name) {
+                resources.insert(resource.clone());
+            }
+        }
+        resources
     }
 
     /// Gives a node that is back its expired claims, so that it stops their services.

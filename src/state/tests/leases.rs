@@ -125,3 +125,21 @@ fn a_commit_lengthens_a_lease_at_once_but_only_the_node_shortens_it() {
     fixture.apply_ok(fixture.lease_report_command());
     assert_eq!(ttl_ms(&fixture), 4_500);
 }
+
+#[test]
+fn an_expired_lease_replaces_a_probe_unless_the_service_was_in_maintenance() {
+    let mut fixture = StateFixture::with_feature_level_5();
+    fixture.set_stateless(&["db", "web"], "2");
+    let (scope, kind) = (OverrideScope::Resource("web".into()), OverrideKind::Maintenance);
+    fixture.apply_ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None });
+    fixture.suspect("n3");
+    fixture.apply_ok(fixture.expire_command(TTL_MS));
+    fixture.apply_ok(Command::ClearOverride { id: fixture.state.last_override, by: "ann".into() });
+    fixture.state.require_reprobe(&"db".into());
+    fixture.probe_all();
+    let unprobed_node = |fixture: &StateFixture, name: &str| fixture.state.first_unprobed_node(&name.into()).cloned();
+    assert_eq!(["db", "web"].map(|name| unprobed_node(&fixture, name)), [None, Some("n3".into())]);
+    fixture.apply_ok(fixture.clear_suspicion_of_n3());
+    fixture.probe_all();
+    assert!(fixture.state.leases.is_empty());
+}

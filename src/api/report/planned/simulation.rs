@@ -115,7 +115,7 @@ fn describe_event(spec: &Spec, event: &SimulationEventKind) -> StoryLine {
             event_line(StoryWord::RunOut, node, "reset by its watchdog; its lease has expired")
         }
         SimulationEventKind::LeaseExpired { node } => {
-            event_line(StoryWord::RunOut, node, "its lease has expired, and its stateless addresses with it")
+            event_line(StoryWord::LeaseExpired, node, "its lease has expired, and its stateless addresses with it")
         }
         SimulationEventKind::StepDone { kind, key, reason } => {
             instance_event_view(spec, event_keyword_for_step(kind), key, reason)

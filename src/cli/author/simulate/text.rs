@@ -38,6 +38,7 @@ fn event_label(kind: StoryWord) -> String {
         StoryWord::QuorumBack => term::style_success("quorum restored"),
         StoryWord::Fence => term::style_error("fence"),
         StoryWord::RunOut => term::style_error("watchdog"),
+        StoryWord::LeaseExpired => term::style_error("lease"),
         StoryWord::Start => term::style_success("start"),
         StoryWord::Stop => term::style_error("stop"),
         StoryWord::Promote => term::style_success("promote"),

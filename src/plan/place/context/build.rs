@@ -207,7 +207,8 @@ impl<'a> PlanContext<'a> {
             }
             if self.spec.stateless.contains(resource_info.id) {
                 for (node, id) in node_ids.iter_enumerated() {
-                    has_reported[node] |= self.state.lease_expiry(id).is_some();
+                    has_reported[node] |= self.state.lease_expiry(id).is_some()
+                        && self.state.does_expiry_replace_probe(self.spec, resource_info.id, id);
                 }
             }
             // A running cluster does not probe resources that hafen cannot start, so nothing may wait for these probes.
