@@ -399,7 +399,10 @@ fn build_spec<'a>(
         }
         if scope.is_for_running() && !definition.labels.is_empty() {
             let names = Vec::from_iter(definition.labels.keys().map(String::as_str)).join("`, `");
-            let message = format!("only rules, not agents, can read the attributes that became labels: `{names}`");
+            let message = format!(
+                "only rules, not agents, can read the attributes that became labels: `{names}`; \
+                 for an agent, run `hafen shim crm_attribute -N NODE -l forever -n NAME -v VALUE` at the cut-over"
+            );
             omissions.add_harmless_omission(node.element, message);
         }
         definition.capacity = node.capacity.clone();
@@ -420,6 +423,9 @@ fn build_spec<'a>(
     if scope.is_for_running() {
         config::runnable::report_needs_of_agents(cib_resources, omissions);
         config::disk_fencing::convert_to_watchdog(&mut spec, options, configuration, omissions);
+        if spec.nodes.len() > 1 {
+            config::cluster::report_disabled_fencing(options, &spec.cluster, omissions);
+        }
     }
     if scope.is_pair {
         config::pair::convert_to_pair(&mut spec, configuration, omissions);

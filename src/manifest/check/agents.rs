@@ -109,6 +109,13 @@ impl AgentExistenceChecker<'_> {
         {
             return;
         }
+        if let Some(package) = known_agents::separate_package(agent) {
+            let (message, help) = (
+                format!("the agent `{agent}` is not installed on this machine"),
+                format!("install {package} on the nodes"),
+            );
+            return report.add(Code::AgentNotInDebianPackages, doc.file, doc.span(&["agent"]), message, Some(help));
+        }
         let is_prefix_installed = catalogue.installed.iter().any(|other| other.starts_with(name_prefix));
         let name = &agent[name_prefix.len()..];
         let suggestion = self.suggestions.entry(agent.to_owned()).or_insert_with(|| {

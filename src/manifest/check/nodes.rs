@@ -120,7 +120,12 @@ fn check_voters(tree: &DocumentTree, report: &mut FindingReport) {
         2 if tree.cluster().is_some_and(|cluster| cluster.pair.is_some()) => {}
         2 if !has_witness => {
             let message = format!("two voters ({voter_names}) and no witness: if either fails, the other loses quorum");
-            let help = "write `pair: {}` in the Cluster, or add a small machine with `role: Witness`".to_owned();
+            let fencing = tree.cluster().and_then(|cluster| cluster.fencing.as_ref());
+            let help = if fencing.is_some_and(|fencing| fencing.enabled == Some(false)) {
+                "add a small machine with `role: Witness`; a `pair` would need fencing".to_owned()
+            } else {
+                "write `pair: {}` in the Cluster, or add a small machine with `role: Witness`".to_owned()
+            };
             report.add(Code::TwoVoters, last_voter.file, span, message, Some(help));
         }
         count if count % 2 == 0 => {

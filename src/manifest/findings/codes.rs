@@ -162,7 +162,7 @@ codes! {
     NoFencing = 505 Error "a node that cannot be fenced"
         "If this node stops responding, its services may still be running. A service that must run only once cannot start elsewhere until the node is confirmed off, and that needs a fencing device. Give the node `fencing` levels, write `stateless: true` in a service whose second copy destroys nothing, restrict the resource to one node, or set `fencing.enabled: false` and accept that an operator must confirm each lost node."
     FencingDisabled = 506 Warning "fencing is disabled"
-        "When a node is lost, its resources start elsewhere only after the node has rebooted and returned, or an operator has confirmed that it is off."
+        "When a node is lost, its resources start elsewhere only after the node has rebooted and returned, or an operator has confirmed that it is off. Only services with `stateless: true` do not wait for that."
     AssumeOff = 507 Warning "unresponsive nodes are assumed to be off"
         "UNSAFE: a node that is running but does not respond is treated as off, so its resources run twice. Data on shared storage will be damaged."
     TwoVoters = 508 Warning "two voters without a witness"

@@ -31,14 +31,24 @@ pub fn unanswered_calls(agent: &AgentRef) -> &'static [&'static str] {
     let AgentRef::Ocf { provider, name } = agent else { return &[] };
     match (provider.as_str(), name.as_str()) {
         (_, "SAPHana" | "SAPHanaController") => &[
-            "HANA's replication hook calls `/usr/sbin/crm_attribute`: make that a link to \
-             /run/hafen/shims/crm_attribute, or a secondary that is behind may take over",
+            "HANA's replication hook calls `/usr/sbin/crm_attribute`: once Pacemaker has stopped, make that a link \
+             to /run/hafen/shims/crm_attribute, or a secondary that is behind may take over",
             "the hook `susTkOver` and `SAPHanaSR-showAttr` read the configuration with `cibadmin`, and get none: \
              remove the hook",
             "the hook `susChkSrv` cannot fence by the attribute `terminate`: give it `action_on_lost = kill`",
         ],
         ("mssql", "agv2") => &["the calls of its service `mssql-pcsag` are not known: use `ocf:mssql:ag`"],
         _ => &[],
+    }
+}
+
+/// The package of a widely used agent that `resource-agents` lacks, although it has the provider `heartbeat`.
+pub fn separate_package(agent: &str) -> Option<&'static str> {
+    match agent.strip_prefix("ocf:heartbeat:")? {
+        "pgsqlms" => Some("resource-agents-paf"),
+        "SAPHana" | "SAPHanaTopology" => Some("resource-agents-sap-hana"),
+        "SAPHanaController" => Some("sap-hana-ha"),
+        _ => None,
     }
 }
 

@@ -35,6 +35,8 @@ pub struct TurnTiming {
 }
 
 impl Pair {
+    /// What the import writes into `disk`.
+    pub const DISK_PLACEHOLDER: &str = "/dev/disk/by-id/FILL-IN";
     /// A turn must outlast a power-off, which takes a BMC several seconds.
     pub const DEFAULT_DELAY: Duration = Duration::from_secs(10);
     /// With a shared disk, a turn must outlast only two writes.

@@ -47,8 +47,8 @@ pub(crate) fn read_quorum_loss(
             QuorumLoss::Stop
         }
         "ignore" => {
-            let message = "`no-quorum-policy=ignore` is not supported: two nodes need `pair` in the Cluster, or a \
-                witness";
+            let message = "`no-quorum-policy=ignore` is not supported: a node needs a majority of three voters, of which \
+                one may be a witness, or `pair` and fencing";
             omissions.drop_harmless_element(pair.element, message);
             QuorumLoss::Stop
         }
@@ -78,6 +78,15 @@ pub(crate) fn read_cluster(options: &NvPairs<'_>, quorum_loss: QuorumLoss) -> Cl
         placement: options.parse(&["placement-strategy"], parse_placement).unwrap_or(Placement::Spread),
         scoring: Scoring::Pacemaker,
         ..Cluster::new(options.consume(&["cluster-name"]).map_or("imported".to_owned(), sanitize_name))
+    }
+}
+
+/// Pacemaker takes a lost node to be off if fencing is disabled.
+pub(crate) fn report_disabled_fencing(options: &NvPairs<'_>, cluster: &Cluster, omissions: &mut OmissionCollector) {
+    if let Some(pair) = options.pair(&["fencing-enabled", "stonith-enabled"]).filter(|_| !cluster.fencing.enabled) {
+        let message = "NOTHING FAILS OVER without fencing: write `stateless: true` in each service without data, which \
+            needs three nodes or a witness, and add fencing devices for the others";
+        omissions.add_harmless_omission(pair.element, message);
     }
 }
 

@@ -10,8 +10,6 @@ use std::time::Duration;
 const PING_AGENT: &str = "fence_heuristics_ping";
 /// The settings with which Pacemaker itself gives a node a head start.
 const FENCER_DELAYS: [&str; 3] = ["pcmk_delay_base", "pcmk_delay_max", "priority-fencing-delay"];
-/// The device of sbd cannot be used, because it is not blank, and Pacemaker needs it until the cluster is switched.
-const DISK_PLACEHOLDER: &str = "/dev/disk/by-id/FILL-IN";
 
 pub(crate) fn can_become_pair(spec: &Spec) -> bool {
     let voter_count = spec.nodes.values().filter(|node| node.role == NodeRole::Voter).count();
@@ -30,7 +28,8 @@ pub(crate) fn convert_to_pair(spec: &mut Spec, configuration: XmlElement<'_>, om
     for (name, device) in &mut spec.devices {
         longest_delay = longest_delay.max(device.delay.saturating_add(agent_delay(device)));
         if device.is_watchdog() {
-            pair.disk = Some(DISK_PLACEHOLDER.to_owned());
+            // The device of sbd is not blank, and Pacemaker needs it until the cluster is switched.
+            pair.disk = Some(Pair::DISK_PLACEHOLDER.to_owned());
         }
         if device.agent != PING_AGENT {
             continue;
@@ -54,7 +53,8 @@ pub(crate) fn convert_to_pair(spec: &mut Spec, configuration: XmlElement<'_>, om
     }
     if pair.disk.is_some() {
         pair.delay = Pair::DEFAULT_DELAY_WITH_DISK;
-        let message = "watchdogs need a shared disk to break a tie: name a blank one in `pair.disk` of the Cluster";
+        let message = "watchdogs need a shared disk to break a tie: name a blank one in `pair.disk` of the Cluster, \
+            or replace `pair` by a witness, such as the machine of a qdevice";
         omissions.add_plan_changing_omission(configuration, message);
     } else {
         pair.delay = longest_delay.max(Pair::DEFAULT_DELAY);

@@ -214,7 +214,7 @@ fn a_node_attribute_is_reported_because_agents_cannot_read_a_label() {
     let conversion = convert(&text, None, Purpose::Run, &read_test_domain).unwrap();
     expect![[r#"
         [harmless] line 1: cib: this file has no status (a node's CIB file never does), so the plan assumes that all nodes are up and no resource is running; `cibadmin --query` includes the status
-        [harmless] line 1: node 1: only rules, not agents, can read the attributes that became labels: `hana_site`
+        [harmless] line 1: node 1: only rules, not agents, can read the attributes that became labels: `hana_site`; for an agent, run `hafen shim crm_attribute -N NODE -l forever -n NAME -v VALUE` at the cut-over
         [harmless] line 1: node 1: the promotion score of `db` is not imported: if hafen finds no running primary, run `hafen shim crm_master -r db -l forever -v 1` on the node of the last one
     "#]].assert_eq(&format_omissions(&conversion.import.omissions));
 }
@@ -242,7 +242,7 @@ fn scsi_fencing_becomes_a_watchdog_and_a_reservation() {
     assert_eq!(spec.orders["db-reservation"].then.resource.as_str(), "db");
     expect![[r#"
         [changes the plan] line 1: configuration: the last fencing level is each node's watchdog: disable sbd or any other program that holds it; a node without a quorum stops all its services, and softdog in a virtual machine does not count
-        [changes the plan] line 1: configuration: watchdogs need a shared disk to break a tie: name a blank one in `pair.disk` of the Cluster
+        [changes the plan] line 1: configuration: watchdogs need a shared disk to break a tie: name a blank one in `pair.disk` of the Cluster, or replace `pair` by a witness, such as the machine of a qdevice
         [changes the plan] line 2: primitive scsi: `db-reservation` reserves its disks for `db`: check that they are the whole disks with its data, and give multipath `reservation_key file`; once Pacemaker has stopped, run `hafen disk adopt db-reservation`
     "#]].assert_eq(&format_omissions(&conversion.import.omissions));
 

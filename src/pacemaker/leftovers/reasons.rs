@@ -79,6 +79,9 @@ fn for_cluster_option(name: &str) -> Reason {
         | "stop-removed-resources" => {
             harmless("it affects plans of this CIB, but has no equivalent in a running cluster")
         }
+        _ if name.starts_with("hana_") => plan_changing(
+            "HANA's agent reads it: run `hafen shim crm_attribute -t crm_config -n NAME -v VALUE` at the cut-over",
+        ),
         _ if name.starts_with("node-health-") => harmless("a running cluster does not use node health attributes"),
         _ => UNKNOWN,
     }

@@ -120,7 +120,7 @@ fn known_names_are_reported_where_nothing_consumes_them() {
         [harmless] line 1: cib: this file has no status (a node's CIB file never does), so the plan assumes that all nodes are up and no resource is running; `cibadmin --query` includes the status
         [harmless] line 6: nvpair o2: `batch-limit` is not imported: hafen has no equivalent, or it has no effect here
         [harmless] line 7: nvpair o3: `stop-all-resources` is not imported: it is a manual override: use `hafen stop` for each resource
-        [harmless] line 9: nvpair o5: `no-quorum-policy=ignore` is not supported: two nodes need `pair` in the Cluster, or a witness
+        [harmless] line 9: nvpair o5: `no-quorum-policy=ignore` is not supported: a node needs a majority of three voters, of which one may be a witness, or `pair` and fencing
         [harmless] line 13: nvpair au1: `cpu` is not imported: utilization applies only to nodes and primitives, with a `placement-strategy`
         [harmless] line 14: node 2: `description` is not imported: write it as a comment
         [harmless] line 21: template spare: no imported element refers to it (also not imported: `class`, `provider`, `type`)

@@ -107,8 +107,20 @@ fn write_files(dir: &Path, files: &[SourceFile]) -> Result<(), CliError> {
     std::fs::create_dir_all(dir).map_err(|error| CliError::write_failed(dir, error))?;
     for file in files {
         let path = dir.join(&file.path);
+        if std::fs::read(&path).is_ok_and(|bytes| bytes != file.bytes) {
+            keep_previous_file(&path)?;
+        }
         std::fs::write(&path, &file.bytes).map_err(|error| CliError::write_failed(&path, error))?;
     }
+    Ok(())
+}
+
+/// The file may have been completed by hand since an earlier import.
+fn keep_previous_file(path: &Path) -> Result<(), CliError> {
+    let mut backups = (1..).map(|number| PathBuf::from(format!("{}.~{number}~", path.display())));
+    let backup = backups.find(|backup| !backup.exists()).unwrap_or_default();
+    std::fs::rename(path, &backup).map_err(|error| CliError::write_failed(&backup, error))?;
+    term::print_stderr(&format!("the previous {} is now {}", path.display(), backup.display()));
     Ok(())
 }
 

@@ -37,6 +37,18 @@ fn odd_names_and_values_survive_a_round_trip() {
     assert_eq!(spec.resources["b_r_o"].params["fake"], "\u{7F}\u{85}\u{FEFF}é");
 }
 
+#[test]
+fn a_second_import_keeps_what_was_completed_by_hand() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = [hafen_manifest::SourceFile { path: "a.yaml".into(), bytes: b"imported".into() }];
+    std::fs::write(dir.path().join("a.yaml"), "completed").unwrap();
+    for _ in 0..2 {
+        super::write_files(dir.path(), &files).unwrap();
+    }
+    let texts = ["a.yaml", "a.yaml.~1~", "a.yaml.~2~"].map(|name| std::fs::read_to_string(dir.path().join(name)).ok());
+    assert_eq!(texts, [Some("imported".into()), Some("completed".into()), None]);
+}
+
 /// The text of an error, with `DIR` in place of the temporary directory.
 fn error_text(error: &crate::error::CliError, dir: &tempfile::TempDir) -> String {
     error.plain_text().replace(dir.path().to_str().unwrap(), "DIR")

@@ -101,6 +101,11 @@ fn check_ping_addresses(
 }
 
 fn check_disk(doc: &ManifestDoc, pair: &Pair, report: &mut FindingReport) {
+    if pair.disk.as_deref() == Some(Pair::DISK_PLACEHOLDER) {
+        let message = "`pair.disk` is still the placeholder of the import, so neither node could continue alone";
+        let help = "name a blank disk that both nodes share, or replace `pair` by a witness".to_owned();
+        report.add(Code::UnusableValue, doc.file, doc.span(&["pair", "disk"]), message, Some(help));
+    }
     if let Some(path) = pair.disk.as_ref().filter(|path| !path.starts_with('/') || path.contains(char::is_control)) {
         let message = format!("{path:?} is not the absolute path of a disk");
         let help = "write the name under which `ls /dev/disk/by-id` lists the shared disk on both nodes".to_owned();

@@ -153,7 +153,8 @@ fn check_fencing_policy(tree: &DocumentTree, report: &mut FindingReport) -> bool
     } else if !is_fencing_enabled && tree.nodes().count() > 1 && !has_only_stateless_services(tree) {
         let message = "fencing is disabled: the services of a lost node stay down until it returns or an operator \
             confirms that it is off";
-        let help = "when a node is lost, make sure that it is off, then run `hafen fence confirm NODE --reason WHY`"
+        let help = "write `stateless: true` in services without data, which then fail over if there are three voters; \
+            for the others, make sure that a lost node is off, then run `hafen fence confirm NODE --reason WHY`"
             .to_owned();
         report.add(Code::FencingDisabled, doc.file, doc.span(&["fencing", "enabled"]), message, Some(help));
     }

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 /// The prefix of the device parameters that Pacemaker's fencer reads itself and does not pass to the agent.
 pub(crate) const FENCER_PARAM_PREFIX: &str = "pcmk_";
+const ONE_FENCING_ACTION: &str = "hafen has one fencing action for all devices: set `fencing.action` in the Cluster";
 /// The standard parameters that tell a fence agent which node (plug) to switch. hafen supports all of them.
 const PLUG_SELECTION_PARAMS: [&str; 3] = ["port", "plug", "nodename"];
 /// For these agents `domain` is an old name of `port`. They refuse to get the guest under two names.
@@ -82,6 +83,10 @@ pub(crate) fn read_fence_device(
         && let Some(domain) = device.params.remove("domain")
     {
         device.params.insert("port".to_owned(), domain);
+    }
+    if scope.is_for_running() && device.params.get("action").is_some_and(|action| action == "off") {
+        device.params.remove("action");
+        omissions.add_harmless_omission(primitive.element, format!("`action=off`: {ONE_FENCING_ACTION}"));
     }
     let mut own_hosts = None;
     if scope.is_for_running() {
@@ -194,8 +199,7 @@ fn report_unsupported_params(params: &FencerParams<'_, '_>, omissions: &mut Omis
         let Some(name) = name.strip_prefix(FENCER_PARAM_PREFIX) else { continue };
         let value = pair.value.trim();
         if name == "reboot_action" && value == "off" {
-            let reason = "hafen has one fencing action for all devices: set `fencing.action` in the Cluster";
-            params.report_unimported_param(name, reason, omissions);
+            params.report_unimported_param(name, ONE_FENCING_ACTION, omissions);
         } else if name.strip_suffix("_action") == Some(value) {
             pair.element.consume();
         }
