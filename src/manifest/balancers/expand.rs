@@ -37,7 +37,8 @@ done
 output=$(haproxy -c "$@" 2>&1) && ! echo "$output" | grep -q 'already specified' && exit 0
 echo "$output" | sed -E '/^\[NOTICE\]|(rror\(s\)|errors) found in configuration|file is valid/d; s/^\[[A-Z]+\] +\([0-9]+\) : (config : )?//'
 case $output in *certificate*.pem*)
-  echo "The secret tls.certificate needs the certificate and its unencrypted key, unless that is in tls.key." ;;
+  echo "The secret tls.certificate needs the certificate and its unencrypted key, unless that is in tls.key."
+  echo "The file certificate2.pem is the second entry of tls, and so on." ;;
 *'already specified'*)
   echo "Remove that line from the template. hafen sets user, group, maxconn and hard-stop-after in the section global."
 esac

@@ -115,7 +115,12 @@ fn resolve_route(route: &RouteSettings<'_>, spec: &Spec) -> Option<Route> {
         });
     }
     let external_servers = route.external_servers().map(|(address, _)| address).collect();
-    Some(Route { name: route.name().map(str::to_owned), services, external_servers })
+    Some(Route {
+        name: route.name().map(str::to_owned),
+        services,
+        external_servers,
+        check_path: route.check_path.map(str::to_owned),
+    })
 }
 
 fn resolve_update(raw: RawUpdate, spec: &Spec, clone: &ResourceId) -> UpdatePolicy {

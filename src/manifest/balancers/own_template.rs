@@ -6,7 +6,7 @@ use super::expand::config_file;
 use crate::document::ManifestDoc;
 use crate::findings::{Code, FindingReport};
 use hafen_files::{RenderContext, Renderer, placements_for_test_rendering, secret_placeholders};
-use hafen_model::{Balancer, FileSetId, Role, Spec};
+use hafen_model::{Balancer, FileSetId, Role, Route, Spec};
 
 /// The settings of `global.cfg.j2` of which HAProxy takes only one value.
 const RESERVED_SETTINGS: [&str; 6] = ["user", "uid", "group", "gid", "maxconn", "hard-stop-after"];
@@ -22,6 +22,14 @@ pub(super) fn check(doc: &ManifestDoc, balancer: &Balancer, spec: &Spec, report:
         let port = if port == balancer.port { "{{ params.port }}".to_owned() } else { port.to_string() };
         let help = format!("write `bind {{{{ service().address }}}}:{port} transparent` in its frontend");
         report.add(Code::UnsuitableBalancerTemplate, doc.file, span, message, Some(help));
+    }
+    for name in balancer.routes().into_iter().filter_map(|route| route.name) {
+        let proxy = Route::proxy_name(Some(&name));
+        if !config.lines().any(|line| line.split_whitespace().nth(1) == Some(&proxy)) {
+            let message = format!("the template has no `backend {proxy}`, so the route `{name}` gets no requests");
+            let help = "remove `template`, or begin again with a copy of the built-in one".to_owned();
+            report.add(Code::UnsuitableBalancerTemplate, doc.file, span, message, Some(help));
+        }
     }
     let settings = reserved_settings(&config);
     if !settings.is_empty() {

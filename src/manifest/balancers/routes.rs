@@ -5,7 +5,7 @@ use crate::schema::balancer::{
     BalanceAlgorithm, BalancerMode, RawBackend, RawBackends, RawBalancer, RawBalancerCheck, RawCertificate, RawPorts,
     RawRoute, SessionAffinity,
 };
-use hafen_model::{Gate, HealthCheckMethod, NODE_ADDRESS_PLACEHOLDER};
+use hafen_model::{Gate, HealthCheckMethod, Route};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -80,11 +80,7 @@ impl RouteSettings<'_> {
     }
 
     pub fn check_method(&self, port: u16) -> HealthCheckMethod {
-        let address = format!("{NODE_ADDRESS_PLACEHOLDER}:{port}");
-        match self.check_path {
-            Some(path) => HealthCheckMethod::Http(format!("http://{address}{path}")),
-            None => HealthCheckMethod::Tcp(address),
-        }
+        Route::check_method(self.check_path, port)
     }
 }
 

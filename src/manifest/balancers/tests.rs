@@ -211,6 +211,7 @@ fn each_mistake_gets_a_finding_at_its_field() {
         shop("redirectFrom: 81"),
         shop("acmeThumbprint: \"a'\\nlisten b\""),
         route(""),
+        route("path: /a").replace("routes:", "template: released.cfg.j2, routes:"),
         route("port: 80"),
         route("port: 81, tls: true"),
         route("port: 81, host: a"),
@@ -265,6 +266,7 @@ fn each_mistake_gets_a_finding_at_its_field() {
         shop.yaml:5:99 HA0515 no other port serves HTTPS
         shop.yaml:5:101 HA0303 "a'\nlisten b" is not the thumbprint of an ACME account
         shop.yaml:5:98 HA0205 the route `a` needs a `host`, `path` or `port`
+        shop.yaml:5:95 HA0576 the template has no `backend route-a`, so the route `a` gets no requests
         shop.yaml:5:201 HA0571 `shop` already listens on port 80
         shop.yaml:5:201 HA0205 port 81 has no certificate
         shop.yaml:5:201 HA0515 a route with a `port` of its own gets all requests to it

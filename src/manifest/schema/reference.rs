@@ -157,11 +157,21 @@ impl<'a> FieldTable<'a> {
             } else if schema["additionalProperties"].is_object() {
                 is_map = true;
                 schema = self.schemas.resolve_ref(&schema["additionalProperties"]);
+            } else if let Some(object) = self.object_or_list_of_it(schema) {
+                schema = object;
             } else {
                 break;
             }
         }
         (schema, is_map)
+    }
+
+    /// The object of a field that takes one of them or a list.
+    fn object_or_list_of_it(&self, schema: &'a Value) -> Option<&'a Value> {
+        let [one, list] = schema["anyOf"].as_array()?.as_slice() else { return None };
+        let object = self.schemas.resolve_ref(one);
+        (object["properties"].is_object() && std::ptr::eq(object, self.schemas.resolve_ref(&list["items"])))
+            .then_some(object)
     }
 
     /// The object schema that all these fields have in common, if any. For example, all fields of `operations` have the

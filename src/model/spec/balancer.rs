@@ -67,7 +67,7 @@ impl Balancer {
             check: self.check.clone(),
             nodes: self.backend_nodes.clone(),
         };
-        vec![Route { name: None, services: vec![service], external_servers: Vec::new() }]
+        vec![Route { name: None, services: vec![service], external_servers: Vec::new(), check_path: None }]
     }
 
     /// The services of all routes.

@@ -407,7 +407,8 @@ pub enum Requires {
     Nothing,
     /// The cluster must have a quorum.
     Quorum,
-    /// All lost nodes must be fenced first.
+    /// A lost node must be fenced first if the start would exceed a limit. With `fencing.when: Always`, nothing starts
+    /// while any lost node cannot be fenced.
     Fencing,
     /// The node must be unfenced first, as in Pacemaker. This version can plan such a resource, but does not run it.
     Unfencing,

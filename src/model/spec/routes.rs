@@ -2,7 +2,7 @@
 //!
 //! These types are stored as JSON (`state::sections`), so a new field needs a default value.
 
-use crate::{HealthCheckMethod, NodeId, ResourceId};
+use crate::{HealthCheckMethod, NODE_ADDRESS_PLACEHOLDER, NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -25,6 +25,8 @@ pub struct Route {
     pub services: Vec<BackendService>,
     /// The backends that hafen does not run.
     pub external_servers: Vec<SocketAddr>,
+    /// The path at which HAProxy checks those servers. None if it only connects.
+    pub check_path: Option<String>,
 }
 
 /// A resource whose instances are backends.
@@ -39,6 +41,15 @@ pub struct BackendService {
 }
 
 impl Route {
+    /// The request with which HAProxy checks a backend.
+    pub fn check_method(path: Option<&str>, port: u16) -> HealthCheckMethod {
+        let address = format!("{NODE_ADDRESS_PLACEHOLDER}:{port}");
+        match path {
+            Some(path) => HealthCheckMethod::Http(format!("http://{address}{path}")),
+            None => HealthCheckMethod::Tcp(address),
+        }
+    }
+
     /// The name of the route's section `backend`.
     pub fn proxy_name(route: Option<&str>) -> String {
         route.map_or_else(|| "backends".to_owned(), |name| format!("route-{name}"))

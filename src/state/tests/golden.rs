@@ -358,7 +358,12 @@ fn format5_routes_sample() -> (Entry, State) {
     let mut balancing = format4_balancer_sample().1.spec().unwrap().balancing.clone();
     let balancer = balancing.balancers.get_mut("web").unwrap();
     let external_servers = vec!["192.0.2.50:80".parse().unwrap()];
-    let routes = vec![Route { name: Some("images".into()), services: balancer.services(), external_servers }];
+    let routes = vec![Route {
+        name: Some("images".into()),
+        services: balancer.services(),
+        external_servers,
+        check_path: Some("/up".into()),
+    }];
     balancer.routing = Some(Routing { ports: [80, 443].into(), plain_ports: [80].into(), routes });
     fixture.manifests.spec.balancing = balancing;
     fixture.push("2");

@@ -2,7 +2,7 @@
 
 use hafen_harness::balancer::load::load_during;
 use hafen_harness::balancer::{ADDRESS, MANIFEST, Shop, URL, install_certificate, on_all_nodes, shop_manifests};
-use hafen_harness::checks::{assert_contains, wait_for_command};
+use hafen_harness::checks::{assert_contains, assert_refused, wait_for_command};
 use hafen_harness::manifests::{Manifests, edit};
 
 fn start_site() -> (Shop, Manifests) {
@@ -29,7 +29,7 @@ fn curl(shop: &Shop, arguments: &str) -> String {
 
 #[test]
 fn each_request_reaches_its_route_and_the_status_has_every_backend() {
-    let (shop, _) = start_site();
+    let (shop, mut manifests) = start_site();
     for (url, version) in [
         ("https://shop.test/", "param-1"),
         ("https://shop.test/images2", "param-1"),
@@ -49,8 +49,11 @@ fn each_request_reaches_its_route_and_the_status_has_every_backend() {
     assert_contains(&curl(&shop, "-v https://old.example.org"), "CN=old.example.org");
     assert_contains(&curl(&shop, "-v https://shop.test"), "CN=first");
 
+    edit(&mut manifests, MANIFEST, "balance: RoundRobin", "check: { path: /missing }");
+    assert_refused(&shop.cluster.push("n1", &manifests, ""), &["10.77.0.13:9001 fails the check of the route archive"]);
+
     let status = shop.cluster.hafen("n3", "status").stdout;
-    assert_contains(&status, &format!("{ADDRESS}:443,80,81,8443 on {}, 10 of 10 backends", shop.address_node()));
+    assert_contains(&status, &format!("{ADDRESS}:443,80,81,82,8443 on {}, 12 of 12 backends", shop.address_node()));
     assert_contains(&status, "old-images: images on n2");
     shop.cluster.lab.node("n3").sh("systemctl stop small").ok();
     wait_for_command(
@@ -69,7 +72,7 @@ fn updates_and_drains_lose_no_request_on_any_route() {
     let (shop, mut manifests) = start_site();
     let lab = &shop.cluster.lab;
     let mut version = 1;
-    for url in [format!("{URL}:8443/images"), format!("http://{ADDRESS}:81")] {
+    for url in [format!("{URL}:8443/images"), format!("{URL}:82")] {
         let report = load_during(lab, &url, || {
             edit(&mut manifests, MANIFEST, &format!("images-{version}"), &format!("images-{}", version + 1));
             version += 1;

@@ -43,3 +43,6 @@ spec:
       port: 81
       mode: Tcp
       backends: { resource: image-servers, port: 8081 }
+    admin:
+      port: 82
+      backends: { resource: image-servers, port: 8081 }

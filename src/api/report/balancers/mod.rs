@@ -69,6 +69,10 @@ pub fn balancer_problems(state: &State, reports: &ProxyReports, now_ms: u64) -> 
             }
         }
     }
+    // An outage comes before a lost spare.
+    problems.sort_by_key(|problem| {
+        matches!(problem, ProblemKind::BackendDown { .. } | ProblemKind::ExternalServerDown { .. })
+    });
     for ((balancer, index, expires_ms), nodes) in nodes_by_certificate(reports) {
         if expires_ms <= now_ms {
             let nodes = nodes.into_iter().map(str::to_owned).collect();
@@ -125,9 +129,10 @@ pub fn template_backend_warnings(state: &State, reports: &ProxyReports) -> Vec<S
     let mut warnings = Vec::new();
     for balancer in balancer_views(state, reports) {
         for backend in balancer.template_backends.iter().filter(|backend| backend.health == BackendHealth::Down) {
-            let route = Route::describe(&balancer.name, backend.route.as_deref());
-            warnings
-                .push(format!("the server {} gets no requests from {route}, because it fails its check", backend.node));
+            let (name, server) = (&balancer.name, backend.label_prefix() + &backend.node);
+            warnings.push(format!(
+                "the server `{server}` in the template of {name} fails its check; `hafen why {name}` shows how"
+            ));
         }
     }
     warnings

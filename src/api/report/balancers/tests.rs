@@ -21,7 +21,7 @@ const SERVERS: [(&str, &str); 6] = [
 fn route(name: Option<&str>, resource: &str, external_servers: Vec<SocketAddr>) -> Route {
     let (check, nodes) = (HealthCheckMethod::Tcp(String::new()), vec!["n1".into(), "n2".into()]);
     let service = BackendService { resource: resource.into(), port: 8080, check, nodes };
-    Route { name: name.map(str::to_owned), services: vec![service], external_servers }
+    Route { name: name.map(str::to_owned), services: vec![service], external_servers, check_path: None }
 }
 
 fn site() -> State {
@@ -62,7 +62,7 @@ fn each_route_has_its_own_problems_and_a_server_of_a_template_only_warns() {
     assert_eq!(problems(&[5]), []);
     assert_eq!(
         template_backend_warnings(&site(), &reports(&[5])),
-        ["the server n1 gets no requests from the route legacy of shop, because it fails its check"]
+        ["the server `legacy: n1` in the template of shop fails its check; `hafen why shop` shows how"]
     );
     assert!(matches!(&problems(&[2])[..], [ProblemKind::BackendDown { resource, .. }] if resource.as_str() == "cache"));
     assert!(matches!(&problems(&[4])[..], [ProblemKind::ExternalServerDown { server, .. }] if server == SERVERS[4].1));

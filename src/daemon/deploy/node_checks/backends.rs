@@ -4,17 +4,17 @@
 
 use futures_util::future::join_all;
 use hafen_agent::{HealthCheckResult, run_health_check};
-use hafen_model::{BackendService, Balancer, HealthCheck, NodeId, ResourceId, Spec};
+use hafen_model::{BackendService, Balancer, HealthCheck, NodeId, ResourceId, Route, Spec};
 use hafen_state::State;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{position}no running instance of {backend} passes the new check of {balancer} ({node}: {reason}); \
+    "{position}no running instance of {backend} passes the new check of {route} ({node}: {reason}); \
      fix `check.path` or `backends.port`, or first push a version of {backend} that passes it"
 )]
 pub(crate) struct FailingBackendCheck {
     position: String,
-    balancer: ResourceId,
+    route: String,
     backend: ResourceId,
     node: NodeId,
     reason: String,
@@ -26,20 +26,27 @@ pub(crate) async fn try_backend_checks(spec: &Spec, state: &State) -> Result<Vec
     for (name, balancer) in &spec.balancing.balancers {
         let previous = state.spec().and_then(|deployed_spec| deployed_spec.balancing.balancers.get(name));
         let previous_services = previous.map(Balancer::services).unwrap_or_default();
-        for service in balancer.services() {
-            let previous = Vec::from_iter(previous_services.iter().filter(|other| other.resource == service.resource));
-            if previous.iter().any(|previous| previous.check == service.check) {
-                continue;
+        for route in balancer.routes() {
+            let route_name = Route::describe(name.as_str(), route.name.as_deref());
+            for service in route.services {
+                if previous_services
+                    .iter()
+                    .any(|other| other.resource == service.resource && other.check == service.check)
+                {
+                    continue;
+                }
+                let Some((node, reason)) = failure_of_all_backends(spec, state, &service).await else { continue };
+                let backend = service.resource;
+                let has_new_port =
+                    !previous_services.iter().any(|other| other.resource == backend && other.port == service.port);
+                if has_new_port && has_planned_action(spec, state, &backend) {
+                    warnings
+                        .push(format!("{route_name} has no backend until an instance of {backend} has been updated"));
+                    continue;
+                }
+                let position = super::position_of(spec, name);
+                return Err(Box::new(FailingBackendCheck { position, route: route_name, backend, node, reason }));
             }
-            let Some((node, reason)) = failure_of_all_backends(spec, state, &service).await else { continue };
-            let backend = service.resource;
-            let has_new_port = previous.iter().all(|previous| previous.port != service.port);
-            if has_new_port && has_planned_action(spec, state, &backend) {
-                warnings.push(format!("{name} has no backend until an instance of {backend} has been updated"));
-                continue;
-            }
-            let position = super::position_of(spec, name);
-            return Err(Box::new(FailingBackendCheck { position, balancer: name.clone(), backend, node, reason }));
         }
     }
     Ok(warnings)

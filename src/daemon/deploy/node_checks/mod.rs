@@ -6,6 +6,7 @@
 pub(crate) mod addresses;
 mod backends;
 pub(crate) mod certificates;
+mod external_servers;
 pub(crate) mod files;
 pub(crate) mod health;
 mod pacemaker;
@@ -40,9 +41,10 @@ pub(crate) async fn check_on_nodes(
     if hafen_playground::root_of_this_node().is_some() {
         playground::check_fits_playground(spec).into_result()?;
     }
-    let (files, backends, addresses, certificates, health, units, selinux, volumes, pacemaker) = tokio::join!(
+    let (files, backends, servers, addresses, certificates, health, units, selinux, volumes, pacemaker) = tokio::join!(
         files::check_files_on_all_nodes(daemon, spec, state),
         backends::try_backend_checks(spec, state),
+        external_servers::try_external_servers(spec, state),
         addresses::check_new_addresses(daemon, spec, state),
         certificates::check_certificates(daemon, spec, state),
         health::try_health_checks(daemon, spec, state),
@@ -52,7 +54,7 @@ pub(crate) async fn check_on_nodes(
         pacemaker::check_no_second_manager(daemon, spec, state),
     );
     let mut warnings = [files?, backends?].concat();
-    for findings in [pacemaker, addresses, certificates, health, units, selinux, volumes] {
+    for findings in [pacemaker, servers, addresses, certificates, health, units, selinux, volumes] {
         warnings.extend(findings.into_result()?);
     }
     Ok(warnings)
