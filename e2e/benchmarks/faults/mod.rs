@@ -22,6 +22,8 @@ const COLUMNS: [(Stack, usize); 5] =
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// A service has recovered if it has answered for this long. A late reaction to the fault would come before that.
 const STABLE_PERIOD: Duration = Duration::from_secs(30);
+/// A cluster is usually older than its first checks and monitors.
+const CLUSTER_AGE: Duration = Duration::from_secs(12);
 /// Shorter pauses between answers also happen without a fault.
 const MIN_GAP: Duration = Duration::from_millis(100);
 
@@ -90,13 +92,14 @@ fn measure_row(fault: Fault) -> Row {
     // No fault begins while a cluster still starts. A barrier would wait for ever for a thread that has panicked.
     let starting = &RwLock::new(());
     std::thread::scope(|scope| {
-        let threads =
-            COLUMNS.map(|(stack, node_count)| scope.spawn(move || measure_cell(stack, node_count, fault, starting)));
+        let threads = COLUMNS.map(|(stack, node_count)| {
+            scope.spawn(move || measure_cell(stack, node_count, fault, CLUSTER_AGE, starting))
+        });
         threads.map(|thread| thread.join().expect("the lab works"))
     })
 }
 
-fn measure_cell(stack: Stack, node_count: usize, fault: Fault, starting: &RwLock<()>) -> Outage {
+fn measure_cell(stack: Stack, node_count: usize, fault: Fault, age: Duration, starting: &RwLock<()>) -> Outage {
     if stack == Stack::Keepalived && !fault.concerns_keepalived() {
         return Outage::NotApplicable;
     }
@@ -104,8 +107,7 @@ fn measure_cell(stack: Stack, node_count: usize, fault: Fault, starting: &RwLock
     let cluster = stack.start(node_count, fault == Fault::FullDisks);
     drop(guard);
     drop(starting.write());
-    // A cluster is usually older than its first checks and monitors.
-    sleep(Duration::from_secs(12));
+    sleep(age);
     measure_outage(&cluster, stack, fault)
 }
 

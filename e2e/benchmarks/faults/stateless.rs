@@ -2,7 +2,7 @@
 
 use super::rows::Fault;
 use super::stacks::Stack;
-use super::{STABLE_PERIOD, measure_cell, round_count};
+use super::{CLUSTER_AGE, STABLE_PERIOD, measure_cell, round_count};
 use hafen_harness::cluster::VIP;
 use std::sync::RwLock;
 use std::time::Duration;
@@ -12,9 +12,11 @@ const COLUMNS: [(Stack, usize); 2] = [(Stack::HafenWithoutFencing, 3), (Stack::K
 #[test]
 fn bench_stateless() {
     println!("\n| in s | hafen | keepalived |\n|---|---|---|");
-    for _ in 0..round_count() {
+    for round in 0..round_count() {
+        // keepalived's outage depends on the time since its last advertisement, so the rounds cover that second.
+        let age = CLUSTER_AGE + Duration::from_secs_f64(round as f64 / round_count() as f64);
         let starting = &RwLock::new(());
-        let [hafen, keepalived] = at_once(|stack, count| measure_cell(stack, count, Fault::PowerCut, starting));
+        let [hafen, keepalived] = at_once(|stack, count| measure_cell(stack, count, Fault::PowerCut, age, starting));
         println!("| outage after a power cut | {hafen} | {keepalived} |");
     }
     let [hafen, keepalived] = at_once(time_with_address_twice).map(|time| time.as_secs_f64());
