@@ -145,7 +145,8 @@ pub(super) fn cluster_files(members: &MembersView) -> Vec<SourceFile> {
         header = format!(
             "# Before another node takes over the services of a lost one, a fencing device must switch that one off.\n\
              # Fill in the BMC of each node. Store its password with `hafen secret set {BMC_SECRET}`, and enable `secrets`.\n\
-             # For a power strip or a hypervisor, use another `agent`; one device can serve several nodes.\n"
+             # For a power strip or a hypervisor, use another `agent`; one device can serve several nodes.\n\
+             # If all services have `stateless: true` and there are three voters, remove the devices and `fencing`.\n"
         );
     }
     for member in &members.members {
