@@ -193,7 +193,7 @@ fn load_and_check(
     check::nodes::check(&tree, &mut report);
     check::resources::check(&tree, &topology, &mut report);
     check::fencing::check(&tree, &topology, &mut report);
-    check::stateless::check(&tree, &topology, &mut report);
+    check::fencing::stateless::check(&tree, &topology, &mut report);
     check::constraints::check(&tree, &topology, &mut report);
     check::cycles::check(&tree, &topology, &mut report);
     check::placement::check(&tree, &topology, &mut report);

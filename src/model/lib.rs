@@ -53,6 +53,7 @@ pub use reason::{Reason, UpdateObstacle};
 pub use secrets::{
     AgeSecret, SecretFile, SecretRef, SecretRefs, SopsDocument, SopsRecipient, SopsSecret, SopsText, SopsValue,
 };
+pub use spec::balancer::routes::{BackendService, Route, Routing};
 pub use spec::balancer::{ActionGate, Balancer, Balancing, Gate, ProxyReport, ProxyReports, ServerStatistics};
 pub use spec::bundle::{
     Bundle, BundleMount, BundleNetwork, BundlePart, ExpandedBundle, MAX_BUNDLE_REPLICAS, Runtime, ScoresOf,
@@ -80,7 +81,6 @@ pub use spec::resource::{
     AgentRef, CloneSpec, FailurePolicy, Group, Influence, MAX_CLONE_INSTANCES, MultipleActive, OnFail, OpName,
     OperationSettings, Promotable, QuorumLoss, Requires, Resource, Role, TargetRole, UpdatePolicy,
 };
-pub use spec::routes::{BackendService, Route, Routing};
 pub use spec::rule::{CalendarRange, CompareAs, Field, LabelComparison, Operator, Rule, UnixTime};
 pub use spec::score::Score;
 pub use spec::ticket::{OnLoss, Ticket};

@@ -25,6 +25,5 @@ pub mod references;
 pub mod resources;
 pub mod secret_refs;
 pub mod signatures;
-pub mod stateless;
 pub mod storage;
 pub mod timing;

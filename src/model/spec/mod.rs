@@ -17,7 +17,6 @@ pub(crate) mod params;
 pub(crate) mod power_control;
 pub(crate) mod replication;
 pub mod resource;
-pub mod routes;
 pub mod rule;
 pub mod score;
 pub mod stateless;

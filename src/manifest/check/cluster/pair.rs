@@ -1,7 +1,7 @@
 //! Checks that a cluster with `pair` can break a tie, and warns of the settings that weaken a pair.
 
+use crate::check::fencing::stateless::OPTIONS_FOR_TWO_NODES;
 use crate::check::nodes::check_duration_not_zero;
-use crate::check::stateless::OPTIONS_FOR_TWO_NODES;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use hafen_model::{FencingDevice, Kind, NodeDefinition, Pair, QuorumLoss, Spec};

@@ -6,11 +6,11 @@
 pub mod machines;
 pub mod power_cuts;
 pub mod redfish;
+pub mod stateless;
 
 use super::eligibility::NodeEligibility;
 use super::nodes::check_duration_not_zero;
 use super::secret_refs::check_params_secrets_overlap;
-use super::stateless::OPTIONS_FOR_TWO_NODES;
 use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::topology::ResourceTopology;
@@ -18,6 +18,7 @@ use crate::resolve::{InheritedSettingsChain, lease_timing};
 use crate::schema::raw::{RawFencingDevice, RawNode};
 use hafen_model::watchdog::{MIN_WATCHDOG_VOTERS, WATCHDOG_AGENT};
 use hafen_model::{AgentMetadata, Kind, NodeRole, QuorumLoss, duration, non_power_fencing_method};
+use stateless::OPTIONS_FOR_TWO_NODES;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The end of the host names in the fencing stubs of `hafen new cluster`. No real host has it (RFC 2606).

@@ -2,6 +2,8 @@
 //!
 //! These types are stored as JSON (`state::sections`), so a new field needs a default value.
 
+pub mod routes;
+
 use crate::{BackendService, Digest, HealthCheckMethod, NodeId, ResourceId, Route, Routing};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
