@@ -23,6 +23,9 @@ use hafen_state::{Command, LeaseCommand, Membership, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// A voter that reaches all nodes has taken the lead after this many times the duration of a lease (`takeover`).
+const OVERDUE_LEASE_COUNT: u32 = 2;
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct PeerLeases {
     /// When this node's term as the leader began. None: it is not the leader, or its `LeaderStart` is not applied yet.
@@ -185,6 +188,13 @@ impl PeerLeases {
             }
         }
         commands
+    }
+
+    /// Whether a node's lease has gone without renewal for so long that no other voter will take the lead and renew it.
+    pub fn is_renewal_overdue(&self, cx: &Context, name: &NodeId, node: &NodeState) -> bool {
+        let Some(lease) = cx.state.leases.get(name) else { return false };
+        let countdown = self.countdown(name, node, lease.ttl.saturating_mul(OVERDUE_LEASE_COUNT));
+        countdown.is_some_and(|countdown| countdown.expires_at <= cx.now)
     }
 
     /// A leader renews its own lease, also while it is suspect.

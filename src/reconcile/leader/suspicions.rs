@@ -12,6 +12,8 @@ use hafen_state::{Command, Membership, NodeState, RESTART_GRACE, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+const ADDRESSES_LOST_REASON: &str = "it has lost its stateless addresses, because the leader does not hear it";
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct FailureDetector {
     proven_off_boots: BTreeMap<NodeId, ProvenOffBoot>,
@@ -89,7 +91,11 @@ impl FailureDetector {
         // log is suspect too. The leader applies this rule only while its own state is up to date.
         let reason = match observations.log_progress.lag_beyond_limit(cx, name) {
             Some(lag) if observations.log_progress.follows_leader(cx, cx.node()) => lag.suspicion_reason(cx.now),
-            Some(_) | None => self.suspicion_cause(observed_node)?.to_string(),
+            Some(_) | None => match self.suspicion_cause(observed_node) {
+                Some(cause) => cause.to_string(),
+                None if observed_node.has_lost_stateless_addresses() => ADDRESSES_LOST_REASON.to_owned(),
+                None => return None,
+            },
         };
         Some(Command::Suspect {
             leader: cx.incarnation().clone(),
@@ -231,12 +237,34 @@ impl ObservedNode<'_> {
 
     /// The grace keeps a node from being fenced while it boots. Without devices, it would only delay stateless services.
     fn join_grace(&self) -> Duration {
-        let has_devices = self.node.document.as_ref().is_none_or(|document| !document.node.fencing.is_empty());
-        if has_devices || !self.cx.state.has_stateless_services() {
+        if self.may_have_fencing_devices() || !self.cx.state.has_stateless_services() {
             self.cx.join_grace()
         } else {
             self.allowed_silence()
         }
+    }
+
+    fn may_have_fencing_devices(&self) -> bool {
+        self.node.document.as_ref().is_none_or(|document| !document.node.fencing.is_empty())
+    }
+
+    /// Whether a node that other voters still hear must give up its stateless services, because no leader renews their
+    /// addresses. A node is spared if the suspicion would fence it for another service, which still works.
+    fn has_lost_stateless_addresses(&self) -> bool {
+        let Self { cx, observations, name, node } = *self;
+        if !self.is_silent() || !observations.peer_leases.is_renewal_overdue(cx, name, node) {
+            return false;
+        }
+        let mut has_address = false;
+        for (key, claim) in cx.state.claims_on(name) {
+            if cx.state.is_claim_leased(key, claim) {
+                let definition = cx.state.definitions.get(&claim.definition);
+                has_address |= definition.is_some_and(|definition| definition.resource.floating_address().is_some());
+            } else if self.may_have_fencing_devices() {
+                return false;
+            }
+        }
+        has_address
     }
 
     fn time_since_join(&self) -> Duration {

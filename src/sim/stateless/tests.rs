@@ -106,6 +106,53 @@ fn an_address_outlasts_repeated_cuts_to_the_leader_and_late_renewals_restart_not
     });
 }
 
+/// Cuts a link of every voter of five, so that none reaches all others. Returns the host of `site`, which a majority
+/// still hears, but no longer the leader.
+fn cut_host_from_leader_and_break_other_links(sim: &mut Sim) -> usize {
+    let host = hosts(sim, "site")[0];
+    while sim.log.leader == Some(host) {
+        sim.inject_fault(Fault::LeaderStepsDown);
+        run_for(sim, 8_000);
+    }
+    let leader = sim.log.leader.unwrap();
+    let others = Vec::from_iter((0..5).filter(|other| ![host, leader].contains(other)));
+    for (host, other_host) in [(host, leader), (others[0], others[1]), (others[1], others[2])] {
+        sim.inject_fault(Fault::LinkCut { host, other_host, cuts_both_directions: true, duration_ms: FOREVER_MS });
+    }
+    host
+}
+
+fn five_voters() -> Spec {
+    let mut spec = Spec::with_voters(&["n1", "n2", "n3", "n4", "n5"]);
+    spec.cluster.detection = FailureDetection::DEFAULT;
+    add_stateless_services(&mut spec);
+    spec
+}
+
+#[test]
+fn an_address_moves_if_no_voter_can_take_the_lead_and_renew_it() {
+    let mut spec = five_voters();
+    remove_fencing(&mut spec);
+    for_each_seed(&settled_sim(spec, |_| {}), SEED_COUNT, |sim, _| {
+        let host = cut_host_from_leader_and_break_other_links(sim);
+        run_for(sim, RECOVERY_MS + 5_000);
+        let [new_host] = hosts(sim, "vip")[..] else { panic!("the address is on {:?}", hosts(sim, "vip")) };
+        assert_ne!(new_host, host);
+        assert_stays(sim, &["site", "vip"], new_host, 2 * RECOVERY_MS);
+    });
+}
+
+#[test]
+fn a_lost_address_fences_no_service_with_data() {
+    let mut spec = five_voters();
+    spec.add_resource("db");
+    spec.add_colocation("db", "site", Strength::Preferred, 100);
+    for_each_seed(&settled_sim(spec, |_| {}), 2, |sim, _| {
+        let host = cut_host_from_leader_and_break_other_links(sim);
+        assert_stays(sim, &["db"], host, 3 * RECOVERY_MS);
+    });
+}
+
 #[test]
 fn an_address_outlasts_the_restart_of_its_daemon() {
     for_each_leader(|sim, host| {
