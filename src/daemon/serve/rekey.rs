@@ -31,8 +31,7 @@ fn members(state: &State) -> Vec<MemberView> {
     let mut members = Vec::new();
     for (name, node) in &state.nodes {
         let is_admitted = state.admitted.is_empty() || state.admitted.contains_key(name);
-        let was_removed = node.document.is_some() && !node.listed;
-        if node.listed || (is_admitted && !was_removed) {
+        if node.listed || (is_admitted && !node.was_removed()) {
             members.push(MemberView {
                 name: name.to_string(),
                 addresses: node.addresses.clone(),

@@ -52,8 +52,7 @@ impl BootsWithRestoredDisk {
 pub(super) fn commands_to_remove_nodes(state: &State) -> Vec<Command> {
     let mut commands = Vec::new();
     for (name, node) in &state.nodes {
-        let was_removed = !node.listed && node.document.is_some();
-        if was_removed
+        if node.was_removed()
             && matches!(node.membership, Membership::Left | Membership::Fenced)
             && state.claims_on(name).next().is_none()
             && state.open_fence_attempt(name).is_none()

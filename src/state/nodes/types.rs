@@ -195,6 +195,11 @@ impl NodeState {
         self.document.as_ref().is_none_or(|document| document.node.role.runs_resources())
     }
 
+    /// Whether a commit has removed the document of this node.
+    pub fn was_removed(&self) -> bool {
+        self.document.is_some() && !self.listed
+    }
+
     /// A node that joins for the first time. Only its incarnation is known.
     pub fn new(incarnation: &Incarnation) -> Self {
         Self {

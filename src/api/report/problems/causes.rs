@@ -16,7 +16,7 @@ use crate::types::{
 use hafen_model::compat::{FailureText, ProblemWithFix, with_node_name};
 use hafen_model::{ExecStatus, FileStatus, InstanceId, Kind, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, UnpromotedResource};
-use hafen_state::{ClaimKey, FenceOutcome, OperationHistory, PowerOnAfterFenceState, State};
+use hafen_state::{ClaimKey, FenceOutcome, Membership, OperationHistory, PowerOnAfterFenceState, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a promotable resource may run without a primary before that counts as a problem. Its agent needs time to
@@ -263,6 +263,9 @@ impl<'a> RootCauseFinder<'a> {
                 return NodeLoss::NotProvenOff { reason: reason.clone() };
             }
         }
+        if waits_for_removal(input.state, &node.name.as_str().into()) {
+            return NodeLoss::NotProvenOff { reason: "stays a member until it is proven off".to_owned() };
+        }
         NodeLoss::NotHeard
     }
 
@@ -284,6 +287,12 @@ impl<'a> RootCauseFinder<'a> {
             ProblemKind::InstanceWaiting { instance, reason, suggestion }.into()
         }
     }
+}
+
+/// Whether a lost node is no longer in the manifests. Without claims, nothing makes the cluster fence it.
+fn waits_for_removal(state: &State, name: &NodeId) -> bool {
+    let Some(node) = state.nodes.get(name) else { return false };
+    node.membership == Membership::Suspect && node.was_removed() && state.claims_on(name).next().is_none()
 }
 
 /// The problem that its own failures keep an instance from running. None if no failure is recorded.

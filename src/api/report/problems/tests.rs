@@ -188,6 +188,17 @@ fn a_database_without_a_primary_is_in_the_headline_of_a_lost_node() {
 }
 
 #[test]
+fn a_dead_node_that_was_removed_from_the_manifests_must_be_confirmed_off() {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    cluster.spec.nodes.remove("n3");
+    let node = cluster.state.nodes.get_mut("n3").unwrap();
+    node.membership = Membership::Suspect;
+    node.listed = false;
+    let status = planned_status(&cluster, DEFAULT_CONTEXT);
+    expect!["n3 does not respond and stays a member until it is proven off. Next: make sure that n3 is powered off, then run `hafen fence confirm n3 --reason 'unplugged it'`"].assert_eq(&status.problems.join("\n"));
+}
+
+#[test]
 fn the_overview_offers_to_confirm_only_a_node_that_nothing_proves_off() {
     let mut state = healthy_state();
     state.nodes.insert("n2".into(), member(Membership::Suspect));
