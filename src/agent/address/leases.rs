@@ -126,8 +126,8 @@ impl Renewals {
                 Some(AddressLifetime::Forever) => (local.valid_seconds != FOREVER).then_some(FOREVER),
                 Some(AddressLifetime::Until(deadline)) => {
                     let now = time_since_boot();
-                    let expiry =
-                        previous_expiry_times.get(&address).copied().filter(|_| local.valid_seconds != FOREVER);
+                    let is_permanent = local.valid_seconds == FOREVER;
+                    let expiry = if is_permanent { None } else { previous_expiry_times.get(&address).copied() };
                     let seconds = next_lifetime(expiry, *deadline, now);
                     let next_expiry = seconds.map(|seconds| now + Duration::from_secs(seconds.into())).or(expiry);
                     self.expiry_times.extend(next_expiry.map(|expiry| (address, expiry)));

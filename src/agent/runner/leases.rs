@@ -23,8 +23,9 @@ impl RunnerInner {
         name: &str,
         secrets: &DecryptedSecrets,
     ) -> ActionResult {
-        let Some(address) = request.definition.resource.floating_address().filter(|_| request.is_leased) else {
-            return self.run_ocf(request, provider, name, secrets, &[]).await;
+        let address = match request.definition.resource.floating_address() {
+            Some(address) if request.is_leased => address,
+            Some(_) | None => return self.run_ocf(request, provider, name, secrets, &[]).await,
         };
         if request.kind != ActionKind::Stop {
             return self

@@ -83,7 +83,9 @@ pub(crate) fn read_cluster(options: &NvPairs<'_>, quorum_loss: QuorumLoss) -> Cl
 
 /// Pacemaker takes a lost node to be off if fencing is disabled.
 pub(crate) fn report_disabled_fencing(options: &NvPairs<'_>, cluster: &Cluster, omissions: &mut OmissionCollector) {
-    if let Some(pair) = options.pair(&["fencing-enabled", "stonith-enabled"]).filter(|_| !cluster.fencing.enabled) {
+    if !cluster.fencing.enabled
+        && let Some(pair) = options.pair(&["fencing-enabled", "stonith-enabled"])
+    {
         let message = "NOTHING FAILS OVER without fencing: write `stateless: true` in each service without data, which \
             needs three nodes or a witness, and add fencing devices for the others";
         omissions.add_harmless_omission(pair.element, message);

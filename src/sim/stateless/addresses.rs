@@ -13,8 +13,10 @@ const MAX_EXPIRY_DELAY_MS: u64 = 1_100;
 impl RunningAction {
     /// The address that this action adds with a lifetime.
     pub fn leased_address(&self) -> Option<IpAddr> {
-        let is_leased_start = self.request.kind == ActionKind::Start && self.request.is_leased;
-        self.request.definition.resource.floating_address().filter(|_| is_leased_start)
+        if self.request.kind != ActionKind::Start || !self.request.is_leased {
+            return None;
+        }
+        self.request.definition.resource.floating_address()
     }
 }
 

@@ -497,7 +497,9 @@ impl Sim {
             return;
         }
         let Some(mut action) = self.hosts[host].running_actions.remove(&action_id) else { return };
-        if let Some(address) = action.leased_address().filter(|_| action.behavior.succeeds()) {
+        if action.behavior.succeeds()
+            && let Some(address) = action.leased_address()
+        {
             match self.has_lease_for(host, address) {
                 Some(true) => {}
                 Some(false) => {

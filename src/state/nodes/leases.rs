@@ -290,7 +290,10 @@ impl State {
 
     fn unprobed_after_maintenance(&self, name: &NodeId) -> BTreeSet<ResourceId> {
         let mut resources = BTreeSet::new();
-        let Some(spec) = self.spec().filter(|_| self.must_report_probes(name)) else { return resources };
+        let Some(spec) = self.spec() else { return resources };
+        if !self.must_report_probes(name) {
+            return resources;
+        }
         for resource in &spec.stateless {
             let is_still_unprobed = !self.does_expiry_replace_probe(spec, resource, name)
                 && !self.is_probed(resource, name)
