@@ -220,9 +220,10 @@ impl ElectionControl {
     }
 }
 
-/// By how much an election may be delayed without ending the watchdog leases.
+/// By how much an election may be delayed without ending the watchdog leases. Stateless addresses do not count: on a
+/// slow disk they outlast no election, so it is better to wait for a slow leader.
 pub(super) fn affordable_extension(state: &State) -> Duration {
-    state.shortest_lease().map_or(Duration::MAX, |lease| lease / 4)
+    state.shortest_watchdog_lease().map_or(Duration::MAX, |lease| lease / 4)
 }
 
 fn latency_extension(latencies: &LatencyTracker, vote: VoteStatus, state: &State) -> Duration {
@@ -307,6 +308,15 @@ mod tests {
         assert_eq!(wait_range_ms(VotedFor::Leader, false, LONG_AGO), [920, 1240]);
         assert_eq!(wait_range_ms(VotedFor::OtherCandidate, false, LONG_AGO), [300, 620]);
         assert_eq!(wait_range_ms(VotedFor::Itself, false, LONG_AGO), [300, 1540]);
+    }
+
+    #[test]
+    fn stateless_services_do_not_shorten_the_wait_for_a_slow_leader() {
+        let mut state = State::default();
+        let lease = hafen_state::NodeLease { claims: [hafen_model::Epoch(1)].into(), ..Default::default() };
+        state.leases.insert("n1".into(), lease);
+        assert!(state.has_stateless_services());
+        assert_eq!(affordable_extension(&state), Duration::MAX);
     }
 
     #[test]
