@@ -57,8 +57,7 @@ pub(crate) fn has_lifetime(cx: &Context, key: &ClaimKey, claim: &Claim) -> bool 
 fn wanted_lifetimes(cx: &Context, deadline: Duration) -> BTreeMap<IpAddr, AddressLifetime> {
     let mut lifetimes = BTreeMap::new();
     for (key, claim) in cx.local_claims().filter(|(_, claim)| cx.holds(claim)) {
-        let definition = cx.state.definitions.get(&claim.definition);
-        let Some(address) = definition.and_then(|definition| definition.resource.floating_address()) else { continue };
+        let Some(address) = cx.state.floating_address_of(claim) else { continue };
         if has_lifetime(cx, key, claim) {
             // A start may be waiting for the lease. Without a quorum it must give up, because the stop waits for it.
             // After an expiry it must too, because another node may have the address.

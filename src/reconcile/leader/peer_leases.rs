@@ -192,8 +192,7 @@ impl PeerLeases {
 
     /// Whether a node's lease has gone without renewal for so long that no other voter will take the lead and renew it.
     pub fn is_renewal_overdue(&self, cx: &Context, name: &NodeId, node: &NodeState) -> bool {
-        let Some(lease) = cx.state.leases.get(name) else { return false };
-        let countdown = self.countdown(name, node, lease.ttl.saturating_mul(OVERDUE_LEASE_COUNT));
+        let countdown = self.countdown(name, node, cx.state.lease_ttl_of(name).saturating_mul(OVERDUE_LEASE_COUNT));
         countdown.is_some_and(|countdown| countdown.expires_at <= cx.now)
     }
 

@@ -12,7 +12,7 @@ use hafen_state::{Command, Membership, NodeState, RESTART_GRACE, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const ADDRESSES_LOST_REASON: &str = "it has lost its stateless addresses, because the leader does not hear it";
+const BLOCKED_ADDRESS_REASON: &str = "it cannot hold a stateless address, because the leader does not hear it";
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct FailureDetector {
@@ -93,7 +93,7 @@ impl FailureDetector {
             Some(lag) if observations.log_progress.follows_leader(cx, cx.node()) => lag.suspicion_reason(cx.now),
             Some(_) | None => match self.suspicion_cause(observed_node) {
                 Some(cause) => cause.to_string(),
-                None if observed_node.has_lost_stateless_addresses() => ADDRESSES_LOST_REASON.to_owned(),
+                None if observed_node.blocks_stateless_address() => BLOCKED_ADDRESS_REASON.to_owned(),
                 None => return None,
             },
         };
@@ -248,23 +248,38 @@ impl ObservedNode<'_> {
         self.node.document.as_ref().is_none_or(|document| !document.node.fencing.is_empty())
     }
 
-    /// Whether a node that other voters still hear must give up its stateless services, because no leader renews their
-    /// addresses. A node is spared if the suspicion would fence it for another service, which still works.
-    fn has_lost_stateless_addresses(&self) -> bool {
+    /// Whether a node that other voters still hear must give up its stateless addresses, because no leader renews them.
+    /// A node is spared if the suspicion would fence it for another service, which still works.
+    fn blocks_stateless_address(&self) -> bool {
         let Self { cx, observations, name, node } = *self;
         if !self.is_silent() || !observations.peer_leases.is_renewal_overdue(cx, name, node) {
             return false;
         }
-        let mut has_address = false;
+        let mut has_address = self.is_assigned_stateless_address();
         for (key, claim) in cx.state.claims_on(name) {
             if cx.state.is_claim_leased(key, claim) {
-                let definition = cx.state.definitions.get(&claim.definition);
-                has_address |= definition.is_some_and(|definition| definition.resource.floating_address().is_some());
+                has_address |= cx.state.floating_address_of(claim).is_some();
             } else if self.may_have_fencing_devices() {
                 return false;
             }
         }
         has_address
+    }
+
+    /// A node that gets no entries of the log never claims what it is assigned.
+    fn is_assigned_stateless_address(&self) -> bool {
+        let state = &self.cx.state;
+        let Some(spec) = state.spec() else { return false };
+        for (instance, assignment) in &state.assignment {
+            if assignment.to.node == *self.name
+                && spec.stateless.contains(&instance.resource)
+                && spec.resources.get(&instance.resource).is_some_and(|resource| resource.floating_address().is_some())
+                && !state.is_unmanaged_on(&instance.resource, self.name)
+            {
+                return true;
+            }
+        }
+        false
     }
 
     fn time_since_join(&self) -> Duration {

@@ -33,7 +33,8 @@ impl LeadTakeover {
             return;
         }
         let needed_since = *self.needed_since.get_or_insert(cx.now);
-        let pause = if cx.state.leases.is_empty() { TAKEOVER_PAUSE } else { TAKEOVER_PAUSE_WITH_STATELESS_SERVICES };
+        let pause =
+            if cx.state.has_stateless_services() { TAKEOVER_PAUSE_WITH_STATELESS_SERVICES } else { TAKEOVER_PAUSE };
         if cx.elapsed(needed_since) >= cx.failure_detection().heartbeat * CONFIRMING_HEARTBEAT_COUNT
             && self.last_tried_at.is_none_or(|tried_at| cx.elapsed(tried_at) >= pause)
         {

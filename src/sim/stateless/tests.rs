@@ -107,7 +107,7 @@ fn an_address_outlasts_repeated_cuts_to_the_leader_and_late_renewals_restart_not
 }
 
 /// Cuts a link of every voter of five, so that none reaches all others. Returns the host of `site`, which a majority
-/// still hears, but no longer the leader.
+/// still hears, but no longer the leader. The leader also loses the node that is next in line.
 fn cut_host_from_leader_and_break_other_links(sim: &mut Sim) -> usize {
     let host = hosts(sim, "site")[0];
     while sim.log.leader == Some(host) {
@@ -116,7 +116,7 @@ fn cut_host_from_leader_and_break_other_links(sim: &mut Sim) -> usize {
     }
     let leader = sim.log.leader.unwrap();
     let others = Vec::from_iter((0..5).filter(|other| ![host, leader].contains(other)));
-    for (host, other_host) in [(host, leader), (others[0], others[1]), (others[1], others[2])] {
+    for (host, other_host) in [(host, leader), (others[0], leader), (others[1], others[2])] {
         sim.inject_fault(Fault::LinkCut { host, other_host, cuts_both_directions: true, duration_ms: FOREVER_MS });
     }
     host

@@ -129,7 +129,9 @@ impl State {
         let Some(current_spec) = self.spec_if_has(Feature::RemovalDropsUnmanagedClaims).cloned() else { return };
         let is_strict = self.has(Feature::RenameTracking);
         for key in self.removed_unmanaged_claims(next_spec) {
-            self.claims.remove(&key);
+            if let Some(claim) = self.claims.remove(&key) {
+                self.record_abandoned_address(&key, &claim);
+            }
             // The resource keeps running unmanaged, and people may promote any of its replicas. So forget which replica
             // has the newest data.
             if is_strict && let Some(primary_record) = self.primaries.get_mut(&key.instance.resource) {

@@ -193,6 +193,7 @@ impl State {
         ctx.emit_event(EventKind::Override, Some(surviving_node), None, text.clone());
         self.raise_alarm(ctx, text);
         self.reset_replica_sync_after_recover(ctx, surviving_node);
+        self.reprobe_stateless_services();
         for node_name in nodes_off {
             let Some(node) = self.nodes.get(node_name) else { continue };
             if self.is_node_name_vacant(node_name) {

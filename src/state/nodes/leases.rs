@@ -19,6 +19,7 @@ use hafen_model::spec::stateless::lease_ttl;
 use hafen_model::{BootId, Epoch, FailureDetection, Incarnation, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// How long a daemon that has announced its restart may be silent. A normal start of the daemon takes less than this.
@@ -32,8 +33,8 @@ pub struct NodeLease {
     /// The epochs of the claims that end with this lease.
     pub claims: BTreeSet<Epoch>,
     pub expiry: Option<LeaseExpiry>,
-    /// The stateless resources that the node has not probed since a maintenance. An operator may have started them
-    /// there, with a permanent address.
+    /// The resources that the node has not probed since they were unmanaged, also those that have left git. They may
+    /// run there with a permanent address.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unprobed_after_maintenance: BTreeSet<ResourceId>,
 }
@@ -57,7 +58,8 @@ pub enum LeaseCommand {
 impl State {
     /// Whether any service depends on a lease, or would if it started.
     pub fn has_stateless_services(&self) -> bool {
-        !self.leases.is_empty() || self.spec().is_some_and(|spec| !spec.stateless.is_empty())
+        self.leases.values().any(|lease| !lease.claims.is_empty() || lease.expiry.is_some())
+            || self.spec().is_some_and(|spec| !spec.stateless.is_empty())
     }
 
     /// Whether the leader must renew the leases of the nodes.
@@ -106,6 +108,7 @@ impl State {
     /// Whether a start elsewhere needs no probe from this node, once its lease has expired.
     pub fn does_expiry_replace_probe(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
         spec.stateless.contains(resource)
+            && !self.is_excluded_by_recovery(node.as_str())
             && self.leases.get(node).is_none_or(|lease| !lease.unprobed_after_maintenance.contains(resource))
     }
 
@@ -133,14 +136,24 @@ impl State {
     /// How long after its last renewal the lease of a node expires. None if that would change nothing.
     pub fn lease_expiry_wait(&self, name: &NodeId) -> Option<Duration> {
         let node = self.nodes.get(name)?;
-        if node.membership != Membership::Suspect || !node.may_run_resources() || !self.has_stateless_services() {
+        if !self.may_lease_expire(name) || !self.has_stateless_services() {
             return None;
         }
-        match self.leases.get(name) {
-            Some(NodeLease { expiry: Some(_), .. }) => None,
-            Some(lease) => Some(lease.ttl),
-            None => Some(self.configured_lease_ttl()),
-        }
+        // A commit may have made the node a witness since it got its claims.
+        let has_leased_claims = self.leases.get(name).is_some_and(|lease| !lease.claims.is_empty());
+        (node.may_run_resources() || has_leased_claims).then(|| self.lease_ttl_of(name))
+    }
+
+    /// The longest lease that this node may be using.
+    pub fn lease_ttl_of(&self, name: &NodeId) -> Duration {
+        self.leases.get(name).map_or_else(|| self.configured_lease_ttl(), |lease| lease.ttl)
+    }
+
+    /// A node that `hafen recover` has excluded may get its renewals from the previous majority.
+    fn may_lease_expire(&self, name: &NodeId) -> bool {
+        self.nodes.get(name).is_some_and(|node| node.membership == Membership::Suspect)
+            && self.lease_expiry(name).is_none()
+            && !self.is_excluded_by_recovery(name.as_str())
     }
 
     pub fn lease_expiry(&self, name: &NodeId) -> Option<&LeaseExpiry> {
@@ -239,9 +252,8 @@ impl State {
     /// Changes a simulated state as the expiry of a suspect node's lease would under `spec`. Returns false if that
     /// concerns no service, or has already happened.
     pub fn assume_lease_expired(&mut self, spec: &Spec, name: &NodeId) -> bool {
-        let is_suspect = self.nodes.get(name).is_some_and(|node| node.membership == Membership::Suspect);
         let runs_resources = spec.nodes.get(name).is_some_and(|node| node.role.runs_resources());
-        if spec.stateless.is_empty() || !is_suspect || !runs_resources || self.lease_expiry(name).is_some() {
+        if spec.stateless.is_empty() || !runs_resources || !self.may_lease_expire(name) {
             return false;
         }
         let mut keys = Vec::from_iter(self.claims_on(name).map(|(key, _)| key.clone()));
@@ -255,7 +267,7 @@ impl State {
 
     /// Keeps the leases in line with claims, maintenance and membership. Called after every accepted command.
     pub(crate) fn update_leases(&mut self, ctx: &mut ApplyContext<'_>) {
-        if !self.has_stateless_services() {
+        if self.leases.is_empty() && !self.has_stateless_services() {
             return;
         }
         for name in Vec::from_iter(self.leases.keys().cloned()) {
@@ -294,15 +306,32 @@ impl State {
         if !self.must_report_probes(name) {
             return resources;
         }
-        for resource in &spec.stateless {
-            let is_still_unprobed = !self.does_expiry_replace_probe(spec, resource, name)
-                && !self.is_probed(resource, name)
-                && self.claim_on(resource, name).is_none();
-            if is_still_unprobed || self.is_unmanaged_on(resource, name) {
+        for resource in self.leases.get(name).iter().flat_map(|lease| &lease.unprobed_after_maintenance) {
+            if !self.is_probed(resource, name) && self.claim_on(resource, name).is_none() {
                 resources.insert(resource.clone());
             }
         }
+        resources.extend(spec.stateless.iter().filter(|resource| self.is_unmanaged_on(resource, name)).cloned());
         resources
+    }
+
+    /// Remembers an address that keeps running without a claim, because it may return to git as a stateless one.
+    pub(crate) fn record_abandoned_address(&mut self, key: &ClaimKey, claim: &Claim) {
+        if self.has(Feature::StatelessServices) && self.floating_address_of(claim).is_some() {
+            let lease = self.leases.entry(key.node.clone()).or_default();
+            lease.unprobed_after_maintenance.insert(key.instance.resource.clone());
+        }
+    }
+
+    pub fn floating_address_of(&self, claim: &Claim) -> Option<IpAddr> {
+        self.definitions.get(&claim.definition)?.resource.floating_address()
+    }
+
+    /// The nodes that `hafen recover` excludes may have taken over any stateless service without fencing the survivor.
+    pub(crate) fn reprobe_stateless_services(&mut self) {
+        for resource in self.spec().map(|spec| spec.stateless.clone()).unwrap_or_default() {
+            self.require_reprobe(&resource);
+        }
     }
 
     /// Gives a node that is back its expired claims, so that it stops their services.

@@ -143,3 +143,52 @@ fn an_expired_lease_replaces_a_probe_unless_the_service_was_in_maintenance() {
     fixture.probe_all();
     assert!(fixture.state.leases.is_empty());
 }
+
+#[test]
+fn a_lease_expires_although_a_commit_has_made_its_node_a_witness() {
+    let mut fixture = StateFixture::with_stateless_web();
+    fixture.manifests.spec.nodes.get_mut("n3").unwrap().role = hafen_model::NodeRole::Witness;
+    fixture.push("3");
+    assert_eq!(fixture.claims_after_expiry(), ["db"]);
+}
+
+#[test]
+fn after_a_recovery_stateless_services_wait_for_the_excluded_nodes() {
+    for has_expired_before in [false, true] {
+        let mut fixture = StateFixture::with_stateless_web();
+        fixture.suspect("n3");
+        if has_expired_before {
+            fixture.apply_ok(fixture.expire_command(TTL_MS));
+        }
+        let (by, reason) = ("ann".to_owned(), String::new());
+        fixture.state.admitted.insert("n1".into(), AdmittedNode { addresses: Vec::new(), port: 7443 });
+        fixture.apply_ok(Command::Recover { node: "n1".into(), generation: 1, nodes_off: Vec::new(), by, reason });
+        assert_eq!(fixture.try_apply(fixture.expire_command(60_000)), Err(Refusal::NothingToDo));
+        assert!(fixture.state.awaits_probe(&"web".into(), &"n2".into()), "n2 may have taken it over");
+        assert_eq!(fixture.state.awaits_probe(&"web".into(), &"n3".into()), has_expired_before);
+    }
+}
+
+#[test]
+fn an_expired_lease_replaces_no_probe_of_an_address_that_was_abandoned_on_its_node() {
+    for was_stateless in [false, true] {
+        let mut fixture = StateFixture::with_feature_level_5();
+        let web = fixture.manifests.resource_mut("web");
+        web.agent = "ocf:heartbeat:IPaddr2".parse().unwrap();
+        web.params.insert("ip".into(), "192.0.2.80".into());
+        let managed_web = web.clone();
+        fixture.set_stateless(if was_stateless { &["web"] } else { &[] }, "2");
+        fixture.probe_all();
+        fixture.run("web@n3");
+        fixture.manifests.resource_mut("web").managed = false;
+        fixture.push("3");
+        fixture.manifests.spec.resources.remove("web");
+        fixture.set_stateless(&[], "4");
+        assert!(!fixture.state.has_stateless_services());
+        fixture.suspect("n3");
+        fixture.manifests.spec.resources.insert("web".into(), managed_web);
+        fixture.set_stateless(&["web"], "5");
+        fixture.apply_ok(fixture.expire_command(TTL_MS));
+        assert!(fixture.state.awaits_probe(&"web".into(), &"n3".into()));
+    }
+}
