@@ -65,6 +65,7 @@ impl<T: Transport> RaftLog<T> {
                 if !inner.participation_gate.has_own_join_entry() {
                     return Err(RaftRequestError::NotCaughtUpAfterJoin);
                 }
+                inner.store.latencies().record_term_request();
                 encode_response(&inner.store.position().term)
             }
             RpcKind::Reverted => {

@@ -60,6 +60,8 @@ struct Measurements {
     writes: Samples,
     votes: Samples,
     heartbeats: BTreeMap<NodeId, Samples>,
+    /// When a leader last asked this node for its term.
+    term_requested_at: Option<Instant>,
 }
 
 /// All clones of this value share one state.
@@ -77,6 +79,14 @@ impl LatencyTracker {
 
     pub(crate) fn record_heartbeat(&self, peer: &NodeId, started_at: Instant) {
         self.lock().heartbeats.entry(peer.clone()).or_default().push(started_at..Instant::now());
+    }
+
+    pub(crate) fn record_term_request(&self) {
+        self.lock().term_requested_at = Some(Instant::now());
+    }
+
+    pub(crate) fn term_requested_at(&self) -> Option<Instant> {
+        self.lock().term_requested_at
     }
 
     /// How much longer a leader and its followers wait for each other. If only the leader's disk is slow, its followers

@@ -48,6 +48,10 @@ const TAKEOVER_CANDIDACY_COUNT: u32 = 6;
 /// A candidate with an old log waits longer after each refusal, up to this many.
 const MAX_FUTILE_CANDIDACY_COUNT: u32 = 8;
 
+/// How much longer a voter waits for a leader that sends no entries, but still renews the leases. That covers the first
+/// slow writes, after which the measured latency extends the timeout.
+const MAX_WAIT_FOR_STALLED_LEADER: Duration = Duration::from_secs(4);
+
 /// Controls when this voter stands for election. All clones of this value share one state.
 #[derive(Clone)]
 pub(super) struct ElectionControl {
@@ -149,6 +153,12 @@ impl ElectionControl {
             let leader = leader_name(&server_metrics.borrow());
             if let Some(leader) = leader {
                 deadline += timeout_extension(&state.borrow(), &leader);
+            }
+            if vote.voted_for == VotedFor::Leader
+                && state.borrow().has_stateless_services()
+                && let Some(requested_at) = latencies.term_requested_at()
+            {
+                deadline = deadline_after_term_request(config, deadline, requested_at, random);
             }
             if Instant::now() < deadline {
                 tokio::select! {
@@ -279,6 +289,13 @@ fn election_deadline(config: LogConfig, vote: VoteStatus, allowed_since: Instant
     vote.renewed_at.map_or(earliest, |renewed_at| earliest.max(renewed_at + timeout))
 }
 
+/// A leader that asks for the term lives, and only waits for a disk. An election would wait for the same disks, and
+/// would cost all stateless addresses meanwhile.
+fn deadline_after_term_request(config: LogConfig, deadline: Instant, requested_at: Instant, random: f64) -> Instant {
+    let timeout = config.election_max + config.election_min.mul_f64(random);
+    (requested_at + timeout).clamp(deadline, deadline + MAX_WAIT_FOR_STALLED_LEADER)
+}
+
 /// A random number, uniform in 0..1, from the generator of the operating system. 0.5 if that fails.
 fn random_fraction() -> f64 {
     let mut bytes = [0; 4];
@@ -317,6 +334,17 @@ mod tests {
         state.leases.insert("n1".into(), lease);
         assert!(state.has_stateless_services());
         assert_eq!(affordable_extension(&state), Duration::MAX);
+    }
+
+    #[test]
+    fn term_requests_delay_the_replacement_of_a_stalled_leader_but_not_of_a_dead_one() {
+        let heard_at = Instant::now();
+        let deadline = heard_at + Duration::from_millis(920);
+        let wait_ms = |requested_after_ms| {
+            let requested_at = heard_at + Duration::from_millis(requested_after_ms);
+            (deadline_after_term_request(LogConfig::DEFAULT, deadline, requested_at, 0.0) - heard_at).as_millis()
+        };
+        assert_eq!([0, 250, 2_000, 60_000].map(wait_ms), [920, 920, 2_620, 4_920]);
     }
 
     #[test]
