@@ -2,6 +2,7 @@
 //!
 //! A node that has lost only its link to the leader is not suspect, because the others hear it. But it gets no entries
 //! of the log, so it can neither start nor recover a service, and its watchdog lease ends.
+//! If no voter can take the lead, `suspicions` makes an exception for a node that blocks a stateless address.
 
 use crate::Effect;
 use crate::context::Context;

@@ -7,7 +7,7 @@
 //! A node is compared with what more than half of the voters had applied some time ago. So a follower does not lag if
 //! the log is idle, or if it is only a moment behind. Nothing is counted while no majority follows one leader: then the
 //! whole cluster is stalled, and no single node is to blame. This keeps nodes from being fenced when the leader is cut
-//! off, or when all TCP connections fail. No node is fenced either if it loses only its link to the leader, heartbeats
+//! off, or when all TCP connections fail. No node lags either if it loses only its link to the leader, heartbeats
 //! included: the other nodes still reach both.
 //!
 //! A node applies these rules to itself too. If they say that it is lost, it acts as if it heard no other node, so its
