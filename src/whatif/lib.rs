@@ -21,6 +21,7 @@ mod blockers;
 mod client_links;
 mod connectivity;
 mod equivalence;
+mod events;
 mod findings;
 mod healthy;
 mod outage;
@@ -33,13 +34,14 @@ mod unplaced;
 pub use agents::mark_replicas_in_sync;
 pub use client_links::addresses_by_link;
 pub use connectivity::{Connectivity, FailedComponents, UnfenceableReason, connectivity_after};
+pub use events::{FaultIgnoredReason, SimulationEvent, SimulationEventKind};
 pub use findings::{check_availability_requirements, find_availability_violations};
 pub use healthy::healthy_state;
 pub use outage::{DurationSum, OutageBound, WorstCaseOutage, worst_case_outages};
 #[doc(hidden)]
 pub use previous_names::*;
 pub use scenario::{ScenarioResult, run_scenario};
-pub use simulation::{FaultIgnoredReason, FaultSimulation, SimulationEvent, SimulationEventKind, SimulationResult};
+pub use simulation::{FaultSimulation, SimulationResult};
 pub use survey::{
     ClusterComponent, ComponentKind, HarmfulLoss, JobRunner, MAX_LOSSES, SurveyOptions, SurvivalReport,
     TooManyLossCombinations, run_sequentially, single_component_losses, survey,

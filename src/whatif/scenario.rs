@@ -3,7 +3,8 @@
 //! Running a [`Scenario`] returns the events, the final state of the cluster, and how that state differs from the
 //! expected result. Fields without an expectation are not checked.
 
-use crate::simulation::{FaultSimulation, SimulationEvent, SimulationResult};
+use crate::events::SimulationEvent;
+use crate::simulation::{FaultSimulation, SimulationResult};
 use crate::unplaced::RunningResources;
 use hafen_model::scenario::{Scenario, ScenarioExpectation};
 use hafen_model::{NodeId, ResourceId, Role, Spec};

@@ -17,16 +17,15 @@ use crate::connectivity::{
     Connectivity, FailedComponents, FenceEvidenceSource, connectivity_after, fence_evidence_source,
     working_fence_levels,
 };
+use crate::events::{FaultIgnoredReason, SimulationEvent, SimulationEventKind};
 use crate::unplaced::{AvailabilityShortfall, RunningResources, UnplacedResource, unplaced_resources};
 use hafen_model::scenario::{FailedOperation, ScenarioFault};
 use hafen_model::{
-    ActionKind, BootId, DeviceId, ExecStatus, Incarnation, LogIndex, MonitorResult, NodeId, OpName, Reason, ResourceId,
-    Role, Spec,
+    ActionKind, BootId, ExecStatus, Incarnation, LogIndex, MonitorResult, NodeId, OpName, ResourceId, Role, Spec,
 };
 use hafen_plan::{DryRun, DryRunRound, FenceDecision, Step, StepKind};
 use hafen_state::{ClaimKey, Command, Entry, Membership, OperationReport, Phase, State, Suspicion};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 /// The maximum number of plans in one simulation step, far more than are normally needed. It ends a failure that
 /// repeats forever.
@@ -34,82 +33,6 @@ const MAX_PLANS_PER_STEP: usize = 2_000;
 /// How often an operation fails before it succeeds again. This is more than the usual failure thresholds, so that their
 /// effect is visible.
 const MAX_INJECTED_FAILURES: u32 = 10;
-
-/// Something that happens during a simulation, and the round in which it happens.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SimulationEvent {
-    /// The round in the current step. Round 0 contains the faults themselves. Events in the same round happen at the
-    /// same time.
-    pub round: u32,
-    pub kind: SimulationEventKind,
-}
-
-/// What happens in a [`SimulationEvent`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SimulationEventKind {
-    /// A fault or repair that the scenario injects.
-    Fault(ScenarioFault),
-    /// A fault that had no effect, and the reason.
-    FaultIgnored(ScenarioFault, FaultIgnoredReason),
-    CutOff {
-        node: NodeId,
-    },
-    Reconnected {
-        node: NodeId,
-    },
-    QuorumLost {
-        votes: usize,
-        voters: usize,
-    },
-    QuorumRestored,
-    /// The devices of one fencing level switched the node off.
-    Fenced {
-        node: NodeId,
-        devices: Vec<DeviceId>,
-        executor: NodeId,
-        reason: String,
-    },
-    /// The node's watchdog has reset it, and its lease has ended.
-    WatchdogExpired {
-        node: NodeId,
-    },
-    /// The node has lost its stateless services.
-    LeaseExpired {
-        node: NodeId,
-    },
-    StepDone {
-        kind: StepKind,
-        key: ClaimKey,
-        reason: Reason,
-    },
-    StepFailed {
-        operation: OpName,
-        key: ClaimKey,
-    },
-    /// The cluster does not become stable, because the same events repeat.
-    NeverSettles,
-}
-
-/// Why a fault had no effect. `Display` gives the text.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FaultIgnoredReason {
-    /// The operation that was to fail was never planned.
-    OperationNeverPlanned(FailedOperation),
-    NotRunning(ResourceId),
-    NodeLost(NodeId),
-}
-
-impl fmt::Display for FaultIgnoredReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::OperationNeverPlanned(failure) => {
-                write!(f, "no {} of {} was planned on that node", failure.operation, failure.resource)
-            }
-            Self::NotRunning(resource) => write!(f, "{resource} is not running on that node"),
-            Self::NodeLost(node) => write!(f, "{node} is lost"),
-        }
-    }
-}
 
 /// An operation that is to fail during the current step.
 struct PendingInjectedFailure {
