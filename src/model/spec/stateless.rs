@@ -3,7 +3,8 @@
 //! They count from the newest heartbeat of a node that the leader has acknowledged, as those of a watchdog do. The
 //! kernel removes the node's addresses first, and its claims end [`ADDRESS_EXPIRY_MARGIN`] later.
 
-use crate::FailureDetection;
+use crate::{FailureDetection, ResourceId, Spec};
+use std::net::IpAddr;
 use std::time::Duration;
 
 /// Linux checks the lifetimes of addresses at most once a second, and usually removes one about 0.3 s late.
@@ -41,6 +42,17 @@ pub enum AddressLifetime {
     Forever,
     /// Until this time since boot. While that has passed, a start waits for a later one.
     Until(Duration),
+}
+
+impl Spec {
+    pub fn floating_address_of(&self, resource: &ResourceId) -> Option<IpAddr> {
+        self.resources.get(resource)?.floating_address()
+    }
+
+    /// The stateless resources that are floating addresses.
+    pub fn stateless_addresses(&self) -> impl Iterator<Item = (&ResourceId, IpAddr)> {
+        self.stateless.iter().filter_map(|resource| Some((resource, self.floating_address_of(resource)?)))
+    }
 }
 
 #[cfg(test)]

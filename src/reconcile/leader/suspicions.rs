@@ -273,7 +273,7 @@ impl ObservedNode<'_> {
         for (instance, assignment) in &state.assignment {
             if assignment.to.node == *self.name
                 && spec.stateless.contains(&instance.resource)
-                && spec.resources.get(&instance.resource).is_some_and(|resource| resource.floating_address().is_some())
+                && spec.floating_address_of(&instance.resource).is_some()
                 && !state.is_unmanaged_on(&instance.resource, self.name)
             {
                 return true;

@@ -6,6 +6,7 @@ use crate::testing::{for_each_seed, run_for, run_until_condition, settled_sim};
 use crate::world::Sim;
 use hafen_model::{FailureDetection, NodeRole, Spec, Strength};
 use hafen_state::{OverrideKind, OverrideScope};
+use std::net::IpAddr;
 
 const SEED_COUNT: u64 = 6;
 /// The time of docs/safety.md.
@@ -192,4 +193,40 @@ fn a_cold_start_does_not_wait_for_a_missing_node() {
         run_for(sim, 3 * RECOVERY_MS);
         assert_eq!([hosts(sim, "vip"), hosts(sim, "site")], [[1 - host], [1 - host]]);
     });
+}
+
+const NEW_ADDRESS: [u8; 4] = [192, 0, 2, 90];
+
+/// Changes the address `vip`, or gives `site` another one. Simulated services are told apart by `state`.
+fn push_new_address(sim: &mut Sim, name: &str) {
+    let mut resource = sim.spec.resources["vip"].clone();
+    resource.params.insert("ip".into(), IpAddr::from(NEW_ADDRESS).to_string());
+    resource.params.insert("state".into(), "/run/new".into());
+    if sim.spec.resources.insert(name.into(), resource).is_none() {
+        sim.spec.stateless.insert(name.into());
+        sim.spec.add_order(name, "site");
+        sim.spec.add_colocation(name, "site", Strength::Required, 1);
+    }
+    sim.push();
+}
+
+fn is_new_address_claimed(sim: &Sim) -> bool {
+    let state = sim.newest_state();
+    state.claims.values().any(|claim| state.floating_address_of(claim) == Some(NEW_ADDRESS.into()))
+}
+
+#[test]
+fn a_new_address_waits_for_a_lost_node_and_nothing_stops_meanwhile() {
+    for name in ["vip", "second-vip"] {
+        for_each_leader(|sim, host| {
+            sim.inject_fault(Fault::Isolated { host: 1 - host, duration_ms: 3 * RECOVERY_MS });
+            run_for(sim, RECOVERY_MS);
+            let running_services = Vec::from_iter(sim.hosts[host].services.keys().cloned());
+            push_new_address(sim, name);
+            run_for(sim, RECOVERY_MS);
+            assert!(!is_new_address_claimed(sim), "the lost node may have {name}");
+            assert_eq!(Vec::from_iter(sim.hosts[host].services.keys().cloned()), running_services);
+            run_until_condition(sim, |sim| is_new_address_claimed(sim));
+        });
+    }
 }

@@ -96,6 +96,7 @@ impl State {
         self.record_owners_of_removed_files(&spec);
         self.drop_removed_unmanaged_claims(ctx, &spec);
         self.record_replacement(&spec);
+        self.record_new_stateless_addresses(&spec);
         self.clear_failures_of_changed_resources(&spec, &renames);
         self.forget_superseded_updates(&spec);
         self.update_receivers(&spec);
@@ -129,9 +130,7 @@ impl State {
         let Some(current_spec) = self.spec_if_has(Feature::RemovalDropsUnmanagedClaims).cloned() else { return };
         let is_strict = self.has(Feature::RenameTracking);
         for key in self.removed_unmanaged_claims(next_spec) {
-            if let Some(claim) = self.claims.remove(&key) {
-                self.record_abandoned_address(&key, &claim);
-            }
+            self.claims.remove(&key);
             // The resource keeps running unmanaged, and people may promote any of its replicas. So forget which replica
             // has the newest data.
             if is_strict && let Some(primary_record) = self.primaries.get_mut(&key.instance.resource) {
@@ -202,6 +201,7 @@ impl State {
             self.claims.remove(&key);
         }
         self.record_replacement(next_spec);
+        self.record_new_stateless_addresses(next_spec);
         self.clear_failures_of_changed_resources(next_spec, &renames);
         self.forget_superseded_updates(next_spec);
     }

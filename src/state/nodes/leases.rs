@@ -33,10 +33,10 @@ pub struct NodeLease {
     /// The epochs of the claims that end with this lease.
     pub claims: BTreeSet<Epoch>,
     pub expiry: Option<LeaseExpiry>,
-    /// The resources that the node has not probed since they were unmanaged, also those that have left git. They may
-    /// run there with a permanent address.
+    /// The stateless addresses that the node may have without a lifetime, which no expiry would remove. They are new
+    /// or were unmanaged, and the node has neither probed nor leased them since.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub unprobed_after_maintenance: BTreeSet<ResourceId>,
+    pub unprobed_addresses: BTreeSet<IpAddr>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,9 +107,14 @@ impl State {
 
     /// Whether a start elsewhere needs no probe from this node, once its lease has expired.
     pub fn does_expiry_replace_probe(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
-        spec.stateless.contains(resource)
-            && !self.is_excluded_by_recovery(node.as_str())
-            && self.leases.get(node).is_none_or(|lease| !lease.unprobed_after_maintenance.contains(resource))
+        if !spec.stateless.contains(resource) || self.is_excluded_by_recovery(node.as_str()) {
+            return false;
+        }
+        !spec.floating_address_of(resource).is_some_and(|address| self.is_address_unprobed(address, node))
+    }
+
+    fn is_address_unprobed(&self, address: IpAddr, node: &NodeId) -> bool {
+        self.leases.get(node).is_some_and(|lease| lease.unprobed_addresses.contains(&address))
     }
 
     /// The duration of a lease by the target's manifests.
@@ -287,39 +292,53 @@ impl State {
         let mut leases = BTreeMap::new();
         for name in self.nodes.keys() {
             let previous = self.leases.get(name);
+            let claims = epochs_by_node.remove(name).unwrap_or_default();
             let lease = NodeLease {
                 ttl: previous.map_or(Duration::ZERO, |lease| lease.ttl).max(self.current_lease_ttl(name)),
-                claims: epochs_by_node.remove(name).unwrap_or_default(),
                 expiry: previous.and_then(|lease| lease.expiry.clone()),
-                unprobed_after_maintenance: self.unprobed_after_maintenance(name),
+                unprobed_addresses: self.unprobed_addresses(name, &claims),
+                claims,
             };
-            if !lease.claims.is_empty() || lease.expiry.is_some() || !lease.unprobed_after_maintenance.is_empty() {
+            if !lease.claims.is_empty() || lease.expiry.is_some() || !lease.unprobed_addresses.is_empty() {
                 leases.insert(name.clone(), lease);
             }
         }
         self.leases = leases;
     }
 
-    fn unprobed_after_maintenance(&self, name: &NodeId) -> BTreeSet<ResourceId> {
-        let mut resources = BTreeSet::new();
-        let Some(spec) = self.spec() else { return resources };
+    fn unprobed_addresses(&self, name: &NodeId, leased_epochs: &BTreeSet<Epoch>) -> BTreeSet<IpAddr> {
+        let mut addresses = BTreeSet::new();
+        let Some(spec) = self.spec() else { return addresses };
         if !self.must_report_probes(name) {
-            return resources;
+            return addresses;
         }
-        for resource in self.leases.get(name).iter().flat_map(|lease| &lease.unprobed_after_maintenance) {
-            if !self.is_probed(resource, name) && self.claim_on(resource, name).is_none() {
-                resources.insert(resource.clone());
+        for (resource, address) in spec.stateless_addresses() {
+            let may_be_permanent = match self.claim_on(resource, name) {
+                Some(claim) if self.floating_address_of(claim) == Some(address) => {
+                    !leased_epochs.contains(&claim.epoch)
+                }
+                Some(_) | None => self.is_address_unprobed(address, name) && !self.is_probed(resource, name),
+            };
+            if may_be_permanent || self.is_unmanaged_on(resource, name) {
+                addresses.insert(address);
             }
         }
-        resources.extend(spec.stateless.iter().filter(|resource| self.is_unmanaged_on(resource, name)).cloned());
-        resources
+        addresses
     }
 
-    /// Remembers an address that keeps running without a claim, because it may return to git as a stateless one.
-    pub(crate) fn record_abandoned_address(&mut self, key: &ClaimKey, claim: &Claim) {
-        if self.has(Feature::StatelessServices) && self.floating_address_of(claim).is_some() {
-            let lease = self.leases.entry(key.node.clone()).or_default();
-            lease.unprobed_after_maintenance.insert(key.instance.resource.clone());
+    /// Any node may have an address that becomes stateless, from keepalived or from a resource that was abandoned.
+    pub(crate) fn record_new_stateless_addresses(&mut self, next_spec: &Spec) {
+        let mut new_addresses = BTreeSet::from_iter(next_spec.stateless_addresses().map(|(_, address)| address));
+        if let Some(spec) = self.spec() {
+            for (_, address) in spec.stateless_addresses() {
+                new_addresses.remove(&address);
+            }
+        }
+        if new_addresses.is_empty() {
+            return;
+        }
+        for name in self.nodes.keys() {
+            self.leases.entry(name.clone()).or_default().unprobed_addresses.extend(&new_addresses);
         }
     }
 

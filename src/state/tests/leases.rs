@@ -26,6 +26,17 @@ impl StateFixture {
         self.push(revision);
     }
 
+    fn make_address(&mut self, name: &str, address: &str) {
+        let resource = self.manifests.spec.add_resource(name);
+        resource.agent = "ocf:heartbeat:IPaddr2".parse().unwrap();
+        resource.params.insert("ip".into(), address.into());
+    }
+
+    /// Whether a start of this resource would wait for n3, if that were lost now.
+    fn awaits_probe_after_expiry(&self, resource: &str) -> bool {
+        self.state_after_expiry().awaits_probe(&resource.into(), &"n3".into())
+    }
+
     pub(super) fn expire_command(&self, waited_ms: u64) -> Command {
         let node = &self.state.nodes["n3"];
         let (boot, suspicion) = (node.incarnation.boot.clone(), node.last_suspicion);
@@ -45,10 +56,14 @@ impl StateFixture {
 
     /// The claims that would be left if n3 were lost now.
     fn claims_after_expiry(&self) -> Vec<String> {
+        self.state_after_expiry().claims.keys().map(|key| key.instance.to_string()).collect()
+    }
+
+    fn state_after_expiry(&self) -> State {
         let mut fixture = Self { state: self.state.clone(), manifests: TestCluster::new(&[]) };
         fixture.suspect("n3");
         fixture.apply_ok(fixture.expire_command(60_000));
-        fixture.state.claims.keys().map(|key| key.instance.to_string()).collect()
+        fixture.state
     }
 }
 
@@ -127,9 +142,12 @@ fn a_commit_lengthens_a_lease_at_once_but_only_the_node_shortens_it() {
 }
 
 #[test]
-fn an_expired_lease_replaces_a_probe_unless_the_service_was_in_maintenance() {
+fn an_expired_lease_replaces_a_probe_unless_the_address_was_in_maintenance() {
     let mut fixture = StateFixture::with_feature_level_5();
+    fixture.make_address("db", "192.0.2.81");
+    fixture.make_address("web", "192.0.2.80");
     fixture.set_stateless(&["db", "web"], "2");
+    fixture.probe_all();
     let (scope, kind) = (OverrideScope::Resource("web".into()), OverrideKind::Maintenance);
     fixture.apply_ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None });
     fixture.suspect("n3");
@@ -170,25 +188,50 @@ fn after_a_recovery_stateless_services_wait_for_the_excluded_nodes() {
 }
 
 #[test]
+fn an_expired_lease_replaces_no_probe_of_a_new_address() {
+    let mut fixture = StateFixture::with_feature_level_5();
+    fixture.make_address("web", "192.0.2.80");
+    fixture.manifests.spec.add_resource("proxy");
+    fixture.set_stateless(&["web", "proxy"], "2");
+    assert_eq!(["web", "proxy"].map(|name| fixture.awaits_probe_after_expiry(name)), [true, false]);
+    fixture.probe_all();
+    fixture.run("web@n3");
+    assert!(!fixture.awaits_probe_after_expiry("web"));
+
+    fixture.make_address("web", "192.0.2.81");
+    fixture.push("3");
+    assert!(fixture.awaits_probe_after_expiry("web"), "n3 has a claim only on the previous address");
+}
+
+#[test]
+fn an_address_that_was_probed_needs_no_probe_under_another_name() {
+    let mut fixture = StateFixture::with_feature_level_5();
+    fixture.make_address("web", "192.0.2.80");
+    fixture.set_stateless(&["web"], "2");
+    fixture.probe_all();
+    fixture.manifests.spec.resources.remove("web");
+    fixture.make_address("shop", "192.0.2.80");
+    fixture.manifests.resource_mut("shop").params.insert("nic".into(), "eth1".into());
+    fixture.set_stateless(&["shop"], "3");
+    assert!(!fixture.awaits_probe_after_expiry("shop"));
+}
+
+#[test]
 fn an_expired_lease_replaces_no_probe_of_an_address_that_was_abandoned_on_its_node() {
-    for was_stateless in [false, true] {
+    for (was_stateless, next_name) in [(false, "web"), (true, "web"), (false, "shop"), (true, "shop")] {
         let mut fixture = StateFixture::with_feature_level_5();
-        let web = fixture.manifests.resource_mut("web");
-        web.agent = "ocf:heartbeat:IPaddr2".parse().unwrap();
-        web.params.insert("ip".into(), "192.0.2.80".into());
-        let managed_web = web.clone();
+        fixture.make_address("web", "192.0.2.80");
         fixture.set_stateless(if was_stateless { &["web"] } else { &[] }, "2");
         fixture.probe_all();
         fixture.run("web@n3");
         fixture.manifests.resource_mut("web").managed = false;
         fixture.push("3");
         fixture.manifests.spec.resources.remove("web");
-        fixture.set_stateless(&[], "4");
-        assert!(!fixture.state.has_stateless_services());
-        fixture.suspect("n3");
-        fixture.manifests.spec.resources.insert("web".into(), managed_web);
-        fixture.set_stateless(&["web"], "5");
-        fixture.apply_ok(fixture.expire_command(TTL_MS));
-        assert!(fixture.state.awaits_probe(&"web".into(), &"n3".into()));
+        if next_name == "web" {
+            fixture.set_stateless(&[], "4");
+        }
+        fixture.make_address(next_name, "192.0.2.80");
+        fixture.set_stateless(&[next_name], "5");
+        assert!(fixture.awaits_probe_after_expiry(next_name), "{was_stateless} {next_name}");
     }
 }
