@@ -66,6 +66,45 @@ pub(crate) fn find_neighbor(floating_address: IpAddr, node_addresses: &[IpAddr])
     None
 }
 
+/// The variables with which `IPaddr2` finds this resource's address as it is on the node. The agent overlooks an address
+/// with another prefix length, such as the /32 of keepalived, so that a second node would get it too.
+pub(crate) fn environment_for_existing_address(resource: &Resource) -> Vec<(String, String)> {
+    let local_addresses = interface_addresses().unwrap_or_default();
+    let Some(existing) = find_with_other_prefix(resource, &local_addresses) else { return Vec::new() };
+    vec![
+        ("OCF_RESKEY_cidr_netmask".to_owned(), existing.prefix_length().to_string()),
+        ("OCF_RESKEY_nic".to_owned(), links::without_label(&existing.interface).to_owned()),
+    ]
+}
+
+/// A copy on another interface does not count. The real servers of LVS have one on `lo` or a dummy interface.
+fn find_with_other_prefix<'a>(
+    resource: &Resource,
+    local_addresses: &'a [InterfaceAddress],
+) -> Option<&'a InterfaceAddress> {
+    let address = resource.floating_address()?;
+    if resource.params.contains_key("network_namespace") {
+        return None;
+    }
+    let interface = match resource.params.get("nic") {
+        Some(interface) => interface,
+        None => {
+            let neighbors = local_addresses.iter().filter(|local| local.address != address);
+            &neighbors.filter(|local| local.is_in_same_subnet(address)).max_by_key(|local| local.netmask)?.interface
+        }
+    };
+    let mut existing = None;
+    for local in local_addresses.iter().filter(|local| local.address == address) {
+        if resource.params.get("cidr_netmask") == Some(&local.prefix_length().to_string()) {
+            return None;
+        }
+        if links::without_label(&local.interface) == links::without_label(interface) {
+            existing = Some(local);
+        }
+    }
+    existing
+}
+
 pub(crate) fn is_local(address: IpAddr) -> bool {
     interface_addresses().unwrap_or_default().iter().any(|local| local.address == address)
 }
@@ -103,6 +142,13 @@ impl InterfaceAddress {
         candidates.max_by_key(|local| (local.address == address, local.netmask))
     }
 
+    fn prefix_length(&self) -> u32 {
+        match self.netmask {
+            IpAddr::V4(netmask) => netmask.to_bits().count_ones(),
+            IpAddr::V6(netmask) => netmask.to_bits().count_ones(),
+        }
+    }
+
     fn is_in_same_subnet(&self, other: IpAddr) -> bool {
         match (self.address, self.netmask, other) {
             (IpAddr::V4(own), IpAddr::V4(netmask), IpAddr::V4(other)) => own & netmask == other & netmask,
@@ -127,5 +173,27 @@ mod tests {
         }
         resource.params.insert("nic".into(), "eth0".into());
         assert_eq!(describe_missing_network(&resource), None);
+    }
+
+    #[test]
+    fn an_address_with_another_prefix_is_found_only_on_its_own_interface() {
+        let local = |interface: &str, address: &str, netmask: &str| InterfaceAddress {
+            interface: interface.to_owned(),
+            address: address.parse().unwrap(),
+            netmask: netmask.parse().unwrap(),
+        };
+        let mut resource = Resource::new(AgentRef::Ocf { provider: "heartbeat".into(), name: "IPaddr2".into() });
+        resource.params.insert("ip".into(), "192.0.2.80".into());
+        resource.params.insert("cidr_netmask".into(), "24".into());
+        for (interface, netmask, prefix_length) in [
+            ("eth0", "255.255.255.255", Some(32)),
+            ("eth0:vip", "255.255.255.128", Some(25)),
+            ("eth0", "255.255.255.0", None),
+            ("lo", "255.255.255.255", None),
+        ] {
+            let addresses = [local("eth0", "192.0.2.1", "255.255.255.0"), local(interface, "192.0.2.80", netmask)];
+            let existing = find_with_other_prefix(&resource, &addresses);
+            assert_eq!(existing.map(InterfaceAddress::prefix_length), prefix_length, "{interface} {netmask}");
+        }
     }
 }

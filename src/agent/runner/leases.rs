@@ -1,7 +1,7 @@
-//! Runs `IPaddr2` for an address that has a lifetime.
+//! Runs `IPaddr2` for an address that has a lifetime, or that exists with another prefix length.
 
 use super::{ActionResult, AgentRunner, RunnerInner};
-use crate::address::is_local;
+use crate::address::{environment_for_existing_address, is_local};
 use crate::secrets::DecryptedSecrets;
 use hafen_model::spec::stateless::AddressLifetime;
 use hafen_model::{ActionKind, AgentRequest, ExecStatus};
@@ -16,6 +16,7 @@ impl AgentRunner {
 }
 
 impl RunnerInner {
+    /// Runs any OCF agent, with what `IPaddr2` needs in addition.
     pub(super) async fn run_ocf_with_lease(
         &self,
         request: &AgentRequest,
@@ -23,20 +24,25 @@ impl RunnerInner {
         name: &str,
         secrets: &DecryptedSecrets,
     ) -> ActionResult {
-        let address = match request.definition.resource.floating_address() {
-            Some(address) if request.is_leased => address,
-            Some(_) | None => return self.run_ocf(request, provider, name, secrets, &[]).await,
+        let resource = &request.definition.resource;
+        let Some(address) = resource.floating_address() else {
+            return self.run_ocf(request, provider, name, secrets, &[]).await;
         };
+        // The instances of a clone derive other addresses from `ip`, or share it on purpose.
+        let looks_for_address = request.kind != ActionKind::Start && request.definition.clone.is_none();
+        let mut env = if looks_for_address { environment_for_existing_address(resource) } else { Vec::new() };
+        if !request.is_leased {
+            return self.run_ocf(request, provider, name, secrets, &env).await;
+        }
         if request.kind != ActionKind::Stop {
-            return self
-                .run_ocf(request, provider, name, secrets, &self.address_leases.agent_environment(address))
-                .await;
+            env.extend(self.address_leases.agent_environment(address));
+            return self.run_ocf(request, provider, name, secrets, &env).await;
         }
         self.address_leases.begin_stop(address);
-        let mut result = self.run_ocf(request, provider, name, secrets, &[]).await;
+        let mut result = self.run_ocf(request, provider, name, secrets, &env).await;
         // The agent fails if the address expires just before it is deleted.
         if matches!(result.status, ExecStatus::Exited(1..)) && !is_local(address) {
-            result = self.run_ocf(request, provider, name, secrets, &[]).await;
+            result = self.run_ocf(request, provider, name, secrets, &env).await;
         }
         self.address_leases.end_stop(address);
         result
