@@ -99,6 +99,7 @@ impl State {
     /// Updates the records that follow from claims and nodes. Called after every accepted command.
     fn update_records_after_command(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) {
         self.update_leases(ctx);
+        self.update_probed_addresses();
         self.prune_reloads();
         self.update_clone_notifications();
         // After these commands, the node's disk may have been replaced or restored from a backup.

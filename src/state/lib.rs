@@ -311,6 +311,9 @@ pub struct State {
     /// The claims of stateless services that depend on the lease of each node. Stored since format 5.
     #[serde(skip)]
     pub leases: BTreeMap<NodeId, NodeLease>,
+    /// The stateless addresses that each node is known to have at most with a lifetime. Stored since format 5.
+    #[serde(skip)]
+    pub probed_addresses: BTreeMap<NodeId, BTreeSet<std::net::IpAddr>>,
     /// How far the last `CorrectClock` has set the agreed time back. Stored since format 5.
     #[serde(skip)]
     pub clock_set_back_ms: u64,

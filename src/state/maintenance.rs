@@ -84,10 +84,19 @@ impl State {
         self.require_monitors_after_maintenance(|key| scope_covers(&spec, scope, &key.instance.resource, &key.node));
     }
 
-    /// Keeps the promotable resources of these claims unmanaged until each claim was monitored again.
+    /// Keeps the promotable resources of these claims unmanaged until each claim was monitored again. So too stateless
+    /// addresses, because one that runs with a lease ends the wait for the probes of lost nodes.
     fn require_monitors_after_maintenance(&mut self, is_affected: impl Fn(&ClaimKey) -> bool) {
-        let replicas = self.claims.iter().filter(|(key, claim)| claim.role != Role::Started && is_affected(key));
-        self.await_monitors(replicas.map(|(key, _)| key.clone()).collect());
+        let mut keys = Vec::new();
+        for (key, claim) in self.claims.iter().filter(|(key, _)| is_affected(key)) {
+            let is_address_without_lease = self.is_stateless(&key.instance.resource)
+                && self.floating_address_of(claim).is_some()
+                && !self.is_claim_leased(key, claim);
+            if claim.role != Role::Started || is_address_without_lease {
+                keys.push(key.clone());
+            }
+        }
+        self.await_monitors(keys);
     }
 
     /// Keeps the resources of these claims unmanaged until a monitor that begins after this log entry has reported.

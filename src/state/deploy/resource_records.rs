@@ -51,6 +51,7 @@ impl State {
             adopted_reservations: _,
             restarts: _,
             leases: _,
+            probed_addresses: _,
             // These are not about single resources.
             target: _,
             last_good: _,

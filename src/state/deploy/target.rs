@@ -96,7 +96,6 @@ impl State {
         self.record_owners_of_removed_files(&spec);
         self.drop_removed_unmanaged_claims(ctx, &spec);
         self.record_replacement(&spec);
-        self.record_new_stateless_addresses(&spec);
         self.clear_failures_of_changed_resources(&spec, &renames);
         self.forget_superseded_updates(&spec);
         self.update_receivers(&spec);
@@ -201,7 +200,6 @@ impl State {
             self.claims.remove(&key);
         }
         self.record_replacement(next_spec);
-        self.record_new_stateless_addresses(next_spec);
         self.clear_failures_of_changed_resources(next_spec, &renames);
         self.forget_superseded_updates(next_spec);
     }

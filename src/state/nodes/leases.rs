@@ -33,10 +33,6 @@ pub struct NodeLease {
     /// The epochs of the claims that end with this lease.
     pub claims: BTreeSet<Epoch>,
     pub expiry: Option<LeaseExpiry>,
-    /// The stateless addresses that the node may have without a lifetime, which no expiry would remove. They are new
-    /// or were unmanaged, and the node has neither probed nor leased them since.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub unprobed_addresses: BTreeSet<IpAddr>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,20 +97,8 @@ impl State {
             && (!self.is_unmanaged_on(resource, &key.node) || planted(Planted::LeaseExpiresInMaintenance))
     }
 
-    fn is_stateless(&self, resource: &ResourceId) -> bool {
+    pub(crate) fn is_stateless(&self, resource: &ResourceId) -> bool {
         self.spec().is_some_and(|spec| spec.stateless.contains(resource))
-    }
-
-    /// Whether a start elsewhere needs no probe from this node, once its lease has expired.
-    pub fn does_expiry_replace_probe(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
-        if !spec.stateless.contains(resource) || self.is_excluded_by_recovery(node.as_str()) {
-            return false;
-        }
-        !spec.floating_address_of(resource).is_some_and(|address| self.is_address_unprobed(address, node))
-    }
-
-    fn is_address_unprobed(&self, address: IpAddr, node: &NodeId) -> bool {
-        self.leases.get(node).is_some_and(|lease| lease.unprobed_addresses.contains(&address))
     }
 
     /// The duration of a lease by the target's manifests.
@@ -266,6 +250,8 @@ impl State {
             let resource = &key.instance.resource;
             spec.stateless.contains(resource) && !self.is_unmanaged_in_spec(spec, resource, name)
         });
+        let addresses = keys.iter().filter_map(|key| spec.floating_address_of(&key.instance.resource));
+        self.probed_addresses.entry(name.clone()).or_default().extend(addresses);
         self.expire_claims(name, &keys, self.index);
         true
     }
@@ -292,54 +278,16 @@ impl State {
         let mut leases = BTreeMap::new();
         for name in self.nodes.keys() {
             let previous = self.leases.get(name);
-            let claims = epochs_by_node.remove(name).unwrap_or_default();
             let lease = NodeLease {
                 ttl: previous.map_or(Duration::ZERO, |lease| lease.ttl).max(self.current_lease_ttl(name)),
+                claims: epochs_by_node.remove(name).unwrap_or_default(),
                 expiry: previous.and_then(|lease| lease.expiry.clone()),
-                unprobed_addresses: self.unprobed_addresses(name, &claims),
-                claims,
             };
-            if !lease.claims.is_empty() || lease.expiry.is_some() || !lease.unprobed_addresses.is_empty() {
+            if !lease.claims.is_empty() || lease.expiry.is_some() {
                 leases.insert(name.clone(), lease);
             }
         }
         self.leases = leases;
-    }
-
-    fn unprobed_addresses(&self, name: &NodeId, leased_epochs: &BTreeSet<Epoch>) -> BTreeSet<IpAddr> {
-        let mut addresses = BTreeSet::new();
-        let Some(spec) = self.spec() else { return addresses };
-        if !self.must_report_probes(name) {
-            return addresses;
-        }
-        for (resource, address) in spec.stateless_addresses() {
-            let may_be_permanent = match self.claim_on(resource, name) {
-                Some(claim) if self.floating_address_of(claim) == Some(address) => {
-                    !leased_epochs.contains(&claim.epoch)
-                }
-                Some(_) | None => self.is_address_unprobed(address, name) && !self.is_probed(resource, name),
-            };
-            if may_be_permanent || self.is_unmanaged_on(resource, name) {
-                addresses.insert(address);
-            }
-        }
-        addresses
-    }
-
-    /// Any node may have an address that becomes stateless, from keepalived or from a resource that was abandoned.
-    pub(crate) fn record_new_stateless_addresses(&mut self, next_spec: &Spec) {
-        let mut new_addresses = BTreeSet::from_iter(next_spec.stateless_addresses().map(|(_, address)| address));
-        if let Some(spec) = self.spec() {
-            for (_, address) in spec.stateless_addresses() {
-                new_addresses.remove(&address);
-            }
-        }
-        if new_addresses.is_empty() {
-            return;
-        }
-        for name in self.nodes.keys() {
-            self.leases.entry(name.clone()).or_default().unprobed_addresses.extend(&new_addresses);
-        }
     }
 
     pub fn floating_address_of(&self, claim: &Claim) -> Option<IpAddr> {

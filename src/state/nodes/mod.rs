@@ -10,5 +10,6 @@ pub(crate) mod fencing;
 pub(crate) mod leases;
 pub(crate) mod members;
 pub(crate) mod observations;
+mod probed_addresses;
 pub(crate) mod types;
 pub(crate) mod watchdog;

@@ -14,6 +14,16 @@ impl StateFixture {
         fixture
     }
 
+    /// `web` is a stateless address, and runs as `key_text` says.
+    fn with_stateless_address(key_text: &str) -> Self {
+        let mut fixture = Self::with_feature_level_5();
+        fixture.make_address("web", "192.0.2.80");
+        fixture.set_stateless(&["web"], "2");
+        fixture.probe_all();
+        fixture.run(key_text);
+        fixture
+    }
+
     fn with_feature_level_5() -> Self {
         let mut fixture = Self::new();
         fixture.state.feature_level = 5;
@@ -44,8 +54,12 @@ impl StateFixture {
     }
 
     pub(super) fn lease_report_command(&self) -> Command {
-        let incarnation = self.state.nodes["n3"].incarnation.clone();
-        Command::Lease(LeaseCommand::Report { node: "n3".into(), incarnation, seen_index: self.state.index })
+        self.lease_report_of("n3")
+    }
+
+    fn lease_report_of(&self, node: &str) -> Command {
+        let incarnation = self.state.nodes[node].incarnation.clone();
+        Command::Lease(LeaseCommand::Report { node: node.into(), incarnation, seen_index: self.state.index })
     }
 
     fn clear_suspicion_of_n3(&self) -> Command {
@@ -159,7 +173,56 @@ fn an_expired_lease_replaces_a_probe_unless_the_address_was_in_maintenance() {
     assert_eq!(["db", "web"].map(|name| unprobed_node(&fixture, name)), [None, Some("n3".into())]);
     fixture.apply_ok(fixture.clear_suspicion_of_n3());
     fixture.probe_all();
-    assert!(fixture.state.leases.is_empty());
+    assert!(!fixture.awaits_probe_after_expiry("web"));
+}
+
+#[test]
+fn an_address_that_still_runs_after_a_maintenance_needs_no_probe_of_a_lost_node() {
+    for (reading, awaits_probe) in [(MonitorResult::Running, false), (MonitorResult::Stopped, true)] {
+        let mut fixture = StateFixture::with_stateless_address("web@n1");
+        fixture.suspect("n3");
+        fixture.apply_ok(fixture.expire_command(TTL_MS));
+        let (scope, kind, by) = (OverrideScope::Cluster, OverrideKind::Maintenance, "ann".to_owned());
+        fixture.apply_ok(Command::SetOverride { scope, kind, by, reason: String::new(), expires_ms: None });
+        fixture.apply_ok(Command::ClearOverride { id: fixture.state.last_override, by: "ann".into() });
+        assert_eq!(fixture.try_apply(fixture.lease_report_of("n1")), Err(Refusal::NothingToDo));
+        fixture.monitor("web@n1", reading).unwrap();
+        fixture.apply_ok(fixture.lease_report_of("n1"));
+        assert_eq!(fixture.state.awaits_probe(&"web".into(), &"n3".into()), awaits_probe, "{reading:?}");
+    }
+}
+
+#[test]
+fn an_address_that_a_revert_brings_back_needs_no_probe_of_a_node_that_was_lost_meanwhile() {
+    for is_removed in [false, true] {
+        let mut fixture = StateFixture::with_stateless_address("web@n3");
+        let previous_spec = fixture.manifests.spec.clone();
+        if is_removed {
+            fixture.suspect("n3");
+            fixture.manifests.spec.resources.remove("web");
+            fixture.set_stateless(&[], "3");
+        } else {
+            fixture.make_address("web", "192.0.2.81");
+            fixture.push("3");
+            fixture.suspect("n3");
+        }
+        fixture.apply_ok(fixture.expire_command(TTL_MS));
+        fixture.manifests.spec = previous_spec;
+        fixture.push("4");
+        assert!(!fixture.state.awaits_probe(&"web".into(), &"n3".into()), "{is_removed}");
+    }
+}
+
+#[test]
+fn a_node_that_responds_must_probe_an_address_that_returns_to_git() {
+    let mut fixture = StateFixture::with_stateless_address("web@n1");
+    fixture.stop("web@n1");
+    fixture.make_address("web", "192.0.2.81");
+    fixture.push("3");
+    fixture.probe_all();
+    fixture.make_address("web", "192.0.2.80");
+    fixture.push("4");
+    assert!(fixture.awaits_probe_after_expiry("web"));
 }
 
 #[test]

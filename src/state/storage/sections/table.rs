@@ -74,6 +74,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         observations,
         outgoing_primaries,
         leases,
+        probed_addresses,
         fenced_for_stop_until_ms,
         clock_set_back_ms,
         // Formats 1 and 2 store these by position. No field may be added to them.
@@ -158,6 +159,7 @@ pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut Nested
         row("adopted_reservations", Feature::Volumes, Export::Omitted, Value(adopted_reservations)),
         row("outgoing_primaries", Feature::RecoveryNotifications, Export::Omitted, Value(outgoing_primaries)),
         row("leases", Feature::StatelessServices, Export::AsSection, Value(leases)),
+        row("probed_addresses", Feature::StatelessServices, Export::AsSection, Value(probed_addresses)),
         row("clock_set_back_ms", Feature::ClockCorrections, Export::Omitted, Value(clock_set_back_ms)),
         row("observations", Feature::Observations, Export::AsSection, Value(observations)),
         row(
