@@ -9,8 +9,10 @@
 //! rollback passed those checks when it was first pushed.
 
 use crate::explain::predict::PredictedKind;
-use crate::{assign, predict};
-use hafen_model::{ChangeWindow, NoChangeWindowOpen, NodeId, NodeRole, ResourceId, Revision, Spec, TargetRole};
+use crate::{AwaitedProbe, assign, predict, probes_awaited_from_lost_nodes};
+use hafen_model::{
+    ChangeWindow, NoChangeWindowOpen, NodeId, NodeRole, Resource, ResourceId, Revision, Spec, TargetRole,
+};
 use hafen_state::{ClaimKey, Feature, Membership, OverrideKind, Refusal, State};
 use jiff::{Timestamp, Zoned};
 use std::collections::BTreeSet;
@@ -95,6 +97,13 @@ pub enum TargetRefusal {
     )]
     NeedsProbeOfLostNode { resource: ResourceId, node: NodeId },
     #[error(
+        "the commit replaces {resource}, but {successor} cannot start, because it may run on the lost node {node}; \
+         bring {node} back, or make sure that it is off and run `hafen fence confirm {node} --reason 'unplugged it'`",
+        successor = awaited.resource,
+        node = awaited.node
+    )]
+    SuccessorCannotStart { resource: ResourceId, awaited: AwaitedProbe },
+    #[error(
         "the commit removes the `promoteIf` of {resource} while the replica on {node} has diverged; \
          first run `hafen rejoin {resource} --on {node}`"
     )]
@@ -125,6 +134,7 @@ impl TargetRefusal {
             | Self::StopsPreexistingServices(_)
             | Self::LeavesNoPrimary(_)
             | Self::NeedsProbeOfLostNode { .. }
+            | Self::SuccessorCannotStart { .. }
             | Self::RemovesUnmanaged(_) => true,
             Self::Suspended(_)
             | Self::FileSetsNeedUpgradedNodes(_)
@@ -166,6 +176,7 @@ pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), T
         if !waived.removals {
             check_unintended_stops(current_spec, spec, state)?;
             check_successors_can_be_probed(current_spec, spec, state)?;
+            check_replacements_can_start(current_spec, spec, state)?;
         }
         if !waived.unmanaged_removals {
             check_unmanaged_not_removed(spec, state)?;
@@ -320,6 +331,35 @@ fn check_successors_can_be_probed(current_spec: &Spec, next_spec: &Spec, state: 
         };
         if has_successor && claim.is_running() && !state.is_unmanaged_on(name, &key.node) {
             return Err(TargetRefusal::NeedsProbeOfLostNode { resource: name.clone(), node: node.clone() });
+        }
+    }
+    Ok(())
+}
+
+/// The planner delays a restart or a rename while the service could not start again. That does not help a service that
+/// is replaced by another one, or those that already use the new value of an address.
+fn check_replacements_can_start(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
+    if state.nodes.values().all(|node| node.membership != Membership::Suspect) {
+        return Ok(());
+    }
+    let probes = probes_awaited_from_lost_nodes(next_spec, &state_after_target_change(next_spec, state));
+    let awaited_address = probes.iter().find(|probe| next_spec.floating_address_of(&probe.resource).is_some());
+    let awaited_new_resource = probes.iter().find(|probe| !current_spec.resources.contains_key(&probe.resource));
+    let next_addresses = BTreeSet::from_iter(next_spec.resources.values().filter_map(Resource::floating_address));
+    for (key, claim) in &state.claims {
+        let name = &key.instance.resource;
+        let Some(resource) = current_spec.resources.get(name) else { continue };
+        if !claim.is_running() || state.is_unmanaged_on(name, &key.node) {
+            continue;
+        }
+        let is_removed = !next_spec.resources.contains_key(name) && state.renamed_to(next_spec, name).is_none();
+        let awaited = match resource.floating_address() {
+            Some(address) if is_removed || !next_addresses.contains(&address) => awaited_address,
+            None if is_removed => awaited_new_resource,
+            Some(_) | None => None,
+        };
+        if let Some(awaited) = awaited {
+            return Err(TargetRefusal::SuccessorCannotStart { resource: name.clone(), awaited: awaited.clone() });
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use super::rolling_restart::{self, needs_rolling_restart};
 use super::{PreparedOperation, member_resources, resolve_resource, state_after_commands};
 use crate::ApiError;
 use crate::report::hosts::missing_cdrom_finding;
-use crate::report::remedies::why_command_hint;
+use crate::report::remedies::{confirm_off_hint, why_command_hint};
 use crate::report::verdicts::verdict_views;
 use crate::types::{Verdict, WaitFor};
 use hafen_model::{Dependencies, ResourceId};
@@ -102,8 +102,10 @@ fn lost_node_obstacle(state: &State, members: &[&ResourceId], stopped_state: &St
     for resource in stopped_resources {
         if let Some(node) = state.nodes.keys().find(|node| !state.is_online(node) && state.awaits_probe(resource, node))
         {
+            let has_fencing = state.nodes[node].document.as_ref().is_some_and(|stored| !stored.node.fencing.is_empty());
+            let hint = if has_fencing { format!("`hafen fence {node}`") } else { confirm_off_hint(node.as_str()) };
             return Some(format!(
-                "{resource} would not start again: {node} is lost, and may be running it. Next: `hafen fence {node}`"
+                "{resource} would not start again: {node} is lost, and may be running it. Next: {hint}"
             ));
         }
     }
@@ -147,6 +149,9 @@ mod tests {
             .assert_eq(&obstacle_for(&cluster, "a").unwrap());
         assert_eq!(obstacle_for(&cluster, "disk"), obstacle_for(&cluster, "a"));
         assert_eq!(obstacle_for(&cluster, "other"), None);
+        cluster.set_fencing_levels("n3", 0);
+        expect!["a would not start again: n3 is lost, and may be running it. Next: make sure that n3 is powered off, then run `hafen fence confirm n3 --reason 'unplugged it'`"]
+            .assert_eq(&obstacle_for(&cluster, "a").unwrap());
     }
 
     #[test]

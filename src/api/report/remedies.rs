@@ -146,7 +146,7 @@ pub(super) fn start_node_hint(node: &str) -> String {
 }
 
 /// The advice for a lost node that the cluster cannot prove to be off.
-pub(super) fn confirm_off_hint(node: &str) -> String {
+pub(crate) fn confirm_off_hint(node: &str) -> String {
     format!("make sure that {node} is powered off, then run `hafen fence confirm {node} --reason 'unplugged it'`")
 }
 

@@ -126,6 +126,7 @@ fn push_option_overriding(refusal: &TargetRefusal) -> Option<PushCheckWaiver> {
         TargetRefusal::StopsTooManyResources(_)
         | TargetRefusal::StopsPreexistingServices(_)
         | TargetRefusal::NeedsProbeOfLostNode { .. }
+        | TargetRefusal::SuccessorCannotStart { .. }
         | TargetRefusal::LeavesNoPrimary(_) => Some(PushCheckWaiver::AllowRemovals),
         TargetRefusal::RemovesUnmanaged(_) => Some(PushCheckWaiver::AbandonUnmanagedServices),
         TargetRefusal::Suspended(_)

@@ -8,6 +8,7 @@
 
 pub mod dry_run;
 mod file_reports;
+pub mod lost_probes;
 pub mod obstacles;
 pub mod predict;
 pub mod situation;

@@ -96,3 +96,40 @@ fn no_service_is_stopped_for_a_change_that_a_node_lost_in_maintenance_must_probe
     let refusal = TargetRefusal::NeedsProbeOfLostNode { resource: "a".into(), node: "n2".into() };
     assert_eq!(check_as_target(&cluster, WaivedChecks::default()), Err(refusal));
 }
+
+fn set_address(cluster: &mut TestCluster, name: &str, address: &str) {
+    let resource = cluster.spec.add_resource(name);
+    resource.agent = "ocf:heartbeat:IPaddr2".parse().unwrap();
+    resource.params.insert("ip".into(), address.into());
+}
+
+#[test]
+fn nothing_is_replaced_by_what_waits_for_a_lost_node_without_fencing() {
+    let add_service = |cluster: &mut TestCluster| {
+        cluster.spec.add_resource("d").agent = "ocf:heartbeat:nginx".parse().unwrap();
+    };
+    let refused_resource = |change: &dyn Fn(&mut TestCluster), fencing_levels: usize| {
+        let mut cluster = running_cluster();
+        set_address(&mut cluster, "ip", "192.0.2.80");
+        cluster.probe_all().add_running(&["ip@n1"]).set_fencing_levels("n2", fencing_levels).suspect("n2");
+        cluster.state.specs.insert(cluster.state.target.as_ref().unwrap().spec, cluster.spec.clone().into());
+        change(&mut cluster);
+        assert_eq!(check_as_target(&cluster, WaivedChecks::ALL), Ok(()));
+        match check_as_target(&cluster, WaivedChecks::default()) {
+            Ok(()) => None,
+            Err(TargetRefusal::SuccessorCannotStart { resource, .. }) => Some(resource.to_string()),
+            Err(refusal) => panic!("{refusal}"),
+        }
+    };
+    let change_address = |cluster: &mut TestCluster| set_address(cluster, "ip", "192.0.2.81");
+    assert_eq!(refused_resource(&change_address, 0).as_deref(), Some("ip"));
+    assert_eq!(refused_resource(&change_address, 1), None);
+    let replace_service = |cluster: &mut TestCluster| {
+        cluster.spec.resources.remove("a");
+        add_service(cluster);
+    };
+    assert_eq!(refused_resource(&replace_service, 0).as_deref(), Some("a"));
+    assert_eq!(refused_resource(&add_service, 0), None);
+    assert_eq!(refused_resource(&|cluster| set_address(cluster, "second-ip", "192.0.2.81"), 0), None);
+    assert_eq!(refused_resource(&|cluster| _ = cluster.spec.resources.remove("ip"), 0), None);
+}

@@ -88,3 +88,26 @@ fn a_stateless_address_outlasts_commits_restarts_a_maintenance_and_a_cut_between
         cluster.lab.wait_until(WAIT_TIMEOUT, "a node serves", || cluster.serving_node().is_some());
     });
 }
+
+#[test]
+fn an_address_of_keepalived_is_adopted_and_does_not_change_while_a_node_is_lost() {
+    let cluster = Cluster::new(3);
+    cluster.lab.node("n2").sh(&format!("ip address add {VIP}/32 dev eth0")).ok();
+    let mut manifests = stateless_web();
+    cluster.push_and_settle(&manifests);
+    let (active_node, standby_node) = active_and_standby(&cluster);
+    assert_eq!(active_node.name(), "n2");
+    wait_for_permanent_address(&cluster, active_node, false);
+    cluster.probe_during(|_| {
+        cluster.hafen("n3", "drain n2").ok();
+        wait_until_serving(&cluster, standby_node);
+    });
+
+    active_node.off();
+    wait_for_command(&cluster, "n3", "hafen events | grep -q 'the lease of n2 has expired'");
+    edit(&mut manifests, "web.yaml", VIP, "10.77.0.101");
+    let push = cluster.push("n3", &manifests, "");
+    assert!(!push.success());
+    assert_contains(&push.stdout, "cannot start, because it may run on the lost node n2");
+    wait_until_serving(&cluster, standby_node);
+}

@@ -11,6 +11,8 @@ pub(crate) mod differences;
 pub mod file_changes;
 pub mod simulation;
 
+use super::remedies::confirm_off_hint;
+use super::text::join_names;
 use crate::types::{EstimateBasis, EstimateView, Impact, OutageView, PlanView, PlannedAction, Unplaced, Untouched};
 use hafen_model::{InstanceId, Kind, PlanId, Reason, Resource, ResourceId, Role, Spec, UpdateObstacle, UpdatePolicy};
 use hafen_plan::{
@@ -60,8 +62,24 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     for (clone, obstacle) in &builder.stalled_updates {
         view.warnings.push(format!("the update of {clone} will not finish: {obstacle}"));
     }
+    view.warnings.extend(lost_node_warnings(spec, &state));
     client_outages::add_to_plan(spec, &state, &mut view);
     view
+}
+
+/// The actions of a plan leave out every start that waits for an operator.
+fn lost_node_warnings(spec: &Spec, state: &State) -> Vec<String> {
+    let probes = plan::probes_awaited_from_lost_nodes(spec, state);
+    let mut resources_by_node: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for probe in &probes {
+        resources_by_node.entry(probe.node.as_str()).or_default().push(probe.resource.as_str());
+    }
+    let mut warnings = Vec::new();
+    for (node, resources) in resources_by_node {
+        let (names, hint) = (join_names(&resources), confirm_off_hint(node));
+        warnings.push(format!("{names} cannot start until the lost node {node} returns; or {hint}"));
+    }
+    warnings
 }
 
 /// The plan that would follow if these commands were committed at `at_ms`.
@@ -320,6 +338,19 @@ mod tests {
         let state = state_with_target(&cluster);
         assert_eq!(plan_id(&cluster.spec, &state), plain_id);
         assert_ne!(plan_id(&plain_spec, &state), plain_id);
+    }
+
+    #[test]
+    fn a_plan_names_the_lost_node_for_which_a_new_service_waits() {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["db"]).add_running(&["db@n1"]).suspect("n3");
+        let state = state_with_target(&cluster);
+        cluster.spec.add_resource("web");
+        assert_eq!(plan_view(&cluster.spec, &state).warnings, Vec::<String>::new(), "n3 would be fenced");
+        cluster.set_fencing_levels("n3", 0);
+        let warning = "web cannot start until the lost node n3 returns; or make sure that n3 is powered off, then run \
+                       `hafen fence confirm n3 --reason 'unplugged it'`";
+        assert_eq!(plan_view(&cluster.spec, &state).warnings, [warning]);
     }
 
     #[test]
