@@ -68,7 +68,7 @@ pub(crate) fn find_neighbor(floating_address: IpAddr, node_addresses: &[IpAddr])
 
 /// The variables with which `IPaddr2` finds this resource's address as it is on the node. The agent overlooks an address
 /// with another prefix length, such as the /32 of keepalived, so that a second node would get it too.
-pub(crate) fn environment_for_existing_address(resource: &Resource) -> Vec<(String, String)> {
+pub(crate) fn environment_for_other_prefix(resource: &Resource) -> Vec<(String, String)> {
     let local_addresses = interface_addresses().unwrap_or_default();
     let Some(existing) = find_with_other_prefix(resource, &local_addresses) else { return Vec::new() };
     vec![
