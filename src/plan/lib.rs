@@ -64,7 +64,7 @@ pub use place::runnable::mark_unsupported_resources;
 pub use place::unfinished_moves::is_override_needed_to_finish_moves;
 #[doc(hidden)]
 pub use previous_names::*;
-pub use target_checks::{TargetProposal, TargetRefusal, WaivedChecks, check_target};
+pub use target_checks::{TargetProposal, TargetRefusal, WaivedChecks, check_against_lost_nodes, check_target};
 pub use voters::next_voters;
 
 use hafen_model::Reason;

@@ -97,8 +97,9 @@ pub enum TargetRefusal {
     )]
     NeedsProbeOfLostNode { resource: ResourceId, node: NodeId },
     #[error(
-        "the commit replaces {resource}, but {successor} cannot start, because it may run on the lost node {node}; \
-         bring {node} back, or make sure that it is off and run `hafen fence confirm {node} --reason 'unplugged it'`",
+        "the commit stops the running {resource}, but the new {successor} cannot start, because it may run on the lost \
+         node {node}; bring {node} back, or make sure that it is off and run \
+         `hafen fence confirm {node} --reason 'unplugged it'`",
         successor = awaited.resource,
         node = awaited.node
     )]
@@ -175,8 +176,7 @@ pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), T
         }
         if !waived.removals {
             check_unintended_stops(current_spec, spec, state)?;
-            check_successors_can_be_probed(current_spec, spec, state)?;
-            check_replacements_can_start(current_spec, spec, state)?;
+            check_against_lost_nodes(spec, state)?;
         }
         if !waived.unmanaged_removals {
             check_unmanaged_not_removed(spec, state)?;
@@ -313,6 +313,16 @@ fn check_unintended_stops(current_spec: &Spec, next_spec: &Spec, state: &State) 
     Ok(())
 }
 
+/// The part of [`check_target`] that refuses to stop a service whose successor would wait for a suspect node.
+pub fn check_against_lost_nodes(next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
+    let Some(current_spec) = state.spec() else { return Ok(()) };
+    if state.nodes.values().all(|node| node.membership != Membership::Suspect) {
+        return Ok(());
+    }
+    check_successors_can_be_probed(current_spec, next_spec, state)?;
+    check_replacements_can_start(current_spec, next_spec, state)
+}
+
 /// A resource with a new name or new parameters starts only when every node has probed it or is off. hafen cannot bring
 /// that about for a node that is lost in maintenance.
 fn check_successors_can_be_probed(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
@@ -339,23 +349,22 @@ fn check_successors_can_be_probed(current_spec: &Spec, next_spec: &Spec, state: 
 /// The planner delays a restart or a rename while the service could not start again. That does not help a service that
 /// is replaced by another one, or those that already use the new value of an address.
 fn check_replacements_can_start(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
-    if state.nodes.values().all(|node| node.membership != Membership::Suspect) {
-        return Ok(());
-    }
     let probes = probes_awaited_from_lost_nodes(next_spec, &state_after_target_change(next_spec, state));
     let awaited_address = probes.iter().find(|probe| next_spec.floating_address_of(&probe.resource).is_some());
     let awaited_new_resource = probes.iter().find(|probe| !current_spec.resources.contains_key(&probe.resource));
-    let next_addresses = BTreeSet::from_iter(next_spec.resources.values().filter_map(Resource::floating_address));
     for (key, claim) in &state.claims {
         let name = &key.instance.resource;
         let Some(resource) = current_spec.resources.get(name) else { continue };
-        if !claim.is_running() || state.is_unmanaged_on(name, &key.node) {
+        let address = resource.floating_address();
+        // An address that still has the value of an earlier commit has nothing more to lose.
+        if !claim.is_running() || state.is_unmanaged_on(name, &key.node) || state.floating_address_of(claim) != address
+        {
             continue;
         }
-        let is_removed = !next_spec.resources.contains_key(name) && state.renamed_to(next_spec, name).is_none();
-        let awaited = match resource.floating_address() {
-            Some(address) if is_removed || !next_addresses.contains(&address) => awaited_address,
-            None if is_removed => awaited_new_resource,
+        let next_resource = next_spec.resources.get(state.renamed_to(next_spec, name).unwrap_or(name));
+        let awaited = match address {
+            Some(_) if next_resource.and_then(Resource::floating_address) != address => awaited_address,
+            None if next_resource.is_none() => awaited_new_resource,
             Some(_) | None => None,
         };
         if let Some(awaited) = awaited {

@@ -18,11 +18,11 @@ use hafen_manifest::FirstVersionGuests;
 use hafen_manifest::codes::Code;
 use hafen_manifest::{self as manifest, LoadedManifests, SourceTree};
 use hafen_model::{Diagnostic, Kind, Revision, Spec};
-use hafen_plan::{TargetProposal, WaivedChecks, check_target};
+use hafen_plan::{TargetProposal, WaivedChecks, check_against_lost_nodes, check_target};
 use hafen_source::receive::PushOptions;
 use hafen_source::{Repo, RevisionSignatureRules, SourceError};
 use hafen_state::port::Log;
-use hafen_state::{Feature, State};
+use hafen_state::{Feature, Membership, State};
 use hafen_whatif as whatif;
 use std::path::Path;
 
@@ -273,6 +273,23 @@ fn planner_refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOp
     let proposer = Some(&daemon.node_config().name);
     let proposal = TargetProposal { spec, waived: waived_checks, proposer, now_ms: hafen_net::clock::wall_ms() };
     check_target(proposal, state).err().map(PushRefusal::Target)
+}
+
+/// A node that was lost just before a push is not suspect yet, but has been silent throughout the checks on the nodes.
+pub(super) fn silent_node_refusal(daemon: &Daemon, spec: &Spec, options: &PushOptions) -> Option<PushRefusal> {
+    if options.allow_removals {
+        return None;
+    }
+    let contacts = daemon.parts.heartbeats.contacts();
+    let max_silence = spec.cluster.detection.suspect_after / 2;
+    let mut state = State::clone(&daemon.log().state());
+    for (name, node) in &mut state.nodes {
+        let is_silent = contacts.silent_for(name, &node.incarnation.boot).is_some_and(|time| time > max_silence);
+        if is_silent && node.membership == Membership::Online && !node.restarting {
+            node.membership = Membership::Suspect;
+        }
+    }
+    check_against_lost_nodes(spec, &state).err().map(PushRefusal::Target)
 }
 
 /// Refuses manifests that declare another directory than the one that `-o path` names.

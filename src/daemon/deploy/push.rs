@@ -4,7 +4,7 @@
 //! objects. If the outcome of the proposal is unknown, the daemon waits briefly for the commit to become the target
 //! before it tells the user that the outcome is unknown.
 
-use super::check::{CheckedRevision, check_pushed_revision, target_revision};
+use super::check::{CheckedRevision, check_pushed_revision, silent_node_refusal, target_revision};
 use super::git::{GitError, run_git};
 use super::node_checks::check_on_nodes;
 use super::refusal::PushRefusal;
@@ -142,6 +142,9 @@ async fn propose_checked_revision(
     match check_on_nodes(daemon, &spec, &state).await {
         Ok(node_warnings) => *warnings = node_warnings,
         Err(error) => return Ok(PushOutcome::Refused(error.into())),
+    }
+    if let Some(refusal) = silent_node_refusal(daemon, &spec, &options) {
+        return Ok(PushOutcome::Refused(refusal));
     }
     protect_from_gc(daemon, revision.clone()).await?;
     if let Err(error) = store_commit_on_quorum(daemon, &revision, current_target.as_ref()).await {

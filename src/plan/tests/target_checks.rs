@@ -124,6 +124,12 @@ fn nothing_is_replaced_by_what_waits_for_a_lost_node_without_fencing() {
     let change_address = |cluster: &mut TestCluster| set_address(cluster, "ip", "192.0.2.81");
     assert_eq!(refused_resource(&change_address, 0).as_deref(), Some("ip"));
     assert_eq!(refused_resource(&change_address, 1), None);
+    let hand_address_over = |cluster: &mut TestCluster| {
+        change_address(cluster);
+        set_address(cluster, "previous-ip", "192.0.2.80");
+        cluster.resource_mut("previous-ip").params.insert("nic".into(), "eth1".into());
+    };
+    assert_eq!(refused_resource(&hand_address_over, 0).as_deref(), Some("ip"));
     let replace_service = |cluster: &mut TestCluster| {
         cluster.spec.resources.remove("a");
         add_service(cluster);

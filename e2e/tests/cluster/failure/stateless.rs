@@ -98,13 +98,13 @@ fn an_address_of_keepalived_is_adopted_and_does_not_change_while_a_node_is_lost(
     let (active_node, standby_node) = active_and_standby(&cluster);
     assert_eq!(active_node.name(), "n2");
     wait_for_permanent_address(&cluster, active_node, false);
+    active_node.sh(&format!("ip address add {VIP}/24 dev eth0")).ok();
     cluster.probe_during(|_| {
         cluster.hafen("n3", "drain n2").ok();
         wait_until_serving(&cluster, standby_node);
     });
 
     active_node.off();
-    wait_for_command(&cluster, "n3", "hafen events | grep -q 'the lease of n2 has expired'");
     edit(&mut manifests, "web.yaml", VIP, "10.77.0.101");
     let push = cluster.push("n3", &manifests, "");
     assert!(!push.success());
