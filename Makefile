@@ -100,9 +100,9 @@ cut-over-test: deps-pacemaker ## take running services from a real Pacemaker, an
 balancer-test: deps-balancers ## the slow tests of Balancers: updates, moves and power cuts under load, and ACME (ONLY=planned; as root, 45 minutes)
 	$(CARGO) test --locked --workspace --test cluster balancer::$(ONLY) -- --ignored --nocapture --test-threads=1
 
-PREVIOUS_RELEASE = 344c330 6fec0e7
+PREVIOUS_RELEASE = cf31b3a 6fec0e7
 
-upgrade-test: deps-test ## build the last two releases, and upgrade a cluster of each under load (PREVIOUS_RELEASE=6fec0e7; as root, ten minutes)
+upgrade-test: deps-test ## build the last two releases, and upgrade a cluster of each under load (PREVIOUS_RELEASE=cf31b3a; as root, ten minutes)
 	@for release in $(PREVIOUS_RELEASE); do $(MAKE) upgrade-test-from-$$release || exit; done
 
 upgrade-test-from-%:

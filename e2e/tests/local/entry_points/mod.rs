@@ -9,6 +9,7 @@ mod fixtures;
 mod release_0_1;
 mod release_0_2;
 mod release_0_3;
+mod release_0_4;
 
 #[cfg(feature = "mutants")]
 #[expect(unused_imports, reason = "only the path is tested")]

@@ -172,7 +172,7 @@ mod tests {
                 "CRM_alert_timestamp": "1970-01-01T00:00:01Z",
                 "CRM_alert_timestamp_epoch": "1",
                 "CRM_alert_timestamp_usec": "500000",
-                "CRM_alert_version": "hafen-0.4.0-dev",
+                "CRM_alert_version": "hafen-0.5.0-dev",
             }
         "#]]
         .assert_debug_eq(&message.alert_variables(&batch.notifications[0]));
