@@ -50,6 +50,10 @@ openipmi:/usr/bin/ipmi_sim
 ipmitool:/usr/bin/ipmitool
 python3-venv:/usr/share/doc/python3-venv
 mariadb-server:/usr/sbin/mariadbd
+mariadb-backup:/usr/bin/mariadb-backup
+python3-pymysql:/usr/lib/python3/dist-packages/pymysql
+socat:/usr/bin/socat
+redis-server:/usr/bin/redis-server
 slapd:/usr/sbin/slapd
 ldap-utils:/usr/bin/ldapsearch
 chrony:/usr/sbin/chronyd
@@ -68,11 +72,8 @@ xorriso:/usr/bin/xorrisofs
 "
 DATABASE_PACKAGES="
 bc:/usr/bin/bc
-mariadb-backup:/usr/bin/mariadb-backup
 pgbackrest:/usr/bin/pgbackrest
-python3-pymysql:/usr/lib/python3/dist-packages/pymysql
 python3-redis:/usr/lib/python3/dist-packages/redis
-redis-server:/usr/bin/redis-server
 "
 ACME_PACKAGES="
 certbot:/usr/bin/certbot
@@ -82,7 +83,6 @@ pebble:/usr/bin/pebble
 RECIPE_PACKAGES="
 bind9:/usr/sbin/named
 bind9-dnsutils:/usr/bin/dig
-redis-server:/usr/bin/redis-server
 "
 MACHINE_PACKAGES="
 mmdebstrap:/usr/bin/mmdebstrap
@@ -204,7 +204,7 @@ need() {
         ;;
     storage)
         need machines
-        need_packages python3-pymysql:/usr/lib/python3/dist-packages/pymysql glusterfs-server:/usr/sbin/glusterd
+        need_packages glusterfs-server:/usr/sbin/glusterd
         need_packages ceph-mon:/usr/bin/ceph-mon ceph-osd:/usr/bin/ceph-osd ceph-mds:/usr/bin/ceph-mds xz-utils:/usr/bin/xz
         ;;
     *)

@@ -50,6 +50,10 @@ skip_without /lib/systemd/systemd 'test(/^services::(systemd|files|relocatable):
     test(/^lifecycle::(upgrade|packages)::/) |
     test(as_root_real_units) | test(each_local_group)'
 skip_without /usr/sbin/haproxy 'test(/^balancer::|haproxy_accepts/)'
+skip_without /usr/bin/mariadb-backup 'test(/^databases::.*mariadb/)'
+skip_without /usr/bin/socat 'test(/^databases::.*mariadb/)'
+skip_without /usr/lib/python3/dist-packages/pymysql 'test(/^databases::.*mariadb/)'
+skip_without /usr/bin/redis-server 'test(/^databases::.*redis/)'
 skip_without /usr/bin/prometheus 'test(prometheus_)'
 skip_without /usr/sbin/needrestart 'test(needrestart_)'
 skip_without /usr/bin/ipmi_sim 'test(/^bmc::.*ipmi/)'

@@ -7,6 +7,9 @@
 #   promoted, synchronous   true or false
 #
 # Launchers of earlier releases stay deployed, so a new variable needs a default.
+#
+# The database's `user` controls its files and every answer of its server, so root touches neither. Root runs only
+# `main` and the functions under "Root's part", which leave all else to `as_user` and `become_user`.
 set -euo pipefail
 shopt -s inherit_errexit nullglob
 export LC_ALL=C.UTF-8 PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin
@@ -17,6 +20,16 @@ fail() {
     echo "$1" >&2
     exit 1
 }
+
+# Usage: become_user COMMAND... The command may be a function of this program. Unlike runuser, this logs nothing, which
+# matters for commands that run each second.
+become_user() {
+    [ $EUID != 0 ] || HOME=/ exec setpriv --reuid="$user" --regid="$user" --init-groups "$launcher" run "$@"
+    "$@"
+    exit
+}
+
+as_user() { (become_user "$@"); }
 
 # Usage: refuse_setting PATTERN REASON. The pattern matches the beginning of a line of the user's settings.
 refuse_setting() {

@@ -13,7 +13,7 @@ PATH+=:/usr/libexec
 BOOT_ID=/proc/sys/kernel/random/boot_id
 
 has_data() { [ -d "$data/mysql" ]; }
-client() { as_user mariadb --no-defaults --socket="$socket" --user=$user --connect-timeout=4 --batch "$@"; }
+client() { mariadb --no-defaults --socket="$socket" --user=$user --connect-timeout=4 --batch "$@"; }
 sql() { client --skip-column-names --execute "$1"; }
 is_true() { [ "$(sql "SELECT $1")" = 1 ]; }
 client_of() { timeout "${TIMEOUT:-2}" mariadb --defaults-file="$etc/client.cnf" --host="$1" --batch "${@:2}"; }
@@ -211,7 +211,7 @@ promote() {
     load_settings
     if is_replica; then
         finish_replication || fail "the replica cannot apply its relay log: $(replica_status | field Last_SQL_Error)"
-        as_user rm -f "$data/hafen-incomplete" "$data/hafen-unsynced"
+        rm -f "$data/hafen-incomplete" "$data/hafen-unsynced"
         fail_as_primary_from_now_on
         # Until the first `sync`, commits wait for the replica.
         sql "SET GLOBAL server_id = $server_id, GLOBAL sync_relay_log = 1, GLOBAL rpl_semi_sync_master_enabled = ON;
@@ -376,12 +376,17 @@ check() {
     if found=$(grep -lx "port = $port" /etc/mariadb-*/my.cnf | grep -v "^$etc/"); then
         fail "port $port is taken by $found; set another \`port\`"
     fi
-    directory=$(as_user mktemp -d)
-    trap 'as_user rm -r "$directory"' EXIT
-    found=$(as_user "${server_command[@]}" --datadir="$directory" --help --verbose 2>&1 >/dev/null) ||
+    directory=$(mktemp -d)
+    trap 'rm -r "$directory"' EXIT
+    found=$("${server_command[@]}" --datadir="$directory" --help --verbose 2>&1 >/dev/null) ||
         fail "$(grep -F '[ERROR]' <<<"$found" || echo "$found")"
     [[ $found != *'without preceding group'* ]] || fail "your settings must begin with the line [mariadbd]"
     check_data_directory
 }
+
+# Root's part
+
+prepare_check() { :; }
+reload_as_root() { :; }
 
 main "$@"

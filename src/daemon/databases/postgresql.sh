@@ -4,25 +4,28 @@ user=postgres
 stop_signal=INT
 pid_file=$data/postmaster.pid
 run_files=/run/postgresql/${etc##*/}
+missing_settings=/run/hafen-databases/${etc##*/}.missing
 export PGHOST=/run/postgresql PGPORT=$port PGUSER=postgres PGPASSFILE=$etc/pgpass
 # hafen's own statements must not wait for a replica.
 export PGOPTIONS='-c synchronous_commit=local -c statement_timeout=0 -c wal_sender_timeout=60s'
 PGOPTIONS+=' -c default_transaction_isolation=read\ committed'
+# Otherwise a function of an application could take the place of a built-in one, and run as the superuser.
+PGOPTIONS+=' -c search_path=pg_catalog'
 primary="host=${peers// /,} user=replication dbname=postgres connect_timeout=2 target_session_attrs=primary"
 primary+=" keepalives_idle=5 keepalives_interval=2 keepalives_count=5"
 
 has_data() { [ -e "$data/PG_VERSION" ]; }
 
 # Existing data needs the version that wrote it. A new database gets the newest one that is installed.
-use_version() { PATH=/usr/lib/postgresql/$1/bin:/usr/pgsql-$1/bin:$PATH; }
-if has_data; then
+use_version() { [[ ! $1 =~ ^[0-9]+$ ]] || PATH=/usr/lib/postgresql/$1/bin:/usr/pgsql-$1/bin:$PATH; }
+if [ $EUID != 0 ] && has_data; then
     use_version "$(<"$data/PG_VERSION")"
-else
+elif [ $EUID != 0 ]; then
     use_version "$(printf '%s\n' /usr/lib/postgresql/*/bin/postgres /usr/pgsql-*/bin/postgres |
         tr -dc '0-9.\n' | sort -V | tail -1)"
 fi
 
-sql() { as_user psql -XqAtw -F ' ' -v ON_ERROR_STOP=1 "$@"; }
+sql() { psql -XqAtw -F ' ' -v ON_ERROR_STOP=1 "$@"; }
 is_true() { [ "$(sql -c "SELECT $1")" = t ]; }
 sql_on_primary() { sql -d "$primary" -c "$1"; }
 # A new node may be allowed as a client before the primary has loaded the rule that lets it replicate.
@@ -36,13 +39,13 @@ is_streaming() { is_true "status = 'streaming' FROM pg_stat_wal_receiver"; }
 control_field() { pg_controldata "$data" | sed -n "s/^$1: *//p"; }
 
 configured() {
-    { as_user postgres -C "$1" -D / -c config_file="$etc/postgresql.conf" 2>&1 >&3 |
+    { postgres -C "$1" -D / -c config_file="$etc/postgresql.conf" 2>&1 >&3 |
         sed '/skipping missing/d' >&2; } 3>&1
 }
 
 # Another server may answer on this port, such as the one that the package has created.
 is_ready() {
-    grep -qsE '^(ready|standby) *$' "$pid_file" && as_user pg_isready -q &&
+    grep -qsE '^(ready|standby) *$' "$pid_file" && pg_isready -q &&
         [ "$(sed -n 2p "$PGHOST/.s.PGSQL.$port.lock")" -ef "$data" ]
 }
 
@@ -108,38 +111,31 @@ exec_server() {
 # Roles and settings
 
 reload() {
+    wait_until is_ready
     local reloaded_at=$EPOCHREALTIME errors
-    as_user pg_ctl reload --silent --pgdata="$data"
+    pg_ctl reload --silent --pgdata="$data"
     within 10 is_true "pg_conf_load_time() > to_timestamp($reloaded_at)"
     # A reload ignores a pg_hba.conf with an error, and only logs that.
     errors=$(sql -c "SELECT line_number || ': ' || error FROM pg_hba_file_rules WHERE type IS NULL")
     [ -z "$errors" ] || fail "$etc/pg_hba.conf:$errors"
-    # No view shows an unusable certificate or key. The line before this message has the cause.
-    timeout 5 journalctl --sync || true
-    if errors=$(timeout 5 journalctl -u "$unit" --since "@$reloaded_at" -o cat |
-        grep -B1 'LOG: .* was not reloaded$'); then
-        fail "$errors"
-    fi
 }
+
+keeps_role() { has_data && if $promoted; then ! is_replica; else is_replica; fi; }
 
 needs_restart() { is_true 'bool_or(pending_restart) FROM pg_settings'; }
 
 demote() {
-    if is_replica; then reload; fi
     if ! is_replica || needs_restart; then restart_server replica; fi
 }
 
 promote() {
     fail_as_primary_from_now_on
-    if ! is_replica; then
-        reload
-        if needs_restart; then restart_server primary; fi
-    fi
+    if ! is_replica && needs_restart; then restart_server primary; fi
     # The slots come first, because replicas connect as soon as this is a primary.
     update_slots
     if is_replica; then
         is_true 'pg_promote(wait_seconds => 86400)' || fail "the promotion has not finished"
-        as_user touch "$run_files.promoted"
+        touch "$run_files.promoted"
     fi
     # The functions are those that pg_rewind needs.
     sql <<SQL >/dev/null
@@ -391,7 +387,7 @@ check() {
     if [ "$(configured ssl)" = on ]; then
         for name in ssl_cert_file ssl_key_file; do
             found=$(configured $name)
-            [[ $found != /* ]] || as_user test -r "$found" || fail "the user $user cannot read the $name $found"
+            [[ $found != /* ]] || [ -r "$found" ] || fail "the user $user cannot read the $name $found"
         done
     fi
     if $synchronous && [[ $(configured fsync) != on ||
@@ -423,14 +419,14 @@ check_logins() {
 
 # Says what a database that has run without hafen would lose.
 check_adopted_data() {
-    local previous_file missing='' problems='' list=/run/hafen-databases/${etc##*/}.missing
+    local previous_file missing='' problems=''
     previous_file=$(grep -soP 'config[_-]file=\K[^"]+' "$data/postmaster.opts") || previous_file=$data/postgresql.conf
     if [ -e "$previous_file" ]; then
         # A comment with the same line says that the user has dropped it on purpose.
         setting_lines "$previous_file" "${previous_file%/*}"/conf.d/*.conf |
             grep -vE "^($MANAGED_SETTINGS|include_dir|cluster_name|listen_addresses) " |
-            grep -vxFf <(sed 's/^#//' "$etc/settings.conf" | setting_lines) | (umask 077 && cat >"$list") || true
-        missing=$(cut -d' ' -f1 "$list" | head -4 | xargs)
+            grep -vxFf <(sed 's/^#//' "$etc/settings.conf" | setting_lines) >"$missing_settings" || true
+        missing=$(cut -d' ' -f1 "$missing_settings" | head -4 | xargs)
     fi
     if [ -n "$(find -L "$data/base" "$data/pg_tblspc" -name '*_init' -print -quit)" ]; then
         problems+="Its unlogged tables would be emptied: run ALTER TABLE ... SET LOGGED first. "
@@ -441,8 +437,29 @@ check_adopted_data() {
     fi
     [ -z "$(ls -A "$data/pg_tblspc")" ] || problems+="Its tablespaces prevent a second copy on the same node. "
     [ -e "$previous_file" ] || problems+="Its settings are unknown, because $previous_file is missing. "
-    [ -z "$missing" ] || problems+="Your settings lack $missing and all else in $list on $node."
+    [ -z "$missing" ] || problems+="Your settings lack $missing and all else in $missing_settings on $node."
     [ -z "$problems" ] || fail "$data would change (to accept that, run \`touch $data.created\` on $node). $problems"
+}
+
+# Root's part
+
+prepare_check() { install -m 600 -o "$user" /dev/null "$missing_settings"; }
+
+reload_as_root() {
+    local reloaded_at=$EPOCHREALTIME errors
+    as_user keeps_role || return 0
+    if $promoted; then fail_as_primary_from_now_on; fi
+    as_user reload
+    # No view shows an unusable certificate or key. The line before this message has the cause.
+    timeout 5 journalctl --sync || true
+    if errors=$(timeout 5 journalctl -u "$unit" --since "@$reloaded_at" -o cat |
+        grep -B1 'LOG: .* was not reloaded$'); then
+        fail "$errors"
+    fi
+    if ! as_user is_supervised && as_user needs_restart; then
+        systemctl restart "$unit"
+        as_user wait_until is_ready
+    fi
 }
 
 main "$@"

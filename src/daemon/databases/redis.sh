@@ -1,8 +1,7 @@
 # shellcheck shell=bash
 # Redis with replicas. It starts as a replica of nobody, and changes its role without a restart, which would reset its
 # position.
-REDISCLI_AUTH=$(<"$etc/password")
-export REDISCLI_AUTH
+user=redis
 # Files that record the history of this node. They are outside of the data, so that they survive its loss.
 markers=/var/lib/${etc##*/}
 
@@ -15,10 +14,11 @@ settings_digest() { cat /etc/redis/redis.conf "$etc/settings.conf" | sha256sum; 
 data_files() { printf '%s\n' "$data"/appendonly* "$data"/*.rdb; }
 
 keep_copy() {
-    local aside
+    local aside file
     [ -n "$(data_files)" ] || return 0
     aside=$(mktemp -d "$data/before-$(date +%Y%m%dT%H%M%S).XXX")
-    data_files | xargs -d '\n' cp -al -t "$aside"
+    # A file of another user cannot be linked.
+    data_files | while read -r file; do cp -al "$file" "$aside" 2>/dev/null || cp -a "$file" "$aside"; done
     sync "$aside" "$data"
 }
 
@@ -30,7 +30,7 @@ prepare() {
     # With `appendonly`, Redis ignores the snapshot of an earlier setup, and overwrites it. But it reads one that it
     # finds in the place of the append-only file.
     if [ -e dump.rdb ] && [ ! -e appendonlydir ] && [ ! -e appendonly.aof ]; then
-        cp -p dump.rdb converting.tmp
+        cp -p --remove-destination dump.rdb converting.tmp
         sync converting.tmp
         mv converting.tmp appendonly.aof
     fi
@@ -44,10 +44,13 @@ record_start() {
 
 have_replicas_caught_up() { ! info 'slave[0-9][0-9]*' | grep -v "offset=$(info master_repl_offset)," >/dev/null; }
 
-apply() {
+compare_settings() {
     # A recipe of hafen 0.3 has started this server.
     [ -e "$markers/settings" ] || record_start
-    if [ "$(settings_digest)" != "$(<"$markers/settings")" ]; then systemctl restart "$unit"; fi
+    [ "$(settings_digest)" = "$(<"$markers/settings")" ] || echo changed
+}
+
+change_role() {
     wait_until has_loaded
     if $promoted; then
         # The replicas would copy the empty database over their own.
@@ -130,7 +133,7 @@ rejoin() {
 # Redis has no option to check a file. It ends at the first wrong line, so this adds one at the end.
 check_syntax() {
     local output
-    output=$(runuser -u redis -- redis-server "$etc/settings.conf" --end-of-settings 1 2>&1) || true
+    output=$(redis-server "$etc/settings.conf" --end-of-settings 1 2>&1) || true
     [[ $output = *end-of-settings* ]] || fail "$(tail -3 <<<"$output")"
 }
 
@@ -149,8 +152,29 @@ check() {
     done
 }
 
-case ${1-} in
-prepare | check | health | apply | position | rejoin) "$1" ;;
-in-sync) in_sync ;;
-*) fail "hafen runs this program" ;;
-esac
+# Root's part
+
+apply() {
+    local comparison
+    comparison=$(as_user compare_settings)
+    [ "$comparison" != changed ] || systemctl restart "$unit"
+    become_user change_role
+}
+
+main() {
+    if [ $EUID = 0 ]; then
+        REDISCLI_AUTH=$(<"$etc/password")
+        export REDISCLI_AUTH
+        # The directory comes last, because root stays out of it once it belongs to the user.
+        if [ "${1-}" != check ] && [ -O "$markers" ]; then chown -h "$user:" "$markers"/* "$markers"; fi
+    fi
+    case ${1-} in
+    run) become_user "${@:2}" ;;
+    prepare | check | health | position | rejoin) become_user "$1" ;;
+    in-sync) become_user in_sync ;;
+    apply) apply ;;
+    *) fail "hafen runs this program" ;;
+    esac
+}
+
+main "$@"

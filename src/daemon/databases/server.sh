@@ -2,20 +2,12 @@
 # Supervises an SQL server, and manages its data directory. Every start of the unit is that of a replica.
 #
 # The program of the database sets `user`, `stop_signal`, `pid_file` and `run_files` (a prefix), and defines has_data,
-# is_ready, is_replica, primary_answers, runs_on, create_data, copy_data, exec_server and maintain.
+# is_ready, is_replica, primary_answers, runs_on, create_data, copy_data, exec_server and maintain. Root runs its
+# prepare_check and reload_as_root.
 
 MIN_FREE_MIB=32
 # It says that this node has had the database, and outlasts a data volume that is lost or not mounted.
 data_marker=/var/lib/${etc##*/}.has-data
-
-# Unlike runuser, this logs nothing, which matters for commands that run each second.
-as_user() {
-    if [ $EUID = 0 ]; then HOME=/ setpriv --reuid="$user" --regid="$user" --init-groups "$@"; else "$@"; fi
-}
-
-become_user() {
-    [ $EUID != 0 ] || HOME=/ exec setpriv --reuid="$user" --regid="$user" --init-groups "$launcher" "$@"
-}
 
 # The server restarts inside its unit, because systemd restarts no unit while the host shuts down. All work is done by
 # new processes, so that an upgrade of hafen reaches a running service.
@@ -144,10 +136,8 @@ is_supervised() { grep -qzx supervise "/proc/$(main_pid)/cmdline" 2>/dev/null; }
 
 # Usage: restart_server replica|primary
 restart_server() {
-    if ! is_supervised; then
-        systemctl restart "$unit"
-        wait_until health
-    elif [ "$1" = primary ]; then
+    is_supervised || fail "the server needs a restart, but $unit does not run \`$launcher supervise\`"
+    if [ "$1" = primary ]; then
         signal_supervisor USR2 "$(main_pid)"
     else
         signal_supervisor USR1 "$(main_pid)"
@@ -160,42 +150,38 @@ request_empty_database() {
         fail "$data is missing, but existed before. To start empty, run: rm -f $data.created $data_marker"
     local address
     if address=$(find_peer runs_on); then fail "this node has no data, but a server runs on $address"; fi
-    as_user touch "$run_files.create"
+    touch "$run_files.create"
 }
 
-# Brings the server into the role and to the settings of its files. It needs `promote` and `demote`.
-apply() {
-    lock_role
+wait_for_database() {
+    has_data || request_empty_database
+    wait_until is_ready
+}
+
+# It needs `promote` and `demote`.
+change_role() {
     if ! $promoted; then
-        is_supervised || restart_server replica
         has_data || return 0
         wait_until is_ready
         demote
         return
     fi
-    has_data || request_empty_database
-    wait_until is_ready
     # A promotion that fails halfway leaves no replica in sync, so this lets one of them take over instead.
     if [ "$(df --block-size=1M --output=avail "$data" | tail -1)" -lt $MIN_FREE_MIB ] && is_replica; then
         fail "the disk of $data is full"
     fi
-    remember_data
     promote "$@"
 }
 
 # From here on the server may accept writes. The exit status 9 tells hafen so.
 fail_as_primary_from_now_on() { trap '[ $? = 0 ] || exit 9' EXIT; }
 
-remember_data() { [ -e "$data_marker" ] || { touch "$data_marker" && sync "$data_marker" /var/lib; }; }
-
 health() {
     has_data || return 0
-    [ $EUID != 0 ] || remember_data || true
     is_ready
 }
 
 copy_again() {
-    ! systemctl is-active -q "$unit" || fail "stop the replica first: hafen drain $node --reason copy"
     ! $promoted || fail "this node was the primary when it stopped"
     set_data_aside
 }
@@ -208,33 +194,78 @@ check_data_directory() {
     fi
     ! mountpoint -q "$data" && [ ! -L "$data" ] ||
         fail "$data is a mount point or a link, and cannot be replaced by a new copy; set \`data\` to a directory in it"
-    [ ! -e "${data%/*}" ] || as_user test -w "${data%/*}" || fail "the user $user must be able to write to ${data%/*}"
+    local directory
+    for directory in "${data%/*}" "$data"; do
+        [[ -w $directory || $(stat "$directory" 2>&1) = *'No such file'* ]] ||
+            fail "the user $user must be able to write to $directory"
+    done
+}
+
+remove_run_files() { rm -f "$run_files".*; }
+
+# Root's part
+
+# Brings the server into the role and to the settings of its files.
+apply() {
+    lock_role
+    if $promoted; then
+        as_user wait_for_database
+        remember_data
+    elif ! as_user is_supervised; then
+        systemctl restart "$unit"
+    fi
+    reload_as_root
+    become_user change_role "$@"
+}
+
+remember_data() {
+    if [ ! -e "$data_marker" ] && as_user has_data; then touch "$data_marker" && sync "$data_marker" /var/lib; fi
+}
+
+# Whether only root can change where a path leads. namei also lists the directories in the target of each link.
+is_path_of_root() {
+    { namei --modes --owners "$1" 2>/dev/null || true; } |
+        awk '$1 ~ /^d/ && ($2 != "root" || $1 ~ /^.....w|w.$/) { is_shared = 1 } END { exit is_shared || !NR }'
 }
 
 create_directories() {
     local directory
     for directory in "${run_files%/*}" "${data%/*}"; do
-        [ -d "$directory" ] || install -d -o "$user" -g "$user" "$directory"
+        if is_path_of_root "${directory%/*}/"; then
+            [ -d "$directory" ] || install -d -o "$user" -g "$user" "$directory"
+        else
+            as_user mkdir -p "$directory"
+        fi
     done
 }
 
 main() {
     case ${1-} in
-    sync | position | in-sync) become_user "$@" ;;
+    run) become_user "${@:2}" ;;
+    supervise | serve | maintain | position) become_user "$@" ;;
+    sync) become_user sync_replicas "${@:2}" ;;
+    in-sync) become_user in_sync ;;
+    apply) "$@" ;;
+    check)
+        prepare_check
+        become_user check
+        ;;
+    health)
+        [ $EUID != 0 ] || remember_data || true
+        become_user health
+        ;;
+    prepare)
+        create_directories
+        become_user remove_run_files
+        ;;
     rejoin | recover)
         create_directories
         become_user "$@"
         ;;
-    esac
-    case ${1-} in
-    supervise | serve | maintain | check | health | apply | position | rejoin | recover) "$@" ;;
-    prepare)
-        create_directories
-        as_user rm -f "$run_files".*
+    copy-again)
+        ! systemctl is-active -q "$unit" || fail "stop the replica first: hafen drain $node --reason copy"
+        become_user copy_again
         ;;
-    sync) sync_replicas "${@:2}" ;;
-    in-sync) in_sync ;;
-    copy-again) copy_again ;;
     *) fail "hafen runs this program; the manual describes copy-again and recover" ;;
     esac
 }

@@ -4,4 +4,5 @@ mod faults;
 mod mariadb;
 mod postgresql;
 mod previous_recipes;
+mod privileges;
 mod refused_settings;

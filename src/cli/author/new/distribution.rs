@@ -95,6 +95,7 @@ fn rhel_replacements(recipe: Recipe) -> &'static [Replacement] {
             ("systemd:chrony", "systemd:chronyd"),
             ("disable chrony", "disable chronyd"),
             ("/etc/chrony/chrony.conf", "/etc/chrony.conf"),
+            ("=_chrony", "=chrony"),
             ("chrony.drift", "drift"),
             ("debian.pool", "rhel.pool"),
         ],
