@@ -189,6 +189,28 @@ finish_replication() {
     sql 'STOP SLAVE; RESET SLAVE ALL'
 }
 
+# Stops
+#
+# MariaDB reports success for the commits that wait for the replica when it shuts down, when their sessions are killed,
+# and when semi-synchronous replication is turned off. Only SIGKILL ends them without an acknowledgement.
+
+# `read_only` does not hold back an administrator, whose commits can therefore wait on a demoted server too.
+has_no_waiting_commits() {
+    is_true "variable_value = 0 FROM information_schema.global_status
+        WHERE variable_name = 'rpl_semi_sync_master_wait_sessions'"
+}
+
+# A commit that waits for the replica blocks this.
+end_writes() { sql 'SET lock_wait_timeout = 2; SET GLOBAL read_only = ON' && has_no_waiting_commits; }
+
+end_waits() { end_writes || is_true 'NOT @@rpl_semi_sync_master_enabled'; }
+
+# Fails if the server must be killed instead. One that was never ready was never promoted.
+prepare_shutdown() {
+    [ ! -e "$run_files.ready" ] || timeout 4 "$launcher" run end_waits ||
+        ! echo "commits may be waiting for the replica, so the server is killed" >&2
+}
+
 # Roles and settings
 
 load_settings() {
@@ -196,9 +218,8 @@ load_settings() {
 }
 
 demote() {
-    # A commit that waits for the replica blocks this. Only a shutdown ends it without an acknowledgement.
     if ! is_replica; then
-        if sql 'SET lock_wait_timeout = 2; SET GLOBAL read_only = ON'; then
+        if end_writes; then
             "$launcher" sync $other_nodes >/dev/null || true
         else
             restart_server replica
@@ -292,6 +313,10 @@ NEW_SERVER_ID='SET GLOBAL server_id = IF(@@read_only, CAST(1 + RAND() * 4e9 AS U
 follow_primary() {
     lock_role
     is_replica || return 0
+    if ! has_no_waiting_commits; then
+        signal_supervisor USR1 "$SUPERVISOR"
+        return
+    fi
     finish_replication || mark_as_incomplete
     client <<SQL
 SET sql_mode = '';

@@ -108,6 +108,9 @@ exec_server() {
         -c primary_slot_name="$(slot_name "$node")" $limits
 }
 
+# A shutdown closes the connection of each commit that waits for a replica, and does not answer it.
+prepare_shutdown() { :; }
+
 # Roles and settings
 
 reload() {

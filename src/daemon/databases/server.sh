@@ -2,8 +2,8 @@
 # Supervises an SQL server, and manages its data directory. Every start of the unit is that of a replica.
 #
 # The program of the database sets `user`, `stop_signal`, `pid_file` and `run_files` (a prefix), and defines has_data,
-# is_ready, is_replica, primary_answers, runs_on, create_data, copy_data, exec_server and maintain. Root runs its
-# prepare_check and reload_as_root.
+# is_ready, is_replica, primary_answers, runs_on, create_data, copy_data, exec_server, prepare_shutdown and maintain.
+# Root runs its prepare_check and reload_as_root.
 
 MIN_FREE_MIB=32
 # It says that this node has had the database, and outlasts a data volume that is lost or not mounted.
@@ -34,6 +34,7 @@ supervise() {
 end_server() {
     [ "$mode" = stop ] || mode=$1
     # A server that hangs would delay the failover until the timeout of the unit. It recovers as from a crash.
+    # `health` also kills a server that must not shut down.
     if [ "$1" = stop ] && ! timeout 5 "$launcher" health; then
         { sleep 5 && kill -KILL "$server"; } &
     fi
@@ -124,7 +125,15 @@ has_ended() { [ ! -e "/proc/$1" ]; }
 signal_supervisor() {
     local previous_server
     previous_server=$(server_pid)
-    kill -s "$1" "$2"
+    if prepare_shutdown; then
+        kill -s "$1" "$2"
+    else
+        # The supervisor must neither ask the server to shut down, nor take its end for a failure.
+        kill -STOP "$2"
+        kill -KILL "$previous_server" || true
+        kill -s "$1" "$2"
+        kill -CONT "$2"
+    fi
     wait_until has_ended "$previous_server"
     wait_until is_ready
 }
@@ -177,8 +186,17 @@ change_role() {
 fail_as_primary_from_now_on() { trap '[ $? = 0 ] || exit 9' EXIT; }
 
 health() {
+    # A supervisor runs this only before a stop. It outlives an upgrade, so a new command would not reach each one.
+    [ -z "${SUPERVISOR-}" ] || prepare_shutdown_or_kill
     has_data || return 0
     is_ready
+}
+
+# The trap also kills the server if the supervisor loses its patience.
+prepare_shutdown_or_kill() {
+    trap 'kill -KILL "$(server_pid)"' EXIT
+    prepare_shutdown || exit
+    trap - EXIT
 }
 
 copy_again() {

@@ -6,3 +6,4 @@ mod postgresql;
 mod previous_recipes;
 mod privileges;
 mod refused_settings;
+mod waiting_commits;
