@@ -25,6 +25,7 @@ mod job;
 mod job_types;
 mod ledger;
 pub mod memory;
+mod pg_hba;
 mod push_check;
 mod render;
 mod template;

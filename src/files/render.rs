@@ -1,7 +1,7 @@
 //! Renders a file set for one node and role.
 
 use crate::template::{Engine, FileInputs, SharedReads, TemplateVariables, invalid};
-use crate::{TemplateError, TemplateVariableReads};
+use crate::{TemplateError, TemplateVariableReads, pg_hba};
 use hafen_model::text::redact::SECRET_PLACEHOLDER_PREFIX;
 use hafen_model::{FileSet, FileSetId, FileSets, FileSource, NodeId, Role, SecretRefs, ServicePlacements};
 use minijinja::{Error, Value};
@@ -95,9 +95,12 @@ impl Renderer {
             let inputs =
                 FileInputs { node: context.node, params: &part.params, secrets, is_promoted, service: &service };
             for (path, source) in &part.files {
-                let text = self
+                let mut text = self
                     .render_file(source, &inputs, MAX_FILE_SET_BYTES - total_bytes)
                     .map_err(|error| self.engine.explain(path, source, &error))?;
+                if pg_hba::is_pg_hba(set, path) {
+                    text = pg_hba::reject_replication_role(&text);
+                }
                 total_bytes += text.len();
                 let has_secret = self.engine.reads.lock().has_read_secret;
                 let mode = source.mode.unwrap_or(if has_secret { 0o600 } else { 0o644 });

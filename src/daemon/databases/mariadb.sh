@@ -161,6 +161,25 @@ update_account() {
                 IDENTIFIED BY $(quoted_password);
             GRANT SELECT ON mysql.hafen_database TO replication@'$address';"
     done | client
+    lock_out_former_peers
+}
+
+# A replica keeps the account of the primary that it follows, which needs it for the switchover that removes it.
+lock_out_former_peers() {
+    local allowed
+    allowed="$peers $(replica_status | field Master_Host)"
+    allowed="'${allowed// /,}'"
+    {
+        echo 'SET sql_log_bin = 0;'
+        client --raw --skip-column-names --execute "
+            SELECT CONCAT('DROP USER IF EXISTS replication@', QUOTE(host), ';') FROM mysql.global_priv
+                WHERE user = 'replication' AND NOT FIND_IN_SET(host, CONVERT($allowed USING BINARY))"
+    } | client
+    # A connection may end by itself before it is killed.
+    sql "SELECT CONCAT('KILL CONNECTION ', id, ';') FROM information_schema.processlist
+        WHERE user = 'replication' AND NOT FIND_IN_SET(REGEXP_REPLACE(host, ':[0-9]+$', ''), $allowed)" |
+        { client --force || true; }
+    touch "$run_files.locked-out"
 }
 
 # An incomplete transaction at the end was not acknowledged, and is rolled back.
@@ -232,6 +251,7 @@ promote() {
     load_settings
     if is_replica; then
         finish_replication || fail "the replica cannot apply its relay log: $(replica_status | field Last_SQL_Error)"
+        lock_out_former_peers
         rm -f "$data/hafen-incomplete" "$data/hafen-unsynced"
         fail_as_primary_from_now_on
         # Until the first `sync`, commits wait for the replica.
@@ -329,6 +349,7 @@ CHANGE MASTER TO master_host = '$primary', master_port = $port, master_user = 'r
     master_heartbeat_period = 1;
 START SLAVE;
 SQL
+    lock_out_former_peers
     unlock_role
     within 3 is_replicating
 }
@@ -354,6 +375,8 @@ adapt_relay_log_syncs() {
 
 maintain() {
     [ -e "$run_files.ready" ] || return 0
+    # A program of hafen 0.4 has started this server.
+    [ -e "$run_files.locked-out" ] || lock_out_former_peers
     if ! is_replica 2>/dev/null; then
         send_requested_copy
         return

@@ -125,15 +125,36 @@ reload() {
 
 keeps_role() { has_data && if $promoted; then ! is_replica; else is_replica; fi; }
 
-needs_restart() { is_true 'bool_or(pending_restart) FROM pg_settings'; }
+# The limits of a previous primary, or ALTER SYSTEM, can leave a restart pending for long. A new pg_hba.conf must not
+# cause it, because an upgrade of hafen can change that file.
+needs_restart() { is_true 'bool_or(pending_restart) FROM pg_settings' && ! has_only_new_logins; }
+
+has_only_new_logins() {
+    local files file started=$data/postmaster.opts
+    files=$(sql -c "SELECT DISTINCT sourcefile FROM pg_file_settings
+        WHERE name <> 'synchronous_standby_names'") || return
+    while read -r file; do
+        [[ $file = */postgresql.auto.conf || ! $file -nt $started ]] || return
+    done <<<"$files"
+    [[ ! $etc/settings.conf -nt $started && $etc/pg_hba.conf -nt $started ]]
+}
+
+# pg_hba.conf has no effect on the connections that exist. A change of the role has not loaded it yet.
+disconnect_former_peers() {
+    sql -c 'SELECT pg_reload_conf()' -c "SELECT pg_terminate_backend(pid, 1000) FROM pg_stat_activity
+        WHERE usename = 'replication' AND client_addr IS NOT NULL
+            AND client_addr <> ALL (string_to_array('$peers', ' ')::inet[])" >/dev/null
+}
 
 demote() {
     if ! is_replica || needs_restart; then restart_server replica; fi
+    disconnect_former_peers
 }
 
 promote() {
     fail_as_primary_from_now_on
     if ! is_replica && needs_restart; then restart_server primary; fi
+    disconnect_former_peers
     # The slots come first, because replicas connect as soon as this is a primary.
     update_slots
     if is_replica; then
@@ -415,7 +436,7 @@ check_logins() {
     for database in replication 'postgres|all'; do
         # A rule for a network or a host name may cover the peers. Only those for loopback certainly do not.
         grep -E "^\s*host\w*\s+(\S+,)?($database)(,\S+)?\s+(\S+,)?(replication|all)\b" "$etc/pg_hba.conf" |
-            grep -vE '\s(127\.|::1/|localhost)' >/dev/null ||
+            grep -vE '\s(127\.|::1/|localhost|reject\b)' >/dev/null ||
             fail "the replicas could not log in; add \`host replication,postgres replication samenet scram-sha-256\` to pg_hba.conf"
     done
 }

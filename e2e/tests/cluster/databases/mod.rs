@@ -2,6 +2,7 @@
 
 mod faults;
 mod mariadb;
+mod peers;
 mod postgresql;
 mod previous_recipes;
 mod privileges;
