@@ -254,8 +254,9 @@ promote() {
         lock_out_former_peers
         rm -f "$data/hafen-incomplete" "$data/hafen-unsynced"
         fail_as_primary_from_now_on
-        # Until the first `sync`, commits wait for the replica.
-        sql "SET GLOBAL server_id = $server_id, GLOBAL sync_relay_log = 1, GLOBAL rpl_semi_sync_master_enabled = ON;
+        # Until the first `sync`, commits wait for the replica. With a new id, no GTID is used twice, even if this node
+        # has returned to older data.
+        sql "$NEW_SERVER_ID, GLOBAL sync_relay_log = 1, GLOBAL rpl_semi_sync_master_enabled = ON;
             SET GLOBAL read_only = OFF"
     fi
     if [ "${1-}" = --asynchronous ]; then sql 'SET GLOBAL rpl_semi_sync_master_enabled = OFF'; fi

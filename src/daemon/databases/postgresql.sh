@@ -35,7 +35,10 @@ primary_answers() {
 }
 runs_on() { pg_isready -q -t 2 -h "$1" || [ $? != 2 ]; }
 is_replica() { [ -e "$data/standby.signal" ]; }
-is_streaming() { is_true "status = 'streaming' FROM pg_stat_wal_receiver"; }
+# A replica that has diverged can be connected while it is ahead of the primary.
+is_streaming() {
+    is_true "status = 'streaming' AND latest_end_lsn >= pg_last_wal_replay_lsn() FROM pg_stat_wal_receiver"
+}
 control_field() { pg_controldata "$data" | sed -n "s/^$1: *//p"; }
 
 configured() {
@@ -152,6 +155,7 @@ demote() {
 }
 
 promote() {
+    local is_new_primary=false
     fail_as_primary_from_now_on
     if ! is_replica && needs_restart; then restart_server primary; fi
     disconnect_former_peers
@@ -160,6 +164,7 @@ promote() {
     if is_replica; then
         is_true 'pg_promote(wait_seconds => 86400)' || fail "the promotion has not finished"
         touch "$run_files.promoted"
+        is_new_primary=true
     fi
     # The functions are those that pg_rewind needs.
     sql <<SQL >/dev/null
@@ -174,6 +179,10 @@ SELECT 'CREATE ROLE replication' WHERE to_regrole('replication') IS NULL \gexec
 ALTER ROLE replication LOGIN REPLICATION PASSWORD :'password';
 GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), pg_read_binary_file(text),
     pg_read_binary_file(text, bigint, bigint, boolean) TO replication;
+\\if $is_new_primary
+SELECT format('COMMENT ON ROLE replication IS %L',
+    left(pg_walfile_name(pg_current_wal_lsn()), 8) || ':' || gen_random_uuid()) \gexec
+\\endif
 COMMIT;
 SQL
     if [ "${1-}" = --asynchronous ]; then "$launcher" sync >/dev/null; fi
@@ -189,6 +198,37 @@ update_slots() {
         echo "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
             WHERE starts_with(slot_name, 'hafen_') AND slot_name NOT IN ($slots) AND NOT active;"
     } | sql >/dev/null || echo "the replicas must create their own slots"
+}
+
+# Histories
+#
+# Two nodes that were promoted separately can give their timelines the same number. One then streams from the other and
+# confirms its WAL, but cannot replay it. So each promotion writes a token, TIMELINE:RANDOM, and a replica is in sync
+# only if it shows that of the primary. A promotion by hafen 0.4 has written none.
+TOKEN="coalesce(shobj_description(to_regrole('replication'), 'pg_authid'), '')"
+
+# Usage: shows_token ADDRESS. The server there must be the one that uses `slot`, and have `token`.
+shows_token() {
+    [ "$(timeout 3 psql -XAtw -h "$1" -U replication -d postgres \
+        -c "SELECT current_setting('primary_slot_name') || $TOKEN")" = "$slot$token" ]
+}
+
+# Filters the output of `print_lags`. It asks once for each connection, so a replica that admits no login stays in.
+omit_diverged_replicas() {
+    local name lag slot connection token
+    while read -r name lag slot connection token; do
+        if [ -n "$token" ] && ! grep -qsxF "$connection $token" "$run_files.$slot"; then
+            find_peer shows_token >/dev/null </dev/null || continue
+            echo "$connection $token" >"$run_files.$slot"
+        fi
+        echo "$name $lag"
+    done
+}
+
+has_diverged() {
+    local own_token token_of_primary
+    own_token=$(sql -c "SELECT $TOKEN") && token_of_primary=$(sql_on_primary "SELECT $TOKEN") &&
+        [[ $own_token != "$token_of_primary" && ${own_token%:*} = "${token_of_primary%:*}" ]]
 }
 
 # Synchronous commits
@@ -233,7 +273,7 @@ sync_replicas() {
     fi
     # This shortens the checkpoint of the shutdown, for which clients must wait. It continues after the timeout.
     if [ -n "${HAFEN_SWITCHOVER-}" ]; then sql -c "SET statement_timeout = '4s'" -c CHECKPOINT || true; fi
-    print_lags "$is_in_effect"
+    print_lags "$is_in_effect" | omit_diverged_replicas
 }
 
 # A replica for which commits wait has 2 s to catch up. Another one must be quicker, so that a slow one stays out.
@@ -248,7 +288,8 @@ DO \$\$ BEGIN
         PERFORM pg_sleep(0.02);
     END LOOP;
 END \$\$;
-SELECT application_name, greatest(:'position' - flush_lsn, CASE state WHEN 'streaming' THEN 0 ELSE 1 END)
+SELECT application_name, greatest(:'position' - flush_lsn, CASE state WHEN 'streaming' THEN 0 ELSE 1 END),
+    slot_name, extract(epoch FROM backend_start), $TOKEN
 FROM pg_stat_replication JOIN pg_replication_slots ON pid = active_pid
 WHERE starts_with(slot_name, 'hafen_') AND flush_lsn IS NOT NULL AND $1;
 SQL
@@ -271,11 +312,13 @@ position() {
 # Succeeds if this replica gets within a second what the primary has now.
 in_sync() {
     has_data || fail "the first copy of the database is not complete"
-    local position sender
+    local answer position token sender
     sender=$(sql -c "SELECT sender_host FROM pg_stat_wal_receiver WHERE status = 'streaming'")
     [ -n "$sender" ] || fail "the replica does not follow the primary"
-    position=$(primary="$primary host=$sender" sql_on_primary 'SELECT pg_current_wal_flush_lsn()')
+    answer=$(primary="$primary host=$sender" sql_on_primary "SELECT pg_current_wal_flush_lsn(), $TOKEN")
+    read -r position token <<<"$answer"
     within 1 is_true "flushed_lsn >= '$position' FROM pg_stat_wal_receiver" || fail "the replica is behind the primary"
+    [ "$(sql -c "SELECT $TOKEN")" = "$token" ] || fail "the replica has not replayed the promotion of the primary"
 }
 
 # Usage: has_primary_removed EXPRESSION, which gives a position in the WAL.
@@ -306,7 +349,7 @@ maintain() {
     sql_on_primary "$(create_slot_sql "$node")" >/dev/null
     local position
     position=$(end_of_wal)
-    if ! is_copy_of_primary; then
+    if ! is_copy_of_primary || has_diverged; then
         touch "$run_files.keep-data"
         replace_running_replica true
     elif has_primary_removed "'0/0'::pg_lsn + $position"; then

@@ -1,6 +1,7 @@
 //! The databases that hafen's own programs control. A client writes during each test, and must lose no row.
 
 mod faults;
+mod histories;
 mod mariadb;
 mod peers;
 mod postgresql;

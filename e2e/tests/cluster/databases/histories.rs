@@ -1,0 +1,72 @@
+//! A replica whose history has diverged is not in sync, even if no record tells hafen that it must rejoin.
+
+use hafen_harness::databases::{Database, ReplicatedDatabase, STEP_TIMEOUT};
+use hafen_harness::lab::Node;
+
+/// Kills the daemons. n2 gets the first statements from `promoted_first`, and stops. n1 then returns to a snapshot from
+/// before them, is promoted, and runs the other statements. At last n2 starts as its replica.
+fn diverge(recipe: &'static str, engine: &str, promoted_first: &str, statements: [&str; 2]) -> Database {
+    let database = Database::generate(recipe, 3, "n1,n2");
+    drop(database.deploy());
+    assert_eq!(database.settle(), "n1");
+    let lab = database.lab();
+    lab.nodes().iter().for_each(Node::kill_daemon);
+    let run = |node: &str, script: &str| {
+        lab.node(node).sh_for(&script.replace("APP", &format!("{engine}-app")), STEP_TIMEOUT).ok()
+    };
+    let set_role = |promoted: bool| format!("sed -i s/^promoted=.*/promoted={promoted}/ /usr/local/sbin/APP");
+    let promote = format!("{} && systemctl start APP && APP apply --asynchronous", set_role(true));
+    let data = format!("/var/lib/{engine}/app");
+
+    run("n1", &format!("systemctl stop APP && cp -a {data} {data}.snapshot"));
+    if promoted_first == "n1" {
+        run("n1", &promote);
+        database.sql("n1", statements[0]).ok();
+        lab.wait_until(STEP_TIMEOUT, "n2 has the rows", || {
+            lab.node("n2").sh(&format!("{engine}-app in-sync")).success()
+        });
+        run("n1", "systemctl stop APP");
+    } else {
+        run("n2", &promote);
+        database.sql("n2", statements[0]).ok();
+    }
+    run("n2", &format!("systemctl stop APP && {}", set_role(false)));
+    run("n1", &format!("rm -r {data} && mv {data}.snapshot {data} && {promote}"));
+    database.sql("n1", statements[1]).ok();
+    run("n2", "systemctl start APP");
+    database
+}
+
+/// Waits until both kinds of replication count n2 as in sync. Neither may do so while n2 has its own rows.
+fn assert_in_sync_only_with_a_new_copy(database: &Database, engine: &str, count_rows: &str) {
+    let (n1, n2) = (database.lab().node("n1"), database.lab().node("n2"));
+    database.lab().wait_until(STEP_TIMEOUT, "n2 is in sync", || {
+        let verdicts = [
+            n1.sh(&format!("{engine}-app sync n2")).stdout.trim() == "n2 0",
+            n2.sh(&format!("{engine}-app in-sync")).success(),
+        ];
+        if verdicts.contains(&true) {
+            assert_eq!(database.sql("n2", count_rows).ok(), "0", "{verdicts:?}");
+        }
+        verdicts == [true; 2]
+    });
+    n2.sh(&format!("test -d /var/lib/{engine}/app.before-*")).ok();
+}
+
+#[test]
+fn postgresql_with_the_same_timeline_number() {
+    let insert = "\\c shop\nINSERT INTO orders SELECT generate_series(1, 1000)";
+    let database = diverge("postgresql", "postgresql", "n2", [insert, "SELECT 1"]);
+    assert_in_sync_only_with_a_new_copy(&database, "postgresql", "\\c shop\nSELECT count(*) FROM orders WHERE id = 1");
+}
+
+#[test]
+#[ignore = "takes minutes: make db-test"]
+fn mariadb_with_a_primary_that_has_returned_to_a_snapshot() {
+    let statements = [
+        "INSERT INTO shop.orders VALUES (1)",
+        "INSERT INTO shop.orders VALUES (2); INSERT INTO shop.orders VALUES (3)",
+    ];
+    let database = diverge("mariadb-replicated", "mariadb", "n1", statements);
+    assert_in_sync_only_with_a_new_copy(&database, "mariadb", "SELECT count(*) FROM shop.orders WHERE id = 1");
+}
