@@ -25,8 +25,9 @@ build-release: deps-build
 dist: deps-build ## build what is to be installed (release, slow): target/dist/hafen
 	$(CARGO) build --locked --profile dist --package hafen --bin hafen
 
-verify: deps-verify book ## check format, lints, documentation and licences, also with the feature `mutants`; changes no source file
+verify: deps-verify book ## check format, lints, shell scripts, documentation and licences, also with the feature `mutants`; changes no source file
 	$(CARGO) fmt --all --check
+	./e2e/shellcheck.sh
 	$(CARGO) clippy --locked --workspace --all-targets --features mutants -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --lib --no-deps --document-private-items --quiet
 	$(CARGO) deny --locked check licenses sources bans

@@ -15,6 +15,7 @@ dynamic=$(readelf --dynamic "$program")
 if grep -qE '\((RPATH|RUNPATH)\)' <<<"$dynamic"; then
     fail "has an RPATH"
 fi
+# shellcheck disable=SC2013 # The name of a library is one word.
 for library in $(sed -n 's/.*(NEEDED).*\[\(.*\)\]/\1/p' <<<"$dynamic"); do
     [[ $library =~ ^(ld-linux|lib(c|dl|gcc_s|m|pthread|rt|util)\.so) ]] || fail "needs $library"
 done

@@ -151,6 +151,7 @@ need() {
     verify)
         need build
         need book
+        need_packages shellcheck:/usr/bin/shellcheck
         need_tool cargo-deny "$TARGET/deny-lab/bin/cargo-deny" cargo-deny
         ;;
     databases)

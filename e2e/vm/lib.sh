@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Virtual machines for tests that need a kernel of their own. Sourced by bash; see image.sh for what they boot from.
 #
 # Each is emulated (no KVM needed), has one network card on a bridge in the network namespace $NS, and answers shell

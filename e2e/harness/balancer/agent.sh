@@ -1,4 +1,5 @@
 #!/bin/sh
+# shellcheck disable=SC2154 # hafen sets the parameters.
 # An OCF agent for backend.py. A change of its parameter `version` needs a restart.
 unit=${OCF_RESKEY_unit:-api}
 case $1 in

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Sourced by init.sh on nodes with systemd, after the root was verified: hands PID 1 over to the host's systemd binary.
 #
 # Everything that acts on hardware, logins or the host's configuration is masked; what remains is the journal, D-Bus and

@@ -14,6 +14,7 @@ export VM_PACKAGES=${VM_PACKAGES:-resource-agents,mariadb-server,lvm2,xfsprogs,s
 . ../lib.sh
 # shellcheck source=e2e/vm/steps.sh
 . ../steps.sh
+# shellcheck disable=SC2034 # The suites use ADDRESS.
 VM_TIMEOUT=${VM_TIMEOUT:-480} ADDRESS=$NET.100 MANIFESTS=$RUN/manifests HELPERS=()
 # The machine that has the service, and the other one.
 ACTIVE=1 OTHER=2

@@ -55,7 +55,7 @@ find_peer() {
 within() {
     local deadline=$((${EPOCHREALTIME/./} + $1 * 1000000))
     until "${@:2}"; do
-        [ "${EPOCHREALTIME/./}" -lt $deadline ] || return 1
+        [ "${EPOCHREALTIME/./}" -lt "$deadline" ] || return 1
         sleep 0.05
     done
 }

@@ -19,6 +19,7 @@ is_true() { [ "$(sql "SELECT $1")" = 1 ]; }
 client_of() { timeout "${TIMEOUT:-2}" mariadb --defaults-file="$etc/client.cnf" --host="$1" --batch "${@:2}"; }
 is_primary() { [ "$(client_of "$1" -Ne 'SELECT @@read_only + 0')" = 0 ]; }
 primary_answers() { primary=$(find_peer is_primary) || ! echo "no primary accepts a login on $peers" >&2; }
+# shellcheck disable=SC2016 # for the inner shell
 runs_on() { timeout 2 bash -c ': <"/dev/tcp/$0/$1"' "$1" "$port"; }
 is_replica() { is_true '@@read_only + 0'; }
 is_ready() { [ -e "$run_files.ready" ] && [ -S "$socket" ] && sql 'DO 1'; }
@@ -59,6 +60,7 @@ start_private_server() {
     socket=$run_files.private.sock
     "${server_command[@]}" --datadir="$1" --socket="$socket" --pid-file="$run_files.private.pid" --skip-networking \
         --innodb-buffer-pool-size=256M --max-allowed-packet=1G "${@:2}" >&2 &
+    # shellcheck disable=SC2064 # The caller may start other processes.
     trap "kill $! && wait $! || exit" EXIT
     until within 1 sql 'DO 1' 2>/dev/null; do kill -0 $! || exit; done
 }
@@ -239,6 +241,7 @@ load_settings() {
 demote() {
     if ! is_replica; then
         if end_writes; then
+            # shellcheck disable=SC2086 # This is a list of names.
             "$launcher" sync $other_nodes >/dev/null || true
         else
             restart_server replica
@@ -419,8 +422,8 @@ check() {
     refuse_setting 'init.rpl.role|(replicate|binlog).(do|ignore|wild)|slave.skip.errors|encrypt.binlog' \
         'it can lose commits'
     refuse_setting 'skip.networking|bind.address\s*=\s*(127|localhost|::1)' 'the replica could not connect'
-    refuse_setting 'innodb.(log.group.home|data.home|undo).dir|aria.log.dir' 'all files must be in `data`'
-    refuse_setting 'event.scheduler\s*(=\s*(on|1|true)|$)' 'events do not follow a failover; use the recipe `job`'
+    refuse_setting 'innodb.(log.group.home|data.home|undo).dir|aria.log.dir' "all files must be in \`data\`"
+    refuse_setting 'event.scheduler\s*(=\s*(on|1|true)|$)' "events do not follow a failover; use the recipe \`job\`"
     local found
     if found=$(grep -lx "port = $port" /etc/mariadb-*/my.cnf | grep -v "^$etc/"); then
         fail "port $port is taken by $found; set another \`port\`"

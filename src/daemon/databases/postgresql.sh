@@ -106,7 +106,9 @@ exec_server() {
         limits=$(limits_of_primary)
     fi
     # Until the first `sync`, commits wait for all replicas.
+    # shellcheck disable=SC2086 # This is a list of names.
     write_standby_names "$(standby_names $other_nodes)"
+    # shellcheck disable=SC2086 # This is a list of options.
     exec env -u PGOPTIONS postgres -D "$data" -c config_file="$etc/postgresql.conf" \
         -c primary_slot_name="$(slot_name "$node")" $limits
 }
@@ -126,7 +128,7 @@ reload() {
     [ -z "$errors" ] || fail "$etc/pg_hba.conf:$errors"
 }
 
-keeps_role() { has_data && if $promoted; then ! is_replica; else is_replica; fi; }
+keeps_role() { if is_replica; then [ "$promoted" = false ]; else has_data && $promoted; fi; }
 
 # The limits of a previous primary, or ALTER SYSTEM, can leave a restart pending for long. A new pg_hba.conf must not
 # cause it, because an upgrade of hafen can change that file.
@@ -364,6 +366,7 @@ run_privately_until() (
     remove_stale_pid_file
     PGHOST=$(mktemp -d)
     trap 'kill -INT $! 2>/dev/null && wait $!; rm -r "$PGHOST"' EXIT
+    # shellcheck disable=SC2046 # This is a list of options.
     postgres -D "$data" --config_file="$etc/postgresql.conf" --unix_socket_directories="$PGHOST" --listen_addresses= \
         $(limits_of_primary) "${@:2}" &
     until within 1 "$1" &>/dev/null; do kill -0 $! 2>/dev/null || return; done

@@ -141,7 +141,7 @@ check() {
     command -v redis-cli >/dev/null || fail "Redis is not installed; it needs the package redis-server"
     refuse_setting '(dir|port|dbfilename|appendfilename|appenddirname|replicaof|slaveof)\s' 'hafen sets this itself'
     refuse_setting 'bind(\s+(127[0-9.]*|-?::1))+\s*$' 'the replicas could not connect'
-    refuse_setting 'aclfile' 'it would replace the password; use `user` lines'
+    refuse_setting 'aclfile' "it would replace the password; use \`user\` lines"
     refuse_setting 'rename-command\s+(client|info|replicaof|psync|replconf)' 'hafen needs this command'
     check_syntax
     [ ! -e "$markers/has-run" ] || return 0

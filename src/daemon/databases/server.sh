@@ -155,7 +155,7 @@ restart_server() {
 
 # An empty primary would make the replicas give up their data, so this refuses if data is known to exist.
 request_empty_database() {
-    [ ! -e "$data.created" ] && [ ! -e "$data_marker" ] ||
+    [[ ! -e $data.created && ! -e $data_marker ]] ||
         fail "$data is missing, but existed before. To start empty, run: rm -f $data.created $data_marker"
     local address
     if address=$(find_peer runs_on); then fail "this node has no data, but a server runs on $address"; fi
@@ -210,8 +210,9 @@ check_data_directory() {
         [[ $running_in != / && $running_in != "$(realpath -m "$data")" ]]; then
         fail "the running server has its data in $running_in; set \`data\` to that"
     fi
-    ! mountpoint -q "$data" && [ ! -L "$data" ] ||
+    if mountpoint -q "$data" || [ -L "$data" ]; then
         fail "$data is a mount point or a link, and cannot be replaced by a new copy; set \`data\` to a directory in it"
+    fi
     local directory
     for directory in "${data%/*}" "$data"; do
         [[ -w $directory || $(stat "$directory" 2>&1) = *'No such file'* ]] ||

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # What e2e/tests/cluster/services/databases/mod.rs runs on a node. Each database adds:
 #   prepare      makes the files of an empty database
 #   replicates   on the primary: succeeds if every replica could take over

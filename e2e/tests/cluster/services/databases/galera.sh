@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 prepare() {
     new_mariadb <<CNF
 binlog_format=ROW

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 prepare() {
     # As a semi-synchronous replica, a former primary drops the transactions that nobody confirmed. That is safe
     # only because this test never promotes a crashed primary before it has caught up (see docs/agents.md).

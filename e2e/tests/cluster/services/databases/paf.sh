@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # A standby must not stream from itself while it still has the address.
 configure() {
     printf '%s\n' "primary_conninfo = 'host=10.77.0.100 application_name=$(hostname) connect_timeout=2'" \

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 prepare() { new_postgresql; }
 # The agent refuses to start a former primary, which may have transactions that nobody else got.
 at_boot() {

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 prepare() {
     printf '%s\n' 'port 6379' 'protected-mode no' 'dir /var/lib/redis' 'repl-diskless-sync-delay 0' >/etc/redis/redis.conf
 }
