@@ -5,7 +5,7 @@ use crate::joins::JoinTracker;
 use crate::pair::quorum_loss::QuorumLossScope;
 use crate::{ContactSnapshot, OutageTimes, ProgressSnapshot, ReconcilerConfig, idle_poll_interval};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{Epoch, FailureDetection, Incarnation, InstanceId, NodeId, ResourceId};
+use hafen_model::{Epoch, FailureDetection, Incarnation, NodeId, ResourceId};
 use hafen_plan::Graph;
 use hafen_state::port::Leadership;
 use hafen_state::{Claim, ClaimKey, Command, Feature, Membership, NodeState, Phase, State};
@@ -274,17 +274,6 @@ impl Context {
     /// The claim with this key, if this daemon holds it and it has this epoch.
     pub fn own_claim_with_epoch(&self, key: &ClaimKey, epoch: Epoch) -> Option<&Claim> {
         self.own_claim(key).filter(|claim| claim.epoch == epoch)
-    }
-
-    /// The claim key that identifies the probe of a resource without a claim on this node. A clone is probed as its
-    /// replica 0.
-    pub fn probe_key(&self, resource: &ResourceId) -> ClaimKey {
-        let is_cloned = self.state.spec().is_some_and(|spec| spec.clone_of(resource).is_some());
-        let replica_number = if is_cloned { Some(0) } else { None };
-        ClaimKey {
-            instance: InstanceId { resource: resource.clone(), number: replica_number },
-            node: self.node().clone(),
-        }
     }
 
     /// The command that moves a claim of this node to another phase. If the feature level allows it, the command names

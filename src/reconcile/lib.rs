@@ -26,7 +26,7 @@
 //! - `leader`: what only the leader proposes. `fencing`: fencing attempts, device checks and the watchdog.
 //! - `pair`: how one of two nodes continues without the other.
 //! - `isolation`: a node without a quorum. `retired`: a node that is no longer a part of the cluster. `local_stops`:
-//!   the order of stops on a node that cannot use the log.
+//!   how a fenced boot and a retired node stop their services.
 
 mod address_lifetimes;
 mod agent_call;

@@ -17,9 +17,9 @@ use hafen_reconcile::{
     ContactSnapshot, DeviceCheckResult, Effect, LogLag, Node, NodeEvent, OutageTimes, PowerQueryResults,
     ProgressSnapshot, ReconcilerConfig, UncommittedInstancePhase, gated_resources_served_elsewhere, idle_poll_interval,
 };
-use hafen_state::ClaimKey;
 use hafen_state::pair::TieObstacle;
 use hafen_state::port::Log;
+use hafen_state::{ClaimKey, State};
 use hafen_timer::Timer;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -87,6 +87,8 @@ pub(crate) struct EventLoopInputs {
     pub peers: PeerClients,
     /// Holds the times of the previous daemon at first, and takes those of this one.
     pub outage_times: watch::Sender<OutageTimes>,
+    /// Holds what an earlier daemon of a fenced boot has kept, or takes it from this one.
+    pub state_before_fencing: watch::Sender<Option<Arc<State>>>,
 }
 
 /// Whether services may still run on this node when the event loop ends.
@@ -108,6 +110,9 @@ pub(crate) async fn run(
 ) -> LoopExit {
     let mut node = Node::new(config, clock::time_since_boot());
     node.inherit_outage(*inputs.outage_times.borrow());
+    if let Some(state) = inputs.state_before_fencing.borrow().clone() {
+        node.inherit_state_before_fencing(state);
+    }
     let _ = executor.events.send(NodeEvent::FileSetsFound(executor.runner.load_file_sets()));
     let mut states = log.watch_state();
     let mut raft_status = log.watch_view();
@@ -219,6 +224,9 @@ pub(crate) async fn run(
         }
         if *inputs.outage_times.borrow() != node.outage_times() {
             inputs.outage_times.send_replace(node.outage_times());
+        }
+        if node.state_before_fencing().is_some() && inputs.state_before_fencing.borrow().is_none() {
+            inputs.state_before_fencing.send_replace(node.state_before_fencing().cloned());
         }
         executor.runner.set_isolated(node.is_isolated());
         for effect in effects {

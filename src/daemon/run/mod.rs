@@ -4,6 +4,7 @@ pub(crate) mod deleted_libraries;
 pub(crate) mod disk;
 pub(crate) mod effects;
 pub(crate) mod event_loop;
+mod fenced_state_file;
 pub(crate) mod fencing;
 mod guests;
 mod latency;
@@ -77,6 +78,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let incarnation = clock::next_incarnation(&data_dir, boot.clone())?;
     let tasks = Tasks::default();
     let outage_times = outage_file::open(&tasks, &run_dir, &incarnation);
+    let state_before_fencing = fenced_state_file::open(&tasks, &run_dir, &incarnation.boot);
     tracing::info!(node = %node_config.name, %incarnation, version = options.version, "starting");
 
     let listeners = addresses::listen(&node_config)?;

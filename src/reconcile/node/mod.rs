@@ -19,6 +19,7 @@ use crate::isolation::{self, QuorumChange, QuorumLossHandler};
 use crate::leader::LeaderDuties;
 use crate::leader::takeover::LeadTakeover;
 use crate::lifecycle::Lifecycle;
+use crate::local_stops::LocalStops;
 use crate::log_progress::LogProgressTracker;
 use crate::observations::ObservationReporter;
 use crate::ops::{InstanceOperations, OpResultToForward, StepBlockers};
@@ -79,6 +80,7 @@ pub struct Node {
     isolation: QuorumLossHandler,
     fenced_boot: FencedBoot,
     retirement: Retirement,
+    local_stops: LocalStops,
 }
 
 /// What became of a command that this node proposed.
@@ -121,6 +123,7 @@ impl Node {
             isolation: QuorumLossHandler::default(),
             fenced_boot: FencedBoot::default(),
             retirement: Retirement::default(),
+            local_stops: LocalStops::default(),
         }
     }
 
@@ -130,6 +133,11 @@ impl Node {
         if let Some(since) = times.leader_lost_at.into_iter().chain(times.last_peer_contact_at).min() {
             self.late_replicas = LateReplicas::new(since);
         }
+    }
+
+    /// Takes over the [`Node::state_before_fencing`] of an earlier daemon of this boot. Call it before the first step.
+    pub fn inherit_state_before_fencing(&mut self, state: Arc<State>) {
+        self.fenced_boot.inherit_state_before_fencing(state);
     }
 
     /// Handles an event and returns what the daemon must do. `now` is monotonic time. `wall_ms` is the wall clock, used
@@ -165,6 +173,7 @@ impl Node {
         let cx = &self.cx;
         let mut due_times =
             vec![self.out.proposals.next_due(), self.lease.next_due(cx), self.leader.next_lease_expiry(cx)];
+        due_times.push(self.local_stops.next_due(cx.now));
         if cx.leadership.is_self && !self.lifecycle.is_restarting() {
             due_times.push(self.leader.next_commit_status_due(cx));
         }
@@ -193,7 +202,9 @@ impl Node {
     /// Lets each component decide what to do, based on the newest committed state. The order of the calls matters.
     fn decide(&mut self) {
         if self.retirement.is_retired() {
-            self.retirement.stop_services(&self.cx, &mut self.ops, &mut self.out);
+            if self.stop_services_without_log() {
+                self.retirement.exit(&mut self.out);
+            }
             self.lifecycle.exit_for_restart(&self.cx, &self.ops, &mut self.out);
             return;
         }
@@ -207,8 +218,9 @@ impl Node {
         self.outdate_late_replicas();
 
         if self.cx.is_boot_fenced() {
-            self.fenced_boot.stop_services(&self.cx, &self.ops, &mut self.out);
-            if self.cx.is_leaving() {
+            self.fenced_boot.log_fencing_once(&mut self.out);
+            self.stop_services_without_log();
+            if self.cx.is_leaving() && self.local_stops.is_idle() && self.ops.is_idle() {
                 self.lifecycle.exit_unclean(&mut self.out);
             }
         } else if !self.cx.has_joined() {
@@ -238,6 +250,12 @@ impl Node {
         }
         self.lifecycle.exit_for_restart(&self.cx, &self.ops, &mut self.out);
         self.out.flush_proposals(&self.cx, self.ops.is_changing_services() || self.probes.is_probing());
+    }
+
+    /// Returns whether all services are stopped.
+    fn stop_services_without_log(&mut self) -> bool {
+        let state = self.fenced_boot.state_before_fencing().unwrap_or(&self.cx.state);
+        self.local_stops.run(&self.cx, state, &mut self.ops, &mut self.out)
     }
 
     /// Updates which nodes keep up with the log. This runs before all other decisions, because a node that has fallen
@@ -440,7 +458,7 @@ impl Node {
         if state.index < self.cx.state.index {
             return;
         }
-        self.fenced_boot.detect_fencing(&self.cx, &state);
+        self.fenced_boot.detect_fencing(&self.cx, &state, &mut self.local_stops);
         self.cx.set_state(state);
         self.cx.graph = graph;
         if self.cx.has_joined() {
@@ -469,8 +487,7 @@ impl Node {
         let now = self.cx.now;
         if self.probes.on_op_finished(op, &outcome, now)
             || self.reprobes.on_op_finished(op, &outcome, now)
-            || self.fenced_boot.on_op_finished(op, &outcome, &mut self.out)
-            || self.retirement.on_op_finished(op, &outcome, now, &mut self.out)
+            || self.local_stops.on_op_finished(op, &outcome, now, &mut self.out)
         {
             return;
         }

@@ -1,15 +1,16 @@
 //! What the daemon asks a [`Node`] between steps, for `hafen status` and for its heartbeats.
 
 use super::Node;
-use crate::fencing::rebooted;
+use crate::fencing::{fenced_boot, rebooted};
 use crate::problems::LocalProblem;
 use crate::{DeviceCheckResult, LogLag, OutageTimes, PowerQueryResults, UncommittedInstancePhase};
 use hafen_heartbeat::contacts::LocalLogProgress;
 use hafen_model::{DeviceId, FailureDetection, NodeId};
 use hafen_plan::Graph;
-use hafen_state::ClaimKey;
 use hafen_state::pair::TieObstacle;
+use hafen_state::{ClaimKey, State};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 impl Node {
@@ -55,6 +56,11 @@ impl Node {
     /// Whether this node has had no leader, or has led without a majority, for longer than an election takes.
     pub fn is_leaderless(&self) -> bool {
         self.log_progress.is_leaderless(&self.cx)
+    }
+
+    /// On a fenced boot, the state that tells how to stop its services.
+    pub fn state_before_fencing(&self) -> Option<&Arc<State>> {
+        self.fenced_boot.state_before_fencing()
     }
 
     pub fn outage_times(&self) -> OutageTimes {
@@ -119,7 +125,7 @@ impl Node {
     pub(crate) fn problems(&self) -> Vec<LocalProblem> {
         let cx = &self.cx;
         let mut problems = Vec::new();
-        problems.extend(self.fenced_boot.problem(cx));
+        problems.extend(fenced_boot::problem(cx, &self.local_stops));
         problems.extend(self.lease.problem(cx));
         problems.extend(self.tie_breaker.problems(cx));
         problems.extend(self.ops.problems(cx));

@@ -3,6 +3,7 @@
 mod detection;
 mod early_power_check;
 mod exec_retries;
+mod fenced_boot;
 mod isolation;
 mod lease;
 mod monitors;

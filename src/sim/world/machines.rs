@@ -15,7 +15,7 @@ use hafen_heartbeat::datagram::Heartbeat;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::*;
 use hafen_reconcile::{Effect, Node, NodeEvent, OutageTimes, ReconcilerConfig, RetirementReason};
-use hafen_state::{Command, FEATURE_LEVEL, NodeJoinInfo, Phase, StoredToken, StoredTokenRole};
+use hafen_state::{Command, FEATURE_LEVEL, NodeJoinInfo, Phase, State, StoredToken, StoredTokenRole};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +57,7 @@ pub struct SimHost {
     pub daemon_start_count: u64,
     /// What the previous daemon of this boot has left for the next one.
     pub outage_times: OutageTimes,
+    state_before_fencing: Option<Arc<State>>,
     /// How much longer than usual each call of this host's fencing devices takes, in ms.
     pub device_latency_ms: u64,
     /// How much longer than usual this host runs after a device has accepted "off", in ms.
@@ -167,6 +168,7 @@ impl SimHost {
             boot_count: 0,
             daemon_start_count: 0,
             outage_times: OutageTimes::default(),
+            state_before_fencing: None,
             device_latency_ms: 0,
             power_off_ms: 0,
             refuses_off_until_ms: 0,
@@ -263,6 +265,7 @@ impl Sim {
         machine.boot_count = previous_boot_count + 1;
         machine.daemon_start_count = 0;
         machine.outage_times = OutageTimes::default();
+        machine.state_before_fencing = None;
         let boot_id = BootId::new(format!("{}-b{}", machine.name, machine.boot_count))
             .with_machine_number(machine.machine_number);
         machine.previous_boot_id = std::mem::replace(&mut machine.boot_id, boot_id);
@@ -355,6 +358,7 @@ impl Sim {
     fn end_daemon(&mut self, host: usize) {
         if let Some(daemon) = self.hosts[host].daemon.take() {
             self.hosts[host].outage_times = daemon.node.outage_times();
+            self.hosts[host].state_before_fencing = daemon.node.state_before_fencing().cloned();
         }
         self.checker.forget_daemon(host);
     }
@@ -398,6 +402,9 @@ impl Sim {
         };
         let mut node = Node::new(config, machine.monotonic_clock(now_ms));
         node.inherit_outage(machine.outage_times);
+        if let Some(state) = &machine.state_before_fencing {
+            node.inherit_state_before_fencing(Arc::clone(state));
+        }
         let state_index = machine.applied_index;
         machine.daemon = Some(SimDaemon {
             id: daemon_id,

@@ -5,8 +5,7 @@ mod joins;
 mod reboots;
 
 use crate::tests::support::{
-    first_incarnation_of_boot, fresh_contact, join_info, node_config, proposed_commands, push_commands,
-    state_with_target,
+    first_incarnation_of_boot, fresh_contact, join_info, node_config, proposed_commands, state_with_target,
 };
 use crate::*;
 use expect_test::expect;
@@ -298,44 +297,6 @@ fn stalled_leader_suspects_nobody_until_it_has_listened_again() {
             "{stall_ms} ms: {suspicion_delay:?}"
         );
     }
-}
-
-#[test]
-fn daemon_started_on_a_fenced_boot_probes_and_reports_but_stops_nothing() {
-    let mut cluster = hafen_state::testing::TestCluster::new(&["n1", "n2"]);
-    cluster.add_resources(&["db", "web"]);
-    let mut state = three_node_state();
-    for command in push_commands(&cluster.spec, hafen_model::Revision::new("a".repeat(40)), None) {
-        apply(&mut state, command);
-    }
-    let n2_state = state.nodes.get_mut(&NodeId::new("n2")).unwrap();
-    n2_state.fenced_boots.insert(BootId::new("b"));
-    n2_state.membership = Membership::Fenced;
-    let config = node_config("n2", first_incarnation_of_boot("b"));
-    let mut node = Node::new(config, START);
-    let effects = node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
-    let probes: Vec<_> = effects
-        .iter()
-        .filter_map(|effect| match effect {
-            Effect::RunAgent { op, request } => Some((*op, request.kind, request.instance.to_string())),
-            _ => None,
-        })
-        .collect();
-    assert_eq!(probes.len(), 2, "{effects:?}");
-    assert!(probes.iter().all(|(_, kind, _)| *kind == hafen_model::ActionKind::Probe), "nothing is stopped blindly");
-    let mut later_effects = Vec::new();
-    for (op, _, name) in probes {
-        let status = hafen_model::ExecStatus::Exited(if name == "db" { 0 } else { 7 });
-        let outcome = AgentOutcome { status, output: String::new(), duration: Duration::ZERO };
-        later_effects.extend(node.step(START, 0, NodeEvent::OpFinished { op, outcome }));
-    }
-    assert_eq!(proposed_commands(&later_effects), [], "the log would refuse the reports of a fenced boot");
-    let logged_instance = |effect: &Effect| match effect {
-        Effect::Log { key, .. } => key.as_ref().map(|key| key.instance.to_string()),
-        _ => None,
-    };
-    assert_eq!(later_effects.iter().filter_map(logged_instance).collect::<Vec<_>>(), ["db"]);
-    expect!["the cluster considers n2 fenced, so no service may run there; reboot n2 (still running there, and possibly also elsewhere: db)"].assert_eq(&node.problem_messages()[0]);
 }
 
 #[test]
