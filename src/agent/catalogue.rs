@@ -131,7 +131,7 @@ impl Catalogue {
         })
         .await;
         let failure_reason = match program_result.status {
-            ExecStatus::Exited(0) => match metadata::parse(&program_result.output) {
+            ExecStatus::Exited(0) => match metadata::parse(program_result.output.expose()) {
                 Ok(metadata) => return Some(metadata),
                 Err(error) => error.to_string(),
             },

@@ -3,6 +3,7 @@
 //! Deliberately absent: changing the state of servers. A reload would forget it, so gates do that instead.
 
 use crate::CertificateValidity;
+use hafen_model::text::output::ProgramOutput;
 use hafen_model::{Balancer, ProxyReport, ResourceId, ServerStatistics};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -116,7 +117,7 @@ async fn exchange(balancer: &ResourceId, command: &str) -> io::Result<String> {
     socket.shutdown().await?;
     let mut answer = Vec::new();
     socket.read_to_end(&mut answer).await?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    Ok(ProgramOutput::from_bytes(&answer).into_exposed())
 }
 
 fn parse_workers(processes: &str) -> Vec<u32> {

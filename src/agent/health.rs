@@ -76,9 +76,9 @@ async fn run_command(command: &[String], timeout: Duration) -> HealthCheckResult
             HealthCheckResult::NotRun(WhyNotRun::NoProgram)
         }
         ExecStatus::NotInstalled => HealthCheckResult::NotRun(WhyNotRun::NoProgram),
-        ExecStatus::NotRun => HealthCheckResult::NotRun(WhyNotRun::Local(result.output)),
+        ExecStatus::NotRun => HealthCheckResult::NotRun(WhyNotRun::Local(result.output.into_exposed())),
         ExecStatus::Exited(_) | ExecStatus::TimedOut | ExecStatus::Failed | ExecStatus::Lingering => {
-            HealthCheckResult::Failed(CommandFailure::new(result.status, &result.output).to_string())
+            HealthCheckResult::Failed(CommandFailure::new(result.status, result.output.expose()).to_string())
         }
     }
 }

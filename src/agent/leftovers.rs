@@ -13,6 +13,7 @@
 use super::cgroup;
 use super::process_info::{ProcessInfo, all_pids, descendants_of};
 use hafen_model::InstanceId;
+use hafen_model::text::output::without_control_characters;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -186,7 +187,7 @@ fn describe_processes(processes: &[ProcessInfo]) -> String {
     let mut descriptions = Vec::new();
     for process in processes.iter().take(MAX_PROCESSES_IN_MESSAGE) {
         let name = fs::read_to_string(format!("/proc/{}/comm", process.pid)).unwrap_or_default();
-        descriptions.push(format!("{} ({})", process.pid, name.trim()));
+        descriptions.push(format!("{} ({})", process.pid, without_control_characters(name.trim())));
     }
     let omitted_count = processes.len().saturating_sub(MAX_PROCESSES_IN_MESSAGE);
     if omitted_count == 0 {

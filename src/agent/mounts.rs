@@ -5,6 +5,7 @@
 
 use crate::process_info::ProcessInfo;
 use hafen_model::spec::exclusive::ExclusiveMount;
+use hafen_model::text::output::without_control_characters;
 use hafen_model::{NodeId, ResourceId};
 use hafen_state::State;
 use nix::libc;
@@ -302,7 +303,7 @@ fn process_id(process_dir: &Path) -> Option<u32> {
 
 fn describe_process(process_dir: &Path) -> String {
     let name = fs::read_to_string(process_dir.join("comm")).unwrap_or_default();
-    format!("{} ({})", process_id(process_dir).unwrap_or_default(), name.trim())
+    format!("{} ({})", process_id(process_dir).unwrap_or_default(), without_control_characters(name.trim()))
 }
 
 #[cfg(test)]

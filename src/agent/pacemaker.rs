@@ -18,8 +18,8 @@ pub async fn read_configuration() -> Result<Option<String>, CommandFailure> {
     let program = command::program(&["cibadmin", "--query", "--scope", "configuration"], QUERY_TIMEOUT);
     let result = command::run(Program { capture: OutputCapture::StdoutOnly, ..program }).await;
     match result.status {
-        ExecStatus::Exited(0) => Ok(Some(result.output)),
+        ExecStatus::Exited(0) => Ok(Some(result.output.into_exposed())),
         ExecStatus::Exited(EXIT_NOT_CONNECTED) => Ok(None),
-        status => Err(CommandFailure::new(status, &result.output)),
+        status => Err(CommandFailure::new(status, result.output.expose())),
     }
 }

@@ -16,6 +16,7 @@
 use super::cgroup::ActionCgroupHandle;
 use super::process_info::{ProcessInfo, descendants_of};
 use hafen_model::ExecStatus;
+use hafen_model::text::output::ProgramOutput;
 use nix::libc;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -89,7 +90,7 @@ pub enum OutputCapture {
 /// The result of a program.
 pub struct ProgramResult {
     pub status: ExecStatus,
-    pub output: String,
+    pub output: ProgramOutput,
     /// The killed program, if it does not go away because it sleeps in the kernel.
     pub unkillable_child: Option<Child>,
     /// After a time-out: processes that the program started and that still run, because they are in sessions of their
@@ -134,7 +135,7 @@ pub async fn run(program: Program) -> ProgramResult {
         let survivors = processes_alive_after_wait(descendants).await;
         return ProgramResult {
             status: ExecStatus::TimedOut,
-            output: captured.into_text(),
+            output: captured.into_output(),
             unkillable_child,
             survivors,
         };
@@ -142,7 +143,7 @@ pub async fn run(program: Program) -> ProgramResult {
     let wait_result = child.wait().await;
     read_remaining_output(pipe, &mut captured);
     let status = exec_status_of(wait_result, &mut captured);
-    ProgramResult { status, output: captured.into_text(), unkillable_child: None, survivors: Vec::new() }
+    ProgramResult { status, output: captured.into_output(), unkillable_child: None, survivors: Vec::new() }
 }
 
 /// The status of a program that has ended. If it has no exit code, the reason is appended to its output.
@@ -297,7 +298,7 @@ fn result_of_spawn_failure(path: &std::path::Path, error: SpawnError) -> Program
         SpawnError::NotExecuted(error) => (ExecStatus::NotRun, error),
         SpawnError::Killed(error) => (ExecStatus::Failed, error),
     };
-    let output = format!("failed to start `{}`: {error}", path.display());
+    let output = ProgramOutput::new(&format!("failed to start `{}`: {error}", path.display()));
     ProgramResult { status, output, unkillable_child: None, survivors: Vec::new() }
 }
 
@@ -459,11 +460,11 @@ impl CapturedOutput {
         }
     }
 
-    fn into_text(mut self) -> String {
+    fn into_output(mut self) -> ProgramOutput {
         self.trim();
-        let text = String::from_utf8_lossy(&self.buffer);
-        let text = text.trim_end();
-        if self.is_truncated { format!("{TRUNCATION_MARKER}{text}") } else { text.to_owned() }
+        let marker = if self.is_truncated { TRUNCATION_MARKER } else { "" };
+        let output = ProgramOutput::from_bytes(&self.buffer);
+        ProgramOutput::new(&format!("{marker}{}", output.expose().trim_end()))
     }
 }
 
@@ -487,9 +488,15 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn output_loses_its_control_characters() {
+        let program_result = run(shell_program(r"printf 'no luck\033[2J\rall is well\n\033[0m'", 10_000)).await;
+        assert_eq!(program_result.output.expose(), "no luck\nall is well");
+    }
+
+    #[tokio::test]
     async fn both_outputs_and_the_exit_code_are_kept() {
         let program_result = run(shell_program("echo out; echo err >&2; exit 7", 10_000)).await;
-        assert_eq!((program_result.status, program_result.output.as_str()), (ExecStatus::Exited(7), "out\nerr"));
+        assert_eq!((program_result.status, program_result.output.expose()), (ExecStatus::Exited(7), "out\nerr"));
     }
 
     #[tokio::test]
@@ -502,7 +509,7 @@ mod tests {
             pid_file.display()
         );
         let program_result = run(shell_program(&script, 300)).await;
-        assert_eq!((program_result.status, program_result.output.as_str()), (ExecStatus::TimedOut, "hung"));
+        assert_eq!((program_result.status, program_result.output.expose()), (ExecStatus::TimedOut, "hung"));
         assert!(program_result.survivors.is_empty());
         assert!(program_result.unkillable_child.is_none());
         let pid: i32 = std::fs::read_to_string(pid_file).unwrap().trim().parse().unwrap();
@@ -517,7 +524,7 @@ mod tests {
         // agent connects the two.
         let script = "setsid sh -c 'sh -c \"sleep 61\" & exit 0' >/dev/null 2>&1 & wait; echo alone; sleep 60";
         let program_result = run(shell_program(script, 500)).await;
-        assert_eq!((program_result.status, program_result.output.as_str()), (ExecStatus::TimedOut, "alone"));
+        assert_eq!((program_result.status, program_result.output.expose()), (ExecStatus::TimedOut, "alone"));
         assert!(
             !program_result.survivors.is_empty() && program_result.survivors.iter().all(|process| process.is_alive())
         );
@@ -536,7 +543,7 @@ mod tests {
     #[tokio::test]
     async fn a_daemon_that_keeps_the_pipe_open_delays_nothing_and_lives_on() {
         let program_result = run(shell_program("(sleep 30; echo late) & echo $!", 60_000)).await;
-        let background_pid = Pid::from_raw(program_result.output.parse().unwrap());
+        let background_pid = Pid::from_raw(program_result.output.expose().parse().unwrap());
         nix::sys::signal::kill(background_pid, Signal::SIGKILL).expect("it lives on");
     }
 
@@ -545,7 +552,8 @@ mod tests {
         let program_result = run(shell_program("head -c 5000000 /dev/zero | tr '\\0' x; echo the end", 30_000)).await;
         assert_eq!(program_result.status, ExecStatus::Exited(0));
         assert!(
-            program_result.output.ends_with("the end") && program_result.output.len() <= MAX_CAPTURED_OUTPUT_BYTES + 20
+            program_result.output.expose().ends_with("the end")
+                && program_result.output.expose().len() <= MAX_CAPTURED_OUTPUT_BYTES + 20
         );
     }
 
@@ -556,7 +564,7 @@ mod tests {
             10_000,
         );
         program.stdin = Some("action=off\n".to_owned().into());
-        let output = run(program).await.output;
+        let output = run(program).await.output.into_exposed();
         let lines: Vec<&str> = output.lines().collect();
         assert_eq!(lines[0], "action=off");
         assert_eq!(
@@ -574,7 +582,7 @@ mod tests {
             word
 
             (killed by signal 9)"#]]
-        .assert_eq(&program_result.output);
+        .assert_eq(program_result.output.expose());
     }
 
     #[tokio::test]

@@ -1,6 +1,7 @@
 //! Removes secrets from the output of agents.
 
 use crate::process::TRUNCATION_MARKER;
+use hafen_model::text::output::without_control_characters;
 use zeroize::Zeroizing;
 
 const REDACTED: &str = "********";
@@ -23,9 +24,13 @@ fn looks_like_secret(name: &str) -> bool {
 /// Replaces each secret in a text with asterisks. If the text was truncated in the middle of a secret, the remaining
 /// fragment is replaced too. Very short secrets stay, because they occur in any text by chance.
 pub fn redact(text: String, secrets: &[Zeroizing<String>]) -> String {
-    let mut secrets: Vec<&str> = secrets.iter().map(|secret| secret.as_str()).collect();
+    // Captured output has lost its control characters, also those within a secret.
+    let printed_secrets: Vec<Zeroizing<String>> =
+        secrets.iter().map(|secret| without_control_characters(secret).into()).collect();
+    let mut secrets: Vec<&str> = secrets.iter().chain(&printed_secrets).map(|secret| secret.as_str()).collect();
     // Replace longer secrets first. If one secret is part of another, the rest of the longer one would stay visible.
     secrets.sort_unstable_by_key(|secret| std::cmp::Reverse(secret.len()));
+    secrets.dedup();
     secrets.retain(|secret| secret.len() >= MIN_REDACTED_SECRET_LENGTH);
     secrets.into_iter().fold(text, |text, secret| redact_truncated_secret(text.replace(secret, REDACTED), secret))
 }
@@ -65,6 +70,13 @@ mod tests {
         let params =
             BTreeMap::from([("passwd".to_owned(), "hunter2".to_owned()), ("user".to_owned(), "admin".to_owned())]);
         assert_eq!(redact("admin:hunter2 refused".into(), &secret_values(&params)), "admin:******** refused");
+    }
+
+    #[test]
+    fn a_secret_with_control_characters_is_redacted_in_captured_output() {
+        let secret = "first\r\nsec\u{7}ond";
+        let output = without_control_characters(&format!("bad key {secret}."));
+        assert_eq!(redact(output, &[Zeroizing::new(secret.to_owned())]), "bad key ********.");
     }
 
     #[test]

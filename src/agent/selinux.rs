@@ -18,7 +18,7 @@ pub(crate) fn restore_label(path: &Path) {
     let path = path.to_string_lossy();
     let result = block_on(command::run(command::program(&["restorecon", &path], COMMAND_TIMEOUT)));
     if result.status != ExecStatus::Exited(0) {
-        let why = CommandFailure::new(result.status, &result.output).to_string();
+        let why = CommandFailure::new(result.status, result.output.expose()).to_string();
         tracing::warn!(%path, why, "restorecon failed; the file keeps the SELinux label of its directory");
     }
 }
@@ -30,5 +30,5 @@ pub fn confines_drbd() -> bool {
     }
     let program = command::program(&["semodule", "--list-modules"], COMMAND_TIMEOUT);
     let modules = block_on(command::run(Program { capture: OutputCapture::StdoutOnly, ..program })).output;
-    !modules.contains("permissive_drbd_t")
+    !modules.expose().contains("permissive_drbd_t")
 }

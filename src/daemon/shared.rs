@@ -19,6 +19,7 @@ pub(super) use hafen_api::transport::lock;
 use hafen_api::{ApiError, LocalFacts, Webhooks, operate};
 use hafen_log::RaftLog;
 use hafen_model::BootId;
+use hafen_model::text::output::Message;
 
 use hafen_net::{self as net, HeartbeatService, NodeIdentity, PeerAddr, PeerClients};
 use hafen_reconcile as reconcile;
@@ -153,16 +154,16 @@ impl Daemon {
     pub fn collected_facts(&self) -> MutexGuard<'_, LocalFacts> {
         lock(&self.collected_facts)
     }
-    /// Sets the message about a problem that `hafen status` shows under `key`, or clears it if `text` is `None`. While
-    /// any message is set, the cluster is not shown as healthy.
-    pub fn set_status_problem(&self, key: &'static str, text: Option<String>) {
+    /// Sets the message about a problem that `hafen status` shows under `key`, or clears it if `message` is `None`.
+    /// While any message is set, the cluster is not shown as healthy.
+    pub fn set_status_problem(&self, key: &'static str, message: Option<Message>) {
         let status_problems = &mut self.collected_facts().daemon_problems;
-        match text {
-            Some(text) => {
-                if status_problems.get(key) != Some(&text) {
-                    tracing::warn!("{text}");
+        match message {
+            Some(message) => {
+                if status_problems.get(key) != Some(&message) {
+                    tracing::warn!("{}", message.expose());
                 }
-                status_problems.insert(key, text);
+                status_problems.insert(key, message);
             }
             None => {
                 status_problems.remove(key);

@@ -124,9 +124,12 @@ fn parse_neighbors(table: &str) -> BTreeMap<IpAddr, Option<String>> {
 async fn run_ip(arguments: &[&str]) -> io::Result<String> {
     let result = command::run(command::program(&[&["ip", "neighbor"], arguments].concat(), IP_COMMAND_TIMEOUT)).await;
     if result.status != ExecStatus::Exited(0) {
-        return Err(io::Error::other(format!("`ip neighbor`: {}", CommandFailure::new(result.status, &result.output))));
+        return Err(io::Error::other(format!(
+            "`ip neighbor`: {}",
+            CommandFailure::new(result.status, result.output.expose())
+        )));
     }
-    Ok(result.output)
+    Ok(result.output.into_exposed())
 }
 
 #[cfg(test)]

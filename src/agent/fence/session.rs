@@ -246,7 +246,7 @@ impl<'a> FenceAgentSession<'a> {
         if let Some(journal_entry) = journal_entry {
             journal_entry.remove_after_process_exit(unkillable_child);
         }
-        self.record_output(action, &output);
+        self.record_output(action, output.expose());
         status
     }
 

@@ -249,7 +249,7 @@ impl FileHost for LocalFileHost {
 fn run_blocking(program: Program) -> FileResult {
     let program_result = block_on(command::run(program));
     if program_result.status != ExecStatus::Exited(0) {
-        return Err(FileError::host(CommandFailure::new(program_result.status, &program_result.output)));
+        return Err(FileError::host(CommandFailure::new(program_result.status, program_result.output.expose())));
     }
     Ok(())
 }

@@ -147,8 +147,8 @@ async fn run(program: &'static str, arguments: &[&str], input: Option<String>) -
     let stdin = input.map(Into::into);
     let result = command::run(Program { stdin, ..command::program(&command_line, COMMAND_TIMEOUT) }).await;
     match result.status {
-        ExecStatus::Exited(0) => Ok(result.output),
+        ExecStatus::Exited(0) => Ok(result.output.into_exposed()),
         ExecStatus::NotInstalled => Err(GateError::NotInstalled(program)),
-        status => Err(GateError::Command { program, failure: CommandFailure::new(status, &result.output) }),
+        status => Err(GateError::Command { program, failure: CommandFailure::new(status, result.output.expose()) }),
     }
 }

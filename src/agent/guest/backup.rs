@@ -261,10 +261,13 @@ impl BackupHost for LocalGuestHost {
             "2",
             "-name",
             &marker,
+            "-not",
+            "-path",
+            "*[[:cntrl:]]*",
             "-printf",
-            "%P\\0",
+            "%P\\n",
         ])?;
-        Ok(paths.split('\0').filter_map(|path| Some(path.split_once('/')?.0.to_owned())).collect())
+        Ok(paths.lines().filter_map(|path| Some(path.split_once('/')?.0.to_owned())).collect())
     }
 
     fn delete(&self, path: &str) -> GuestResult {

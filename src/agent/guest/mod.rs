@@ -101,11 +101,11 @@ async fn run_for_output(program: Program) -> HostResult<String> {
     let program_name = program.path.display().to_string();
     let program_result = command::run(program).await;
     match program_result.status {
-        ExecStatus::Exited(0) => Ok(program_result.output),
+        ExecStatus::Exited(0) => Ok(program_result.output.into_exposed()),
         ExecStatus::NotInstalled => Err(HostError::NotInstalled { program: program_name }),
         status => {
             // The error names the program, and most programs begin their message with their name too.
-            let output = program_result.output.trim_start_matches(&format!("{program_name}: "));
+            let output = program_result.output.expose().trim_start_matches(&format!("{program_name}: "));
             Err(HostError::ProgramFailed { program: program_name, failure: CommandFailure::new(status, output) })
         }
     }

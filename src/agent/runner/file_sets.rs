@@ -87,7 +87,10 @@ impl AgentRunner {
         if program_result.status == ExecStatus::Exited(0) {
             return Some(true);
         }
-        let failure = CommandFailure::new(program_result.status, &self.inner.redact(resource, program_result.output));
+        let failure = CommandFailure::new(
+            program_result.status,
+            &self.inner.redact(resource, program_result.output.into_exposed()),
+        );
         tracing::info!(%resource, why = failure.to_string(), "not promotable: the promoteIf command failed");
         if program_result.status == ExecStatus::NotRun { None } else { Some(false) }
     }

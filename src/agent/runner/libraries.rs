@@ -2,6 +2,7 @@
 
 use super::AgentRunner;
 use crate::cgroup::pids_in_cgroup;
+use hafen_model::text::output::ProgramOutput;
 use hafen_model::{AgentRef, InstanceId};
 use std::collections::BTreeSet;
 
@@ -25,7 +26,9 @@ impl AgentRunner {
             {
                 // A process that has just exited has no libraries.
                 let maps = std::fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
-                paths.extend(String::from_utf8_lossy(&maps).lines().filter_map(deleted_code_file).map(str::to_owned));
+                paths.extend(
+                    ProgramOutput::from_bytes(&maps).expose().lines().filter_map(deleted_code_file).map(str::to_owned),
+                );
             }
             paths
         });

@@ -419,7 +419,7 @@ impl RunnerInner {
         }
         ActionResult {
             status: program_result.status,
-            output: program_result.output,
+            output: program_result.output.into_exposed(),
             survivors: program_result.survivors,
         }
     }

@@ -48,9 +48,10 @@ impl AgentRunner {
 
     fn output_of_success(&self, resource: &ResourceId, name: &str, result: ProgramResult) -> Option<String> {
         if result.status == ExecStatus::Exited(0) {
-            return Some(result.output);
+            return Some(result.output.into_exposed());
         }
-        let why = CommandFailure::new(result.status, &self.inner.file_host.store.redact(result.output)).to_string();
+        let why = CommandFailure::new(result.status, &self.inner.file_host.store.redact(result.output.into_exposed()))
+            .to_string();
         tracing::warn!(%resource, why, "the replication command `{name}` failed");
         None
     }

@@ -9,6 +9,7 @@
 use crate::command::{self, CommandFailure};
 use crate::process::{OutputCapture, Program, ProgramResult, TRUNCATION_MARKER};
 use hafen_model::ExecStatus;
+use hafen_model::text::output::without_control_characters;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -93,7 +94,7 @@ async fn read_entries(
     let program = Program { capture: OutputCapture::StartOfStdout, ..command::program(&words, timeout) };
     let ProgramResult { status, output, .. } = run_within_timeout(program).await?;
     match status {
-        ExecStatus::Exited(0) => Ok(parse_newest_first(&output)),
+        ExecStatus::Exited(0) => Ok(parse_newest_first(output.expose())),
         ExecStatus::NotInstalled => Err(UnitLogError::NotInstalled),
         ExecStatus::TimedOut => Err(UnitLogError::TimedOut),
         ExecStatus::Exited(_) | ExecStatus::Failed | ExecStatus::NotRun | ExecStatus::Lingering => {
@@ -164,22 +165,7 @@ fn field_text(value: &Value) -> Option<String> {
         Value::Array(items) => return field_text(items.first()?),
         _ => return None,
     };
-    Some(without_terminal_codes(&text))
-}
-
-/// Removes colours and other control characters, so that a service cannot control the operator's terminal.
-fn without_terminal_codes(text: &str) -> String {
-    let mut plain_text = String::with_capacity(text.len());
-    let mut chars = text.chars().peekable();
-    while let Some(character) = chars.next() {
-        if character == '\u{1b}' && chars.next_if_eq(&'[').is_some() {
-            // ECMA-48: a control sequence ends with a character from `@` to `~`.
-            chars.find(|character| ('@'..='~').contains(character));
-        } else if !character.is_control() || matches!(character, '\n' | '\t') {
-            plain_text.push(character);
-        }
-    }
-    plain_text
+    Some(without_control_characters(&text))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use super::status_input::UnreplicatedLocalState;
 use super::upgrade::unfinished_upgrade_warning;
 use super::verdicts::degrading_problems;
 use crate::types::{LinkView, ProblemKind, RefusedCommitView};
+use hafen_model::text::output::Message;
 use hafen_model::{DeviceId, NodeId, ProxyReports};
 use hafen_state::State;
 use hafen_state::node_local::DeviceCheckResult;
@@ -31,8 +32,8 @@ pub struct LocalFacts {
     /// Where in its source the daemon has panicked. That may have ended a thread, or only one request.
     pub panic_locations: BTreeSet<String>,
     /// One message for each topic, such as a git server that cannot be read.
-    pub daemon_problems: BTreeMap<&'static str, String>,
-    pub reconciler_problems: Vec<String>,
+    pub daemon_problems: BTreeMap<&'static str, Message>,
+    pub reconciler_problems: Vec<Message>,
     pub clock_warnings: Vec<String>,
     /// What monitors and health checks have noticed about services that run.
     pub service_warnings: Vec<String>,
@@ -49,9 +50,11 @@ impl LocalFacts {
     /// What degrades the cluster's health.
     pub fn conditions(&self, state: &State) -> Vec<ProblemKind> {
         let to_condition = |message: &String| ProblemKind::Condition { message: message.clone() };
-        let messages = self.daemon_problems.values().chain(&self.reconciler_problems).chain(&self.clock_warnings);
         let mut conditions: Vec<ProblemKind> = self.crashed_tasks.iter().map(|task| self.crash_problem(task)).collect();
-        conditions.extend(messages.map(to_condition));
+        for message in self.daemon_problems.values().chain(&self.reconciler_problems) {
+            conditions.push(ProblemKind::Condition { message: message.expose() });
+        }
+        conditions.extend(self.clock_warnings.iter().map(to_condition));
         conditions.extend(balancer_problems(state, &self.proxy_reports, self.log_clock_ms));
         conditions.extend(degrading_problems(state, self.log_clock_ms));
         conditions.extend(self.service_warnings.iter().map(to_condition));
@@ -86,27 +89,32 @@ impl LocalFacts {
         let Self {
             device_checks,
             unreplicated_state,
+            daemon_problems,
             reconciler_problems,
+            refused_source_commit,
             // The other fields hold no output of an agent.
             node: _,
             log_clock_ms: _,
             links: _,
             crashed_tasks: _,
             panic_locations: _,
-            daemon_problems: _,
             clock_warnings: _,
             service_warnings: _,
             secret_file_warnings: _,
             target_warnings: _,
             proxy_reports: _,
             deleted_libraries: _,
-            refused_source_commit: _,
         } = &mut self;
         device_checks.values_mut().filter_map(|check| check.error.as_mut()).for_each(redact_output);
         if let Some(TieObstacle::FencingFailed(error)) = &mut unreplicated_state.tie_obstacle {
             redact_output(error);
         }
-        reconciler_problems.iter_mut().for_each(redact_message);
+        for message in daemon_problems.values_mut().chain(reconciler_problems) {
+            message.hide_details();
+        }
+        if let Some(commit) = refused_source_commit {
+            redact_message(&mut commit.message);
+        }
         self
     }
 
@@ -146,6 +154,25 @@ mod tests {
         assert!(
             facts.warnings(&State::default(), 0)[0].starts_with("a part of hafen on n2 has crashed at watch.rs:1:2")
         );
+    }
+
+    #[test]
+    fn viewers_learn_that_a_commit_was_refused_but_not_what_its_check_printed() {
+        let text = "commit 1234567 from git.example.org was refused: unknown setting: pa55word";
+        let facts = LocalFacts {
+            daemon_problems: [("source", Message::with_details_after_colon(text))].into(),
+            refused_source_commit: Some(RefusedCommitView {
+                revision: "1234567".into(),
+                ancestors: Vec::new(),
+                message: text.into(),
+            }),
+            ..LocalFacts::default()
+        };
+        assert_eq!(facts.conditions(&State::default()), [ProblemKind::Condition { message: text.into() }]);
+        let redacted = facts.redacted();
+        let message = "commit 1234567 from git.example.org was refused: details hidden from viewers".to_owned();
+        assert_eq!(redacted.refused_source_commit.as_ref().unwrap().message, message);
+        assert_eq!(redacted.conditions(&State::default()), [ProblemKind::Condition { message }]);
     }
 
     #[test]

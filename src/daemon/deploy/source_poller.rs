@@ -15,6 +15,7 @@ use crate::peer::{self, PeerCall, PeerMethod};
 use crate::shared::Daemon;
 use hafen_api::types::{PushRequest, RefusedCommitView};
 use hafen_api::{Access, Caller};
+use hafen_model::text::output::Message;
 use hafen_model::text::redact::redact;
 use hafen_model::{ChangeWindow, CommitState, GitSource, Revision};
 use hafen_net::RequestRetryPolicy;
@@ -28,7 +29,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 /// The key under which `hafen status` shows a problem with `source.url`. See [`Daemon::set_status_problem`].
-pub(crate) const GIT_SOURCE_PROBLEM_KEY: &str = "source";
+const GIT_SOURCE_PROBLEM_KEY: &str = "source";
 
 /// The route on which the leader is asked to fetch `source.url`.
 pub(crate) const FETCH_REQUEST_ROUTE: &str = "/node/source/hint";
@@ -267,11 +268,16 @@ async fn propose_fetched_commit(
     }
 }
 
+/// The details come from git, from the manifests or from their checks, so viewers may not read them.
+pub(crate) fn set_source_problem(daemon: &Daemon, status_message: Option<&str>) {
+    daemon.set_status_problem(GIT_SOURCE_PROBLEM_KEY, status_message.map(Message::with_details_after_colon));
+}
+
 /// Sets or clears the status message about `source.url` on all nodes, because an operator may run `hafen status` on any
 /// of them.
 fn broadcast_source_problem(daemon: &Daemon, status_message: Option<String>) {
     let body = Bytes::from(serde_json::to_vec(&status_message).unwrap_or_else(|_| b"null".to_vec()));
-    daemon.set_status_problem(GIT_SOURCE_PROBLEM_KEY, status_message);
+    set_source_problem(daemon, status_message.as_deref());
     for peer in daemon.peers().addresses().into_keys() {
         let peers = daemon.peers().clone();
         let body = body.clone();

@@ -13,6 +13,7 @@ use crate::DaemonError;
 use crate::shared::Daemon;
 use hafen_log::{self as log, LogError};
 use hafen_model::NodeId;
+use hafen_model::text::output::Message;
 use hafen_net::PeerAddr;
 use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,7 +144,8 @@ pub(crate) async fn listen_on_new_addresses(
                 Err(error) => tracing::warn!(%error, "failed to store the addresses of this node"),
             }
         }
-        daemon.set_status_problem(ADDRESS_PROBLEM_KEY, address_problem_message(&config, &state, &missing_addresses));
+        let problem = address_problem_message(&config, &state, &missing_addresses);
+        daemon.set_status_problem(ADDRESS_PROBLEM_KEY, problem.map(Message::public));
         tokio::select! {
             changed = states.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(LISTEN_RETRY_PAUSE), if !missing_addresses.is_empty() => {}

@@ -10,6 +10,7 @@ use crate::serve::certificates::load_address_certificate;
 use crate::shared::{Daemon, lock};
 use futures_util::future::join_all;
 use hafen_api::transport::backend::ClusterBackend;
+use hafen_model::text::output::Message;
 use hafen_model::{Keyring, NodeId};
 use hafen_net::identity::{NextNodeKey, new_heartbeat_key};
 use hafen_net::{NetError, NodeCertificate, NodeIdentity, clock};
@@ -87,7 +88,7 @@ pub(crate) async fn follow_log(daemon: Arc<Daemon>, data_dir: PathBuf) {
         let result = follow_state(&daemon, &data_dir, state).await;
         let node = &daemon.node_config().name;
         let problem = result.as_ref().err().map(|error| format!("{node} cannot update its keys: {error}"));
-        daemon.set_status_problem(STORAGE_PROBLEM_KEY, problem);
+        daemon.set_status_problem(STORAGE_PROBLEM_KEY, problem.map(Message::public));
         let should_retry = match result {
             Ok(Some(command)) => daemon.commit(vec![Command::Keys(command)]).await.is_err(),
             Ok(None) => false,

@@ -19,6 +19,7 @@ use crate::shared::Daemon;
 use hafen_api::transport::backend::ClusterBackend;
 use hafen_log::{self as log, RaftNode};
 use hafen_model::NodeId;
+use hafen_model::text::output::Message;
 use hafen_net::{HeartbeatContacts, NodeIdentity};
 use hafen_state::port::Log;
 use hafen_state::{Command, Membership, State};
@@ -134,7 +135,7 @@ pub(crate) async fn commit_recovery_request(daemon: &Daemon, dir: &Path, recover
                 "{name} was declared off in `hafen recover`, but still sends heartbeats: power it off; \
                  until then this node takes over no services"
             );
-            daemon.set_status_problem(RECOVERY_PROBLEM_KEY, Some(text));
+            daemon.set_status_problem(RECOVERY_PROBLEM_KEY, Some(Message::public(text)));
             continue;
         }
         daemon.set_status_problem(RECOVERY_PROBLEM_KEY, None);
@@ -176,7 +177,7 @@ pub(crate) async fn report_exclusion_by_recovery(
             && !is_excluded_by_recovery(&daemon)
         {
             let message = daemon.leadership().leader.is_none().then(|| notice.message.clone());
-            daemon.set_status_problem(EXCLUSION_NOTICE_PROBLEM_KEY, message);
+            daemon.set_status_problem(EXCLUSION_NOTICE_PROBLEM_KEY, message.map(Message::public));
             tokio::time::sleep(EXCLUSION_NOTICE_CHECK_INTERVAL).await;
         }
         daemon.set_status_problem(EXCLUSION_NOTICE_PROBLEM_KEY, None);

@@ -9,6 +9,7 @@
 use super::recover::RECOVERY_PROBLEM_KEY;
 use crate::shared::Daemon;
 use hafen_log::{AwaitedMembers, DiskRollbackReport, LogError};
+use hafen_model::text::output::Message;
 use hafen_model::{BootId, NodeId, duration};
 use hafen_net::HeartbeatService;
 use hafen_reconcile::{NodeEvent, RetirementReason};
@@ -53,9 +54,9 @@ pub(crate) async fn wait_for_log_halt(
     daemon.set_status_problem(STARTUP_PROBLEM_KEY, None);
     if !are_both_alone(&daemon) {
         let text = format!("{} is no longer a member of the cluster", daemon.node_config().name);
-        daemon.set_status_problem(EXCLUSION_PROBLEM_KEY, Some(text));
+        daemon.set_status_problem(EXCLUSION_PROBLEM_KEY, Some(Message::public(text)));
     }
-    daemon.set_status_problem(RECOVERY_PROBLEM_KEY, Some(reason.to_string()));
+    daemon.set_status_problem(RECOVERY_PROBLEM_KEY, Some(Message::public(reason.to_string())));
     // Sending fails only if the event loop has already ended.
     let _ = events.send(NodeEvent::Retired(retirement_reason));
     match retirement_reason {
@@ -143,7 +144,7 @@ pub(crate) async fn show_nodes_awaited_at_startup(daemon: Arc<Daemon>) {
         let currently_awaited = awaited_members.borrow_and_update().clone();
         daemon.set_status_problem(
             STARTUP_PROBLEM_KEY,
-            startup_wait_message(&daemon.node_config().name, &currently_awaited),
+            startup_wait_message(&daemon.node_config().name, &currently_awaited).map(Message::public),
         );
         if awaited_members.changed().await.is_err() {
             return;

@@ -171,6 +171,6 @@ async fn run_command(words: &[String], env: BTreeMap<String, String>, input: Opt
     match result.status {
         ExecStatus::Exited(0) => Ok(()),
         ExecStatus::TimedOut => Err(SendError::TimedOut),
-        status => Err(SendError::Command(CommandFailure::new(status, &result.output))),
+        status => Err(SendError::Command(CommandFailure::new(status, result.output.expose()))),
     }
 }

@@ -5,6 +5,7 @@
 
 use crate::shared::Daemon;
 use crate::tasks::{every, sleep_until_next_poll};
+use hafen_model::text::output::Message;
 use hafen_model::{NodeId, ResourceId};
 use hafen_reconcile::NodeEvent;
 use hafen_state::State;
@@ -32,7 +33,8 @@ pub(crate) async fn watch_free_space(daemon: Arc<Daemon>, data_dir: std::path::P
 async fn check_free_space(daemon: &Daemon, data_dir: &Path) {
     let path = data_dir.to_owned();
     let space = tokio::task::spawn_blocking(move || FreeSpace::measure(&path)).await.ok().flatten();
-    daemon.set_status_problem("disk", space.and_then(|space| space.warning(&daemon.node_config().name, data_dir)));
+    let warning = space.and_then(|space| space.warning(&daemon.node_config().name, data_dir));
+    daemon.set_status_problem("disk", warning.map(Message::public));
 }
 
 /// A database on a full disk passes its health check, and refuses every write.

@@ -4,6 +4,7 @@ use crate::shared::Daemon;
 use crate::tasks::every;
 use hafen_log::SustainedLatencies;
 use hafen_model::NodeId;
+use hafen_model::text::output::Message;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ pub(crate) async fn watch_latencies(daemon: Arc<Daemon>) {
 
 async fn check_latencies(daemon: &Daemon) {
     let latencies = daemon.log().sustained_latencies();
-    daemon.set_status_problem("latency", latency_warning(&daemon.node_config().name, &latencies));
+    daemon.set_status_problem("latency", latency_warning(&daemon.node_config().name, &latencies).map(Message::public));
 }
 
 fn latency_warning(node: &NodeId, latencies: &SustainedLatencies) -> Option<String> {

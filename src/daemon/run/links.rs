@@ -2,6 +2,7 @@
 
 use crate::shared::Daemon;
 use hafen_agent::LinkWatcher;
+use hafen_model::text::output::Message;
 use hafen_model::{Digest, NodeId, Spec};
 use hafen_reconcile::NodeEvent;
 use hafen_state::port::Log;
@@ -26,7 +27,7 @@ pub(crate) async fn watch_links(daemon: Arc<Daemon>) {
     if let Err(error) = result {
         let node = &daemon.node_config().name;
         let problem = format!("{node} cannot watch its network interfaces, so no address leaves a lost link: {error}");
-        daemon.set_status_problem("links", Some(problem));
+        daemon.set_status_problem("links", Some(Message::public(problem)));
     }
 }
 

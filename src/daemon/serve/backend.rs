@@ -11,6 +11,7 @@ use hafen_api::transport::backend::{
     OperateBackend, OperatorBackend, StatusBackend, WebhookBackend,
 };
 use hafen_api::transport::secrets::{self, SecretFileError};
+use hafen_model::text::output::Message;
 
 use crate::membership::retired::{are_both_alone, is_excluded_by_recovery};
 use crate::run::pair;
@@ -167,7 +168,11 @@ impl StatusBackend for Daemon {
             unreplicated_state: self.unreplicated_state(),
             crashed_tasks: self.parts.tasks.crashed(),
             panic_locations: panic_locations(),
-            reconciler_problems: status.problem_messages,
+            reconciler_problems: status
+                .problem_messages
+                .iter()
+                .map(|text| Message::with_details_after_colon(text))
+                .collect(),
             clock_warnings: status.clock_warnings,
             service_warnings: [self.parts.agent_outputs.warnings(), self.runner().health_warnings()].concat(),
             ..collected_facts

@@ -3,6 +3,7 @@
 use crate::membership::addresses::addresses_in_git;
 use crate::shared::Daemon;
 use hafen_model::SiteCertificate;
+use hafen_model::text::output::Message;
 use hafen_state::State;
 use hafen_state::port::Log;
 use std::net::IpAddr;
@@ -51,7 +52,7 @@ pub(crate) async fn keep_certificates_current(daemon: Arc<Daemon>, data_dir: Pat
         let Ok(result) = reload.await else { return };
         let node = &daemon.node_config().name;
         let problem = result.err().map(|error| format!("{node} cannot use the certificate of `tls`: {error}"));
-        daemon.set_status_problem(SITE_CERTIFICATE_PROBLEM_KEY, problem);
+        daemon.set_status_problem(SITE_CERTIFICATE_PROBLEM_KEY, problem.map(Message::public));
         tokio::select! {
             Ok(_) = states.wait_for(|state| CertificateSettings::of(&daemon, state) != settings) => {}
             () = tokio::time::sleep(REREAD_INTERVAL), if settings.site.is_some() => {}

@@ -232,7 +232,7 @@ async fn receive_source_problem(State(daemon): State<Arc<Daemon>>, body: Bytes) 
     let Ok(status_message) = serde_json::from_slice::<Option<String>>(&body) else {
         return (StatusCode::BAD_REQUEST, "invalid status message").into_response();
     };
-    daemon.set_status_problem(source_poller::GIT_SOURCE_PROBLEM_KEY, status_message);
+    source_poller::set_source_problem(&daemon, status_message.as_deref());
     StatusCode::NO_CONTENT.into_response()
 }
 

@@ -8,6 +8,7 @@ use hafen_agent::shim::{
 };
 use hafen_api::types::{ShimCall, ShimView};
 use hafen_log::RaftLog;
+use hafen_model::text::output::without_control_characters;
 use hafen_model::{InstanceId, NodeId, QuorumLoss, Role};
 use hafen_reconcile::NodeEvent;
 use hafen_state::port::{Log, ProposeError};
@@ -67,7 +68,8 @@ pub(crate) async fn handle_shim_call(daemon: &Daemon, request: ShimCall) -> Shim
             if let Some(instance) = instance.and_then(|name| name.parse::<InstanceId>().ok())
                 && error.needs_attention()
             {
-                let event = NodeEvent::ToolCallRefused { resource: instance.resource, reason: error.to_string() };
+                let reason = without_control_characters(&error.to_string());
+                let event = NodeEvent::ToolCallRefused { resource: instance.resource, reason };
                 let _ = daemon.parts.events.send(event);
             }
             ShimResponse::Failed(error.to_string())
@@ -95,6 +97,7 @@ async fn execute(daemon: &Daemon, call: &ShimCall, shim_request: ShimRequest) ->
         // Agents set the same values at every monitor, so a value is committed only if it has changed.
         ShimRequest::SetAttribute { owner: AttributeOwner::Cluster, name, value, .. } => {
             state.check_cluster_attributes_supported()?;
+            let value = value.as_deref().map(without_control_characters);
             if cluster_option(&state, &name).is_some() {
                 return Err(ShimError::ReadOnlyOption { name });
             }
@@ -107,6 +110,7 @@ async fn execute(daemon: &Daemon, call: &ShimCall, shim_request: ShimRequest) ->
         }
         ShimRequest::SetAttribute { owner: AttributeOwner::Node { node, lifetime }, name, value, delay } => {
             let node = node.unwrap_or_else(|| this_node.clone());
+            let value = value.as_deref().map(without_control_characters);
             set_attribute(daemon, node_state(&state, &node)?, (node, name), lifetime, value, delay).await?;
             ShimResponse::Done
         }

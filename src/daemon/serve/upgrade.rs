@@ -9,6 +9,7 @@ use hafen_api::transport::backend::UpgradeBackend;
 use hafen_api::types::InstalledProgram;
 use hafen_api::{ApiError, ErrorCode};
 use hafen_model::NodeId;
+use hafen_model::text::output::ProgramOutput;
 use hafen_net::RequestRetryPolicy;
 use hafen_state::port::Log;
 use std::os::unix::fs::MetadataExt;
@@ -96,7 +97,7 @@ async fn run_program(program: &Path, arguments: &[&str]) -> Result<String, Progr
 }
 
 fn first_line(output: &[u8]) -> String {
-    String::from_utf8_lossy(output).lines().next().unwrap_or_default().to_owned()
+    ProgramOutput::from_bytes(output).expose().lines().next().unwrap_or_default().to_owned()
 }
 
 /// Whether this is the main process of a unit. A shell inherits the variable, but has another pid.

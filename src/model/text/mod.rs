@@ -3,6 +3,7 @@
 
 pub mod error;
 pub mod excerpt;
+pub mod output;
 pub(crate) mod parse_error;
 pub mod redact;
 pub mod suggest;

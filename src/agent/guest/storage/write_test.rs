@@ -23,11 +23,11 @@ pub(super) fn run(directory: &str, timeout: Duration) -> HostResult<WriteTestRes
     match result.status {
         ExecStatus::Exited(0) => Ok(WriteTestResult::Passed),
         ExecStatus::Exited(EXIT_FULL) => Ok(WriteTestResult::Full),
-        ExecStatus::Exited(EXIT_REJECTED) => Ok(WriteTestResult::Rejected(result.output.trim().to_owned())),
+        ExecStatus::Exited(EXIT_REJECTED) => Ok(WriteTestResult::Rejected(result.output.expose().trim().to_owned())),
         ExecStatus::TimedOut => Ok(WriteTestResult::TimedOut),
         status => Err(HostError::ProgramFailed {
             program: COMMAND.into(),
-            failure: CommandFailure::new(status, &result.output),
+            failure: CommandFailure::new(status, result.output.expose()),
         }),
     }
 }

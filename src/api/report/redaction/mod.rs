@@ -17,9 +17,7 @@ pub use state::redacted_state;
 
 use crate::types::compat::without_details;
 use hafen_model::Reason;
-
-/// What a viewer reads instead of the output of a program.
-const HIDDEN: &str = "details hidden from viewers";
+use hafen_model::text::output::HIDDEN;
 
 /// Hides the details of a message that may quote a program. Released versions store such a message as one string: their
 /// own words, a colon, and the quoted text.
