@@ -24,6 +24,7 @@ mod address;
 pub mod catalogue;
 mod certificate;
 mod cgroup;
+pub mod child;
 pub mod command;
 mod exit_watcher;
 pub mod fence;

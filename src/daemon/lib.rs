@@ -11,7 +11,7 @@
 //! Modules: `run` starts the daemon and drives the reconciler, `serve` answers requests, `deploy` turns a commit into
 //! the target, and `membership` creates, joins and recovers a cluster. `shared` has the state that all of them use,
 //! `compat` has the error messages that other versions of hafen parse, and `permissions` protects the data directory.
-//! `peer` asks other nodes, and `tasks` runs the background tasks.
+//! `peer` asks other nodes, `tasks` runs the background tasks, and `runtimes` the requests of users.
 
 mod compat;
 mod databases;
@@ -21,11 +21,13 @@ mod notify;
 mod peer;
 mod permissions;
 mod run;
+mod runtimes;
 mod serve;
 mod shared;
 mod tasks;
 
 pub use deploy::revision::read_manifests;
+pub use deploy::worker::{WORKER_COMMAND, run_worker};
 pub use membership::addresses::RenumberOptions;
 pub use membership::recover::RecoverOptions;
 pub use membership::setup::{InitOptions, JoinOptions, JoinOutcome, LocalNodeConfig};
@@ -58,6 +60,8 @@ pub enum DaemonError {
     Agent(#[from] hafen_agent::AgentError),
     #[error(transparent)]
     Source(#[from] hafen_source::SourceError),
+    #[error("failed to start the threads that answer requests")]
+    Threads(#[source] std::io::Error),
     #[error("cannot access `{path}`: {source}", path = path.display())]
     File {
         path: PathBuf,
@@ -229,6 +233,7 @@ fn hint_for(error: &DaemonError) -> Option<String> {
         | DaemonError::Membership(_)
         | DaemonError::Agent(_)
         | DaemonError::Source(_)
+        | DaemonError::Threads(_)
         | DaemonError::File { .. }
         | DaemonError::Listen { .. }
         | DaemonError::BadName { .. }

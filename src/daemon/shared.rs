@@ -1,11 +1,13 @@
 //! The state that all tasks of the daemon share: the log, the repository, the status that the reconciler publishes, and
 //! caches.
 
+use crate::deploy::worker::WorkerQueues;
 use crate::membership::keys::CurrentKeys;
 use crate::membership::setup::LocalNodeConfig;
 use crate::run::event_loop::ReconcilerStatus;
 use crate::run::port_probes::PortProbes;
 use crate::run::transport::PeerTransport;
+use crate::runtimes::RequestRuntime;
 use crate::serve::cache::{BlameCache, SignatureCache};
 use crate::serve::outputs::AgentOutputs;
 use crate::serve::upgrade::RunningProgram;
@@ -50,12 +52,15 @@ pub(super) struct DaemonParts {
     pub reconciler_status: watch::Receiver<ReconcilerStatus>,
     pub events: mpsc::UnboundedSender<reconcile::NodeEvent>,
     pub tasks: Tasks,
+    pub viewer_runtime: RequestRuntime,
+    pub operator_runtime: RequestRuntime,
 }
 
 /// The state that the daemon's request handlers and background tasks share.
 pub(super) struct Daemon {
     pub(super) parts: DaemonParts,
     pub(super) keys: CurrentKeys,
+    pub(super) worker_queues: WorkerQueues,
     pub(super) event_store: EventStore,
     /// The same events without the output of agents.
     pub(super) viewer_event_store: EventStore,
@@ -80,6 +85,7 @@ impl Daemon {
         Self {
             keys: CurrentKeys::new(parts.identity.clone()),
             parts,
+            worker_queues: WorkerQueues::default(),
             event_store: EventStore::default(),
             viewer_event_store: EventStore::default(),
             collected_facts: Mutex::default(),

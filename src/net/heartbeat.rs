@@ -16,7 +16,7 @@
 
 use super::contacts::{HeartbeatContacts, HeartbeatTable, LocalLogProgress};
 use super::datagram::{Heartbeat, HeartbeatCodec, MAX_DATAGRAM_BYTES};
-use super::{NetError, NodeIdentity, PeerAddr, clock};
+use super::{NetError, NodeIdentity, PeerAddr, SendDeadline, clock};
 use hafen_model::{Incarnation, NodeId};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
 use nix::sys::time::{TimeSpec, TimeValLike};
@@ -63,6 +63,8 @@ pub struct HeartbeatConfig {
     pub thread_stall_threshold: Duration,
     /// The nodes to exchange heartbeats with: all nodes if this node is a voter, otherwise only the voters.
     pub peers: BTreeMap<NodeId, PeerAddr>,
+    /// No heartbeat is sent after this.
+    pub send_deadline: SendDeadline,
 }
 
 /// A handle to the running heartbeat thread. Dropping the handle ends the thread.
@@ -95,7 +97,8 @@ struct HeartbeatState {
 impl HeartbeatService {
     /// Opens the sockets and starts the thread.
     pub fn start(identity: &NodeIdentity, config: HeartbeatConfig) -> Result<Self, NetError> {
-        let HeartbeatConfig { incarnation, links, port, interval, thread_stall_threshold, peers } = config;
+        let HeartbeatConfig { incarnation, links, port, interval, thread_stall_threshold, peers, send_deadline } =
+            config;
         let links = socket_addresses(&links, port);
         let sockets = links.iter().map(|address| bind_socket(*address)).collect::<Result<Vec<_>, _>>()?;
         let interval = interval.max(MIN_HEARTBEAT_INTERVAL);
@@ -119,6 +122,7 @@ impl HeartbeatService {
             local_node: identity.node.clone(),
             incarnation,
             sockets,
+            send_deadline,
             shared: shared.clone(),
             changes: change_sender,
             contact_update_times: contact_update_time_sender,
@@ -234,6 +238,7 @@ struct HeartbeatWorker {
     local_node: NodeId,
     incarnation: Incarnation,
     sockets: Vec<UdpSocket>,
+    send_deadline: SendDeadline,
     shared: Arc<HeartbeatThreadShared>,
     /// Publishes [`HeartbeatTable::change_count`].
     changes: watch::Sender<u64>,
@@ -254,7 +259,9 @@ impl HeartbeatWorker {
             // The interval may just have become shorter.
             next_send_time = next_send_time.min(now + interval);
             if now >= next_send_time {
-                self.send();
+                if !self.send_deadline.has_passed() {
+                    self.send();
+                }
                 next_send_time = (next_send_time + interval).max(now);
             }
             let is_any_peer_late = self.shared.lock().table.contacts().is_any_peer_late();

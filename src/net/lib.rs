@@ -24,10 +24,12 @@ pub mod listener;
 pub mod peers;
 pub mod ping;
 pub mod probe;
+mod send_deadline;
 pub mod server_certificates;
 pub mod shared_disk;
 pub mod tls;
 pub mod token;
+pub mod unread_body;
 
 #[cfg(test)]
 mod tests;
@@ -45,5 +47,6 @@ pub use join::{CaPinnedClient, JoinGrant, JoinRequest, JoiningNodeKey};
 pub use listener::{EndlessStreamMarker, PeerCert, serve};
 pub use peers::{PeerAddr, PeerClients, RequestRetryPolicy};
 pub use probe::PortState;
+pub use send_deadline::SendDeadline;
 pub use server_certificates::ServerCertificates;
 pub use token::{JoinToken, TokenError, TokenRecord, TokenRole};

@@ -16,6 +16,7 @@
 //! routes check that.
 
 use super::certificate::NodeCertificate;
+use super::unread_body::drain_body_on_drop;
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::Request;
@@ -236,7 +237,7 @@ async fn serve_connection(
     let request_slots = Arc::new(Semaphore::new(MAX_ANONYMOUS_REQUESTS));
     let service = hyper::service::service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
         let mut request_guard = OpenRequestGuard::begin(&open_requests);
-        let mut request: Request = request.map(Body::new);
+        let mut request: Request = drain_body_on_drop(request.map(Body::new));
         request.extensions_mut().insert(peer.clone());
         let router = router.clone();
         let request_slots = Arc::clone(&request_slots);

@@ -23,7 +23,9 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
+use tokio_util::context::TokioContext;
 
 /// The time limit for connecting over one link, after which the next link is tried. On a LAN, TCP and TLS take
 /// milliseconds.
@@ -91,6 +93,8 @@ struct PeerClientsInner {
     tls: RwLock<rustls::ClientConfig>,
     local_addresses: RwLock<Vec<IpAddr>>,
     links_by_peer: RwLock<BTreeMap<NodeId, PeerLinks>>,
+    /// The runtime on which these clients were made.
+    runtime: Option<Handle>,
 }
 
 struct PeerLinks {
@@ -120,6 +124,7 @@ impl PeerClients {
             tls,
             local_addresses: RwLock::new(local_addresses),
             links_by_peer: RwLock::default(),
+            runtime: Handle::try_current().ok(),
         })))
     }
 
@@ -206,12 +211,13 @@ impl PeerClients {
         timeout: Duration,
         retry: RequestRetryPolicy,
     ) -> Result<Bytes, NetError> {
-        self.send(node, Method::POST, path, body, timeout, retry).await
+        self.on_own_runtime(self.send(node, Method::POST, path, body, timeout, retry)).await
     }
 
     /// GETs `path` of a peer.
     pub async fn get(&self, node: &NodeId, path: &str, timeout: Duration) -> Result<Bytes, NetError> {
-        self.send(node, Method::GET, path, Bytes::new(), timeout, RequestRetryPolicy::Idempotent).await
+        let request = self.send(node, Method::GET, path, Bytes::new(), timeout, RequestRetryPolicy::Idempotent);
+        self.on_own_runtime(request).await
     }
 
     /// Sends a POST without a body over the best link, and returns a successful response as soon as it begins.
@@ -220,7 +226,7 @@ impl PeerClients {
         let (port, links) = self.links_by_preference(node).unwrap_or_default();
         let (_, client) = links.first().ok_or_else(|| not_sent_error(node, "it is not a known peer"))?;
         let request = client.post(format!("https://{}:{port}{path}", certificate::server_name(node)));
-        with_timeout(node, timeout, begin_response(node, request)).await
+        self.on_own_runtime(with_timeout(node, timeout, begin_response(node, request))).await
     }
 
     /// Finds out how the port of a peer responds on one link. None if the link is unknown, or the probe shows nothing.
@@ -233,7 +239,14 @@ impl PeerClients {
             let local_address = self.0.local_address(link, remote_address.ip());
             PortProbe { request: peer.links.get(link)?.client.get(url), local_address, remote_address }
         };
-        probe.run(timeout).await
+        self.on_own_runtime(probe.run(timeout)).await
+    }
+
+    /// A request may open a connection, which the log then uses too. So the task of that connection must not be spawned
+    /// on the runtime of the caller, which may be busy.
+    async fn on_own_runtime<T>(&self, request: impl Future<Output = T>) -> T {
+        let runtime = self.0.runtime.clone().unwrap_or_else(Handle::current);
+        TokioContext::new(request, runtime).await
     }
 
     async fn send(

@@ -97,7 +97,7 @@ pub use deploy::replacements::Replacement;
 pub use deploy::rollout::Rollout;
 pub use deploy::symptoms::{Symptom, SymptomKind};
 pub use deploy::updates::{UpdateHalt, UpdateHaltCause, UpdateRecord, UpdateTurn};
-pub use deploy::upload::SpecUpload;
+pub use deploy::upload::{SpecUpload, decode_spec, encode_spec};
 pub use durations::Durations;
 pub use event::{Event, EventKind};
 pub use feature::Feature;

@@ -223,7 +223,7 @@ pub struct EditOutcome {
 }
 
 /// An option of `git push -o` that skips one safety check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum PushCheckWaiver {
     AllowRemovals,
     AbandonUnmanagedServices,

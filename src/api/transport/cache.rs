@@ -16,6 +16,7 @@ use hafen_state::{Sessions, State};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
+use tokio_util::task::AbortOnDropHandle;
 
 /// The maximum number of problems whose start time is looked up in the history. Each lookup may read the whole history.
 const MAX_PROBLEM_START_LOOKUPS: usize = 12;
@@ -179,7 +180,8 @@ async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce(&dyn Backend) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
     let backend = Arc::clone(backend);
-    tokio::task::spawn_blocking(move || work(&*backend)).await.map_err(ApiError::internal)
+    // Work that still waits for a thread is dropped when its client has gone.
+    AbortOnDropHandle::new(tokio::task::spawn_blocking(move || work(&*backend))).await.map_err(ApiError::internal)
 }
 
 // The names that earlier releases used.

@@ -6,6 +6,7 @@ pub mod cache;
 pub mod endpoints;
 pub mod events;
 pub mod guest_console;
+mod limited_listener;
 pub mod openapi;
 pub(crate) mod routes;
 pub mod secrets;

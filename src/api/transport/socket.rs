@@ -5,11 +5,14 @@
 
 use super::access::{Access, ApiListener, Caller};
 use super::backend::Backend;
+use super::limited_listener::LimitedListener;
 use super::routes::router;
 use crate::error::{ApiError, ErrorCode};
+use axum::Router;
 use axum::extract::connect_info::Connected;
 use axum::http::HeaderMap;
 use axum::serve::IncomingStream;
+use hafen_net::unread_body::drain_body_on_drop;
 use nix::errno::Errno;
 use nix::unistd::AccessFlags;
 use std::future::Future;
@@ -18,6 +21,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::net::UnixListener;
+use tower::util::MapRequestLayer;
+
+/// For each socket. That is far more than its users and agents open, and far less than the daemon's limit on open files.
+const MAX_CONNECTIONS: usize = 4096;
 
 /// The request header with the name of the user who ran `sudo`. The socket's peer credentials show only root.
 pub const SUDO_USER_HEADER: &str = "hafen-user";
@@ -60,18 +67,25 @@ impl LocalSocket {
         Ok(Some(listener))
     }
 
-    /// Serves the routes on the socket until `shutdown` completes.
-    pub async fn serve(
-        self,
-        listener: UnixListener,
-        backend: Arc<dyn Backend>,
-        shutdown: impl Future<Output = ()> + Send + 'static,
-    ) -> io::Result<()> {
-        let routes = router(backend, ApiListener::Local(self.access));
-        axum::serve(listener, routes.into_make_service_with_connect_info::<SocketPeer>())
-            .with_graceful_shutdown(shutdown)
-            .await
+    /// The API, with the access that this socket gives.
+    pub fn routes(self, backend: Arc<dyn Backend>) -> Router {
+        router(backend, ApiListener::Local(self.access))
     }
+}
+
+/// Serves the routes on a socket until `shutdown` completes.
+pub async fn serve(
+    listener: UnixListener,
+    routes: Router,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> io::Result<()> {
+    let routes = routes.layer(MapRequestLayer::new(drain_body_on_drop));
+    axum::serve(
+        LimitedListener::new(listener, MAX_CONNECTIONS),
+        routes.into_make_service_with_connect_info::<SocketPeer>(),
+    )
+    .with_graceful_shutdown(shutdown)
+    .await
 }
 
 /// The path of the main socket for a data directory.
@@ -102,9 +116,9 @@ pub struct SocketPeer {
     pub uid: Option<u32>,
 }
 
-impl Connected<IncomingStream<'_, UnixListener>> for SocketPeer {
-    fn connect_info(stream: IncomingStream<'_, UnixListener>) -> Self {
-        Self { uid: stream.io().peer_cred().ok().map(|cred| cred.uid()) }
+impl Connected<IncomingStream<'_, LimitedListener>> for SocketPeer {
+    fn connect_info(stream: IncomingStream<'_, LimitedListener>) -> Self {
+        Self { uid: stream.io().stream.peer_cred().ok().map(|cred| cred.uid()) }
     }
 }
 

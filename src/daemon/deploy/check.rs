@@ -3,27 +3,24 @@
 //! The checks take manifest files, or a revision of the local repository. They return the diagnostics and the plan, and
 //! a [`PushRefusal`] if the push would be refused.
 
-use super::compare::diff_with_target;
 use super::git::{GitError, run_git};
 use super::node_checks::check_on_nodes;
 use super::refusal::PushRefusal;
 use super::revision::read_manifests;
+use super::worker::{self, CheckResult, Requester, WorkerError};
 use crate::shared::Daemon;
-use hafen_api::report::planned::file_changes::changed_files;
-use hafen_api::report::planned::{NODE_CHECKS, plan_id, plan_view, spec_for_cluster};
+use hafen_api::report::planned::NODE_CHECKS;
 use hafen_api::transport::backend::ClusterBackend;
-use hafen_api::types::{CheckView, DiffView, PlanView, PushRequest};
+use hafen_api::types::{CheckView, PlanView, PushRequest};
 use hafen_api::{Access, ApiError, ErrorCode};
-use hafen_manifest::FirstVersionGuests;
+use hafen_manifest::SourceTree;
 use hafen_manifest::codes::Code;
-use hafen_manifest::{self as manifest, LoadedManifests, SourceTree};
 use hafen_model::{Diagnostic, Kind, Revision, Spec};
-use hafen_plan::{TargetProposal, WaivedChecks, check_against_lost_nodes, check_target};
+use hafen_plan::check_against_lost_nodes;
 use hafen_source::receive::PushOptions;
 use hafen_source::{Repo, RevisionSignatureRules, SourceError};
 use hafen_state::port::Log;
-use hafen_state::{Feature, Membership, State};
-use hafen_whatif as whatif;
+use hafen_state::{Membership, State};
 use std::path::Path;
 
 /// The result of checking manifests.
@@ -89,8 +86,9 @@ pub(crate) async fn dry_run(
     backend: &dyn ClusterBackend,
     tree: SourceTree,
     access: Access,
-) -> CheckView {
-    let mut manifests = check_manifest_tree(daemon, backend, tree, &PushOptions::default()).await;
+) -> Result<CheckView, ApiError> {
+    let requester = if access < Access::Operator { Requester::Viewer } else { Requester::Operator };
+    let mut manifests = check_manifest_tree(daemon, backend, requester, tree, &PushOptions::default()).await?;
     let has_signature_rules = backend.state().spec().is_some_and(|spec| !spec.cluster.signatures.is_empty());
     let mut skipped_checks = Vec::new();
     if has_signature_rules {
@@ -106,54 +104,20 @@ pub(crate) async fn dry_run(
     if let Some(plan) = &mut manifests.plan {
         plan.skipped_checks = skipped_checks;
     }
-    manifests.view()
+    Ok(manifests.view())
 }
 
-/// Answers `hafen diff`.
-pub(crate) async fn diff_with_rendered_files(daemon: &Daemon, tree: SourceTree) -> Result<DiffView, GitError> {
-    let mut diff = diff_with_target(daemon, &tree.files).await?;
-    let state = daemon.log().state();
-    if let Some(spec) = load_manifests(daemon, &state, &tree).await.spec {
-        diff.files = changed_files(&spec_for_cluster(spec, &state), &state);
-    }
-    Ok(diff)
-}
-
-async fn load_manifests(daemon: &Daemon, state: &State, tree: &SourceTree) -> LoadedManifests {
-    let catalogue = daemon.runner().catalogue().read(&manifest::referenced_agents(&tree.files)).await;
-    manifest::load_for_cluster(tree, &catalogue, &first_version_guests(state))
-}
-
-/// Checks manifests as if they were pushed now. `backend` has the state that the caller may read.
 async fn check_manifest_tree(
     daemon: &Daemon,
     backend: &dyn ClusterBackend,
+    requester: Requester,
     tree: SourceTree,
     options: &PushOptions,
-) -> CheckedManifests {
-    let loaded_manifests = load_manifests(daemon, &backend.state(), &tree).await;
-    let loaded_manifests = check_availability_requirements(loaded_manifests).await;
-    let Some(spec) = loaded_manifests.spec else {
-        return CheckedManifests { diagnostics: loaded_manifests.diagnostics, ..CheckedManifests::default() };
-    };
-    let state = backend.state();
-    let spec = spec_for_cluster(spec, &state);
-    let mut plan = plan_view(&spec, &state);
-    match diff_with_target(daemon, &tree.files).await {
-        Ok(diff) => plan.changes = diff.changes,
-        Err(error) => plan.warnings.push(format!("cannot compare the manifests with the deployed revision: {error}")),
-    }
-    let refusal =
-        changed_plan_refusal(&spec, &state, options).or_else(|| planner_refusal(daemon, &spec, &state, options));
-    CheckedManifests { diagnostics: loaded_manifests.diagnostics, plan: Some(plan), spec: Some(spec), refusal }
-}
-
-/// The guests that keep the first hardware version, so that no upgrade changes them.
-fn first_version_guests(state: &State) -> FirstVersionGuests {
-    if !state.has(Feature::ExtendedGuests) {
-        return FirstVersionGuests::All;
-    }
-    FirstVersionGuests::Named(state.guests_with_first_hardware_version())
+) -> Result<CheckedManifests, WorkerError> {
+    let CheckResult { diagnostics, spec, plan, refusal } =
+        worker::check(daemon, backend, requester, tree, options).await?;
+    let spec = spec.map(|spec| spec.decode()).transpose()?;
+    Ok(CheckedManifests { diagnostics, plan, spec, refusal: refusal.map(PushRefusal::Planned) })
 }
 
 /// Reads the manifests of a pushed revision from git, and checks them.
@@ -183,7 +147,14 @@ pub(crate) async fn check_pushed_revision(daemon: &Daemon, request: &PushRequest
         Err(GitError::Aborted(error)) => return Err(ApiError::internal(error)),
     };
 
-    let mut manifests = check_manifest_tree(daemon, daemon, content.tree, &options).await;
+    let mut manifests = match check_manifest_tree(daemon, daemon, Requester::Push, content.tree, &options).await {
+        Ok(manifests) => manifests,
+        // As a refusal, this keeps a commit of `source.url` from being checked again at each fetch.
+        Err(error @ (WorkerError::TimedOut(_) | WorkerError::OutOfMemory { .. })) => {
+            CheckedManifests { refusal: Some(PushRefusal::TooCostly(error)), ..CheckedManifests::default() }
+        }
+        Err(error @ (WorkerError::Busy | WorkerError::Failed(_))) => return Err(error.into()),
+    };
     if manifests.refusal.is_none()
         && let Some(spec) = &manifests.spec
     {
@@ -238,41 +209,6 @@ pub(crate) fn signature_rules(spec: &Spec) -> RevisionSignatureRules<'_> {
 /// The revision of the target. None before the first push.
 pub(crate) fn target_revision(state: &State) -> Option<Revision> {
     state.target.as_ref().map(|target| target.revision.clone())
-}
-
-/// Simulates failures to check the availability requirements in the manifests (`survive`, `maxOutage`). This runs the
-/// planner many times, so it uses a blocking thread.
-async fn check_availability_requirements(mut loaded_manifests: LoadedManifests) -> LoadedManifests {
-    let task = tokio::task::spawn_blocking(move || {
-        whatif::check_availability_requirements(&mut loaded_manifests, &whatif::run_sequentially);
-        loaded_manifests
-    });
-    // The task fails only if it panics. The default `LoadedManifests` has no spec, so the push is then refused like one
-    // with invalid manifests.
-    task.await.unwrap_or_default()
-}
-
-/// Refuses a push if its plan is no longer the plan that the user approved with `-o plan=ID`. The inputs of the plan
-/// may still change after this check. Only a change of the target commit is caught later, when the log applies
-/// `SetTarget`.
-fn changed_plan_refusal(spec: &Spec, state: &State, options: &PushOptions) -> Option<PushRefusal> {
-    let agreed_plan = options.plan?;
-    let changed_input = agreed_plan.first_changed_input(&plan_id(spec, state))?;
-    Some(PushRefusal::PlanChanged { agreed_plan: Box::new(agreed_plan), changed_input })
-}
-
-/// Returns a refusal if the planner forbids `spec` as the new target, for example because too many services would stop.
-/// Push options such as `-o allow-removals` switch individual checks off.
-fn planner_refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOptions) -> Option<PushRefusal> {
-    let waived_checks = WaivedChecks {
-        removals: options.allow_removals,
-        unmanaged_removals: options.abandon,
-        held_revision: options.allow_held,
-        outside_window: options.outside_window,
-    };
-    let proposer = Some(&daemon.node_config().name);
-    let proposal = TargetProposal { spec, waived: waived_checks, proposer, now_ms: hafen_net::clock::wall_ms() };
-    check_target(proposal, state).err().map(PushRefusal::Target)
 }
 
 /// A node that was lost just before a push is not suspect yet, but has been silent throughout the checks on the nodes.

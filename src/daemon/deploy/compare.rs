@@ -1,16 +1,10 @@
-//! Compares manifests with the target.
-//!
-//! The comparison takes manifest files, and returns all documents and fields that differ from the target commit. It
-//! reads the target's files from this node's repository. Before the first push every document counts as added.
+//! Reads the manifests of the target from this node's repository.
 
 use super::git::{GitError, run_git};
 use crate::shared::Daemon;
-use hafen_api::differences;
-use hafen_api::types::DiffView;
 use hafen_manifest::{self as manifest, SourceFile};
 use hafen_model::{ManifestListing, Revision};
 use hafen_state::State;
-use hafen_state::port::Log;
 
 /// The revision and the manifests of the target. None before the first push.
 pub(crate) async fn read_target_manifests(
@@ -35,14 +29,4 @@ pub(super) async fn with_target_files<T: Send + 'static>(
         Ok(Some((revision, read(&tree.files))))
     })
     .await
-}
-
-/// The changes from the target to these files.
-pub(crate) async fn diff_with_target(daemon: &Daemon, files: &[SourceFile]) -> Result<DiffView, GitError> {
-    let state = daemon.log().state();
-    let (from, old_listing) = match read_target_manifests(daemon, &state).await? {
-        Some((revision, listing)) => (Some(revision.to_string()), listing),
-        None => (None, ManifestListing::default()),
-    };
-    Ok(DiffView { from, ..differences(&old_listing, &manifest::listing(files)) })
 }

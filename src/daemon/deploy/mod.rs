@@ -16,3 +16,4 @@ pub(crate) mod revert;
 pub(crate) mod revision;
 pub(crate) mod source_poller;
 pub(crate) mod sync;
+pub(crate) mod worker;

@@ -115,10 +115,10 @@ async fn propose_checked_revision(
     warnings: &mut Vec<String>,
 ) -> Result<PushOutcome, ApiError> {
     let CheckedRevision { manifests, revision, options, target_at_check } = checked_revision;
-    let Some(spec) = manifests.spec else { return Ok(PushOutcome::Refused(PushRefusal::InvalidManifests)) };
     if let Some(refusal) = manifests.refusal {
         return Ok(PushOutcome::Refused(refusal));
     }
+    let Some(spec) = manifests.spec else { return Ok(PushOutcome::Refused(PushRefusal::InvalidManifests)) };
     let state = daemon.log().state();
     let current_target = target_revision(&state);
     // The tip of `main` can differ from the target: after an automatic rollback, `main` still points to the commit that

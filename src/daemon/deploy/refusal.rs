@@ -2,11 +2,13 @@
 
 use super::node_checks::NodeCheckFailure;
 use super::sync::CommitReplicationError;
+use super::worker::WorkerError;
 use hafen_api::transport::backend::PushCheckWaiver;
 use hafen_model::{ChangedPlanInput, PlanId, Revision};
 use hafen_plan::TargetRefusal;
 use hafen_state::Refusal;
 use hafen_state::port::ProposeError;
+use serde::{Deserialize, Serialize};
 
 /// Why a push is refused.
 #[derive(Debug, thiserror::Error)]
@@ -19,6 +21,12 @@ pub(crate) enum PushRefusal {
     /// The manifests are valid, but the planner's checks forbid the change.
     #[error("{}{}", .0, push_option_overriding(.0).map_or("", push_option_advice))]
     Target(TargetRefusal),
+    /// `PlanChanged` or `Target`, as a worker has reported it.
+    #[error("{}", .0.message)]
+    Planned(PlannedRefusal),
+    /// The check of the manifests has reached a limit.
+    #[error(transparent)]
+    TooCostly(WorkerError),
     /// The Cluster document declares another manifest directory than `-o path` requests. The next push would then be
     /// read from the wrong directory.
     #[error(
@@ -65,13 +73,29 @@ pub(crate) enum PushRefusal {
     Command(Refusal),
 }
 
+/// What the daemon needs to know about a refusal that a worker has found.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PlannedRefusal {
+    message: String,
+    waiver: Option<PushCheckWaiver>,
+    is_transient: bool,
+}
+
+impl PlannedRefusal {
+    pub fn new(refusal: &PushRefusal) -> Self {
+        Self { message: refusal.to_string(), waiver: refusal.waiver(), is_transient: refusal.is_transient() }
+    }
+}
+
 impl PushRefusal {
     /// The push option that overrides this refusal, if the web console offers one.
     pub fn waiver(&self) -> Option<PushCheckWaiver> {
         match self {
             Self::Target(refusal) => push_option_overriding(refusal),
+            Self::Planned(refusal) => refusal.waiver,
             Self::BuildsOnRolledBackCommit { .. } => Some(PushCheckWaiver::AllowRolledBackCommit),
             Self::InvalidManifests
+            | Self::TooCostly(_)
             | Self::PlanChanged { .. }
             | Self::ApprovalOutdated
             | Self::DirectoryMismatch { .. }
@@ -96,8 +120,10 @@ impl PushRefusal {
                 ProposeError::TooLarge { .. } | ProposeError::Unreadable(_) => false,
             },
             Self::Target(refusal) => matches!(refusal, TargetRefusal::NoQuorum { .. }),
+            Self::Planned(refusal) => refusal.is_transient,
             Self::Command(refusal) => matches!(refusal, Refusal::IncompleteSpec { .. }),
             Self::InvalidManifests
+            | Self::TooCostly(_)
             | Self::PlanChanged { .. }
             | Self::ApprovalOutdated
             | Self::DirectoryMismatch { .. }

@@ -11,7 +11,7 @@ use hafen_agent::ProcessDeath;
 use hafen_agent::mounts::ManagedMounts;
 use hafen_log::{Candidacy, RaftLog};
 use hafen_model::{DeviceId, FailureDetection};
-use hafen_net::{HeartbeatService, PeerClients, clock};
+use hafen_net::{HeartbeatService, PeerClients, SendDeadline, clock};
 use hafen_plan::Graph;
 use hafen_reconcile::{
     ContactSnapshot, DeviceCheckResult, Effect, LogLag, Node, NodeEvent, OutageTimes, PowerQueryResults,
@@ -27,6 +27,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+/// If the loop takes no step for this long, the node falls silent, so that the others take its services over.
+const STUCK_LOOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of events that are passed to the reconciler in one step.
 const MAX_EVENTS_PER_STEP: usize = 256;
 /// A step of the reconciler that takes longer than this is logged, because it delays all other events.
@@ -85,6 +87,7 @@ pub(crate) struct EventLoopInputs {
     pub process_exits: mpsc::Receiver<ProcessDeath>,
     pub heartbeats: Arc<HeartbeatService>,
     pub peers: PeerClients,
+    pub send_deadline: SendDeadline,
     /// Holds the times of the previous daemon at first, and takes those of this one.
     pub outage_times: watch::Sender<OutageTimes>,
     /// Holds what an earlier daemon of a fenced boot has kept, or takes it from this one.
@@ -131,6 +134,10 @@ pub(crate) async fn run(
     let mut published_log_progress = None;
     let mut log_clock_sample = (log.state().now_ms, clock::time_since_boot());
     loop {
+        if inputs.send_deadline.has_passed() {
+            tracing::error!("the event loop was stuck for over a minute, so the other nodes count this one as lost");
+        }
+        inputs.send_deadline.set(Some(clock::time_since_boot() + STUCK_LOOP_TIMEOUT));
         let time_until_wake = node.next_wake().map(|wake_at| wake_at.saturating_sub(clock::time_since_boot()));
         let first_event = tokio::select! {
             () = shutdown.cancelled() => return LoopExit::ServicesMayRun,

@@ -23,6 +23,7 @@ mod verification;
 use crate::deploy::{history, recheck, source_poller, sync};
 use crate::membership::setup::{LocalNodeConfig, log_identity};
 use crate::membership::{addresses, keys, members, recover, retired, setup};
+use crate::runtimes::RequestRuntime;
 use crate::serve::guests::{DaemonClusterHandle, take_down_disk_replicas};
 use crate::serve::outputs::AgentOutputs;
 use crate::serve::upgrade::RunningProgram;
@@ -74,6 +75,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     // changed.
     let transport = PeerTransport::new(peers.clone(), node_config.machine);
     let exclusion_notice = transport.exclusion_notice.clone();
+    let send_deadline = transport.send_deadline.clone();
     let log = start_log(&data_dir, &identity, &node_config, transport).await?;
     let incarnation = clock::next_incarnation(&data_dir, boot.clone())?;
     let tasks = Tasks::default();
@@ -85,7 +87,8 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
 
     // Start the heartbeats before cleaning up the previous daemon's interrupted operations. The cleanup may take so
     // long that the other nodes would suspect this one.
-    let heartbeats = Arc::new(start_heartbeats(&identity, &node_config, &log, incarnation.clone())?);
+    let heartbeats =
+        Arc::new(start_heartbeats(&identity, &node_config, &log, incarnation.clone(), send_deadline.clone())?);
 
     let executable_path = std::env::current_exe().map_err(DaemonError::file("/proc/self/exe"))?;
     let socket = data_dir.join("hafen.sock");
@@ -150,6 +153,8 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
         reconciler_status,
         events: event_sender.clone(),
         tasks,
+        viewer_runtime: RequestRuntime::start("viewers", 1).map_err(DaemonError::Threads)?,
+        operator_runtime: RequestRuntime::start("operators", 2).map_err(DaemonError::Threads)?,
     }));
     runner.set_cluster_view(Arc::new(DaemonClusterHandle::new(&daemon)), daemon.parts.identity.cluster_id.clone());
 
@@ -160,7 +165,15 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 
     let config = reconciler_config(daemon.node_config(), incarnation, &options.version);
-    let inputs = EventLoopInputs { events, process_exits, heartbeats, peers, outage_times };
+    let inputs = EventLoopInputs {
+        events,
+        process_exits,
+        heartbeats,
+        peers,
+        outage_times,
+        state_before_fencing,
+        send_deadline: send_deadline.clone(),
+    };
     let loop_exit = tokio::select! {
         loop_exit = event_loop::run(config, log, inputs, executor, reconciler_status_sender, shutdown.clone()) => loop_exit,
         reason = retired::wait_for_log_halt(daemon.clone(), daemon.parts.boot.clone(), event_sender) => {
@@ -168,6 +181,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
             return Err(reason.into());
         }
     };
+    send_deadline.set(None);
     shut_down(&daemon, loop_exit, &watchdog, &data_dir, &socket).await
 }
 
@@ -193,6 +207,7 @@ fn start_heartbeats(
     node_config: &LocalNodeConfig,
     log: &RaftLog<PeerTransport>,
     incarnation: Incarnation,
+    send_deadline: net::SendDeadline,
 ) -> Result<HeartbeatService, DaemonError> {
     let admitted_peers = members::peer_addresses(&log.state(), &node_config.name, &node_config.renumbered);
     let config = HeartbeatConfig {
@@ -202,6 +217,7 @@ fn start_heartbeats(
         interval: FailureDetection::DEFAULT.heartbeat,
         thread_stall_threshold: FailureDetection::DEFAULT.suspect_after / 2,
         peers: if admitted_peers.is_empty() { node_config.peers.clone() } else { admitted_peers },
+        send_deadline,
     };
     Ok(HeartbeatService::start(identity, config)?)
 }
@@ -274,6 +290,8 @@ fn spawn_background_tasks(
     tasks.spawn("git sync", sync::sync_local_repo(daemon.clone(), local_revision_sender));
     tasks.spawn("git gc", sync::collect_garbage(daemon.clone(), local_revision.clone()));
     tasks.spawn("git history", history::inspect_new_targets(daemon.clone(), local_revision));
+    // A fetched commit is checked like a push.
+    let _runtime = daemon.parts.operator_runtime.handle().enter();
     tasks.spawn("git source", source_poller::poll_git_source_forever(daemon.clone()));
 }
 

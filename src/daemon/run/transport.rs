@@ -3,7 +3,7 @@
 use crate::compat::NodeExclusionReason;
 use hafen_log::{RpcKind, Transport, TransportError};
 use hafen_model::NodeId;
-use hafen_net::{NetError, PeerClients, RequestRetryPolicy};
+use hafen_net::{NetError, PeerClients, RequestRetryPolicy, SendDeadline};
 use hyper::StatusCode;
 use hyper::body::Bytes;
 use std::time::Duration;
@@ -27,11 +27,18 @@ pub(crate) struct PeerTransport {
     /// Publishes a peer's response that `hafen recover` has excluded this node. It holds the response with the highest
     /// generation.
     pub exclusion_notice: watch::Sender<Option<RecoveryExclusionNotice>>,
+    /// A node that has fallen silent must not stay the leader, because only the leader has lost nodes fenced.
+    pub send_deadline: SendDeadline,
 }
 
 impl PeerTransport {
     pub fn new(peers: PeerClients, machine_number: u64) -> Self {
-        Self { peers, machine_number, exclusion_notice: watch::Sender::new(None) }
+        Self {
+            peers,
+            machine_number,
+            exclusion_notice: watch::Sender::new(None),
+            send_deadline: SendDeadline::default(),
+        }
     }
 
     fn record_exclusion_by_recovery(&self, generation: u64) {
@@ -84,6 +91,9 @@ impl Transport for PeerTransport {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, TransportError> {
+        if self.send_deadline.has_passed() {
+            return Err(TransportError::NotSent("the event loop of this node is stuck".into()));
+        }
         // Raft's own requests are idempotent, so they may be retried. A forwarded proposal must not be retried, because
         // it could create two log entries.
         let retry_policy = match kind {
@@ -105,6 +115,16 @@ mod tests {
     use super::*;
     use crate::compat;
     use hafen_net::NodeIdentity;
+
+    #[tokio::test]
+    async fn the_log_sends_nothing_while_the_event_loop_is_stuck() {
+        let dir = tempfile::tempdir().unwrap();
+        let identity = NodeIdentity::init(dir.path(), "test", &"n1".into(), 0).unwrap();
+        let transport = PeerTransport::new(PeerClients::new(&identity, Vec::new()).unwrap(), 0);
+        transport.send_deadline.set(Some(Duration::ZERO));
+        let result = transport.send(&"n2".into(), RpcKind::Append, Bytes::new(), Duration::from_secs(1)).await;
+        assert!(matches!(&result, Err(TransportError::NotSent(why)) if why.contains("stuck")), "{result:?}");
+    }
 
     #[test]
     fn the_answer_of_an_excluded_peer_does_not_exclude_this_node() {

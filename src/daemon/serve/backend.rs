@@ -2,7 +2,6 @@
 //! repository. Tokens and joins are in [`auth`](super::auth).
 
 use super::{outputs, rekey, shims};
-use crate::deploy::git::GitError;
 use crate::deploy::{check, compare, edit, history, push, revert};
 use crate::tasks::panic_locations;
 use async_trait::async_trait;
@@ -12,6 +11,7 @@ use hafen_api::transport::backend::{
 };
 use hafen_api::transport::secrets::{self, SecretFileError};
 use hafen_model::text::output::Message;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::membership::retired::{are_both_alone, is_excluded_by_recovery};
 use crate::run::pair;
@@ -201,7 +201,7 @@ impl InspectBackend for Daemon {
     }
 
     async fn check(&self, request: CheckRequest, access: Access) -> BackendResult<CheckView> {
-        Ok(check::dry_run(self, self, source_tree(request), access).await)
+        check::dry_run(self, self, source_tree(request), access).await
     }
 
     async fn history(&self, limit: usize) -> BackendResult<HistoryView> {
@@ -213,7 +213,9 @@ impl InspectBackend for Daemon {
 impl OperateBackend for Daemon {
     async fn predict(&self, commands: Vec<Command>) -> BackendResult<PlanView> {
         let commands = operate::convert_expiries_to_log_clock(commands, self.log_clock_ms(), self.wall_ms());
-        Ok(predict(&self.log().state(), commands, self.wall_ms())?)
+        let (state, now_ms) = (self.log().state(), self.wall_ms());
+        let task = AbortOnDropHandle::new(tokio::task::spawn_blocking(move || predict(&state, commands, now_ms)));
+        Ok(task.await.map_err(ApiError::internal)??)
     }
 
     async fn continue_alone(&self, by: String, reason: String) -> BackendResult<()> {
@@ -293,7 +295,7 @@ impl OperateBackend for Daemon {
 #[async_trait]
 impl DeployBackend for Daemon {
     async fn diff(&self, request: CheckRequest) -> BackendResult<DiffView> {
-        check::diff_with_rendered_files(self, source_tree(request)).await.map_err(unreadable_target_error)
+        crate::deploy::worker::diff(self, source_tree(request)).await?.map_err(unreadable_target_error)
     }
 
     async fn check_push(&self, request: PushRequest) -> BackendResult<CheckView> {
@@ -415,6 +417,6 @@ fn source_files(request: CheckRequest) -> Vec<SourceFile> {
     request.files.into_iter().map(|file| SourceFile { path: file.path, bytes: file.text.into_bytes() }).collect()
 }
 
-fn unreadable_target_error(error: GitError) -> ApiError {
+fn unreadable_target_error(error: impl std::fmt::Display) -> ApiError {
     ApiError::internal(format!("cannot read the deployed revision: {error}"))
 }

@@ -25,8 +25,11 @@ pub(crate) fn serve_sockets(daemon: &Arc<Daemon>, data_dir: &Path) -> Result<(),
 fn serve_socket(daemon: &Daemon, data_dir: &Path, socket: LocalSocket, backend: Arc<dyn Backend>) -> io::Result<()> {
     let Some(listener) = socket.bind(data_dir)? else { return Ok(()) };
     let shutdown = daemon.shutdown_token().clone().cancelled_owned();
+    let runtime =
+        if socket == LocalSocket::VIEWERS { &daemon.parts.viewer_runtime } else { &daemon.parts.operator_runtime };
+    let routes = runtime.run_routes(socket.routes(backend));
     daemon.parts.tasks.spawn_uninterrupted("socket", async move {
-        if let Err(error) = socket.serve(listener, backend, shutdown).await {
+        if let Err(error) = socket::serve(listener, routes, shutdown).await {
             tracing::error!(%error, "a local socket failed");
         }
     });

@@ -39,8 +39,8 @@ type BackendResult<T> = Result<T, ApiError>;
 
 /// The routes on the cluster's port that need a token or a session.
 pub(crate) fn remote_routes(daemon: Arc<Daemon>) -> Router {
-    let viewer_routes = api_and_console(Arc::new(ViewerBackend::new(&daemon)));
-    let operator_routes = api_and_console(daemon.clone());
+    let viewer_routes = daemon.parts.viewer_runtime.run_routes(api_and_console(Arc::new(ViewerBackend::new(&daemon))));
+    let operator_routes = daemon.parts.operator_runtime.run_routes(api_and_console(daemon.clone()));
     Router::new().fallback(move |request: Request| async move {
         let routes = if is_operator(&daemon, request.headers()).await { operator_routes } else { viewer_routes };
         routes.oneshot(request).await
@@ -181,7 +181,7 @@ impl InspectBackend for ViewerBackend {
     }
 
     async fn check(&self, request: CheckRequest, _: Access) -> BackendResult<CheckView> {
-        Ok(check::dry_run(&self.daemon, self, super::backend::source_tree(request), Access::Viewer).await)
+        check::dry_run(&self.daemon, self, super::backend::source_tree(request), Access::Viewer).await
     }
 
     async fn history(&self, limit: usize) -> BackendResult<HistoryView> {

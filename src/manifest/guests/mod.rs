@@ -31,7 +31,7 @@ const DEFAULT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(90);
 const DEFAULT_BACKUPS_KEPT: u16 = 7;
 
 /// The guests that get `hardwareVersion: 1` unless their document names a version. Only a cluster knows them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum FirstVersionGuests {
     #[default]
     None,

@@ -4,6 +4,7 @@
 //! rules, so a push reads the same files as `hafen validate`.
 
 use crate::Kind;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The maximum number of manifest files. A large installation has about a tenth as many.
@@ -109,14 +110,14 @@ fn is_comment(line: &[u8]) -> bool {
 }
 
 /// A file or link that may be meant as a manifest, but is not read.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SkippedFile {
     pub path: String,
     pub reason: FileSkipReason,
 }
 
 /// Why a file or link that may be meant as a manifest is not read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum FileSkipReason {
     /// The file looks like a manifest, but its name lacks a manifest suffix.
     WrongName,

@@ -50,6 +50,7 @@ async fn listen_with_limits(identity: &NodeIdentity, limits: ListenerLimits) -> 
     let router = Router::new()
         .route("/who", get(client_names))
         .route("/echo", axum::routing::post(|body: String| async { body }))
+        .route("/refuse", axum::routing::post(|| async { axum::http::StatusCode::FORBIDDEN }))
         .route("/stuck", get(std::future::pending::<()>))
         .route("/drip", get(move || async move { stalled_body() }))
         .route("/follow", get(move || async move { (axum::Extension(EndlessStreamMarker), stalled_body()) }));
@@ -176,4 +177,24 @@ async fn endless_streams_keep_no_request_waiting_but_unanswered_requests_do() {
     assert!(tokio::time::timeout(LOW_LIMITS.idle_timeout, get("/who")).await.is_err());
     open_responses.pop();
     assert_eq!(get("/who").await.status(), 200);
+}
+
+#[tokio::test]
+async fn a_refusal_does_not_reset_a_request_whose_body_is_still_on_its_way() {
+    const BODY_CHUNKS: usize = 64;
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen_with_limits(&n1, WITHOUT_TIMEOUTS).await;
+    let stream = hyper_util::rt::TokioIo::new(connect_anonymously(&n1, address).await);
+    let handshake = hyper::client::conn::http2::handshake(hyper_util::rt::TokioExecutor::new(), stream);
+    let (mut sender, connection) = handshake.await.unwrap();
+    tokio::spawn(connection);
+    let (chunks, mut pending_chunks) = tokio::sync::mpsc::channel::<Result<Vec<u8>, std::io::Error>>(1);
+    let body = Body::from_stream(futures_util::stream::poll_fn(move |context| pending_chunks.poll_recv(context)));
+    let response = sender.send_request(hyper::Request::post("https://n1/refuse").body(body).unwrap()).await.unwrap();
+    assert_eq!(response.status(), 403, "the answer does not wait for the body");
+    // This is far more than the connection buffers. The client drops the body when its stream is reset.
+    for _ in 0..BODY_CHUNKS {
+        let sent = tokio::time::timeout(TIMEOUT, chunks.send(Ok(vec![0; 64 * 1024]))).await;
+        assert!(matches!(sent, Ok(Ok(()))), "the server reads the rest of the body");
+    }
 }

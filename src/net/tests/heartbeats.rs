@@ -1,11 +1,16 @@
 //! Tests of the heartbeat thread, with UDP sockets on the loopback network.
 
 use super::*;
+use crate::SendDeadline;
 use hafen_model::Incarnation;
 
 fn start_heartbeats(identity: &NodeIdentity, links: &[u8], port: u16, peers: &[(&str, &[u8])]) -> HeartbeatService {
+    HeartbeatService::start(identity, heartbeat_config(identity, links, port, peers)).unwrap()
+}
+
+fn heartbeat_config(identity: &NodeIdentity, links: &[u8], port: u16, peers: &[(&str, &[u8])]) -> HeartbeatConfig {
     let link_address = |last_octet: &u8| IpAddr::V4(Ipv4Addr::new(127, 0, 9, *last_octet));
-    let config = HeartbeatConfig {
+    HeartbeatConfig {
         incarnation: Incarnation { boot: format!("boot of {}", identity.node).into(), counter: 1 },
         links: links.iter().map(link_address).collect(),
         port,
@@ -15,8 +20,8 @@ fn start_heartbeats(identity: &NodeIdentity, links: &[u8], port: u16, peers: &[(
             .iter()
             .map(|(node, links)| (NodeId::new(*node), PeerAddr::new(links.iter().map(link_address).collect(), port)))
             .collect(),
-    };
-    HeartbeatService::start(identity, config).unwrap()
+        send_deadline: SendDeadline::default(),
+    }
 }
 
 /// Finds a UDP port that is free on the loopback address whose last octet is `link`.
@@ -70,6 +75,24 @@ async fn nodes_hear_each_other_and_notice_when_one_falls_silent() {
     assert!(!contacts.has_echoed(&"n2".into(), &boot, nonce));
 }
 
+#[tokio::test]
+async fn a_node_is_silent_while_its_deadline_has_passed() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let n2 = join_member(&n1, "n2");
+    let links_by_node: &[(&str, &[u8])] = &[("n1", &[51]), ("n2", &[52])];
+    let port = free_port(51);
+    let n1_heartbeats = start_heartbeats(&n1, &[51], port, links_by_node);
+    let config = heartbeat_config(&n2, &[52], port, links_by_node);
+    let deadline = config.send_deadline.clone();
+    let _n2_heartbeats = HeartbeatService::start(&n2, config).unwrap();
+    let link_is = |state: LinkState| move |contacts: &HeartbeatContacts| contacts.peers["n2"].links[0].state == state;
+    wait_until(&n1_heartbeats, "n1 hears n2", link_is(LinkState::Up)).await;
+    deadline.set(Some(Duration::ZERO));
+    wait_until(&n1_heartbeats, "n2 falls silent", link_is(LinkState::Down)).await;
+    deadline.set(Some(Duration::MAX));
+    wait_until(&n1_heartbeats, "n2 is back", link_is(LinkState::Up)).await;
+}
+
 /// Not a test but a measurement: prints how much processor time heartbeats use. `cargo test -p hafen-net
 /// heartbeats_cost -- --ignored --nocapture`
 #[tokio::test]
@@ -109,6 +132,7 @@ async fn a_second_daemon_on_the_same_addresses_is_refused() {
         interval: Duration::from_millis(100),
         thread_stall_threshold: Duration::from_secs(1),
         peers: BTreeMap::new(),
+        send_deadline: SendDeadline::default(),
     };
     let error = HeartbeatService::start(&n1, config).err().unwrap();
     assert!(

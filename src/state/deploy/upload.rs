@@ -34,8 +34,9 @@ const MAX_SPEC_CHUNKS: u32 = 256;
 const MAX_UPLOADS: usize = 4;
 /// The maximum size of a decompressed spec. Protects against decompression bombs.
 const MAX_SPEC_BYTES: u64 = 64 * 1024 * 1024;
-/// Serialises a spec for sending: its digest and its compressed chunks.
-pub fn spec_to_chunks(spec: &Spec) -> (Digest, Vec<Vec<u8>>) {
+
+/// The bytes of a spec, with all its fields.
+pub fn encode_spec(spec: &Spec) -> Vec<u8> {
     let mut spec_bytes = postcard::to_stdvec(spec).expect("plain data always serialises");
     // Agent metadata and newer fields are appended after the encoded spec, where older hafen versions ignore them.
     let sections = JsonSections::from_spec(spec);
@@ -45,6 +46,12 @@ pub fn spec_to_chunks(spec: &Spec) -> (Digest, Vec<Vec<u8>>) {
     if !sections.is_empty() {
         spec_bytes = postcard::to_extend(&sections, spec_bytes).expect("plain data always serialises");
     }
+    spec_bytes
+}
+
+/// Serialises a spec for sending: its digest and its compressed chunks.
+pub fn spec_to_chunks(spec: &Spec) -> (Digest, Vec<Vec<u8>>) {
+    let spec_bytes = encode_spec(spec);
     let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
     encoder.write_all(&spec_bytes).expect("writing to memory cannot fail");
     let compressed_bytes = encoder.finish().expect("writing to memory cannot fail");
@@ -62,7 +69,11 @@ fn spec_from_chunks(digest: Digest, upload: &SpecUpload) -> Result<Spec, Refusal
     if Digest::of(&spec_bytes) != digest {
         return Err(bad_spec("the checksum does not match"));
     }
-    let (mut spec, remaining_bytes): (Spec, _) = postcard::take_from_bytes(&spec_bytes).map_err(bad_spec)?;
+    decode_spec(&spec_bytes)
+}
+
+pub fn decode_spec(spec_bytes: &[u8]) -> Result<Spec, Refusal> {
+    let (mut spec, remaining_bytes): (Spec, _) = postcard::take_from_bytes(spec_bytes).map_err(bad_spec)?;
     if remaining_bytes.is_empty() {
         return Ok(spec);
     }

@@ -1,6 +1,7 @@
 //! What a push changes, and when it is refused.
 
 mod forge;
+mod limits;
 mod node_roles;
 mod overlays;
 mod plans;

@@ -209,10 +209,9 @@ fn no_log_output_or_file_has_a_secret() {
     for role in ["viewer", "operator", "node"] {
         tokens.push(n1.sh(&format!("hafen token --role {role}")).ok());
     }
-    // In HTTP/2 the body is a frame of its own, and curl may drop a refusal that arrives before it has sent that.
     let curl_command = |token: &str, method: &str, path: &str, body: &str| {
         format!(
-            "curl -sSk --http1.1 -X {method} -H 'content-type: application/json' -H 'authorization: Bearer {token}' \
+            "curl -sSk -X {method} -H 'content-type: application/json' -H 'authorization: Bearer {token}' \
              -d '{body}' https://10.77.0.12:7443{path}"
         )
     };

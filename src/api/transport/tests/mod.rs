@@ -30,7 +30,7 @@ async fn start_server(fake_backend: FakeBackend) -> (tempfile::TempDir, Client, 
     let dir = tempfile::tempdir().unwrap();
     let backend = Arc::new(fake_backend);
     let listener = LocalSocket::MAIN.bind(dir.path()).unwrap().unwrap();
-    tokio::spawn(LocalSocket::MAIN.serve(listener, backend.clone(), std::future::pending()));
+    tokio::spawn(super::socket::serve(listener, LocalSocket::MAIN.routes(backend.clone()), std::future::pending()));
     let client = Client::new(dir.path()).unwrap();
     (dir, client, backend)
 }

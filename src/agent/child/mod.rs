@@ -1,0 +1,3 @@
+//! What the program `hafen` does when the daemon starts it as a child process.
+
+pub mod limits;
