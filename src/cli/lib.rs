@@ -22,6 +22,7 @@ mod sim;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use error::{CliError, Exit};
+use hafen_agent::child::safe_paths;
 use hafen_agent::guest::storage::write_test;
 use hafen_api::Client;
 use hafen_daemon::DEFAULT_DATA_DIR;
@@ -111,6 +112,15 @@ enum CliCommand {
         /// A directory on the volume
         directory: std::path::PathBuf,
     },
+    /// Use a path without following links that other users can change, for the daemon
+    #[command(hide = true, name = safe_paths::COMMAND)]
+    WithSafePath {
+        /// An action, the path, and a program with its arguments
+        words: Vec<String>,
+    },
+    /// Check the manifests of a request, for the daemon
+    #[command(hide = true, name = hafen_daemon::WORKER_COMMAND)]
+    CheckManifests,
     Stop(operate::stop::StopArgs),
     Start(operate::stop::StartArgs),
     Restart(operate::restart::RestartArgs),
@@ -323,6 +333,11 @@ fn dispatch(cli: Cli, commit: Option<&str>) -> Result<Exit, CliError> {
         CliCommand::Hook(args) => block_on(cluster::hook::run(args, &context)),
         CliCommand::Disk(command) => block_on(operate::vm::disk::run(command, &context)),
         CliCommand::TestWrite { directory } => std::process::exit(write_test::run_in_child(directory)),
+        CliCommand::WithSafePath { words } => std::process::exit(safe_paths::run_in_child(words)),
+        CliCommand::CheckManifests => match hafen_daemon::run_worker() {
+            Ok(()) => Ok(Exit::Ok),
+            Err(error) => Err(hafen_api::ApiError::internal(error).into()),
+        },
         CliCommand::Shim(args) => block_on(cluster::shim::run(args, &context)),
         CliCommand::Stop(args) => block_on(operate::stop::stop(args, &context)),
         CliCommand::Start(args) => block_on(operate::stop::start(args, &context)),

@@ -8,7 +8,7 @@ use hafen_files::{DirectoryAttributes, Durability, FileEntry};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat, renameat};
 use nix::libc;
-use nix::sys::stat::{Mode, fstatat, mkdirat};
+use nix::sys::stat::{Mode, fstat, fstatat, mkdirat};
 use nix::unistd::{Uid, UnlinkatFlags, fchownat, symlinkat, unlinkat};
 use std::ffi::{OsStr, OsString};
 use std::fs::{File, Permissions};
@@ -38,18 +38,46 @@ pub enum MissingDirPolicy {
     Fail,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("`{}` is a symbolic link in a directory that other users can write to", .0.display())]
+struct UnsafeLink(OsString);
+
 /// Opens a directory. A symbolic link in the path is followed only if it lies in a directory that only root or the
 /// daemon's user can write to.
 pub fn open_dir(path: &Path, missing_dirs: MissingDirPolicy) -> io::Result<File> {
+    open_each_component(path, missing_dirs, OFlag::O_DIRECTORY, OFlag::O_DIRECTORY)
+}
+
+/// Opens a file or a directory, with the same rule for links as [`open_dir`]. A new file is private. The directories
+/// need not be readable, which they often are not for root on NFS.
+pub fn open_path(path: &Path, flags: OFlag) -> io::Result<File> {
+    open_each_component(path, MissingDirPolicy::Fail, OFlag::O_PATH | OFlag::O_DIRECTORY, flags)
+}
+
+/// Fails if [`open_path`] would refuse a link. Any other fault of the path is left to whoever uses it.
+pub fn check_links(path: &Path) -> io::Result<()> {
+    match open_path(path, OFlag::O_PATH) {
+        Err(error) if error.get_ref().is_some_and(|cause| cause.is::<UnsafeLink>()) => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+fn open_each_component(
+    path: &Path,
+    missing_dirs: MissingDirPolicy,
+    parent_flags: OFlag,
+    last_flags: OFlag,
+) -> io::Result<File> {
     let mut current_dir = File::open("/")?;
     let mut remaining_components = reversed_components(path);
     let mut symlinks_followed = 0;
     while let Some(name) = remaining_components.pop() {
-        match open_child_dir(&current_dir, &name) {
+        let flags = if remaining_components.is_empty() { last_flags } else { parent_flags };
+        match open_child(&current_dir, &name, flags) {
             Ok(child_dir) => current_dir = child_dir,
             Err(Errno::ENOENT) if missing_dirs == MissingDirPolicy::Create => {
                 mkdirat(&current_dir, name.as_os_str(), Mode::S_IRWXU)?;
-                current_dir = open_child_dir(&current_dir, &name)?;
+                current_dir = open_child(&current_dir, &name, flags)?;
                 // The new directory has mode 0700. Change that to 0755, so that a service that runs as another user can
                 // enter it.
                 if only_root_or_daemon_can_write(&current_dir)? {
@@ -59,10 +87,7 @@ pub fn open_dir(path: &Path, missing_dirs: MissingDirPolicy) -> io::Result<File>
             Err(error @ (Errno::ELOOP | Errno::ENOTDIR)) if symlinks_followed < MAX_SYMLINKS => {
                 let link_target = readlinkat(&current_dir, name.as_os_str()).map_err(|_| error)?;
                 if !only_root_or_daemon_can_write(&current_dir)? {
-                    return Err(io::Error::other(format!(
-                        "`{}` is a symbolic link in a directory that other users can write to",
-                        name.display()
-                    )));
+                    return Err(io::Error::other(UnsafeLink(name)));
                 }
                 remaining_components.extend(reversed_components(Path::new(&link_target)));
                 symlinks_followed += 1;
@@ -77,8 +102,13 @@ fn reversed_components(path: &Path) -> Vec<OsString> {
     path.iter().rev().map(OsStr::to_owned).collect()
 }
 
-fn open_child_dir(parent: &File, name: &OsStr) -> nix::Result<File> {
-    openat(parent, name, NOFOLLOW_CLOEXEC_FLAGS | OFlag::O_DIRECTORY, Mode::empty()).map(File::from)
+fn open_child(parent: &File, name: &OsStr, flags: OFlag) -> nix::Result<File> {
+    let child = openat(parent, name, NOFOLLOW_CLOEXEC_FLAGS | flags, Mode::S_IRUSR | Mode::S_IWUSR)?;
+    // With `O_PATH` alone, the call opens a link itself instead of failing.
+    if flags == OFlag::O_PATH && fstat(&child)?.st_mode & libc::S_IFMT == libc::S_IFLNK {
+        return Err(Errno::ELOOP);
+    }
+    Ok(File::from(child))
 }
 
 /// Whether only root or the daemon's user can write to a directory.
@@ -179,10 +209,10 @@ impl FileInDir {
 
     /// Creates a directory of this name if there is none, and sets its attributes. A symbolic link is not followed.
     pub fn ensure_is_dir(&self, attributes: DirectoryAttributes) -> io::Result<()> {
-        let (dir, mode) = match open_child_dir(&self.dir, &self.name) {
+        let (dir, mode) = match open_child(&self.dir, &self.name, OFlag::O_DIRECTORY) {
             Err(Errno::ENOENT) => {
                 mkdirat(&self.dir, self.name.as_os_str(), Mode::S_IRWXU)?;
-                (open_child_dir(&self.dir, &self.name)?, attributes.mode.or(Some(0o755)))
+                (open_child(&self.dir, &self.name, OFlag::O_DIRECTORY)?, attributes.mode.or(Some(0o755)))
             }
             existing_dir => (existing_dir?, attributes.mode),
         };
@@ -256,5 +286,28 @@ mod tests {
             b"precious",
             "a link such as /var/run"
         );
+    }
+
+    #[test]
+    fn a_link_to_a_file_or_a_directory_is_followed_only_if_no_other_user_can_change_it() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        for (directory, mode) in [("own", 0o755), ("shared", 0o777)] {
+            std::fs::create_dir(path(directory)).unwrap();
+            std::fs::set_permissions(path(directory), Permissions::from_mode(mode)).unwrap();
+            std::fs::write(path(directory).join("file"), "text").unwrap();
+            for (link, target) in [("to-file", "../own/file"), ("to-dir", "../own"), ("to-link", "../shared/to-file")] {
+                std::os::unix::fs::symlink(target, path(directory).join(link)).unwrap();
+            }
+        }
+        for name in ["shared/file", "own/to-file", "own/to-dir/file"] {
+            assert_eq!(io::read_to_string(open_path(&path(name), OFlag::O_RDONLY).unwrap()).unwrap(), "text");
+            check_links(&path(name)).unwrap();
+        }
+        for name in ["shared/to-file", "shared/to-dir/file", "shared/to-dir/missing", "own/to-link"] {
+            assert!(open_path(&path(name), OFlag::O_RDONLY).is_err(), "{name}");
+            assert!(check_links(&path(name)).is_err(), "{name}");
+        }
+        check_links(&path("shared/missing/file")).unwrap();
     }
 }

@@ -6,7 +6,7 @@ mod machine;
 mod namespace;
 mod store;
 
-pub(super) use disk::none_if_missing;
+pub(super) use disk::{MissingDirPolicy, check_links, none_if_missing, open_dir, open_path};
 pub(super) use machine::LocalFileHost;
 pub use store::FILE_SET_STORE_DIR;
 pub(super) use store::FileSetStore;

@@ -14,7 +14,6 @@ use hafen_guest::{BackupError, BackupHost, BackupProgress, GuestHost, GuestResul
 use hafen_model::spec::guest::Guest;
 use hafen_model::spec::guest::backup::{INCOMPLETE_BACKUP_SUFFIX, free_space_needed};
 use quick_xml::escape::escape;
-use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 /// The state file with the path of this host's backup.
@@ -76,6 +75,15 @@ impl JobStatistics {
 
 fn incomplete_path(path: &str) -> String {
     format!("{path}{INCOMPLETE_BACKUP_SUFFIX}")
+}
+
+/// The parent directory and the last name of an absolute path.
+fn split_off_name(path: &str) -> (&str, &str) {
+    match path.rsplit_once('/') {
+        Some(("", name)) => ("/", name),
+        Some(parts) => parts,
+        None => ("/", path),
+    }
 }
 
 pub(super) fn is_directory(path: &str) -> HostResult<bool> {
@@ -147,13 +155,14 @@ impl LocalGuestHost {
             return Ok(());
         }
         // Rename it first and delete its marker last, so that an interrupted deletion leaves an incomplete backup.
-        let mut path = path.to_owned();
-        if !path.ends_with(INCOMPLETE_BACKUP_SUFFIX) {
-            self.run_with_journal_entry(&["mv", "--no-target-directory", &path, &incomplete_path(&path)])?;
-            path = incomplete_path(&path);
+        let (guest_dir, name) = split_off_name(path);
+        let mut name = name.to_owned();
+        if !name.ends_with(INCOMPLETE_BACKUP_SUFFIX) {
+            self.run_in(guest_dir, &["mv", "--no-target-directory", "--", &name, &incomplete_path(&name)])?;
+            name = incomplete_path(&name);
         }
-        self.run_with_journal_entry(&["find", &path, "-maxdepth", "1", "-name", "*.qcow2", "-delete"])?;
-        self.run_with_journal_entry(&["rm", "--recursive", "--force", "--one-file-system", &path])
+        self.run_in(&format!("{guest_dir}/{name}"), &["find", ".", "-maxdepth", "1", "-name", "*.qcow2", "-delete"])?;
+        self.run_in(guest_dir, &["rm", "--recursive", "--force", "--one-file-system", "--", &name])
     }
 }
 
@@ -175,11 +184,11 @@ impl BackupHost for LocalGuestHost {
     }
 
     fn prepare_job(&self, guest: &Guest, path: &str) -> GuestResult {
-        let guest_dir = Path::new(path).parent().unwrap_or(Path::new("/"));
-        let backups_dir = guest_dir.parent().unwrap_or(Path::new("/")).to_string_lossy();
+        let (guest_dir, name) = split_off_name(path);
+        let (backups_dir, guest_dir_name) = split_off_name(guest_dir);
         // If hafen created this directory, backups would fill the root file system while their storage is not mounted.
-        if !is_directory(&backups_dir)? {
-            return Err(HostError::DirectoryMissing(backups_dir.into_owned()).into());
+        if !is_directory(backups_dir)? {
+            return Err(HostError::DirectoryMissing(backups_dir.to_owned()).into());
         }
         let mut bytes_to_copy = 0;
         for drive in list_drives(guest)?.iter().filter(|drive| drive.is_writable) {
@@ -188,11 +197,12 @@ impl BackupHost for LocalGuestHost {
         remove_if_exists(self.state_file(BEGUN_FILE))?;
         self.write_state_file(JOB_FILE, path)?;
         // QEMU must be able to enter both directories. libvirt lets nobody else read the files.
-        let directory = incomplete_path(path);
-        self.run_with_journal_entry(&["mkdir", "--parents", "--mode", "711", &guest_dir.to_string_lossy()])?;
-        check_free_space(&guest_dir.to_string_lossy(), bytes_to_copy).map_err(HostError::Backup)?;
-        self.run_with_journal_entry(&["mkdir", "--mode", "711", &directory])?;
-        Ok(self.run_with_journal_entry(&["touch", &format!("{directory}/{}", self.backup_marker_name())])?)
+        self.run_in(backups_dir, &["mkdir", "--parents", "--mode", "711", "--", guest_dir_name])?;
+        check_free_space(guest_dir, bytes_to_copy).map_err(HostError::Backup)?;
+        self.run_in(guest_dir, &["mkdir", "--mode", "711", "--", &incomplete_path(name)])?;
+        // Unlike `touch`, this follows no link.
+        let marker = format!("of={}", self.backup_marker_name());
+        Ok(self.run_in(&incomplete_path(path), &["dd", "if=/dev/null", &marker, "conv=excl", "status=none"])?)
     }
 
     fn begin_job(&self, guest: &Guest, path: &str) -> GuestResult {
@@ -232,8 +242,9 @@ impl BackupHost for LocalGuestHost {
     fn publish(&self, path: &str) -> GuestResult {
         let directory = incomplete_path(path);
         if is_directory(&directory)? || !is_directory(path)? {
-            self.run_with_journal_entry(&["find", &directory, "-exec", "sync", "{}", "+"])?;
-            self.run_with_journal_entry(&["mv", "--no-target-directory", &directory, path])?;
+            self.run_in(&directory, &["find", ".", "-not", "-type", "l", "-exec", "sync", "{}", "+"])?;
+            let (guest_dir, name) = split_off_name(path);
+            self.run_in(guest_dir, &["mv", "--no-target-directory", "--", &incomplete_path(name), name])?;
         }
         Ok(self.run_with_journal_entry(&["sync", &format!("{path}/..")])?)
     }

@@ -14,6 +14,10 @@ pub enum HostError {
     // Errors of files and helper programs.
     #[error("{}: {cause}", path.display())]
     Io { path: PathBuf, cause: io::Error },
+    #[error("DRBD blocks writes that the other copy lacks, and they cannot be failed: {0}")]
+    BlockedKernelWrites(String),
+    #[error("{0}")]
+    UnsafePath(CommandFailure),
     #[error("{path}: {cause}")]
     Lock { path: String, cause: nix::Error },
     #[error("`{program}` is not installed")]

@@ -1,8 +1,8 @@
 //! Images and CD-ROMs: fetches and checks them, and writes them to disks.
 
 use super::{
-    HostError, HostResult, IMAGE_OPERATION_TIMEOUT, LocalGuestHost, create_world_readable_dir, read_if_exists,
-    remove_if_exists, run_for_json_output, run_for_output, run_read_only_command, with_path_context,
+    HostError, HostResult, IMAGE_OPERATION_TIMEOUT, LocalGuestHost, check_links, create_world_readable_dir,
+    read_if_exists, remove_if_exists, run_for_json_output, run_for_output, run_read_only_command, with_path_context,
 };
 use crate::command::{self, block_on};
 use hafen_guest::GuestVolume;
@@ -128,6 +128,7 @@ impl LocalGuestHost {
     /// Fetches and checks an image, and returns its path. A file on the host is not copied.
     pub(super) fn fetch_and_verify_image(&self, image: &DiskImage) -> HostResult<String> {
         if is_local_file(image) {
+            check_links(&image.from)?;
             verify_image_checksum(&image.from, image)?;
             return Ok(image.from.clone());
         }
@@ -159,6 +160,7 @@ impl LocalGuestHost {
     /// Downloads or copies an image to `incomplete_file_path`, checks it, and renames it to its path in the cache.
     fn download(&self, image: &DiskImage, incomplete_file_path: &str) -> HostResult {
         let args: &[&str] = if is_local_file(image) {
+            check_links(&image.from)?;
             &["cp", "--reflink=auto", &image.from, incomplete_file_path]
         } else {
             &[&CURL[..], &["--speed-time", "60", "--output", incomplete_file_path, "--url", &image.from]].concat()

@@ -32,6 +32,7 @@ use super::command::{self, CommandFailure, block_on};
 use super::files::none_if_missing;
 use super::journal::{JournalledOperation, OperationJournal};
 use super::process::{MAX_METADATA_BYTES, OutputCapture, Program};
+use crate::child::safe_paths::{self, EXIT_NOT_INSTALLED, PathAction};
 use error::HostResult;
 use hafen_fs::FileMode;
 use hafen_guest::{
@@ -84,6 +85,11 @@ fn read_if_exists(path: impl AsRef<Path>) -> HostResult<Option<String>> {
 
 fn remove_if_exists(path: impl AsRef<Path>) -> HostResult {
     with_path_context(&path, none_if_missing(std::fs::remove_file(&path))).map(drop)
+}
+
+/// Fails if a path that libvirt or a tool will open has a link that another user than root can change.
+fn check_links(path: &str) -> HostResult {
+    block_on(safe_paths::check_in_child(path.to_owned(), READ_ONLY_COMMAND_TIMEOUT)).map_err(HostError::UnsafePath)
 }
 
 /// Creates a directory that QEMU can enter, whatever its user and the daemon's umask are.
@@ -182,6 +188,27 @@ impl LocalGuestHost {
 
     fn run_with_journal_entry(&self, args: &[&str]) -> HostResult {
         block_on(self.spawn_with_journal_entry(args, MUTATING_COMMAND_TIMEOUT))
+    }
+
+    /// Runs a program in a directory whose path another user may be able to change. `args` must name it as `.`.
+    fn run_in_directory(&self, action: PathAction, directory: &str, args: &[&str], timeout: Duration) -> HostResult {
+        let program = args[0].to_owned();
+        match block_on(self.spawn_with_journal_entry(&action.command_line(directory, args), timeout)) {
+            Err(HostError::ProgramFailed { failure: CommandFailure::ExitCode(EXIT_NOT_INSTALLED), .. }) => {
+                Err(HostError::NotInstalled { program })
+            }
+            Err(HostError::ProgramFailed { failure: CommandFailure::Output(output), .. }) => {
+                let output = output.trim_start_matches(&format!("{program}: ")).to_owned();
+                Err(HostError::ProgramFailed { program, failure: CommandFailure::Output(output) })
+            }
+            Err(HostError::ProgramFailed { failure, .. }) => Err(HostError::ProgramFailed { program, failure }),
+            result => result,
+        }
+    }
+
+    /// The short form of [`Self::run_in_directory`], for a quick program in a directory that exists.
+    fn run_in(&self, directory: &str, args: &[&str]) -> HostResult {
+        self.run_in_directory(PathAction::Enter, directory, args, MUTATING_COMMAND_TIMEOUT)
     }
 
     fn network(&self) -> GuestNetwork {

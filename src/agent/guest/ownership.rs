@@ -5,10 +5,14 @@
 
 use super::libvirt::virsh_on_guest;
 use super::{HostError, HostResult, drives, processes, with_path_context};
+use crate::files::open_path;
 use hafen_model::spec::guest::Guest;
+use nix::fcntl::{AtFlags, OFlag};
+use nix::unistd::fchownat;
 use roxmltree::Document;
 use std::fs;
-use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 /// Gives the disk files and UEFI variables of a guest that belong to root to the user of its QEMU process.
 pub(super) fn give_files_to_qemu(guest: &Guest) -> HostResult {
@@ -18,7 +22,9 @@ pub(super) fn give_files_to_qemu(guest: &Guest) -> HostResult {
         // A Ceph image has no file, and each host has its own device nodes.
         let is_file_of_root = fs::metadata(&path).is_ok_and(|file| file.is_file() && file.uid() == 0);
         if is_file_of_root && uid != 0 {
-            with_path_context(&path, chown(&path, Some(uid), Some(gid)))?;
+            let file = with_path_context(&path, open_path(Path::new(&path), OFlag::O_PATH))?;
+            let result = fchownat(&file, "", Some(uid.into()), Some(gid.into()), AtFlags::AT_EMPTY_PATH);
+            with_path_context(&path, result.map_err(Into::into))?;
         }
     }
     Ok(())

@@ -1,10 +1,14 @@
 //! Keeps the state of an emulated TPM. It holds the keys of encrypted disks, and libvirt deletes it when a transient
 //! domain ends, unless the domain says `persistent_state`.
 
-use super::{HostResult, LocalGuestHost, create_world_readable_dir, remove_if_exists, with_path_context};
+use super::{
+    HostResult, LocalGuestHost, MUTATING_COMMAND_TIMEOUT, create_world_readable_dir, remove_if_exists,
+    with_path_context,
+};
+use crate::child::safe_paths::PathAction;
 use hafen_model::spec::guest::Guest;
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 
 /// The directory in which libvirt keeps the state of each guest's emulated TPM.
 const TPM_STATE_DIR: &str = "/var/lib/libvirt/swtpm";
@@ -14,22 +18,16 @@ impl LocalGuestHost {
     pub(super) fn link_tpm_state(&self, guest: &Guest, dir: &str) -> HostResult {
         let state_dir = format!("{dir}/{}.tpm", self.guest_name());
         let link_path = format!("{TPM_STATE_DIR}/{}", guest.uuid);
-        with_path_context(&state_dir, fs::create_dir_all(&state_dir))?;
+        self.run_in_directory(PathAction::CreateAndEnter, &state_dir, &["true"], MUTATING_COMMAND_TIMEOUT)?;
         create_world_readable_dir(TPM_STATE_DIR)?;
         // If the guest existed before hafen managed it, its TPM state is in libvirt's own directory. Copy the state,
         // and keep the original directory under another name.
         if fs::symlink_metadata(&link_path).is_ok_and(|metadata| metadata.is_dir()) {
-            self.run_with_journal_entry(&[
-                "cp",
-                "--archive",
-                "--backup=numbered",
-                &format!("{link_path}/."),
-                &state_dir,
-            ])?;
+            self.run_in(&state_dir, &["cp", "--archive", "--backup=numbered", &format!("{link_path}/."), "."])?;
             with_path_context(&link_path, fs::rename(&link_path, format!("{link_path}.taken-over")))?;
         }
         // swtpm runs as another user, and must reach the subdirectory that libvirt gives to it.
-        with_path_context(&state_dir, fs::set_permissions(&state_dir, fs::Permissions::from_mode(0o711)))?;
+        self.run_in(&state_dir, &["chmod", "711", "."])?;
         remove_if_exists(&link_path)?;
         with_path_context(&link_path, symlink(&state_dir, &link_path))
     }

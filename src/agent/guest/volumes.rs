@@ -7,12 +7,13 @@ use super::{
     HostError, HostResult, LocalGuestHost, create_world_readable_dir, processes, read_if_exists, remove_if_exists,
     run_for_json_output, with_path_context,
 };
-use crate::files::none_if_missing;
+use crate::files::{check_links, none_if_missing, open_path};
 use hafen_fs::FileMode;
 use hafen_guest::{GuestVolume, VolumeCreationStage, VolumeInfo};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
-use std::fs::{self, OpenOptions};
-use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use nix::fcntl::OFlag;
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
 const VOLUME_CREATION_STAGES: [VolumeCreationStage; 3] =
@@ -98,14 +99,18 @@ pub(super) fn incomplete_file_path(volume: &GuestVolume) -> String {
     sidecar_file_path(volume, "hafen-part")
 }
 
-fn set_len(path: &str, options: &mut OpenOptions, size: SizeMib) -> HostResult {
-    let file = with_path_context(path, options.write(true).mode(0o600).open(path))?;
+fn set_len(path: &str, flags: OFlag, size: SizeMib) -> HostResult {
+    let file = with_path_context(path, open_path(Path::new(path), OFlag::O_WRONLY | OFlag::O_NONBLOCK | flags))?;
     with_path_context(path, file.set_len(size.bytes()))?;
     with_path_context(path, file.sync_all())
 }
 
 impl VolumeStorage for FileStorage<'_> {
     fn find(&self) -> HostResult<Option<VolumeInfo>> {
+        // libvirt gives the file to QEMU's user, who may be able to write to this directory.
+        for path in [self.path.clone(), incomplete_file_path(self.volume), sidecar_file_path(self.volume, "mark")] {
+            with_path_context(&path, check_links(Path::new(&path)))?;
+        }
         if let Some(file) = with_path_context(&self.path, none_if_missing(fs::metadata(&self.path)))? {
             let stage = read_if_exists(sidecar_file_path(self.volume, "mark"))?
                 .and_then(|marker| self.host.parse_creation_stage(&marker));
@@ -127,7 +132,7 @@ impl VolumeStorage for FileStorage<'_> {
             return Err(HostError::DirectoryMissing(self.directory.to_owned()));
         }
         self.set_volume_creation_stage(VolumeCreationStage::Allocated)?;
-        set_len(&incomplete_file_path(self.volume), OpenOptions::new().create_new(true), size)
+        set_len(&incomplete_file_path(self.volume), OFlag::O_CREAT | OFlag::O_EXCL, size)
     }
 
     fn set_volume_creation_stage(&self, stage: VolumeCreationStage) -> HostResult {
@@ -144,7 +149,7 @@ impl VolumeStorage for FileStorage<'_> {
     }
 
     fn extend(&self, size: SizeMib) -> HostResult {
-        set_len(&self.path, &mut OpenOptions::new(), size)
+        set_len(&self.path, OFlag::empty(), size)
     }
 
     fn remove(&self) -> HostResult {

@@ -40,6 +40,7 @@ use super::secrets::{self, DecryptedSecrets};
 use super::systemd::{ReloadMethod, Systemd, UnitLogEntry, UnitLogError, UnusableUnit};
 use crate::address::leases::AddressLeases;
 use crate::address::{describe_missing_network, wait_for_network};
+use crate::child::safe_paths;
 use crate::exit_watcher::{ExitWatchers, ProcessDeath};
 use action_secrets::ActionSecrets;
 use hafen_model::compat::{QUOTED_OUTPUT_SEPARATOR, THIS_NODE_PHRASE};
@@ -369,6 +370,12 @@ impl RunnerInner {
                 status,
                 format!("agent `{}` is not installed on {THIS_NODE_PHRASE}", path.display()),
             );
+        }
+        if request.kind == ActionKind::Start
+            && let Some(directory) = request.definition.resource.mount_directory()
+            && let Err(error) = safe_paths::check_in_child(directory.to_owned(), request.timeout).await
+        {
+            return ActionResult::new(ExecStatus::Exited(1), error.to_string());
         }
         let mut env = ocf::environment(request, provider, name, &self.ocf_context(&self.config.scratch_dir()), secrets);
         env.extend(extra_env.iter().cloned());

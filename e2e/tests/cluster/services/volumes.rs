@@ -51,6 +51,7 @@ fn a_volume_takes_the_files_of_its_service_to_another_node() {
     n2.sh(&format!("mkswap {DISK_PATH} && ! hafen disk format app-data && wipefs --all {DISK_PATH} | grep swap")).ok();
     n2.sh("hafen disk format app-data && hafen wait --for synced && ! hafen disk format app-data").ok();
 
+    a_link_of_another_user_is_not_followed(&cluster);
     n2.sh("cd /srv/app && setsid sh -c 'trap \"\" TERM; sleep 200' >/dev/null 2>&1 &").ok();
     cluster.hafen("n3", "move app --to n1").ok();
     let start_count = cluster.events("n3").matches("app started").count();
@@ -69,6 +70,17 @@ fn a_volume_takes_the_files_of_its_service_to_another_node() {
     wait_for_command(&cluster, "n3", "hafen status | grep 'hafen disk adopt app-data'");
     n1.sh("hafen disk adopt app-data && hafen wait --for synced").ok();
     assert!(!cluster.events("n3").contains("still in use"));
+}
+
+/// The volume is on n2 before and after this.
+fn a_link_of_another_user_is_not_followed(cluster: &Cluster) {
+    let n1 = cluster.lab.node("n1");
+    n1.sh("mkdir /run/only-root && chown nobody /srv && mv /srv/app /srv/kept && ln -s /run/only-root /srv/app").ok();
+    cluster.hafen("n3", "move app --to n1 --no-wait").ok();
+    wait_for_command(cluster, "n3", "hafen events | grep '`app` is a symbolic link in a directory that other users'");
+    assert_eq!(n1.sh("grep only-root /proc/mounts; ls -A /run/only-root").ok(), "");
+    n1.sh("rm /srv/app && mv /srv/kept /srv/app && chown root /srv").ok();
+    cluster.lab.node("n2").sh("hafen move app --to n2 && hafen cleanup app-data && hafen wait --for synced").ok();
 }
 
 fn a_full_disk_is_only_a_warning(cluster: &Cluster) {

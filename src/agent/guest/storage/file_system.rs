@@ -1,6 +1,7 @@
 //! Implements [`FileSystemHost`] with `mkfs`, `mount` and their kin.
 
 use super::{read_device_size, read_signatures, write_test};
+use crate::child::safe_paths::PathAction;
 use crate::command::block_on;
 use crate::files::none_if_missing;
 use crate::guest::{
@@ -47,12 +48,13 @@ impl LocalGuestHost {
             if let Some(holder) = device.find_own_mount() {
                 return Err(HostError::DeviceInUse { device: mount.device.clone(), holder: holder.to_string() });
             }
-            if !Path::new(directory).exists() {
-                self.run_with_journal_entry(&["install", "--directory", directory])?;
-            }
             self.write_state_file(MOUNTED_DEVICE_FILE, &device.number().to_string())?;
-            let args = ["mount", "--types", mount.kind.name(), "--options", options, &mount.device, directory];
-            block_on(self.spawn_with_journal_entry(&args, timeout))?;
+            // `mount` would otherwise turn `.` into a path again, and the kernel would look that up once more.
+            let source = with_path_context(&mount.device, fs::canonicalize(&mount.device))?;
+            let source = source.to_string_lossy();
+            let kind = mount.kind.name();
+            let args = ["mount", "--no-canonicalize", "--no-mtab", "--types", kind, "--options", options, &source, "."];
+            self.run_in_directory(PathAction::CreateAndEnter, directory, &args, timeout)?;
         }
         Ok(())
     }
@@ -60,7 +62,7 @@ impl LocalGuestHost {
     fn set_permissions_at(&self, mount: &VolumeMount, directory: &str) -> HostResult {
         for (program, value) in [("chown", &mount.owner), ("chgrp", &mount.group), ("chmod", &mount.mode)] {
             if let Some(value) = value {
-                self.run_with_journal_entry(&[program, "--", value, directory])?;
+                self.run_in(directory, &[program, "--", value, "."])?;
             }
         }
         Ok(())
@@ -72,7 +74,12 @@ impl LocalGuestHost {
 
     fn copy_files(&self, source: &str, destination: &str) -> HostResult {
         check_no_writer(source)?;
-        self.run_long_command(&["cp", "--archive", &format!("{source}/."), destination])?;
+        self.run_in_directory(
+            PathAction::Enter,
+            source,
+            &["cp", "--archive", ".", destination],
+            IMAGE_OPERATION_TIMEOUT,
+        )?;
         check_no_writer(source)
     }
 }
@@ -134,7 +141,7 @@ impl FileSystemHost for LocalGuestHost {
             self.copy_files(&mount.directory, &root)?;
         } else if Path::new(&mount.directory).exists() {
             for program in ["chown", "chmod"] {
-                self.run_with_journal_entry(&[program, "--reference", &mount.directory, &root])?;
+                self.run_in(&mount.directory, &[program, "--reference", ".", &root])?;
             }
         }
         self.set_permissions_at(mount, &root)?;
@@ -160,9 +167,9 @@ impl FileSystemHost for LocalGuestHost {
         // The next attempt needs this if hafen did not mount it. A full /run must not fail the stop.
         self.write_state_file(MOUNTED_DEVICE_FILE, &device.number().to_string()).ok();
         for directory in device.own_mount_points().iter().rev() {
-            // The result does not count: `umount` can succeed while the device stays in use.
-            block_on(self.spawn_with_journal_entry(&["umount", "--recursive", &directory.to_string_lossy()], timeout))
-                .ok();
+            // The result does not count: an unmount can succeed while the device stays in use.
+            let directory = directory.to_string_lossy();
+            block_on(self.spawn_with_journal_entry(&PathAction::Unmount.command_line(&directory, &[]), timeout)).ok();
         }
         if device.find_own_mount().is_some() || device.is_busy() {
             return Err(
@@ -182,11 +189,10 @@ impl FileSystemHost for LocalGuestHost {
     }
 
     fn grow(&self, mount: &VolumeMount) -> GuestResult {
-        let args = match mount.kind {
-            FileSystemType::Ext4 => ["resize2fs", &mount.device],
-            FileSystemType::Xfs => ["xfs_growfs", &mount.directory],
-        };
-        Ok(self.run_with_journal_entry(&args)?)
+        match mount.kind {
+            FileSystemType::Ext4 => Ok(self.run_with_journal_entry(&["resize2fs", &mount.device])?),
+            FileSystemType::Xfs => Ok(self.run_in(&mount.directory, &["xfs_growfs", "."])?),
+        }
     }
 
     fn test_write(&self, mount: &VolumeMount, timeout: Duration) -> GuestResult<WriteTestResult> {

@@ -1,6 +1,8 @@
 //! Looks at what a new or changed volume would find on this node, before a commit is accepted. It changes nothing.
 
 use super::{file_system, read_device_size, read_signatures, reservation, volume_group_rows};
+use crate::child::safe_paths::PathAction;
+use crate::guest::check_links;
 use crate::guest::{HostError, HostResult, is_installed, rbd, read_if_exists, run_for_stdout};
 use crate::mounts::{self, BlockDevice};
 use hafen_guest::Signature;
@@ -71,6 +73,7 @@ fn collect_facts(query: &StorageQuery, facts: &mut StorageFacts) -> HostResult {
         return Err(HostError::NotInstalled { program: program.clone() });
     }
     if let Some(directory) = &query.directory {
+        check_links(directory)?;
         facts.is_in_fstab = is_in_fstab(&read_if_exists("/etc/fstab")?.unwrap_or_default(), directory);
         let source = mounts::mounted_source(directory);
         facts.is_mount_point = source.is_some();
@@ -119,7 +122,8 @@ fn is_in_fstab(fstab: &str, directory: &str) -> bool {
 }
 
 fn measure_files(directory: &str) -> Option<SizeMib> {
-    let output = run_for_stdout(&["du", "--summarize", "--block-size=1M", &format!("{directory}/.")]).ok()?;
+    let output =
+        run_for_stdout(&PathAction::Enter.command_line(directory, &["du", "--summarize", "--block-size=1M"])).ok()?;
     output.split_whitespace().next()?.parse().ok().map(SizeMib)
 }
 
