@@ -270,6 +270,10 @@ PromotionKeepsSyncReplicas,
 AsynchronousReplicaStaysInSync,
 /// A primary writes with fewer replicas than `minInSync`.
 MinInSyncIgnored,
+/// The first primary is promoted without a look at the data of the other replicas.
+FirstPrimaryIsGuessed,
+/// A copy of an adopted DRBD disk is used before it has met the other one.
+AdoptedCopyIsTrusted,
 /// A replica is promoted although another one has a higher position.
 PositionsIgnored,
 /// A replica that is ahead of the new primary does not run `rejoin`.

@@ -114,6 +114,7 @@ impl State {
         self.expire_replica_sync_status(ctx);
         self.outdate_replicas_of_suspect_unmanaged_primaries(ctx);
         self.update_switchovers(ctx);
+        self.update_first_positions(ctx);
         self.update_position_rounds();
         self.forget_finished_replacements();
         self.expire_post_maintenance_monitors();

@@ -165,6 +165,11 @@ pub enum Feature {
     StatelessServices,
     /// A Balancer has several ports, services or certificates.
     BalancerRoutes,
+
+    /// The first promotion of a resource with `position` waits until it is known which nodes have data.
+    FirstPositions,
+    /// The two copies of a DRBD disk have a shared secret and stored node ids, and are compared after an adoption.
+    DrbdPeers,
 }
 
 impl Feature {
@@ -248,6 +253,7 @@ impl Feature {
             | Self::BalancerRoutes
             | Self::Restarts
             | Self::VerifiedTurns => 5,
+            Self::FirstPositions | Self::DrbdPeers => 6,
         }
     }
 }

@@ -77,6 +77,7 @@ pub use data::file_reports::{
     FileReport, FileReportInvalidation, FileReportRecord, FileReports, NodeFileReport, OutOfDateFileSet,
     resource_placements_of,
 };
+pub use data::first_primary::{FirstPositions, FirstPrimary};
 pub use data::guest_hosts::{HostFacts, HostFault, HostReport};
 pub use data::guest_records::{
     Backup, FailedBackup, GuestCommand, GuestRecord, GuestRecords, GuestReport, GuestStopKind, InsertedImage,
@@ -135,7 +136,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The highest feature level that this build can apply. [`Feature::level`] says what each level adds.
-pub const FEATURE_LEVEL: u32 = 5;
+pub const FEATURE_LEVEL: u32 = 6;
 
 /// Everything that the cluster has agreed on. All nodes that applied the same log entries have equal states.
 ///
@@ -308,6 +309,10 @@ pub struct State {
     /// format 5.
     #[serde(skip)]
     pub outgoing_primaries: BTreeMap<ResourceId, NodeId>,
+    /// What the replicas of each resource that never had a primary have said about their data. Stored since
+    /// feature level 6.
+    #[serde(skip)]
+    pub first_positions: BTreeMap<ResourceId, FirstPositions>,
     /// The claims of stateless services that depend on the lease of each node. Stored since format 5.
     #[serde(skip)]
     pub leases: BTreeMap<NodeId, NodeLease>,

@@ -36,7 +36,7 @@ impl<'a> ReplicasOnNode<'a> {
 
     /// Whether the replica on the selected node has all writes. It can then be promoted with an ordinary move.
     pub fn is_in_sync(&self) -> bool {
-        self.members.iter().all(|member| self.state.replica_behind_reason(self.spec, member, &self.node).is_none())
+        self.members.iter().all(|member| !self.state.may_lack_writes(self.spec, member, &self.node))
     }
 
     /// Promotes a replica that may lack writes.
@@ -47,7 +47,7 @@ impl<'a> ReplicasOnNode<'a> {
         operator: &str,
     ) -> Result<PreparedOperation, ApiError> {
         let Self { state, spec, name, mut members, node } = self;
-        members.retain(|member| state.replica_behind_reason(spec, member, &node).is_some());
+        members.retain(|member| state.may_lack_writes(spec, member, &node));
         let write_losses: Vec<String> =
             members.iter().map(|member| describe_write_loss(state, member, &node)).collect();
         let loss_description = write_losses.join("; ");

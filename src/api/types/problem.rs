@@ -202,6 +202,8 @@ pub enum ProblemKind {
         resource: ResourceId,
         newest_data_on: Option<NodeId>,
         candidate: NodeId,
+        /// Before the first promotion: the nodes that have not said whether they have data.
+        silent_nodes: Vec<NodeId>,
     },
 
     /// The latest fencing attempt failed, or its outcome is unknown. The node is not lost. `level` counts from 1.

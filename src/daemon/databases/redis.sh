@@ -9,6 +9,7 @@ call() { [[ $(redis-cli -p "$port" "$@") = OK* ]] || fail "Redis has refused: $*
 info_of() { timeout 2 redis-cli -h "$1" -p "$port" info | tr -d '\r' | sed -n "s/^$2://p"; }
 info() { info_of 127.0.0.1 "$1"; }
 is_primary() { [ "$(info_of "$1" role)" = master ]; }
+answers() { [ -n "$(info loading)" ]; }
 has_loaded() { [ "$(info loading)" = 0 ]; }
 settings_digest() { cat /etc/redis/redis.conf "$etc/settings.conf" | sha256sum; }
 data_files() { printf '%s\n' "$data"/appendonly* "$data"/*.rdb; }
@@ -79,6 +80,14 @@ position() {
     [ ! -e "$markers/lost-data" ] || fail "this node has lost its data"
     [ ! -e "$markers/was-primary" ] || has_position || fail "this primary has lost its position in a restart"
     info master_repl_offset
+}
+
+# Redis writes its files at each start, so only keys count. An empty database loads at once.
+print_has_data() {
+    local keys
+    wait_until answers
+    if within 5 has_loaded; then keys=$(info 'db[0-9]*'); else keys=many; fi
+    if [ -n "$keys" ]; then echo 1; else echo 0; fi
 }
 
 is_continued_by() {
@@ -172,6 +181,7 @@ main() {
     run) become_user "${@:2}" ;;
     prepare | check | health | position | rejoin) become_user "$1" ;;
     in-sync) become_user in_sync ;;
+    has-data) become_user print_has_data ;;
     apply) apply ;;
     *) fail "hafen runs this program" ;;
     esac

@@ -199,6 +199,8 @@ prepare_shutdown_or_kill() {
     trap - EXIT
 }
 
+print_has_data() { if has_data; then echo 1; else echo 0; fi; }
+
 copy_again() {
     ! $promoted || fail "this node was the primary when it stopped"
     set_data_aside
@@ -264,6 +266,7 @@ main() {
     supervise | serve | maintain | position) become_user "$@" ;;
     sync) become_user sync_replicas "${@:2}" ;;
     in-sync) become_user in_sync ;;
+    has-data) become_user print_has_data ;;
     apply) "$@" ;;
     check)
         prepare_check

@@ -232,6 +232,15 @@ impl FileSet {
         self.promote_if.is_some() || self.replication.sync.is_some()
     }
 
+    /// The command of a built-in database that prints 1 if this node has data, and otherwise 0.
+    pub fn has_data_command(&self) -> Option<CommandLine> {
+        self.database.as_ref()?;
+        match self.replication.position.as_deref()? {
+            [launcher, verb] if verb == "position" => Some(vec![launcher.clone(), "has-data".to_owned()]),
+            _ => None,
+        }
+    }
+
     pub fn sample_rendering_digest(&self, node: &NodeId, role: Role) -> Option<Digest> {
         self.eligible_nodes.get(node)?.get(usize::from(role == Role::Promoted)).copied()
     }

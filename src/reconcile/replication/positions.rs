@@ -49,10 +49,13 @@ impl PositionCommands {
     }
 
     pub fn run(&mut self, cx: &Context, out: &mut Output) {
-        for (resource, record) in &cx.state.primaries {
+        for (key, _) in cx.local_claims() {
+            let resource = &key.instance.resource;
             let Some(valid_from) = cx.state.position_valid_from(resource, cx.node()) else { continue };
+            // A replica that is slow to answer may have the only copy, so the first promotion waits for it.
+            let is_first = !cx.state.primaries.contains_key(resource);
             let position = match self.last_runs.get(resource).map(|run| (run.progress, run.began >= valid_from)) {
-                Some((Progress::Running { overdue_at }, _)) if cx.now < overdue_at => continue,
+                Some((Progress::Running { overdue_at }, _)) if cx.now < overdue_at || is_first => continue,
                 Some((Progress::Running { .. }, _)) => None,
                 Some((Progress::Failed { retry_at }, true)) if cx.now < retry_at => None,
                 Some((Progress::Answered(position), true)) => Some(position),
@@ -61,8 +64,7 @@ impl PositionCommands {
                     continue;
                 }
             };
-            let is_known =
-                record.positions.as_ref().is_some_and(|round| round.answers.get(cx.node()) == Some(&position));
+            let is_known = cx.state.reported_position(resource, cx.node()) == Some(position);
             if !is_known && !cx.is_isolated() {
                 let command = Command::ReportPosition {
                     resource: resource.clone(),
@@ -76,12 +78,10 @@ impl PositionCommands {
     }
 
     fn start(&mut self, cx: &Context, resource: &ResourceId, out: &mut Output) {
-        let Some(command) = cx.state.spec().and_then(|spec| spec.files.position_command(resource)) else { return };
-        out.emit(Effect::ReadPosition {
-            resource: resource.clone(),
-            command: command.clone(),
-            timeout: command_timeout(cx, resource),
-        });
+        let Some(file_set) = cx.state.spec().and_then(|spec| spec.files.of_resource(resource)) else { return };
+        let has_data_command = file_set.has_data_command().filter(|_| !cx.state.primaries.contains_key(resource));
+        let Some(command) = has_data_command.or_else(|| file_set.replication.position.clone()) else { return };
+        out.emit(Effect::ReadPosition { resource: resource.clone(), command, timeout: command_timeout(cx, resource) });
         let progress = Progress::Running { overdue_at: cx.now + OVERDUE_AFTER };
         self.last_runs.insert(resource.clone(), Run { began: cx.state.index, progress });
     }
@@ -90,6 +90,9 @@ impl PositionCommands {
 /// A promotion waits for the comparison. So does a stop during a switchover, which may have to go back.
 pub(crate) fn must_wait_for_positions(cx: &Context, step: &Step) -> bool {
     let resource = &step.key.instance.resource;
+    if step.kind == StepKind::Promote && cx.state.must_wait_to_be_first_primary(resource, cx.node()) {
+        return true;
+    }
     let (Some(spec), Some(record)) = (cx.state.spec(), cx.state.primaries.get(resource)) else { return false };
     let Some(round) = &record.positions else { return false };
     let depends_on_positions = step.kind == StepKind::Promote || (step.kind == StepKind::Stop && record.demoted);

@@ -8,6 +8,7 @@ use super::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
 use crate::check::Invariant;
 use hafen_model::{ActionKind, AgentRequest, ResourceId, Role};
 use hafen_reconcile::NodeEvent;
+use hafen_state::FirstPrimary;
 use hafen_state::{Command, Feature, Membership, Phase, State};
 use std::collections::BTreeMap;
 
@@ -324,12 +325,15 @@ impl Sim {
         if !state.has(Feature::ReplicaTracking) {
             return;
         }
-        for resource in state.primaries.keys().filter(|resource| spec.files.tracks_replicas(resource)) {
+        for resource in spec.resources.keys().filter(|resource| spec.files.tracks_replicas(resource)) {
+            if state.first_primary(resource) == Some(FirstPrimary::AwaitsAnswers) {
+                continue;
+            }
             let eligible_node_ids =
                 spec.files.of_resource(resource).into_iter().flat_map(|set| set.eligible_nodes.keys());
             let online_nodes: Vec<_> = eligible_node_ids.filter(|node| state.is_online(node)).collect();
             if let Some(node) = online_nodes.first()
-                && online_nodes.iter().all(|candidate| state.replica_behind_reason(spec, resource, candidate).is_some())
+                && online_nodes.iter().all(|candidate| state.may_lack_writes(spec, resource, candidate))
             {
                 let resource = resource.clone();
                 let node = (*node).clone();

@@ -28,6 +28,7 @@ use super::{
     RequiredInstanceState, State,
 };
 use crate::Feature;
+use crate::ReplicaBehindReason;
 use hafen_model::compat::CLAIM_RELEASED_PROBE_TEXT;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Digest, Epoch, Incarnation, InstanceDefinition, LogIndex, MonitorResult, Role};
@@ -348,6 +349,10 @@ impl State {
         if let Some(spec) = self.spec()
             && let Some(reason) = self.replica_behind_reason(spec, &key.instance.resource, &key.node)
         {
+            return Err(Refusal::not_allowed(format!("{} cannot be promoted on {}: {reason}", key.instance, key.node)));
+        }
+        if self.must_wait_to_be_first_primary(&key.instance.resource, &key.node) {
+            let reason = ReplicaBehindReason::NewestDataUnknown;
             return Err(Refusal::not_allowed(format!("{} cannot be promoted on {}: {reason}", key.instance, key.node)));
         }
         self.check_pre_notification_done(ActionKind::Promote, key)

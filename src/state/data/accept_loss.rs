@@ -8,6 +8,11 @@ use hafen_model::{InstanceId, NodeId, ResourceId, Role, Spec};
 use std::sync::Arc;
 
 impl State {
+    /// Whether only an operator can make the replica on this node the primary now.
+    pub fn may_lack_writes(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
+        self.replica_behind_reason(spec, resource, node).is_some() || self.must_wait_to_be_first_primary(resource, node)
+    }
+
     /// Makes the replica on this node the primary, although it may lack writes.
     pub(crate) fn apply_accept_data_loss(
         &mut self,
@@ -19,13 +24,15 @@ impl State {
     ) -> Result<(), Refusal> {
         let spec = self.check_tracks_replicas(resource, node)?;
         // Refuse a repeated command: a client sends it again if the reply was lost.
-        if self.replica_behind_reason(&spec, resource, node).is_none() {
+        if !self.may_lack_writes(&spec, resource, node) {
             return Err(Refusal::NothingToDo);
         }
         if let Some((key, _)) = self.claims_of(resource).find(|(_, claim)| claim.may_be_promoted()) {
             let message = format!("{resource} may still be the primary on {} and accept writes there", key.node);
             return Err(Refusal::NotAllowed { reason: message });
         }
+        // With an empty record, all other nodes count as diverged, and keep their data.
+        self.primaries.entry(resource.clone()).or_default();
         self.record_promotion(&spec, resource, node);
         let reason = reason_suffix(reason);
         let text = format!("{actor} accepted the loss of all writes to {resource} that are missing on {node}{reason}");

@@ -5,6 +5,7 @@ pub(crate) mod accept_loss;
 pub(crate) mod disk_commands;
 pub(crate) mod disks;
 pub(crate) mod file_reports;
+pub(crate) mod first_primary;
 pub(crate) mod guest_hosts;
 pub(crate) mod guest_records;
 pub(crate) mod guests;

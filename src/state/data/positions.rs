@@ -54,7 +54,7 @@ impl PrimaryRecord {
 impl State {
     /// The entry after which a `position` on this node must begin, so that its result counts. None if none is needed.
     pub fn position_valid_from(&self, resource: &ResourceId, node: &NodeId) -> Option<LogIndex> {
-        let record = self.primaries.get(resource)?;
+        let Some(record) = self.primaries.get(resource) else { return self.first_position_valid_from(resource, node) };
         let since = record.positions.as_ref()?.since;
         if record.position_of(node).is_some()
             || !self.following_replicas(resource).contains(node)
@@ -63,6 +63,15 @@ impl State {
             return None;
         }
         Some(since.max(self.claim_on(resource, node)?.changed_at))
+    }
+
+    /// The answer of this node that the log has. Some(None) if its command has failed or is overdue.
+    pub fn reported_position(&self, resource: &ResourceId, node: &NodeId) -> Option<Option<u64>> {
+        let answers = match self.primaries.get(resource) {
+            Some(record) => &record.positions.as_ref()?.answers,
+            None => self.first_positions.get(resource)?,
+        };
+        answers.get(node).copied()
     }
 
     /// Whether a running replica has yet to answer.
@@ -88,8 +97,11 @@ impl State {
         if self.position_valid_from(resource, node).is_none_or(|valid_from| began < valid_from) {
             return Err(Refusal::StaleObservation);
         }
-        let round = self.primaries.get_mut(resource).and_then(|record| record.positions.as_mut());
-        round.ok_or(Refusal::StaleObservation)?.answers.insert(node.clone(), position);
+        let Some(record) = self.primaries.get_mut(resource) else {
+            self.first_positions.entry(resource.clone()).or_default().insert(node.clone(), position);
+            return Ok(());
+        };
+        record.positions.as_mut().ok_or(Refusal::StaleObservation)?.answers.insert(node.clone(), position);
         if !planted(Planted::SwitchoverIgnoresDemotedPrimary) {
             self.compare_with_demoted_primary(ctx, resource);
         }

@@ -3,7 +3,7 @@
 use crate::types::ProblemKind;
 use hafen_model::{NodeId, ResourceId, Spec};
 use hafen_plan::{self as plan, ObstacleFinder, ObstacleHint, UnpromotedResource};
-use hafen_state::{PrimaryRecord, State};
+use hafen_state::{FirstPrimary, PrimaryRecord, State};
 
 /// After a start or a change of roles, a replica has this long to catch up before the status is degraded.
 const REPLICA_CATCH_UP_GRACE_MS: u64 = 15_000;
@@ -11,6 +11,16 @@ const REPLICA_CATCH_UP_GRACE_MS: u64 = 15_000;
 /// The problems of all resources with `promoteIf`, except those of replicas that may still be catching up.
 pub(super) fn settled_replica_problems(spec: &Spec, state: &State, now_ms: u64) -> Vec<ProblemKind> {
     let mut problems = Vec::new();
+    for resource in state.first_positions.keys() {
+        if let Some(FirstPrimary::AwaitsNodes { with_data, silent }) = state.first_primary(resource) {
+            problems.push(ProblemKind::NoCurrentReplica {
+                resource: resource.clone(),
+                newest_data_on: None,
+                candidate: with_data,
+                silent_nodes: silent.into_iter().collect(),
+            });
+        }
+    }
     for resource in state.primaries.keys() {
         let is_catching_up =
             state.claims_of(resource).any(|(_, claim)| now_ms < claim.since_ms + REPLICA_CATCH_UP_GRACE_MS);
@@ -141,6 +151,7 @@ fn missing_primary_problem(
         resource: resource.clone(),
         newest_data_on: primary.node.as_ref().or(primary.in_sync.first()).cloned(),
         candidate: most_current_node.clone(),
+        silent_nodes: Vec::new(),
     })
 }
 

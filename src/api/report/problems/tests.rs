@@ -182,7 +182,12 @@ fn a_database_without_a_primary_is_in_the_headline_of_a_lost_node() {
     let mut state = healthy_state();
     state.nodes.insert("n2".into(), member(Membership::Suspect));
     let mut status = status_of(&state, DEFAULT_CONTEXT);
-    let problem = ProblemKind::NoCurrentReplica { resource: "db".into(), newest_data_on: None, candidate: "n1".into() };
+    let problem = ProblemKind::NoCurrentReplica {
+        resource: "db".into(),
+        newest_data_on: None,
+        candidate: "n1".into(),
+        silent_nodes: Vec::new(),
+    };
     status.detected_problems.push(problem.into());
     expect!["n2 is lost, and db has no primary"].assert_eq(&overview(&state, &status, &|_| None).verdict);
 }

@@ -305,7 +305,15 @@ fn describe(kind: &ProblemKind) -> Description {
                 .detail(format!("only the primary on {primary} is running"))
                 .next_step(suggestion.clone().unwrap_or_else(|| why_command_hint(resource.as_str())))
         }
-        ProblemKind::NoCurrentReplica { resource, newest_data_on, candidate } => {
+        ProblemKind::NoCurrentReplica { resource, candidate, silent_nodes, .. } if !silent_nodes.is_empty() => {
+            let names = join_names(&Vec::from_iter(silent_nodes.iter().map(NodeId::as_str)));
+            Description::new(format!("{resource} has no primary"))
+                .detail(format!("{candidate} has data, and it is unknown whether newer data is on {names}"))
+                .next_step(format!(
+                    "let a replica run on {names}, or run `hafen promote {resource} --on {candidate} --accept-loss`"
+                ))
+        }
+        ProblemKind::NoCurrentReplica { resource, newest_data_on, candidate, .. } => {
             let newest_data_clause = match newest_data_on {
                 Some(node) => format!("the newest data is on {node}"),
                 None => "hafen does not know which node has the newest data".to_owned(),
@@ -493,7 +501,12 @@ mod tests {
             }),
             instance_failed_problem(InstanceFailure::Other { message: "it has not moved".into() }),
             ProblemKind::InstanceBlocked { instance: "db:1".into(), reason: "no node".into(), suggestion: None },
-            ProblemKind::NoCurrentReplica { resource: "db".into(), newest_data_on: None, candidate: "n1".into() },
+            ProblemKind::NoCurrentReplica {
+                resource: "db".into(),
+                newest_data_on: None,
+                candidate: "n1".into(),
+                silent_nodes: Vec::new(),
+            },
             ProblemKind::FencingUntested { levels: vec![("n1".into(), 1), ("n2".into(), 2)], offline_node: None },
             ProblemKind::FencingUntested { levels: vec![("n1".into(), 1)], offline_node: Some("n2".into()) },
             ProblemKind::RolledBack { revision: Revision::new("a".repeat(40)), reason: "db is down".into() },

@@ -48,6 +48,7 @@ pub fn redacted_state(original: &State) -> State {
         restarts: _,
         fencing_latencies: _,
         outgoing_primaries: _,
+        first_positions: _,
         leases: _,
         probed_addresses: _,
         fenced_for_stop_until_ms: _,

@@ -1,5 +1,6 @@
 //! Which replica may be promoted, also after commits that rename or regroup services.
 
+mod first_primary;
 pub(super) mod replication_loss;
 mod switchovers;
 

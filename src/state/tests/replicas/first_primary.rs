@@ -1,0 +1,113 @@
+//! Which replica may be promoted while no primary is on record.
+
+use super::*;
+use crate::FirstPrimary;
+use hafen_model::{Database, DatabaseEngine};
+
+/// Replicas of `drbd` run on n1 and n2, and the planner wants n1 to be the primary.
+fn new_cluster(is_built_in: bool) -> StateFixture {
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    give_promote_if(&mut fixture.manifests.spec, "drbd");
+    for file_set in Arc::make_mut(&mut fixture.manifests.spec.files).sets.values_mut() {
+        file_set.replication.position = Some(vec!["launcher".into(), "position".into()]);
+        file_set.database = is_built_in.then(|| Database {
+            engine: DatabaseEngine::PostgreSQL,
+            data_dir: "/srv/db".into(),
+            port: 5432,
+            settings_file: "/etc/db/settings.conf".into(),
+        });
+    }
+    fixture.run("drbd:0@n1");
+    fixture.run("drbd:1@n2");
+    fixture.push("2");
+    fixture.add_assignment("drbd:0@n1", Role::Promoted);
+    fixture
+}
+
+impl StateFixture {
+    fn answer(&mut self, node: &str, position: Option<u64>) {
+        let began = self.state.index;
+        self.apply_ok(Command::ReportPosition { resource: "drbd".into(), node: node.into(), began, position });
+    }
+
+    fn promotable_nodes(&self) -> Vec<&'static str> {
+        let spec = self.state.spec().unwrap();
+        let may_promote = |node: &&str| !self.state.may_lack_writes(spec, &"drbd".into(), &(*node).into());
+        ["n1", "n2"].into_iter().filter(may_promote).collect()
+    }
+}
+
+#[test]
+fn the_first_promotion_waits_for_every_replica_and_goes_to_the_most_data() {
+    for (is_built_in, positions, expected) in [
+        (false, [0, 0], vec!["n1", "n2"]),
+        (false, [7, 7], vec!["n1", "n2"]),
+        (false, [8, 7], vec!["n1"]),
+        (false, [0, 100], vec!["n2"]),
+        (false, [1, 100], vec![]),
+        (true, [0, 0], vec!["n1", "n2"]),
+        (true, [1, 0], vec!["n1"]),
+        (true, [0, 1], vec!["n2"]),
+        (true, [1, 1], vec![]),
+    ] {
+        let mut fixture = new_cluster(is_built_in);
+        fixture.answer("n1", Some(positions[0]));
+        assert!(fixture.advance("drbd:0@n1", Phase::Promoting).is_err(), "n2 has not answered");
+        fixture.answer("n2", Some(positions[1]));
+        assert_eq!(fixture.promotable_nodes(), expected, "{positions:?}");
+        assert_eq!(fixture.advance("drbd:0@n1", Phase::Promoting).is_ok(), expected.contains(&"n1"), "{positions:?}");
+    }
+}
+
+hafen_model::found_by!(
+    planted_first_primary,
+    FirstPrimaryIsGuessed,
+    the_first_promotion_waits_for_every_replica_and_goes_to_the_most_data
+);
+
+#[test]
+fn a_node_without_an_answer_matters_only_if_data_exists() {
+    for is_lost in [false, true] {
+        for (position, expected) in [(0, vec!["n1", "n2"]), (1, vec![])] {
+            let mut fixture = new_cluster(true);
+            fixture.answer("n1", Some(position));
+            if is_lost {
+                fixture.fence_off("n2");
+            } else {
+                fixture.answer("n2", None);
+            }
+            assert_eq!(fixture.promotable_nodes(), expected);
+        }
+    }
+}
+
+#[test]
+fn a_command_that_has_failed_can_still_answer() {
+    let mut fixture = new_cluster(true);
+    fixture.answer("n1", Some(1));
+    fixture.answer("n2", None);
+    let awaited = FirstPrimary::AwaitsNodes { with_data: "n1".into(), silent: ["n2".into()].into() };
+    assert_eq!(fixture.state.first_primary(&"drbd".into()), Some(awaited));
+    fixture.answer("n2", Some(0));
+    assert_eq!(fixture.promotable_nodes(), ["n1"]);
+}
+
+#[test]
+fn the_copy_that_an_operator_has_not_chosen_keeps_its_data() {
+    for other_position in [Some(1), None] {
+        let mut fixture = new_cluster(true);
+        fixture.answer("n2", Some(1));
+        fixture.answer("n1", other_position);
+        fixture.apply_ok(accept_loss_command());
+        assert_eq!(fixture.promotable_nodes(), ["n2"]);
+        assert_eq!(fixture.state.primaries["drbd"].diverged, ["n1".into()].into());
+    }
+}
+
+#[test]
+fn an_unfinished_upgrade_promotes_as_the_previous_release_does() {
+    let mut fixture = new_cluster(true);
+    fixture.state.feature_level = 5;
+    fixture.advance("drbd:0@n1", Phase::Promoting).unwrap();
+}
