@@ -67,6 +67,18 @@ impl Cluster {
         self.lab.wait_until(WAIT_TIMEOUT, "all nodes have joined", || self.online_nodes("n1").len() == nodes.len());
     }
 
+    /// Cuts the power of all nodes, and creates a new cluster on them. Only what belongs to hafen itself is lost.
+    pub fn install_again(&self) {
+        for node in self.lab.nodes() {
+            node.off();
+        }
+        for node in self.lab.nodes() {
+            node.on_without_daemon();
+            node.sh("rm -r /var/lib/hafen /etc/hafen").ok();
+        }
+        self.init_and_join_nodes();
+    }
+
     /// A cluster to which these manifests were pushed, on n1.
     pub fn with(nodes: usize, manifests: &Manifests) -> Self {
         let cluster = Self::new(nodes);

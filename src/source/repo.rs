@@ -1,8 +1,8 @@
 //! The bare repository of a node: how it is opened, its refs, and the revisions that are protected from gc.
 //!
-//! `refs/heads/main` is the revision that the cluster runs (a cache of the log). `refs/hafen/kept/REVISION` protects a
-//! revision from gc. `refs/hafen/upstream/BRANCH` is the tip that was fetched last. The last two kinds are hidden from
-//! pushers.
+//! `refs/heads/main` is the last accepted commit, and `refs/heads/deployed` the one that the cluster runs. They differ
+//! after a rollback, and both are a cache of the log. `refs/hafen/kept/REVISION` protects a revision from gc.
+//! `refs/hafen/upstream/BRANCH` is the tip that was fetched last. The last two kinds are hidden from pushers.
 //!
 //! Each call opens the repository again, which takes far less than a millisecond. So a [`Repo`] is only a path, and any
 //! thread may use it.
@@ -21,6 +21,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 pub(super) const MAIN_REF: &str = "refs/heads/main";
+const DEPLOYED_REF: &str = "refs/heads/deployed";
 const GC_PROTECTION_REF_PREFIX: &str = "refs/hafen/kept/";
 
 /// The maximum size of a push. Manifests are text, so a larger push contains something that was committed by mistake.
@@ -129,18 +130,27 @@ impl Repo {
     /// Moves `main` durably. Only the daemon calls this, after the log has committed the revision. The revision must be
     /// in this repository.
     pub fn set_main_branch(&self, revision: &Revision) -> Result<(), SourceError> {
-        match self.open_libgit2()?.refname_to_id(MAIN_REF) {
+        self.set_branch(MAIN_REF, revision)
+    }
+
+    /// Like [`Self::set_main_branch`], for the branch that tells a clone which commit the cluster runs.
+    pub fn set_deployed_branch(&self, revision: &Revision) -> Result<(), SourceError> {
+        self.set_branch(DEPLOYED_REF, revision)
+    }
+
+    fn set_branch(&self, name: &str, revision: &Revision) -> Result<(), SourceError> {
+        match self.open_libgit2()?.refname_to_id(name) {
             Ok(current_id) if current_id == parse_oid(revision)? => return Ok(()),
             Ok(_) => {}
             Err(error) if error.code() == ErrorCode::NotFound => {}
             // Remove a damaged ref, because libgit2 would not replace it. Nothing is lost: the log has the right value.
             Err(error) if error.class() == git2::ErrorClass::Reference => {
-                let path = self.path.join(MAIN_REF);
+                let path = self.path.join(name);
                 fs::remove_file(&path).map_err(|error| SourceError::io("replacing a damaged ref", &path, error))?;
             }
             Err(error) => return Err(self.git_error("reading a ref", error)),
         }
-        self.set_ref(MAIN_REF, revision)
+        self.set_ref(name, revision)
     }
 
     /// Whether this commit is in the repository. If it was pushed, fetched or installed, its trees and files are too.

@@ -117,6 +117,14 @@ impl<'lab> Node<'lab> {
         }
     }
 
+    /// Like [`Self::on`], but this boot does not start the daemon.
+    pub fn on_without_daemon(&self) {
+        let command = fs::read_to_string(self.lab_file("stack")).expect("the node has a daemon");
+        fs::remove_file(self.lab_file("stack")).expect("the lab's folder is writable");
+        self.on();
+        self.set_daemon_command(&command);
+    }
+
     /// Cuts the power, and returns when every process of the node has ended.
     pub fn off(&self) {
         self.lab_state.pdus.iter().for_each(|pdu| pdu.set_outlet(self.name(), false));

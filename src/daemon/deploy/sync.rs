@@ -60,6 +60,7 @@ enum MainBranchUpdateError {
 pub(crate) async fn sync_local_repo(daemon: Arc<Daemon>, local_revision: watch::Sender<Option<Revision>>) {
     let mut states = daemon.log().watch_state();
     let mut last_published_revision = None;
+    let mut last_target = None;
     loop {
         let state = states.borrow_and_update().clone();
         let desired_tip = state.git_tip().cloned();
@@ -73,6 +74,15 @@ pub(crate) async fn sync_local_repo(daemon: Arc<Daemon>, local_revision: watch::
             );
             tokio::time::sleep(FETCH_RETRY_PAUSE).await;
             continue;
+        }
+        let target = super::check::target_revision(&state);
+        if last_target != target
+            && let Some(revision) = &target
+        {
+            if let Err(error) = update_deployed_branch(&daemon, revision).await {
+                tracing::warn!(revision = %revision.short(), %error, "cannot update the branch `deployed`");
+            }
+            last_target = target;
         }
         if last_published_revision != desired_tip {
             daemon.prefetch_fence_agent_metadata().await;
@@ -116,6 +126,15 @@ async fn update_main_branch(daemon: &Daemon, revision: &Revision) -> Result<(), 
     })
     .await?;
     Ok(())
+}
+
+/// After a rewind, a rollback can return to a commit that `main` does not contain, and that this node never had.
+async fn update_deployed_branch(daemon: &Daemon, revision: &Revision) -> Result<(), MainBranchUpdateError> {
+    if !protect_commit_if_complete(daemon, revision.clone()).await? {
+        fetch_from_any_peer(daemon, revision, None).await?;
+    }
+    let revision = revision.clone();
+    Ok(run_git(daemon.repo(), move |repo| repo.set_deployed_branch(&revision)).await?)
 }
 
 /// Protects the git objects of a commit from garbage collection. Returns false if some of them are missing from the

@@ -8,4 +8,5 @@ mod postgresql;
 mod previous_recipes;
 mod privileges;
 mod refused_settings;
+mod total_loss;
 mod waiting_commits;

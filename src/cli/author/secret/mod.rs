@@ -45,7 +45,7 @@ enum SecretCommand {
     /// restarts nothing.
     #[command(after_help = "Examples:
   hafen secret rekey && git commit -m 'Add n4 to the secrets' secrets && git push")]
-    Rekey(RepositoryArgs),
+    Rekey(rekey::RekeyArgs),
 }
 
 #[derive(Debug, clap::Args)]

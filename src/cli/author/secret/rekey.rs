@@ -6,10 +6,31 @@ use crate::error::{CliError, CliErrorKind, Exit};
 use crate::input::manifest_dir;
 use crate::input::members::{ClusterConnection, RepositoryArgs};
 use crate::print::term;
+use hafen_agent::secrets::{AgeKeys, KEY_FILE_VARIABLE, encrypt};
 use hafen_api::types::DataKey;
 use hafen_manifest::stored_secret;
 use hafen_model::{SopsDocument, SopsRecipient};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+/// sops takes the path of a person's key from this variable.
+const SOPS_KEY_FILE_VARIABLE: &str = "SOPS_AGE_KEY_FILE";
+
+#[derive(Debug, clap::Args)]
+pub struct RekeyArgs {
+    #[command(flatten)]
+    repository: RepositoryArgs,
+    /// Your own key, for secrets that no node can decrypt [default: $SOPS_AGE_KEY_FILE, or $HAFEN_AGE_KEY]
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+}
+
+impl RekeyArgs {
+    fn read_own_keys(&self) -> Result<Option<AgeKeys>, CliError> {
+        let from_environment = || [SOPS_KEY_FILE_VARIABLE, KEY_FILE_VARIABLE].into_iter().find_map(std::env::var_os);
+        let Some(path) = self.key.clone().or_else(|| from_environment().map(PathBuf::from)) else { return Ok(None) };
+        AgeKeys::read(&path).map(Some).map_err(|error| CliError::new(CliErrorKind::Failed, error.to_string()))
+    }
+}
 
 struct StoredSecret {
     name: String,
@@ -35,6 +56,15 @@ impl StoredSecret {
         self.document.recipients.iter().cloned().map(Into::into).collect()
     }
 
+    /// Does what a node does for `rekey`. None if these keys cannot decrypt the secret.
+    fn encrypt_for_nodes(&self, own_keys: &AgeKeys, recipients: &Recipients) -> Result<Option<DataKey>, CliError> {
+        let nodes = Vec::from_iter(recipients.nodes.iter().cloned());
+        match encrypt::reencrypt_data_key(&self.document.recipients, own_keys, &nodes) {
+            Ok(entries) => Ok(entries.map(|entries| entries.into_iter().map(Into::into).collect())),
+            Err(error) => Err(CliError::new(CliErrorKind::Failed, format!("cannot encrypt {}: {error}", self.name))),
+        }
+    }
+
     /// The cluster encrypts only for its nodes, so the entries of people are carried over.
     fn with_node_keys(&self, node_keys: DataKey, recipients: &Recipients) -> SopsDocument {
         let mut document = self.document.clone();
@@ -44,7 +74,8 @@ impl StoredSecret {
     }
 }
 
-pub(super) async fn run(args: &RepositoryArgs, context: &CliContext) -> Result<Exit, CliError> {
+pub(super) async fn run(rekey_args: &RekeyArgs, context: &CliContext) -> Result<Exit, CliError> {
+    let args = &rekey_args.repository;
     let mut secrets = read_secrets(args.manifest_dir()?)?;
     if secrets.is_empty() {
         term::print_stderr(&format!("there are no secrets in {}", args.dir.join(stored_secret::DIRECTORY).display()));
@@ -62,7 +93,12 @@ pub(super) async fn run(args: &RepositoryArgs, context: &CliContext) -> Result<E
     let data_keys: Vec<DataKey> = secrets.iter().map(StoredSecret::data_key).collect();
     let mut texts = Vec::new();
     let mut undecryptable_names = Vec::new();
-    for (secret, node_keys) in secrets.iter().zip(connection.rekey(&data_keys).await?) {
+    for (secret, mut node_keys) in secrets.iter().zip(connection.rekey(&data_keys).await?) {
+        if node_keys.is_none()
+            && let Some(own_keys) = rekey_args.read_own_keys()?
+        {
+            node_keys = secret.encrypt_for_nodes(&own_keys, &recipients)?;
+        }
         match node_keys {
             Some(keys) => texts.push(store::format(&secret.name, &secret.with_node_keys(keys, &recipients))?),
             None => undecryptable_names.push(secret.name.as_str()),
@@ -72,7 +108,10 @@ pub(super) async fn run(args: &RepositoryArgs, context: &CliContext) -> Result<E
         let names = undecryptable_names.join(", ");
         let message = format!("no reachable node can decrypt {names}, so no file was changed");
         return Err(CliError::new(CliErrorKind::Failed, message)
-            .hint(format!("start a node that could, or enter the value again: `hafen secret set {first_name}`")));
+            .hint(format!("if your own key is in {RECIPIENTS_FILE}, run `hafen secret rekey --key FILE`"))
+            .hint(format!(
+                "otherwise start a node that could, or enter the value again: `hafen secret set {first_name}`"
+            )));
     }
     for (secret, text) in secrets.iter().zip(texts) {
         store::write(&args.dir, &secret.name, &text)?;
