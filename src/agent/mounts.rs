@@ -179,6 +179,20 @@ impl BlockDevice {
         ids.filter(|id| *id != std::process::id()).filter_map(|id| ProcessInfo::read(id as i32)).collect()
     }
 
+    /// The other processes that have the device itself open.
+    pub fn raw_users(&self) -> Vec<ProcessInfo> {
+        let device_path = resolve_links(&self.path);
+        let mut users = Vec::new();
+        for process_dir in process_dirs() {
+            if entries_of(&process_dir.join("fd")).any(|link| fs::read_link(link).is_ok_and(|path| path == device_path))
+                && let Some(id) = process_id(&process_dir).filter(|id| *id != std::process::id())
+            {
+                users.extend(ProcessInfo::read(id as i32));
+            }
+        }
+        users
+    }
+
     /// Compares only paths, because a look at each open file would hang on any NFS server that is away.
     fn has_files_of(&self, process_dir: &Path) -> bool {
         let mount_points = Vec::from_iter(self.mount_points(process_dir));

@@ -100,6 +100,7 @@ impl Work<'_> {
         if status.is_primary {
             Ok(RetryLoopOutcome::Done(()))
         } else if volume.record.created {
+            self.report_first_comparison(volume, status)?;
             self.try_promote_existing_drbd_disk(volume, peer, status)
         } else {
             self.try_promote_new_drbd_disk(volume, peer, status)
@@ -164,6 +165,11 @@ impl Work<'_> {
         disk_state: DrbdDiskState,
     ) -> Result<(), DiskError> {
         match disk_state {
+            DrbdDiskState::UpToDate | DrbdDiskState::Consistent | DrbdDiskState::Outdated
+                if volume.record.awaits_comparison =>
+            {
+                Err(DiskError::PeerMayHaveNewerData { peer: peer.clone() })
+            }
             DrbdDiskState::UpToDate => Ok(()),
             DrbdDiskState::Consistent if volume.record.was_last_written_by(self.node) => Ok(()),
             DrbdDiskState::Consistent | DrbdDiskState::Outdated
@@ -270,11 +276,22 @@ impl Work<'_> {
         Ok(())
     }
 
+    /// Reports that this node has the newest data of an adopted disk, once DRBD has shown that.
+    fn report_first_comparison(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult {
+        let has_newest_data =
+            status.disk_state == DrbdDiskState::UpToDate && (status.peer.is_some() || status.is_primary);
+        if !volume.record.awaits_comparison || !has_newest_data {
+            return Ok(());
+        }
+        self.report_disk(&volume.id, DiskReport::Compared { is_peer_current: status.is_peer_up_to_date() })
+    }
+
     /// Reports to the cluster which disk replica has missed writes or is in sync again. The caller must read
     /// `drbd_status` after `volume`, so that the status is not older than the disk's record.
     pub(super) fn report_drbd_sync_state(&self, volume: &GuestVolume, drbd_status: DrbdStatus) -> GuestResult {
         let GuestVolume { id, record: disk_record } = volume;
         let peer = self.peer(volume)?;
+        self.report_first_comparison(volume, drbd_status)?;
         if let Some(outdated_mark) = disk_record.outdated_replicas.get(peer)
             && !outdated_mark.must_be_recreated
             && drbd_status.is_in_sync()

@@ -78,6 +78,14 @@ pub trait GuestHost {
     fn has_drbd_metadata(&self, _volume: &GuestVolume) -> GuestResult<bool> {
         Ok(true)
     }
+    /// Gives a DRBD resource that is up the current [`GuestClusterView::drbd_secret`].
+    fn update_drbd_secret(&self, _volume: &GuestVolume) -> GuestResult {
+        Ok(())
+    }
+    /// The id of this host in a DRBD resource that is up. None for DRBD 8.
+    fn drbd_node_id(&self, _volume: &GuestVolume) -> GuestResult<Option<u8>> {
+        Ok(None)
+    }
     /// How far a running resync has got, in percent.
     fn resync_percent(&self, _volume: &GuestVolume) -> Option<u8> {
         None
@@ -93,6 +101,10 @@ pub trait GuestClusterView {
     /// Like [`Self::report_disk`], for a report about a running guest.
     fn report_guest(&self, _guest: &ResourceId, _report: GuestReport) -> Result<(), DiskReportError> {
         Err(DiskReportError::NoAnswer)
+    }
+    /// The secret with which the two copies of a disk admit each other. None until all nodes are able to use one.
+    fn drbd_secret(&self, _disk: &DiskId) -> Option<String> {
+        None
     }
     /// Sends a request to another node. An error means that no response arrived.
     fn ask_peer(&self, node: &NodeId, guest: &ResourceId, request: GuestPeerRequest) -> GuestResult<GuestPeerResponse>;
@@ -227,7 +239,7 @@ pub enum DrbdRequest {
     /// Sets `allow-two-primaries`, which a live migration needs.
     AllowTwoPrimaries(bool),
     ResumeWrites,
-    /// Detaches the local disk from DRBD, so that the blocked writes fail.
+    /// Kills whoever waits for a blocked write, and detaches the local disk from DRBD, so that further writes fail.
     FailBlockedWrites,
     /// Grows the DRBD device to the size of its volumes. Fails if the device is then still smaller than this size.
     Resize(SizeMib),

@@ -147,6 +147,10 @@ impl Work<'_> {
         self.report_drbd_sync_state(volume, status)?;
         disable_dual_primary_result?;
         self.report_resync_progress(state, volume, status);
+        self.record_drbd_node_id(state, volume)?;
+        if !status.is_standalone {
+            self.host.update_drbd_secret(volume)?;
+        }
 
         let size_to_grow_to = self.size_to_grow_to(volume);
         let size = if !volume.record.created {
@@ -177,6 +181,18 @@ impl Work<'_> {
 
     fn runs_here(&self, state: &State) -> bool {
         state.claim_on(self.name, self.node).is_some_and(Claim::is_running)
+    }
+
+    /// DRBD 9 has chosen the ids itself and written them to its metadata, so they must never change.
+    fn record_drbd_node_id(&self, state: &State, volume: &GuestVolume) -> GuestResult {
+        // Without a quorum, the report would hold the lock that a stop needs.
+        if !state.has(Feature::DrbdPeers) || !volume.record.drbd_node_ids.is_empty() || self.cluster.is_isolated() {
+            return Ok(());
+        }
+        match self.host.drbd_node_id(volume)? {
+            Some(id) => self.report_disk(&volume.id, DiskReport::DrbdNodeId(id)),
+            None => Ok(()),
+        }
     }
 
     fn report_resync_progress(&self, state: &State, volume: &GuestVolume, status: DrbdStatus) {

@@ -124,16 +124,41 @@ case_container() {
 }
 
 # Without its peer and without fencing, DRBD blocks the database's writes for good. Its writer then survives SIGKILL, and
-# the restart in place must stop it all the same.
+# the restart in place must stop it all the same. No write that the peer lacks may be reported as done. `dd` has no flush
+# after its write, which would fail in any case.
 case_blocked_writes() {
+    local count
     recover
+    on $ACTIVE "dd if=/dev/zero of=$DATA/block bs=4k count=1 conv=fsync status=none; : >/run/acknowledged"
+    in_background $ACTIVE "while dd if=/dev/zero of=$DATA/block bs=4k count=1 oflag=direct conv=notrunc; do echo; done >/run/acknowledged"
+    writer_continues $ACTIVE
     touch "$RUN/switch-is-down"
     vm_off $OTHER
     wait_for "DRBD blocks writes" on $ACTIVE 'drbdsetup status | grep -q suspended:fencing'
+    count=$(acknowledged $ACTIVE)
     on $ACTIVE 'pkill -KILL -x mariadbd'
     wait_for "the volume has stopped" on $ACTIVE "! grep -q ' $DATA ' /proc/mounts && drbdsetup status | grep -q role:Secondary"
+    [ "$(acknowledged $ACTIVE)" = "$count" ] || fail "a write that the peer lacks was reported as done"
     rm "$RUN/switch-is-down"
     recover
+}
+
+secret_on() { on "$1" 'drbdsetup show hafen-shop-disk | grep shared-secret'; }
+lost_connections() { on $ACTIVE 'dmesg | grep -c "Connection closed" || true'; }
+has_other_secret_than() { [ "$(secret_on 1)" != "$1" ] && [ "$(secret_on 1)" = "$(secret_on 2)" ]; }
+
+# New keys change the secret without a new connection, and the next connection uses it.
+case_secret() {
+    local previous count
+    recover
+    previous=$(secret_on 1) count=$(lost_connections)
+    hafen keys --renew >/dev/null
+    wait_for "both nodes have a new secret" has_other_secret_than "$previous"
+    [ "$(lost_connections)" = "$count" ] || fail "the connection was closed"
+    on $OTHER 'drbdadm -c /run/hafen/guests/shop-disk/shop-disk.res disconnect all'
+    wait_for "the nodes have connected again" on $ACTIVE 'dmesg | tail -n 30 | grep "Peer authenticated"'
+    recover
+    nobody_was_fenced
 }
 
 case_rename() {
@@ -235,5 +260,5 @@ case_by_hand() {
     power_cuts $((ROUNDS < 5 ? ROUNDS : 5))
 }
 
-[ $# -gt 0 ] || set -- image install moves grow shell container blocked_writes rename copy adopt foreign cut_links power_cuts by_hand
+[ $# -gt 0 ] || set -- image install moves grow shell container blocked_writes secret rename copy adopt foreign cut_links power_cuts by_hand
 run_cases "$@"

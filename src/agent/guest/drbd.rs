@@ -1,8 +1,15 @@
 //! Runs DRBD's tools. Each replicated disk is a DRBD resource with its own configuration file outside of `/etc/drbd.d`,
 //! because one bad file in `/etc/drbd.d` stops `drbdadm` for all resources of a host.
 
+use super::blocked_writes::kill_writers;
+use super::drbd_config::{DrbdConfig, DrbdHost, parse_own_node_id};
 use super::{HostError, HostResult, LocalGuestHost, read_if_exists, remove_if_exists, run_read_only_command, volumes};
+use crate::command::CommandFailure;
+use crate::mounts::BlockDevice;
+use crate::redact::redact;
+use hafen_fs::FileMode;
 use hafen_guest::{DrbdDiskState, DrbdFencePeerVerdict, DrbdPeer, DrbdRequest, DrbdStatus, GuestVolume};
+use hafen_model::Digest;
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -125,7 +132,12 @@ impl LocalGuestHost {
             DrbdRequest::Demote => self.run_with_journal_entry(&["drbdsetup", "secondary", &device_minor]),
             DrbdRequest::ResumeWrites => self.run_with_journal_entry(&["drbdsetup", "resume-io", &device_minor]),
             DrbdRequest::FailBlockedWrites => {
+                let path = format!("/dev/drbd{device_minor}");
+                let device = BlockDevice::at(&path).ok_or(HostError::NoBlockDevice(path))?;
+                kill_writers(&device)?;
                 self.run_with_journal_entry(&["drbdsetup", "detach", &device_minor, "--force"])?;
+                // Another process may have begun to write before the detach.
+                kill_writers(&device)?;
                 self.run_drbd_request(volume, DrbdRequest::ResumeWrites)
             }
             DrbdRequest::Connect { discard: true } => self.drbdadm(volume, &["connect", "--discard-my-data"]),
@@ -142,9 +154,27 @@ impl LocalGuestHost {
     /// Runs `drbdadm` on the resource of a disk, with a freshly written resource file.
     fn drbdadm(&self, volume: &GuestVolume, args: &[&str]) -> HostResult {
         let resource_file = self.write_drbd_resource_file(volume)?;
-        self.run_with_journal_entry(
-            &[&["drbdadm", "-c", &resource_file][..], args, &[&drbd_resource_name(volume)]].concat(),
-        )
+        let name = drbd_resource_name(volume);
+        match self.run_with_journal_entry(&[&["drbdadm", "-c", &resource_file][..], args, &[&name]].concat()) {
+            // `drbdadm` quotes the command that has failed, with all its options.
+            Err(HostError::ProgramFailed { program, failure: CommandFailure::Output(output) }) => {
+                let secrets = Vec::from_iter(self.cluster.drbd_secret(&volume.id).map(Into::into));
+                Err(HostError::ProgramFailed { program, failure: CommandFailure::Output(redact(output, &secrets)) })
+            }
+            result => result,
+        }
+    }
+
+    /// DRBD asks for the secret only when it connects, so this leaves the connection alone.
+    pub(super) fn apply_drbd_secret(&self, volume: &GuestVolume) -> HostResult {
+        let Some(secret) = self.cluster.drbd_secret(&volume.id) else { return Ok(()) };
+        let applied_digest_file = format!("{}.secret-digest", volume.id);
+        let digest = Digest::of(secret.as_bytes()).to_string();
+        if read_if_exists(self.state_file(&applied_digest_file))?.as_ref() == Some(&digest) {
+            return Ok(());
+        }
+        self.drbdadm(volume, &["net-options"])?;
+        self.write_state_file(&applied_digest_file, &digest)
     }
 
     fn resize_drbd_device(&self, volume: &GuestVolume, size: SizeMib) -> HostResult {
@@ -175,35 +205,34 @@ impl LocalGuestHost {
         if !Path::new("/proc/drbd").exists() {
             self.run_with_journal_entry(&["modprobe", "drbd"])?;
         }
-        let name = drbd_resource_name(volume);
         let port = volume.record.port;
-        let fence_peer_command = &self.drbd_fence_peer_command;
-        let logical_volume = volumes::activate_volume(self, volume, group)?;
-        let mut address_lines = String::new();
+        let mut hosts = Vec::new();
         for node in nodes {
-            let address = SocketAddr::new(self.address_of(node)?, port);
-            let address_family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
-            address_lines.push_str(&format!("  floating {address_family} {address};\n"));
+            let node_id = volume.record.drbd_node_ids.get(node).copied();
+            hosts.push(DrbdHost { address: SocketAddr::new(self.address_of(node)?, port), node_id });
         }
-        // DRBD 8 has this option in the section `disk`, and DRBD 9 in `net`.
-        let fencing_option = "fencing resource-and-stonith;";
-        let is_drbd_9 = is_drbd_9()?;
-        let disk_options = if is_drbd_9 { "" } else { fencing_option };
-        let net_options = if is_drbd_9 { fencing_option } else { "" };
-        let options_section = if is_drbd_9 { "  options { auto-promote no; }\n" } else { "" };
-        // With the time-outs below, a lost peer blocks writes for 3 to 5 s. `c-min-rate` keeps the initial resync going
-        // while the guest is busy.
-        let text = format!(
-            "global {{ usage-count no; }}\nresource {name} {{\n  device minor {port};\n  disk /dev/{logical_volume};\n  \
-             meta-disk internal;\n{options_section}  disk {{ on-io-error detach; c-min-rate 10M; resync-rate 50M; {disk_options} }}\n  \
-             net {{ protocol C; timeout 30; ping-int 4; ping-timeout 10; connect-int 4; verify-alg crc32c;\n    \
-             after-sb-0pri discard-zero-changes; after-sb-1pri consensus; {net_options} }}\n  \
-             handlers {{ fence-peer \"{fence_peer_command}\"; }}\n{address_lines}}}\n"
-        );
+        let shared_secret = self.cluster.drbd_secret(&volume.id);
+        let config = DrbdConfig {
+            name: &drbd_resource_name(volume),
+            port,
+            logical_volume: &volumes::activate_volume(self, volume, group)?,
+            fence_peer_command: &self.drbd_fence_peer_command,
+            hosts,
+            shared_secret: shared_secret.as_deref(),
+            is_drbd_9: is_drbd_9()?,
+        };
         let file_name = format!("{}.res", volume.id);
-        self.write_state_file(&file_name, &text)?;
+        self.write_state_file_with_mode(&file_name, &config.text(), FileMode::PRIVATE)?;
         Ok(self.state_file(&file_name).to_string_lossy().into_owned())
     }
+}
+
+/// The id under which the running resource knows this host. DRBD 8 has none.
+pub(super) fn query_node_id(volume: &GuestVolume) -> HostResult<Option<u8>> {
+    if !is_drbd_9()? {
+        return Ok(None);
+    }
+    Ok(parse_own_node_id(&run_read_only_command(&["drbdsetup", "show", &drbd_resource_name(volume)])?))
 }
 
 /// DRBD 8 has this figure only in the output of `status`, as in `done:12.34`.

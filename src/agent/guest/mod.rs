@@ -4,9 +4,11 @@
 //! libvirt, LVM, Ceph and DRBD are used through their command-line tools, so that hafen links none of them.
 
 mod backup;
+mod blocked_writes;
 mod cloud_init;
 mod definitions;
 mod drbd;
+mod drbd_config;
 mod drives;
 mod error;
 mod free_space;
@@ -150,9 +152,13 @@ impl LocalGuestHost {
     }
 
     fn write_state_file(&self, name: &str, text: &str) -> HostResult {
+        self.write_state_file_with_mode(name, text, FileMode::Default)
+    }
+
+    fn write_state_file_with_mode(&self, name: &str, text: &str, mode: FileMode) -> HostResult {
         let path = self.state_file(name);
         with_path_context(&path, std::fs::create_dir_all(&self.run_dir))?;
-        with_path_context(&path, hafen_fs::replace_unsynced(&path, text.as_bytes(), FileMode::Default))
+        with_path_context(&path, hafen_fs::replace_unsynced(&path, text.as_bytes(), mode))
     }
 
     /// Runs a program and records it in the operation journal. If the daemon dies while the program runs, the restarted
@@ -392,6 +398,14 @@ impl GuestHost for LocalGuestHost {
         let DiskLocation::Volume { group, .. } = &volume.record.location else { return Ok(false) };
         let device = format!("/dev/{}", volumes::activate_volume(self, volume, group)?);
         Ok(storage::read_signatures(&device)?.iter().any(|signature| signature.kind == "drbd"))
+    }
+
+    fn update_drbd_secret(&self, volume: &GuestVolume) -> GuestResult {
+        Ok(self.apply_drbd_secret(volume)?)
+    }
+
+    fn drbd_node_id(&self, volume: &GuestVolume) -> GuestResult<Option<u8>> {
+        Ok(drbd::query_node_id(volume)?)
     }
 
     fn resync_percent(&self, volume: &GuestVolume) -> Option<u8> {

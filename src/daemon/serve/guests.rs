@@ -7,9 +7,9 @@ use crate::shared::Daemon;
 use hafen_guest::{DiskReportError, GuestClusterView, GuestError, GuestPeerRequest, GuestPeerResponse, GuestResult};
 use hafen_log::RaftLog;
 use hafen_model::{BootId, DiskId, NodeId, ResourceId};
-use hafen_net::{PeerClients, RequestRetryPolicy};
+use hafen_net::{NodeIdentity, PeerClients, RequestRetryPolicy};
 use hafen_state::port::Log;
-use hafen_state::{Command, DiskCommand, DiskReport, GuestCommand, GuestReport, State};
+use hafen_state::{Command, DiskCommand, DiskReport, Feature, GuestCommand, GuestReport, State};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,6 +51,7 @@ pub(crate) struct DaemonClusterHandle {
     reconciler_status: watch::Receiver<ReconcilerStatus>,
     node: NodeId,
     boot: BootId,
+    identity: NodeIdentity,
 }
 
 impl DaemonClusterHandle {
@@ -62,6 +63,7 @@ impl DaemonClusterHandle {
             reconciler_status: parts.reconciler_status.clone(),
             node: parts.node_config.name.clone(),
             boot: parts.boot.clone(),
+            identity: parts.identity.clone(),
         }
     }
 
@@ -88,6 +90,12 @@ impl GuestClusterView for DaemonClusterHandle {
 
     fn is_isolated(&self) -> bool {
         self.reconciler_status.borrow().is_isolated
+    }
+
+    fn drbd_secret(&self, disk: &DiskId) -> Option<String> {
+        let state = self.log.state();
+        let keyring = state.keyring().filter(|_| state.has(Feature::DrbdPeers))?;
+        Some(self.identity.derive_secret(keyring.heartbeat_keys.first()?, &format!("DRBD disk {disk}")))
     }
 
     fn report_disk(&self, disk: &DiskId, report: DiskReport) -> Result<(), DiskReportError> {

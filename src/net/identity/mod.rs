@@ -154,16 +154,27 @@ impl NodeIdentity {
         certificate::key_digest_of_pem(&self.certificate_pem)
     }
 
-    pub(super) fn heartbeat_codec(&self) -> HeartbeatCodec {
-        let key_bytes = |key: &HeartbeatKey| match key {
+    fn heartbeat_key_bytes(&self, key: &HeartbeatKey) -> [u8; 32] {
+        match key {
             HeartbeatKey::Initial => self.heartbeat_key,
             HeartbeatKey::Renewed(bytes) => *bytes,
-        };
+        }
+    }
+
+    /// A secret that all members share, and that reveals nothing about the key or another purpose. It changes with the
+    /// key, so a node that was removed does not know it.
+    pub fn derive_secret(&self, key: &HeartbeatKey, purpose: &str) -> String {
+        let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &self.heartbeat_key_bytes(key));
+        // DRBD takes at most 63 characters.
+        hex(&ring::hmac::sign(&key, format!("secret for {purpose}").as_bytes()).as_ref()[..24])
+    }
+
+    pub(super) fn heartbeat_codec(&self) -> HeartbeatCodec {
         let keys = self.keyring.as_ref().and_then(|keyring| keyring.heartbeat_keys.split_first());
         let (signing_key, other_keys) = keys.unwrap_or((&HeartbeatKey::Initial, &[]));
-        let mut codec = HeartbeatCodec::new(&self.cluster_id, &key_bytes(signing_key));
+        let mut codec = HeartbeatCodec::new(&self.cluster_id, &self.heartbeat_key_bytes(signing_key));
         for key in other_keys {
-            codec.accept_key(&key_bytes(key));
+            codec.accept_key(&self.heartbeat_key_bytes(key));
         }
         codec
     }

@@ -17,7 +17,8 @@ pub(super) struct SimVolume {
     /// The sequence number of the last write that this volume has stored.
     pub last_write_number: u64,
     pub file_system: Option<SimFileSystem>,
-    /// Whether somebody else has made it, so that it has neither hafen's marker nor DRBD's metadata.
+    /// Whether somebody else has made it, so that it lacks this cluster's marker. It then has DRBD's metadata only
+    /// if it has a file system.
     pub is_foreign: bool,
     /// The disk state that is recorded in the volume's DRBD metadata.
     disk_state: DrbdDiskState,

@@ -216,7 +216,8 @@ impl GuestHost for GuestTaskReplay<'_> {
 
     fn has_drbd_metadata(&self, volume: &GuestVolume) -> GuestResult<bool> {
         self.query(|sim| {
-            sim.stored_volume_mut(self.host, volume).is_some_and(|stored_volume| !stored_volume.is_foreign)
+            sim.stored_volume_mut(self.host, volume)
+                .is_some_and(|stored| !stored.is_foreign || stored.file_system.is_some())
         })
     }
 
@@ -230,7 +231,10 @@ impl GuestHost for GuestTaskReplay<'_> {
     }
 
     fn set_volume_creation_stage(&self, volume: &GuestVolume, stage: VolumeCreationStage) -> GuestResult {
-        self.update_volume(volume, |stored_volume| stored_volume.stage = stage)
+        self.update_volume(volume, |stored_volume| {
+            stored_volume.stage = stage;
+            stored_volume.is_foreign = false;
+        })
     }
 
     fn extend_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {

@@ -147,6 +147,48 @@ fn a_start_on_drbd_does_not_withdraw_an_adoption() {
     assert!(sim.newest_state().disks[DISK_NAME].adopted);
 }
 
+/// A new cluster with the disks of a lost one, in which `COPY_SOURCE` had failed and the other host had written alone.
+/// Also returns the number of its last write.
+fn sim_with_disks_of_lost_cluster() -> (Sim, u64) {
+    let mut lost = new_sim(true);
+    converge(&mut lost);
+    assert_eq!(guest_host(&lost), Some(COPY_SOURCE));
+    power_off_for_good(&mut lost, COPY_SOURCE);
+    let last_write = |sim: &Sim, host: usize| sim.hosts[host].hypervisor.volume.unwrap().last_write_number;
+    run_until_condition(&mut lost, |sim| last_write(sim, 0) > last_write(sim, COPY_SOURCE));
+    let mut sim = new_sim(true);
+    for host in [0, 1] {
+        sim.hosts[host].hypervisor.volume.insert(lost.hosts[host].hypervisor.volume.unwrap()).is_foreign = true;
+    }
+    run_until_failure(&mut sim, "hafen disk adopt");
+    (sim, last_write(&lost, 0))
+}
+
+#[test]
+fn an_adopted_copy_is_not_used_before_it_has_met_the_other() {
+    let (mut sim, _) = sim_with_disks_of_lost_cluster();
+    power_off_for_good(&mut sim, 0);
+    sim.run_until(sim.now_ms + 10_000).unwrap();
+    decide(&mut sim, OperatorDiskDecision::Adopt);
+    let end_ms = sim.now_ms + 80_000;
+    run_until_condition(&mut sim, |sim| guest_host(sim).is_some() || sim.now_ms > end_ms);
+    assert_eq!(guest_host(&sim), None);
+}
+
+hafen_model::found_by!(
+    planted_adopted_copy,
+    AdoptedCopyIsTrusted,
+    an_adopted_copy_is_not_used_before_it_has_met_the_other
+);
+
+#[test]
+fn adopted_copies_that_meet_continue_with_the_newer_data() {
+    let (mut sim, last_write) = sim_with_disks_of_lost_cluster();
+    decide(&mut sim, OperatorDiskDecision::Adopt);
+    run_until_condition(&mut sim, |sim| guest_host(sim).is_some());
+    assert!(sim.newest_readable_write(guest_host(&sim).unwrap()) >= Some(last_write));
+}
+
 #[test]
 fn a_running_service_stops_before_its_files_are_copied() {
     let next_spec = with_volume(guest_cluster(3, true, false));

@@ -3,6 +3,7 @@
 
 use crate::apply::{ApplyContext, truncate};
 use crate::{DiskRecord, DiskReplicaRecord, DiskReplicaState, EventKind, Feature, Refusal, State, VolumeReport};
+use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::guest::SizeMib;
 use hafen_model::{BootId, DiskId, InstanceId, LogIndex, NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,7 @@ impl DiskCommand {
                 | DiskReport::Destroyed => 3,
                 DiskReport::InUse(_) => 4,
                 DiskReport::Volume(_) | DiskReport::ResyncProgress(_) => 5,
+                DiskReport::Compared { .. } | DiskReport::DrbdNodeId(_) => 6,
             },
             Self::Decision { decision, .. } => match decision {
                 OperatorDiskDecision::Adopt | OperatorDiskDecision::Accept(_) | OperatorDiskDecision::Destroy => 3,
@@ -111,6 +113,12 @@ pub enum DiskReport {
     Volume(VolumeReport),
     /// How much of its resync the reporting node has received, in percent.
     ResyncProgress(Option<u8>),
+    /// DRBD has compared the two copies of an adopted disk, and the reporting node has the newest data.
+    Compared {
+        is_peer_current: bool,
+    },
+    /// The id of the reporting node in DRBD 9. It is 0 or 1, and the peer has the other.
+    DrbdNodeId(u8),
 }
 
 /// An operator's decision about a disk.
@@ -194,6 +202,8 @@ impl State {
     ) -> Result<(), Refusal> {
         match report {
             DiskReport::Created(_) | DiskReport::ReplicaState { .. } | DiskReport::ResyncProgress(_) => {}
+            // Both nodes send these, and the second report changes nothing.
+            DiskReport::Compared { .. } | DiskReport::DrbdNodeId(_) => {}
             DiskReport::Volume(report) => {
                 self.check_volume_report(disk, disk_record, report)?;
                 self.check_node_writes_guest_disks(&disk_record.guest, reporter)?;
@@ -257,6 +267,21 @@ impl State {
     ) -> Option<String> {
         match report {
             DiskReport::Volume(report) => disk_record.apply_volume_report(disk, report),
+            DiskReport::Compared { is_peer_current } => {
+                let peer = disk_record.location.peer_of(reporter)?.clone();
+                if !std::mem::take(&mut disk_record.awaits_comparison) || *is_peer_current {
+                    return None;
+                }
+                disk_record.mark_replica_outdated(ctx, &peer);
+                Some(format!("the copy of disk {disk} on {peer} is older than that on {reporter}"))
+            }
+            DiskReport::DrbdNodeId(id) => {
+                let peer = disk_record.location.peer_of(reporter)?.clone();
+                if disk_record.drbd_node_ids.is_empty() {
+                    disk_record.drbd_node_ids = [(reporter.clone(), *id), (peer, u8::from(*id == 0))].into();
+                }
+                None
+            }
             DiskReport::ResyncProgress(percent) => {
                 disk_record.resync_percent = *percent;
                 None
@@ -268,6 +293,7 @@ impl State {
                 // permission to adopt data, so that a partly filled disk is not adopted later.
                 if self.has(Feature::DiskProtection) {
                     disk_record.adopted = false;
+                    disk_record.awaits_comparison = false;
                 }
                 None
             }
@@ -292,6 +318,8 @@ impl State {
             }
             DiskReport::Behind(node) => {
                 let was_behind = disk_record.outdated_replicas.contains_key(node);
+                // A node that says this of itself has no copy to compare.
+                disk_record.awaits_comparison &= node != reporter;
                 if self.check_node_writes_guest_disks(&disk_record.guest, reporter).is_ok() {
                     disk_record.mark_replica_outdated(ctx, node);
                 } else {
@@ -364,6 +392,10 @@ impl State {
             },
             OperatorDiskDecision::Adopt => {
                 disk_record.adopted = true;
+                disk_record.awaits_comparison |= self.has(Feature::DrbdPeers)
+                    && location.is_drbd_pair()
+                    && !disk_record.created
+                    && !planted(Planted::AdoptedCopyIsTrusted);
                 if let Some(volume) = &mut disk_record.volume {
                     volume.file_system = None;
                     volume.is_format_requested = false;
@@ -382,6 +414,7 @@ impl State {
                 if self.has_usable_disk_replica(disk_record, peer) {
                     return not_allowed_error(format!("the copy of {disk} on {peer} is available and has all writes"));
                 }
+                disk_record.awaits_comparison = false;
                 disk_record.outdated_replicas.remove(node);
                 disk_record.mark_replica_outdated(ctx, peer);
                 Ok(format!("chose the copy of disk {disk} on {node}; writes that exist only on {peer} are lost"))

@@ -55,6 +55,12 @@ pub struct DiskRecord {
     /// How far DRBD has got with the replica that is `Partial`. None if it makes no progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resync_percent: Option<u8>,
+    /// True from the adoption of a DRBD pair until its two copies have met. Nothing else says which of them is newer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_comparison: bool,
+    /// The ids that DRBD 9 has in its metadata. Empty for DRBD 8.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub drbd_node_ids: BTreeMap<NodeId, u8>,
 }
 
 /// Records that a disk replica may lack writes that were acknowledged to the guest.
@@ -144,6 +150,8 @@ impl DiskRecord {
             changed_at: LogIndex::default(),
             volume: None,
             resync_percent: None,
+            awaits_comparison: false,
+            drbd_node_ids: BTreeMap::new(),
         }
     }
 
@@ -189,6 +197,9 @@ impl DiskRecord {
             return None;
         }
         match self.replicas.get(node)?.state {
+            DiskReplicaState::Current | DiskReplicaState::Unsure if self.awaits_comparison => {
+                Some(DiskUnusableReason::WaitsForDrbdPeer)
+            }
             DiskReplicaState::Current => None,
             DiskReplicaState::Unsure if self.is_peer_replica_outdated(node) || self.was_last_written_by(node) => None,
             DiskReplicaState::Unsure => Some(DiskUnusableReason::WaitsForDrbdPeer),

@@ -19,11 +19,11 @@ use std::sync::Arc;
 /// - 1 is the first format.
 /// - 2 adds [`Format2Fields`] after the bytes of the state, and new variants at the end of `Command`.
 /// - 3 adds named sections after the bytes of format 2 (`sections`), and new variants at the ends of enums.
-/// - 4 and 5 add commands. A state needs no new format, because its sections name their feature level.
+/// - 4, 5 and 6 add commands. A state needs no new format, because its sections name their feature level.
 ///
 /// Data is written in the lowest format that can hold it. So a cluster with old and new programs keeps working until
 /// its feature level is raised.
-pub const FORMAT: u8 = 5;
+pub const FORMAT: u8 = 6;
 
 /// The maximum size of one entry. Larger data travels in chunks, because a follower must be able to receive any entry
 /// in one message.

@@ -105,7 +105,7 @@ fn check_stored_format(format: u8, (entry, state): (Entry, State), stored_hex: &
     let mut lines = stored_hex.lines();
     let stored_entry = from_hex(lines.next().unwrap());
     let stored_state = from_hex(lines.next().unwrap());
-    // Formats 4 and 5 add only commands and sections.
+    // Formats 4 to 6 add only commands and sections.
     assert_eq!((stored_entry[0], stored_state[0]), (format, format.min(3)));
     assert_eq!(decode_entry(&stored_entry).unwrap(), entry, "{CHANGED_TYPE_HINT}");
     assert_eq!(decode(&stored_state).unwrap(), state, "{CHANGED_TYPE_HINT}");
@@ -422,6 +422,22 @@ fn format5_sample() -> (Entry, State) {
     (Entry { at_ms: 85, commands }, fixture.state)
 }
 
+/// An entry and a state that use what feature level 6 added.
+fn format6_sample() -> (Entry, State) {
+    let (_, mut state) = format5_volumes_sample();
+    state.feature_level = 6;
+    state.first_positions.insert("db".into(), [("n1".into(), Some(7)), ("n2".into(), None)].into());
+    let (disk, record) = state.disks.iter_mut().next().unwrap();
+    record.awaits_comparison = true;
+    record.drbd_node_ids = [("n1".into(), 1), ("n2".into(), 0)].into();
+    let reports = [crate::DiskReport::Compared { is_peer_current: false }, crate::DiskReport::DrbdNodeId(1)];
+    let commands = reports.map(|report| {
+        let boot = incarnation("n1", 1, 1).boot;
+        Command::Disk(crate::DiskCommand::Report { disk: disk.clone(), node: "n1".into(), boot, report })
+    });
+    (Entry { at_ms: 95, commands: commands.into() }, state)
+}
+
 #[test]
 fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
     check_stored_format(1, format1_sample(), include_str!("format1.hex"));
@@ -437,6 +453,7 @@ fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
     check_stored_format(5, format5_volumes_sample(), include_str!("format5-volumes.hex"));
     check_stored_format(5, format5_leases_sample(), include_str!("format5-leases.hex"));
     check_stored_format(5, format5_routes_sample(), include_str!("format5-routes.hex"));
+    check_stored_format(6, format6_sample(), include_str!("format6.hex"));
 }
 
 #[test]

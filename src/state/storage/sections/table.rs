@@ -36,7 +36,9 @@ fn row<'a>(name: &'static str, feature: Feature, export: Export, contents: Conte
 pub(super) fn state_rows<'a>(state: &'a mut State, nested_fields: &'a mut NestedFields) -> Vec<Row<'a>> {
     // With the later features, these sections have fields that an older program would drop.
     let files_feature = if state.has(Feature::ReplicaTracking) { Feature::ReplicaTracking } else { Feature::FileSets };
-    let guests_feature = if state.has(Feature::Volumes) {
+    let guests_feature = if state.has(Feature::DrbdPeers) {
+        Feature::DrbdPeers
+    } else if state.has(Feature::Volumes) {
         Feature::Volumes
     } else if state.has(Feature::ExtendedGuests) {
         Feature::ExtendedGuests

@@ -1,0 +1,115 @@
+//! The text of the resource file of a replicated disk. This module does no I/O.
+
+use std::net::SocketAddr;
+
+pub(super) struct DrbdConfig<'a> {
+    pub name: &'a str,
+    /// The TCP port, which is also the minor number.
+    pub port: u16,
+    /// `GROUP/NAME`.
+    pub logical_volume: &'a str,
+    pub fence_peer_command: &'a str,
+    pub hosts: Vec<DrbdHost>,
+    /// None until both nodes are able to use one.
+    pub shared_secret: Option<&'a str>,
+    pub is_drbd_9: bool,
+}
+
+pub(super) struct DrbdHost {
+    pub address: SocketAddr,
+    /// Without one, DRBD 9 derives it from the addresses, and refuses its metadata when those have changed.
+    pub node_id: Option<u8>,
+}
+
+impl DrbdConfig<'_> {
+    pub fn text(&self) -> String {
+        let Self { name, port, logical_volume, fence_peer_command, hosts, shared_secret, is_drbd_9 } = self;
+        let mut address_lines = String::new();
+        for DrbdHost { address, node_id } in hosts {
+            let address_family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
+            let ending = match node_id {
+                Some(id) if *is_drbd_9 => format!(" {{ node-id {id}; }}"),
+                Some(_) | None => ";".to_owned(),
+            };
+            address_lines.push_str(&format!("  floating {address_family} {address}{ending}\n"));
+        }
+        // DRBD 8 has this option in the section `disk`, and DRBD 9 in `net`.
+        let fencing_option = "fencing resource-and-stonith;";
+        let disk_options = if *is_drbd_9 { "" } else { fencing_option };
+        let mut net_options = if *is_drbd_9 { fencing_option } else { "" }.to_owned();
+        if let Some(secret) = shared_secret {
+            net_options.push_str(&format!(" cram-hmac-alg sha256; shared-secret \"{secret}\";"));
+        }
+        let options_section = if *is_drbd_9 { "  options { auto-promote no; }\n" } else { "" };
+        // With the time-outs below, a lost peer blocks writes for 3 to 5 s. `c-min-rate` keeps the initial resync going
+        // while the guest is busy.
+        format!(
+            "global {{ usage-count no; }}\nresource {name} {{\n  device minor {port};\n  disk /dev/{logical_volume};\n  \
+             meta-disk internal;\n{options_section}  disk {{ on-io-error detach; c-min-rate 10M; resync-rate 50M; {disk_options} }}\n  \
+             net {{ protocol C; timeout 30; ping-int 4; ping-timeout 10; connect-int 4; verify-alg crc32c;\n    \
+             after-sb-0pri discard-zero-changes; after-sb-1pri consensus; {net_options} }}\n  \
+             handlers {{ fence-peer \"{fence_peer_command}\"; }}\n{address_lines}}}\n"
+        )
+    }
+}
+
+/// This host's id in the output of DRBD 9's `drbdsetup show`. The peer's is named `_peer_node_id`.
+pub(super) fn parse_own_node_id(shown_config: &str) -> Option<u8> {
+    let mut words = shown_config.split_whitespace().skip_while(|word| *word != "node-id");
+    words.nth(1)?.strip_suffix(';')?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    /// What Debian's `drbdadm` would run for `up` on the host whose address is `own_address`.
+    fn commands_of_drbdadm(driver_version: &str, own_address: &str, node_ids: [Option<u8>; 2]) -> String {
+        let addresses = [own_address, "198.51.100.2"].map(|address| format!("{address}:7800").parse().unwrap());
+        let config = DrbdConfig {
+            name: "hafen-data",
+            port: 7800,
+            logical_volume: "vg0/hafen-data",
+            fence_peer_command: "true",
+            hosts: addresses
+                .into_iter()
+                .zip(node_ids)
+                .map(|(address, node_id)| DrbdHost { address, node_id })
+                .collect(),
+            shared_secret: Some("0123abcd"),
+            is_drbd_9: driver_version.starts_with('9'),
+        };
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("data.res");
+        std::fs::write(&file, config.text()).unwrap();
+        let program = if config.is_drbd_9 { "sbin/drbdadm" } else { "lib/drbd/drbdadm-84" };
+        let output = Command::new(hafen_model::testing::repository_path("target/agent-lab").join(program))
+            .env("DRBD_DRIVER_VERSION_OVERRIDE", driver_version)
+            .args(["--dry-run", "--config-file"])
+            .args([file.as_os_str(), "up".as_ref(), config.name.as_ref()])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    #[test]
+    fn drbdadm_takes_the_secret_and_keeps_the_stored_node_id() {
+        for version in ["8.4.11", "9.2.12"] {
+            let commands = commands_of_drbdadm(version, "127.0.0.1", [Some(0), Some(1)]);
+            assert!(commands.contains("--cram-hmac-alg=sha256") && commands.contains("--shared-secret=0123abcd"));
+        }
+        for (own_id, peer_id) in [(0, 1), (1, 0)] {
+            let commands = commands_of_drbdadm("9.2.12", "127.0.0.1", [Some(own_id), Some(peer_id)]);
+            assert!(commands.contains(&format!("new-resource hafen-data {own_id} ")), "{commands}");
+        }
+    }
+
+    #[test]
+    fn the_own_node_id_is_not_that_of_the_peer() {
+        let shown = "resource \"r\" {\n    _this_host {\n        node-id\t\t\t1;\n    }\n    connection {\n        _peer_node_id 0;\n";
+        assert_eq!(parse_own_node_id(shown), Some(1));
+        assert_eq!(parse_own_node_id("resource r {\n    _this_host {\n"), None);
+    }
+}
