@@ -113,7 +113,7 @@ impl<'a> ActionRequest<'a> {
                     ..self.operate_request(operation)?
                 };
                 let view = api::execute_operation(backend, request, &caller).await?;
-                warnings = view.stops;
+                warnings = [view.stops, view.warnings].concat();
                 warnings.extend(self.warnings_not_shown_in_plan(operation, view.summary).await?);
                 view.plan.unwrap_or_default()
             }

@@ -3,6 +3,7 @@
 use super::balancers::{balancer_problems, certificate_warnings, template_backend_warnings};
 use super::keys::key_warnings;
 use super::libraries::{DeletedLibraryReports, deleted_library_warnings};
+use super::protections::missing_protections;
 use super::redaction::{redact_message, redact_output};
 use super::status_input::UnreplicatedLocalState;
 use super::upgrade::unfinished_upgrade_warning;
@@ -81,6 +82,7 @@ impl LocalFacts {
         warnings.extend(refused_call_warnings(state));
         warnings.extend(key_warnings(state));
         warnings.extend(unfinished_upgrade_warning(state));
+        warnings.extend(missing_protections(state));
         warnings
     }
 

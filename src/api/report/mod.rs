@@ -18,6 +18,7 @@ pub mod notifications;
 pub mod overview;
 pub mod planned;
 pub(crate) mod problems;
+pub mod protections;
 pub mod redaction;
 pub mod remedies;
 pub mod secrets;

@@ -234,6 +234,9 @@ pub struct OperationView {
     /// Services that will stop because of the operation, and why.
     #[serde(default)]
     pub stops: Vec<String>,
+    /// Risks of the operation, apart from those in `plan`. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The predicted effects.
     pub plan: Option<PlanView>,
     /// For the dry run of a stop: why the service could not be started again. Absent if it could.

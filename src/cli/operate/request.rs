@@ -126,7 +126,7 @@ pub async fn run_operation(
     if request.operation == Operation::Rollback {
         super::revert::list_undone_commits(&client).await;
     }
-    warn_about_stopped_services(&response);
+    print_operation_warnings(&response);
     if let Some(plan_view) = &response.plan {
         term::print(&format_dry_run(&request.operation, &response.summary, plan_view))?;
         return Ok(Exit::Ok);
@@ -145,10 +145,10 @@ pub async fn run_operation(
     Ok(Exit::Ok)
 }
 
-/// Warns about the services that will run nowhere because of an operation.
-pub fn warn_about_stopped_services(response: &OperationView) {
-    for stop in &response.stops {
-        term::print_warning(stop);
+/// Warns about the services that will run nowhere because of an operation, and about its other risks.
+pub fn print_operation_warnings(response: &OperationView) {
+    for warning in response.stops.iter().chain(&response.warnings) {
+        term::print_warning(warning);
     }
 }
 

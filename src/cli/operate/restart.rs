@@ -1,7 +1,7 @@
 //! `hafen restart`: stops a service and starts it again where it ran.
 
 use super::effect::{OperationEffectWaiter, STATUS_HINT, timeout_error};
-use super::request::{OperationOptions, run_operation, warn_about_stopped_services};
+use super::request::{OperationOptions, print_operation_warnings, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
@@ -100,7 +100,7 @@ impl RestartOperation<'_> {
             return self.run_step_by_step().await;
         }
         let response = self.send(self.steps.restart(self.args.timeout)).await?;
-        warn_about_stopped_services(&response);
+        print_operation_warnings(&response);
         term::print_stderr(&response.summary);
         match OperationEffectWaiter::for_response(&self.client, &response).wait(self.args.timeout).await {
             Ok(()) => self.ensure_no_other_stop_override().await?,
@@ -129,7 +129,7 @@ impl RestartOperation<'_> {
         let resource = &self.args.resource;
         let status_before = self.fetch_status().await?;
         let stop_response = self.send(self.steps.stop()).await?;
-        warn_about_stopped_services(&stop_response);
+        print_operation_warnings(&stop_response);
         term::print_stderr(&format!("restarting {resource}"));
         if let Err(error) = self.wait_until_stopped(&stop_response).await {
             return Err(self.abort(error).await);
@@ -139,7 +139,7 @@ impl RestartOperation<'_> {
             .start_in_place(&status_before, &stop_response.wait_for)
             .await
             .map_err(|error| error.hint(STARTS_BY_ITSELF_HINT))?;
-        warn_about_stopped_services(&start_response);
+        print_operation_warnings(&start_response);
         if no_instance_will_start(&start_response) {
             return Err(CliError::new(CliErrorKind::Failed, format!("{resource} was not running, and will not start")));
         }
@@ -271,6 +271,7 @@ mod tests {
             summary: String::new(),
             wait_for: WaitFor::Started { instances: instances.iter().map(ToString::to_string).collect() },
             stops: stops.iter().map(ToString::to_string).collect(),
+            warnings: Vec::new(),
             plan: None,
             restart_obstacle: None,
             has_rolling_restart: false,

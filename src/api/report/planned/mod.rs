@@ -63,6 +63,7 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
         view.warnings.push(format!("the update of {clone} will not finish: {obstacle}"));
     }
     view.warnings.extend(lost_node_warnings(spec, &state));
+    view.warnings.extend(super::protections::missing_protections_of_plan(&state, spec, &actions));
     client_outages::add_to_plan(spec, &state, &mut view);
     view
 }

@@ -20,6 +20,7 @@ use crate::operate::confirm_off::{ensure_node_is_silent, needs_tie_breaker};
 use crate::operate::last_backend::ensure_a_backend_stays_up;
 use crate::operate::restart::restart_obstacle;
 use crate::report::balancers::balancer_views;
+use crate::report::protections::missing_protections_of_operation;
 use crate::report::status;
 use crate::types::{
     ApiVersion, CheckRequest, CheckView, DiffView, EventView, EventWhyView, EventsKind, EventsView, FenceCheckRequest,
@@ -369,6 +370,7 @@ pub async fn execute_operation(
         summary: prepared_operation.summary,
         wait_for: prepared_operation.wait_for,
         stops: prepared_operation.stopped_service_warnings,
+        warnings: missing_protections_of_operation(&state, &request.operation),
         plan: None,
         restart_obstacle: None,
         has_rolling_restart: false,
@@ -381,7 +383,9 @@ pub async fn execute_operation(
             view.has_rolling_restart = operate::rolling_restart::needs_rolling_restart(&state, &resource);
             view.accepts_restart = state.has(hafen_state::Feature::Restarts) && state.is_service_active(&resource);
         }
-        view.plan = Some(backend.operator()?.predict(prepared_operation.commands).await?);
+        let plan = backend.operator()?.predict(prepared_operation.commands).await?;
+        view.warnings.retain(|warning| !plan.warnings.contains(warning));
+        view.plan = Some(plan);
         return Ok(view);
     }
     if prepared_operation.commands.is_empty() {

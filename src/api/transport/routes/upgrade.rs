@@ -25,6 +25,7 @@ pub async fn show(State(backend): State<Arc<dyn Backend>>) -> Result<Json<Upgrad
         feature_level: state.feature_level,
         supported_feature_level: state.supported_feature_level(),
         nodes: nodes.await,
+        warnings: crate::report::protections::missing_protections(&state),
         ..UpgradeView::default()
     }))
 }

@@ -15,6 +15,9 @@ pub struct UpgradeView {
     /// The highest feature level that all nodes support. `hafen upgrade --finish` raises the level to it.
     pub supported_feature_level: u32,
     pub nodes: Vec<NodeProgramView>,
+    /// The protections that are off until the upgrade is finished. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -68,6 +68,9 @@ pub async fn run(args: &UpgradeArgs, context: &CliContext) -> Result<Exit, CliEr
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => term::print(&format_programs(&view))?,
     }
+    for warning in &view.warnings {
+        term::print_warning(warning);
+    }
     Ok(Exit::from_yes_or_no(!view.nodes.iter().any(|node| matches!(node.installed, InstalledProgram::Broken { .. }))))
 }
 
