@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Virtual machines for tests that need a kernel of their own. Sourced by bash; see image.sh for what they boot from.
 #
-# Each is emulated, unless VM_ACCEL=kvm. It has one network card on a bridge in the network namespace $NS, and answers
-# shell commands on TCP 2323 there. Nothing leaves that namespace. Processes are ended by the ids that were noted for them.
+# Each is emulated (no KVM needed), has one network card on a bridge in the network namespace $NS, and answers shell
+# commands on TCP 2323 there. Nothing leaves that namespace. Processes are ended by the ids that were noted for them.
 DIR=${VM_DIR:-/var/tmp/hafen-vm} NS=${VM_NS:-hafen-vm} NET=10.79.7
 RUN=${VM_RUN:-$DIR/run}
 mkdir -p "$RUN"
@@ -67,9 +67,8 @@ vm_start() {
     ip -n "$NS" link show "n$i" >/dev/null 2>&1 || ip -n "$NS" tuntap add "n$i" mode tap
     ip -n "$NS" link set "n$i" master br0 up
     # VM_NICE: a test of timing on a machine that is busy otherwise may want less than 0.
-    ip netns exec "$NS" nice -n "${VM_NICE:-0}" qemu-system-x86_64 -name "hafen-n$i" -accel "${VM_ACCEL:-tcg}" -M q35 \
-        -cpu "$cpu" -nodefaults -display none -netdev "tap,id=nn,ifname=n$i,script=no,downscript=no" \
-        -device "$card,netdev=nn,mac=52:54:00:79:07:0$i,romfile=" \
+    ip netns exec "$NS" nice -n "${VM_NICE:-0}" qemu-system-x86_64 -name "hafen-n$i" -accel tcg -M q35 -cpu "$cpu" -nodefaults \
+        -display none -netdev "tap,id=nn,ifname=n$i,script=no,downscript=no" -device "$card,netdev=nn,mac=52:54:00:79:07:0$i,romfile=" \
         "${options[@]}" -monitor "unix:$r.monitor,server=on,wait=off" -serial "file:$r.console" -pidfile "$r.pid" >"$r.err" 2>&1 </dev/null &
     disown
 }

@@ -2,7 +2,7 @@
 //! because one bad file in `/etc/drbd.d` stops `drbdadm` for all resources of a host.
 
 use super::blocked_writes::kill_writers;
-use super::drbd_config::{DrbdConfig, DrbdHost, parse_own_node_id};
+use super::drbd_config::{DrbdConfig, DrbdHost, change_secret_args, parse_own_node_id};
 use super::{HostError, HostResult, LocalGuestHost, read_if_exists, remove_if_exists, run_read_only_command, volumes};
 use crate::command::CommandFailure;
 use crate::mounts::BlockDevice;
@@ -173,7 +173,8 @@ impl LocalGuestHost {
         if read_if_exists(self.state_file(&applied_digest_file))?.as_ref() == Some(&digest) {
             return Ok(());
         }
-        self.drbdadm(volume, &["net-options"])?;
+        let [command, algorithm, secret] = change_secret_args(&secret);
+        self.drbdadm(volume, &[&command, &algorithm, &secret])?;
         self.write_state_file(&applied_digest_file, &digest)
     }
 

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+const HMAC_ALGORITHM: &str = "sha256";
+
 pub(super) struct DrbdConfig<'a> {
     pub name: &'a str,
     /// The TCP port, which is also the minor number.
@@ -38,7 +40,7 @@ impl DrbdConfig<'_> {
         let disk_options = if *is_drbd_9 { "" } else { fencing_option };
         let mut net_options = if *is_drbd_9 { fencing_option } else { "" }.to_owned();
         if let Some(secret) = shared_secret {
-            net_options.push_str(&format!(" cram-hmac-alg sha256; shared-secret \"{secret}\";"));
+            net_options.push_str(&format!(" cram-hmac-alg {HMAC_ALGORITHM}; shared-secret \"{secret}\";"));
         }
         let options_section = if *is_drbd_9 { "  options { auto-promote no; }\n" } else { "" };
         // With the time-outs below, a lost peer blocks writes for 3 to 5 s. `c-min-rate` keeps the initial resync going
@@ -53,6 +55,11 @@ impl DrbdConfig<'_> {
     }
 }
 
+/// For `drbdadm`. That of DRBD 8 does not take the options of `net-options` from the resource file.
+pub(super) fn change_secret_args(secret: &str) -> [String; 3] {
+    ["net-options".to_owned(), format!("--cram-hmac-alg={HMAC_ALGORITHM}"), format!("--shared-secret={secret}")]
+}
+
 /// This host's id in the output of DRBD 9's `drbdsetup show`. The peer's is named `_peer_node_id`.
 pub(super) fn parse_own_node_id(shown_config: &str) -> Option<u8> {
     let mut words = shown_config.split_whitespace().skip_while(|word| *word != "node-id");
@@ -64,9 +71,9 @@ mod tests {
     use super::*;
     use std::process::Command;
 
-    /// What Debian's `drbdadm` would run for `up` on the host whose address is `own_address`.
-    fn commands_of_drbdadm(driver_version: &str, own_address: &str, node_ids: [Option<u8>; 2]) -> String {
-        let addresses = [own_address, "198.51.100.2"].map(|address| format!("{address}:7800").parse().unwrap());
+    /// What Debian's `drbdadm` would run on the first host.
+    fn commands_of_drbdadm(driver_version: &str, args: &[String], node_ids: [Option<u8>; 2]) -> String {
+        let addresses = ["127.0.0.1", "198.51.100.2"].map(|address| format!("{address}:7800").parse().unwrap());
         let config = DrbdConfig {
             name: "hafen-data",
             port: 7800,
@@ -87,7 +94,9 @@ mod tests {
         let output = Command::new(hafen_model::testing::repository_path("target/agent-lab").join(program))
             .env("DRBD_DRIVER_VERSION_OVERRIDE", driver_version)
             .args(["--dry-run", "--config-file"])
-            .args([file.as_os_str(), "up".as_ref(), config.name.as_ref()])
+            .arg(file)
+            .args(args)
+            .arg(config.name)
             .output()
             .unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -96,12 +105,16 @@ mod tests {
 
     #[test]
     fn drbdadm_takes_the_secret_and_keeps_the_stored_node_id() {
+        let up = ["up".to_owned()];
         for version in ["8.4.11", "9.2.12"] {
-            let commands = commands_of_drbdadm(version, "127.0.0.1", [Some(0), Some(1)]);
-            assert!(commands.contains("--cram-hmac-alg=sha256") && commands.contains("--shared-secret=0123abcd"));
+            for args in [&up[..], &change_secret_args("0123abcd")] {
+                let commands = commands_of_drbdadm(version, args, [Some(0), Some(1)]);
+                assert!(commands.contains("--cram-hmac-alg=sha256"), "{commands}");
+                assert!(commands.contains("--shared-secret=0123abcd"), "{commands}");
+            }
         }
         for (own_id, peer_id) in [(0, 1), (1, 0)] {
-            let commands = commands_of_drbdadm("9.2.12", "127.0.0.1", [Some(own_id), Some(peer_id)]);
+            let commands = commands_of_drbdadm("9.2.12", &up, [Some(own_id), Some(peer_id)]);
             assert!(commands.contains(&format!("new-resource hafen-data {own_id} ")), "{commands}");
         }
     }
