@@ -67,6 +67,8 @@ fn resolve_links(directory: &Path) -> PathBuf {
 /// One line of `/proc/PID/mountinfo`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct MountEntry {
+    pub id: u64,
+    parent_id: u64,
     device_number: u64,
     source: PathBuf,
     pub directory: PathBuf,
@@ -80,6 +82,8 @@ impl MountEntry {
         let fields: Vec<&str> = mount_fields.split(' ').collect();
         let (major, minor) = fields.get(2)?.split_once(':')?;
         Some(Self {
+            id: fields.first()?.parse().ok()?,
+            parent_id: fields.get(1)?.parse().ok()?,
             device_number: makedev(major.parse().ok()?, minor.parse().ok()?),
             source: unescape(file_system_fields.split(' ').nth(1)?),
             directory: unescape(fields.get(4)?),
@@ -96,6 +100,19 @@ pub(crate) fn unescape(path: &str) -> PathBuf {
 pub(crate) fn mount_table(process_dir: &Path) -> io::Result<Vec<MountEntry>> {
     let bytes = fs::read(process_dir.join("mountinfo"))?;
     Ok(String::from_utf8_lossy(&bytes).lines().filter_map(MountEntry::parse).collect())
+}
+
+/// The uppermost mount at a directory and all that are mounted on it, in the order in which they can be unmounted. The
+/// mounts that it hides are not among them.
+pub(crate) fn unmount_order<'a>(table: &'a [MountEntry], directory: &Path) -> Vec<&'a MountEntry> {
+    let mut order = Vec::new();
+    let mut unvisited = Vec::from_iter(table.iter().rfind(|entry| entry.directory == directory));
+    while let Some(entry) = unvisited.pop() {
+        order.push(entry);
+        unvisited.extend(table.iter().rev().filter(|child| child.parent_id == entry.id && child.id != entry.id));
+    }
+    order.reverse();
+    order
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -329,6 +346,8 @@ mod tests {
         let entry =
             MountEntry::parse(r"36 35 8:17 / /srv/my\040data rw shared:2 master:1 - ext4 /dev/sdb1 rw").unwrap();
         let expected = MountEntry {
+            id: 36,
+            parent_id: 35,
             device_number: makedev(8, 17),
             source: "/dev/sdb1".into(),
             directory: "/srv/my data".into(),
@@ -336,5 +355,24 @@ mod tests {
         };
         assert_eq!(entry, expected);
         assert!(!MountEntry::parse("36 35 8:17 / /srv rw - ext4 /dev/sdb1 rw").unwrap().is_slave);
+    }
+
+    #[test]
+    fn an_unmount_takes_the_mounts_on_a_volume_and_leaves_those_that_it_hides() {
+        let mounts = [
+            (1, 1, "/"),
+            (2, 1, "/srv"),
+            (3, 2, "/srv/hidden"),
+            (4, 5, "/srv/moved"),
+            (5, 2, "/srv"),
+            (6, 5, "/srv/a/b"),
+            (7, 5, "/srv/a"),
+            (8, 7, "/srv/a"),
+        ];
+        let table = mounts.map(|(id, parent_id, directory)| {
+            MountEntry::parse(&format!("{id} {parent_id} 0:1 / {directory} rw - tmpfs none rw")).unwrap()
+        });
+        let order = unmount_order(&table, Path::new("/srv"));
+        assert_eq!(Vec::from_iter(order.iter().map(|entry| entry.id)), [8, 7, 6, 4, 5]);
     }
 }

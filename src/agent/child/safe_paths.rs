@@ -6,7 +6,7 @@
 
 use crate::command::{self, CommandFailure};
 use crate::files::{MissingDirPolicy, check_links, open_dir, open_path};
-use crate::mounts::mount_table;
+use crate::mounts::{mount_table, unmount_order};
 use hafen_model::ExecStatus;
 use nix::fcntl::OFlag;
 use nix::mount::{MntFlags, umount2};
@@ -31,7 +31,7 @@ pub(crate) enum PathAction {
     Enter,
     /// Like `Enter`, and creates the directory if it is missing.
     CreateAndEnter,
-    /// Unmounts this mount point, and those below it.
+    /// Unmounts this mount point, like `umount --recursive`.
     Unmount,
 }
 
@@ -93,8 +93,10 @@ fn enter(directory: &Path) -> io::Result<()> {
 }
 
 fn unmount_recursively(mount_point: &Path) -> io::Result<()> {
-    for entry in mount_table(Path::new("/proc/self"))?.iter().rev() {
-        if entry.directory.starts_with(mount_point)
+    let process_dir = Path::new("/proc/self");
+    for entry in unmount_order(&mount_table(process_dir)?, mount_point) {
+        // An earlier unmount may have propagated to this one.
+        if mount_table(process_dir)?.iter().any(|remaining| remaining.id == entry.id)
             && let (Some(parent), Some(name)) = (entry.directory.parent(), entry.directory.file_name())
         {
             enter(parent)?;

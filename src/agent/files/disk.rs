@@ -45,13 +45,12 @@ struct UnsafeLink(OsString);
 /// Opens a directory. A symbolic link in the path is followed only if it lies in a directory that only root or the
 /// daemon's user can write to.
 pub fn open_dir(path: &Path, missing_dirs: MissingDirPolicy) -> io::Result<File> {
-    open_each_component(path, missing_dirs, OFlag::O_DIRECTORY, OFlag::O_DIRECTORY)
+    open_each_component(path, missing_dirs, OFlag::O_DIRECTORY)
 }
 
-/// Opens a file or a directory, with the same rule for links as [`open_dir`]. A new file is private. The directories
-/// need not be readable, which they often are not for root on NFS.
+/// Opens a file or a directory, with the same rule for links as [`open_dir`]. A new file is private.
 pub fn open_path(path: &Path, flags: OFlag) -> io::Result<File> {
-    open_each_component(path, MissingDirPolicy::Fail, OFlag::O_PATH | OFlag::O_DIRECTORY, flags)
+    open_each_component(path, MissingDirPolicy::Fail, flags)
 }
 
 /// Fails if [`open_path`] would refuse a link. Any other fault of the path is left to whoever uses it.
@@ -62,12 +61,9 @@ pub fn check_links(path: &Path) -> io::Result<()> {
     }
 }
 
-fn open_each_component(
-    path: &Path,
-    missing_dirs: MissingDirPolicy,
-    parent_flags: OFlag,
-    last_flags: OFlag,
-) -> io::Result<File> {
+fn open_each_component(path: &Path, missing_dirs: MissingDirPolicy, last_flags: OFlag) -> io::Result<File> {
+    // The parents need not be readable, which they often are not for root on NFS.
+    let parent_flags = OFlag::O_PATH | OFlag::O_DIRECTORY;
     let mut current_dir = File::open("/")?;
     let mut remaining_components = reversed_components(path);
     let mut symlinks_followed = 0;
@@ -77,7 +73,7 @@ fn open_each_component(
             Ok(child_dir) => current_dir = child_dir,
             Err(Errno::ENOENT) if missing_dirs == MissingDirPolicy::Create => {
                 mkdirat(&current_dir, name.as_os_str(), Mode::S_IRWXU)?;
-                current_dir = open_child(&current_dir, &name, flags)?;
+                current_dir = open_child(&current_dir, &name, OFlag::O_DIRECTORY)?;
                 // The new directory has mode 0700. Change that to 0755, so that a service that runs as another user can
                 // enter it.
                 if only_root_or_daemon_can_write(&current_dir)? {

@@ -204,7 +204,10 @@ impl LocalGuestHost {
                 Err(HostError::NotInstalled { program })
             }
             Err(HostError::ProgramFailed { failure: CommandFailure::Output(output), .. }) => {
-                let output = output.trim_start_matches(&format!("{program}: ")).to_owned();
+                let mut output = output.trim_start_matches(&format!("{program}: ")).to_owned();
+                if output.starts_with(".: ") {
+                    output.replace_range(..1, directory);
+                }
                 Err(HostError::ProgramFailed { program, failure: CommandFailure::Output(output) })
             }
             Err(HostError::ProgramFailed { failure, .. }) => Err(HostError::ProgramFailed { program, failure }),

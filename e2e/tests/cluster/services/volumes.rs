@@ -16,7 +16,8 @@ fn manifests(volumes: &str) -> Manifests {
 
 fn with_volume(more_fields: &str) -> Manifests {
     manifests(&format!(
-        "data: {{ path: /srv/app, device: {DISK_PATH}, operations: {{ monitor: {{ interval: 1s }} }}, {more_fields} }}"
+        "data: {{ path: /srv/app, device: {DISK_PATH}, options: 'noatime,unbindable', \
+         operations: {{ monitor: {{ interval: 1s }} }}, {more_fields} }}"
     ))
 }
 
@@ -58,6 +59,7 @@ fn a_volume_takes_the_files_of_its_service_to_another_node() {
     cluster.push_and_settle(&with_volume("owner: nobody"));
     assert_eq!(cluster.events("n3").matches("app started").count(), start_count);
     assert_eq!(n1.sh("echo $(ls -A /srv/app; cat /srv/app/origin; stat -c %U /srv/app)").ok(), "origin n2 nobody");
+    n1.sh("grep ' /srv/app .*noatime unbindable ' /proc/self/mountinfo").ok();
     assert_eq!(n2.sh(&format!("! {IS_MOUNTED} -q && cat /srv/app/origin")).ok(), "n2");
     assert_refused(&cluster, &manifests(""), "run `hafen stop app` first");
 

@@ -18,6 +18,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+/// `mount` would otherwise turn `.` into a path again, and the kernel would look that up once more.
+const MOUNT_COMMAND: [&str; 3] = ["mount", "--no-canonicalize", "--no-mtab"];
+const PROPAGATION_TYPES: [&str; 8] =
+    ["shared", "rshared", "slave", "rslave", "private", "rprivate", "unbindable", "runbindable"];
 /// The file with the number of the device that hafen has mounted. The device's path can vanish before its mount does.
 const MOUNTED_DEVICE_FILE: &str = "device";
 /// Where a new file system is mounted while it is filled.
@@ -49,12 +53,18 @@ impl LocalGuestHost {
                 return Err(HostError::DeviceInUse { device: mount.device.clone(), holder: holder.to_string() });
             }
             self.write_state_file(MOUNTED_DEVICE_FILE, &device.number().to_string())?;
-            // `mount` would otherwise turn `.` into a path again, and the kernel would look that up once more.
             let source = with_path_context(&mount.device, fs::canonicalize(&mount.device))?;
             let source = source.to_string_lossy();
             let kind = mount.kind.name();
-            let args = ["mount", "--no-canonicalize", "--no-mtab", "--types", kind, "--options", options, &source, "."];
+            let (propagation_types, options): (Vec<&str>, Vec<&str>) =
+                options.split(',').partition(|option| PROPAGATION_TYPES.contains(option));
+            let options = options.join(",");
+            let args = [&MOUNT_COMMAND[..], &["--types", kind, "--options", &options, &source, "."]].concat();
             self.run_in_directory(PathAction::CreateAndEnter, directory, &args, timeout)?;
+            // These take a second step, in which `.` must be the new mount instead of the directory that it covers.
+            for propagation_type in propagation_types {
+                self.run_in(directory, &[&MOUNT_COMMAND[..], &[&format!("--make-{propagation_type}"), "."]].concat())?;
+            }
         }
         Ok(())
     }
