@@ -4,7 +4,7 @@
 //! The `inputs_digest` of a file set is a digest of everything in the commit that its files depend on. It changes when
 //! a commit changes the files.
 
-use crate::{RenderContext, RenderedFiles, Renderer, TemplateError, included_paths, secret_placeholders};
+use crate::{RenderContext, RenderedFiles, Renderer, TemplateError, included_paths, pg_hba, secret_placeholders};
 use hafen_model::{
     Digest, FileSet, FileSetId, FileSetPart, FileSets, ResourceId, ServicePlacement, ServicePlacements,
     TemplateDialect, TemplateService,
@@ -21,6 +21,8 @@ pub struct FileSetAnalysis {
     pub placement_dependencies: BTreeSet<ResourceId>,
     /// The paths of podman Quadlet files with an `[Install]` section, which systemd would start at boot.
     pub quadlets_started_at_boot: BTreeSet<String>,
+    /// The path of a database's `pg_hba.conf` whose rules for clients admit the role `replication`.
+    pub pg_hba_admitting_replication: Option<String>,
     /// For each entry of the file set's `parts`, the names of its templates and of the templates that they include.
     pub templates: Vec<BTreeSet<String>>,
 }
@@ -121,6 +123,11 @@ impl FileSetAnalyzer<'_> {
                     return Err(errors);
                 };
                 rendered_digests.push(digest_of(&files));
+                for (path, file) in &files {
+                    if pg_hba::is_pg_hba(&self.file_sets.sets[id], path) && pg_hba::admits_role_as_client(&file.text) {
+                        analysis.pg_hba_admitting_replication = Some(path.clone());
+                    }
+                }
                 analysis.record_exposed_secrets_and_quadlets(files);
             }
             let reads = self.renderer.take_variable_reads();

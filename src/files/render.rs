@@ -6,6 +6,7 @@ use hafen_model::text::redact::SECRET_PLACEHOLDER_PREFIX;
 use hafen_model::{FileSet, FileSetId, FileSets, FileSource, NodeId, Role, SecretRefs, ServicePlacements};
 use minijinja::{Error, Value};
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The most mistakes that are reported for one file set. Each costs another rendering.
@@ -99,7 +100,7 @@ impl Renderer {
                     .render_file(source, &inputs, MAX_FILE_SET_BYTES - total_bytes)
                     .map_err(|error| self.engine.explain(path, source, &error))?;
                 if pg_hba::is_pg_hba(set, path) {
-                    text = pg_hba::reject_replication_role(&text);
+                    text = pg_hba::reject_replication_role(&text, &self.peer_addresses(set, context.node));
                 }
                 total_bytes += text.len();
                 let has_secret = self.engine.reads.lock().has_read_secret;
@@ -110,6 +111,12 @@ impl Renderer {
             }
         }
         Ok(rendered_files)
+    }
+
+    fn peer_addresses(&self, set: &FileSet, node: &NodeId) -> Vec<IpAddr> {
+        let peers = set.eligible_nodes.keys().filter(|peer| *peer != node);
+        let addresses = peers.filter_map(|peer| self.variables.sets.nodes.get(peer)).flat_map(|peer| &peer.addresses);
+        addresses.filter_map(|address| address.parse().ok()).collect()
     }
 
     /// The mistakes in the templates of a file set. After each one it renders again, without the tag that has failed.

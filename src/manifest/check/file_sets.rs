@@ -186,6 +186,14 @@ impl<'a> FileSetChecker<'a, '_> {
                 "remove `mode`, or write \"0640\" and a `group`",
             );
         }
+        if let Some(path) = &analysis.pg_hba_admitting_replication {
+            self.add(
+                Code::ClientsAdmitReplicationRole,
+                (id, path),
+                format!("the rules for clients in {path} also admit the role `replication`"),
+                "before them, add `host postgres replication ADDRESS/32 scram-sha-256` for each address of the nodes",
+            );
+        }
         if id.resource().is_some() {
             for path in &analysis.quadlets_started_at_boot {
                 let message = format!("{path} would start its container at boot, outside the cluster's control");

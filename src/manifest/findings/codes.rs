@@ -342,6 +342,8 @@ codes! {
         "The template uses the current node of another service, and `onChange` is Restart. So each failover of that service also interrupts this one."
     FileBelowMount = 811 Error "a file on a file system that may not be mounted"
         "Such a file is written just before its service starts, so an Order or a group must mount the file system first. The file needs `adopt: true`, and is left in place when its document is removed."
+    ClientsAdmitReplicationRole = 812 Warning "rules for clients that admit PostgreSQL's replication role"
+        "The role `replication` can read every file of the database, so only the nodes should be able to use it. hafen adds `host all replication all reject` after the last rule that names the role, but only if such rules admit each address of the nodes to the database `postgres`. If your rules use host names or `samenet`, add that line yourself."
 
     ErrorListTruncated = 901 Error "more findings than shown"
         "The number of findings shown is limited. Fix these and validate again."
