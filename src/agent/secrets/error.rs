@@ -125,6 +125,8 @@ pub enum KeyFileProblem {
     InvalidKey { line: usize },
     #[error("contains no key; create one with `hafen keygen`")]
     NoKey,
+    #[error("has no line that begins with `AGE-SECRET-KEY-`")]
+    NoPersonalKey,
     #[error("has more than {} keys", MAX_KEYS)]
     TooManyKeys,
 }

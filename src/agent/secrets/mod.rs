@@ -71,6 +71,23 @@ impl AgeKeys {
         Ok(Self { file: path.to_owned(), identities })
     }
 
+    /// Reads a person's keys. Unlike a node's, they may come from a pipe, and beside keys of age's plugins.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be read, or has no key that hafen can use.
+    pub fn read_personal(path: &Path) -> Result<Self, KeyError> {
+        let mut text = Zeroizing::new(String::new());
+        File::open(path)
+            .and_then(|file| file.take(MAX_KEY_FILE_BYTES).read_to_string(&mut text))
+            .map_err(|source| KeyError::Read { path: path.to_owned(), source })?;
+        let identities: Vec<Identity> = text.lines().filter_map(|line| line.trim().parse().ok()).collect();
+        if identities.is_empty() {
+            return Err(KeyError::Unusable { path: path.to_owned(), problem: KeyFileProblem::NoPersonalKey });
+        }
+        Ok(Self { file: path.to_owned(), identities })
+    }
+
     /// The public keys of this node, the newest first. Encrypt for one of them so that this node can read the secret.
     pub fn recipients(&self) -> Vec<String> {
         self.identities.iter().map(|identity| identity.to_public().to_string()).collect()

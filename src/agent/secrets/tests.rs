@@ -195,6 +195,15 @@ fn keys_that_others_could_have_read_are_not_used() {
 }
 
 #[test]
+fn a_personal_key_may_stand_beside_that_of_a_plugin() {
+    let (_dir, path) = write_key_file(&format!("AGE-PLUGIN-YUBIKEY-1QQQ\n{NODE_KEY}"), 0o600);
+    assert_eq!(AgeKeys::read_personal(&path).unwrap().recipients(), [NODE_RECIPIENT]);
+    let (_dir, path) = write_key_file(NODE_RECIPIENT, 0o600);
+    let result = AgeKeys::read_personal(&path);
+    assert!(matches!(result, Err(KeyError::Unusable { problem: KeyFileProblem::NoPersonalKey, .. })));
+}
+
+#[test]
 fn a_new_key_comes_first_and_old_keys_still_decrypt() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("etc/hafen/age.key");

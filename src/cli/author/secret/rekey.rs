@@ -9,6 +9,7 @@ use crate::print::term;
 use hafen_agent::secrets::{AgeKeys, KEY_FILE_VARIABLE, encrypt};
 use hafen_api::types::DataKey;
 use hafen_manifest::stored_secret;
+use hafen_model::text::error::error_chain;
 use hafen_model::{SopsDocument, SopsRecipient};
 use std::path::{Path, PathBuf};
 
@@ -19,7 +20,7 @@ const SOPS_KEY_FILE_VARIABLE: &str = "SOPS_AGE_KEY_FILE";
 pub struct RekeyArgs {
     #[command(flatten)]
     repository: RepositoryArgs,
-    /// Your own key, for secrets that no node can decrypt [default: $SOPS_AGE_KEY_FILE, or $HAFEN_AGE_KEY]
+    /// Your own key, for secrets that no node can decrypt [default: the key file of sops, or $HAFEN_AGE_KEY]
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
 }
@@ -27,9 +28,19 @@ pub struct RekeyArgs {
 impl RekeyArgs {
     fn read_own_keys(&self) -> Result<Option<AgeKeys>, CliError> {
         let from_environment = || [SOPS_KEY_FILE_VARIABLE, KEY_FILE_VARIABLE].into_iter().find_map(std::env::var_os);
-        let Some(path) = self.key.clone().or_else(|| from_environment().map(PathBuf::from)) else { return Ok(None) };
-        AgeKeys::read(&path).map(Some).map_err(|error| CliError::new(CliErrorKind::Failed, error.to_string()))
+        let named_path = self.key.clone().or_else(|| from_environment().map(PathBuf::from));
+        let Some(path) = named_path.or_else(default_key_file_of_sops) else { return Ok(None) };
+        let keys = AgeKeys::read_personal(&path);
+        keys.map(Some).map_err(|error| CliError::new(CliErrorKind::Failed, error_chain(&error)))
     }
+}
+
+fn default_key_file_of_sops() -> Option<PathBuf> {
+    let config_dir = match std::env::var_os("XDG_CONFIG_HOME") {
+        Some(directory) => PathBuf::from(directory),
+        None => std::env::home_dir()?.join(".config"),
+    };
+    Some(config_dir.join("sops/age/keys.txt")).filter(|path| path.exists())
 }
 
 struct StoredSecret {
@@ -93,11 +104,13 @@ pub(super) async fn run(rekey_args: &RekeyArgs, context: &CliContext) -> Result<
     let data_keys: Vec<DataKey> = secrets.iter().map(StoredSecret::data_key).collect();
     let mut texts = Vec::new();
     let mut undecryptable_names = Vec::new();
-    for (secret, mut node_keys) in secrets.iter().zip(connection.rekey(&data_keys).await?) {
+    let answers = connection.rekey(&data_keys).await?;
+    let own_keys = if answers.iter().any(Option::is_none) { rekey_args.read_own_keys()? } else { None };
+    for (secret, mut node_keys) in secrets.iter().zip(answers) {
         if node_keys.is_none()
-            && let Some(own_keys) = rekey_args.read_own_keys()?
+            && let Some(own_keys) = &own_keys
         {
-            node_keys = secret.encrypt_for_nodes(&own_keys, &recipients)?;
+            node_keys = secret.encrypt_for_nodes(own_keys, &recipients)?;
         }
         match node_keys {
             Some(keys) => texts.push(store::format(&secret.name, &secret.with_node_keys(keys, &recipients))?),
