@@ -15,6 +15,8 @@ shopt -s inherit_errexit nullglob
 export LC_ALL=C.UTF-8 PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin
 launcher=$(realpath "$0")
 cd /
+# A trap sees the local variables of the function that ends the program, so a path that it deletes must be read-only.
+readonly data
 
 fail() {
     echo "$1" >&2
@@ -30,6 +32,9 @@ become_user() {
 }
 
 as_user() { (become_user "$@"); }
+
+# The user comes with the database's packages. `not_installed` is the message for that case.
+require_user() { [ $EUID != 0 ] || id "$user" &>/dev/null || fail "$not_installed"; }
 
 # Usage: refuse_setting PATTERN REASON. The pattern matches the beginning of a line of the user's settings.
 refuse_setting() {

@@ -4,6 +4,7 @@
 # A replica acknowledges what is in its relay log. MariaDB deletes that log when replication is set up again, so this
 # program first applies it.
 user=mysql
+not_installed="install the packages mariadb-server, mariadb-backup and socat"
 stop_signal=TERM
 run_files=/run/mysqld/${etc##*/}
 pid_file=$run_files.pid
@@ -416,8 +417,17 @@ rejoin() {
     fi
 }
 
+# Prints the server's complaints. It writes files even for `--help`, so it gets an empty directory.
+parse_settings() {
+    local empty_directory status=0
+    empty_directory=$(mktemp -d) || return
+    { "${server_command[@]}" --datadir="$empty_directory" --help --verbose >/dev/null; } 2>&1 || status=$?
+    rm -r "$empty_directory"
+    return $status
+}
+
 check() {
-    hash mariadbd mariadb-backup socat || fail "install the packages mariadb-server, mariadb-backup and socat"
+    hash mariadbd mariadb-backup socat || fail "$not_installed"
     refuse_setting 'datadir|port\b|socket|rpl.semi.sync|(log.bin|relay.log).index' 'hafen sets this itself'
     refuse_setting 'init.rpl.role|(replicate|binlog).(do|ignore|wild)|slave.skip.errors|encrypt.binlog' \
         'it can lose commits'
@@ -428,10 +438,7 @@ check() {
     if found=$(grep -lx "port = $port" /etc/mariadb-*/my.cnf | grep -v "^$etc/"); then
         fail "port $port is taken by $found; set another \`port\`"
     fi
-    directory=$(mktemp -d)
-    trap 'rm -r "$directory"' EXIT
-    found=$("${server_command[@]}" --datadir="$directory" --help --verbose 2>&1 >/dev/null) ||
-        fail "$(grep -F '[ERROR]' <<<"$found" || echo "$found")"
+    found=$(parse_settings) || fail "$(grep -F '[ERROR]' <<<"$found" || echo "$found")"
     [[ $found != *'without preceding group'* ]] || fail "your settings must begin with the line [mariadbd]"
     check_data_directory
 }

@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # PostgreSQL with streaming replication.
 user=postgres
+not_installed="PostgreSQL is not installed, or not in the version of $data"
 stop_signal=INT
 pid_file=$data/postmaster.pid
 run_files=/run/postgresql/${etc##*/}
@@ -365,6 +366,7 @@ maintain() {
 run_privately_until() (
     remove_stale_pid_file
     PGHOST=$(mktemp -d)
+    readonly PGHOST
     trap 'kill -INT $! 2>/dev/null && wait $!; rm -r "$PGHOST"' EXIT
     # shellcheck disable=SC2046 # This is a list of options.
     postgres -D "$data" --config_file="$etc/postgresql.conf" --unix_socket_directories="$PGHOST" --listen_addresses= \
@@ -447,7 +449,7 @@ MANAGED_SETTINGS+='|wal_log_hints|primary_conninfo|primary_slot_name|synchronous
 setting_lines() { sed -nE 's/^\s*([A-Za-z][A-Za-z0-9_.]*)\s*=?\s*/\L\1\E = /p' "$@" | sed -E "s/\s*#[^']*$//"; }
 
 check() {
-    command -v postgres >/dev/null || fail "PostgreSQL is not installed, or not in the version of $data"
+    command -v postgres >/dev/null || fail "$not_installed"
     configured port >/dev/null
     refuse_setting "($MANAGED_SETTINGS|recovery_target\w*)\b" 'hafen sets this itself'
     refuse_setting "listen_addresses\W+(localhost|127.0.0.1)'" 'the replicas could not connect'
@@ -483,7 +485,7 @@ check_logins() {
         # A rule for a network or a host name may cover the peers. Only those for loopback certainly do not.
         grep -E "^\s*host\w*\s+(\S+,)?($database)(,\S+)?\s+(\S+,)?(replication|all)\b" "$etc/pg_hba.conf" |
             grep -vE '\s(127\.|::1/|localhost|reject\b)' >/dev/null ||
-            fail "the replicas could not log in; add \`host replication,postgres replication samenet scram-sha-256\` to pg_hba.conf"
+            fail "the replicas could not log in; begin pg_hba.conf with \`host replication,postgres replication ADDRESS/32 scram-sha-256\` for each address of the nodes"
     done
 }
 

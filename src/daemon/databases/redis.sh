@@ -2,6 +2,7 @@
 # Redis with replicas. It starts as a replica of nobody, and changes its role without a restart, which would reset its
 # position.
 user=redis
+not_installed="Redis is not installed; it needs the package redis-server"
 # Files that record the history of this node. They are outside of the data, so that they survive its loss.
 markers=/var/lib/${etc##*/}
 
@@ -147,7 +148,7 @@ check_syntax() {
 }
 
 check() {
-    command -v redis-cli >/dev/null || fail "Redis is not installed; it needs the package redis-server"
+    command -v redis-cli >/dev/null || fail "$not_installed"
     refuse_setting '(dir|port|dbfilename|appendfilename|appenddirname|replicaof|slaveof)\s' 'hafen sets this itself'
     refuse_setting 'bind(\s+(127[0-9.]*|-?::1))+\s*$' 'the replicas could not connect'
     refuse_setting 'aclfile' "it would replace the password; use \`user\` lines"
@@ -179,7 +180,11 @@ main() {
     fi
     case ${1-} in
     run) become_user "${@:2}" ;;
-    prepare | check | health | position | rejoin) become_user "$1" ;;
+    check)
+        require_user
+        become_user check
+        ;;
+    prepare | health | position | rejoin) become_user "$1" ;;
     in-sync) become_user in_sync ;;
     has-data) become_user print_has_data ;;
     apply) apply ;;

@@ -218,7 +218,7 @@ check_data_directory() {
     local directory
     for directory in "${data%/*}" "$data"; do
         [[ -w $directory || $(stat "$directory" 2>&1) = *'No such file'* ]] ||
-            fail "the user $user must be able to write to $directory"
+            fail "the user $user cannot write to $directory; \`data\` and its parent must belong to that user, who must be able to reach them"
     done
 }
 
@@ -269,6 +269,7 @@ main() {
     has-data) become_user print_has_data ;;
     apply) "$@" ;;
     check)
+        require_user
         prepare_check
         become_user check
         ;;

@@ -44,6 +44,9 @@ fn postgresql_chooses_nothing_that_root_or_the_superuser_runs() {
     assert_refused(&n2.sh("postgresql-app prepare 2>&1"), &["Permission denied"]);
     n2.sh("test ! -e /etc/dir").ok();
     n1.sh("test -e /var/lib/postgresql-app.has-data").ok();
+
+    n2.sh("sed -i /^postgres:/d /etc/passwd").ok();
+    assert_refused(&n2.sh("postgresql-app check 2>&1"), &["PostgreSQL is not installed"]);
 }
 
 #[test]
