@@ -197,11 +197,11 @@ pub enum ProblemKind {
         suggestion: Option<String>,
     },
     /// No online node is known to have all writes, so no replica is promoted. Promoting the node `candidate` would lose
-    /// the fewest writes.
+    /// the fewest writes. It is None if hafen cannot tell the online nodes apart.
     NoCurrentReplica {
         resource: ResourceId,
         newest_data_on: Option<NodeId>,
-        candidate: NodeId,
+        candidate: Option<NodeId>,
         /// Before the first promotion: the nodes that have not said whether they have data.
         silent_nodes: Vec<NodeId>,
     },

@@ -5,12 +5,12 @@
 //! its promotion, and a dry run shows the usual case.
 //!
 //! Invariant: no replica is promoted while another one is known to have more data, or while data exists and an eligible
-//! node has not answered.
+//! node has not answered. A built-in database starts empty only when all its replicas have answered.
 
 use crate::apply::ApplyContext;
 use crate::{EventKind, Feature, Phase, PrimaryRecord, State};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{InstanceId, LogIndex, NodeId, ResourceId, Role};
+use hafen_model::{FileSet, InstanceId, LogIndex, NodeId, ResourceId, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The answers of the running replicas. None if the command has failed.
@@ -20,9 +20,9 @@ pub type FirstPositions = BTreeMap<NodeId, Option<u64>>;
 pub enum FirstPrimary {
     /// A replica is about to start or to answer.
     AwaitsAnswers,
-    /// `with_data` has data. The `silent` nodes may have newer data, but run no replica, or their command fails.
-    AwaitsNodes { with_data: NodeId, silent: BTreeSet<NodeId> },
-    /// No replica that has answered has data.
+    /// The `silent` nodes may have newer data than `candidate`, but run no replica, or their command fails.
+    AwaitsNodes { candidate: NodeId, silent: BTreeSet<NodeId> },
+    /// No data is known or expected.
     Any,
     /// These replicas have the most data.
     OneOf(BTreeSet<NodeId>),
@@ -58,16 +58,35 @@ impl State {
             }
         }
         let Some((&with_data, &highest)) = copies.iter().max_by_key(|(_, position)| **position) else {
-            return Some(FirstPrimary::Any);
+            return Some(self.first_primary_without_data(resource, file_set, silent));
         };
         if copies.len() > 1 && file_set.has_data_command().is_some() {
             return Some(FirstPrimary::Unknown);
         }
         if !silent.is_empty() {
-            return Some(FirstPrimary::AwaitsNodes { with_data: with_data.clone(), silent });
+            return Some(FirstPrimary::AwaitsNodes { candidate: with_data.clone(), silent });
         }
         copies.retain(|_, position| *position == highest);
         Some(FirstPrimary::OneOf(copies.into_keys().cloned().collect()))
+    }
+
+    /// No answer has shown data. A user's own `position` may fail on an empty node, and a spare node runs no replica
+    /// that could answer, so neither delays a new service.
+    fn first_primary_without_data(
+        &self,
+        resource: &ResourceId,
+        file_set: &FileSet,
+        silent: BTreeSet<NodeId>,
+    ) -> FirstPrimary {
+        let empty_nodes = Vec::from_iter(file_set.eligible_nodes.keys().filter(|node| !silent.contains(*node)));
+        let lacks_replicas = self.limits(resource).is_some_and(|limits| empty_nodes.len() < limits.total as usize);
+        if file_set.has_data_command().is_none() || silent.is_empty() || !lacks_replicas {
+            return FirstPrimary::Any;
+        }
+        match empty_nodes.first() {
+            Some(&candidate) => FirstPrimary::AwaitsNodes { candidate: candidate.clone(), silent },
+            None => FirstPrimary::AwaitsAnswers,
+        }
     }
 
     /// Whether the replica on this node may not be promoted yet, because it may lack data that another one has.

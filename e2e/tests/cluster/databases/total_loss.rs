@@ -1,6 +1,6 @@
-//! Follows the steps of docs/nodes.md for the loss of all nodes, with a database whose disks have survived.
+//! Databases whose data is older than their cluster. One test follows docs/nodes.md for the loss of all nodes.
 
-use hafen_harness::checks::{assert_contains, wait_for_command};
+use hafen_harness::checks::{assert_contains, assert_refused, wait_for_command};
 use hafen_harness::databases::{Database, ReplicatedDatabase};
 use hafen_harness::manifests::document;
 
@@ -34,12 +34,33 @@ fn a_new_cluster_continues_with_the_deployed_commit_and_the_newest_rows() {
     database.cluster.install_again();
 
     with_own_key(&push);
-    database.wait_for_status("hafen does not know which node has the newest data");
+    database.wait_for_status("query each replica, and run `hafen promote app --on NODE --accept-loss`");
     assert!(!database.sh("hafen status").stdout.contains("unwanted"));
     let count_rows = |node: &str| database.sql(node, "SELECT count(*) FROM t").ok();
     assert_eq!([count_rows("n1"), count_rows("n2")], ["1", "100"]);
     assert_contains(&database.sh("hafen events").stdout, "app has data on n1 and n2");
-    database.sh(&promote).ok();
+    // A wrong choice can be corrected.
+    database.sh("hafen promote app --on n1 --accept-loss && hafen drain n1 --force --reason wrong").ok();
+    database.sh(&format!("{promote}hafen undrain n1")).ok();
     assert_eq!(database.settle(), "n2");
     assert_eq!([count_rows("n1"), count_rows("n2")], ["100", "100"]);
+}
+
+#[test]
+fn existing_data_outlasts_a_refused_push_and_is_awaited_while_its_node_is_drained() {
+    let database = Database::generate("mariadb-replicated", 3, "n1,n2");
+    let n2 = database.lab().node("n2");
+    n2.sh("mkdir /var/lib/mariadb && mv /var/lib/mysql /var/lib/mariadb/app").ok();
+    let list_files = || n2.sh("find /var/lib/mariadb").ok();
+    let files = list_files();
+    assert_refused(&database.try_push(), &["mysql cannot write to /var/lib/mariadb"]);
+    assert_eq!(list_files(), files);
+
+    n2.sh("chown mysql /var/lib/mariadb && hafen drain n2 --reason test").ok();
+    database.sh("git push cluster main").ok();
+    database.wait_for_status("it is unknown whether data that n1 lacks is on n2");
+    n2.sh("hafen undrain n2").ok();
+    wait_for_command(&database.cluster, "n2", "hafen events | grep 'only n2 has data of app'");
+    database.settle();
+    n2.sh("! ls -d /var/lib/mariadb/app.before-*").ok();
 }

@@ -12,11 +12,11 @@ const REPLICA_CATCH_UP_GRACE_MS: u64 = 15_000;
 pub(super) fn settled_replica_problems(spec: &Spec, state: &State, now_ms: u64) -> Vec<ProblemKind> {
     let mut problems = Vec::new();
     for resource in state.first_positions.keys() {
-        if let Some(FirstPrimary::AwaitsNodes { with_data, silent }) = state.first_primary(resource) {
+        if let Some(FirstPrimary::AwaitsNodes { candidate, silent }) = state.first_primary(resource) {
             problems.push(ProblemKind::NoCurrentReplica {
                 resource: resource.clone(),
                 newest_data_on: None,
-                candidate: with_data,
+                candidate: Some(candidate),
                 silent_nodes: silent.into_iter().collect(),
             });
         }
@@ -146,11 +146,12 @@ fn missing_primary_problem(
     if online_nodes.clone().any(|node| state.replica_behind_reason(spec, resource, node).is_none()) {
         return None;
     }
-    let most_current_node = online_nodes.max_by_key(|node| primary.current_until_ms.get(*node))?;
+    let most_current_node = online_nodes.clone().max_by_key(|node| primary.current_until_ms.get(*node))?;
+    let is_arbitrary = online_nodes.count() > 1 && !primary.current_until_ms.contains_key(most_current_node);
     Some(ProblemKind::NoCurrentReplica {
         resource: resource.clone(),
         newest_data_on: primary.node.as_ref().or(primary.in_sync.first()).cloned(),
-        candidate: most_current_node.clone(),
+        candidate: (!is_arbitrary).then(|| most_current_node.clone()),
         silent_nodes: Vec::new(),
     })
 }

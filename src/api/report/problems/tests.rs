@@ -185,7 +185,7 @@ fn a_database_without_a_primary_is_in_the_headline_of_a_lost_node() {
     let problem = ProblemKind::NoCurrentReplica {
         resource: "db".into(),
         newest_data_on: None,
-        candidate: "n1".into(),
+        candidate: Some("n1".into()),
         silent_nodes: Vec::new(),
     };
     status.detected_problems.push(problem.into());

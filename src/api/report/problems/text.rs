@@ -305,10 +305,12 @@ fn describe(kind: &ProblemKind) -> Description {
                 .detail(format!("only the primary on {primary} is running"))
                 .next_step(suggestion.clone().unwrap_or_else(|| why_command_hint(resource.as_str())))
         }
-        ProblemKind::NoCurrentReplica { resource, candidate, silent_nodes, .. } if !silent_nodes.is_empty() => {
+        ProblemKind::NoCurrentReplica { resource, candidate: Some(candidate), silent_nodes, .. }
+            if !silent_nodes.is_empty() =>
+        {
             let names = join_names(&Vec::from_iter(silent_nodes.iter().map(NodeId::as_str)));
             Description::new(format!("{resource} has no primary"))
-                .detail(format!("{candidate} has data, and it is unknown whether newer data is on {names}"))
+                .detail(format!("it is unknown whether data that {candidate} lacks is on {names}"))
                 .next_step(format!(
                     "let a replica run on {names}, or run `hafen promote {resource} --on {candidate} --accept-loss`"
                 ))
@@ -318,10 +320,17 @@ fn describe(kind: &ProblemKind) -> Description {
                 Some(node) => format!("the newest data is on {node}"),
                 None => "hafen does not know which node has the newest data".to_owned(),
             };
-            let command = format!("hafen promote {resource} --on {candidate} --accept-loss --dry-run");
+            let next_step = match candidate {
+                Some(node) => format!(
+                    "`hafen promote {resource} --on {node} --accept-loss --dry-run` shows which writes a promotion would lose"
+                ),
+                None => format!(
+                    "query each replica, and run `hafen promote {resource} --on NODE --accept-loss` for the one with the newest data"
+                ),
+            };
             Description::new(format!("{resource} has no primary"))
                 .detail(format!("no online replica is known to be in sync; {newest_data_clause}"))
-                .next_step(format!("`{command}` shows which writes a promotion would lose"))
+                .next_step(next_step)
         }
 
         ProblemKind::FencingFailed { node, level, error } => {
@@ -504,7 +513,7 @@ mod tests {
             ProblemKind::NoCurrentReplica {
                 resource: "db".into(),
                 newest_data_on: None,
-                candidate: "n1".into(),
+                candidate: Some("n1".into()),
                 silent_nodes: Vec::new(),
             },
             ProblemKind::FencingUntested { levels: vec![("n1".into(), 1), ("n2".into(), 2)], offline_node: None },

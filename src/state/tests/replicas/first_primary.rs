@@ -67,10 +67,12 @@ hafen_model::found_by!(
 );
 
 #[test]
-fn a_node_without_an_answer_matters_only_if_data_exists() {
+fn a_node_without_an_answer_is_awaited_for_a_built_in_database_or_if_data_exists() {
     for is_lost in [false, true] {
-        for (position, expected) in [(0, vec!["n1", "n2"]), (1, vec![])] {
-            let mut fixture = new_cluster(true);
+        for (is_built_in, position, expected) in
+            [(false, 0, vec!["n1", "n2"]), (false, 1, vec![]), (true, 0, vec![]), (true, 1, vec![])]
+        {
+            let mut fixture = new_cluster(is_built_in);
             fixture.answer("n1", Some(position));
             if is_lost {
                 fixture.fence_off("n2");
@@ -83,11 +85,24 @@ fn a_node_without_an_answer_matters_only_if_data_exists() {
 }
 
 #[test]
+fn a_spare_node_does_not_delay_an_empty_database() {
+    let mut fixture = new_cluster(true);
+    for file_set in Arc::make_mut(&mut fixture.manifests.spec.files).sets.values_mut() {
+        file_set.eligible_nodes.insert("n3".into(), Vec::new());
+    }
+    fixture.manifests.spec.clones.get_mut("ms").unwrap().max = Some(2);
+    fixture.push("3");
+    fixture.answer("n1", Some(0));
+    fixture.answer("n2", Some(0));
+    assert_eq!(fixture.state.first_primary(&"drbd".into()), Some(FirstPrimary::Any));
+}
+
+#[test]
 fn a_command_that_has_failed_can_still_answer() {
     let mut fixture = new_cluster(true);
     fixture.answer("n1", Some(1));
     fixture.answer("n2", None);
-    let awaited = FirstPrimary::AwaitsNodes { with_data: "n1".into(), silent: ["n2".into()].into() };
+    let awaited = FirstPrimary::AwaitsNodes { candidate: "n1".into(), silent: ["n2".into()].into() };
     assert_eq!(fixture.state.first_primary(&"drbd".into()), Some(awaited));
     fixture.answer("n2", Some(0));
     assert_eq!(fixture.promotable_nodes(), ["n1"]);
