@@ -278,8 +278,8 @@ impl Work<'_> {
 
     /// Reports that this node has the newest data of an adopted disk, once DRBD has shown that.
     fn report_first_comparison(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult {
-        let has_newest_data =
-            status.disk_state == DrbdDiskState::UpToDate && (status.peer.is_some() || status.is_primary);
+        let has_met_copy = status.peer.is_some_and(|peer| peer.disk_state != DrbdDiskState::Diskless);
+        let has_newest_data = status.disk_state == DrbdDiskState::UpToDate && (has_met_copy || status.is_primary);
         if !volume.record.awaits_comparison || !has_newest_data {
             return Ok(());
         }
