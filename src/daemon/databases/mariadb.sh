@@ -436,7 +436,7 @@ check() {
     refuse_setting 'event.scheduler\s*(=\s*(on|1|true)|$)' "events do not follow a failover; use the recipe \`job\`"
     local found
     if found=$(grep -lx "port = $port" /etc/mariadb-*/my.cnf | grep -v "^$etc/"); then
-        fail "port $port is taken by $found; set another \`port\`"
+        fail "port $port is taken by $found; set another \`port\`, or delete that file if its service was removed"
     fi
     found=$(parse_settings) || fail "$(grep -F '[ERROR]' <<<"$found" || echo "$found")"
     [[ $found != *'without preceding group'* ]] || fail "your settings must begin with the line [mariadbd]"

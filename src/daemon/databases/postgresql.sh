@@ -210,9 +210,10 @@ update_slots() {
 # only if it shows that of the primary. A promotion by hafen 0.4 has written none.
 TOKEN="coalesce(shobj_description(to_regrole('replication'), 'pg_authid'), '')"
 
-# Usage: shows_token ADDRESS. The server there must be the one that uses `slot`, and have `token`.
+# Usage: shows_token ADDRESS. The server there must be the one that uses `slot`, and have `token`. This kind of
+# login works even if the clients have taken every connection.
 shows_token() {
-    [ "$(timeout 3 psql -XAtw -h "$1" -U replication -d postgres \
+    [ "$(timeout 3 psql -XAtw -h "$1" -U replication -d 'dbname=postgres replication=database' \
         -c "SELECT current_setting('primary_slot_name') || $TOKEN")" = "$slot$token" ]
 }
 
@@ -467,7 +468,7 @@ check() {
         fail "this \`fsync\` or \`synchronous_commit\` can lose commits; remove it, or set \`synchronous: false\` in \`database\`"
     fi
     if found=$(grep -lx "port = $port" /etc/postgresql-*/postgresql.conf | grep -v "^$etc/"); then
-        fail "port $port is taken by $found; set another \`port\`"
+        fail "port $port is taken by $found; set another \`port\`, or delete that file if its service was removed"
     fi
     check_logins
     check_data_directory

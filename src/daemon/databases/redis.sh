@@ -88,6 +88,7 @@ print_has_data() {
     local keys
     wait_until answers
     if within 5 has_loaded; then keys=$(info 'db[0-9]*'); else keys=many; fi
+    [[ -n $keys || ! -e $markers/lost-data ]] || fail "this node has lost its data"
     if [ -n "$keys" ]; then echo 1; else echo 0; fi
 }
 

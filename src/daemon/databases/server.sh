@@ -153,10 +153,14 @@ restart_server() {
     fi
 }
 
-# An empty primary would make the replicas give up their data, so this refuses if data is known to exist.
-request_empty_database() {
+fail_if_data_existed() {
     [[ ! -e $data.created && ! -e $data_marker ]] ||
         fail "$data is missing, but existed before. To start empty, run: rm -f $data.created $data_marker"
+}
+
+# An empty primary would make the replicas give up their data, so this refuses if data is known to exist.
+request_empty_database() {
+    fail_if_data_existed
     local address
     if address=$(find_peer runs_on); then fail "this node has no data, but a server runs on $address"; fi
     touch "$run_files.create"
@@ -199,7 +203,15 @@ prepare_shutdown_or_kill() {
     trap - EXIT
 }
 
-print_has_data() { if has_data; then echo 1; else echo 0; fi; }
+# Data that is missing may be on a volume that is not mounted.
+print_has_data() {
+    if has_data; then
+        echo 1
+    else
+        fail_if_data_existed
+        echo 0
+    fi
+}
 
 copy_again() {
     ! $promoted || fail "this node was the primary when it stopped"

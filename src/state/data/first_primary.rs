@@ -10,7 +10,7 @@
 use crate::apply::ApplyContext;
 use crate::{EventKind, Feature, Phase, PrimaryRecord, State};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{FileSet, InstanceId, LogIndex, NodeId, ResourceId, Role};
+use hafen_model::{FileSet, InstanceId, LogIndex, NodeId, ResourceId, Role, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The answers of the running replicas. None if the command has failed.
@@ -76,17 +76,19 @@ impl State {
         &self,
         resource: &ResourceId,
         file_set: &FileSet,
-        silent: BTreeSet<NodeId>,
+        mut silent: BTreeSet<NodeId>,
     ) -> FirstPrimary {
         let empty_nodes = Vec::from_iter(file_set.eligible_nodes.keys().filter(|node| !silent.contains(*node)));
         let lacks_replicas = self.limits(resource).is_some_and(|limits| empty_nodes.len() < limits.total as usize);
         if file_set.has_data_command().is_none() || silent.is_empty() || !lacks_replicas {
             return FirstPrimary::Any;
         }
-        match empty_nodes.first() {
-            Some(&candidate) => FirstPrimary::AwaitsNodes { candidate: candidate.clone(), silent },
-            None => FirstPrimary::AwaitsAnswers,
-        }
+        let running_nodes = self.first_positions.get(resource).into_iter().flat_map(BTreeMap::keys);
+        let Some(candidate) = empty_nodes.into_iter().chain(running_nodes).next().cloned() else {
+            return FirstPrimary::AwaitsAnswers;
+        };
+        silent.remove(&candidate);
+        if silent.is_empty() { FirstPrimary::Any } else { FirstPrimary::AwaitsNodes { candidate, silent } }
     }
 
     /// Whether the replica on this node may not be promoted yet, because it may lack data that another one has.
@@ -145,6 +147,29 @@ impl State {
         }
     }
 
+    /// Called before the target changes. The record of a removed database becomes void when another one takes its data
+    /// directory, because that one has its own failovers, and a revert may bring the first one back.
+    pub(crate) fn forget_primaries_of_reused_data(&mut self, next_spec: &Spec) {
+        let Some(current_spec) = self.spec_if_has(Feature::FirstPositions).cloned() else { return };
+        for (resource, record) in &mut self.primaries {
+            if next_spec.resources.contains_key(resource) {
+                record.removed_data_dir = None;
+                continue;
+            }
+            if let Some(file_set) = current_spec.files.of_resource(resource) {
+                record.removed_data_dir = data_dir_of(file_set).map(str::to_owned);
+            }
+            let Some(data_dir) = record.removed_data_dir.as_deref() else { continue };
+            let uses_same_data = |file_set: &FileSet| {
+                data_dir_of(file_set) == Some(data_dir)
+                    && file_set.eligible_nodes.keys().any(|node| record.is_current(node))
+            };
+            if next_spec.files.sets.values().any(uses_same_data) {
+                record.forget_current_replicas();
+            }
+        }
+    }
+
     fn is_primary_assigned_elsewhere(&self, resource: &ResourceId, nodes: &BTreeSet<NodeId>) -> bool {
         self.assignment.iter().any(|(instance, assignment)| {
             instance.resource == *resource
@@ -177,4 +202,8 @@ impl State {
         record.set_synchronous(is_synchronous, self.index);
         self.primaries.insert(resource.clone(), record);
     }
+}
+
+fn data_dir_of(file_set: &FileSet) -> Option<&str> {
+    Some(&file_set.database.as_ref()?.data_dir)
 }

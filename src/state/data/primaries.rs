@@ -48,6 +48,9 @@ pub struct PrimaryRecord {
     /// promoted another replica by hand.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub left_git: bool,
+    /// The data directory of a built-in database, while that is not in git.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub removed_data_dir: Option<String>,
     /// The nodes that were the primary before, and had not rejoined when the current primary was promoted. Nodes
     /// that became diverged are not listed, because an operator decides about their data.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]

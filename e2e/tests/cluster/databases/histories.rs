@@ -1,5 +1,6 @@
 //! A replica whose history has diverged is not in sync, even if no record tells hafen that it must rejoin.
 
+use hafen_harness::checks::wait_for_command;
 use hafen_harness::databases::{Database, ReplicatedDatabase, STEP_TIMEOUT};
 use hafen_harness::lab::Node;
 
@@ -58,6 +59,14 @@ fn postgresql_with_the_same_timeline_number() {
     let insert = "\\c shop\nINSERT INTO orders SELECT generate_series(1, 1000)";
     let database = diverge("postgresql", "postgresql", "n2", [insert, "SELECT 1"]);
     assert_in_sync_only_with_a_new_copy(&database, "postgresql", "\\c shop\nSELECT count(*) FROM orders WHERE id = 1");
+
+    // The primary must still see the token when the clients of the replica have taken every connection.
+    let (n1, n2) = (database.lab().node("n1"), database.lab().node("n2"));
+    n2.sh("cd /; echo 'SELECT pg_sleep(600)' | setsid runuser -u postgres -- pgbench -n -c 97 -f - >/dev/null 2>&1 &")
+        .ok();
+    wait_for_command(&database.cluster, "n2", "test $(pgrep -cf 'postgres.*local. SELECT') -ge 97");
+    n1.sh("rm /run/postgresql/postgresql-app.hafen_n2_*").ok();
+    assert_eq!(n1.sh("postgresql-app sync n2").ok(), "n2 0");
 }
 
 #[test]

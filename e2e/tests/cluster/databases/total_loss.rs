@@ -63,4 +63,7 @@ fn existing_data_outlasts_a_refused_push_and_is_awaited_while_its_node_is_draine
     wait_for_command(&database.cluster, "n2", "hafen events | grep 'only n2 has data of app'");
     database.settle();
     n2.sh("! ls -d /var/lib/mariadb/app.before-*").ok();
+
+    // As if its volume were not mounted.
+    assert_refused(&n2.sh("mv /var/lib/mariadb /var/lib/away && mariadb-app has-data 2>&1"), &["existed before"]);
 }

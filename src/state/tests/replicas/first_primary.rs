@@ -1,8 +1,8 @@
 //! Which replica may be promoted while no primary is on record.
 
 use super::*;
-use crate::FirstPrimary;
-use hafen_model::{Database, DatabaseEngine};
+use crate::{FirstPrimary, PrimaryRecord};
+use hafen_model::{Database, DatabaseEngine, FileSetId};
 
 /// Replicas of `drbd` run on n1 and n2, and the planner wants n1 to be the primary.
 fn new_cluster(is_built_in: bool) -> StateFixture {
@@ -95,6 +95,33 @@ fn a_spare_node_does_not_delay_an_empty_database() {
     fixture.answer("n1", Some(0));
     fixture.answer("n2", Some(0));
     assert_eq!(fixture.state.first_primary(&"drbd".into()), Some(FirstPrimary::Any));
+}
+
+#[test]
+fn an_operator_is_asked_if_no_replica_can_answer() {
+    let mut fixture = new_cluster(true);
+    fixture.answer("n1", None);
+    fixture.answer("n2", None);
+    let awaited = FirstPrimary::AwaitsNodes { candidate: "n1".into(), silent: ["n2".into()].into() };
+    assert_eq!(fixture.state.first_primary(&"drbd".into()), Some(awaited));
+}
+
+#[test]
+fn a_removed_database_forgets_its_primary_when_another_one_takes_its_data() {
+    for (data_dir, expected) in [("/srv/db", None), ("/srv/other", Some("n1".into()))] {
+        let mut fixture = new_cluster(true);
+        let record = PrimaryRecord { node: Some("n1".into()), ..PrimaryRecord::default() };
+        fixture.state.primaries.insert("drbd".into(), record);
+        let spec = &mut fixture.manifests.spec;
+        spec.resources.remove("drbd");
+        spec.clones.remove("ms");
+        let (_, mut file_set) = Arc::make_mut(&mut spec.files).sets.pop_first().unwrap();
+        fixture.push("3");
+        file_set.database.as_mut().unwrap().data_dir = data_dir.into();
+        Arc::make_mut(&mut fixture.manifests.spec.files).sets.insert(FileSetId::Resource("db".into()), file_set);
+        fixture.push("4");
+        assert_eq!(fixture.state.primaries["drbd"].node, expected);
+    }
 }
 
 #[test]
