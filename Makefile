@@ -106,12 +106,15 @@ PREVIOUS_RELEASE = cf31b3a 6fec0e7
 upgrade-test: deps-test ## build the last two releases, and upgrade a cluster of each under load (PREVIOUS_RELEASE=cf31b3a; as root, ten minutes)
 	@for release in $(PREVIOUS_RELEASE); do $(MAKE) upgrade-test-from-$$release || exit; done
 
+# No check refuses manifests that cf31b3a has accepted, so the test for that case needs an older release.
+upgrade-test-from-cf31b3a: SKIP = --skip a_deployed_revision_that_a_new_check_refuses
+
 upgrade-test-from-%:
 	rm -rf target/previous-release/source
 	mkdir -p target/previous-release/source
 	set -o pipefail; git archive $* | tar -x --touch -C target/previous-release/source
 	$(CARGO) build --locked --manifest-path target/previous-release/source/Cargo.toml --target-dir target/previous-release --bin hafen
-	$(CARGO) test --locked --workspace --test cluster lifecycle::previous_release:: -- --ignored --nocapture
+	$(CARGO) test --locked --workspace --test cluster lifecycle::previous_release:: -- --ignored --nocapture $(SKIP)
 
 drbd-test: build-release ## DRBD in virtual machines, with a witness and as a pair: power cuts, moves and cut links (ROUNDS=10; as root, one to two hours)
 	@./e2e/vm/drbd.sh

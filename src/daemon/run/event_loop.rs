@@ -135,7 +135,7 @@ pub(crate) async fn run(
     let mut log_clock_sample = (log.state().now_ms, clock::time_since_boot());
     loop {
         if inputs.send_deadline.has_passed() {
-            tracing::error!("the event loop was stuck for over a minute, so the other nodes count this one as lost");
+            tracing::error!("the event loop was stuck for over a minute, so this node has sent no heartbeats");
         }
         inputs.send_deadline.set(Some(clock::time_since_boot() + STUCK_LOOP_TIMEOUT));
         let time_until_wake = node.next_wake().map(|wake_at| wake_at.saturating_sub(clock::time_since_boot()));
