@@ -53,8 +53,9 @@ fn existing_data_outlasts_a_refused_push_and_is_awaited_while_its_node_is_draine
     n2.sh("mkdir /var/lib/mariadb && mv /var/lib/mysql /var/lib/mariadb/app").ok();
     let list_files = || n2.sh("find /var/lib/mariadb").ok();
     let files = list_files();
-    assert_refused(&database.try_push(), &["mysql cannot write to /var/lib/mariadb"]);
+    let push = database.try_push();
     assert_eq!(list_files(), files);
+    assert_refused(&push, &["mysql cannot write to /var/lib/mariadb"]);
 
     n2.sh("chown mysql /var/lib/mariadb && hafen drain n2 --reason test").ok();
     database.sh("git push cluster main").ok();
