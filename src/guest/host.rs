@@ -19,6 +19,9 @@ pub trait GuestHost {
     fn has_process(&self, guest: &Guest) -> GuestResult<bool>;
     /// Sends SIGKILL to the guest's process, and does not wait for its exit.
     fn kill(&self, guest: &Guest) -> GuestResult;
+    /// After a guest has ended, libvirt gives its files back to root, even if the next host has just taken them. This
+    /// waits for that, but only briefly.
+    fn wait_for_libvirt_to_release(&self, _guest: &Guest) {}
     /// Whether the guest has the never-resumed marker. The marker says that its process, if there is one, was started
     /// paused and has never run. A reboot of the host clears the marker.
     fn has_never_resumed_marker(&self) -> GuestResult<bool>;

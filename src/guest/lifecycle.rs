@@ -129,6 +129,9 @@ impl Work<'_> {
             }
             self.shut_down(guest, guest.shutdown_timeout.min(time_for_shutdown))?;
             self.kill_and_wait(guest)?;
+            if !self.must_skip_clean_shutdown() {
+                self.host.wait_for_libvirt_to_release(guest);
+            }
         }
         self.demote_drbd_disks()?;
         self.host.forget_migration()

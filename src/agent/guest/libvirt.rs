@@ -15,6 +15,7 @@ use roxmltree::Document;
 use std::fs::{self, File};
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 pub(super) const VIRSH: [&str; 4] = ["virsh", "--quiet", "--connect", "qemu:///system"];
 /// The state file with the domain XML after hafen has added `persistent_state` to its TPM. It is written only if the
@@ -27,6 +28,9 @@ pub const MIGRATION_ID_FILE: &str = "move";
 /// The state files to which [`RUN_IN_BACKGROUND_SCRIPT`] writes the output and the exit code of `virsh migrate`.
 const MIGRATION_OUTPUT_FILE: &str = "move.said";
 const MIGRATION_EXIT_CODE_FILE: &str = "move.ended";
+/// How long libvirt may take to clean up after a guest has ended.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);
+const CLEANUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Locks the file `$0`, runs its arguments in the background, and records their output and exit code.
 const RUN_IN_BACKGROUND_SCRIPT: &str =
     r#"exec 9<"$0"; flock 9 || exit; ("$@" >"$0.said" 2>&1; echo $? >"$0.ended") >/dev/null 2>&1 &"#;
@@ -125,9 +129,17 @@ fn resume(guest: &Guest) -> HostResult {
     virsh_on_guest(guest, "resume").map(drop)
 }
 
-fn is_listed_as_running(guest: &Guest) -> bool {
-    let uuids = run_read_only_command(&[&VIRSH[..], &["list", "--uuid"]].concat());
+fn is_listed_as_running(guest: &Guest, timeout: Duration) -> bool {
+    let uuids = block_on(run_for_output(command::program(&[&VIRSH[..], &["list", "--uuid"]].concat(), timeout)));
     uuids.is_ok_and(|uuids| uuids.split_whitespace().any(|uuid| uuid == guest.uuid))
+}
+
+/// Gives up if libvirt does not answer, because a stop must work without it.
+pub(super) fn wait_until_unlisted(guest: &Guest) {
+    let deadline = Instant::now() + CLEANUP_TIMEOUT;
+    while Instant::now() < deadline && is_listed_as_running(guest, CLEANUP_TIMEOUT) {
+        std::thread::sleep(CLEANUP_POLL_INTERVAL);
+    }
 }
 
 fn available_memory_mib(meminfo: &str) -> Option<u64> {
@@ -168,7 +180,10 @@ impl LocalGuestHost {
         match self.virsh(&["create", "--paused", &path]) {
             // libvirt has not noticed yet that the guest's previous QEMU process is gone. Destroy the domain, and try
             // again.
-            Err(_) if is_listed_as_running(guest) && processes::qemu_processes_with_uuid(&guest.uuid)?.is_empty() => {
+            Err(_)
+                if is_listed_as_running(guest, READ_ONLY_COMMAND_TIMEOUT)
+                    && processes::qemu_processes_with_uuid(&guest.uuid)?.is_empty() =>
+            {
                 virsh_on_guest(guest, "destroy").ok();
                 self.virsh(&["create", "--paused", &path])
             }

@@ -271,6 +271,10 @@ impl GuestHost for LocalGuestHost {
         Ok(())
     }
 
+    fn wait_for_libvirt_to_release(&self, guest: &Guest) {
+        libvirt::wait_until_unlisted(guest);
+    }
+
     fn has_never_resumed_marker(&self) -> GuestResult<bool> {
         Ok(read_if_exists(self.state_file(NEVER_RESUMED_MARKER_FILE))?.is_some())
     }
