@@ -242,7 +242,7 @@ pub enum DrbdRequest {
     /// Sets `allow-two-primaries`, which a live migration needs.
     AllowTwoPrimaries(bool),
     ResumeWrites,
-    /// Kills whoever waits for a blocked write, and detaches the local disk from DRBD, so that further writes fail.
+    /// Kills the processes that wait for a blocked write, and detaches the local disk, so that further writes fail.
     FailBlockedWrites,
     /// Grows the DRBD device to the size of its volumes. Fails if the device is then still smaller than this size.
     Resize(SizeMib),

@@ -53,7 +53,7 @@ pub fn open_path(path: &Path, flags: OFlag) -> io::Result<File> {
     open_each_component(path, MissingDirPolicy::Fail, flags)
 }
 
-/// Fails if [`open_path`] would refuse a link. Any other fault of the path is left to whoever uses it.
+/// Fails if [`open_path`] would refuse a link. Any other fault of the path is left to the caller.
 pub fn check_links(path: &Path) -> io::Result<()> {
     match open_path(path, OFlag::O_PATH) {
         Err(error) if error.get_ref().is_some_and(|cause| cause.is::<UnsafeLink>()) => Err(error),

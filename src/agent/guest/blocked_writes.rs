@@ -1,7 +1,7 @@
 //! Makes sure that nobody learns the outcome of a write that DRBD has blocked.
 //!
 //! DRBD cannot fail a blocked write that is already on the local disk: `resume-io` completes it with success, also
-//! after a forced detach. The peer lacks that write, so whoever waits for it must never run again.
+//! after a forced detach. The peer lacks that write, so a process that waits for it must never run again.
 
 use super::{HostError, HostResult};
 use crate::mounts::{BlockDevice, entries_of};

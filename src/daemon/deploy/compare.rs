@@ -2,6 +2,7 @@
 
 use super::git::{GitError, run_git};
 use crate::shared::Daemon;
+use hafen_api::ApiError;
 use hafen_manifest::{self as manifest, SourceFile};
 use hafen_model::{ManifestListing, Revision};
 use hafen_state::State;
@@ -29,4 +30,8 @@ pub(super) async fn with_target_files<T: Send + 'static>(
         Ok(Some((revision, read(&tree.files))))
     })
     .await
+}
+
+pub(crate) fn unreadable_target_error(error: impl std::fmt::Display) -> ApiError {
+    ApiError::internal(format!("cannot read the deployed revision: {error}"))
 }

@@ -285,7 +285,7 @@ impl OperateBackend for Daemon {
 
     async fn export(&self) -> BackendResult<Vec<u8>> {
         let state = self.log().state();
-        let target = compare::read_target_manifests(self, &state).await.map_err(unreadable_target_error)?;
+        let target = compare::read_target_manifests(self, &state).await.map_err(compare::unreadable_target_error)?;
         let documents = target.map(|(_, documents)| documents).unwrap_or_default();
         let document = StateDocument::export(&state, &documents).map_err(ApiError::internal)?;
         Ok(document.to_json().into_bytes())
@@ -295,7 +295,7 @@ impl OperateBackend for Daemon {
 #[async_trait]
 impl DeployBackend for Daemon {
     async fn diff(&self, request: CheckRequest) -> BackendResult<DiffView> {
-        crate::deploy::worker::diff(self, source_tree(request)).await?.map_err(unreadable_target_error)
+        crate::deploy::worker::diff(self, source_tree(request)).await
     }
 
     async fn check_push(&self, request: PushRequest) -> BackendResult<CheckView> {
@@ -415,8 +415,4 @@ fn node_lag(lag: &reconcile::LogLag) -> NodeLag {
 
 fn source_files(request: CheckRequest) -> Vec<SourceFile> {
     request.files.into_iter().map(|file| SourceFile { path: file.path, bytes: file.text.into_bytes() }).collect()
-}
-
-fn unreadable_target_error(error: impl std::fmt::Display) -> ApiError {
-    ApiError::internal(format!("cannot read the deployed revision: {error}"))
 }

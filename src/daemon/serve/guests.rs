@@ -94,7 +94,10 @@ impl GuestClusterView for DaemonClusterHandle {
 
     fn drbd_secret(&self, disk: &DiskId) -> Option<String> {
         let state = self.log.state();
-        let keyring = state.keyring().filter(|_| state.has(Feature::DrbdPeers))?;
+        if !state.has(Feature::DrbdPeers) {
+            return None;
+        }
+        let keyring = state.keyring()?;
         Some(self.identity.derive_secret(keyring.heartbeat_keys.first()?, &format!("DRBD disk {disk}")))
     }
 

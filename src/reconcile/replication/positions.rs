@@ -79,8 +79,12 @@ impl PositionCommands {
 
     fn start(&mut self, cx: &Context, resource: &ResourceId, out: &mut Output) {
         let Some(file_set) = cx.state.spec().and_then(|spec| spec.files.of_resource(resource)) else { return };
-        let has_data_command = file_set.has_data_command().filter(|_| !cx.state.primaries.contains_key(resource));
-        let Some(command) = has_data_command.or_else(|| file_set.replication.position.clone()) else { return };
+        let is_first_promotion = !cx.state.primaries.contains_key(resource);
+        let command = match file_set.has_data_command() {
+            Some(command) if is_first_promotion => Some(command),
+            Some(_) | None => file_set.replication.position.clone(),
+        };
+        let Some(command) = command else { return };
         out.emit(Effect::ReadPosition { resource: resource.clone(), command, timeout: command_timeout(cx, resource) });
         let progress = Progress::Running { overdue_at: cx.now + OVERDUE_AFTER };
         self.last_runs.insert(resource.clone(), Run { began: cx.state.index, progress });

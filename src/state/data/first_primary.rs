@@ -1,4 +1,5 @@
-//! Decides which replica may become the first primary of a resource with `position`.
+//! Decides which replica may become the first primary of a resource with `position`, and voids the record of a removed
+//! database whose data another one has used.
 //!
 //! Without a record of an earlier primary, the nodes may still have data: from a cluster that was lost, or from before
 //! hafen. So each replica first says how much it has, and 0 means none. The planner knows nothing of this. A node delays

@@ -1,6 +1,8 @@
 //! The worker process. It knows only what the daemon sends it, and changes nothing.
 
-use super::protocol::{self, CheckResult, EncodedFile, EncodedSpec, LoadInput, PlanInput, Request, TargetFiles, Task};
+use super::protocol::{
+    self, CheckResult, EncodedFile, EncodedSpec, LoadInput, PlanInput, Request, TargetFiles, Task, UnreadableTarget,
+};
 use crate::deploy::refusal::{PlannedRefusal, PushRefusal};
 use hafen_api::differences;
 use hafen_api::report::planned::file_changes::changed_files;
@@ -62,7 +64,7 @@ pub fn run_worker() -> io::Result<()> {
 }
 
 /// The documents and fields that differ from the target. Before the first push, every document counts as added.
-fn diff_with_target(target: TargetFiles, files: &[SourceFile]) -> Result<DiffView, String> {
+fn diff_with_target(target: TargetFiles, files: &[SourceFile]) -> Result<DiffView, UnreadableTarget> {
     let (from, old_listing) = match target {
         TargetFiles::NoTarget => (None, ManifestListing::default()),
         TargetFiles::Read { revision, files } => {

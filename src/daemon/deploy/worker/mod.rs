@@ -13,7 +13,7 @@ pub use child::{WORKER_COMMAND, run_worker};
 pub(crate) use protocol::CheckResult;
 pub(crate) use queue::{Requester, WorkerQueues};
 
-use super::compare::with_target_files;
+use super::compare::{unreadable_target_error, with_target_files};
 use crate::shared::Daemon;
 use hafen_api::transport::backend::ClusterBackend;
 use hafen_api::types::DiffView;
@@ -23,7 +23,7 @@ use hafen_model::duration;
 use hafen_source::receive::PushOptions;
 use hafen_state::storage::snapshot;
 use hafen_state::{Feature, State};
-use protocol::{Base64, EncodedFile, LoadInput, PlanInput, Request, TargetFiles, Task};
+use protocol::{Base64, EncodedFile, LoadInput, PlanInput, Request, TargetFiles, Task, UnreadableTarget};
 use queue::WorkerLimits;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -74,9 +74,10 @@ pub(super) async fn check(
     run(daemon, backend, requester, task, tree).await
 }
 
-/// Compares manifests and their rendered files with the target. The inner error says why that cannot be read.
-pub(crate) async fn diff(daemon: &Daemon, tree: SourceTree) -> Result<Result<DiffView, String>, WorkerError> {
-    run(daemon, daemon, Requester::Operator, Task::Diff, tree).await
+/// Compares manifests and their rendered files with the target.
+pub(crate) async fn diff(daemon: &Daemon, tree: SourceTree) -> Result<DiffView, ApiError> {
+    let answer: Result<DiffView, UnreadableTarget> = run(daemon, daemon, Requester::Operator, Task::Diff, tree).await?;
+    answer.map_err(unreadable_target_error)
 }
 
 async fn run<T: DeserializeOwned>(
@@ -114,7 +115,7 @@ async fn converse<T: DeserializeOwned>(
     let target = match with_target_files(daemon, &state, EncodedFile::from_files).await {
         Ok(Some((revision, files))) => TargetFiles::Read { revision, files },
         Ok(None) => TargetFiles::NoTarget,
-        Err(error) => TargetFiles::Unreadable(error.to_string()),
+        Err(error) => TargetFiles::Unreadable(UnreadableTarget(error.to_string())),
     };
     worker.ask(PlanInput { state: Base64(snapshot::encode(&state)), target, now_ms: daemon.wall_ms() }).await
 }

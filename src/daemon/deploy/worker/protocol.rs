@@ -37,7 +37,7 @@ impl Request {
 pub(super) enum Task {
     /// Is answered with a [`CheckResult`].
     Check { options: PushOptions, proposer: NodeId },
-    /// Is answered with a `DiffView`, or with the reason why the target cannot be read.
+    /// Is answered with a `DiffView`, or with [`UnreadableTarget`].
     Diff,
 }
 
@@ -59,8 +59,13 @@ pub(super) struct PlanInput {
 pub(super) enum TargetFiles {
     NoTarget,
     Read { revision: Revision, files: Vec<EncodedFile> },
-    Unreadable(String),
+    Unreadable(UnreadableTarget),
 }
+
+/// Why the daemon cannot read the manifests of the target.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct UnreadableTarget(pub String);
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct CheckResult {
