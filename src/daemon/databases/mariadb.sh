@@ -225,12 +225,36 @@ has_no_waiting_commits() {
 # A commit that waits for the replica blocks this.
 end_writes() { sql 'SET lock_wait_timeout = 2; SET GLOBAL read_only = ON' && has_no_waiting_commits; }
 
-end_waits() { end_writes || is_true 'NOT @@rpl_semi_sync_master_enabled'; }
+commits_need_no_replica() { is_true 'NOT @@rpl_semi_sync_master_enabled'; }
 
-# Fails if the server must be killed instead. One that was never ready was never promoted.
+# Holds back the commits of administrators too, with a lock that lasts until the shutdown ends its session. A shutdown
+# ends the newest sessions first, so this one disconnects all older ones, which could commit after it.
+block_commits() {
+    local answer
+    read -r answer < <(client --unbuffered --skip-column-names --delimiter=// --execute "
+        SET lock_wait_timeout = 2, max_statement_time = 0, sql_mode = ''//
+        FLUSH LOCAL TABLES WITH READ LOCK//
+        BEGIN NOT ATOMIC
+            DECLARE CONTINUE HANDLER FOR 1094 BEGIN END; -- The session has ended by itself.
+            FOR other IN (SELECT id FROM information_schema.processlist WHERE id != CONNECTION_ID()
+                AND command NOT IN ('Binlog Dump', 'Daemon') AND user != 'system user') DO
+                KILL CONNECTION other.id;
+            END FOR;
+        END//
+        SELECT 'blocked'//
+        DO SLEEP(86400)" 2>/dev/null) && [ "$answer" = blocked ]
+}
+
+end_waits() {
+    if end_writes; then commits_need_no_replica || block_commits; else commits_need_no_replica; fi
+}
+
+# A server that was never ready was never promoted.
+must_prepare_shutdown() { [ -e "$run_files.ready" ]; }
+
+# Fails if the server must be killed instead.
 prepare_shutdown() {
-    [ ! -e "$run_files.ready" ] || timeout 4 "$launcher" run end_waits ||
-        ! echo "commits may be waiting for the replica, so the server is killed" >&2
+    timeout 4 "$launcher" run end_waits || ! echo "commits may be waiting for the replica, so the server is killed" >&2
 }
 
 # Roles and settings

@@ -105,6 +105,8 @@ exec_server() {
         # On a replica, these slots would keep WAL for nobody.
         rm -rf "$data"/pg_replslot/hafen_*
         limits=$(limits_of_primary)
+        rm -f "$run_files".hafen_*
+        touch "$run_files.requires-token"
     fi
     # Until the first `sync`, commits wait for all replicas.
     # shellcheck disable=SC2086 # This is a list of names.
@@ -115,7 +117,7 @@ exec_server() {
 }
 
 # A shutdown closes the connection of each commit that waits for a replica, and does not answer it.
-prepare_shutdown() { :; }
+must_prepare_shutdown() { false; }
 
 # Roles and settings
 
@@ -207,7 +209,7 @@ update_slots() {
 #
 # Two nodes that were promoted separately can give their timelines the same number. One then streams from the other and
 # confirms its WAL, but cannot replay it. So each promotion writes a token, TIMELINE:RANDOM, and a replica is in sync
-# only if it shows that of the primary. A promotion by hafen 0.4 has written none.
+# only if it shows that of the primary. Until then it confirms no commit. A promotion by hafen 0.4 has written none.
 TOKEN="coalesce(shobj_description(to_regrole('replication'), 'pg_authid'), '')"
 
 # Usage: shows_token ADDRESS. The server there must be the one that uses `slot`, and have `token`. This kind of
@@ -221,13 +223,19 @@ shows_token() {
 omit_diverged_replicas() {
     local name lag slot connection token
     while read -r name lag slot connection token; do
-        if [ -n "$token" ] && ! grep -qsxF "$connection $token" "$run_files.$slot"; then
-            find_peer shows_token >/dev/null </dev/null || continue
+        if ! grep -qsxF "$connection $token" "$run_files.$slot"; then
+            if [ -n "$token" ] && ! find_peer shows_token >/dev/null </dev/null; then
+                rm -f "$run_files.$slot"
+                continue
+            fi
             echo "$connection $token" >"$run_files.$slot"
         fi
         echo "$name $lag"
     done
 }
+
+# Usage: may_confirm_commits NODE. A server that hafen 0.4 has started requires no token.
+may_confirm_commits() { [[ ! -e $run_files.requires-token || -e $run_files.$(slot_name "$1") ]]; }
 
 has_diverged() {
     local own_token token_of_primary
@@ -237,9 +245,15 @@ has_diverged() {
 
 # Synchronous commits
 
+# No replica has a name with the suffix, so commits wait for it in vain.
+UNVERIFIED=' (unverified)'
+
 standby_names() {
-    local list
-    printf -v list '"%s",' "$@"
+    local name list=''
+    for name in "$@"; do
+        may_confirm_commits "$name" || name+=$UNVERIFIED
+        list+="\"$name\","
+    done
     [ $# = 0 ] || echo "ANY $# (${list%,})"
 }
 
@@ -257,27 +271,40 @@ has_checkpointer_reloaded() {
         is_true "wait_event IN ('CheckpointerMain', 'CheckpointWriteDelay') FROM pg_stat_activity WHERE pid = $pid"
 }
 
-sync_replicas() {
-    local names is_in_effect
-    names=$(standby_names "$@")
-    is_in_effect="current_setting('synchronous_standby_names') = '$names'"
-    if ! grep -qsF "'$names'" "$run_files.sync.conf"; then
+are_in_effect() { echo "current_setting('synchronous_standby_names') = '$1'"; }
+
+load_standby_names() {
+    if ! grep -qsF "'$1'" "$run_files.sync.conf"; then
         grep -qs ANY "$run_files.sync.conf" || touch "$run_files.unconfirmed"
         touch "$run_files.changed"
-        write_standby_names "$names"
+        write_standby_names "$1"
     fi
     if [ -e "$run_files.changed" ]; then
         kill -HUP "$(server_pid)"
         rm "$run_files.changed"
-        within 2 is_true "$is_in_effect" || true
+        within 2 is_true "$(are_in_effect "$1")" || true
     fi
+}
+
+are_streaming() {
+    is_true "count(DISTINCT application_name) = $# FROM pg_stat_replication
+        WHERE state = 'streaming' AND application_name = ANY (string_to_array('$*', ' '))"
+}
+
+sync_replicas() {
+    local names
+    names=$(standby_names "$@")
+    load_standby_names "$names"
     if [ $# != 0 ] && [ -e "$run_files.unconfirmed" ]; then
-        is_true "$is_in_effect" && within 2 has_checkpointer_reloaded || return 0
+        is_true "$(are_in_effect "$names")" && within 2 has_checkpointer_reloaded || return 0
         rm "$run_files.unconfirmed"
     fi
     # This shortens the checkpoint of the shutdown, for which clients must wait. It continues after the timeout.
     if [ -n "${HAFEN_SWITCHOVER-}" ]; then sql -c "SET statement_timeout = '4s'" -c CHECKPOINT || true; fi
-    print_lags "$is_in_effect" | omit_diverged_replicas
+    # After a promotion the replicas are about to connect, and clients would otherwise wait for the next run.
+    [[ $names != *"$UNVERIFIED"* ]] || within 1 are_streaming "$@" || true
+    print_lags "$(are_in_effect "$names")" | omit_diverged_replicas
+    load_standby_names "$(standby_names "$@")"
 }
 
 # A replica for which commits wait has 2 s to catch up. Another one must be quicker, so that a slow one stays out.

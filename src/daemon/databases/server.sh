@@ -2,8 +2,8 @@
 # Supervises an SQL server, and manages its data directory. Every start of the unit is that of a replica.
 #
 # The program of the database sets `user`, `stop_signal`, `pid_file` and `run_files` (a prefix), and defines has_data,
-# is_ready, is_replica, primary_answers, runs_on, create_data, copy_data, exec_server, prepare_shutdown and maintain.
-# Root runs its prepare_check and reload_as_root.
+# is_ready, is_replica, primary_answers, runs_on, create_data, copy_data, exec_server, maintain, must_prepare_shutdown
+# and, if that can succeed, prepare_shutdown. Root runs its prepare_check and reload_as_root.
 
 MIN_FREE_MIB=32
 # It says that this node has had the database, and outlasts a data volume that is lost or not mounted.
@@ -33,9 +33,10 @@ supervise() {
 
 end_server() {
     [ "$mode" = stop ] || mode=$1
-    # A server that hangs would delay the failover until the timeout of the unit. It recovers as from a crash.
-    # `health` also kills a server that must not shut down.
+    # `health` also prepares the shutdown.
     if [ "$1" = stop ] && ! timeout 5 "$launcher" health; then
+        if must_prepare_shutdown; then kill -KILL "$server" 2>/dev/null || true; fi
+        # A server that hangs would delay the failover until the timeout of the unit. It recovers as from a crash.
         { sleep 5 && kill -KILL "$server"; } &
     fi
     kill -s "$stop_signal" "$server" 2>/dev/null || true
@@ -125,7 +126,7 @@ has_ended() { [ ! -e "/proc/$1" ]; }
 signal_supervisor() {
     local previous_server
     previous_server=$(server_pid)
-    if prepare_shutdown; then
+    if ! must_prepare_shutdown || prepare_shutdown; then
         kill -s "$1" "$2"
     else
         # The supervisor must neither ask the server to shut down, nor take its end for a failure.
@@ -191,12 +192,12 @@ fail_as_primary_from_now_on() { trap '[ $? = 0 ] || exit 9' EXIT; }
 
 health() {
     # A supervisor runs this only before a stop. It outlives an upgrade, so a new command would not reach each one.
-    [ -z "${SUPERVISOR-}" ] || prepare_shutdown_or_kill
+    if [ -n "${SUPERVISOR-}" ] && must_prepare_shutdown; then prepare_shutdown_or_kill; fi
     has_data || return 0
     is_ready
 }
 
-# The trap also kills the server if the supervisor loses its patience.
+# A supervisor of hafen 0.4 kills no server at once. The trap does, even if that supervisor loses its patience.
 prepare_shutdown_or_kill() {
     trap 'kill -KILL "$(server_pid)"' EXIT
     prepare_shutdown || exit

@@ -5,7 +5,7 @@ use hafen_harness::databases::{Database, ReplicatedDatabase, STEP_TIMEOUT};
 use hafen_harness::lab::Node;
 
 /// Kills the daemons. n2 gets the first statements from `promoted_first`, and stops. n1 then returns to a snapshot from
-/// before them, is promoted, and runs the other statements. At last n2 starts as its replica.
+/// before them, is promoted, and runs the other statements. n2 starts as a replica next time.
 fn diverge(recipe: &'static str, engine: &str, promoted_first: &str, statements: [&str; 2]) -> Database {
     let database = Database::generate(recipe, 3, "n1,n2");
     drop(database.deploy());
@@ -34,7 +34,6 @@ fn diverge(recipe: &'static str, engine: &str, promoted_first: &str, statements:
     run("n2", &format!("systemctl stop APP && {}", set_role(false)));
     run("n1", &format!("rm -r {data} && mv {data}.snapshot {data} && {promote}"));
     database.sql("n1", statements[1]).ok();
-    run("n2", "systemctl start APP");
     database
 }
 
@@ -58,6 +57,7 @@ fn assert_in_sync_only_with_a_new_copy(database: &Database, engine: &str, count_
 fn postgresql_with_the_same_timeline_number() {
     let insert = "\\c shop\nINSERT INTO orders SELECT generate_series(1, 1000)";
     let database = diverge("postgresql", "postgresql", "n2", [insert, "SELECT 1"]);
+    database.lab().node("n2").sh("systemctl start postgresql-app").ok();
     assert_in_sync_only_with_a_new_copy(&database, "postgresql", "\\c shop\nSELECT count(*) FROM orders WHERE id = 1");
 
     // The primary must still see the token when the clients of the replica have taken every connection.
@@ -69,6 +69,34 @@ fn postgresql_with_the_same_timeline_number() {
     assert_eq!(n1.sh("postgresql-app sync n2").ok(), "n2 0");
 }
 
+/// With `minInSync`, commits wait for a replica that is not in sync.
+#[test]
+fn a_diverged_postgresql_replica_confirms_no_commit() {
+    let insert = |rows: &str| format!("\\c shop\nINSERT INTO orders SELECT generate_series({rows})");
+    let database = diverge("postgresql", "postgresql", "n2", [&insert("1, 1000"), &insert("2001, 20000")]);
+    let (lab, cluster) = (database.lab(), &database.cluster);
+    let (n1, n2) = (lab.node("n1"), lab.node("n2"));
+    n1.sh("postgresql-app sync n2").ok();
+    let commit = "runuser -u postgres -- psql shop -c 'INSERT INTO orders VALUES (1)' && touch /tmp/acknowledged";
+    n1.sh(&format!("cd /; {{ {commit}; }} &>/dev/null &")).ok();
+    let count_waiting = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    lab.wait_until(STEP_TIMEOUT, "the commit waits", || database.sql("n1", count_waiting).ok() == "1");
+    let position = database.sql("n1", "SELECT pg_current_wal_flush_lsn()").ok();
+
+    // The lock keeps n2 from changing to its new copy.
+    let hold_lock = "flock /etc/postgresql-app sh -c 'until [ -e /tmp/release ]; do sleep 0.1; done' &>/dev/null &";
+    n2.sh(&format!("{hold_lock} systemctl start postgresql-app")).ok();
+    let has_confirmed =
+        format!("SELECT bool_or(restart_lsn >= '{position}') FROM pg_replication_slots WHERE NOT temporary");
+    lab.wait_until(STEP_TIMEOUT, "n2 has stored the WAL", || database.sql("n1", &has_confirmed).ok() == "t");
+    assert_eq!(n1.sh("postgresql-app sync n2").ok(), "");
+    assert_eq!(database.sql("n1", count_waiting).ok(), "1");
+
+    n2.sh("touch /tmp/release").ok();
+    wait_for_command(cluster, "n1", "postgresql-app sync n2 && test -e /tmp/acknowledged");
+    n2.sh("test -d /var/lib/postgresql/app.before-*").ok();
+}
+
 #[test]
 #[ignore = "takes minutes: make db-test"]
 fn mariadb_with_a_primary_that_has_returned_to_a_snapshot() {
@@ -77,5 +105,6 @@ fn mariadb_with_a_primary_that_has_returned_to_a_snapshot() {
         "INSERT INTO shop.orders VALUES (2); INSERT INTO shop.orders VALUES (3)",
     ];
     let database = diverge("mariadb-replicated", "mariadb", "n1", statements);
+    database.lab().node("n2").sh("systemctl start mariadb-app").ok();
     assert_in_sync_only_with_a_new_copy(&database, "mariadb", "SELECT count(*) FROM shop.orders WHERE id = 1");
 }

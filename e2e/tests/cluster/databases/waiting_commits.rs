@@ -32,6 +32,26 @@ for number, connection in enumerate(reversed(connections[:count - 5] + connectio
 "#;
 const CLIENT_COUNT: usize = 30;
 
+/// The first half connects before the stop is prepared, and the second half after that. Then all commit.
+const ADMINISTRATORS: &str = r#"
+import os, pymysql, subprocess, threading, time
+def connect(count):
+    return [pymysql.connect(unix_socket="/run/mysqld/mysqld.sock", autocommit=True) for _ in range(count)]
+def commit(connection, number):
+    try:
+        connection.cursor().execute("INSERT INTO shop.orders VALUES (%s)", [number])
+        os.write(1, b"acknowledged\n")
+    except Exception:
+        os.write(1, b"failed\n")
+connections = connect(10)
+idle_sessions = connect(500)
+subprocess.run("SUPERVISOR=1 mariadb-app health >/dev/null", shell=True, check=True)
+for number, connection in enumerate(reversed(connections + connect(10)), time.time_ns()):
+    threading.Thread(target=commit, args=[connection, number]).start()
+time.sleep(1)
+subprocess.run("kill $(cat /run/mysqld/mariadb-app.pid)", shell=True, check=True)
+"#;
+
 /// A database without daemons, whose commands the test runs in their place.
 struct Unattended {
     database: Database,
@@ -98,9 +118,25 @@ fn mariadb_acknowledges_none_in_a_restart_a_demotion_or_a_stop() {
     unattended.check_restart_demotion_and_stop("n1", "n2", "max-connections = 700");
 
     // Without waiting commits, it needs no recovery.
-    unattended.run("n1", &format!("systemctl start mariadb-app && {}", unattended.apply(true)));
+    let start_as_primary = format!("systemctl start mariadb-app && {}", unattended.apply(true));
+    unattended.run("n1", &start_as_primary);
     unattended.run("n1", "systemctl stop mariadb-app && journalctl --sync");
     unattended.run("n1", "journalctl -u mariadb-app -n 8 | grep 'Shutdown complete'");
+
+    unattended.run("n1", &start_as_primary);
+    let hang_in_health = "sed -i '1a [ $1 != health ] || exec sleep 60' /usr/local/sbin/mariadb-app";
+    unattended.assert_acknowledges_nothing("n1", &format!("{hang_in_health} && systemctl stop mariadb-app"));
+}
+
+#[test]
+fn mariadb_acknowledges_no_commit_that_an_administrator_begins_during_a_stop() {
+    let unattended = Unattended::new("mariadb-replicated", "mariadb");
+    let lab = unattended.database.lab();
+    cut_replication(lab.node("n2"));
+    unattended.database.write_file("administrators.py", ADMINISTRATORS);
+    let script = "/usr/bin/python3 /srv/shared/prod/administrators.py | sort | uniq -c";
+    assert_eq!(lab.node("n1").sh_for(script, STEP_TIMEOUT).ok().trim(), "20 failed");
+    wait_for_command(&unattended.database.cluster, "n1", "journalctl -u mariadb-app -n 8 | grep 'Shutdown complete'");
 }
 
 #[test]
