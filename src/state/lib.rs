@@ -77,7 +77,7 @@ pub use data::file_reports::{
     FileReport, FileReportInvalidation, FileReportRecord, FileReports, NodeFileReport, OutOfDateFileSet,
     resource_placements_of,
 };
-pub use data::first_primary::{FirstPositions, FirstPrimary};
+pub use data::first_primary::{DataIdentity, FirstPositions, FirstPrimary};
 pub use data::guest_hosts::{HostFacts, HostFault, HostReport};
 pub use data::guest_records::{
     Backup, FailedBackup, GuestCommand, GuestRecord, GuestRecords, GuestReport, GuestStopKind, InsertedImage,

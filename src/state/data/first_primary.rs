@@ -6,16 +6,36 @@
 //! its promotion, and a dry run shows the usual case.
 //!
 //! Invariant: no replica is promoted while another one is known to have more data, or while data exists and an eligible
-//! node has not answered. A built-in database starts empty only when all its replicas have answered.
+//! node has not answered. A resource starts empty only when all its replicas have answered.
 
 use crate::apply::ApplyContext;
 use crate::{EventKind, Feature, Phase, PrimaryRecord, State};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{FileSet, InstanceId, LogIndex, NodeId, ResourceId, Role, Spec};
+use hafen_model::{AgentRef, FileSet, InstanceId, LogIndex, NodeId, ResourceId, Role, Spec};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The answers of the running replicas. None if the command has failed.
 pub type FirstPositions = BTreeMap<NodeId, Option<u64>>;
+
+/// What shows that two resources may use the same data on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DataIdentity {
+    /// The data directory of a built-in database.
+    Directory(String),
+    /// Of all other resources, hafen knows only which agent or unit writes the data.
+    Agent(AgentRef),
+}
+
+impl DataIdentity {
+    fn of(spec: &Spec, resource: &ResourceId) -> Option<Self> {
+        if let Some(database) = &spec.files.of_resource(resource)?.database {
+            return Some(Self::Directory(database.data_dir.clone()));
+        }
+        Some(Self::Agent(spec.resources.get(resource)?.agent.clone()))
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FirstPrimary {
@@ -71,21 +91,24 @@ impl State {
         Some(FirstPrimary::OneOf(copies.into_keys().cloned().collect()))
     }
 
-    /// No answer has shown data. A user's own `position` may fail on an empty node, and a spare node runs no replica
-    /// that could answer, so neither delays a new service.
+    /// No answer has shown data. A spare node runs no replica that could answer, so it does not delay a new service.
     fn first_primary_without_data(
         &self,
         resource: &ResourceId,
         file_set: &FileSet,
         mut silent: BTreeSet<NodeId>,
     ) -> FirstPrimary {
+        let answers = self.first_positions.get(resource).cloned().unwrap_or_default();
+        // A user's own `position` may have no other way to say that a node is empty.
+        if file_set.has_data_command().is_none() && answers.values().all(Option::is_none) {
+            silent.retain(|node| !answers.contains_key(node));
+        }
         let empty_nodes = Vec::from_iter(file_set.eligible_nodes.keys().filter(|node| !silent.contains(*node)));
         let lacks_replicas = self.limits(resource).is_some_and(|limits| empty_nodes.len() < limits.total as usize);
-        if file_set.has_data_command().is_none() || silent.is_empty() || !lacks_replicas {
+        if silent.is_empty() || !lacks_replicas {
             return FirstPrimary::Any;
         }
-        let running_nodes = self.first_positions.get(resource).into_iter().flat_map(BTreeMap::keys);
-        let Some(candidate) = empty_nodes.into_iter().chain(running_nodes).next().cloned() else {
+        let Some(candidate) = empty_nodes.into_iter().chain(answers.keys()).next().cloned() else {
             return FirstPrimary::AwaitsAnswers;
         };
         silent.remove(&candidate);
@@ -148,24 +171,25 @@ impl State {
         }
     }
 
-    /// Called before the target changes. The record of a removed database becomes void when another one takes its data
-    /// directory, because that one has its own failovers, and a revert may bring the first one back.
+    /// Called before the target changes. The record of a removed resource becomes void when another one takes its data,
+    /// because that one has its own failovers, and a revert may bring the first one back.
     pub(crate) fn forget_primaries_of_reused_data(&mut self, next_spec: &Spec) {
         let Some(current_spec) = self.spec_if_has(Feature::FirstPositions).cloned() else { return };
         for (resource, record) in &mut self.primaries {
             if next_spec.resources.contains_key(resource) {
-                record.removed_data_dir = None;
+                record.removed_data = None;
                 continue;
             }
-            if let Some(file_set) = current_spec.files.of_resource(resource) {
-                record.removed_data_dir = data_dir_of(file_set).map(str::to_owned);
+            if current_spec.resources.contains_key(resource) {
+                record.removed_data = DataIdentity::of(&current_spec, resource);
             }
-            let Some(data_dir) = record.removed_data_dir.as_deref() else { continue };
-            let uses_same_data = |file_set: &FileSet| {
-                data_dir_of(file_set) == Some(data_dir)
-                    && file_set.eligible_nodes.keys().any(|node| record.is_current(node))
+            let Some(data) = &record.removed_data else { continue };
+            let takes_data = |other: &ResourceId| {
+                DataIdentity::of(next_spec, other).as_ref() == Some(data)
+                    && DataIdentity::of(&current_spec, other).as_ref() != Some(data)
+                    && next_spec.files.of_resource(other).is_some_and(|file_set| has_current_node(file_set, record))
             };
-            if next_spec.files.sets.values().any(uses_same_data) {
+            if next_spec.resources.keys().any(takes_data) {
                 record.forget_current_replicas();
             }
         }
@@ -205,6 +229,6 @@ impl State {
     }
 }
 
-fn data_dir_of(file_set: &FileSet) -> Option<&str> {
-    Some(&file_set.database.as_ref()?.data_dir)
+fn has_current_node(file_set: &FileSet, record: &PrimaryRecord) -> bool {
+    file_set.eligible_nodes.keys().any(|node| record.is_current(node))
 }

@@ -8,7 +8,7 @@
 //! - a node that may have writes which the primary lacks runs no `rejoin` before an operator allows it.
 
 use crate::apply::ApplyContext;
-use crate::{Claim, ClaimKey, EventKind, FailureKind, Feature, Phase, PositionRound, State, SyncRecord};
+use crate::{Claim, ClaimKey, DataIdentity, EventKind, FailureKind, Feature, Phase, PositionRound, State, SyncRecord};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Digest, FileSet, LogIndex, NodeId, ResourceId, Role, Spec};
 use serde::{Deserialize, Serialize};
@@ -48,9 +48,9 @@ pub struct PrimaryRecord {
     /// promoted another replica by hand.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub left_git: bool,
-    /// The data directory of a built-in database, while that is not in git.
+    /// Set while the resource is not in git.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub removed_data_dir: Option<String>,
+    pub removed_data: Option<DataIdentity>,
     /// The nodes that were the primary before, and had not rejoined when the current primary was promoted. Nodes
     /// that became diverged are not listed, because an operator decides about their data.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]

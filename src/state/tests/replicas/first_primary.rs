@@ -67,11 +67,9 @@ hafen_model::found_by!(
 );
 
 #[test]
-fn a_node_without_an_answer_is_awaited_for_a_built_in_database_or_if_data_exists() {
+fn a_node_without_an_answer_is_awaited() {
     for is_lost in [false, true] {
-        for (is_built_in, position, expected) in
-            [(false, 0, vec!["n1", "n2"]), (false, 1, vec![]), (true, 0, vec![]), (true, 1, vec![])]
-        {
+        for (is_built_in, position) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
             let mut fixture = new_cluster(is_built_in);
             fixture.answer("n1", Some(position));
             if is_lost {
@@ -79,9 +77,19 @@ fn a_node_without_an_answer_is_awaited_for_a_built_in_database_or_if_data_exists
             } else {
                 fixture.answer("n2", None);
             }
-            assert_eq!(fixture.promotable_nodes(), expected);
+            assert_eq!(fixture.promotable_nodes(), [""; 0]);
         }
     }
+}
+
+#[test]
+fn a_users_command_that_fails_everywhere_means_no_data_if_it_has_run_everywhere() {
+    let mut fixture = new_cluster(false);
+    fixture.answer("n1", None);
+    fixture.answer("n2", None);
+    assert_eq!(fixture.promotable_nodes(), ["n1", "n2"]);
+    fixture.fence_off("n2");
+    assert_eq!(fixture.promotable_nodes(), [""; 0]);
 }
 
 #[test]
@@ -108,19 +116,25 @@ fn an_operator_is_asked_if_no_replica_can_answer() {
 
 #[test]
 fn a_removed_database_forgets_its_primary_when_another_one_takes_its_data() {
-    for (data_dir, expected) in [("/srv/db", None), ("/srv/other", Some("n1".into()))] {
-        let mut fixture = new_cluster(true);
+    for (is_built_in, has_same_data) in [(true, true), (true, false), (false, true), (false, false)] {
+        let mut fixture = new_cluster(is_built_in);
         let record = PrimaryRecord { node: Some("n1".into()), ..PrimaryRecord::default() };
         fixture.state.primaries.insert("drbd".into(), record);
         let spec = &mut fixture.manifests.spec;
-        spec.resources.remove("drbd");
+        let mut resource = spec.resources.remove("drbd").unwrap();
         spec.clones.remove("ms");
         let (_, mut file_set) = Arc::make_mut(&mut spec.files).sets.pop_first().unwrap();
         fixture.push("3");
-        file_set.database.as_mut().unwrap().data_dir = data_dir.into();
-        Arc::make_mut(&mut fixture.manifests.spec.files).sets.insert(FileSetId::Resource("db".into()), file_set);
+        match &mut file_set.database {
+            _ if has_same_data => {}
+            Some(database) => database.data_dir = "/srv/other".into(),
+            None => resource.agent = "systemd:other".parse().unwrap(),
+        }
+        let spec = &mut fixture.manifests.spec;
+        spec.resources.insert("successor".into(), resource);
+        Arc::make_mut(&mut spec.files).sets.insert(FileSetId::Resource("successor".into()), file_set);
         fixture.push("4");
-        assert_eq!(fixture.state.primaries["drbd"].node, expected);
+        assert_eq!(fixture.state.primaries["drbd"].node.is_none(), has_same_data, "built in: {is_built_in}");
     }
 }
 
