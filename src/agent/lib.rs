@@ -38,6 +38,7 @@ mod leftovers;
 #[doc(hidden)]
 pub mod metadata;
 pub mod mounts;
+mod netlink;
 mod ocf;
 pub mod pacemaker;
 mod presence;

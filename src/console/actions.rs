@@ -155,6 +155,7 @@ impl<'a> ActionRequest<'a> {
             | Operation::PowerOffGuest { .. }
             | Operation::BackUpGuest { .. }
             | Operation::FormatDisk { .. }
+            | Operation::SwitchDisk { .. }
             | Operation::AdoptDisk { .. } => vec![summary],
             Operation::Maintenance { .. } => {
                 vec!["Services that fail during maintenance are not restarted or moved.".into()]

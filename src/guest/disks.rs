@@ -38,6 +38,7 @@ impl Work<'_> {
         if disk.location.is_drbd_pair() {
             self.prepare_drbd_disk(&volume, disk, timeout)
         } else {
+            self.take_down_drbd_resource(&volume)?;
             self.prepare_unreplicated_disk(&volume, disk)
         }
     }

@@ -7,9 +7,10 @@ use crate::{
     GuestError, GuestResult, GuestVolume, RETRY_INTERVAL, RetryLoopOutcome, VolumeCreationStage, Work,
 };
 use hafen_model::planted::{Planted, planted};
-use hafen_model::spec::guest::GuestDisk;
+use hafen_model::spec::guest::{DiskLocation, GuestDisk};
 use hafen_model::{DiskId, LogIndex, NodeId};
-use hafen_state::{DiskReplicaState, DiskReport, Refusal};
+use hafen_state::{DiskReplicaState, DiskReport, Feature, Refusal};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// hafen's answer to DRBD's `fence-peer` handler. DRBD runs the handler when a primary has lost its peer, and blocks
@@ -55,11 +56,11 @@ impl Work<'_> {
     }
 
     /// The other node of a DRBD disk.
-    fn peer<'v>(&self, volume: &'v GuestVolume) -> Result<&'v NodeId, DiskError> {
+    pub(super) fn peer<'v>(&self, volume: &'v GuestVolume) -> Result<&'v NodeId, DiskError> {
         volume.record.location.peer_of(self.node).ok_or_else(|| DiskError::NoReplicaOnNode(self.node.clone()))
     }
 
-    fn report_peer_replica_outdated(&self, volume: &GuestVolume) -> GuestResult {
+    pub(super) fn report_peer_replica_outdated(&self, volume: &GuestVolume) -> GuestResult {
         self.report_disk(&volume.id, DiskReport::Behind(self.peer(volume)?.clone()))
     }
 
@@ -77,7 +78,14 @@ impl Work<'_> {
         {
             self.begin_disk_creation(id, disk)?;
         }
+        if volume.record.needs_drbd_metadata {
+            self.add_drbd_metadata(volume)?;
+        }
         self.retry(timeout, RETRY_INTERVAL, || {
+            // The commit that has added the volume may be undone while its peer is not ready.
+            if volume.record.volume.is_some() {
+                self.target_volume(id)?;
+            }
             let status = self.ensure_drbd_resource_up(&self.volume(id)?)?;
             self.try_promote_drbd_disk(&self.volume(id)?, status)
         })?;
@@ -95,12 +103,33 @@ impl Work<'_> {
         self.fill_new_disk(&volume, disk, size)
     }
 
+    /// Puts DRBD below a disk that has got a second node. Each attempt extends the volume first, so that the metadata
+    /// at its end overwrites no data.
+    fn add_drbd_metadata(&self, volume: &GuestVolume) -> GuestResult {
+        self.take_down_drbd_resource(volume)?;
+        let mut unreplicated = volume.clone();
+        if let DiskLocation::Volume { nodes, .. } = &mut unreplicated.record.location {
+            nodes.retain(|node| node == self.node);
+        }
+        let Some(ClusterOwnedVolume { size, .. }) = self.find_cluster_owned_volume(&unreplicated)? else {
+            return Err(DiskError::Missing(unreplicated.record.location).into());
+        };
+        if Some(size) > volume.record.size {
+            self.report_disk(&volume.id, DiskReport::Created(size))?;
+        }
+        self.host.extend_volume(volume, size)?;
+        for request in [DrbdRequest::Format, DrbdRequest::Up, DrbdRequest::Promote { force: true }] {
+            self.host.drbd(volume, request)?;
+        }
+        self.report_disk(&volume.id, DiskReport::DrbdMetadataAdded)
+    }
+
     fn try_promote_drbd_disk(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult<RetryLoopOutcome> {
         let peer = self.peer(volume)?;
         if status.is_primary {
             Ok(RetryLoopOutcome::Done(()))
         } else if volume.record.created {
-            self.report_first_comparison(volume, status)?;
+            self.report_comparison(volume, status)?;
             self.try_promote_existing_drbd_disk(volume, peer, status)
         } else {
             self.try_promote_new_drbd_disk(volume, peer, status)
@@ -118,9 +147,19 @@ impl Work<'_> {
         // A DRBD connection is not enough, because the peer may still have a volume of an earlier cluster attached. So
         // also wait for the peer's report, which it sends only after it has checked its volume.
         let peer_replica = disk_record.replicas.get(peer);
-        if status.peer.is_none() || peer_replica.is_none_or(|replica| replica.state == DiskReplicaState::Down) {
-            let peer_error = peer_replica.map(|replica| replica.error.clone()).unwrap_or_default();
-            return Ok(RetryLoopOutcome::Retry(DiskError::PeerNotReady { peer: peer.clone(), peer_error }.into()));
+        let is_peer_up = peer_replica.is_some_and(|replica| replica.state != DiskReplicaState::Down);
+        if !is_peer_up || status.peer.is_none() {
+            let error = match self.cluster.state().spec().and_then(|spec| spec.host_address(peer)) {
+                Some(address) if is_peer_up => DiskError::PeerUnreachable {
+                    peer: peer.clone(),
+                    address: SocketAddr::new(address, disk_record.port),
+                },
+                Some(_) | None => {
+                    let peer_error = peer_replica.map(|replica| replica.error.clone()).unwrap_or_default();
+                    DiskError::PeerNotReady { peer: peer.clone(), peer_error }
+                }
+            };
+            return Ok(RetryLoopOutcome::Retry(error.into()));
         }
         self.report_disk(&volume.id, DiskReport::Creating { size: disk_record.size.unwrap_or_default(), percent: 0 })?;
         self.report_peer_replica_outdated(volume)?;
@@ -193,30 +232,50 @@ impl Work<'_> {
         {
             self.report_disk(&volume.id, DiskReport::Created(size))?;
         }
-        let outdated_mark = disk_record.outdated_replicas.get(self.node);
-        // The index of the log entry that says that this node's disk replica must not be used any more, if there is
-        // one. Such a replica is emptied and then gets a full resync from the peer.
-        let untrusted_since_index = outdated_mark
-            .filter(|outdated_mark| outdated_mark.must_be_recreated)
-            .map(|outdated_mark| outdated_mark.noted_at);
+        let must_be_recreated = self.recreation_mark(volume).is_some();
         let status = match self.host.drbd_status(volume)? {
             Some(status) if status.is_primary => status,
-            Some(status) if untrusted_since_index.is_none() && status.disk_state != DrbdDiskState::Diskless => status,
+            Some(status) if !must_be_recreated && status.disk_state != DrbdDiskState::Diskless => status,
             Some(_) | None => {
                 self.take_down_drbd_resource(volume)?;
-                if let Some(noted_at) = untrusted_since_index {
-                    self.mark_disk_replica_empty(volume, noted_at)?;
-                }
-                self.bring_drbd_resource_up(volume)?;
+                self.prepare_disk_replica(volume)?;
+                self.host.drbd(volume, DrbdRequest::Up)?;
                 self.require_drbd_status(volume)?
             }
         };
-        if status.is_standalone {
-            let discard_local_changes =
-                outdated_mark.is_some() && disk_record.outdated_peer_replica(self.node).is_none() && !status.is_primary;
-            self.host.drbd(volume, DrbdRequest::Connect { discard: discard_local_changes })?;
+        self.report_past_disk_error(volume)?;
+        if status.is_standalone && !disk_record.has_split_brain {
+            let discard = !status.is_primary && self.may_discard_local_changes(volume);
+            self.host.drbd(volume, DrbdRequest::Connect { discard })?;
         }
         Ok(status)
+    }
+
+    /// Whether this copy yields if both have changed. A copy that merely has missed writes has no changes of its own.
+    fn may_discard_local_changes(&self, volume: &GuestVolume) -> bool {
+        let Some(outdated_mark) = volume.record.outdated_replicas.get(self.node) else { return false };
+        volume.record.outdated_peer_replica(self.node).is_none()
+            && (outdated_mark.is_loss_accepted || !self.cluster.state().has(Feature::WatchedDisks))
+    }
+
+    /// Gives a primary that works on the disk of its peer its own disk back, if that works again.
+    pub(super) fn reattach_failed_disk(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult {
+        if status.is_primary
+            && status.disk_state == DrbdDiskState::Diskless
+            && status.is_peer_up_to_date()
+            && volume.record.outdated_replicas.contains_key(self.node)
+        {
+            self.prepare_disk_replica(volume)?;
+            self.host.drbd(volume, DrbdRequest::Attach)?;
+        }
+        Ok(())
+    }
+
+    /// The index of the log entry that says that this node's disk replica must not be used any more, if there is one.
+    /// Such a replica is emptied and then gets a full resync from the peer.
+    fn recreation_mark(&self, volume: &GuestVolume) -> Option<LogIndex> {
+        let outdated_mark = volume.record.outdated_replicas.get(self.node)?;
+        outdated_mark.must_be_recreated.then_some(outdated_mark.noted_at)
     }
 
     /// Marks this node's disk replica as empty, so that it gets new DRBD metadata and a full resync.
@@ -241,8 +300,11 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Creates and formats the volume if necessary, and attaches it to DRBD.
-    fn bring_drbd_resource_up(&self, volume: &GuestVolume) -> GuestResult {
+    /// Creates and formats the volume if necessary, so that DRBD can attach it.
+    fn prepare_disk_replica(&self, volume: &GuestVolume) -> GuestResult {
+        if let Some(noted_at) = self.recreation_mark(volume) {
+            self.mark_disk_replica_empty(volume, noted_at)?;
+        }
         let disk_record = &volume.record;
         let stage = self.find_cluster_owned_volume(volume)?.map(|existing_volume| existing_volume.stage);
         if disk_record.created && matches!(stage, None | Some(VolumeCreationStage::Allocated)) {
@@ -265,53 +327,16 @@ impl Work<'_> {
                 self.host.set_volume_creation_stage(volume, VolumeCreationStage::Formatted)?;
             }
         }
-        self.host.drbd(volume, DrbdRequest::Up)
-    }
-
-    /// Takes the disk's DRBD resource down on this node. Does nothing if the disk is not replicated or is down already.
-    pub(super) fn take_down_drbd_resource(&self, volume: &GuestVolume) -> GuestResult {
-        if volume.record.location.is_drbd_pair() && self.host.drbd_status(volume)?.is_some() {
-            self.host.drbd(volume, DrbdRequest::Down)?;
-        }
         Ok(())
     }
 
-    /// Reports that this node has the newest data of an adopted disk, once DRBD has shown that.
-    fn report_first_comparison(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult {
-        let has_met_copy = status.peer.is_some_and(|peer| peer.disk_state != DrbdDiskState::Diskless);
-        let has_newest_data = status.disk_state == DrbdDiskState::UpToDate && (has_met_copy || status.is_primary);
-        if !volume.record.awaits_comparison || !has_newest_data {
-            return Ok(());
+    /// Takes the disk's DRBD resource down on this node. Does nothing if the disk was never replicated or is down already.
+    pub(super) fn take_down_drbd_resource(&self, volume: &GuestVolume) -> GuestResult {
+        let may_be_up = volume.record.location.is_drbd_pair() || volume.record.has_left_pair(self.node);
+        if may_be_up && self.host.drbd_status(volume)?.is_some() {
+            self.host.drbd(volume, DrbdRequest::Down)?;
         }
-        self.report_disk(&volume.id, DiskReport::Compared { is_peer_current: status.is_peer_up_to_date() })
-    }
-
-    /// Reports to the cluster which disk replica has missed writes or is in sync again. The caller must read
-    /// `drbd_status` after `volume`, so that the status is not older than the disk's record.
-    pub(super) fn report_drbd_sync_state(&self, volume: &GuestVolume, drbd_status: DrbdStatus) -> GuestResult {
-        let GuestVolume { id, record: disk_record } = volume;
-        let peer = self.peer(volume)?;
-        self.report_first_comparison(volume, drbd_status)?;
-        if let Some(outdated_mark) = disk_record.outdated_replicas.get(peer)
-            && !outdated_mark.must_be_recreated
-            && drbd_status.is_in_sync()
-        {
-            return self.report_disk(id, DiskReport::CaughtUp { node: peer.clone(), noted_at: outdated_mark.noted_at });
-        }
-        if !drbd_status.is_primary || disk_record.outdated_replicas.contains_key(self.node) {
-            return Ok(());
-        }
-        // DRBD does not run the `fence-peer` handler when the local disk fails, so the failure is reported here.
-        if drbd_status.disk_state == DrbdDiskState::Diskless {
-            self.report_disk(id, DiskReport::Behind(self.node.clone()))
-        } else if drbd_status.is_suspended && drbd_status.peer.is_none() {
-            self.report_peer_replica_outdated(volume)?;
-            self.host.drbd(volume, DrbdRequest::ResumeWrites)
-        } else if !drbd_status.is_peer_up_to_date() && !disk_record.is_peer_replica_outdated(self.node) {
-            self.report_peer_replica_outdated(volume)
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 
     /// Makes all writes fail that DRBD is blocking on the guest's disks.

@@ -93,6 +93,15 @@ pub enum DiskError {
     /// reported, or empty.
     #[error("cannot create the replicated disk until {peer} is ready. {peer_error}")]
     PeerNotReady { peer: NodeId, peer_error: String },
+    #[error("DRBD cannot reach {peer} at {address}; open that TCP port on both nodes")]
+    PeerUnreachable { peer: NodeId, address: std::net::SocketAddr },
+    #[error(
+        "each copy has writes that the other lacks; `hafen disk accept {0} --on NODE` keeps those of one node, and \
+         loses the others"
+    )]
+    SplitBrain(DiskId),
+    #[error("the disk's device is still open: {0}")]
+    DeviceOpen(String),
     #[error("DRBD is not connected to {peer}, whose copy of the disk may be newer")]
     PeerMayHaveNewerData { peer: NodeId },
     #[error("the local copy of the disk is incomplete (DRBD is Inconsistent or Diskless)")]

@@ -81,8 +81,20 @@ pub trait GuestHost {
     fn has_drbd_metadata(&self, _volume: &GuestVolume) -> GuestResult<bool> {
         Ok(true)
     }
-    /// Gives a DRBD resource that is up the current [`GuestClusterView::drbd_secret`].
-    fn update_drbd_secret(&self, _volume: &GuestVolume) -> GuestResult {
+    /// Gives a DRBD resource that is up the current addresses, options and [`GuestClusterView::drbd_secret`]. New
+    /// addresses end its connection.
+    fn update_drbd_config(&self, _volume: &GuestVolume) -> GuestResult {
+        Ok(())
+    }
+    /// False while DRBD may still be connected to a node that has left the pair.
+    fn has_current_drbd_addresses(&self, _volume: &GuestVolume) -> GuestResult<bool> {
+        Ok(true)
+    }
+    /// DRBD itself notes an event on the host's own disk, so it outlasts a reboot and needs no daemon.
+    fn has_drbd_event(&self, _volume: &GuestVolume, _event: DrbdEvent) -> GuestResult<bool> {
+        Ok(false)
+    }
+    fn forget_drbd_event(&self, _volume: &GuestVolume, _event: DrbdEvent) -> GuestResult {
         Ok(())
     }
     /// The id of this host in a DRBD resource that is up. None for DRBD 8.
@@ -213,6 +225,15 @@ impl DrbdStatus {
     }
 }
 
+/// What DRBD's status no longer shows afterwards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DrbdEvent {
+    /// The local disk has failed, and was detached.
+    DiskError,
+    /// A connection was refused, because each copy has writes that the other lacks.
+    SplitBrain,
+}
+
 /// The states of a disk, by DRBD's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DrbdDiskState {
@@ -229,6 +250,8 @@ pub enum DrbdRequest {
     Format,
     Up,
     Down,
+    /// Gives a resource that is up its local disk back.
+    Attach,
     /// Connects to the peer. If `discard` is set and both nodes have changed the disk (split brain), this node's
     /// changes are discarded.
     Connect {

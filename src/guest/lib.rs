@@ -27,6 +27,7 @@ mod lifecycle;
 mod migration;
 mod previous_names;
 mod reconcile;
+mod replica_reports;
 mod reservation;
 mod volume;
 
@@ -34,8 +35,8 @@ pub use backup::{BackupError, BackupHost, BackupProgress, ThawOutcome};
 pub use drbd::DrbdFencePeerVerdict;
 pub use error::{DiskError, DiskReportError, GuestError, GuestResult, MigrationError, PeerRefusal};
 pub use host::{
-    DrbdDiskState, DrbdPeer, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest, GuestPeerResponse,
-    GuestStartKind, GuestVolume, LibvirtRequest, MigrationProgress, VolumeCreationStage, VolumeInfo,
+    DrbdDiskState, DrbdEvent, DrbdPeer, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest,
+    GuestPeerResponse, GuestStartKind, GuestVolume, LibvirtRequest, MigrationProgress, VolumeCreationStage, VolumeInfo,
 };
 #[doc(hidden)]
 pub use previous_names::*;

@@ -19,14 +19,12 @@ impl Work<'_> {
     /// until the cluster state changes.
     pub fn reconcile(&self) -> Option<Duration> {
         let state = self.cluster.state();
-        if state.is_unmanaged_on(self.name, self.node) {
-            // hafen has begun a backup or a freeze itself, so it ends them in maintenance too.
-            let guest = state.effective_guest_settings(self.name)?;
-            return self.reconcile_backup(&state, guest).unwrap_or(Some(SLOW_RECONCILE_INTERVAL));
-        }
         let mut delays = Vec::new();
         if let Some(guest) = state.effective_guest_settings(self.name) {
-            delays.push(self.reconcile_guest(&state, guest).unwrap_or(Some(FAST_RECONCILE_INTERVAL)));
+            if !state.is_unmanaged_on(self.name, self.node) {
+                delays.push(self.reconcile_guest(&state, guest).unwrap_or(Some(FAST_RECONCILE_INTERVAL)));
+            }
+            // hafen has begun a backup or a freeze itself, so it ends them in maintenance too.
             delays.push(self.reconcile_backup(&state, guest).unwrap_or(Some(SLOW_RECONCILE_INTERVAL)));
         }
         for (id, disk_record) in state.disks_of(self.name) {
@@ -75,22 +73,35 @@ impl Work<'_> {
     /// Reconciles one disk, and reports its state if that has changed. Returns the delay until the next run.
     fn reconcile_disk(&self, state: &State, volume: &GuestVolume) -> Option<Duration> {
         let GuestVolume { id, record: disk_record } = volume;
-        let has_replica =
-            disk_record.location.peer_of(self.node).is_some() && (disk_record.size.is_some() || disk_record.adopted);
+        let has_replica = disk_record.location.peer_of(self.node).is_some()
+            && (disk_record.size.is_some() || disk_record.adopted)
+            && !disk_record.needs_drbd_metadata;
         let is_needed = disk_record.orphaned_since_ms.is_none() || state.is_disk_in_use(id);
+        let is_unmanaged = state.is_unmanaged_on(self.name, self.node);
+        if is_unmanaged && !(has_replica && is_needed) {
+            return None;
+        }
         let mut drbd_status = None;
-        let result = if disk_record.destroy_pending_on.contains(self.node) {
+        let result = if is_unmanaged {
+            self.host.drbd_status(volume).and_then(|status| {
+                drbd_status = status;
+                status.map_or(Ok(()), |status| self.observe_drbd_replica(state, volume, status))
+            })
+        } else if disk_record.destroy_pending_on.contains(self.node) {
             self.destroy(volume)
         } else if has_replica && is_needed {
             self.ensure_drbd_resource_up(volume).and_then(|status| {
                 drbd_status = Some(status);
                 self.reconcile_drbd_replica(state, volume, status)
             })
-        } else if has_replica {
+        } else if has_replica || disk_record.former_nodes.contains(self.node) {
             self.take_down_drbd_resource(volume)
         } else {
             self.reconcile_disk_in_use(state, volume)
         };
+        if disk_record.former_nodes.contains(self.node) && disk_record.destroy_pending_on.is_empty() {
+            return result.is_err().then_some(SLOW_RECONCILE_INTERVAL);
+        }
 
         let replica_state = drbd_status.map_or(DiskReplicaState::Down, |status| replica_state(status.disk_state));
         let error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
@@ -112,7 +123,7 @@ impl Work<'_> {
         match drbd_status {
             Some(status) if self.is_drbd_settled(volume, status) => Some(SLOW_RECONCILE_INTERVAL),
             Some(_) => Some(FAST_RECONCILE_INTERVAL),
-            None if result.is_err() || (disk_record.volume.is_some() && self.runs_here(state)) => {
+            None if result.is_err() || is_unmanaged || (disk_record.volume.is_some() && self.runs_here(state)) => {
                 Some(SLOW_RECONCILE_INTERVAL)
             }
             None => None,
@@ -128,8 +139,24 @@ impl Work<'_> {
         if status.is_in_sync() {
             return volume.record.outdated_replicas.is_empty();
         }
+        let waits_for_disk =
+            status.disk_state == DrbdDiskState::Diskless && volume.record.outdated_replicas.contains_key(self.node);
+        if waits_for_disk || volume.record.has_split_brain {
+            return true;
+        }
         let waits_for_peer = status.peer.is_none() && !status.is_standalone && !status.is_suspended;
         status.is_primary && waits_for_peer && volume.record.is_peer_replica_outdated(self.node)
+    }
+
+    /// What remains of [`Self::reconcile_drbd_replica`] in a maintenance.
+    fn observe_drbd_replica(&self, state: &State, volume: &GuestVolume, status: DrbdStatus) -> GuestResult {
+        if state.is_migrating(self.name) {
+            return Ok(());
+        }
+        self.report_past_disk_error(volume)?;
+        self.report_drbd_sync_state(volume, status)?;
+        self.report_resync_progress(state, volume, status);
+        self.report_split_brain(volume, status)
     }
 
     /// Reconciles the DRBD role, options and size of a disk whose DRBD resource is up on this node.
@@ -148,8 +175,9 @@ impl Work<'_> {
         disable_dual_primary_result?;
         self.report_resync_progress(state, volume, status);
         self.record_drbd_node_id(state, volume)?;
+        self.report_split_brain(volume, status)?;
         if !status.is_standalone {
-            self.host.update_drbd_secret(volume)?;
+            self.host.update_drbd_config(volume)?;
         }
 
         let size_to_grow_to = self.size_to_grow_to(volume);
@@ -165,7 +193,8 @@ impl Work<'_> {
         if let Some(size) = size {
             self.host.extend_volume(volume, size)?;
         }
-        self.reconcile_disk_in_use(state, volume)
+        let attach_result = self.reattach_failed_disk(volume, status);
+        self.reconcile_disk_in_use(state, volume).and(attach_result)
     }
 
     /// Grows a disk if its guest or volume runs on this node.

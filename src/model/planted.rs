@@ -274,6 +274,12 @@ MinInSyncIgnored,
 FirstPrimaryIsGuessed,
 /// A copy of an adopted DRBD disk is used before it has met the other one.
 AdoptedCopyIsTrusted,
+/// A copy of a DRBD disk is used without a comparison, although its daemon was away during a maintenance.
+UnwatchedCopyIsTrusted,
+/// A failed disk is marked as behind, although the other copy is older.
+LastCopyMarkedBehind,
+/// The `from` or `initial` of a reverted commit counts as the decision to return to its disk.
+RevertReturnsToOldDisk,
 /// A replica is promoted although another one has a higher position.
 PositionsIgnored,
 /// A replica that is ahead of the new primary does not run `rejoin`.

@@ -122,6 +122,7 @@ impl State {
         self.advance_key_renewals(ctx);
         self.update_guest_records(ctx);
         self.forget_adopted_reservations();
+        self.update_data_locations();
         self.advance_restarts(ctx);
     }
 

@@ -170,6 +170,13 @@ pub enum Feature {
     FirstPositions,
     /// The two copies of a DRBD disk have a shared secret and stored node ids, and are compared after an adoption.
     DrbdPeers,
+    /// The log knows where each service last wrote, and a commit cannot hide that.
+    DataLocations,
+    /// A copy of a disk that hafen could not watch is compared first, and only an operator discards one. A volume is
+    /// monitored after a maintenance, before its service starts.
+    WatchedDisks,
+    /// A commit can change the nodes of a volume's disk.
+    DiskMoves,
 }
 
 impl Feature {
@@ -253,7 +260,7 @@ impl Feature {
             | Self::BalancerRoutes
             | Self::Restarts
             | Self::VerifiedTurns => 5,
-            Self::FirstPositions | Self::DrbdPeers => 6,
+            Self::FirstPositions | Self::DrbdPeers | Self::DataLocations | Self::WatchedDisks | Self::DiskMoves => 6,
         }
     }
 }

@@ -71,6 +71,7 @@ pub use command::{
     AssignedPlacement, AssignmentChange, Command, Entry, FailureKind, FenceDeviceCheckVerdict, FenceOutcome,
     NodeJoinInfo, OperationReport, Precondition, ProbeReport, RequiredInstanceState,
 };
+pub use data::data_locations::{DataLocation, DataLocationSwitch, PathRecord, ServiceDataRecord};
 pub use data::disk_commands::{DiskCommand, DiskReport, MAX_DISK_ERROR_CHARS, OperatorDiskDecision};
 pub use data::disks::{DiskRecord, DiskReplicaRecord, DiskReplicaState, DiskUnusableReason, OutdatedDiskReplica};
 pub use data::file_reports::{
@@ -313,6 +314,9 @@ pub struct State {
     /// feature level 6.
     #[serde(skip)]
     pub first_positions: BTreeMap<ResourceId, FirstPositions>,
+    /// Where each service with volumes last wrote. Stored since format 6.
+    #[serde(skip)]
+    pub data_locations: BTreeMap<ResourceId, ServiceDataRecord>,
     /// The claims of stateless services that depend on the lease of each node. Stored since format 5.
     #[serde(skip)]
     pub leases: BTreeMap<NodeId, NodeLease>,

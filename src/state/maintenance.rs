@@ -85,14 +85,18 @@ impl State {
     }
 
     /// Keeps the promotable resources of these claims unmanaged until each claim was monitored again. So too stateless
-    /// addresses, because one that runs with a lease ends the wait for the probes of lost nodes.
+    /// addresses, because one that runs with a lease ends the wait for the probes of lost nodes, and volumes, which
+    /// somebody may have unmounted.
     fn require_monitors_after_maintenance(&mut self, is_affected: impl Fn(&ClaimKey) -> bool) {
         let mut keys = Vec::new();
         for (key, claim) in self.claims.iter().filter(|(key, _)| is_affected(key)) {
             let is_address_without_lease = self.is_stateless(&key.instance.resource)
                 && self.floating_address_of(claim).is_some()
                 && !self.is_claim_leased(key, claim);
-            if claim.role != Role::Started || is_address_without_lease {
+            let is_volume = self
+                .spec_if_has(Feature::WatchedDisks)
+                .is_some_and(|spec| spec.volumes.contains_key(&key.instance.resource));
+            if claim.role != Role::Started || is_address_without_lease || is_volume {
                 keys.push(key.clone());
             }
         }

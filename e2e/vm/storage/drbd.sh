@@ -4,6 +4,8 @@
 VM_KIND=systemd
 # shellcheck source=e2e/vm/storage/lib.sh
 . "$(dirname "$0")/lib.sh"
+# shellcheck source=e2e/vm/storage/drbd_faults.sh
+. ./drbd_faults.sh
 ROUNDS=${ROUNDS:-10} DATA=/srv/shop SERVICE=$MANIFESTS/shop/shop.yaml
 CLIENT=(ip netns exec "$NS" env SLOWNESS=10 /usr/bin/python3 ../../harness/databases/client.py)
 
@@ -110,17 +112,18 @@ case_shell() {
     nobody_was_fenced
 }
 
-# A private copy of the mounts, as a container has it.
-case_container() {
+# A private copy of the mounts as a container has it, a socket, a loop device, a swap file, and the open device.
+case_other_users() {
     recover
-    in_background $ACTIVE 'exec unshare --mount sh -c "touch /run/copied; exec sleep 900"'
-    wait_for "the mounts are copied" on $ACTIVE 'test -e /run/copied'
-    hafen move shop --to "n$OTHER" --no-wait >/dev/null
-    swap_roles
-    wait_for "n$ACTIVE has the volume" is_mounted $ACTIVE $DATA
-    is_off $OTHER || fail "it is mounted twice"
-    on $ACTIVE "hafen events -n 100 | grep -q 'sleep) has it mounted'"
+    in_background $ACTIVE 'cd /; exec unshare --mount sleep 900'
+    in_background $ACTIVE "cd /; exec socat UNIX-LISTEN:$DATA/socket,unlink-early /dev/null"
+    in_background $ACTIVE 'cd /; exec sleep 900 </dev/drbd7900'
+    on $ACTIVE "modprobe loop; cd $DATA; dd if=/dev/zero of=image bs=1M count=1 status=none; cp image swap; chmod 600 swap
+        losetup --find image; mkswap swap; swapon swap; until test -S socket; do sleep 1; done" >/dev/null
+    move shop
+    on $ACTIVE "rm $DATA/image $DATA/swap"
     recover
+    nobody_was_fenced
 }
 
 # Without its peer and without fencing, DRBD blocks the database's writes for good. Its writer then survives SIGKILL, and
@@ -196,6 +199,7 @@ case_copy() {
     on_each "1 2" 'lvs vg0/hafen-notes-data; grep -qx $(hostname) /srv/notes/origin'
     hafen disk destroy notes-bare >/dev/null
     on_each "1 2" '! lvs vg0/hafen-notes-bare'
+    hafen disk switch notes /srv/notes --from disk:notes-data --to local >/dev/null
     nobody_was_fenced
 }
 
@@ -213,6 +217,7 @@ case_adopt() {
     rm "$MANIFESTS/notes.yaml"
     push "Remove the service"
     settle
+    hafen disk destroy notes-kept --yes >/dev/null
 }
 
 # A logical volume that has the name of a disk, but was never a part of DRBD.
@@ -237,6 +242,7 @@ case_by_hand() {
     rm -r "$MANIFESTS/shop"
     push "Remove the database"
     settle
+    hafen disk destroy shop-disk >/dev/null
     on_each "1 2" "lvcreate --yes --name db --size 128m vg0
         echo '$(sed -n 's/^#  //p' $example | sed "s/10.78.0.1/$NET./; s/disk { /&c-min-rate 10M; resync-rate 50M; /")' >/etc/drbd.d/db.res
         drbdadm create-md --force db; drbdadm up db; drbdadm wait-connect db"
@@ -260,5 +266,8 @@ case_by_hand() {
     power_cuts $((ROUNDS < 5 ? ROUNDS : 5))
 }
 
-[ $# -gt 0 ] || set -- image install moves grow shell container blocked_writes secret rename copy adopt foreign cut_links power_cuts by_hand
+[ $# -gt 0 ] || set -- image install moves grow shell other_users blocked_writes secret mended_disk unseen_disk_error \
+    disk_error_in_maintenance last_copy dead_disk split_brain other_link second_node power_cut_in_sync \
+    power_cut_in_growth manual rename copy adopt foreign cut_links power_cuts by_hand \
+    install replaced_node recover third_node
 run_cases "$@"

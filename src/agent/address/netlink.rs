@@ -3,21 +3,16 @@
 //! An address is sent back as the kernel has listed it, so it keeps its prefix, label and flags. No program is started,
 //! because a lifetime counts from when the kernel gets it, and is set several times a second.
 
+use crate::netlink::{NetlinkSocket, append_attribute, bytes_at, take_attribute};
 use nix::libc;
-use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket};
+use nix::sys::socket::SockProtocol;
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::{AsRawFd as _, OwnedFd};
 
 /// The lifetime of a permanent address.
 pub(super) const FOREVER: u32 = u32::MAX;
-/// The sizes of `struct nlmsghdr`, `struct ifaddrmsg` and `struct rtattr`.
-const MESSAGE_HEADER_BYTES: usize = 16;
+/// The size of `struct ifaddrmsg`.
 const ADDRESS_HEADER_BYTES: usize = 8;
-const ATTRIBUTE_HEADER_BYTES: usize = 4;
-const ALIGNMENT: usize = 4;
-/// The kernel sends no larger part of a list.
-const RECEIVE_BUFFER_BYTES: usize = 32 * 1024;
 
 /// An address of an interface, as the kernel describes it.
 pub(super) struct KernelAddress {
@@ -30,15 +25,15 @@ pub(super) struct KernelAddress {
     unchanged_bytes: Vec<u8>,
 }
 
-pub(super) struct AddressSocket(OwnedFd);
+pub(super) struct AddressSocket(NetlinkSocket);
 
 impl AddressSocket {
     pub fn open() -> io::Result<Self> {
-        Ok(Self(socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::NetlinkRoute)?))
+        Ok(Self(NetlinkSocket::open(SockProtocol::NetlinkRoute)?))
     }
 
     pub fn list(&self) -> io::Result<Vec<KernelAddress>> {
-        let replies = self.request(libc::RTM_GETADDR, libc::NLM_F_DUMP, &[0; ADDRESS_HEADER_BYTES])?;
+        let replies = self.0.request(libc::RTM_GETADDR, libc::NLM_F_DUMP, &[0; ADDRESS_HEADER_BYTES])?;
         Ok(replies.iter().filter_map(|reply| parse_address(reply)).collect())
     }
 
@@ -53,36 +48,7 @@ impl AddressSocket {
         let mut payload = address.unchanged_bytes.clone();
         append_attribute(&mut payload, libc::IFA_FLAGS, &flags.to_ne_bytes());
         append_attribute(&mut payload, libc::IFA_CACHEINFO, &cache_info);
-        self.request(libc::RTM_NEWADDR, libc::NLM_F_REPLACE | libc::NLM_F_ACK, &payload).map(drop)
-    }
-
-    /// Returns the payloads of the replies.
-    fn request(&self, kind: u16, flags: i32, payload: &[u8]) -> io::Result<Vec<Vec<u8>>> {
-        let mut message = Vec::new();
-        message.extend(((MESSAGE_HEADER_BYTES + payload.len()) as u32).to_ne_bytes());
-        message.extend(kind.to_ne_bytes());
-        message.extend(((libc::NLM_F_REQUEST | flags) as u16).to_ne_bytes());
-        message.resize(MESSAGE_HEADER_BYTES, 0);
-        message.extend(payload);
-        send(self.0.as_raw_fd(), &message, MsgFlags::empty())?;
-
-        let mut replies = Vec::new();
-        let mut buffer = vec![0; RECEIVE_BUFFER_BYTES];
-        loop {
-            // The kernel queues each part before it returns from the previous call, so there is nothing to wait for.
-            let received_count = recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT)?;
-            let mut rest = &buffer[..received_count];
-            while let Some((kind, payload)) = take_message(&mut rest) {
-                if kind != libc::NLMSG_DONE && kind != libc::NLMSG_ERROR {
-                    replies.push(payload.to_vec());
-                    continue;
-                }
-                return match bytes_at(payload, 0).map(i32::from_ne_bytes) {
-                    Some(code @ ..0) => Err(io::Error::from_raw_os_error(-code)),
-                    Some(_) | None => Ok(replies),
-                };
-            }
-        }
+        self.0.request(libc::RTM_NEWADDR, libc::NLM_F_REPLACE | libc::NLM_F_ACK, &payload).map(drop)
     }
 }
 
@@ -114,34 +80,4 @@ fn parse_address(payload: &[u8]) -> Option<KernelAddress> {
 
 fn parse_ip(bytes: &[u8]) -> Option<IpAddr> {
     <[u8; 4]>::try_from(bytes).map(IpAddr::from).or(<[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
-}
-
-fn take_message<'a>(bytes: &mut &'a [u8]) -> Option<(i32, &'a [u8])> {
-    let length = u32::from_ne_bytes(bytes_at(bytes, 0)?) as usize;
-    let kind = u16::from_ne_bytes(bytes_at(bytes, 4)?);
-    Some((kind.into(), take_payload(bytes, MESSAGE_HEADER_BYTES, length)?))
-}
-
-fn take_attribute<'a>(bytes: &mut &'a [u8]) -> Option<(u16, &'a [u8])> {
-    let length = u16::from_ne_bytes(bytes_at(bytes, 0)?);
-    let kind = u16::from_ne_bytes(bytes_at(bytes, 2)?);
-    Some((kind, take_payload(bytes, ATTRIBUTE_HEADER_BYTES, length.into())?))
-}
-
-/// `length` includes the header, but not the padding.
-fn take_payload<'a>(bytes: &mut &'a [u8], header_length: usize, length: usize) -> Option<&'a [u8]> {
-    let payload = bytes.get(header_length..length)?;
-    *bytes = bytes.get(length.next_multiple_of(ALIGNMENT)..).unwrap_or_default();
-    Some(payload)
-}
-
-fn append_attribute(message: &mut Vec<u8>, kind: u16, value: &[u8]) {
-    message.extend(((ATTRIBUTE_HEADER_BYTES + value.len()) as u16).to_ne_bytes());
-    message.extend(kind.to_ne_bytes());
-    message.extend(value);
-    message.resize(message.len().next_multiple_of(ALIGNMENT), 0);
-}
-
-fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
-    bytes.get(offset..)?.first_chunk().copied()
 }

@@ -2,17 +2,22 @@
 //! because one bad file in `/etc/drbd.d` stops `drbdadm` for all resources of a host.
 
 use super::blocked_writes::kill_writers;
-use super::drbd_config::{DrbdConfig, DrbdHost, change_secret_args, parse_own_node_id};
-use super::{HostError, HostResult, LocalGuestHost, read_if_exists, remove_if_exists, run_read_only_command, volumes};
+use super::drbd_config::{
+    DrbdConfig, DrbdHost, address_family, change_secret_args, parse_addresses, parse_own_node_id,
+};
+use super::{
+    HostError, HostResult, LocalGuestHost, read_if_exists, remove_if_exists, run_read_only_command, volumes,
+    with_path_context,
+};
 use crate::command::CommandFailure;
 use crate::mounts::BlockDevice;
 use crate::redact::redact;
 use hafen_fs::FileMode;
-use hafen_guest::{DrbdDiskState, DrbdFencePeerVerdict, DrbdPeer, DrbdRequest, DrbdStatus, GuestVolume};
+use hafen_guest::{DrbdDiskState, DrbdEvent, DrbdFencePeerVerdict, DrbdPeer, DrbdRequest, DrbdStatus, GuestVolume};
 use hafen_model::Digest;
-use hafen_model::spec::guest::{DiskLocation, SizeMib};
+use hafen_model::spec::guest::{DiskLocation, SizeMib, device_link_path};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The name of the script that DRBD runs as its `fence-peer` handler. It is installed next to hafen's replacements for
 /// Pacemaker's tools.
@@ -57,10 +62,15 @@ pub fn query_drbd_status(volume: &GuestVolume) -> HostResult<Option<DrbdStatus>>
     // This asks for all resources, because versions of DRBD answer differently for a single one that is not up.
     let events = super::run_for_stdout(&["drbdsetup", "events2", "--now", "all"])?;
     let Some(mut status) = (DrbdResourceEvents { text: &events, resource: &name }).status() else { return Ok(None) };
-    let config = run_read_only_command(&["drbdsetup", "show", &name])?;
+    let config = show_config(volume)?;
     status.allows_two_primaries =
         config.lines().any(|line| line.split_whitespace().eq(["allow-two-primaries", "yes;"]));
     Ok(Some(status))
+}
+
+/// The configuration with which the resource runs.
+pub(super) fn show_config(volume: &GuestVolume) -> HostResult<String> {
+    run_read_only_command(&["drbdsetup", "show", &drbd_resource_name(volume)])
 }
 
 /// The output of `drbdsetup events2`, which has lines such as `exists device name:RESOURCE disk:UpToDate`.
@@ -122,11 +132,15 @@ impl LocalGuestHost {
                 self.drbdadm(volume, &["check-resize"]).ok();
                 self.drbdadm(volume, &["up"])
             }
+            DrbdRequest::Attach => {
+                self.drbdadm(volume, &["check-resize"]).ok();
+                self.drbdadm(volume, &["attach"])
+            }
             // `Down` and the following requests use `drbdsetup`, which needs no resource file. So these requests also
             // work on a node that was removed from the manifests.
             DrbdRequest::Down => {
                 self.run_with_journal_entry(&["drbdsetup", "down", &name])?;
-                remove_if_exists(volume.record.location.source_path(&volume.id))
+                remove_if_exists(device_link_path(&volume.id))
             }
             DrbdRequest::Demote if is_drbd_9()? => self.run_with_journal_entry(&["drbdsetup", "secondary", &name]),
             DrbdRequest::Demote => self.run_with_journal_entry(&["drbdsetup", "secondary", &device_minor]),
@@ -165,17 +179,61 @@ impl LocalGuestHost {
         }
     }
 
-    /// DRBD asks for the secret only when it connects, so this leaves the connection alone.
-    pub(super) fn apply_drbd_secret(&self, volume: &GuestVolume) -> HostResult {
-        let Some(secret) = self.cluster.drbd_secret(&volume.id) else { return Ok(()) };
-        let applied_digest_file = format!("{}.secret-digest", volume.id);
-        let digest = Digest::of(secret.as_bytes()).to_string();
+    /// Changes only what differs. `drbdadm adjust` would also attach and detach the disk.
+    pub(super) fn apply_drbd_config(&self, volume: &GuestVolume) -> HostResult {
+        let secret = self.cluster.drbd_secret(&volume.id);
+        let applied_digest_file = format!("{}.config-digest", volume.id);
+        let digest = Digest::of(format!("{secret:?} {:?}", self.drbd_addresses(volume)?).as_bytes()).to_string();
         if read_if_exists(self.state_file(&applied_digest_file))?.as_ref() == Some(&digest) {
             return Ok(());
         }
-        let [command, algorithm, secret] = change_secret_args(&secret);
-        self.drbdadm(volume, &[&command, &algorithm, &secret])?;
+        let shown_config = show_config(volume)?;
+        if !self.are_drbd_addresses_current(volume, &shown_config)? {
+            self.change_drbd_addresses(volume, &shown_config)?;
+        }
+        // DRBD asks for the secret only when it connects, so this leaves the connection alone.
+        if let Some(secret) = secret {
+            let [command, algorithm, secret] = change_secret_args(&secret);
+            self.drbdadm(volume, &[&command, &algorithm, &secret])?;
+        }
+        // hafen 0.4 has attached the disk without the handler for its errors.
+        if shown_config.split_whitespace().any(|word| word == "detach;") {
+            self.write_drbd_resource_file(volume)?;
+            let minor = volume.record.port.to_string();
+            self.run_with_journal_entry(&["drbdsetup", "disk-options", &minor, "--on-io-error=call-local-io-error"])?;
+        }
         self.write_state_file(&applied_digest_file, &digest)
+    }
+
+    fn change_drbd_addresses(&self, volume: &GuestVolume, shown_config: &str) -> HostResult {
+        if is_drbd_9()? {
+            return self.drbdadm(volume, &["adjust", "--skip-disk"]);
+        }
+        // DRBD 8 knows a connection only by its addresses.
+        if let Some(addresses) = parse_addresses(shown_config) {
+            let [own, peer] = addresses.map(|address| format!("{}:{address}", address_family(address)));
+            self.run_with_journal_entry(&["drbdsetup", "disconnect", &own, &peer])?;
+        }
+        self.drbdadm(volume, &["connect"])
+    }
+
+    /// Those of this node and of its peer.
+    fn drbd_addresses(&self, volume: &GuestVolume) -> HostResult<[SocketAddr; 2]> {
+        let peer = volume.record.location.peer_of(&self.node).ok_or(HostError::DiskNotReplicated)?;
+        let addresses = [self.address_of(&self.node)?, self.address_of(peer)?];
+        Ok(addresses.map(|address| SocketAddr::new(address, volume.record.port)))
+    }
+
+    pub(super) fn are_drbd_addresses_current(&self, volume: &GuestVolume, shown_config: &str) -> HostResult<bool> {
+        Ok(parse_addresses(shown_config) == Some(self.drbd_addresses(volume)?))
+    }
+
+    pub(super) fn drbd_event_file(&self, volume: &GuestVolume, event: DrbdEvent) -> PathBuf {
+        let extension = match event {
+            DrbdEvent::DiskError => "disk-error",
+            DrbdEvent::SplitBrain => "split-brain",
+        };
+        self.drbd_event_dir.join(format!("{}.{extension}", volume.id))
     }
 
     fn resize_drbd_device(&self, volume: &GuestVolume, size: SizeMib) -> HostResult {
@@ -213,7 +271,12 @@ impl LocalGuestHost {
             hosts.push(DrbdHost { address: SocketAddr::new(self.address_of(node)?, port), node_id });
         }
         let shared_secret = self.cluster.drbd_secret(&volume.id);
+        with_path_context(&self.drbd_event_dir, std::fs::create_dir_all(&self.drbd_event_dir))?;
+        let [disk_error_file, split_brain_file] = [DrbdEvent::DiskError, DrbdEvent::SplitBrain]
+            .map(|event| self.drbd_event_file(volume, event).to_string_lossy().into_owned());
         let config = DrbdConfig {
+            disk_error_file: &disk_error_file,
+            split_brain_file: &split_brain_file,
             name: &drbd_resource_name(volume),
             port,
             logical_volume: &volumes::activate_volume(self, volume, group)?,
@@ -233,7 +296,7 @@ pub(super) fn query_node_id(volume: &GuestVolume) -> HostResult<Option<u8>> {
     if !is_drbd_9()? {
         return Ok(None);
     }
-    Ok(parse_own_node_id(&run_read_only_command(&["drbdsetup", "show", &drbd_resource_name(volume)])?))
+    Ok(parse_own_node_id(&show_config(volume)?))
 }
 
 /// DRBD 8 has this figure only in the output of `status`, as in `done:12.34`.

@@ -11,6 +11,9 @@ pub(super) struct DrbdConfig<'a> {
     /// `GROUP/NAME`.
     pub logical_volume: &'a str,
     pub fence_peer_command: &'a str,
+    /// The files that DRBD's handlers create after these events.
+    pub disk_error_file: &'a str,
+    pub split_brain_file: &'a str,
     pub hosts: Vec<DrbdHost>,
     /// None until both nodes are able to use one.
     pub shared_secret: Option<&'a str>,
@@ -25,10 +28,20 @@ pub(super) struct DrbdHost {
 
 impl DrbdConfig<'_> {
     pub fn text(&self) -> String {
-        let Self { name, port, logical_volume, fence_peer_command, hosts, shared_secret, is_drbd_9 } = self;
+        let Self {
+            name,
+            port,
+            logical_volume,
+            fence_peer_command,
+            disk_error_file,
+            split_brain_file,
+            hosts,
+            shared_secret,
+            is_drbd_9,
+        } = self;
         let mut address_lines = String::new();
         for DrbdHost { address, node_id } in hosts {
-            let address_family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
+            let address_family = address_family(*address);
             let ending = match node_id {
                 Some(id) if *is_drbd_9 => format!(" {{ node-id {id}; }}"),
                 Some(_) | None => ";".to_owned(),
@@ -47,12 +60,33 @@ impl DrbdConfig<'_> {
         // while the guest is busy.
         format!(
             "global {{ usage-count no; }}\nresource {name} {{\n  device minor {port};\n  disk /dev/{logical_volume};\n  \
-             meta-disk internal;\n{options_section}  disk {{ on-io-error detach; c-min-rate 10M; resync-rate 50M; {disk_options} }}\n  \
+             meta-disk internal;\n{options_section}  disk {{ on-io-error call-local-io-error; c-min-rate 10M;\n    \
+             resync-rate 50M; {disk_options} }}\n  \
              net {{ protocol C; timeout 30; ping-int 4; ping-timeout 10; connect-int 4; verify-alg crc32c;\n    \
              after-sb-0pri discard-zero-changes; after-sb-1pri consensus; {net_options} }}\n  \
-             handlers {{ fence-peer \"{fence_peer_command}\"; }}\n{address_lines}}}\n"
+             handlers {{ fence-peer \"{fence_peer_command}\"; split-brain \"touch '{split_brain_file}'\";\n    \
+             local-io-error \"touch '{disk_error_file}' && sync -f '{disk_error_file}'\"; }}\n{address_lines}}}\n"
         )
     }
+}
+
+pub(super) fn address_family(address: SocketAddr) -> &'static str {
+    if address.is_ipv4() { "ipv4" } else { "ipv6" }
+}
+
+/// The addresses of this host and of its peer in the output of `drbdsetup show`. None without a connection.
+pub(super) fn parse_addresses(shown_config: &str) -> Option<[SocketAddr; 2]> {
+    let (mut own, mut peer) = (None, None);
+    let mut is_about_peer = false;
+    for word in shown_config.split_whitespace() {
+        match (word, word.strip_suffix(';').and_then(|address| address.parse().ok())) {
+            ("_this_host" | "_remote_host", _) => is_about_peer = word == "_remote_host",
+            (_, Some(address)) if is_about_peer => peer = Some(address),
+            (_, Some(address)) => own = Some(address),
+            (_, None) => {}
+        }
+    }
+    Some([own?, peer?])
 }
 
 /// For `drbdadm`. That of DRBD 8 does not take the options of `net-options` from the resource file.
@@ -79,6 +113,8 @@ mod tests {
             port: 7800,
             logical_volume: "vg0/hafen-data",
             fence_peer_command: "true",
+            disk_error_file: "/var/lib/hafen/drbd/data.disk-error",
+            split_brain_file: "/var/lib/hafen/drbd/data.split-brain",
             hosts: addresses
                 .into_iter()
                 .zip(node_ids)
@@ -117,6 +153,19 @@ mod tests {
             let commands = commands_of_drbdadm("9.2.12", &up, [Some(own_id), Some(peer_id)]);
             assert!(commands.contains(&format!("new-resource hafen-data {own_id} ")), "{commands}");
         }
+    }
+
+    #[test]
+    fn the_addresses_are_read_from_both_versions() {
+        let version_8 =
+            "_remote_host {\n address\t\tipv4 10.0.0.2:7900;\n }\n _this_host {\n address\t\tipv4 10.0.0.1:7900;";
+        let version_9 = "_this_host {\n node-id 0;\n }\n path {\n _this_host ipv6 [fd00::1]:7900;\n _remote_host ipv6 [fd00::2]:7900;";
+        for (shown, addresses) in
+            [(version_8, ["10.0.0.1:7900", "10.0.0.2:7900"]), (version_9, ["[fd00::1]:7900", "[fd00::2]:7900"])]
+        {
+            assert_eq!(parse_addresses(shown), Some(addresses.map(|address| address.parse().unwrap())));
+        }
+        assert_eq!(parse_addresses("_this_host {\n volume 0 {"), None);
     }
 
     #[test]

@@ -38,11 +38,11 @@ use crate::child::safe_paths::{self, EXIT_NOT_INSTALLED, PathAction};
 use error::HostResult;
 use hafen_fs::FileMode;
 use hafen_guest::{
-    BackupHost, DrbdRequest, DrbdStatus, FileSystemHost, GuestClusterView, GuestHost, GuestResult, GuestStartKind,
-    GuestVolume, LibvirtRequest, MigrationProgress, ReservationHost, VolumeCreationStage, VolumeInfo,
+    BackupHost, DrbdEvent, DrbdRequest, DrbdStatus, FileSystemHost, GuestClusterView, GuestHost, GuestResult,
+    GuestStartKind, GuestVolume, LibvirtRequest, MigrationProgress, ReservationHost, VolumeCreationStage, VolumeInfo,
 };
 use hafen_model::spec::guest::{DiskImage, DiskLocation, Guest, GuestNetwork, SizeMib};
-use hafen_model::{ActionKind, ExecStatus, InstanceId, LogIndex, NodeId, Spec};
+use hafen_model::{ActionKind, ExecStatus, InstanceId, LogIndex, NodeId};
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -63,10 +63,13 @@ const KILLED_PROCESSES_FILE: &str = "killed";
 
 pub struct LocalGuestHost {
     pub instance: InstanceId,
+    pub node: NodeId,
     pub cluster: Arc<dyn GuestClusterView + Send + Sync>,
     pub cluster_id: String,
     /// The directory of this guest's state files. A reboot empties it.
     pub run_dir: PathBuf,
+    /// Where DRBD's handlers note its events. It outlasts a reboot.
+    pub drbd_event_dir: PathBuf,
     /// The command line that DRBD runs as its `fence-peer` handler.
     pub drbd_fence_peer_command: String,
     pub journal: Arc<OperationJournal>,
@@ -227,13 +230,9 @@ impl LocalGuestHost {
     /// The address of a node on the link that carries migrations and replication.
     fn address_of(&self, node: &NodeId) -> HostResult<IpAddr> {
         let state = self.cluster.state();
-        let address = state.spec().and_then(|spec| host_address(spec, node));
+        let address = state.spec().and_then(|spec| spec.host_address(node));
         address.ok_or_else(|| HostError::NoAddressOnLink { node: node.clone(), link: self.network().link })
     }
-}
-
-fn host_address(spec: &Spec, node: &NodeId) -> Option<IpAddr> {
-    spec.nodes.get(node)?.addresses.get(spec.guests.network.link).copied()
 }
 
 impl GuestHost for LocalGuestHost {
@@ -407,8 +406,20 @@ impl GuestHost for LocalGuestHost {
         Ok(storage::read_signatures(&device)?.iter().any(|signature| signature.kind == "drbd"))
     }
 
-    fn update_drbd_secret(&self, volume: &GuestVolume) -> GuestResult {
-        Ok(self.apply_drbd_secret(volume)?)
+    fn update_drbd_config(&self, volume: &GuestVolume) -> GuestResult {
+        Ok(self.apply_drbd_config(volume)?)
+    }
+
+    fn has_current_drbd_addresses(&self, volume: &GuestVolume) -> GuestResult<bool> {
+        Ok(self.are_drbd_addresses_current(volume, &drbd::show_config(volume)?)?)
+    }
+
+    fn has_drbd_event(&self, volume: &GuestVolume, event: DrbdEvent) -> GuestResult<bool> {
+        Ok(read_if_exists(self.drbd_event_file(volume, event))?.is_some())
+    }
+
+    fn forget_drbd_event(&self, volume: &GuestVolume, event: DrbdEvent) -> GuestResult {
+        Ok(remove_if_exists(self.drbd_event_file(volume, event))?)
     }
 
     fn drbd_node_id(&self, volume: &GuestVolume) -> GuestResult<Option<u8>> {

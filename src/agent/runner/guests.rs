@@ -141,9 +141,11 @@ impl RunnerInner {
         let fence_peer_script_path = self.config.shim_dir.join(FENCE_PEER_HANDLER);
         LocalGuestHost {
             instance: InstanceId::plain(guest.clone()),
+            node: self.config.node.clone(),
             cluster: Arc::clone(&cluster.view),
             cluster_id: cluster.id.clone(),
             run_dir: self.config.run_dir.join("guests").join(guest.as_str()),
+            drbd_event_dir: self.config.data_dir.join("drbd"),
             drbd_fence_peer_command: format!(
                 "HAFEN_SOCKET='{}' sh '{}'",
                 self.config.socket.display(),

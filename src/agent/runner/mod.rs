@@ -19,6 +19,7 @@ mod locks;
 mod mounts;
 mod replication;
 mod roles;
+mod volume_checks;
 mod volumes;
 
 use super::AgentError;
@@ -83,6 +84,8 @@ struct RunnerInner {
     deployed_file_sets: std::sync::Mutex<Option<Arc<hafen_model::FileSets>>>,
     /// Allows one operation at a time on each file set.
     file_set_locks: KeyedLocks<FileSetId>,
+    /// The spec for which the units have their conditions on mount points.
+    spec_of_mount_conditions: tokio::sync::Mutex<Option<hafen_model::Digest>>,
 }
 
 /// The result of one action.
@@ -146,6 +149,7 @@ impl AgentRunner {
                 root: config.file_root.clone(),
             },
             file_set_locks: Default::default(),
+            spec_of_mount_conditions: Default::default(),
             gates: gates::Gates::new(config.run_dir.join("gates")),
             address_leases,
             guests: Default::default(),
@@ -249,6 +253,10 @@ impl AgentRunner {
 impl RunnerInner {
     /// Runs an action with its files and its health check.
     async fn run_with_files(&self, request: &AgentRequest) -> AgentOutcome {
+        // The files may be on the volume too.
+        if let Some(ActionResult { status, output, .. }) = self.check_volumes_before_start(request).await {
+            return AgentOutcome { status, output, duration: Duration::ZERO };
+        }
         match &request.files {
             Some(files) => self.install_files_and_run_action(request, files).await,
             None => self.run_across_network_gap(request).await,
@@ -295,6 +303,7 @@ impl RunnerInner {
             }
         };
         let result = self.verify_unmounted(&request, started_at, result).await;
+        let result = self.verify_no_hidden_files(&request, result).await;
         let (status, mut output) = self.handle_leftover_processes(&request, agent, result).await;
         if request.kind == ActionKind::Start
             && matches!(status, ExecStatus::Exited(1..))

@@ -22,11 +22,16 @@ impl DaemonReloadState {
         unit: &str,
         reload: impl Future<Output = Result<(), SystemdError>>,
     ) -> Result<(), SystemdError> {
-        match write_drop_in(&dir, unit) {
-            Ok(DropInWriteOutcome::Changed) => self.needs_daemon_reload = true,
-            Ok(DropInWriteOutcome::Unchanged) => {}
-            Err(cause) => return Err(SystemdError::WriteDropIn { dir, cause }),
-        }
+        let outcome = write_drop_in(&dir, unit).map_err(|cause| SystemdError::WriteDropIn { dir, cause })?;
+        self.reload_if_needed(matches!(outcome, DropInWriteOutcome::Changed), reload).await
+    }
+
+    pub(super) async fn reload_if_needed(
+        &mut self,
+        has_changed_drop_ins: bool,
+        reload: impl Future<Output = Result<(), SystemdError>>,
+    ) -> Result<(), SystemdError> {
+        self.needs_daemon_reload |= has_changed_drop_ins;
         if self.needs_daemon_reload {
             reload.await?;
             self.needs_daemon_reload = false;

@@ -24,10 +24,12 @@ mod error;
 mod explain;
 mod failure;
 mod journal;
+mod mount_conditions;
 mod triggers;
 mod unit_state;
 
 pub use journal::{UnitLogEntry, UnitLogError};
+pub use mount_conditions::MountConditions;
 pub use unit_state::UnusableUnit;
 
 use crate::exit_watcher::ProcessDeath;
@@ -175,6 +177,18 @@ impl Systemd {
     pub async fn reload_units(&self) -> Result<(), SystemdError> {
         let _reload_guard = self.daemon_reload_lock.lock().await;
         query_systemd_or_default(self.daemon_reload()).await
+    }
+
+    /// Gives exactly these units a condition on their mount points. Does nothing on a machine without systemd.
+    pub async fn set_mount_conditions(&self, conditions: &MountConditions) -> Result<(), SystemdError> {
+        if !self.unit_dir.is_dir() {
+            return Ok(());
+        }
+        let dir = PathBuf::from(mount_conditions::UNIT_DIR);
+        let mut reload_state = self.daemon_reload_lock.lock().await;
+        let has_changed = mount_conditions::write_drop_ins(&dir, conditions)
+            .map_err(|cause| SystemdError::WriteDropIn { dir, cause })?;
+        reload_state.reload_if_needed(has_changed, query_systemd_or_default(self.daemon_reload())).await
     }
 
     async fn daemon_reload(&self) -> Result<(), SystemdError> {

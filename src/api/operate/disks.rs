@@ -4,7 +4,7 @@ use super::{PreparedOperation, state_after_commands};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::{OperateRequest, WaitFor};
 use hafen_model::{DiskId, NodeId, ResourceId, duration};
-use hafen_state::{Command, DiskCommand, DiskRecord, OperatorDiskDecision, State};
+use hafen_state::{Command, DataLocation, DataLocationSwitch, DiskCommand, DiskRecord, OperatorDiskDecision, State};
 use std::time::Duration;
 
 /// Prepares the command that destroys, adopts or formats a disk, or declares one disk replica to be the valid one.
@@ -55,6 +55,30 @@ pub(super) fn prepare_disk_decision(
     }
 
     // Apply the command to a copy of the state, so that a dry run fails with the same refusal as a real run.
+    state_after_commands(state, &commands)?;
+    Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
+}
+
+pub(super) fn parse_location(text: &str) -> Result<DataLocation, ApiError> {
+    DataLocation::parse(text).ok_or_else(|| {
+        ApiError::new(
+            ErrorCode::Usage,
+            format!("`{text}` is no location; write `disk:NAME`, `share:SOURCE` or `local`"),
+        )
+    })
+}
+
+pub(super) fn prepare_switch(
+    state: &State,
+    request: &OperateRequest,
+    switch: DataLocationSwitch,
+    operator: &str,
+) -> Result<PreparedOperation, ApiError> {
+    let DataLocationSwitch { service, path, from, to } = &switch;
+    let verb = if request.dry_run { "would be able to" } else { "may now" };
+    let summary =
+        format!("a commit {verb} give {service} {} at {path}; its writes stay on {}", to.describe(), from.describe());
+    let commands = vec![Command::Disk(DiskCommand::Switch { switch, by: operator.to_owned() })];
     state_after_commands(state, &commands)?;
     Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
 }

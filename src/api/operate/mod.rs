@@ -31,7 +31,7 @@ use crate::error::ApiError;
 use crate::format::single_line;
 use crate::types::{OperateRequest, Operation, WaitFor};
 use hafen_model::{LogIndex, ResourceId};
-use hafen_state::{Command, Entry, OperatorDiskDecision, Refusal, State};
+use hafen_state::{Command, DataLocationSwitch, Entry, OperatorDiskDecision, Refusal, State};
 use names::{member_resources, resolve_override_scope};
 use overrides::OverrideRequest;
 use preflight::preflight;
@@ -130,6 +130,11 @@ fn build_commands(state: &State, request: &OperateRequest, operator: &str) -> Re
         }
         Operation::AdoptDisk { disk } => {
             disks::prepare_disk_decision(state, request, disk, OperatorDiskDecision::Adopt, operator)
+        }
+        Operation::SwitchDisk { resource, path, from, to } => {
+            let (from, to) = (disks::parse_location(from)?, disks::parse_location(to)?);
+            let switch = DataLocationSwitch { service: resource.as_str().into(), path: path.clone(), from, to };
+            disks::prepare_switch(state, request, switch, operator)
         }
         Operation::AcceptDisk { disk, node } => {
             let decision = OperatorDiskDecision::Accept(resolve_node(state, node)?);

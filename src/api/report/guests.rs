@@ -155,19 +155,20 @@ fn disk_view(state: &State, id: &DiskId, disk_record: &DiskRecord) -> DiskView {
         kept_since_ms: disk_record.orphaned_since_ms,
         adopted: disk_record.adopted,
         destroying: disk_record.destroy_pending_on.iter().map(ToString::to_string).collect(),
-        troubles: disk_faults(disk_record),
+        troubles: disk_faults(state, disk_record),
         resync_percent: if is_resync_running { disk_record.resync_percent } else { None },
         volume: volumes::volume_view(state, id, disk_record),
     }
 }
 
 /// The faults of a disk as messages: disk replicas from which no guest can start, and errors that nodes have reported.
-fn disk_faults(disk_record: &DiskRecord) -> Vec<String> {
+fn disk_faults(state: &State, disk_record: &DiskRecord) -> Vec<String> {
     let mut faults = Vec::new();
     if disk_record.orphaned_since_ms.is_none() {
         for node in disk_record.location.nodes() {
             if let Some(reason) = disk_record.unusable_reason(node) {
-                faults.push(format!("the copy on {node} {reason}"));
+                let hint = connection_hint(state, disk_record, node).unwrap_or_default();
+                faults.push(format!("the copy on {node} {reason}{hint}"));
             }
         }
     }
@@ -177,6 +178,20 @@ fn disk_faults(disk_record: &DiskRecord) -> Vec<String> {
         }
     }
     faults
+}
+
+/// Names the address of a copy that is up on an online node, and yet gets no resync.
+fn connection_hint(state: &State, disk_record: &DiskRecord, node: &NodeId) -> Option<String> {
+    let is_up = |node: &NodeId| {
+        state.is_online(node)
+            && disk_record.replicas.get(node).is_some_and(|replica| replica.state != DiskReplicaState::Down)
+    };
+    let peer = disk_record.location.peer_of(node)?;
+    if !is_up(node) || !is_up(peer) || disk_record.resync_percent.is_some() || disk_record.has_split_brain {
+        return None;
+    }
+    let address = std::net::SocketAddr::new(state.spec()?.host_address(node)?, disk_record.port);
+    Some(format!(" (DRBD on {peer} must reach {address})"))
 }
 
 /// Describes how `next_spec` would affect guests and disks, such as a disk that grows or a change that needs a reboot.

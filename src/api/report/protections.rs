@@ -16,6 +16,8 @@ enum Protection {
     NoFencingInMaintenance,
     DisksInUse,
     DrbdPeers,
+    WatchedDisks,
+    DataLocations,
     RestoredDisks,
     DistrustedDevices,
     RevokedKeys,
@@ -24,7 +26,7 @@ enum Protection {
 }
 
 impl Protection {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 14] = [
         Self::Switchovers,
         Self::ReplicaTracking,
         Self::FirstPrimary,
@@ -32,6 +34,8 @@ impl Protection {
         Self::NoFencingInMaintenance,
         Self::DisksInUse,
         Self::DrbdPeers,
+        Self::WatchedDisks,
+        Self::DataLocations,
         Self::RestoredDisks,
         Self::DistrustedDevices,
         Self::RevokedKeys,
@@ -48,6 +52,8 @@ impl Protection {
             Self::NoFencingInMaintenance => Feature::MaintenanceRefusesFencing,
             Self::DisksInUse => Feature::DiskProtection,
             Self::DrbdPeers => Feature::DrbdPeers,
+            Self::WatchedDisks => Feature::WatchedDisks,
+            Self::DataLocations => Feature::DataLocations,
             Self::RestoredDisks => Feature::DiskRollbackFencing,
             Self::DistrustedDevices => Feature::DistrustedDevices,
             Self::RevokedKeys => Feature::KeyPinning,
@@ -77,8 +83,13 @@ impl Protection {
             Self::NoFencingInMaintenance => "a node that fails just before its maintenance can still be fenced".into(),
             Self::DisksInUse if state.disks.is_empty() => return None,
             Self::DisksInUse => "a disk can be adopted twice, or deleted while it is in use".into(),
-            Self::DrbdPeers if !state.disks.values().any(|disk| disk.location.is_drbd_pair()) => return None,
+            Self::DrbdPeers | Self::WatchedDisks if !state.disks.values().any(|disk| disk.location.is_drbd_pair()) => {
+                return None;
+            }
             Self::DrbdPeers => "DRBD has no shared secret, and an adopted disk can start from its older copy".into(),
+            Self::WatchedDisks => "a disk that fails while no daemon runs can later overwrite its newer copy".into(),
+            Self::DataLocations if spec.volumes.is_empty() => return None,
+            Self::DataLocations => "a commit or a rollback can give a service older data than it last wrote".into(),
             Self::RestoredDisks => "a node whose disk was restored to an older state is not fenced".into(),
             Self::DistrustedDevices => {
                 "a fencing device that reads \"off\" for a running node is still believed".into()
@@ -120,8 +131,8 @@ pub fn missing_protections_of_operation(state: &State, operation: &Operation) ->
         | Operation::Promote { .. }
         | Operation::Restart { .. }
         | Operation::RollingRestart { .. } => &[Protection::Switchovers, Protection::ReplicaTracking],
-        Operation::Rollback => &[Protection::Switchovers, Protection::Replacements],
-        Operation::Maintenance { .. } => &[Protection::NoFencingInMaintenance],
+        Operation::Rollback => &[Protection::Switchovers, Protection::Replacements, Protection::DataLocations],
+        Operation::Maintenance { .. } => &[Protection::NoFencingInMaintenance, Protection::WatchedDisks],
         Operation::DestroyDisk { .. } => &[Protection::DisksInUse],
         Operation::AdoptDisk { .. } => &[Protection::DisksInUse, Protection::DrbdPeers],
         Operation::Stop { .. }
@@ -139,6 +150,7 @@ pub fn missing_protections_of_operation(state: &State, operation: &Operation) ->
         | Operation::BackUpGuest { .. }
         | Operation::CheckHosts
         | Operation::FormatDisk { .. }
+        | Operation::SwitchDisk { .. }
         | Operation::AcceptDisk { .. } => &[],
     };
     warnings(protections, state)

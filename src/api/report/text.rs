@@ -232,6 +232,10 @@ pub fn button_label_and_cli_command(operation: &Operation) -> (String, String) {
         Operation::BackUpGuest { resource } => (format!("Back up {resource}"), format!("vm backup {resource}")),
         Operation::CheckHosts => ("Check the hosts".into(), "vm check".into()),
         Operation::FormatDisk { disk } => (format!("Format {disk}"), format!("disk format {disk}")),
+        Operation::SwitchDisk { resource, path, from, to } => {
+            let [path, from, to] = [path, from, to].map(|text| hafen_model::text::shell_word(text));
+            (format!("Switch the data of {resource}"), format!("disk switch {resource} {path} --from {from} --to {to}"))
+        }
         Operation::AdoptDisk { disk } => (format!("Adopt {disk}"), format!("disk adopt {disk}")),
         Operation::Promote { resource, node, accept_loss } => {
             let option = if *accept_loss { " --accept-loss" } else { "" };

@@ -1,7 +1,8 @@
 //! Builds the API views of volumes, and describes how a commit would affect them.
 
 use crate::types::{DiskView, VolumeUsageView, VolumeView};
-use hafen_model::{DiskId, Spec};
+use hafen_model::spec::guest::DiskLocation;
+use hafen_model::{DiskId, ResourceId, Spec};
 use hafen_state::{DiskRecord, State};
 
 const NEARLY_FULL_PERCENT: u8 = 90;
@@ -56,6 +57,9 @@ pub(super) fn describe_volume_changes(next_spec: &Spec, state: &State) -> Vec<St
             }));
             continue;
         };
+        if state.is_disk_move(record, &disk.location) {
+            notes.extend(disk_move_notes(&volume.service, id, &record.location, &disk.location));
+        }
         if volume.copy_source().is_some() && previous.is_none_or(|previous| previous.initial != volume.initial) {
             notes.push(format!("disk {id} exists and keeps its data; `copyFrom` applies only to a new disk"));
         }
@@ -67,10 +71,29 @@ pub(super) fn describe_volume_changes(next_spec: &Spec, state: &State) -> Vec<St
     notes
 }
 
-/// A removed service may return in a version from before its volume.
+fn disk_move_notes(service: &ResourceId, id: &DiskId, current: &DiskLocation, next: &DiskLocation) -> Vec<String> {
+    let mut notes = Vec::new();
+    if current.is_drbd_pair() != next.is_drbd_pair() {
+        notes.push(format!("{service} restarts once, because disk {id} gets another device"));
+    }
+    for node in next.nodes().iter().filter(|node| !current.nodes().contains(node)) {
+        notes.push(format!("disk {id} is synced to {node}; {service} cannot fail over until that has finished"));
+    }
+    if let DiskLocation::Volume { group, nodes } = current {
+        for node in nodes.iter().filter(|node| !next.nodes().contains(node)) {
+            notes.push(format!("{node} keeps an unused copy of disk {id}; `lvremove {group}/hafen-{id}` deletes it"));
+        }
+    }
+    notes
+}
+
+/// A removed service may return in a version from before its volume. The log refuses that, unless the service was
+/// removed before it began to record where services write.
 fn forgotten_disk_note(next_spec: &Spec, state: &State, id: &DiskId, record: &DiskRecord) -> Option<String> {
     let service = record.volume.as_ref()?.service.as_ref()?;
-    let is_returning = next_spec.resources.contains_key(service) && !state.has_resource(service);
+    let is_returning = next_spec.resources.contains_key(service)
+        && !state.has_resource(service)
+        && !state.data_locations.contains_key(service);
     let is_forgotten = record.created && is_returning && !next_spec.disks().any(|(_, used, _)| used == id);
     is_forgotten.then(|| format!("{service} starts without disk {id}, which has its previous data"))
 }

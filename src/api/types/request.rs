@@ -163,6 +163,14 @@ pub enum Operation {
     FormatDisk {
         disk: String,
     },
+    /// Lets a stopped service continue without what it last wrote at a path. A location is `disk:NAME`, `share:SOURCE`
+    /// or `local`.
+    SwitchDisk {
+        resource: String,
+        path: String,
+        from: String,
+        to: String,
+    },
     /// Shuts a virtual machine down and starts it again, which applies its pending changes.
     RebootGuest {
         resource: String,

@@ -156,7 +156,10 @@ pub fn print_operation_warnings(response: &OperationView) {
 fn format_dry_run(operation: &Operation, summary: &str, plan_view: &PlanView) -> String {
     let mut text = match operation {
         // Destroying or adopting a disk starts and stops nothing, so print only the summary, without the plan.
-        Operation::DestroyDisk { .. } | Operation::FormatDisk { .. } | Operation::AdoptDisk { .. } => {
+        Operation::DestroyDisk { .. }
+        | Operation::FormatDisk { .. }
+        | Operation::AdoptDisk { .. }
+        | Operation::SwitchDisk { .. } => {
             return format!("{summary}\n");
         }
         // Print the summary before the plan, because only the summary names the commits or the writes that would be

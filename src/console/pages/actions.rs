@@ -134,6 +134,7 @@ impl ConsoleAction {
             | Operation::DestroyDisk { .. }
             | Operation::AcceptDisk { .. }
             | Operation::FormatDisk { .. }
+            | Operation::SwitchDisk { .. }
             | Operation::AdoptDisk { .. }
             | Operation::RebootGuest { .. }
             | Operation::BackUpGuest { .. }

@@ -198,6 +198,8 @@ pub(crate) async fn run(
             if revision != logged_target_revision {
                 tracing::info!(revision = revision.as_ref().map(|revision| revision.short()), "new revision deployed");
                 logged_target_revision = revision;
+                let runner = executor.runner.clone();
+                tokio::spawn(async move { runner.update_mount_conditions().await });
             }
             if let Some(spec) = state.spec() {
                 executor.runner.set_deployed_health_checks(spec.files.clone());

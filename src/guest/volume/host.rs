@@ -24,12 +24,20 @@ pub trait FileSystemHost {
 
     /// Whether the device is mounted at the volume's directory.
     fn is_mounted(&self, mount: &VolumeMount) -> GuestResult<bool>;
+    /// Whether another mount hides the volume there.
+    fn is_covered(&self, _mount: &VolumeMount) -> GuestResult<bool> {
+        Ok(false)
+    }
     fn mount(&self, mount: &VolumeMount, timeout: Duration) -> GuestResult;
     fn set_permissions(&self, mount: &VolumeMount) -> GuestResult;
     /// Succeeds only when the kernel has let go of the device. An error names what holds it.
     fn unmount(&self, mount: &VolumeMount, timeout: Duration) -> GuestResult;
     /// Signals the processes that have files on the device.
     fn signal_users(&self, mount: &VolumeMount, signal: StopSignal) -> GuestResult;
+    /// Signals the processes that have the device itself open, and names all that keeps it. None without such a process.
+    fn signal_device_users(&self, _volume: &GuestVolume, _signal: StopSignal) -> Option<String> {
+        None
+    }
 
     /// Grows the mounted file system to the size of its device.
     fn grow(&self, mount: &VolumeMount) -> GuestResult;

@@ -11,8 +11,8 @@ pub use host::{FileSystemHost, Signature, StopSignal, WriteTestResult};
 
 use crate::disks::DiskUser;
 use crate::{
-    DrbdDiskState, GUEST_STATE_CHANGE_TIMEOUT, GuestError, GuestResult, GuestVolume, OCF_DEGRADED, OCF_ERR_GENERIC,
-    OCF_NOT_RUNNING, OCF_SUCCESS, RETRY_INTERVAL, RetryLoopOutcome, Work, action_result,
+    DiskError, DrbdDiskState, GUEST_STATE_CHANGE_TIMEOUT, GuestError, GuestResult, GuestVolume, OCF_DEGRADED,
+    OCF_ERR_GENERIC, OCF_NOT_RUNNING, OCF_SUCCESS, RETRY_INTERVAL, RetryLoopOutcome, Work, action_result,
 };
 use hafen_model::spec::storage::{Volume, VolumeMount};
 use hafen_model::{ActionKind, AgentRequest, DiskId, ExecStatus};
@@ -44,7 +44,7 @@ impl Work<'_> {
     }
 
     /// The settings in the target, unless that has removed the volume or given it another disk.
-    fn target_volume(&self, disk: &DiskId) -> GuestResult<(Volume, Option<VolumeMount>)> {
+    pub(crate) fn target_volume(&self, disk: &DiskId) -> GuestResult<(Volume, Option<VolumeMount>)> {
         if let Some(spec) = self.cluster.state().spec()
             && let Some(settings) = spec.volumes.get(self.name).filter(|settings| settings.disk_id() == Some(disk))
             && let Some(resource) = spec.resources.get(self.name)
@@ -69,6 +69,8 @@ impl Work<'_> {
             self.format_device(&volume, mount)?;
         }
         self.verify_file_system(&self.volume(id)?, mount)?;
+        // Until the disk counted as created, a commit could remove the volume and start the service without it.
+        self.target_volume(id)?;
         host.mount(mount, timeout)?;
         self.reload_volume(Some(mount))?;
         if settings.is_allocated() {
@@ -89,21 +91,35 @@ impl Work<'_> {
         let host = self.file_systems()?;
         self.unblock_stop()?;
         if let Some(mount) = mount {
-            let kill_at = self.host.now() + TERMINATE_GRACE_PERIOD;
+            let began = self.host.now();
             self.retry(timeout.min(TERMINATE_GRACE_PERIOD + RELEASE_TIMEOUT), RETRY_INTERVAL, || {
                 let Err(error) = host.unmount(mount, timeout) else { return Ok(RetryLoopOutcome::Done(())) };
-                let signal = if self.host.now() < kill_at { StopSignal::Terminate } else { StopSignal::Kill };
-                host.signal_users(mount, signal)?;
+                host.signal_users(mount, self.stop_signal(began))?;
                 Ok(RetryLoopOutcome::Retry(error))
             })?;
         }
         let Ok(volume) = self.volume(id) else { return Ok(()) };
-        // udev and multipathd open a device for a moment after its last writer has closed it.
+        let began = self.host.now();
         self.retry(GUEST_STATE_CHANGE_TIMEOUT, RETRY_INTERVAL, || {
             let is_replicated = volume.record.location.peer_of(self.node).is_some();
             let result = if is_replicated { self.demote_drbd_disk(&volume) } else { host.set_mapped(&volume, false) };
+            // udev and multipathd open a device for a moment after its last writer has closed it.
+            if result.is_err()
+                && self.host.now() >= began + TERMINATE_GRACE_PERIOD
+                && let Some(users) = host.signal_device_users(&volume, self.stop_signal(began + TERMINATE_GRACE_PERIOD))
+            {
+                return Ok(RetryLoopOutcome::Retry(DiskError::DeviceOpen(users).into()));
+            }
             Ok(RetryLoopOutcome::retry_on_error(result))
         })
+    }
+
+    fn stop_signal(&self, first_signal_at: Duration) -> StopSignal {
+        if self.host.now() < first_signal_at + TERMINATE_GRACE_PERIOD {
+            StopSignal::Terminate
+        } else {
+            StopSignal::Kill
+        }
     }
 
     /// Fails the writes that DRBD blocks, because a process that waits for one survives SIGKILL. Call it while a user
@@ -138,6 +154,9 @@ impl Work<'_> {
         if let Some(mount) = mount
             && self.file_systems()?.is_mounted(mount)?
         {
+            if self.file_systems()?.is_covered(mount)? {
+                return Ok((OCF_ERR_GENERIC, format!("another file system is mounted over {}", mount.directory)));
+            }
             if request.kind == ActionKind::Probe || mount.is_read_only {
                 return Ok((OCF_SUCCESS, String::new()));
             }

@@ -5,7 +5,7 @@ use super::tasks::GuestTaskKind;
 use super::volumes::SimFileSystem;
 use crate::world::Sim;
 use hafen_guest::{
-    DrbdDiskState, DrbdFencePeerVerdict, DrbdPeer, DrbdRequest, DrbdStatus, GuestResult, VolumeCreationStage,
+    DrbdDiskState, DrbdEvent, DrbdFencePeerVerdict, DrbdPeer, DrbdRequest, DrbdStatus, GuestResult, VolumeCreationStage,
 };
 use hafen_model::spec::guest::SizeMib;
 
@@ -23,10 +23,15 @@ pub(super) struct SimVolume {
     /// The disk state that is recorded in the volume's DRBD metadata.
     disk_state: DrbdDiskState,
     /// Whether the metadata records that this volume has writes that the peer's volume lacks.
-    has_writes_peer_lacks: bool,
+    pub has_writes_peer_lacks: bool,
     /// Whether the metadata records that the peer's volume is outdated. DRBD then does not call the `fence-peer`
     /// handler.
     is_peer_outdated: bool,
+    /// A primary cannot attach it. It works again when its resource goes down.
+    pub is_broken: bool,
+    /// The files of DRBD's handlers, which are on the host's own disk.
+    pub has_disk_error_event: bool,
+    pub has_split_brain_event: bool,
 }
 
 impl SimVolume {
@@ -46,6 +51,16 @@ impl SimVolume {
             disk_state: DrbdDiskState::Inconsistent,
             has_writes_peer_lacks: false,
             is_peer_outdated: false,
+            is_broken: false,
+            has_disk_error_event: false,
+            has_split_brain_event: false,
+        }
+    }
+
+    pub fn event_mut(&mut self, event: DrbdEvent) -> &mut bool {
+        match event {
+            DrbdEvent::DiskError => &mut self.has_disk_error_event,
+            DrbdEvent::SplitBrain => &mut self.has_split_brain_event,
         }
     }
 }
@@ -203,9 +218,17 @@ impl Sim {
         let is_pair_in_sync = self.connected_drbd_peer(host).is_some()
             && self.drbd_status(host).is_some_and(|device| device.is_in_sync());
         if is_pair_in_sync && self.newest_state().disks.values().all(|record| record.outdated_replicas.is_empty()) {
-            self.update_drbd(host, |replica, _| replica.is_detached = true);
-            self.exchange_drbd_state(host);
+            self.fail_disk(host);
         }
+    }
+
+    pub(super) fn fail_disk(&mut self, host: usize) {
+        self.update_drbd(host, |replica, volume| {
+            replica.is_detached = true;
+            volume.is_broken = true;
+            volume.has_disk_error_event = true;
+        });
+        self.exchange_drbd_state(host);
     }
 
     /// Lets a host and its connected DRBD peer learn each other's role and disk state.
@@ -316,6 +339,7 @@ impl Sim {
             self.update_drbd(host, |replica, volume| {
                 replica.is_standalone = is_refused;
                 replica.discards_data_on_connect = false;
+                volume.has_split_brain_event |= is_split_brain;
                 if is_refused {
                     return;
                 }
@@ -346,6 +370,7 @@ impl Sim {
             (DrbdRequest::Up, None) => {
                 self.hypervisor_mut(host).drbd = Some(SimDrbdDevice::default());
                 self.update_drbd(host, |_, volume| {
+                    volume.is_broken = false;
                     if volume.disk_state == DrbdDiskState::UpToDate && !volume.is_peer_outdated {
                         volume.disk_state = DrbdDiskState::Consistent;
                     }
@@ -396,6 +421,15 @@ impl Sim {
                 });
             }
             (DrbdRequest::Resize(_), Some(_)) => {}
+            (DrbdRequest::Attach, Some(_))
+                if !self.hypervisor_mut(host).volume.is_some_and(|volume| volume.is_broken) =>
+            {
+                self.update_drbd(host, |replica, volume| {
+                    replica.is_detached = false;
+                    volume.disk_state = DrbdDiskState::Inconsistent;
+                    volume.has_writes_peer_lacks = false;
+                });
+            }
             _ => return Err(SimHostError::DrbdRefuses(request).into()),
         }
         self.exchange_drbd_state(host);

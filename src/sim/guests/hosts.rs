@@ -7,7 +7,7 @@ use super::tasks::{GUEST_TASK_REPLY_TIMEOUT_MS, GuestTaskKind, GuestTaskReplay, 
 use crate::check::Invariant;
 use crate::world::Sim;
 use hafen_guest::{
-    BackupHost, DiskReportError, DrbdRequest, DrbdStatus, FileSystemHost, GuestClusterView, GuestHost,
+    BackupHost, DiskReportError, DrbdEvent, DrbdRequest, DrbdStatus, FileSystemHost, GuestClusterView, GuestHost,
     GuestPeerRequest, GuestPeerResponse, GuestResult, GuestStartKind, GuestVolume, LibvirtRequest, MigrationProgress,
     VolumeCreationStage, VolumeInfo,
 };
@@ -278,6 +278,16 @@ impl GuestHost for GuestTaskReplay<'_> {
 
     fn drbd_status(&self, _: &GuestVolume) -> GuestResult<Option<DrbdStatus>> {
         self.query(|sim| sim.drbd_status(self.host))
+    }
+
+    fn has_drbd_event(&self, volume: &GuestVolume, event: DrbdEvent) -> GuestResult<bool> {
+        self.query(|sim| {
+            sim.stored_volume_mut(self.host, volume).as_mut().is_some_and(|stored| *stored.event_mut(event))
+        })
+    }
+
+    fn forget_drbd_event(&self, volume: &GuestVolume, event: DrbdEvent) -> GuestResult {
+        self.update_volume(volume, |stored_volume| *stored_volume.event_mut(event) = false)
     }
 
     fn drbd(&self, _: &GuestVolume, request: DrbdRequest) -> GuestResult {

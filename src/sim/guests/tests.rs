@@ -43,7 +43,7 @@ pub(super) fn power_off_for_good(sim: &mut Sim, host: usize) {
     sim.power_off(host);
 }
 
-fn bring_back(sim: &mut Sim, host: usize) {
+pub(super) fn bring_back(sim: &mut Sim, host: usize) {
     sim.hosts[host].stays_off = false;
     sim.power_on(host);
 }

@@ -2,13 +2,13 @@
 
 use super::drbd::SimVolume;
 use super::schedule::guest_cluster;
-use super::tests::{guest_host, power_off_for_good, run_until_condition};
+use super::tests::{bring_back, guest_host, power_off_for_good, run_until_condition};
 use super::volumes::{COPY_SOURCE, SERVICE_NAME, SimFileSystem, with_volume};
 use super::*;
 use crate::Schedule;
 use crate::faults::Fault;
 use hafen_model::spec::guest::{DiskLocation, GuestDisk, SizeMib};
-use hafen_state::{Command, DiskCommand, OperatorDiskDecision};
+use hafen_state::{Command, DiskCommand, OperatorDiskDecision, OverrideKind, OverrideScope};
 
 fn new_sim(is_replicated: bool) -> Sim {
     Sim::new(&Schedule::without_faults(1, with_volume(guest_cluster(3, is_replicated, false))))
@@ -217,4 +217,111 @@ fn the_last_writer_starts_without_its_peer_after_both_have_lost_power() {
     power_off_for_good(&mut sim, 0);
     sim.inject_fault(Fault::PowerCut { host: COPY_SOURCE, duration_ms: 3_000 });
     run_until_condition(&mut sim, |sim| sim.guests.boot_count == 2);
+}
+
+/// The volume runs on `COPY_SOURCE`, and both copies are in sync.
+fn sim_with_synced_volume() -> Sim {
+    let mut sim = new_sim(true);
+    converge(&mut sim);
+    sim
+}
+
+fn begin_maintenance(sim: &mut Sim) {
+    let (scope, kind) = (OverrideScope::Cluster, OverrideKind::Maintenance);
+    let command = Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None };
+    assert!(sim.submit_as_operator(vec![command]));
+    run_for(sim, 3_000);
+}
+
+fn end_maintenance(sim: &mut Sim) {
+    let id = sim.newest_state().last_override;
+    assert!(sim.submit_as_operator(vec![Command::ClearOverride { id, by: "ann".into() }]));
+}
+
+#[track_caller]
+fn run_for(sim: &mut Sim, duration_ms: u64) {
+    sim.run_until(sim.now_ms + duration_ms).unwrap();
+}
+
+/// Both nodes lose power, and only the one that had the volume returns.
+fn lose_both_and_boot_last_writer(sim: &mut Sim) {
+    power_off_for_good(sim, 0);
+    sim.inject_fault(Fault::PowerCut { host: COPY_SOURCE, duration_ms: 3_000 });
+    run_for(sim, 20_000);
+}
+
+#[track_caller]
+fn assert_waits_for_other_copy(sim: &mut Sim) {
+    run_for(sim, 60_000);
+    assert_eq!(guest_host(sim), None);
+    bring_back(sim, 0);
+    converge(sim);
+}
+
+#[test]
+fn a_disk_that_fails_in_a_maintenance_is_recorded_as_behind() {
+    let mut sim = sim_with_synced_volume();
+    begin_maintenance(&mut sim);
+    sim.fail_disk(COPY_SOURCE);
+    run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].outdated_replicas.contains_key("n2"));
+}
+
+#[test]
+fn a_disk_that_has_failed_unseen_waits_for_the_other_copy() {
+    let mut sim = sim_with_synced_volume();
+    sim.fail_disk(COPY_SOURCE);
+    assert!(sim.store_write(COPY_SOURCE, |_| {}));
+    lose_both_and_boot_last_writer(&mut sim);
+    assert_waits_for_other_copy(&mut sim);
+}
+
+#[test]
+fn after_a_reboot_in_a_maintenance_both_copies_are_asked() {
+    let mut sim = sim_with_synced_volume();
+    begin_maintenance(&mut sim);
+    lose_both_and_boot_last_writer(&mut sim);
+    end_maintenance(&mut sim);
+    assert_waits_for_other_copy(&mut sim);
+}
+
+hafen_model::found_by!(
+    planted_unwatched_copy,
+    UnwatchedCopyIsTrusted,
+    after_a_reboot_in_a_maintenance_both_copies_are_asked
+);
+
+#[test]
+fn the_last_current_copy_starts_again_after_a_brief_error() {
+    let mut sim = sim_with_synced_volume();
+    power_off_for_good(&mut sim, 0);
+    run_for(&mut sim, 20_000);
+    sim.fail_disk(COPY_SOURCE);
+    run_until_condition(&mut sim, |sim| sim.guests.boot_count == 2);
+}
+
+hafen_model::found_by!(planted_last_copy, LastCopyMarkedBehind, the_last_current_copy_starts_again_after_a_brief_error);
+
+#[test]
+fn a_disk_that_works_again_is_synced_without_a_restart() {
+    let mut sim = sim_with_synced_volume();
+    sim.fail_disk(COPY_SOURCE);
+    run_for(&mut sim, 20_000);
+    sim.hosts[COPY_SOURCE].hypervisor.volume.as_mut().unwrap().is_broken = false;
+    run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].outdated_replicas.is_empty());
+    assert_eq!(sim.guests.boot_count, 1);
+}
+
+#[test]
+fn only_an_operator_discards_the_writes_of_a_copy() {
+    let mut sim = sim_with_synced_volume();
+    power_off_for_good(&mut sim, 0);
+    run_for(&mut sim, 20_000);
+    sim.hosts[0].hypervisor.volume.as_mut().unwrap().has_writes_peer_lacks = true;
+    bring_back(&mut sim, 0);
+    run_for(&mut sim, 40_000);
+    assert!(sim.hosts[0].hypervisor.volume.unwrap().has_writes_peer_lacks);
+    assert!(sim.newest_state().disks[DISK_NAME].replicas["n2"].error.contains("hafen disk accept"));
+    decide(&mut sim, OperatorDiskDecision::Accept("n2".into()));
+    run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].outdated_replicas.is_empty());
+    assert_eq!(sim.guests.boot_count, 1);
 }

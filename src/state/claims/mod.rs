@@ -129,6 +129,8 @@ impl State {
         self.check_claim_limits(key)?;
         self.check_guest_disks_usable(key)?;
         self.check_volume_service_is_stopped(key)?;
+        self.check_previous_volumes_are_stopped(key)?;
+        self.check_volumes_were_monitored(key)?;
         if self.spec().is_some_and(|spec| self.has_replica_diverged(spec, resource, &key.node)) {
             return Err(Refusal::not_allowed(format!(
                 "{} on {} may have writes that the primary lacks",

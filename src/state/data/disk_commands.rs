@@ -2,7 +2,10 @@
 //! and their invariants.
 
 use crate::apply::{ApplyContext, truncate};
-use crate::{DiskRecord, DiskReplicaRecord, DiskReplicaState, EventKind, Feature, Refusal, State, VolumeReport};
+use crate::{
+    DataLocationSwitch, DiskRecord, DiskReplicaRecord, DiskReplicaState, EventKind, Feature, Refusal, State,
+    VolumeReport,
+};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::guest::SizeMib;
 use hafen_model::{BootId, DiskId, InstanceId, LogIndex, NodeId, ResourceId};
@@ -33,6 +36,10 @@ pub enum DiskCommand {
         resource: ResourceId,
         by: String,
     },
+    Switch {
+        switch: DataLocationSwitch,
+        by: String,
+    },
 }
 
 impl DiskCommand {
@@ -51,13 +58,18 @@ impl DiskCommand {
                 | DiskReport::Destroyed => 3,
                 DiskReport::InUse(_) => 4,
                 DiskReport::Volume(_) | DiskReport::ResyncProgress(_) => 5,
-                DiskReport::Compared { .. } | DiskReport::DrbdNodeId(_) => 6,
+                DiskReport::Compared { .. }
+                | DiskReport::DrbdNodeId(_)
+                | DiskReport::NeedsComparison
+                | DiskReport::SplitBrain(_)
+                | DiskReport::DrbdMetadataAdded => 6,
             },
             Self::Decision { decision, .. } => match decision {
                 OperatorDiskDecision::Adopt | OperatorDiskDecision::Accept(_) | OperatorDiskDecision::Destroy => 3,
                 OperatorDiskDecision::Format => 5,
             },
             Self::AdoptReservation { .. } => 5,
+            Self::Switch { .. } => 6,
         }
     }
 }
@@ -113,12 +125,18 @@ pub enum DiskReport {
     Volume(VolumeReport),
     /// How much of its resync the reporting node has received, in percent.
     ResyncProgress(Option<u8>),
-    /// DRBD has compared the two copies of an adopted disk, and the reporting node has the newest data.
+    /// DRBD has compared the two copies, and the reporting node has the newest data.
     Compared {
         is_peer_current: bool,
     },
     /// The id of the reporting node in DRBD 9. It is 0 or 1, and the peer has the other.
     DrbdNodeId(u8),
+    /// One copy may have got writes alone, and the log does not say so.
+    NeedsComparison,
+    /// Whether DRBD refuses to connect, because each copy has writes that the other lacks.
+    SplitBrain(bool),
+    /// The only copy of a disk that has got a second node is now a replica of DRBD.
+    DrbdMetadataAdded,
 }
 
 /// An operator's decision about a disk.
@@ -164,6 +182,7 @@ impl State {
                 self.disks.insert(disk.clone(), disk_record);
                 if is_fully_destroyed && let Some(spec) = self.spec().cloned() {
                     self.disks.remove(disk);
+                    self.forget_data_location(disk);
                     self.reconcile_disks(ctx, &spec);
                 }
             }
@@ -179,11 +198,13 @@ impl State {
                 disk_record.changed_at = ctx.index;
                 if *decision == OperatorDiskDecision::Destroy && disk_record.location.is_device() {
                     self.disks.remove(disk);
+                    self.forget_data_location(disk);
                 } else {
                     self.disks.insert(disk.clone(), disk_record);
                 }
             }
             DiskCommand::AdoptReservation { resource, by } => self.adopt_reservation(ctx, resource, by)?,
+            DiskCommand::Switch { switch, by } => self.apply_data_location_switch(ctx, switch, by)?,
         }
         Ok(())
     }
@@ -203,7 +224,15 @@ impl State {
         match report {
             DiskReport::Created(_) | DiskReport::ReplicaState { .. } | DiskReport::ResyncProgress(_) => {}
             // Both nodes send these, and the second report changes nothing.
-            DiskReport::Compared { .. } | DiskReport::DrbdNodeId(_) => {}
+            DiskReport::Compared { .. }
+            | DiskReport::DrbdNodeId(_)
+            | DiskReport::NeedsComparison
+            | DiskReport::SplitBrain(_) => {
+                if disk_record.location.peer_of(reporter).is_none() {
+                    return Err(Refusal::StaleObservation);
+                }
+            }
+            DiskReport::DrbdMetadataAdded => self.check_node_writes_guest_disks(&disk_record.guest, reporter)?,
             DiskReport::Volume(report) => {
                 self.check_volume_report(disk, disk_record, report)?;
                 self.check_node_writes_guest_disks(&disk_record.guest, reporter)?;
@@ -229,7 +258,7 @@ impl State {
                 let names_current_mark = disk_record.outdated_replicas.get(node).is_some_and(|outdated_mark| {
                     !outdated_mark.must_be_recreated && outdated_mark.noted_at == *noted_at
                 });
-                if node == reporter || !names_current_mark {
+                if node == reporter || !names_current_mark || disk_record.former_nodes.contains(reporter) {
                     return Err(Refusal::StaleObservation);
                 }
             }
@@ -274,6 +303,24 @@ impl State {
                 }
                 disk_record.mark_replica_outdated(ctx, &peer);
                 Some(format!("the copy of disk {disk} on {peer} is older than that on {reporter}"))
+            }
+            DiskReport::NeedsComparison => {
+                disk_record.awaits_comparison = true;
+                None
+            }
+            DiskReport::SplitBrain(is_split) => {
+                // An operator has chosen already, and the other copy is about to be discarded.
+                let is_decided = disk_record.outdated_replicas.values().any(|mark| mark.is_loss_accepted);
+                let was_split = std::mem::replace(&mut disk_record.has_split_brain, *is_split && !is_decided);
+                if was_split || !disk_record.has_split_brain {
+                    return None;
+                }
+                disk_record.awaits_comparison |= disk_record.outdated_replicas.is_empty();
+                Some(format!("each copy of disk {disk} has writes that the other lacks"))
+            }
+            DiskReport::DrbdMetadataAdded => {
+                disk_record.needs_drbd_metadata = false;
+                None
             }
             DiskReport::DrbdNodeId(id) => {
                 let peer = disk_record.location.peer_of(reporter)?.clone();
@@ -368,6 +415,9 @@ impl State {
         let needs_stop = match decision {
             // Do not advise a stop after which the decision would still be refused.
             OperatorDiskDecision::Accept(node) if location.peer_of(node).is_none() => false,
+            OperatorDiskDecision::Accept(node) if disk_record.has_split_brain => {
+                self.claims_of(&guest).any(|(key, _)| key.node != *node)
+            }
             OperatorDiskDecision::Destroy if service.is_some() && disk_record.orphaned_since_ms.is_none() => false,
             OperatorDiskDecision::Accept(_) | OperatorDiskDecision::Destroy => self.is_disk_in_use(disk),
             OperatorDiskDecision::Adopt => {
@@ -411,12 +461,13 @@ impl State {
                         "the copy of {disk} on {node} is inconsistent: its sync did not finish"
                     ));
                 }
-                if self.has_usable_disk_replica(disk_record, peer) {
+                if self.has_usable_disk_replica(disk_record, peer) && !disk_record.has_split_brain {
                     return not_allowed_error(format!("the copy of {disk} on {peer} is available and has all writes"));
                 }
                 disk_record.awaits_comparison = false;
+                disk_record.has_split_brain = false;
                 disk_record.outdated_replicas.remove(node);
-                disk_record.mark_replica_outdated(ctx, peer);
+                disk_record.mark_replica_outdated(ctx, peer).is_loss_accepted = self.has(Feature::WatchedDisks);
                 Ok(format!("chose the copy of disk {disk} on {node}; writes that exist only on {peer} are lost"))
             }
             OperatorDiskDecision::Destroy if disk_record.orphaned_since_ms.is_none() => not_allowed_error(format!(
@@ -452,6 +503,7 @@ impl State {
                 .location
                 .nodes()
                 .iter()
+                .chain(&disk_record.former_nodes)
                 .filter(|node| self.nodes.contains_key(*node))
                 .cloned()
                 .collect();

@@ -6,10 +6,12 @@
 //! - before a node acknowledges a write that the other disk replica lacks, that replica is marked as behind. A node
 //!   whose own replica is behind cannot mark the other one, so one replica always has all acknowledged writes;
 //! - only the node with the current replica removes the mark "behind" from the other replica, because DRBD on that node
-//!   is the first to notice a lost link. The command for that names the log entry that set the mark.
+//!   is the first to notice a lost link. The command for that names the log entry that set the mark;
+//! - writes that only one replica has are discarded only if an operator has chosen the other.
 
 use crate::apply::ApplyContext;
 use crate::{EventKind, Feature, Membership, Refusal, State, VolumeRecord};
+use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::guest::{DiskLocation, Guest, SizeMib};
 use hafen_model::{BootId, DiskId, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
@@ -55,12 +57,22 @@ pub struct DiskRecord {
     /// How far DRBD has got with the replica that is `Partial`. None if it makes no progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resync_percent: Option<u8>,
-    /// True from the adoption of a DRBD pair until its two copies have met. Nothing else says which of them is newer.
+    /// True until the two copies of a DRBD pair have met, if nothing else says which is newer: after an adoption, or a
+    /// time in which hafen could not watch them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_comparison: bool,
     /// The ids that DRBD 9 has in its metadata. Empty for DRBD 8.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub drbd_node_ids: BTreeMap<NodeId, u8>,
+    /// DRBD has found that each copy has writes which the other lacks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_split_brain: bool,
+    /// The disk has got a second node, and its only copy is still without DRBD.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_drbd_metadata: bool,
+    /// The nodes that have an unused copy, because a commit has taken them out of the pair.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub former_nodes: BTreeSet<NodeId>,
 }
 
 /// Records that a disk replica may lack writes that were acknowledged to the guest.
@@ -78,6 +90,9 @@ pub struct OutdatedDiskReplica {
     /// a node that writes to it has set this mark.
     #[serde(rename = "unproven", default, skip_serializing_if = "std::ops::Not::not")]
     pub peer_may_be_outdated: bool,
+    /// True if an operator has given up the writes that only this replica has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_loss_accepted: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,6 +167,9 @@ impl DiskRecord {
             resync_percent: None,
             awaits_comparison: false,
             drbd_node_ids: BTreeMap::new(),
+            has_split_brain: false,
+            needs_drbd_metadata: false,
+            former_nodes: BTreeSet::new(),
         }
     }
 
@@ -188,12 +206,17 @@ impl DiskRecord {
         self.volume.is_some() && self.last_node.as_ref() == Some(node) && self.outdated_replicas.is_empty()
     }
 
+    /// Whether this is a volume whose data is on other nodes. A commit may have added the node since its last start.
+    pub(super) fn lacks_copy_on(&self, node: &NodeId) -> bool {
+        self.volume.is_some() && self.created && !self.location.is_accessible_from(node)
+    }
+
     /// Why no guest may start from the disk replica on this node. None if the replica is usable.
     pub fn unusable_reason(&self, node: &NodeId) -> Option<DiskUnusableReason> {
-        if self.outdated_replicas.contains_key(node) {
+        if self.outdated_replicas.contains_key(node) || self.lacks_copy_on(node) {
             return Some(DiskUnusableReason::Behind);
         }
-        if !self.created || !self.location.is_drbd_pair() {
+        if !self.created || !self.location.is_drbd_pair() || self.needs_drbd_metadata {
             return None;
         }
         match self.replicas.get(node)?.state {
@@ -222,6 +245,7 @@ impl DiskRecord {
             since_ms: ctx.at_ms,
             must_be_recreated: false,
             peer_may_be_outdated: false,
+            is_loss_accepted: false,
         };
         let outdated_mark = self.outdated_replicas.entry(node.clone()).or_insert(new_mark);
         outdated_mark.noted_at = ctx.index;
@@ -277,8 +301,8 @@ impl State {
             Some((_, location)) => **location == disk_record.location || disk_record.holds_data(),
             None => disk_record.size.is_some() || disk_record.file_system().is_some(),
         });
-        let used_ports: BTreeSet<u16> = self.disks.values().map(|disk_record| disk_record.port).collect();
-        let mut free_ports = (spec.guests.network.first_port..=u16::MAX).filter(|port| !used_ports.contains(port));
+        self.replace_peers_of_disks(ctx, spec);
+        let mut free_ports = self.free_drbd_ports(spec);
         for (id, (guest, location)) in &spec_disks {
             let is_in_use = self.is_disk_in_use(id);
             let disk_record = self.disks.entry((*id).clone()).or_insert_with(|| {
@@ -307,6 +331,31 @@ impl State {
                 );
             }
         }
+    }
+
+    /// The ports that new pairs get, in this order.
+    pub fn free_drbd_ports(&self, spec: &Spec) -> impl Iterator<Item = u16> + use<> {
+        let used_ports: BTreeSet<u16> = self.disks.values().map(|disk_record| disk_record.port).collect();
+        (spec.guests.network.first_port..=u16::MAX).filter(move |port| !used_ports.contains(port))
+    }
+
+    /// Called when a daemon joins. During a maintenance, people may have used either copy while that daemon was away.
+    pub(crate) fn require_comparison_of_unwatched_disks(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) {
+        if !self.has(Feature::WatchedDisks) || planted(Planted::UnwatchedCopyIsTrusted) {
+            return;
+        }
+        let mut disks = std::mem::take(&mut self.disks);
+        for disk_record in disks.values_mut() {
+            if disk_record.created
+                && disk_record.location.peer_of(node).is_some()
+                && disk_record.outdated_replicas.is_empty()
+                && self.is_unmanaged_on(&disk_record.guest, node)
+            {
+                disk_record.awaits_comparison = true;
+                disk_record.changed_at = ctx.index;
+            }
+        }
+        self.disks = disks;
     }
 
     /// Marks the disk replicas on this node to be recreated, because the node may have been restored from a backup.

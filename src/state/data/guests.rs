@@ -64,7 +64,10 @@ impl State {
         let guest_disks = self.effective_guest_settings(name).into_iter().flat_map(|guest| guest.replicated_disks());
         let volume_disk = self.spec().and_then(|spec| spec.volumes.get(name)?.disk_id());
         let mut disk_records = guest_disks.chain(volume_disk).filter_map(|disk| self.disks.get(disk));
-        disk_records.any(|disk_record| disk_record.outdated_replicas.contains_key(node))
+        disk_records.any(|disk_record| {
+            let awaits_copy = self.has(Feature::DiskMoves) && disk_record.lacks_copy_on(node);
+            awaits_copy || disk_record.outdated_replicas.contains_key(node)
+        })
     }
 
     /// Whether a guest is migrating to a node whose disk replica has missed writes. The guest must not resume there.
@@ -138,6 +141,7 @@ impl State {
     pub(crate) fn record_started_guest(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey) {
         let name = &key.instance.resource;
         let Some(spec) = self.spec().cloned() else { return };
+        self.add_or_remove_peer_of_disk(ctx, &spec, name);
         for (disk, _) in spec.disks_of(name) {
             if let Some(disk_record) = self.disks.get_mut(disk) {
                 disk_record.set_user(&spec, name);
@@ -179,9 +183,10 @@ impl State {
                 }
             }
         }
-        for (_, id, disk) in next_spec.disks() {
+        for (name, id, disk) in next_spec.disks() {
             if let Some(disk_record) = self.disks.get(id)
                 && !disk_record.may_be_at(&disk.location)
+                && !(next_spec.volumes.contains_key(name) && self.is_disk_move(disk_record, &disk.location))
                 && (disk_record.holds_data() || self.is_disk_in_use(id))
             {
                 return Some(GuestChangeError::DiskMoved { disk: id, location: &disk_record.location });

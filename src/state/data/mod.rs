@@ -2,7 +2,9 @@
 
 mod absent_replicas;
 pub(crate) mod accept_loss;
+pub(crate) mod data_locations;
 pub(crate) mod disk_commands;
+pub(crate) mod disk_moves;
 pub(crate) mod disks;
 pub(crate) mod file_reports;
 pub(crate) mod first_primary;
@@ -16,3 +18,4 @@ pub(crate) mod replication_loss;
 pub(crate) mod switchovers;
 pub(crate) mod synchronous;
 pub(crate) mod volumes;
+pub(crate) mod volumes_at_level_5;

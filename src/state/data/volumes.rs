@@ -1,16 +1,17 @@
-//! What the log knows about the file system on a volume's disk, and which claims and commits would part a service
-//! from its data.
+//! What the log knows about the file system on a volume's disk, and which claims and commits do not fit that.
 //!
 //! Invariants:
 //! - a file system is made only before its disk counts as created, and on a `device` only at an operator's request;
 //! - the identity of a file system changes afterwards only when an operator adopts another one;
 //! - a volume is never mounted below its running service.
 
+use super::disk_moves::DiskMoveError;
+use super::volumes_at_level_5::VolumeRemovalError;
 use crate::apply::ApplyContext;
-use crate::{ClaimKey, DiskRecord, DiskUnusableReason, EventKind, OverrideKind, OverrideScope, Refusal, State};
+use crate::{ClaimKey, DiskRecord, DiskUnusableReason, EventKind, Feature, Refusal, State};
 use hafen_model::spec::guest::GuestDisk;
 use hafen_model::spec::storage::{FileSystemId, FileSystemType, Volume};
-use hafen_model::{Dependencies, DiskId, InstanceId, NodeId, ResourceId, Spec, TargetRole};
+use hafen_model::{DiskId, InstanceId, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 
 /// This is stored as JSON, so a new field needs only a default.
@@ -59,18 +60,13 @@ pub enum VolumeReport {
     Usage(VolumeUsage),
 }
 
-/// Why a commit would part a service from its data.
+/// Why a commit does not fit the disk of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum VolumeChangeError<'a> {
-    #[error(
-        "{added} would start empty, and the data of disk {disk} would be left unused; to keep using it, write \
-         `from: {disk}` in the new volume; otherwise remove the previous one in a push of its own"
-    )]
-    RenamedWithoutFrom { added: &'a ResourceId, disk: &'a DiskId },
-    #[error(
-        "{service} would run without the data that {volume} has at {path}; if you want that, run `hafen stop {service}` first"
-    )]
-    RemovedFromService { service: &'a ResourceId, volume: &'a ResourceId, path: &'a str },
+    #[error("{0}")]
+    DiskMove(DiskMoveError<'a>),
+    #[error("{0}")]
+    Removal(VolumeRemovalError<'a>),
     #[error("the device of {added} is the disk {disk}; write `from: {disk}` in the volume")]
     DeviceOfOtherDisk { added: &'a ResourceId, disk: &'a DiskId },
     #[error(
@@ -165,6 +161,19 @@ impl State {
         Ok(())
     }
 
+    /// Refuses a claim on a service while one of its volumes awaits its monitor after a maintenance.
+    pub(crate) fn check_volumes_were_monitored(&self, key: &ClaimKey) -> Result<(), Refusal> {
+        let Some(spec) = self.spec_if_has(Feature::WatchedDisks) else { return Ok(()) };
+        for (name, nodes) in &self.awaited_monitors {
+            if nodes.contains_key(&key.node)
+                && spec.volumes.get(name).is_some_and(|volume| volume.service == key.instance.resource)
+            {
+                return Err(Refusal::NotProbed { resource: name.clone(), node: key.node.clone() });
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn check_volume_report(
         &self,
         disk: &DiskId,
@@ -196,31 +205,10 @@ impl State {
         if let Some(error) = next_spec.volumes.keys().find_map(|name| self.volume_disk_error(next_spec, name)) {
             return Some(error);
         }
-        let spec = self.spec().filter(|spec| !spec.volumes.is_empty())?;
-        let dependencies = Dependencies::of(next_spec);
-        for (name, volume) in &spec.volumes {
-            let has_data = self.is_volume_created(volume) || self.has_claims(name);
-            if !has_data || spec.clone_of(name).is_some() {
-                continue;
-            }
-            if let Some(disk) = volume.disk_id()
-                && volume.is_allocated()
-                && !next_spec.disks().any(|(_, id, _)| id == disk)
-                && let Some(added) =
-                    next_spec.volumes.keys().find(|added| self.would_start_empty(spec, next_spec, added))
-            {
-                return Some(VolumeChangeError::RenamedWithoutFrom { added, disk });
-            }
-            let Some(path) = path_of_data(spec, name) else { continue };
-            let Some(next_service) = self.name_if_kept_running(spec, next_spec, &volume.service) else { continue };
-            let provides_data = |other: &ResourceId| {
-                path_of_data(next_spec, other) == Some(path) && !self.would_start_empty(spec, next_spec, other)
-            };
-            if !dependencies.prerequisites_of(next_service).into_iter().any(provides_data) {
-                return Some(VolumeChangeError::RemovedFromService { service: &volume.service, volume: name, path });
-            }
+        if let Some(error) = self.disk_move_error(next_spec) {
+            return Some(VolumeChangeError::DiskMove(error));
         }
-        None
+        self.volume_removal_error(next_spec).map(VolumeChangeError::Removal)
     }
 
     /// Why a volume of the next spec does not fit what the log knows about its disk.
@@ -241,35 +229,6 @@ impl State {
         let is_abandoned = !record.created && record.orphaned_since_ms.is_some();
         (is_abandoned && volume.is_allocated() && volume.copy_source().is_some())
             .then_some(VolumeChangeError::EarlierCopy { disk })
-    }
-
-    /// Whether the next spec adds a disk that hafen has yet to create for this resource.
-    fn would_start_empty(&self, spec: &Spec, next_spec: &Spec, name: &ResourceId) -> bool {
-        let Some(volume) = next_spec.volumes.get(name) else { return false };
-        volume.is_allocated()
-            && !self.is_volume_created(volume)
-            && !spec.disks().any(|(_, id, _)| Some(id) == volume.disk_id())
-    }
-
-    /// The name under which the next spec runs this service, unless it is stopped or removed.
-    fn name_if_kept_running<'a>(
-        &self,
-        spec: &Spec,
-        next_spec: &'a Spec,
-        service: &ResourceId,
-    ) -> Option<&'a ResourceId> {
-        for stop in self.overrides.values().filter(|override_| override_.kind == OverrideKind::Stop) {
-            if matches!(&stop.scope, OverrideScope::Resource(name) if spec.primitives_of(name).contains(&service))
-                && stop.expires_ms.is_none()
-            {
-                return None;
-            }
-        }
-        let current = spec.resources.get(service)?;
-        let mut added = next_spec.resources.iter().filter(|(name, _)| !spec.resources.contains_key(*name));
-        let same_name = next_spec.resources.get_key_value(service);
-        let (name, next) = same_name.or_else(|| added.find(|(_, next)| next_spec.is_same_service(current, next)))?;
-        (next.target_role != TargetRole::Stopped).then_some(name)
     }
 
     pub(super) fn adopt_reservation(
@@ -297,10 +256,4 @@ impl State {
     fn is_reservation_waiting(&self, name: &ResourceId) -> bool {
         self.has_resource(name) && !self.claims_of(name).any(|(_, claim)| claim.is_running())
     }
-}
-
-/// Where a service finds the data of this resource: its mount point, or its bare device.
-fn path_of_data<'a>(spec: &'a Spec, name: &ResourceId) -> Option<&'a str> {
-    let resource = spec.resources.get(name)?;
-    resource.mount_directory().or(resource.params.get("device").map(String::as_str))
 }

@@ -35,6 +35,7 @@ impl State {
             probes: _,
             history: _,
             primaries: _,
+            data_locations: _,
             overrides: _,
             // These end by the rules of their own modules, and keep the previous name until then.
             current_definitions: _,
@@ -118,8 +119,9 @@ impl State {
         let claims = self.claims.values().chain(self.expired_claims().map(|(_, claim)| claim));
         let claim_digests = claims.map(|claim| claim.definition).chain(self.reloads.values().copied());
         let primary_digests = self.primaries.values().filter_map(|primary_record| primary_record.definition);
-        let used_digests: BTreeSet<Digest> =
+        let mut used_digests: BTreeSet<Digest> =
             claim_digests.chain(primary_digests).chain(self.current_definitions.values().copied()).collect();
+        used_digests.extend(self.data_locations.values().filter_map(|record| record.definition));
         self.definitions.retain(|digest, _| used_digests.contains(digest));
         let in_target: BTreeSet<ResourceId> = self.current_definitions.keys().cloned().collect();
         let claimed: BTreeSet<ResourceId> = self.claims.keys().map(|key| key.instance.resource.clone()).collect();

@@ -69,6 +69,9 @@ impl State {
         if let Some(error) = self.volume_change_error(next_spec) {
             return Err(Refusal::not_allowed(error));
         }
+        if let Some(conflict) = self.data_location_conflict(next_spec) {
+            return Err(Refusal::not_allowed(conflict));
+        }
         self.detect_renames(next_spec).map_err(Refusal::not_allowed)?;
         Ok(())
     }
@@ -94,6 +97,7 @@ impl State {
         self.reprobe_newly_managed(&spec);
         let renames = self.apply_renames(&spec);
         self.forget_primaries_of_reused_data(&spec);
+        self.rename_data_locations(&spec);
         self.record_owners_of_removed_files(&spec);
         self.drop_removed_unmanaged_claims(ctx, &spec);
         self.record_replacement(&spec);

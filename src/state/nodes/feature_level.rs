@@ -53,6 +53,7 @@ impl State {
         {
             self.reconcile_primary_records(&spec);
         }
+        self.record_target_as_data_locations();
         Ok(())
     }
 }

@@ -322,8 +322,7 @@ fn format4_guests_sample() -> (Entry, State) {
 
 /// An entry and a state with a volume whose service is being restarted.
 fn format5_volumes_sample() -> (Entry, State) {
-    let (mut fixture, mut commands) = super::guests::volumes::cluster_with_running_volume();
-    fixture.state.feature_level = 5;
+    let (mut fixture, mut commands) = super::guests::volumes::cluster_with_running_volume(5);
     let scope = OverrideScope::Resource("shop".into());
     for command in [
         Command::SetOverride {
@@ -430,12 +429,29 @@ fn format6_sample() -> (Entry, State) {
     let (disk, record) = state.disks.iter_mut().next().unwrap();
     record.awaits_comparison = true;
     record.drbd_node_ids = [("n1".into(), 1), ("n2".into(), 0)].into();
-    let reports = [crate::DiskReport::Compared { is_peer_current: false }, crate::DiskReport::DrbdNodeId(1)];
+    record.has_split_brain = true;
+    record.needs_drbd_metadata = true;
+    record.former_nodes = ["n3".into()].into();
+    let [last, earlier] = ["disk:shop-data", "share:nas:/shop"].map(|text| DataLocation::parse(text).unwrap());
+    let switch =
+        DataLocationSwitch { service: "shop".into(), path: "/srv".into(), from: last.clone(), to: DataLocation::Local };
+    let path =
+        PathRecord { last, earlier: [earlier].into(), had_initial_empty: true, accepted: Some(DataLocation::Local) };
+    state.data_locations.entry("shop".into()).or_default().paths.insert("/srv".into(), path);
+    let reports = [
+        DiskReport::Compared { is_peer_current: false },
+        DiskReport::DrbdNodeId(1),
+        DiskReport::NeedsComparison,
+        DiskReport::SplitBrain(true),
+        DiskReport::DrbdMetadataAdded,
+    ];
     let commands = reports.map(|report| {
         let boot = incarnation("n1", 1, 1).boot;
         Command::Disk(crate::DiskCommand::Report { disk: disk.clone(), node: "n1".into(), boot, report })
     });
-    (Entry { at_ms: 95, commands: commands.into() }, state)
+    let mut commands = commands.to_vec();
+    commands.push(Command::Disk(DiskCommand::Switch { switch, by: "ann".into() }));
+    (Entry { at_ms: 95, commands }, state)
 }
 
 #[test]

@@ -72,8 +72,8 @@ fn postgresql_with_the_same_timeline_number() {
 /// With `minInSync`, commits wait for a replica that is not in sync.
 #[test]
 fn a_diverged_postgresql_replica_confirms_no_commit() {
-    let insert = |rows: &str| format!("\\c shop\nINSERT INTO orders SELECT generate_series({rows})");
-    let database = diverge("postgresql", "postgresql", "n2", [&insert("1, 1000"), &insert("2001, 20000")]);
+    let insert = "\\c shop\nINSERT INTO orders SELECT generate_series(1, 1000)";
+    let database = diverge("postgresql", "postgresql", "n2", [insert, "SELECT 1"]);
     let (lab, cluster) = (database.lab(), &database.cluster);
     let (n1, n2) = (lab.node("n1"), lab.node("n2"));
     n1.sh("postgresql-app sync n2").ok();

@@ -7,9 +7,7 @@ pub use needs::HostNeeds;
 use super::backup::is_directory;
 use super::images::check_image_source;
 use super::libvirt::{VIRSH, remote_uri};
-use super::{
-    HostError, HostResult, free_space, host_address, run_for_json_output, run_for_stdout, run_read_only_command,
-};
+use super::{HostError, HostResult, free_space, run_for_json_output, run_for_stdout, run_read_only_command};
 use hafen_model::spec::guest::{DiskImage, SizeMib};
 use hafen_model::{Digest, NodeId, Spec};
 use hafen_state::{HostFacts, HostFault, HostReport};
@@ -188,7 +186,7 @@ fn check_cpu_and_firmware(
 
 /// Connects as a migration would. ssh must not ask for a password, or whether it may trust the host.
 fn check_peer(spec: &Spec, peer: &NodeId) -> Option<HostFault> {
-    let uri = remote_uri(spec.guests.network.connect, host_address(spec, peer)?);
+    let uri = remote_uri(spec.guests.network.connect, spec.host_address(peer)?);
     let error = run_read_only_command(&["virsh", "--quiet", "--connect", &format!("{uri}?no_tty=1"), "uri"]).err()?;
     Some(HostFault::PeerUnreachable { node: peer.clone(), uri, error: error.to_string() })
 }

@@ -9,6 +9,7 @@ use crate::guest::{
     remove_if_exists, with_path_context,
 };
 use crate::mounts::{self, BlockDevice};
+use crate::process_info::ProcessInfo;
 use hafen_guest::{FileSystemHost, GuestResult, GuestVolume, Signature, StopSignal, WriteTestResult};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use hafen_model::spec::storage::{FileSystemId, FileSystemType, VolumeMount};
@@ -69,6 +70,21 @@ impl LocalGuestHost {
         Ok(())
     }
 
+    /// No result counts, because an unmount can succeed while the device stays in use.
+    fn try_to_unmount(&self, device: &BlockDevice, timeout: Duration) {
+        let run = |args: &[&str]| block_on(self.spawn_with_journal_entry(args, timeout)).ok();
+        for file in device.swap_files() {
+            run(&["swapoff", &file.to_string_lossy()]);
+        }
+        for loop_device in device.loop_devices() {
+            self.try_to_unmount(&loop_device, timeout);
+            run(&["losetup", "--detach", &loop_device.path().to_string_lossy()]);
+        }
+        for directory in device.own_mount_points().iter().rev() {
+            run(&PathAction::Unmount.command_line(&directory.to_string_lossy(), &[]));
+        }
+    }
+
     fn set_permissions_at(&self, mount: &VolumeMount, directory: &str) -> HostResult {
         for (program, value) in [("chown", &mount.owner), ("chgrp", &mount.group), ("chmod", &mount.mode)] {
             if let Some(value) = value {
@@ -99,6 +115,14 @@ fn check_no_writer(directory: &str) -> HostResult {
     match mounts::find_writer_below(directory) {
         Some(process) => Err(HostError::CopySourceInUse { directory: directory.to_owned(), process }),
         None => Ok(()),
+    }
+}
+
+fn send_stop_signal(processes: &[ProcessInfo], signal: StopSignal, path: &str) {
+    let signal = if signal == StopSignal::Kill { Signal::SIGKILL } else { Signal::SIGTERM };
+    for process in processes {
+        tracing::info!(pid = process.pid, %signal, path, "ending a process that uses a volume");
+        process.kill(signal);
     }
 }
 
@@ -164,6 +188,10 @@ impl FileSystemHost for LocalGuestHost {
         Ok(self.mounted_device(mount)?.is_some_and(|device| device.is_mounted_at(&mount.directory)))
     }
 
+    fn is_covered(&self, mount: &VolumeMount) -> GuestResult<bool> {
+        Ok(self.mounted_device(mount)?.is_some_and(|device| !device.is_uppermost_at(&mount.directory)))
+    }
+
     fn mount(&self, mount: &VolumeMount, timeout: Duration) -> GuestResult {
         Ok(self.mount_at(mount, &mount.directory, mount.options.as_deref().unwrap_or("defaults"), timeout)?)
     }
@@ -176,26 +204,29 @@ impl FileSystemHost for LocalGuestHost {
         let Some(device) = self.mounted_device(mount)? else { return Ok(()) };
         // The next attempt needs this if hafen did not mount it. A full /run must not fail the stop.
         self.write_state_file(MOUNTED_DEVICE_FILE, &device.number().to_string()).ok();
-        for directory in device.own_mount_points().iter().rev() {
-            // The result does not count: an unmount can succeed while the device stays in use.
-            let directory = directory.to_string_lossy();
-            block_on(self.spawn_with_journal_entry(&PathAction::Unmount.command_line(&directory, &[]), timeout)).ok();
-        }
+        self.try_to_unmount(&device, timeout);
         if device.find_own_mount().is_some() || device.is_busy() {
             return Err(
-                HostError::DeviceInUse { device: mount.device.clone(), holder: device.describe_holder() }.into()
+                HostError::DeviceInUse { device: mount.device.clone(), holder: device.describe_holders() }.into()
             );
         }
         Ok(remove_if_exists(self.state_file(MOUNTED_DEVICE_FILE))?)
     }
 
     fn signal_users(&self, mount: &VolumeMount, signal: StopSignal) -> GuestResult {
-        let signal = if signal == StopSignal::Kill { Signal::SIGKILL } else { Signal::SIGTERM };
-        for process in self.mounted_device(mount)?.iter().flat_map(BlockDevice::users) {
-            tracing::info!(pid = process.pid, %signal, directory = mount.directory, "ending a process that uses a volume");
-            process.kill(signal);
+        if let Some(device) = self.mounted_device(mount)? {
+            send_stop_signal(&device.users(), signal, &mount.directory);
         }
         Ok(())
+    }
+
+    fn signal_device_users(&self, volume: &GuestVolume, signal: StopSignal) -> Option<String> {
+        let path = volume.record.location.device_path(&volume.id);
+        let device = BlockDevice::at(&path)?;
+        let users = device.raw_users();
+        let holders = (!users.is_empty()).then(|| device.describe_holders());
+        send_stop_signal(&users, signal, &path);
+        holders
     }
 
     fn grow(&self, mount: &VolumeMount) -> GuestResult {

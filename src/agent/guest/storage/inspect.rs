@@ -10,7 +10,12 @@ use hafen_model::spec::guest::SizeMib;
 use hafen_model::spec::storage::reservation::ReservedStorage;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
+use std::time::Duration;
+
+const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// What to look at. Each field that is set has its answer in [`StorageFacts`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -27,6 +32,8 @@ pub struct StorageQuery {
     pub reserved: Option<ReservedStorage>,
     pub owner: Option<String>,
     pub group: Option<String>,
+    /// Where DRBD would find the other copy.
+    pub peer: Option<SocketAddr>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -50,6 +57,8 @@ pub struct StorageFacts {
     pub volume_group: Option<VolumeGroupFacts>,
     /// The numbers of the owner and the group, each under a phrase such as `the user mysql`.
     pub account_ids: BTreeMap<String, String>,
+    /// Why no packet reaches the peer's port. Nothing need listen there.
+    pub peer_error: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -71,6 +80,12 @@ pub fn inspect(query: &StorageQuery) -> StorageFacts {
 fn collect_facts(query: &StorageQuery, facts: &mut StorageFacts) -> HostResult {
     if let Some(program) = query.programs.iter().find(|program| !is_installed(program)) {
         return Err(HostError::NotInstalled { program: program.clone() });
+    }
+    if let Some(peer) = &query.peer
+        && let Err(error) = TcpStream::connect_timeout(peer, PEER_CONNECT_TIMEOUT)
+        && error.kind() != ErrorKind::ConnectionRefused
+    {
+        facts.peer_error = Some(error.to_string());
     }
     if let Some(directory) = &query.directory {
         check_links(directory)?;

@@ -117,7 +117,7 @@ impl ReservationHost for LocalGuestHost {
     fn check_unused(&self, path: &str) -> GuestResult {
         let device = block_device(path)?;
         if device.is_busy() {
-            return Err(HostError::DeviceInUse { device: path.to_owned(), holder: device.describe_holder() }.into());
+            return Err(HostError::DeviceInUse { device: path.to_owned(), holder: device.describe_holders() }.into());
         }
         Ok(())
     }

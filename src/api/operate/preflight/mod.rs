@@ -80,6 +80,7 @@ pub fn preflight(
         | Operation::DestroyDisk { .. }
         | Operation::AcceptDisk { .. }
         | Operation::FormatDisk { .. }
+        | Operation::SwitchDisk { .. }
         | Operation::AdoptDisk { .. }
         | Operation::BackUpGuest { .. }
         | Operation::CheckHosts

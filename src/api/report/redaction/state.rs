@@ -49,6 +49,7 @@ pub fn redacted_state(original: &State) -> State {
         fencing_latencies: _,
         outgoing_primaries: _,
         first_positions: _,
+        data_locations: _,
         leases: _,
         probed_addresses: _,
         fenced_for_stop_until_ms: _,

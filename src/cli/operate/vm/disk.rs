@@ -55,6 +55,27 @@ pub enum DiskSubcommand {
         #[command(flatten)]
         wait: WaitForEffectArgs,
     },
+    /// Let a stopped service continue without what it last wrote at a path
+    ///
+    /// A push that would hide those writes is refused, and prints this command. It copies and deletes nothing, and
+    /// holds until the service starts again. A location is `disk:NAME`, `share:SOURCE`, or `local` for the node's own
+    /// directory.
+    #[command(after_help = "Examples:\n  hafen disk switch db /var/lib/mysql --from disk:db-data --to local")]
+    Switch {
+        /// The service
+        resource: String,
+        /// The `path` of its volume
+        path: String,
+        /// Where the service last wrote
+        #[arg(long, value_name = "LOCATION")]
+        from: String,
+        /// Where it will write
+        #[arg(long, value_name = "LOCATION")]
+        to: String,
+        /// Show what would happen, but do nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -72,6 +93,11 @@ pub async fn run(command: &DiskSubcommand, context: &CliContext) -> Result<Exit,
         DiskSubcommand::Format { disk_args, wait } => format_device(context, disk_args, wait).await,
         DiskSubcommand::Adopt(disk_args) => {
             run_operation(context, Operation::AdoptDisk { disk: disk_args.disk.clone() }, disk_args.options()).await
+        }
+        DiskSubcommand::Switch { resource, path, from, to, dry_run } => {
+            let [resource, path, from, to] = [resource, path, from, to].map(String::clone);
+            let options = OperationOptions { dry_run: *dry_run, ..Default::default() };
+            run_operation(context, Operation::SwitchDisk { resource, path, from, to }, options).await
         }
         DiskSubcommand::Accept { disk_args, on } => {
             let operation = Operation::AcceptDisk { disk: disk_args.disk.clone(), node: on.clone() };

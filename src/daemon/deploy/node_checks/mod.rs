@@ -6,6 +6,7 @@
 pub(crate) mod addresses;
 mod backends;
 pub(crate) mod certificates;
+mod drbd_links;
 mod external_servers;
 pub(crate) mod files;
 pub(crate) mod health;
@@ -41,7 +42,7 @@ pub(crate) async fn check_on_nodes(
     if hafen_playground::root_of_this_node().is_some() {
         playground::check_fits_playground(spec).into_result()?;
     }
-    let (files, backends, servers, addresses, certificates, health, units, selinux, volumes, pacemaker) = tokio::join!(
+    let (files, backends, servers, addresses, certificates, health, units, selinux, volumes, links, pacemaker) = tokio::join!(
         files::check_files_on_all_nodes(daemon, spec, state),
         backends::try_backend_checks(spec, state),
         external_servers::try_external_servers(spec, state),
@@ -51,10 +52,11 @@ pub(crate) async fn check_on_nodes(
         units::check_units(daemon, spec, state),
         selinux::check_drbd_handlers(daemon, spec, state),
         volumes::check_volumes(daemon, spec, state),
+        drbd_links::check_drbd_links(daemon, spec, state),
         pacemaker::check_no_second_manager(daemon, spec, state),
     );
     let mut warnings = [files?, backends?].concat();
-    for findings in [pacemaker, servers, addresses, certificates, health, units, selinux, volumes] {
+    for findings in [pacemaker, servers, addresses, certificates, health, units, selinux, volumes, links] {
         warnings.extend(findings.into_result()?);
     }
     Ok(warnings)

@@ -293,12 +293,17 @@ impl DiskLocation {
         match self {
             Self::Folder(dir) => format!("{dir}/{disk}.raw"),
             // This is a symbolic link to the DRBD device, because the manifests do not know the device's minor number.
-            Self::Volume { .. } if self.is_drbd_pair() => format!("/dev/hafen/{disk}"),
+            Self::Volume { .. } if self.is_drbd_pair() => device_link_path(disk),
             Self::Volume { group, .. } => format!("/dev/{group}/hafen-{disk}"),
             Self::Rbd(pool) => format!("{pool}/hafen-{disk}"),
             Self::Device(path) => path.clone(),
         }
     }
+}
+
+/// The symbolic link to the device of a disk, if the kernel chooses that device's name.
+pub fn device_link_path(disk: &DiskId) -> String {
+    format!("/dev/hafen/{disk}")
 }
 
 impl fmt::Display for DiskLocation {

@@ -3,7 +3,7 @@
 
 pub mod reservation;
 
-use super::guest::{DiskLocation, GuestDisk};
+use super::guest::{DiskLocation, GuestDisk, device_link_path};
 use crate::{AgentRef, AgentTraits, DiskId, NodeId, ReloadSupport, Resource, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -153,7 +153,7 @@ impl DiskLocation {
     /// The block device of a volume. For Ceph this is a symbolic link, because the kernel chooses the device's name.
     pub fn device_path(&self, disk: &DiskId) -> String {
         match self {
-            Self::Rbd(_) => format!("/dev/hafen/{disk}"),
+            Self::Rbd(_) => device_link_path(disk),
             Self::Folder(_) | Self::Volume { .. } | Self::Device(_) => self.source_path(disk),
         }
     }
@@ -166,6 +166,11 @@ pub fn is_unstable_device_name(path: &str) -> bool {
 }
 
 impl Spec {
+    /// The address of a node on the link that carries migrations and replication.
+    pub fn host_address(&self, node: &NodeId) -> Option<std::net::IpAddr> {
+        self.nodes.get(node)?.addresses.get(self.guests.network.link).copied()
+    }
+
     /// The disks of a guest, or the disk of a volume.
     pub fn disks_of(&self, name: &ResourceId) -> impl Iterator<Item = (&DiskId, &GuestDisk)> + use<'_> {
         let guest_disks = self.guests.all.get(name).into_iter().flat_map(|guest| &guest.disks);

@@ -1,5 +1,6 @@
 //! Guests and their disks.
 
+mod data_locations;
 pub(super) mod volumes;
 
 use super::*;

@@ -33,8 +33,12 @@ fn formatting(uuid: &str) -> DiskReport {
 }
 
 fn cluster_with_new_volume() -> StateFixture {
+    new_volume_at_level(FEATURE_LEVEL)
+}
+
+fn new_volume_at_level(feature_level: u32) -> StateFixture {
     let mut fixture = StateFixture::new();
-    fixture.state.feature_level = FEATURE_LEVEL;
+    fixture.state.feature_level = feature_level;
     fixture.manifests.spec.add_resource("shop");
     define_volume(&mut fixture.manifests.spec, "shop-data", "shop-data");
     fixture.push("2");
@@ -44,8 +48,8 @@ fn cluster_with_new_volume() -> StateFixture {
 }
 
 /// A cluster in which `shop` and its volume run on n1, and the reports that have created the volume.
-pub fn cluster_with_running_volume() -> (StateFixture, Vec<Command>) {
-    let mut fixture = cluster_with_new_volume();
+pub fn cluster_with_running_volume(feature_level: u32) -> (StateFixture, Vec<Command>) {
+    let mut fixture = new_volume_at_level(feature_level);
     fixture.run("shop-data@n1");
     let usage = DiskReport::Volume(VolumeReport::Usage(VolumeUsage { used_bytes: 1, available_bytes: 2 }));
     let reports = [formatting("a"), DiskReport::Created(SizeMib(64)), usage, DiskReport::ResyncProgress(Some(7))];
@@ -71,7 +75,7 @@ fn only_the_owner_of_a_new_volume_may_format_it() {
     fixture.run("shop-data@n1");
     assert!(fixture.try_apply(volume_report("n2", formatting("a"))).is_err());
 
-    let (mut fixture, _) = cluster_with_running_volume();
+    let (mut fixture, _) = cluster_with_running_volume(FEATURE_LEVEL);
     for report in [formatting("a"), DiskReport::Volume(VolumeReport::Found(ext4("b")))] {
         assert_eq!(fixture.try_apply(volume_report("n1", report)), Err(Refusal::StaleObservation));
     }
@@ -88,8 +92,8 @@ fn a_volume_is_not_mounted_below_its_running_service() {
 }
 
 #[test]
-fn a_rename_needs_from_and_waits_for_the_previous_mount() {
-    let (mut fixture, _) = cluster_with_running_volume();
+fn at_level_5_a_rename_needs_from_and_waits_for_the_previous_mount() {
+    let (mut fixture, _) = cluster_with_running_volume(5);
     let mut spec = spec_without_volume(&fixture);
     define_volume(&mut spec, "shop-files", "shop-files");
     assert_not_allowed(
@@ -112,8 +116,8 @@ fn a_rename_needs_from_and_waits_for_the_previous_mount() {
 }
 
 #[test]
-fn a_volume_leaves_git_only_together_with_its_service_or_while_that_is_stopped() {
-    let (mut fixture, _) = cluster_with_running_volume();
+fn at_level_5_a_volume_leaves_git_only_together_with_its_service_or_while_that_is_stopped() {
+    let (mut fixture, _) = cluster_with_running_volume(5);
     let mut spec = spec_without_volume(&fixture);
     assert_not_allowed(
         fixture.state.check_acceptable_as_target(&spec),
@@ -139,15 +143,15 @@ fn volumes_need_a_finished_upgrade() {
 }
 
 #[test]
-fn another_path_or_service_is_guarded_like_a_removal() {
-    let (fixture, _) = cluster_with_running_volume();
+fn at_level_5_another_path_or_service_is_guarded_like_a_removal() {
+    let (fixture, _) = cluster_with_running_volume(5);
     let mut moved = fixture.manifests.spec.clone();
     fixture.state.check_acceptable_as_target(&moved).unwrap();
     moved.resources.get_mut("shop-data").unwrap().params.insert("directory".into(), "/srv/typo".into());
     let mut given_away = fixture.manifests.spec.clone();
     given_away.orders.clear();
     for spec in [moved, given_away] {
-        assert!(matches!(fixture.state.volume_change_error(&spec), Some(VolumeChangeError::RemovedFromService { .. })));
+        assert!(matches!(fixture.state.volume_change_error(&spec), Some(VolumeChangeError::Removal(_))));
     }
 }
 
@@ -180,4 +184,76 @@ fn an_abandoned_copy_is_neither_used_nor_repeated_by_itself() {
     assert!(!fixture.state.disks["shop-data"].is_format_requested());
     spec.volumes.get_mut("shop-data").unwrap().disk.as_mut().unwrap().0 = "other".into();
     assert!(matches!(fixture.state.volume_change_error(&spec), Some(VolumeChangeError::DeviceOfOtherDisk { .. })));
+}
+
+/// Both copies of the running volume are in sync.
+fn cluster_with_synced_volume() -> StateFixture {
+    let (mut fixture, _) = cluster_with_running_volume(FEATURE_LEVEL);
+    for node in ["n1", "n2"] {
+        fixture.apply_ok(volume_report(
+            node,
+            DiskReport::ReplicaState { state: DiskReplicaState::Current, error: String::new() },
+        ));
+    }
+    fixture
+}
+
+fn set_nodes(fixture: &mut StateFixture, nodes: &[&str]) -> Result<(), Refusal> {
+    let mut spec = fixture.manifests.spec.clone();
+    let (id, disk) = spec.volumes.get_mut("shop-data").unwrap().disk.as_mut().unwrap();
+    disk.location =
+        DiskLocation::Volume { group: "vg0".into(), nodes: nodes.iter().map(|node| (*node).into()).collect() };
+    spec.resources.get_mut("shop-data").unwrap().params.insert("device".into(), disk.location.device_path(id));
+    fixture.state.check_acceptable_as_target(&spec)?;
+    fixture.manifests.spec = spec;
+    fixture.push(&format!("nodes-{}", fixture.state.index));
+    Ok(())
+}
+
+#[test]
+fn a_pair_gets_another_node_while_one_current_copy_stays() {
+    let mut fixture = cluster_with_synced_volume();
+    fixture.apply_ok(volume_report("n1", DiskReport::DrbdNodeId(1)));
+    assert_not_allowed(
+        set_nodes(&mut fixture, &["n3"]),
+        expect![
+            "disk shop-data is stored in vg0 on n1 and n2, and one of these nodes must keep it; change one node in each commit"
+        ],
+    );
+    assert_not_allowed(
+        set_nodes(&mut fixture, &["n2", "n3"]),
+        expect!["n1 is using disk shop-data, and would lose its copy; run `hafen move shop --to n2` first"],
+    );
+    set_nodes(&mut fixture, &["n1", "n3"]).unwrap();
+    let record = &fixture.state.disks["shop-data"];
+    assert!(record.outdated_replicas["n3"].must_be_recreated && record.has_left_pair(&"n2".into()));
+    assert_eq!(record.drbd_node_ids, [("n1".into(), 1), ("n3".into(), 0)].into());
+    assert_not_allowed(
+        set_nodes(&mut fixture, &["n2", "n3"]),
+        expect!["only n3 would keep disk shop-data, but its copy is not available and in sync; push again when it is"],
+    );
+
+    set_nodes(&mut fixture, &["n1", "n2"]).unwrap();
+    assert!(
+        fixture.state.disks["shop-data"].outdated_replicas["n2"].must_be_recreated,
+        "its old copy has missed writes"
+    );
+}
+
+#[test]
+fn a_disk_loses_or_gets_its_second_node_with_the_next_claim_on_the_first() {
+    let mut fixture = cluster_with_synced_volume();
+    for nodes in [&["n1"][..], &["n1", "n3"]] {
+        set_nodes(&mut fixture, nodes).unwrap();
+        assert_ne!(fixture.state.disks["shop-data"].location.nodes().len(), nodes.len());
+        fixture.stop("shop@n1");
+        fixture.stop("shop-data@n1");
+        probe_stopped(&mut fixture, "shop-data");
+        fixture.add_assignment("shop-data@n3", Role::Started);
+        assert!(fixture.claim("shop-data@n3").is_err());
+        fixture.run("shop-data@n1");
+        fixture.run("shop@n1");
+        let record = &fixture.state.disks["shop-data"];
+        assert_eq!((record.location.nodes().len(), record.needs_drbd_metadata), (nodes.len(), nodes.len() == 2));
+    }
 }

@@ -3,7 +3,9 @@
 //! `umount` succeeds while another mount namespace, a bind mount or an open file after a lazy unmount keeps the file
 //! system alive. The kernel then goes on writing to the device. Only an exclusive `open` shows that it has let go.
 
-use crate::process_info::ProcessInfo;
+mod sockets;
+mod users;
+
 use hafen_model::spec::exclusive::ExclusiveMount;
 use hafen_model::text::output::without_control_characters;
 use hafen_model::{NodeId, ResourceId};
@@ -121,6 +123,7 @@ pub(crate) enum Holder {
     Namespace { process: String, directory: PathBuf },
     OpenFile { process: String },
     Device(String),
+    SwapFile(PathBuf),
 }
 
 impl fmt::Display for Holder {
@@ -132,6 +135,7 @@ impl fmt::Display for Holder {
             }
             Self::OpenFile { process } => write!(f, "process {process} has it or one of its files open"),
             Self::Device(name) => write!(f, "the device {name} is built on it"),
+            Self::SwapFile(file) => write!(f, "{} is in use for swap", file.display()),
         }
     }
 }
@@ -148,6 +152,10 @@ impl BlockDevice {
 
     pub fn with_number(path: &str, number: u64) -> Self {
         Self { path: path.into(), number }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
     }
 
     pub fn number(&self) -> u64 {
@@ -167,6 +175,11 @@ impl BlockDevice {
         self.own_mount_points().iter().any(|mount_point| is_same_directory(mount_point, directory))
     }
 
+    /// Whether it is mounted at this directory, and nothing is mounted over it.
+    pub fn is_uppermost_at(&self, directory: &str) -> bool {
+        uppermost_mount(directory).is_some_and(|entry| self.is_mounted_by(&entry))
+    }
+
     pub fn find_own_mount(&self) -> Option<Holder> {
         self.own_mount_points().into_iter().next().map(Holder::Mount)
     }
@@ -175,52 +188,6 @@ impl BlockDevice {
     pub fn find_stacked_device(&self) -> Option<Holder> {
         let holder = entries_of(&self.sysfs_directory().join("holders")).next()?;
         Some(Holder::Device(holder.file_name()?.to_string_lossy().into_owned()))
-    }
-
-    pub fn describe_holder(&self) -> String {
-        let user = process_dirs().find(|process_dir| self.has_files_of(process_dir));
-        let holder = user
-            .map(|process_dir| Holder::OpenFile { process: describe_process(&process_dir) })
-            .or_else(|| self.find_holder());
-        holder.map_or_else(
-            || "the kernel has it, for example for an NFS export or a loop device".to_owned(),
-            |holder| holder.to_string(),
-        )
-    }
-
-    /// The other processes that have a file or their working directory on this device.
-    pub fn users(&self) -> Vec<ProcessInfo> {
-        let ids = process_dirs()
-            .filter(|process_dir| self.has_files_of(process_dir))
-            .filter_map(|process_dir| process_id(&process_dir));
-        ids.filter(|id| *id != std::process::id()).filter_map(|id| ProcessInfo::read(id as i32)).collect()
-    }
-
-    /// The other processes that have the device itself open.
-    pub fn raw_users(&self) -> Vec<ProcessInfo> {
-        let device_path = resolve_links(&self.path);
-        let mut users = Vec::new();
-        for process_dir in process_dirs() {
-            if entries_of(&process_dir.join("fd")).any(|link| fs::read_link(link).is_ok_and(|path| path == device_path))
-                && let Some(id) = process_id(&process_dir).filter(|id| *id != std::process::id())
-            {
-                users.extend(ProcessInfo::read(id as i32));
-            }
-        }
-        users
-    }
-
-    /// Compares only paths, because a look at each open file would hang on any NFS server that is away.
-    fn has_files_of(&self, process_dir: &Path) -> bool {
-        let mount_points = Vec::from_iter(self.mount_points(process_dir));
-        let is_below_mount = |path: &Path| mount_points.iter().any(|mount_point| path.starts_with(mount_point));
-        let links = entries_of(&process_dir.join("fd")).chain([process_dir.join("cwd"), process_dir.join("exe")]);
-        if links.filter_map(|link| fs::read_link(link).ok()).any(|path| is_below_mount(&path)) {
-            return true;
-        }
-        let device = format!("{:02x}:{:02x}", major(self.number), minor(self.number));
-        let maps = fs::read(process_dir.join("maps")).unwrap_or_default();
-        String::from_utf8_lossy(&maps).lines().any(|line| line.split(' ').nth(3) == Some(&device))
     }
 
     /// The device of a file system that its agent has unmounted. None if the device does not exist, or if another
@@ -264,13 +231,15 @@ impl BlockDevice {
         Some(Holder::OpenFile { process: describe_process(&process_dir) })
     }
 
-    /// Btrfs lists a device number of its own, so the source of a mount counts too.
     fn mount_points(&self, process_dir: &Path) -> impl Iterator<Item = PathBuf> {
-        let entries = mount_table(process_dir).unwrap_or_default().into_iter().filter(|entry| {
-            entry.device_number == self.number
-                || (entry.source.starts_with("/dev") && block_device_number(&entry.source) == Some(self.number))
-        });
-        entries.map(|entry| entry.directory)
+        let entries = mount_table(process_dir).unwrap_or_default().into_iter();
+        entries.filter(|entry| self.is_mounted_by(entry)).map(|entry| entry.directory)
+    }
+
+    /// Btrfs lists a device number of its own, so the source of a mount counts too.
+    fn is_mounted_by(&self, entry: &MountEntry) -> bool {
+        entry.device_number == self.number
+            || (entry.source.starts_with("/dev") && block_device_number(&entry.source) == Some(self.number))
     }
 
     fn is_open_in(&self, process_dir: &Path) -> bool {
@@ -289,8 +258,51 @@ fn is_same_directory(mount_point: &Path, directory: &str) -> bool {
 
 /// What is mounted at a directory.
 pub(crate) fn mounted_source(directory: &str) -> Option<PathBuf> {
-    let directory = resolve_links(Path::new(directory));
-    Some(mount_table(Path::new("/proc/self")).ok()?.into_iter().rfind(|entry| entry.directory == directory)?.source)
+    Some(uppermost_mount(directory)?.source)
+}
+
+fn uppermost_mount(directory: &str) -> Option<MountEntry> {
+    let table = mount_table(Path::new("/proc/self")).ok()?;
+    let directory = mount_point_in(&table, directory);
+    table.into_iter().rfind(|entry| entry.directory == directory)
+}
+
+/// How this table would spell a directory. One that it has is not looked up, because its server may be away.
+fn mount_point_in(table: &[MountEntry], directory: &str) -> PathBuf {
+    let directory = Path::new(directory);
+    if table.iter().any(|entry| entry.directory == directory) { directory.to_owned() } else { resolve_links(directory) }
+}
+
+/// The id of the mount through which a link in `/proc/PID/fd` was opened.
+fn mount_id_of(link: &Path) -> Option<u64> {
+    let info = fs::read_to_string(link.parent()?.with_file_name("fdinfo").join(link.file_name()?)).ok()?;
+    info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse().ok()
+}
+
+/// Describes one of these processes and a file that it has opened before something was mounted over this directory.
+pub(crate) fn find_hidden_file(pids: &[i32], directory: &str) -> Option<(String, String)> {
+    let directory = uppermost_mount(directory)?.directory;
+    for pid in pids {
+        let process_dir = Path::new("/proc").join(pid.to_string());
+        let table = mount_table(&process_dir).unwrap_or_default();
+        // In a container, the path may name another directory.
+        if !table.iter().any(|entry| entry.directory == directory) {
+            continue;
+        }
+        for link in entries_of(&process_dir.join("fd")) {
+            if let Ok(file) = fs::read_link(&link)
+                && file.starts_with(&directory)
+                && let Some(id) = mount_id_of(&link)
+                && table.iter().any(|entry| entry.id == id && !entry.directory.starts_with(&directory))
+            {
+                return Some((
+                    describe_process(&process_dir),
+                    without_control_characters(&file.to_string_lossy()).to_string(),
+                ));
+            }
+        }
+    }
+    None
 }
 
 /// Describes a process that has a file below this directory open for writing.
