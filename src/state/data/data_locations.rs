@@ -248,7 +248,7 @@ impl State {
     ) -> Option<DataLocationConflict> {
         let is_deployed = current.spec.resources.contains_key(name);
         let mut paths = self.data_locations.get(name).map(|record| record.paths.clone()).unwrap_or_default();
-        if is_deployed {
+        if is_deployed || !paths.is_empty() {
             for path in next.volumes.get(next_name).into_iter().flat_map(BTreeMap::keys) {
                 paths.entry((*path).to_owned()).or_default();
             }
