@@ -235,6 +235,11 @@ impl Work<'_> {
         let must_be_recreated = self.recreation_mark(volume).is_some();
         let status = match self.host.drbd_status(volume)? {
             Some(status) if status.is_primary => status,
+            Some(status) if self.is_too_small_for_resync(volume, status)? => {
+                self.take_down_drbd_resource(volume)?;
+                self.host.set_volume_creation_stage(volume, VolumeCreationStage::Allocated)?;
+                return self.ensure_drbd_resource_up(volume);
+            }
             Some(status) if !must_be_recreated && status.disk_state != DrbdDiskState::Diskless => status,
             Some(_) | None => {
                 self.take_down_drbd_resource(volume)?;
@@ -249,6 +254,15 @@ impl Work<'_> {
             self.host.drbd(volume, DrbdRequest::Connect { discard })?;
         }
         Ok(status)
+    }
+
+    /// Such a copy has no usable data, so it is made again with the size that its peer has reported.
+    fn is_too_small_for_resync(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult<bool> {
+        let awaits_resync = status.disk_state == DrbdDiskState::Inconsistent
+            && status.peer.is_none()
+            && volume.record.created
+            && volume.record.outdated_replicas.contains_key(self.node);
+        Ok(awaits_resync && self.host.find_volume(volume)?.is_some_and(|found| Some(found.size) < volume.record.size))
     }
 
     /// Whether this copy yields if both have changed. A copy that merely has missed writes has no changes of its own.

@@ -176,9 +176,13 @@ impl Work<'_> {
         self.report_resync_progress(state, volume, status);
         self.record_drbd_node_id(state, volume)?;
         self.report_split_brain(volume, status)?;
-        if !status.is_standalone {
+        // DRBD lets a primary disconnect only with a current disk of its own.
+        let attach_result = self.reattach_failed_disk(volume, status);
+        let depends_on_peer = status.is_primary && status.disk_state != DrbdDiskState::UpToDate;
+        if !status.is_standalone && !depends_on_peer {
             self.host.update_drbd_config(volume)?;
         }
+        self.report_size_for_new_peer(volume, status)?;
 
         let size_to_grow_to = self.size_to_grow_to(volume);
         let size = if !volume.record.created {
@@ -193,7 +197,6 @@ impl Work<'_> {
         if let Some(size) = size {
             self.host.extend_volume(volume, size)?;
         }
-        let attach_result = self.reattach_failed_disk(volume, status);
         self.reconcile_disk_in_use(state, volume).and(attach_result)
     }
 

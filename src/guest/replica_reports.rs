@@ -2,7 +2,7 @@
 //!
 //! Invariant: the last copy that has all writes is never marked as behind.
 
-use crate::{DiskError, DrbdDiskState, DrbdEvent, DrbdRequest, DrbdStatus, GuestResult, GuestVolume, Work};
+use crate::{DiskError, DrbdDiskState, DrbdEvent, DrbdRequest, DrbdStatus, GuestResult, GuestVolume, VolumeInfo, Work};
 use hafen_model::planted::{Planted, planted};
 use hafen_state::{DiskReport, Feature};
 
@@ -49,6 +49,10 @@ impl Work<'_> {
         // DRBD does not run the `fence-peer` handler when the local disk fails, so the failure is reported here.
         if status.disk_state == DrbdDiskState::Diskless {
             if is_peer_behind && !status.is_peer_up_to_date() && !planted(Planted::LastCopyMarkedBehind) {
+                // A peer that is connected, and not current, has got no writes in place of this disk.
+                if status.peer.is_some() {
+                    self.host.forget_drbd_event(volume, DrbdEvent::DiskError)?;
+                }
                 return Ok(());
             }
             self.report_disk(id, DiskReport::Behind(self.node.clone()))
@@ -60,6 +64,20 @@ impl Work<'_> {
         } else {
             Ok(())
         }
+    }
+
+    /// LVM rounds a volume up to its extents, and DRBD uses all of it. So it may have refused a new copy as too small.
+    pub(super) fn report_size_for_new_peer(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult {
+        if status.is_standalone
+            && volume.record.created
+            && volume.record.is_peer_replica_outdated(self.node)
+            && self.size_to_grow_to(volume).is_none()
+            && let Some(VolumeInfo { size, .. }) = self.host.find_volume(volume)?
+            && Some(size) > volume.record.size
+        {
+            self.report_disk(&volume.id, DiskReport::Created(size))?;
+        }
+        Ok(())
     }
 
     /// A disk that fails cannot note that in DRBD's metadata. So when it is attached again, only the event shows that

@@ -71,6 +71,7 @@ pub use command::{
     AssignedPlacement, AssignmentChange, Command, Entry, FailureKind, FenceDeviceCheckVerdict, FenceOutcome,
     NodeJoinInfo, OperationReport, Precondition, ProbeReport, RequiredInstanceState,
 };
+pub use data::data_locations::changes::{DataLocationChange, Objection};
 pub use data::data_locations::{DataLocation, DataLocationSwitch, PathRecord, ServiceDataRecord};
 pub use data::disk_commands::{DiskCommand, DiskReport, MAX_DISK_ERROR_CHARS, OperatorDiskDecision};
 pub use data::disks::{DiskRecord, DiskReplicaRecord, DiskReplicaState, DiskUnusableReason, OutdatedDiskReplica};

@@ -266,8 +266,8 @@ case_by_hand() {
     power_cuts $((ROUNDS < 5 ? ROUNDS : 5))
 }
 
-[ $# -gt 0 ] || set -- image install moves grow shell other_users blocked_writes secret mended_disk unseen_disk_error \
-    disk_error_in_maintenance last_copy dead_disk split_brain other_link second_node power_cut_in_sync \
+[ $# -gt 0 ] || set -- image install moves grow shell other_users blocked_writes secret mended_disk upgraded_disk \
+    unseen_disk_error disk_error_in_maintenance last_copy dead_disk split_brain other_link second_node power_cut_in_sync \
     power_cut_in_growth manual rename copy adopt foreign cut_links power_cuts by_hand \
     install replaced_node recover third_node
 run_cases "$@"

@@ -24,6 +24,13 @@ case_mended_disk() {
     [ "$(server_pid)" = "$pid" ] || fail "the database was restarted"
 }
 
+# hafen 0.4 has attached the disks without a handler for their errors.
+case_upgraded_disk() {
+    recover
+    on $ACTIVE 'drbdsetup disk-options 7900 --on-io-error=detach; rm /run/hafen/guests/shop-disk/*.config-digest'
+    wait_for "the handler is set" on $ACTIVE 'drbdsetup show hafen-shop-disk | grep call-local-io-error'
+}
+
 # No daemon sees the failure. Both nodes then lose power, and DRBD's link returns last.
 case_unseen_disk_error() {
     recover
@@ -96,13 +103,12 @@ case_other_link() {
     local i pid
     recover
     pid=$(server_pid)
-    for i in 1 2; do on $i "ip addr replace 10.79.8.$i/24 dev eth0"; done
     write_cluster 'pair: { delay: 20s }, hosts: { link: 1 }'
     sed -i -E "s/addresses: \[$NET.([12])\]/addresses: [$NET.\1, 10.79.8.\1]/" "$MANIFESTS/cluster.yaml"
-    drbd_link add
-    push_is_refused "cannot reach the other copy of disk shop-disk at 10.79.8.2:7900"
-    drbd_link del
     push "Replicate over another network"
+    sleep 15
+    for i in 1 2; do uses_network $i $NET. >/dev/null; done
+    for i in 1 2; do on $i "ip addr replace 10.79.8.$i/24 dev eth0"; done
     for i in 1 2; do wait_for "n$i uses the other network" uses_network $i 10.79.8.; done
     recover
     write_cluster
@@ -121,6 +127,9 @@ case_second_node() {
     wait_for "DRBD is down" on_each "1 2" '! drbdsetup status | grep -q shop-disk'
     recover
     set_nodes "n1, n2"
+    drbd_link add
+    push_is_refused "cannot reach the other copy of disk shop-disk at $NET.2:7900"
+    drbd_link del
     push "Add a second node"
     wait_for "the volume is on DRBD" on $ACTIVE "grep -q '^/dev/drbd7900 $DATA ' /proc/mounts"
     recover
@@ -133,21 +142,22 @@ is_sync_target() { on "$1" 'drbdsetup cstate 7900 | grep -x SyncTarget'; }
 
 # The source of the sync and then its target lose power.
 case_power_cut_in_sync() {
-    local victim
+    local victim usual_rate='drbdsetup disk-options 7900 --c-plan-ahead=20 --resync-rate=50M'
     for victim in source target; do
         recover
         drbd_link add
         wait_for "the other copy is behind" shows "n$OTHER is not in sync"
-        on $OTHER 'drbdsetup disk-options 7900 --c-plan-ahead=0 --resync-rate=250k'
+        on_each "1 2" 'drbdsetup disk-options 7900 --c-plan-ahead=0 --resync-rate=250k'
         on $ACTIVE "dd if=/dev/zero of=$DATA/filler bs=1M count=8 conv=fsync status=none; rm $DATA/filler"
         drbd_link del
         wait_for "the sync runs" is_sync_target $OTHER
         if [ $victim = source ]; then
             vm_off $ACTIVE
-            on $OTHER "drbdsetup disk-options 7900 --c-plan-ahead=20 --resync-rate=50M; sleep 30; ! grep -q ' $DATA ' /proc/mounts"
+            on $OTHER "$usual_rate; sleep 30; ! grep -q ' $DATA ' /proc/mounts"
         else
             vm_off $OTHER
             client_writes
+            on $ACTIVE "$usual_rate"
         fi
         settle $DATA
     done
@@ -167,12 +177,12 @@ case_power_cut_in_growth() {
     wait_for "it has grown" has_size $DATA $(((size - 64) * 19 / 20))
 }
 
-# rejoin I: a new machine joins under the name of a lost one.
+# rejoin I: a new machine joins. Its extents are smaller, so LVM rounds its copy up by less.
 rejoin() {
     vm_start "$1" "$VM_KIND" fresh
     vm_wait "$1"
-    on "$1" 'ln -s /opt/hafen/hafen /usr/bin/hafen; cp /opt/hafen/*.service /etc/systemd/system; vgcreate vg0 /dev/vdc' >/dev/null
-    on "$1" "hafen join $(hafen token) --name n$1 --addresses $NET.$1; systemctl enable --now hafen; sync" >/dev/null
+    on "$1" 'ln -s /opt/hafen/hafen /usr/bin/hafen; cp /opt/hafen/*.service /etc/systemd/system; vgcreate -s 1m vg0 /dev/vdc' >/dev/null
+    on "$1" "hafen join $(on $ACTIVE 'hafen token 2>/dev/null') --name n$1 --addresses $NET.$1; systemctl enable --now hafen; sync" >/dev/null
 }
 
 case_replaced_node() {
@@ -239,7 +249,7 @@ case_manual() {
     [ "$(grep -c '^```sh' $MANUAL)" = 2 ] || fail "$MANUAL has a block of commands that no test runs"
     manual_service() { doc Resource db "agent: 'ocf:heartbeat:Dummy', nodes: [n$ACTIVE, n$OTHER]${1:+, volumes: { $1 \}}" >"$MANIFESTS/db.yaml"; }
     manual_service "data: { path: $mount_point, size: 32MiB, volume: vg0, initial: Empty }"
-    push "Add the manual's service"
+    push "Add the service of the manual"
     settle $mount_point
     on $ACTIVE "echo kept >$mount_point/row"
     run_block 2

@@ -16,8 +16,13 @@ use hafen_fs::FileMode;
 use hafen_guest::{DrbdDiskState, DrbdEvent, DrbdFencePeerVerdict, DrbdPeer, DrbdRequest, DrbdStatus, GuestVolume};
 use hafen_model::Digest;
 use hafen_model::spec::guest::{DiskLocation, SizeMib, device_link_path};
-use std::net::SocketAddr;
+use std::io;
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// A stop of the disk's user waits for this test, which is repeated until it passes.
+const PORT_TEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The name of the script that DRBD runs as its `fence-peer` handler. It is installed next to hafen's replacements for
 /// Pacemaker's tools.
@@ -188,8 +193,11 @@ impl LocalGuestHost {
             return Ok(());
         }
         let shown_config = show_config(volume)?;
-        if !self.are_drbd_addresses_current(volume, &shown_config)? {
+        let status = query_drbd_status(volume)?;
+        let mut is_complete = self.are_drbd_addresses_current(volume, &shown_config)?;
+        if !is_complete && self.are_new_drbd_addresses_usable(volume, status)? {
             self.change_drbd_addresses(volume, &shown_config)?;
+            is_complete = true;
         }
         // DRBD asks for the secret only when it connects, so this leaves the connection alone.
         if let Some(secret) = secret {
@@ -197,12 +205,24 @@ impl LocalGuestHost {
             self.drbdadm(volume, &[&command, &algorithm, &secret])?;
         }
         // hafen 0.4 has attached the disk without the handler for its errors.
-        if shown_config.split_whitespace().any(|word| word == "detach;") {
+        if status.is_some_and(|status| status.disk_state != DrbdDiskState::Diskless)
+            && !shown_config.contains("call-local-io-error;")
+        {
             self.write_drbd_resource_file(volume)?;
             let minor = volume.record.port.to_string();
             self.run_with_journal_entry(&["drbdsetup", "disk-options", &minor, "--on-io-error=call-local-io-error"])?;
         }
-        self.write_state_file(&applied_digest_file, &digest)
+        if is_complete {
+            self.write_state_file(&applied_digest_file, &digest)?;
+        }
+        Ok(())
+    }
+
+    /// A commit names new addresses before the machines have them. A connection that works stays until they do.
+    fn are_new_drbd_addresses_usable(&self, volume: &GuestVolume, status: Option<DrbdStatus>) -> HostResult<bool> {
+        let [own, peer] = self.drbd_addresses(volume)?;
+        let is_connected = status.is_some_and(|status| status.peer.is_some());
+        Ok(is_own_address(own) && (!is_connected || try_drbd_port(peer, PORT_TEST_TIMEOUT).is_ok()))
     }
 
     fn change_drbd_addresses(&self, volume: &GuestVolume, shown_config: &str) -> HostResult {
@@ -265,13 +285,21 @@ impl LocalGuestHost {
             self.run_with_journal_entry(&["modprobe", "drbd"])?;
         }
         let port = volume.record.port;
+        let mut addresses = self.drbd_addresses(volume)?;
+        // `drbdadm` refuses a resource without an address of this host, even to run a handler.
+        if !is_own_address(addresses[0]) {
+            addresses = show_config(volume).ok().and_then(|shown| parse_addresses(&shown)).unwrap_or(addresses);
+        }
         let mut hosts = Vec::new();
         for node in nodes {
             let node_id = volume.record.drbd_node_ids.get(node).copied();
-            hosts.push(DrbdHost { address: SocketAddr::new(self.address_of(node)?, port), node_id });
+            hosts.push(DrbdHost { address: addresses[usize::from(*node != self.node)], node_id });
         }
         let shared_secret = self.cluster.drbd_secret(&volume.id);
-        with_path_context(&self.drbd_event_dir, std::fs::create_dir_all(&self.drbd_event_dir))?;
+        if !self.drbd_event_dir.exists() {
+            with_path_context(&self.drbd_event_dir, std::fs::create_dir_all(&self.drbd_event_dir))?;
+            with_path_context(&self.drbd_event_dir, hafen_fs::sync_parent(&self.drbd_event_dir))?;
+        }
         let [disk_error_file, split_brain_file] = [DrbdEvent::DiskError, DrbdEvent::SplitBrain]
             .map(|event| self.drbd_event_file(volume, event).to_string_lossy().into_owned());
         let config = DrbdConfig {
@@ -288,6 +316,18 @@ impl LocalGuestHost {
         let file_name = format!("{}.res", volume.id);
         self.write_state_file_with_mode(&file_name, &config.text(), FileMode::PRIVATE)?;
         Ok(self.state_file(&file_name).to_string_lossy().into_owned())
+    }
+}
+
+fn is_own_address(address: SocketAddr) -> bool {
+    UdpSocket::bind((address.ip(), 0)).is_ok()
+}
+
+/// Succeeds if packets reach the port. Nothing need listen there.
+pub(super) fn try_drbd_port(peer: SocketAddr, timeout: Duration) -> io::Result<()> {
+    match TcpStream::connect_timeout(&peer, timeout) {
+        Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => Err(error),
+        Ok(_) | Err(_) => Ok(()),
     }
 }
 

@@ -39,6 +39,8 @@ impl DrbdConfig<'_> {
             shared_secret,
             is_drbd_9,
         } = self;
+        // DRBD waits for this handler, so it syncs no more than it must.
+        let (event_dir, _) = disk_error_file.rsplit_once('/').unwrap_or_default();
         let mut address_lines = String::new();
         for DrbdHost { address, node_id } in hosts {
             let address_family = address_family(*address);
@@ -65,7 +67,7 @@ impl DrbdConfig<'_> {
              net {{ protocol C; timeout 30; ping-int 4; ping-timeout 10; connect-int 4; verify-alg crc32c;\n    \
              after-sb-0pri discard-zero-changes; after-sb-1pri consensus; {net_options} }}\n  \
              handlers {{ fence-peer \"{fence_peer_command}\"; split-brain \"touch '{split_brain_file}'\";\n    \
-             local-io-error \"touch '{disk_error_file}' && sync -f '{disk_error_file}'\"; }}\n{address_lines}}}\n"
+             local-io-error \"touch '{disk_error_file}' && sync '{disk_error_file}' '{event_dir}'\"; }}\n{address_lines}}}\n"
         )
     }
 }

@@ -100,8 +100,11 @@ pub(crate) fn unescape(path: &str) -> PathBuf {
 
 /// The mounts that the process or thread with this directory in `/proc` sees.
 pub(crate) fn mount_table(process_dir: &Path) -> io::Result<Vec<MountEntry>> {
-    let bytes = fs::read(process_dir.join("mountinfo"))?;
-    Ok(String::from_utf8_lossy(&bytes).lines().filter_map(MountEntry::parse).collect())
+    Ok(parse_mount_table(&fs::read(process_dir.join("mountinfo"))?))
+}
+
+fn parse_mount_table(bytes: &[u8]) -> Vec<MountEntry> {
+    String::from_utf8_lossy(bytes).lines().filter_map(MountEntry::parse).collect()
 }
 
 /// The uppermost mount at a directory and all that are mounted on it, in the order in which they can be unmounted. The
@@ -281,7 +284,8 @@ fn mount_id_of(link: &Path) -> Option<u64> {
 
 /// Describes one of these processes and a file that it has opened before something was mounted over this directory.
 pub(crate) fn find_hidden_file(pids: &[i32], directory: &str) -> Option<(String, String)> {
-    let directory = uppermost_mount(directory)?.directory;
+    let MountEntry { directory, source, .. } = uppermost_mount(directory)?;
+    let hidden_device = fs::metadata(directory.parent()?).ok()?.dev();
     for pid in pids {
         let process_dir = Path::new("/proc").join(pid.to_string());
         let table = mount_table(&process_dir).unwrap_or_default();
@@ -289,16 +293,18 @@ pub(crate) fn find_hidden_file(pids: &[i32], directory: &str) -> Option<(String,
         if !table.iter().any(|entry| entry.directory == directory) {
             continue;
         }
-        for link in entries_of(&process_dir.join("fd")) {
+        let is_hidden = |link: &Path| match mount_id_of(link) {
+            Some(id) => table.iter().any(|entry| entry.id == id && !entry.directory.starts_with(&directory)),
+            // A working directory has no such id. A look at it would hang on an NFS server that is away.
+            None => source.starts_with("/dev") && fs::metadata(link).is_ok_and(|file| file.dev() == hidden_device),
+        };
+        for link in entries_of(&process_dir.join("fd")).chain([process_dir.join("cwd")]) {
             if let Ok(file) = fs::read_link(&link)
                 && file.starts_with(&directory)
-                && let Some(id) = mount_id_of(&link)
-                && table.iter().any(|entry| entry.id == id && !entry.directory.starts_with(&directory))
+                && is_hidden(&link)
             {
-                return Some((
-                    describe_process(&process_dir),
-                    without_control_characters(&file.to_string_lossy()).to_string(),
-                ));
+                let file = without_control_characters(&file.to_string_lossy()).to_string();
+                return Some((describe_process(&process_dir), file));
             }
         }
     }

@@ -1,11 +1,16 @@
 //! Finds all that keeps the file system of a device from being unmounted, so that a stop can end it or name it.
 
 use super::sockets::socket_links_on;
-use super::{BlockDevice, Holder, describe_process, entries_of, process_dirs, process_id, resolve_links, unescape};
+use super::{
+    BlockDevice, Holder, MountEntry, describe_process, entries_of, process_dirs, process_id, resolve_links, unescape,
+};
 use crate::process_info::ProcessInfo;
-use nix::sys::stat::{major, minor};
-use std::collections::BTreeSet;
-use std::fs;
+use nix::fcntl::{OFlag, openat};
+use nix::sched::{CloneFlags, setns, unshare};
+use nix::sys::stat::{Mode, major, minor};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -48,7 +53,10 @@ impl BlockDevice {
         let mut devices = Vec::new();
         for directory in entries_of(Path::new("/sys/block")) {
             if let Ok(file) = fs::read_to_string(directory.join("loop/backing_file"))
-                && is_below_any(Path::new(file.trim_end_matches('\n')), &mount_points)
+                && let file = Path::new(file.trim_end_matches('\n'))
+                && is_below_any(file, &mount_points)
+                // The path may be that of a file which the mount hides.
+                && (file.exists() || file.to_string_lossy().ends_with(" (deleted)"))
                 && let Some(name) = directory.file_name()
             {
                 devices.extend(
@@ -68,22 +76,26 @@ impl BlockDevice {
 
     fn find_users(&self) -> Vec<(PathBuf, Holder)> {
         let own_mount_points = self.own_mount_points();
-        let own_namespace = fs::read_link("/proc/self/ns/mnt").ok();
         let socket_links = socket_links_on(self.number);
+        let mut mount_points_by_namespace =
+            BTreeMap::from([(namespace_of(Path::new("/proc/self")), own_mount_points.clone())]);
         let mut users = Vec::new();
         for process_dir in process_dirs() {
-            // After `chroot`, the process's table lacks the mount that has its root.
-            let mount_points = if fs::read_link(process_dir.join("ns/mnt")).ok() == own_namespace {
-                own_mount_points.clone()
-            } else {
-                Vec::from_iter(self.mount_points(&process_dir))
-            };
-            let holder = if self.has_files_of(&process_dir, &mount_points, &socket_links) {
+            let mount_points = mount_points_by_namespace.entry(namespace_of(&process_dir)).or_insert_with(|| {
+                let entries = mount_table_of_namespace(&process_dir).or_else(|_| super::mount_table(&process_dir));
+                entries
+                    .unwrap_or_default()
+                    .into_iter()
+                    .filter(|entry| self.is_mounted_by(entry))
+                    .map(|entry| entry.directory)
+                    .collect()
+            });
+            let holder = if self.has_files_of(&process_dir, mount_points, &socket_links) {
                 Holder::OpenFile { process: describe_process(&process_dir) }
             } else if !own_mount_points.is_empty() {
                 // Most copies of a mount go away with it.
                 continue;
-            } else if let Some(directory) = mount_points.into_iter().next() {
+            } else if let Some(directory) = mount_points.first().cloned() {
                 Holder::Namespace { process: describe_process(&process_dir), directory }
             } else if self.has_files_of_detached_mount(&process_dir) {
                 Holder::OpenFile { process: describe_process(&process_dir) }
@@ -132,6 +144,25 @@ impl BlockDevice {
         };
         process_dirs().filter(has_device).collect()
     }
+}
+
+fn namespace_of(process_dir: &Path) -> Option<PathBuf> {
+    fs::read_link(process_dir.join("ns/mnt")).ok()
+}
+
+/// After `chroot`, the table of a process lacks all mounts outside its root.
+fn mount_table_of_namespace(process_dir: &Path) -> io::Result<Vec<MountEntry>> {
+    let (namespace, own_proc) = (File::open(process_dir.join("ns/mnt"))?, File::open("/proc")?);
+    // The thread ends in that namespace, so it must be a new one.
+    let thread = std::thread::Builder::new().spawn(move || {
+        unshare(CloneFlags::CLONE_FS)?;
+        setns(namespace, CloneFlags::CLONE_NEWNS)?;
+        let table = openat(own_proc, "thread-self/mountinfo", OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty())?;
+        let mut bytes = Vec::new();
+        File::from(table).read_to_end(&mut bytes)?;
+        Ok(super::parse_mount_table(&bytes))
+    });
+    thread?.join().unwrap_or(Ok(Vec::new()))
 }
 
 fn file_links(process_dir: &Path) -> impl Iterator<Item = PathBuf> {

@@ -38,7 +38,7 @@ use super::process::{self, OutputCapture, Program};
 use super::process_info::ProcessInfo;
 use super::redact::{redact, secret_values};
 use super::secrets::{self, DecryptedSecrets};
-use super::systemd::{ReloadMethod, Systemd, UnitLogEntry, UnitLogError, UnusableUnit};
+use super::systemd::{MountConditions, ReloadMethod, Systemd, UnitLogEntry, UnitLogError, UnusableUnit};
 use crate::address::leases::AddressLeases;
 use crate::address::{describe_missing_network, wait_for_network};
 use crate::child::safe_paths;
@@ -84,8 +84,8 @@ struct RunnerInner {
     deployed_file_sets: std::sync::Mutex<Option<Arc<hafen_model::FileSets>>>,
     /// Allows one operation at a time on each file set.
     file_set_locks: KeyedLocks<FileSetId>,
-    /// The spec for which the units have their conditions on mount points.
-    spec_of_mount_conditions: tokio::sync::Mutex<Option<hafen_model::Digest>>,
+    /// None until this daemon has written them.
+    applied_mount_conditions: tokio::sync::Mutex<Option<MountConditions>>,
 }
 
 /// The result of one action.
@@ -149,7 +149,7 @@ impl AgentRunner {
                 root: config.file_root.clone(),
             },
             file_set_locks: Default::default(),
-            spec_of_mount_conditions: Default::default(),
+            applied_mount_conditions: Default::default(),
             gates: gates::Gates::new(config.run_dir.join("gates")),
             address_leases,
             guests: Default::default(),

@@ -7,10 +7,11 @@ use super::{ActionResult, AgentRunner, RunnerInner};
 use crate::cgroup::pids_in_cgroup;
 use crate::mounts::{self, BlockDevice};
 use crate::systemd::MountConditions;
-use hafen_model::{
-    ActionKind, AgentRef, AgentRequest, ExecStatus, NodeId, OperationSettings, Resource, ResourceId, Spec,
-};
+use hafen_guest::VolumeError;
+use hafen_model::spec::storage::Volume;
+use hafen_model::{ActionKind, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, Resource, ResourceId, Spec};
 use hafen_state::State;
+use std::path::Path;
 
 #[derive(Debug, thiserror::Error)]
 enum VolumeFault {
@@ -18,14 +19,16 @@ enum VolumeFault {
     NotMounted { volume: ResourceId, directory: String },
     #[error("process {process} uses {file} of the node's own disk, which a volume hides")]
     HiddenFile { process: String, file: String },
-    #[error("{unit} runs without its volume, and cannot be stopped: {output}")]
-    UnitRuns { unit: String, output: String },
+    #[error("{service} runs without its volume, and cannot be stopped: {output}")]
+    ServiceRuns { service: ResourceId, output: String },
+    #[error(transparent)]
+    Volume(#[from] VolumeError),
     #[error("process {process} writes below {directory}, so nothing is mounted there; end that process")]
     Writer { process: String, directory: String },
 }
 
 impl AgentRunner {
-    /// Call it after a new commit, so that the units of a standby have their conditions too.
+    /// Call it when the state has changed, so that the units of a standby have their conditions too.
     pub async fn update_mount_conditions(&self) {
         self.inner.update_mount_conditions().await;
     }
@@ -41,7 +44,7 @@ impl RunnerInner {
             self.update_mount_conditions().await;
         }
         if let Some(volume) = spec.volumes.get(name) {
-            let fault = self.clear_mount_point(&state, &volume.service, &request.definition.resource).await.err()?;
+            let fault = self.clear_mount_point(&state, volume, request).await.err()?;
             return Some(ActionResult::failed(fault));
         }
         for (volume, resource, directory) in mounts_of(spec, name) {
@@ -54,34 +57,69 @@ impl RunnerInner {
         None
     }
 
-    async fn clear_mount_point(
-        &self,
-        state: &State,
-        service: &ResourceId,
-        volume: &Resource,
-    ) -> Result<(), VolumeFault> {
-        let Some(directory) = volume.mount_directory() else { return Ok(()) };
-        if is_mounted(volume, directory).await {
+    async fn clear_mount_point(&self, state: &State, volume: &Volume, start: &AgentRequest) -> Result<(), VolumeFault> {
+        let resource = &start.definition.resource;
+        let Some(directory) = resource.mount_directory() else { return Ok(()) };
+        if is_mounted(resource, directory).await {
             return Ok(());
         }
-        let agent = state.spec().and_then(|spec| spec.resources.get(service)).map(|resource| &resource.agent);
-        if let Some(AgentRef::Systemd { unit }) = agent
-            && !state.is_unmanaged_on(service, &self.config.node)
-            && self.systemd.invocation_id(unit).await.is_ok_and(|id| id.is_some())
+        if !state.is_unmanaged_on(&volume.service, &self.config.node)
+            && let Some((_, definition)) = state.current_definition(&volume.service)
         {
-            tracing::warn!(unit, directory, "stopping a unit that runs without its volume");
-            let timeout = OperationSettings::SYSTEMD_STOP_TIMEOUT;
-            let (status, output) = self.systemd.run_action(ActionKind::Stop, unit, timeout).await;
-            if status != ExecStatus::Exited(0) {
-                return Err(VolumeFault::UnitRuns { unit: unit.clone(), output });
+            let instance = InstanceId { resource: volume.service.clone(), ..start.instance.clone() };
+            let definition = definition.clone();
+            let probe = AgentRequest {
+                kind: ActionKind::Probe,
+                instance,
+                definition,
+                epoch: None,
+                files: None,
+                health: None,
+                gate: None,
+                ..start.clone()
+            };
+            self.stop_if_running(probe).await?;
+        }
+        // The push has checked this too, unless the node was offline or the service was to stay stopped.
+        let needs_initial =
+            volume.initial.is_none() && state.needs_local_files(&volume.service, directory) == Some(true);
+        let (directory, node) = (directory.to_owned(), self.config.node.clone());
+        let check = tokio::task::spawn_blocking(move || {
+            if let Some(process) = mounts::find_writer_below(&directory) {
+                return Err(VolumeFault::Writer { process, directory });
+            }
+            if needs_initial && mounts::entries_of(Path::new(&directory)).next().is_some() {
+                return Err(VolumeError::HidesFiles { directory, node }.into());
+            }
+            Ok(())
+        });
+        check.await.unwrap_or(Ok(()))
+    }
+
+    /// The service has no claim on this node, so somebody has started it by hand.
+    async fn stop_if_running(&self, probe: AgentRequest) -> Result<(), VolumeFault> {
+        let service = probe.instance.resource.clone();
+        let AgentRef::Systemd { unit } = &probe.definition.resource.agent else {
+            if self.run(probe.clone()).await.status != ExecStatus::Exited(0) {
+                return Ok(());
+            }
+            tracing::warn!(%service, "stopping a service that runs without its volume");
+            let outcome = self.run(AgentRequest { kind: ActionKind::Stop, ..probe }).await;
+            if !outcome.succeeded(ActionKind::Stop) {
+                return Err(VolumeFault::ServiceRuns { service, output: outcome.output });
+            }
+            return Ok(());
+        };
+        for unit in self.systemd.unit_with_parts(unit).await {
+            if self.systemd.invocation_id(&unit).await.is_ok_and(|id| id.is_some()) {
+                tracing::warn!(unit, "stopping a unit that runs without its volume");
+                let (status, output) = self.systemd.run_action(ActionKind::Stop, &unit, probe.timeout).await;
+                if status != ExecStatus::Exited(0) {
+                    return Err(VolumeFault::ServiceRuns { service, output });
+                }
             }
         }
-        let directory = directory.to_owned();
-        let search = tokio::task::spawn_blocking(move || match mounts::find_writer_below(&directory) {
-            Some(process) => Err(VolumeFault::Writer { process, directory }),
-            None => Ok(()),
-        });
-        search.await.unwrap_or(Ok(()))
+        Ok(())
     }
 
     /// Fails the monitor of a service that has a file open below one of its volumes. Its restart then opens the right
@@ -114,14 +152,16 @@ impl RunnerInner {
 
     async fn update_mount_conditions(&self) {
         // The state is read under the lock, so that an older commit never has the last word.
-        let mut applied_spec = self.spec_of_mount_conditions.lock().await;
-        let Some(state) = self.cluster_state() else { return };
-        let (Some(target), Some(spec)) = (&state.target, state.spec()) else { return };
-        if *applied_spec == Some(target.spec) {
+        let mut applied_conditions = self.applied_mount_conditions.lock().await;
+        let Some(conditions) = self.cluster_state().and_then(|state| mount_conditions(&state, &self.config.node))
+        else {
+            return;
+        };
+        if applied_conditions.as_ref() == Some(&conditions) {
             return;
         }
-        match self.systemd.set_mount_conditions(&mount_conditions(spec, &self.config.node)).await {
-            Ok(()) => *applied_spec = Some(target.spec),
+        match self.systemd.set_mount_conditions(&conditions).await {
+            Ok(()) => *applied_conditions = Some(conditions),
             Err(error) => tracing::warn!(%error, "cannot tie units to their volumes"),
         }
     }
@@ -139,17 +179,20 @@ fn mounts_of<'a>(
     })
 }
 
-fn mount_conditions(spec: &Spec, node: &NodeId) -> MountConditions {
+fn mount_conditions(state: &State, node: &NodeId) -> Option<MountConditions> {
+    let spec = state.spec()?;
     let mut conditions = MountConditions::new();
-    for (name, volume) in &spec.volumes {
-        if let Some(AgentRef::Systemd { unit }) = spec.resources.get(&volume.service).map(|service| &service.agent)
+    for (name, Volume { service, .. }) in &spec.volumes {
+        if let Some(AgentRef::Systemd { unit }) = spec.resources.get(service).map(|service| &service.agent)
             && let Some(directory) = spec.resources.get(name).and_then(Resource::mount_directory)
-            && spec.nodes_without_ban(&volume.service).contains(node)
+            && spec.nodes_without_ban(service).contains(node)
+            // A volume that is added in a maintenance takes effect only after it.
+            && !(state.needs_local_files(service, directory) == Some(true) && state.is_unmanaged_on(service, node))
         {
             conditions.entry(unit.clone()).or_default().insert(directory.to_owned());
         }
     }
-    conditions
+    Some(conditions)
 }
 
 async fn is_mounted(volume: &Resource, directory: &str) -> bool {

@@ -179,14 +179,21 @@ impl Systemd {
         query_systemd_or_default(self.daemon_reload()).await
     }
 
-    /// Gives exactly these units a condition on their mount points. Does nothing on a machine without systemd.
+    /// Gives exactly these units and their parts a condition on their mount points. Does nothing without systemd.
     pub async fn set_mount_conditions(&self, conditions: &MountConditions) -> Result<(), SystemdError> {
         if !self.unit_dir.is_dir() {
             return Ok(());
         }
+        // A condition does not keep systemd from starting the units that a unit wants.
+        let mut with_parts = MountConditions::new();
+        for (unit, mount_points) in conditions {
+            for part in self.unit_with_parts(unit).await {
+                with_parts.entry(full_unit_name(&part)).or_default().extend(mount_points.iter().cloned());
+            }
+        }
         let dir = PathBuf::from(mount_conditions::UNIT_DIR);
         let mut reload_state = self.daemon_reload_lock.lock().await;
-        let has_changed = mount_conditions::write_drop_ins(&dir, conditions)
+        let has_changed = mount_conditions::write_drop_ins(&dir, &with_parts)
             .map_err(|cause| SystemdError::WriteDropIn { dir, cause })?;
         reload_state.reload_if_needed(has_changed, query_systemd_or_default(self.daemon_reload())).await
     }
@@ -377,14 +384,19 @@ impl Systemd {
         Some(super::cgroup::mount_point()?.join(cgroup_path.trim_start_matches('/')))
     }
 
-    /// The cgroups of a unit, and of the units that restart with it.
-    pub async fn cgroups_with_parts(&self, unit: &str) -> Vec<PathBuf> {
+    /// A unit, and the units that restart with it. On Debian, `postgresql` is only the handle of such parts.
+    pub async fn unit_with_parts(&self, unit: &str) -> Vec<String> {
         let parts = query_systemd_or_default(async {
             Ok(SystemdUnitState::load(&self.bus().await?, &full_unit_name(unit)).await?.consists_of)
         });
-        let mut cgroups = Vec::from_iter(self.cgroup_of(unit).await);
-        for part in parts.await.unwrap_or_default() {
-            cgroups.extend(self.cgroup_of(&part).await);
+        [vec![unit.to_owned()], parts.await.unwrap_or_default()].concat()
+    }
+
+    /// The cgroups of [`Self::unit_with_parts`].
+    pub async fn cgroups_with_parts(&self, unit: &str) -> Vec<PathBuf> {
+        let mut cgroups = Vec::new();
+        for unit in self.unit_with_parts(unit).await {
+            cgroups.extend(self.cgroup_of(&unit).await);
         }
         cgroups
     }

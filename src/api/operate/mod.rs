@@ -36,6 +36,7 @@ use names::{member_resources, resolve_override_scope};
 use overrides::OverrideRequest;
 use preflight::preflight;
 use replicas::ReplicasOnNode;
+use std::path::{Path, PathBuf};
 
 /// A validated operation, as commands that can be proposed to the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,7 +134,8 @@ fn build_commands(state: &State, request: &OperateRequest, operator: &str) -> Re
         }
         Operation::SwitchDisk { resource, path, from, to } => {
             let (from, to) = (disks::parse_location(from)?, disks::parse_location(to)?);
-            let switch = DataLocationSwitch { service: resource.as_str().into(), path: path.clone(), from, to };
+            let path = PathBuf::from_iter(Path::new(path).components()).to_string_lossy().into_owned();
+            let switch = DataLocationSwitch { service: resource.as_str().into(), path, from, to };
             disks::prepare_switch(state, request, switch, operator)
         }
         Operation::AcceptDisk { disk, node } => {

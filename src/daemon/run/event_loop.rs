@@ -198,14 +198,14 @@ pub(crate) async fn run(
             if revision != logged_target_revision {
                 tracing::info!(revision = revision.as_ref().map(|revision| revision.short()), "new revision deployed");
                 logged_target_revision = revision;
-                let runner = executor.runner.clone();
-                tokio::spawn(async move { runner.update_mount_conditions().await });
             }
             if let Some(spec) = state.spec() {
                 executor.runner.set_deployed_health_checks(spec.files.clone());
             }
             executor.runner.set_checks_failing_everywhere(state.resources_failing_check_everywhere());
             executor.runner.set_managed_mounts(ManagedMounts::of(&state, node.name()));
+            let runner = executor.runner.clone();
+            tokio::spawn(async move { runner.update_mount_conditions().await });
             executor.runner.set_served_elsewhere(gated_resources_served_elsewhere(&state, node.name()));
         }
         let started_at = clock::time_since_boot();

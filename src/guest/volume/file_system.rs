@@ -6,7 +6,7 @@
 use super::Signature;
 use crate::{GuestResult, GuestVolume, VolumeCreationStage, Work};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::spec::storage::{FileSystemId, InitialContent, VolumeMount};
+use hafen_model::spec::storage::{FileSystemId, InitialContent, Volume, VolumeMount};
 use hafen_model::{DiskId, NodeId};
 use hafen_state::{DiskRecord, DiskReport, VolumeReport};
 
@@ -25,7 +25,7 @@ pub enum VolumeError {
     Blank { device: String, disk: DiskId },
     #[error("{device} has {found}, not {expected}; correct `device` or `type` in the volume")]
     OtherContent { device: String, found: String, expected: &'static str },
-    #[error("{device} has {found}, so hafen does not format it or copy files to it")]
+    #[error("{device} has {found}, so hafen does not format it or copy files to it; `wipefs --all {device}` erases it")]
     NotBlank { device: String, found: String },
     #[error(
         "{device} has lost its file system, and hafen will not make an empty one; check the storage, or run \
@@ -91,7 +91,7 @@ impl Work<'_> {
     pub(crate) fn create_file_system(&self, volume: &GuestVolume) -> GuestResult {
         let host = self.file_systems()?;
         let (settings, Some(mount)) = self.target_volume(&volume.id)? else { return Ok(()) };
-        self.check_local_files(settings.initial.as_ref(), &mount)?;
+        self.check_local_files(&settings, &mount)?;
         let uuid = match volume.record.file_system() {
             Some(previous_attempt) => previous_attempt.uuid.clone(),
             None => host.new_uuid()?,
@@ -113,12 +113,13 @@ impl Work<'_> {
     }
 
     /// The push has checked this too, unless this node was offline.
-    fn check_local_files(&self, initial: Option<&InitialContent>, mount: &VolumeMount) -> GuestResult {
+    fn check_local_files(&self, settings: &Volume, mount: &VolumeMount) -> GuestResult {
         let has_files = self.file_systems()?.has_local_files(mount)?;
         let directory = mount.directory.clone();
         let node = self.node.clone();
-        match initial {
-            None if has_files => Err(VolumeError::HidesFiles { directory, node }.into()),
+        let needs_local_files = self.cluster.state().needs_local_files(&settings.service, &directory) != Some(false);
+        match &settings.initial {
+            None if has_files && needs_local_files => Err(VolumeError::HidesFiles { directory, node }.into()),
             Some(InitialContent::CopyFrom(source)) if *source != node => Err(VolumeError::ChangedDuringStart.into()),
             Some(InitialContent::CopyFrom(_)) if !has_files => {
                 Err(VolumeError::NothingToCopy { directory, node }.into())

@@ -244,6 +244,12 @@ pub fn sticky_node(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Option<NodeI
     if let Some(source) = ctx.source_of_unfinished_move(resource) {
         return Some(source);
     }
+    // A service whose first volume was undone returns to its own files.
+    if resource_info.claims.is_empty()
+        && let Some(node) = ctx.state.node_with_local_files(resource_info.id)
+    {
+        return ctx.nodes.iter_enumerated().find_map(|(index, info)| (info.id == node).then_some(index));
+    }
     // If the resource runs on several nodes, it sticks to the assigned one. If it runs nowhere, it sticks to the
     // assigned node only if it was stopped there, as in a restart. An assignment alone is not enough: after a power
     // failure, the first node to boot would keep all resources.

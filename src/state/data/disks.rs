@@ -185,6 +185,11 @@ impl DiskRecord {
         self.location == *location || (self.created && self.location.is_device() && location.is_device())
     }
 
+    /// Whether an operator has adopted whatever is at the present location, so that nothing identifies it elsewhere.
+    pub(super) fn accepts_any_file_system(&self) -> bool {
+        self.volume.is_some() && self.created && self.file_system().is_none()
+    }
+
     /// Whether data has been written at the disk's location. Until then, a commit may change the location.
     pub(crate) fn holds_data(&self) -> bool {
         self.created || self.replicas.values().any(|replica| replica.state != DiskReplicaState::Down)

@@ -185,7 +185,9 @@ impl State {
         }
         for (name, id, disk) in next_spec.disks() {
             if let Some(disk_record) = self.disks.get(id)
-                && !disk_record.may_be_at(&disk.location)
+                && disk_record.location != disk.location
+                && (!disk_record.may_be_at(&disk.location)
+                    || (self.has(Feature::DataLocations) && disk_record.accepts_any_file_system()))
                 && !(next_spec.volumes.contains_key(name) && self.is_disk_move(disk_record, &disk.location))
                 && (disk_record.holds_data() || self.is_disk_in_use(id))
             {

@@ -1,7 +1,7 @@
 //! The commits that hafen 0.4 refuses for a volume. Nodes of that release apply the same log until an upgrade is
 //! finished, so these rules must not change. From then on, `data_locations` replaces them.
 
-use super::data_locations::path_of_data;
+use super::data_locations::planned::path_of_data;
 use crate::{Feature, OverrideKind, OverrideScope, State};
 use hafen_model::{Dependencies, DiskId, ResourceId, Spec, TargetRole};
 

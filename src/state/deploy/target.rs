@@ -97,7 +97,7 @@ impl State {
         self.reprobe_newly_managed(&spec);
         let renames = self.apply_renames(&spec);
         self.forget_primaries_of_reused_data(&spec);
-        self.rename_data_locations(&spec);
+        self.prepare_data_locations(&spec);
         self.record_owners_of_removed_files(&spec);
         self.drop_removed_unmanaged_claims(ctx, &spec);
         self.record_replacement(&spec);

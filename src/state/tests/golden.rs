@@ -437,7 +437,9 @@ fn format6_sample() -> (Entry, State) {
         DataLocationSwitch { service: "shop".into(), path: "/srv".into(), from: last.clone(), to: DataLocation::Local };
     let path =
         PathRecord { last, earlier: [earlier].into(), had_initial_empty: true, accepted: Some(DataLocation::Local) };
-    state.data_locations.entry("shop".into()).or_default().paths.insert("/srv".into(), path);
+    let data_record =
+        ServiceDataRecord { definition: None, paths: [("/srv".into(), path)].into(), local_node: Some("n1".into()) };
+    state.data_locations.insert("shop".into(), data_record);
     let reports = [
         DiskReport::Compared { is_peer_current: false },
         DiskReport::DrbdNodeId(1),

@@ -95,6 +95,7 @@ fn a_stop_ends_every_user(cluster: &Cluster) {
         format!("python3 -c \"{socket}\""),
         format!("unshare --net python3 -c \"{}\"", socket.replace("'s'", "'t'")),
         "unshare --mount env --chdir=/ sleep 200".to_owned(),
+        "unshare --mount sh -c 'mkdir /tmp/r; cp -a /lib /lib64 /tmp/r; mkdir /tmp/r/usr; mount --bind /usr /tmp/r/usr; exec chroot /tmp/r /usr/bin/sleep 200'".to_owned(),
     ];
     for user in users {
         n1.sh(&format!("cd /srv/app && setsid {user} >/dev/null 2>&1 &")).ok();
@@ -142,6 +143,11 @@ fn a_service_runs_only_on_its_mounted_volume() {
     // systemd skips a start on the standby.
     n2.sh("systemctl start app && ! systemctl is-active app && test ! -e /srv/app/rows").ok();
 
+    // Another program that writes there fails the move.
+    let writer = n2.sh("setsid sleep 999 >/srv/app/other 2>/dev/null & echo $!").ok();
+    assert_contains(&n1.sh("! hafen move app --to n2 2>&1").ok(), "(sleep) writes below /srv/app");
+    n2.sh(&format!("kill {writer} && hafen cleanup app-data")).ok();
+
     // A unit that runs there all the same is stopped before the mount.
     n2.sh("mount --bind /srv/app /srv/app && systemctl start app").ok();
     wait_for_command(&cluster, "n2", "test -e /srv/app/rows");
@@ -173,4 +179,30 @@ fn a_service_runs_only_on_its_mounted_volume() {
     n2.sh("hafen start app && ! grep ' /srv/app ' /proc/mounts").ok();
     wait_for_command(&cluster, "n1", "test ! -e /etc/systemd/system/app.service.d");
     assert!(!was_fenced(&cluster, "n3"));
+}
+
+#[test]
+fn no_detour_hides_the_files_of_a_service() {
+    let cluster = Cluster::new(3);
+    let device = LoopDevice::new(&cluster.lab, "disk");
+    let n2 = cluster.lab.node("n2");
+    for node in ["n1", "n2"] {
+        device.attach(&cluster.lab, node);
+    }
+    cluster.push_and_settle(&manifests(""));
+    n2.sh("hafen move app --to n2 && mkdir /srv/app && touch /srv/app/row").ok();
+
+    // The service returns to its files when a volume that has never started is undone.
+    cluster.push("n3", &with_volume("initial: { copyFrom: n2 }"), "").ok();
+    wait_for_command(&cluster, "n3", "hafen status | grep 'hafen disk format app-data'");
+    cluster.push("n3", &manifests(""), "").ok();
+    cluster.settle();
+    assert_eq!(cluster.node_running("n3", "app").as_deref(), Some("n2"));
+
+    // A service that is to stay stopped is not checked, so the commit that starts it is.
+    let with_share = manifests("data: { path: /srv/app, source: 'nas:/app', type: tmpfs }");
+    let mut stopped = with_share.clone();
+    stopped.insert("app.yaml".into(), with_share["app.yaml"].replace("nodes:", "targetRole: Stopped, nodes:"));
+    cluster.push("n3", &stopped, "-o allow-removals").ok();
+    assert_refused(&cluster, &with_share, "has files that the volume would hide");
 }

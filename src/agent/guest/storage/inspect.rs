@@ -3,15 +3,14 @@
 use super::{file_system, read_device_size, read_signatures, reservation, volume_group_rows};
 use crate::child::safe_paths::PathAction;
 use crate::guest::check_links;
-use crate::guest::{HostError, HostResult, is_installed, rbd, read_if_exists, run_for_stdout};
+use crate::guest::{HostError, HostResult, drbd, is_installed, rbd, read_if_exists, run_for_stdout};
 use crate::mounts::{self, BlockDevice};
 use hafen_guest::Signature;
 use hafen_model::spec::guest::SizeMib;
 use hafen_model::spec::storage::reservation::ReservedStorage;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -81,11 +80,8 @@ fn collect_facts(query: &StorageQuery, facts: &mut StorageFacts) -> HostResult {
     if let Some(program) = query.programs.iter().find(|program| !is_installed(program)) {
         return Err(HostError::NotInstalled { program: program.clone() });
     }
-    if let Some(peer) = &query.peer
-        && let Err(error) = TcpStream::connect_timeout(peer, PEER_CONNECT_TIMEOUT)
-        && error.kind() != ErrorKind::ConnectionRefused
-    {
-        facts.peer_error = Some(error.to_string());
+    if let Some(peer) = query.peer {
+        facts.peer_error = drbd::try_drbd_port(peer, PEER_CONNECT_TIMEOUT).err().map(|error| error.to_string());
     }
     if let Some(directory) = &query.directory {
         check_links(directory)?;

@@ -17,9 +17,8 @@ pub(super) async fn check_drbd_links(daemon: &Daemon, spec: &Spec, state: &State
         let known_port = state.disks.get(id).map(|record| record.port).filter(|port| *port != 0);
         let Some(port) = known_port.or_else(|| free_ports.next()) else { continue };
         let addresses = peer_addresses(spec, &disk.location, port);
-        if deployed_peer_addresses(state, id, port).as_ref() == Some(&addresses)
-            || !addresses.keys().all(|node| state.is_online(node))
-        {
+        let deployed_addresses = deployed_peer_addresses(state, id, port).unwrap_or_default();
+        if deployed_addresses == addresses || !addresses.keys().all(|node| state.is_online(node)) {
             continue;
         }
         let mut requests = BTreeMap::new();
@@ -34,10 +33,11 @@ pub(super) async fn check_drbd_links(daemon: &Daemon, spec: &Spec, state: &State
             continue;
         };
         let message = format!(
-            "{node} cannot reach the other copy of disk {id} at {address} ({error}); open TCP port {port} on both nodes"
+            "{node} cannot reach the other copy of disk {id} at {address} ({error}); check the address, and open TCP port {port} on both nodes"
         );
         let user = spec.volumes.get(name).map_or(name, |volume| &volume.service);
-        if state.has_claims(user) {
+        // A pair that only gets new addresses keeps its connection until they work.
+        if state.has_claims(user) && !deployed_addresses.keys().eq(addresses.keys()) {
             findings.refuse(spec, name, message);
         } else {
             findings.warn(spec, name, message);

@@ -321,13 +321,17 @@ impl State {
     ) -> bool {
         let Some(spec) = self.spec().cloned() else { return false };
         let count_before = self.overrides.len();
+        // A service cannot move without its volumes.
+        let service = spec.volumes.get(resource).filter(|_| self.has(Feature::DiskMoves)).map(|volume| &volume.service);
         self.overrides.retain(|_, Override { scope, kind, .. }| {
             let requests_this_move = match kind {
                 OverrideKind::Move { to } => to == destination,
                 OverrideKind::Ban { node } => source == Some(node),
                 _ => false,
             };
-            if !requests_this_move || !scope_contains_resource(&spec, scope, resource) {
+            let is_in_scope =
+                service.into_iter().chain([resource]).any(|name| scope_contains_resource(&spec, scope, name));
+            if !requests_this_move || !is_in_scope {
                 return true;
             }
             let text = format!("{} cancelled: {resource} could not move to {destination}", kind.describe(scope));

@@ -1,7 +1,7 @@
 //! No commit hides what a service has written, whichever way it comes.
 
 use super::*;
-use crate::{DataLocation, DataLocationSwitch};
+use crate::{DataLocation, DataLocationChange, DataLocationSwitch};
 use hafen_model::spec::storage::{InitialContent, VOLUME_AGENT, Volume};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -156,7 +156,10 @@ impl Site {
             .volume_at(volume.path)
             .is_some_and(|mounted| is_share(mounted) || self.is_created(&target.store(volume.path)));
         match volume.initial {
-            None => !replaces_mount && self.files.contains_key(volume.path),
+            None => {
+                let needs_files = self.fixture.state.needs_local_files(&commit.service.unwrap().into(), volume.path);
+                needs_files.unwrap_or(!replaces_mount) && !replaces_mount && self.files.contains_key(volume.path)
+            }
             Some(InitialContent::CopyFrom(_)) => {
                 is_share(volume) || (replaces_mount && !self.is_created(&commit.store(volume.path)))
             }
@@ -200,9 +203,9 @@ impl Site {
         self.set_stopped(true);
         self.set_maintenance(false);
         while let Some(conflict) = self.fixture.state.data_location_conflict(&self.spec_of(commit)) {
-            for switch in conflict.switches {
+            for DataLocationChange { switch, .. } in conflict.changes {
                 let path = PATHS.into_iter().find(|path| *path == switch.path).unwrap();
-                self.decide(path, commit.store(path));
+                self.decisions.insert((path, ANY_STORE.to_owned()));
                 self.fixture.apply_ok(Command::Disk(DiskCommand::Switch { switch, by: "ann".into() }));
             }
         }
@@ -319,10 +322,6 @@ impl Site {
         }));
         if volume.initial == copy_from_n1() {
             self.files.insert(store.to_owned(), self.files.get(volume.path).cloned().unwrap_or_default());
-            // The copy has whatever the node's own directory was allowed to lack.
-            if self.decisions.contains(&(volume.path, volume.path.to_owned())) {
-                self.decisions.insert((volume.path, store.to_owned()));
-            }
         }
     }
 
@@ -407,7 +406,7 @@ fn a_refusal_names_both_locations_and_the_next_step() {
     site.set_stopped(true);
     refusals += &site.refusal_of(&shop_with("data", NEW_DISK, copy_from_n1()));
     expect![[r#"
-        shop last wrote /srv/a to disk shop-data, and would now use the node's own directory; to keep the data, keep its volume; to continue without its last writes, run `hafen stop shop && hafen disk switch shop /srv/a --from disk:shop-data --to local`, and try again
+        shop last wrote /srv/a to disk shop-data, and would now use the node's own directory; to keep the data, keep its mount; to continue without its last writes, run `hafen stop shop && hafen disk switch shop /srv/a --from disk:shop-data --to local`, and try again
         shop last wrote /srv/a to disk shop-data, and would now use disk shop-new; to keep the data, give the volume its previous storage and `from: shop-data`; to continue without its last writes, run `hafen stop shop && hafen disk switch shop /srv/a --from disk:shop-data --to disk:shop-new`, and try again
         shop last wrote /srv/a to the node's own directory, and would now use disk shop-data, which has an earlier copy of the files; to lose that and copy again, run `hafen disk destroy shop-data`; to continue without its last writes, run `hafen disk switch shop /srv/a --from local --to disk:shop-data`, and try again
     "#]].assert_eq(&refusals);
@@ -494,4 +493,28 @@ fn after_a_maintenance_a_service_waits_for_the_monitor_of_its_volume() {
     assert!(matches!(fixture.claim("shop@n1"), Err(Refusal::NotProbed { .. })));
     fixture.monitor("shop-data@n1", MonitorResult::Running).unwrap();
     fixture.claim("shop@n1").unwrap();
+}
+
+#[test]
+fn a_mount_that_was_written_by_hand_counts_as_a_location() {
+    let by_hand = shop_with("mount", Storage::Share("nas:/1"), None);
+    let mut site = Site::new(&WITHOUT_SERVICE);
+    site.fixture.manifests.spec = site.spec_of(&by_hand);
+    site.fixture.manifests.spec.volumes.clear();
+    site.fixture.push("by-hand");
+    site.refusal_of(&shop_with("data", Storage::Share("nas:/2"), None));
+    let same_share = site.spec_of(&shop_with("data", Storage::Share("nas:/1"), None));
+    site.fixture.state.check_acceptable_as_target(&same_share).unwrap();
+}
+
+#[test]
+fn a_volume_that_is_mounted_in_a_maintenance_may_have_been_written() {
+    let first = shop_with("data", NEW_DISK, None);
+    let mut site = Site::new(&first);
+    site.set_stopped(true);
+    site.push(&shop_with("new", NEW_DISK, EMPTY)).unwrap();
+    site.fixture.state.check_acceptable_as_target(&site.spec_of(&first)).unwrap();
+    site.set_maintenance(true);
+    site.set_maintenance(false);
+    site.refusal_of(&first);
 }

@@ -85,6 +85,11 @@ enum Refusal<'a> {
     OtherMount(&'a NodeId),
     #[error("its device is in use on {node}: {holder}; correct `device`, or end that use")]
     DeviceInUse { node: &'a NodeId, holder: &'a str },
+    #[error(
+        "{device} does not have the file system of disk {disk}; correct `device`, or to continue without that data, \
+         give the volume another name and `initial: Empty`"
+    )]
+    OtherDevice { device: String, disk: DiskId },
     #[error("its device is another disk on {0} than on {1}; name a disk that all eligible nodes share")]
     DifferentDevices(&'a NodeId, &'a NodeId),
     #[error(
@@ -321,14 +326,19 @@ impl<'a> StorageChange<'a> {
         if facts.is_in_fstab {
             return Err(Refusal::InFstab(node));
         }
-        if self.previous_mount("directory").is_some() {
+        let is_mounted_already = self.previous_mount("directory").is_some();
+        let needs_local_files =
+            self.state.needs_local_files(&volume.service, &directory).unwrap_or(!is_mounted_already);
+        if volume.initial.is_none() && facts.has_files && needs_local_files {
+            return Err(VolumeError::HidesFiles { directory, node: node.clone() }.into());
+        }
+        if is_mounted_already {
             return Ok(());
         }
         if facts.is_mount_point && !facts.has_own_mount {
             return Err(Refusal::OtherMount(node));
         }
         match &volume.initial {
-            None if facts.has_files => Err(VolumeError::HidesFiles { directory, node: node.clone() }.into()),
             Some(InitialContent::CopyFrom(source)) if source == node && !facts.has_files && !self.is_created() => {
                 Err(VolumeError::NothingToCopy { directory, node: node.clone() }.into())
             }
@@ -400,6 +410,11 @@ impl<'a> StorageChange<'a> {
             Ok(_) => Ok(None),
             Err(error @ (VolumeError::Blank { .. } | VolumeError::Incomplete { .. })) => {
                 Ok(Some(format!("{} is down until you act: {error}", volume.service)))
+            }
+            Err(VolumeError::Swapped { .. } | VolumeError::Wiped { .. })
+                if self.record().is_some_and(|record| Some(&record.location) != volume.location()) =>
+            {
+                Err(Refusal::OtherDevice { device: mount.device, disk: id.clone() })
             }
             Err(error) => Err(error.into()),
         }
