@@ -4,7 +4,7 @@
 
 use crate::{DiskError, DrbdDiskState, DrbdEvent, DrbdRequest, DrbdStatus, GuestResult, GuestVolume, VolumeInfo, Work};
 use hafen_model::planted::{Planted, planted};
-use hafen_state::{DiskReport, Feature};
+use hafen_state::{DiskReplicaState, DiskReport, Feature};
 
 impl Work<'_> {
     /// Reports that this node has the newest data of a disk that awaits a comparison, once DRBD has shown that.
@@ -68,7 +68,9 @@ impl Work<'_> {
 
     /// LVM rounds a volume up to its extents, and DRBD uses all of it. So it may have refused a new copy as too small.
     pub(super) fn report_size_for_new_peer(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult {
+        let peer_replica = volume.record.replicas.get(self.peer(volume)?);
         if status.is_standalone
+            && peer_replica.is_some_and(|replica| replica.state == DiskReplicaState::Partial)
             && volume.record.created
             && volume.record.is_peer_replica_outdated(self.node)
             && self.size_to_grow_to(volume).is_none()
@@ -102,12 +104,9 @@ impl Work<'_> {
 
     /// Fails with the operator's next step for as long as DRBD refuses to connect.
     pub(super) fn report_split_brain(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult {
-        if !self.cluster.state().has(Feature::WatchedDisks) {
-            return Ok(());
-        }
         let has_event = self.host.has_drbd_event(volume, DrbdEvent::SplitBrain)?;
         let is_split = status.peer.is_none() && (has_event || volume.record.has_split_brain);
-        if is_split != volume.record.has_split_brain {
+        if is_split != volume.record.has_split_brain && self.cluster.state().has(Feature::WatchedDisks) {
             self.report_disk(&volume.id, DiskReport::SplitBrain(is_split))?;
         }
         if has_event {

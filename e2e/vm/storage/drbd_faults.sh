@@ -201,13 +201,12 @@ case_replaced_node() {
 case_recover() {
     recover
     on $OTHER 'systemctl kill --signal=KILL hafen; systemctl stop hafen'
-    wait_for "the other copy is still connected" on $OTHER 'drbdsetup cstate 7900 | grep -x Connected'
     cut_power
-    vm_lives $ACTIVE || power_on $ACTIVE
-    on $ACTIVE "systemctl stop hafen; hafen recover --alone --off n$OTHER --reason 'it is off'; systemctl start hafen" >/dev/null
+    on $ACTIVE "hafen recover --alone --off n$OTHER --reason 'it is off' --yes; systemctl start hafen" >/dev/null
     wait_for "the start waits" shows "n$ACTIVE is not in sync"
     wait_for "the copy is accepted" hafen disk accept shop-disk --on "n$ACTIVE"
     check_rows
+    hafen ack --all >/dev/null
     rejoin $OTHER
     wait_for "both are online" are_both_online
     trust_fencing

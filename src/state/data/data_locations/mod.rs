@@ -293,5 +293,10 @@ impl State {
                 *record = PathRecord::default();
             }
         }
+        let is_unused = |record: &ServiceDataRecord| {
+            record.local_node.is_none() && record.paths.values().all(|path| *path == PathRecord::default())
+        };
+        self.data_locations
+            .retain(|service, record| self.current_definitions.contains_key(service) || !is_unused(record));
     }
 }
