@@ -284,14 +284,14 @@ fn bind() {
     trial.push();
     trial.wait_for("n3", &format!("{} | grep -qx 192.0.2.7", query("www")));
 
-    // The check runs as root, so only the reload finds that BIND cannot read the zone.
+    // The check runs as BIND's user, so the push finds that BIND could not read the zone.
     trial.on_workstation(
         r#"sed -i 's/template: zone.j2/&, mode: "0600"/' app/app.yaml && echo 'a A 192.0.2.8' >>app/zone.j2"#,
     );
-    trial.on_workstation("sleep 1 && git commit -qam mode && git push cluster HEAD:main");
-    trial.wait_for("n3", "{ hafen status; :; } | grep -q 'has not loaded'");
-    trial.on_workstation("git revert --no-commit HEAD");
-    trial.push();
+    trial.on_workstation("git commit -qam mode && { git push cluster HEAD:main 2>&1; :; } | grep 'permission denied'");
+    // So does a reload, after a change by hand.
+    let reload = "chmod 600 db.app; touch db.app; bind-app reload 2>&1; chmod 644 db.app";
+    trial.wait_for("n1", &format!("cd /etc/bind; sleep 1; {{ {reload}; }} | grep 'has not loaded'"));
 
     trial.cut_power_of("app-address");
     trial.wait_for("n3", &format!("{} | grep -qx 192.0.2.7", query("www")));
