@@ -37,7 +37,10 @@ impl AgentRunner {
 impl RunnerInner {
     /// The result of a start that must not begin.
     pub(super) async fn check_volumes_before_start(&self, request: &AgentRequest) -> Option<ActionResult> {
-        let state = self.cluster_state().filter(|_| request.kind == ActionKind::Start)?;
+        if request.kind != ActionKind::Start {
+            return None;
+        }
+        let state = self.cluster_state()?;
         let spec = state.spec()?;
         let name = &request.instance.resource;
         if matches!(request.definition.resource.agent, AgentRef::Systemd { .. }) {

@@ -3,7 +3,7 @@
 //! A pair changes its peer while it is in use. DRBD cannot be put below a mounted file system or taken from there, so
 //! the other two changes take effect with the next claim.
 //!
-//! Invariant: one node keeps its copy, and that copy has all writes. The copy of each added node is made anew.
+//! Invariant: one node keeps its copy, and that copy has all writes. The copy of each added node is created again.
 
 use crate::apply::ApplyContext;
 use crate::{DiskRecord, EventKind, Feature, State};

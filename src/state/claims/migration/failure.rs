@@ -322,7 +322,10 @@ impl State {
         let Some(spec) = self.spec().cloned() else { return false };
         let count_before = self.overrides.len();
         // A service cannot move without its volumes.
-        let service = spec.volumes.get(resource).filter(|_| self.has(Feature::DiskMoves)).map(|volume| &volume.service);
+        let service = match spec.volumes.get(resource) {
+            Some(volume) if self.has(Feature::DiskMoves) => Some(&volume.service),
+            Some(_) | None => None,
+        };
         self.overrides.retain(|_, Override { scope, kind, .. }| {
             let requests_this_move = match kind {
                 OverrideKind::Move { to } => to == destination,

@@ -178,7 +178,10 @@ impl<'a> Comparison<'a> {
         let mut record = self.state.data_locations.get(name).cloned().unwrap_or_default();
         let is_known = self.current.spec.resources.contains_key(name) || !record.paths.is_empty();
         for path in self.next.paths(next_name) {
-            let Some(volume) = self.next.volume(next_name, path).filter(|_| !record.paths.contains_key(path)) else {
+            if record.paths.contains_key(path) {
+                continue;
+            }
+            let Some(volume) = self.next.volume(next_name, path) else {
                 continue;
             };
             let mut last = self.current.location(name, path);

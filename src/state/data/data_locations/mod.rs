@@ -130,7 +130,7 @@ impl State {
     pub fn node_with_local_files(&self, service: &ResourceId) -> Option<&NodeId> {
         let record = self.data_locations.get(service)?;
         let is_local = |path: &PathRecord| *path.accepted.as_ref().unwrap_or(&path.last) == DataLocation::Local;
-        record.local_node.as_ref().filter(|_| record.paths.values().any(is_local))
+        if record.paths.values().any(is_local) { record.local_node.as_ref() } else { None }
     }
 
     /// Called when the feature level is raised.
@@ -155,7 +155,10 @@ impl State {
 
     /// Called after every accepted command.
     pub(crate) fn update_data_locations(&mut self) {
-        let Some(spec) = self.spec().filter(|_| !self.data_locations.is_empty()).cloned() else { return };
+        if self.data_locations.is_empty() {
+            return;
+        }
+        let Some(spec) = self.spec().cloned() else { return };
         let mut records = std::mem::take(&mut self.data_locations);
         let planned = PlannedLocations::of(self, &spec);
         for (service, record) in &mut records {
@@ -251,9 +254,8 @@ impl State {
         if !self.has(Feature::DataLocations) {
             return Err(Refusal::not_allowed(needs_finished_upgrade("`hafen disk switch`")));
         }
-        let Some(spec) =
-            self.spec().filter(|_| self.data_locations.contains_key(service) || self.has_resource(service))
-        else {
+        let is_known = self.data_locations.contains_key(service) || self.has_resource(service);
+        let (Some(spec), true) = (self.spec(), is_known) else {
             return Err(Refusal::UnknownResource { resource: service.clone() });
         };
         let last = match self.path_record(service, path) {

@@ -179,7 +179,7 @@ impl Site {
         }
     }
 
-    /// Whoever gives up the files of the node's own directory does so for any volume.
+    /// A decision to hide the files of the node's own directory applies to any volume.
     fn decide(&mut self, path: &'static str, store: String) {
         if self.needed.get(path).is_some_and(|(_, commit)| commit.volume_at(path).is_none()) {
             self.decisions.insert((path, ANY_STORE.to_owned()));
