@@ -61,6 +61,7 @@ const ACTIONS: &[(&str, CoveredBy)] = &[
     ("destroyDisk", NoButton),
     ("acceptDisk", NoButton),
     ("adoptDisk", NoButton),
+    ("switchDisk", NoButton),
 ];
 
 /// Returns the names of the actions that the page links to, and of its forms that change something.
