@@ -177,6 +177,8 @@ pub enum Feature {
     WatchedDisks,
     /// A commit can change the nodes of a volume's disk.
     DiskMoves,
+    /// A start or promotion that began before a cleanup, or before a commit that changes it, bans no node.
+    ExcusedOperations,
 }
 
 impl Feature {
@@ -260,7 +262,12 @@ impl Feature {
             | Self::BalancerRoutes
             | Self::Restarts
             | Self::VerifiedTurns => 5,
-            Self::FirstPositions | Self::DrbdPeers | Self::DataLocations | Self::WatchedDisks | Self::DiskMoves => 6,
+            Self::FirstPositions
+            | Self::DrbdPeers
+            | Self::DataLocations
+            | Self::WatchedDisks
+            | Self::DiskMoves
+            | Self::ExcusedOperations => 6,
         }
     }
 }

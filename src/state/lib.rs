@@ -318,6 +318,9 @@ pub struct State {
     /// Where each service with volumes last wrote. Stored since format 6.
     #[serde(skip)]
     pub data_locations: BTreeMap<ResourceId, ServiceDataRecord>,
+    /// The claims whose start or promotion was under way when their failures were cleared. Stored since format 6.
+    #[serde(skip)]
+    pub excused_claims: BTreeSet<Epoch>,
     /// The claims of stateless services that depend on the lease of each node. Stored since format 5.
     #[serde(skip)]
     pub leases: BTreeMap<NodeId, NodeLease>,

@@ -15,6 +15,7 @@ use crate::index::{NodeIdx, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::evictions::solve_placement;
 use crate::place::order_edges::order_edges;
+use crate::place::placer::Placer;
 use crate::place::score::{ScoreSource, has_several_eligible_nodes, visit_score_parts};
 use hafen_model::compat::FailureText;
 use hafen_model::{MonitorResult, NodeId, Origin, ResourceId, Spec};
@@ -68,9 +69,33 @@ pub fn obstacles_on_node(spec: &Spec, state: &State, resource: &ResourceId, node
     let Some(&node_index) = ctx.node_indexes.get(node) else { return Vec::new() };
     let members = ctx.members(resource);
     let obstacles_by_node = obstacles_from_own_bans(&ctx, &members, Some(node_index));
-    add_capacity_and_colocation_obstacles(&ctx, &members, Some(node_index), obstacles_by_node)
+    let mut obstacles = add_capacity_and_colocation_obstacles(&ctx, &members, Some(node_index), obstacles_by_node)
         .remove(&node_index)
-        .unwrap_or_default()
+        .unwrap_or_default();
+    if !obstacles.is_empty() && obstacles.iter().all(|obstacle| obstacle.cause == ObstacleCause::Colocated) {
+        let partners = required_partners(&ctx, &members);
+        for obstacle in obstacles_from_own_bans(&ctx, &partners, Some(node_index)).into_values().flatten() {
+            obstacles.push(PlacementObstacle { cause: ObstacleCause::Colocated, ..obstacle });
+        }
+    }
+    obstacles
+}
+
+/// The resources with which `members` must run, directly or through others.
+fn required_partners(ctx: &PlanContext<'_>, members: &[ResourceIdx]) -> Vec<ResourceIdx> {
+    let placer = Placer::new(ctx, None);
+    let mut found = members.to_vec();
+    let mut unvisited = members.to_vec();
+    while let Some(resource) = unvisited.pop() {
+        for &colocation in &placer.colocations_as_dependant[ctx.placement_unit_of[resource]] {
+            let colocation = &placer.colocations[colocation];
+            if colocation.score.is_infinite() && !found.contains(&colocation.colocated_with_resource) {
+                found.push(colocation.colocated_with_resource);
+                unvisited.push(colocation.colocated_with_resource);
+            }
+        }
+    }
+    found.split_off(members.len())
 }
 
 /// Finds the placement obstacles of many resources, and indexes the spec and the state only once.
@@ -289,6 +314,20 @@ mod tests {
     use super::*;
     use crate::testing::TestCluster;
     use hafen_model::Strength;
+
+    #[test]
+    fn the_failure_at_the_end_of_a_chain_of_colocations_is_named() {
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.add_resources(&["app", "data", "lvm"]).add_running(&["app@n2", "data@n2", "lvm@n2"]).probe_all();
+        cluster.colocate("app", "data", Strength::Required, 1);
+        cluster.colocate("data", "lvm", Strength::Required, 1);
+        let history = cluster.add_history("lvm@n1", 1);
+        (history.start_failed, history.retry_ms) = (true, u64::MAX);
+        let obstacles = obstacles_on_node(&cluster.spec, &cluster.state, &"app".into(), &"n1".into());
+        let last = obstacles.last().unwrap();
+        assert_eq!(last.reason, "an earlier start of lvm on n1 has failed");
+        assert!(last.hint.to_string().ends_with("`hafen cleanup lvm`"), "{}", last.hint);
+    }
 
     #[test]
     fn a_node_that_may_take_over_is_named_when_it_lacks_the_agent() {

@@ -2,7 +2,7 @@
 
 use crate::apply::ApplyContext;
 use crate::event::counted;
-use crate::{EventKind, FileReportInvalidation, Refusal, State};
+use crate::{ClaimKey, EventKind, Feature, FileReportInvalidation, Phase, Refusal, State};
 use hafen_model::{NodeId, ResourceId};
 
 /// The records that one cleanup covers.
@@ -38,6 +38,7 @@ impl State {
         let scope = CleanupScope { primitives, node };
         let record_count_before = self.history.len() + self.halted.len();
         self.history.retain(|key, _| !scope.covers(&key.instance.resource, &key.node));
+        self.excuse_running_operations(|key| scope.covers(&key.instance.resource, &key.node));
         // A halted resource was stopped on all nodes, so a cleanup of a single node must not let it start again.
         if node.is_none() {
             self.halted.retain(|name| !scope.covers_resource(name));
@@ -65,6 +66,21 @@ impl State {
         );
         ctx.attach_details_to_last_event(counted(cleaned_count, "record"));
         Ok(())
+    }
+
+    /// A start or promotion that is under way may still fail for the cause that was just removed. Its failure is then
+    /// cleared like the earlier ones.
+    pub(crate) fn excuse_running_operations(&mut self, is_cleared: impl Fn(&ClaimKey) -> bool) {
+        if !self.has(Feature::ExcusedOperations) {
+            return;
+        }
+        let previously_excused = std::mem::take(&mut self.excused_claims);
+        for (key, claim) in &self.claims {
+            let is_under_way = matches!(claim.phase, Phase::Starting | Phase::Promoting) && claim.failure.is_none();
+            if is_under_way && (is_cleared(key) || previously_excused.contains(&claim.epoch)) {
+                self.excused_claims.insert(claim.epoch);
+            }
+        }
     }
 
     /// Unblocks the failed claims in the scope, so that their nodes try again. Returns the number of these claims.

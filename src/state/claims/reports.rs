@@ -52,6 +52,11 @@ impl State {
             None => self.record_success(ctx, report),
             Some(kind) => self.record_failure(ctx, report, kind),
         }
+        let was_excused = matches!(report.action, ActionKind::Start | ActionKind::Promote)
+            && self.excused_claims.remove(&previous_claim.epoch);
+        if was_excused && failure_kind.is_some() {
+            self.history.remove(key);
+        }
         // A failed promotion with `onFail: Ignore` counts as a success, because the instance may accept writes.
         let counts_as_success = failure_kind.is_none()
             || (report.action == ActionKind::Promote && self.is_instance_running_and_idle(&key.instance));

@@ -35,6 +35,7 @@ impl State {
 
     fn forget_failures_of(&mut self, changed_resources: &BTreeSet<ResourceId>) {
         self.history.retain(|key, _| !changed_resources.contains(&key.instance.resource));
+        self.excuse_running_operations(|key| changed_resources.contains(&key.instance.resource));
         self.fenced_for_stop.retain(|resource, _| !changed_resources.contains(resource));
         for (key, claim) in &mut self.claims {
             if changed_resources.contains(&key.instance.resource)

@@ -36,6 +36,7 @@ impl State {
             history: _,
             primaries: _,
             data_locations: _,
+            excused_claims: _,
             overrides: _,
             // These end by the rules of their own modules, and keep the previous name until then.
             current_definitions: _,

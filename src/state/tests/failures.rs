@@ -31,6 +31,35 @@ fn a_failed_stop_keeps_the_claim_and_a_cleanup_lets_it_be_tried_again() {
 }
 
 #[test]
+fn a_start_that_began_before_its_failures_were_cleared_bans_no_node() {
+    let clean_up: fn(&mut StateFixture) =
+        |fixture| _ = fixture.apply_ok(Command::ClearFailures { resource: None, node: None, by: "ann".into() });
+    let push_fix: fn(&mut StateFixture) = |fixture| {
+        fixture.manifests.resource_mut("db").params.insert("port".into(), "5433".into());
+        fixture.push("fix");
+    };
+    for clear_failures in [clean_up, push_fix] {
+        let mut fixture = StateFixture::new();
+        fixture.state.feature_level = FEATURE_LEVEL;
+        fixture.add_assignment("db@n1", Role::Started);
+        fixture.claim("db@n1").unwrap();
+        clear_failures(&mut fixture);
+        fixture.report("db@n1", ActionKind::Start, 1).unwrap();
+        assert!(fixture.claim_at("db@n1").failure.is_some(), "it is stopped before the next try");
+        assert!(!fixture.state.history.contains_key(&claim_key("db@n1")));
+
+        fixture.stop("db@n1");
+        for node in ["n1", "n2", "n3"] {
+            fixture.try_apply(fixture.probe_command("db", node, MonitorResult::Stopped)).ok();
+        }
+        fixture.add_assignment("db@n1", Role::Started);
+        fixture.claim("db@n1").unwrap();
+        fixture.report("db@n1", ActionKind::Start, 1).unwrap();
+        assert!(fixture.state.history[&claim_key("db@n1")].start_failed, "only that one start is excused");
+    }
+}
+
+#[test]
 fn failures_follow_on_fail() {
     for (on_fail, has_expected_effect) in [
         (

@@ -440,6 +440,7 @@ fn format6_sample() -> (Entry, State) {
     let data_record =
         ServiceDataRecord { definition: None, paths: [("/srv".into(), path)].into(), local_node: Some("n1".into()) };
     state.data_locations.insert("shop".into(), data_record);
+    state.excused_claims.insert(hafen_model::Epoch(7));
     let reports = [
         DiskReport::Compared { is_peer_current: false },
         DiskReport::DrbdNodeId(1),

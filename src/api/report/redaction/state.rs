@@ -50,6 +50,7 @@ pub fn redacted_state(original: &State) -> State {
         outgoing_primaries: _,
         first_positions: _,
         data_locations: _,
+        excused_claims: _,
         leases: _,
         probed_addresses: _,
         fenced_for_stop_until_ms: _,
