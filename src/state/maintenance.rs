@@ -64,6 +64,9 @@ impl State {
         }
         self.probes.retain(|key, _| !newly_managed.contains(&key.resource));
         self.require_monitors_after_maintenance(|key| newly_managed.contains(&key.instance.resource));
+        self.require_comparison_of_unwatched_disks(|state, user, node| {
+            newly_managed.contains(user) && current_spec.resources.contains_key(user) && state.is_daemon_away(node)
+        });
         self.invalidate_running_probes(
             newly_managed.into_iter().filter(|name| current_spec.resources.contains_key(*name)),
         );
@@ -82,6 +85,13 @@ impl State {
         self.invalidate_running_probes(spec.resources.keys().filter(|name| scope_covers_resource(&spec, scope, name)));
         self.clear_maintenance_failures(&spec, maintenance);
         self.require_monitors_after_maintenance(|key| scope_covers(&spec, scope, &key.instance.resource, &key.node));
+        self.require_comparison_of_unwatched_disks(|state, user, node| {
+            scope_covers(&spec, scope, user, node) && state.is_daemon_away(node)
+        });
+    }
+
+    fn is_daemon_away(&self, node: &NodeId) -> bool {
+        !self.is_online(node) || self.nodes.get(node).is_some_and(|node| node.restarting)
     }
 
     /// Keeps the promotable resources of these claims unmanaged until each claim was monitored again. So too stateless

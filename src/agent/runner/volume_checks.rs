@@ -170,13 +170,13 @@ impl RunnerInner {
     }
 }
 
-/// The volumes of a service that have a mount point, each with its resource and that directory.
+/// The volumes with a mount point that a service starts on, each with its resource and that directory.
 fn mounts_of<'a>(
     spec: &'a Spec,
     service: &ResourceId,
 ) -> impl Iterator<Item = (&'a ResourceId, &'a Resource, &'a str)> {
-    let names = spec.volumes.iter().filter(move |(_, volume)| volume.service == *service).map(|(name, _)| name);
-    names.filter_map(|name| {
+    let names = spec.volumes_by_user().remove(service).unwrap_or_default();
+    names.into_iter().filter_map(|name| {
         let resource = spec.resources.get(name)?;
         Some((name, resource, resource.mount_directory()?))
     })
@@ -185,14 +185,18 @@ fn mounts_of<'a>(
 fn mount_conditions(state: &State, node: &NodeId) -> Option<MountConditions> {
     let spec = state.spec()?;
     let mut conditions = MountConditions::new();
-    for (name, Volume { service, .. }) in &spec.volumes {
-        if let Some(AgentRef::Systemd { unit }) = spec.resources.get(service).map(|service| &service.agent)
-            && let Some(directory) = spec.resources.get(name).and_then(Resource::mount_directory)
-            && spec.nodes_without_ban(service).contains(node)
+    for (service, volumes) in spec.volumes_by_user() {
+        let Some(AgentRef::Systemd { unit }) = spec.resources.get(service).map(|service| &service.agent) else {
+            continue;
+        };
+        if !spec.nodes_without_ban(service).contains(node) {
+            continue;
+        }
+        for directory in volumes.into_iter().filter_map(|name| spec.resources.get(name)?.mount_directory()) {
             // A volume that is added in a maintenance takes effect only after it.
-            && !(state.needs_local_files(service, directory) == Some(true) && state.is_unmanaged_on(service, node))
-        {
-            conditions.entry(unit.clone()).or_default().insert(directory.to_owned());
+            if !(state.needs_local_files(service, directory) == Some(true) && state.is_unmanaged_on(service, node)) {
+                conditions.entry(unit.clone()).or_default().insert(directory.to_owned());
+            }
         }
     }
     Some(conditions)

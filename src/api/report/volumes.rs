@@ -2,7 +2,7 @@
 
 use crate::types::{DiskView, VolumeUsageView, VolumeView};
 use hafen_model::spec::guest::DiskLocation;
-use hafen_model::{DiskId, Resource, ResourceId, Spec};
+use hafen_model::{DiskId, ResourceId, Spec};
 use hafen_state::{DataLocation, DataLocationSwitch, DiskRecord, State};
 
 const NEARLY_FULL_PERCENT: u8 = 90;
@@ -78,28 +78,7 @@ pub(super) fn describe_volume_changes(next_spec: &Spec, state: &State) -> Vec<St
             ));
         }
     }
-    notes.extend(state.spec().into_iter().flat_map(|spec| remaining_member_notes(spec, next_spec)));
     notes.extend(state.disks.iter().filter_map(|(id, record)| forgotten_disk_note(next_spec, state, id, record)));
-    notes
-}
-
-/// The later members of a group start after the volumes of an earlier one, and may use them too.
-fn remaining_member_notes(spec: &Spec, next_spec: &Spec) -> Vec<String> {
-    let mut notes = Vec::new();
-    for (name, volume) in spec.volumes.iter().filter(|(_, volume)| !next_spec.resources.contains_key(&volume.service)) {
-        let Some(path) = spec.resources.get(name).and_then(Resource::mount_directory) else { continue };
-        if next_spec.resources.values().any(|resource| resource.mount_directory() == Some(path)) {
-            continue;
-        }
-        for group in spec.groups.values() {
-            let later_members = group.members.iter().skip_while(|member| **member != volume.service);
-            for member in later_members.filter(|member| next_spec.resources.contains_key(*member)) {
-                notes.push(format!(
-                    "{member} continues without {name} at {path}; if it uses that path, give it the volume"
-                ));
-            }
-        }
-    }
     notes
 }
 

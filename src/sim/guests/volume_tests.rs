@@ -284,6 +284,22 @@ fn after_a_reboot_in_a_maintenance_both_copies_are_asked() {
     assert_waits_for_other_copy(&mut sim);
 }
 
+#[test]
+fn a_maintenance_that_ends_while_a_node_is_away_has_both_copies_asked() {
+    let mut sim = sim_with_synced_volume();
+    let (scope, kind) = (OverrideScope::Resource(super::guest_id()), OverrideKind::Stop);
+    let stop = Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None };
+    assert!(sim.submit_as_operator(vec![stop]));
+    run_until_condition(&mut sim, |sim| sim.newest_state().claims.is_empty());
+    let id = sim.newest_state().last_override;
+    begin_maintenance(&mut sim);
+    power_off_for_good(&mut sim, 0);
+    run_for(&mut sim, 20_000);
+    end_maintenance(&mut sim);
+    assert!(sim.submit_as_operator(vec![Command::ClearOverride { id, by: "ann".into() }]));
+    assert_waits_for_other_copy(&mut sim);
+}
+
 hafen_model::found_by!(
     planted_unwatched_copy,
     UnwatchedCopyIsTrusted,

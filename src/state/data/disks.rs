@@ -344,20 +344,24 @@ impl State {
         (spec.guests.network.first_port..=u16::MAX).filter(move |port| !used_ports.contains(port))
     }
 
-    /// Called when a daemon joins. During a maintenance, people may have used either copy while that daemon was away.
-    pub(crate) fn require_comparison_of_unwatched_disks(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) {
+    /// During a maintenance, people may have used either copy of a disk while a daemon was away. `was_unwatched` says
+    /// that of a guest or volume on a node.
+    pub(crate) fn require_comparison_of_unwatched_disks(
+        &mut self,
+        was_unwatched: impl Fn(&Self, &ResourceId, &NodeId) -> bool,
+    ) {
         if !self.has(Feature::WatchedDisks) || planted(Planted::UnwatchedCopyIsTrusted) {
             return;
         }
         let mut disks = std::mem::take(&mut self.disks);
         for disk_record in disks.values_mut() {
             if disk_record.created
-                && disk_record.location.peer_of(node).is_some()
+                && disk_record.location.is_drbd_pair()
                 && disk_record.outdated_replicas.is_empty()
-                && self.is_unmanaged_on(&disk_record.guest, node)
+                && disk_record.location.nodes().iter().any(|node| was_unwatched(self, &disk_record.guest, node))
             {
                 disk_record.awaits_comparison = true;
-                disk_record.changed_at = ctx.index;
+                disk_record.changed_at = self.index;
             }
         }
         self.disks = disks;

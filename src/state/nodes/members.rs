@@ -98,7 +98,9 @@ impl State {
         }
         self.forget_probes_on(node_name);
         self.clear_shutdown_override(node_name);
-        self.require_comparison_of_unwatched_disks(ctx, node_name);
+        self.require_comparison_of_unwatched_disks(|state, user, node| {
+            node == node_name && state.is_unmanaged_on(user, node)
+        });
         ctx.emit_event(EventKind::Joined, Some(node_name), None, format!("{node_name} joined the cluster"));
         ctx.attach_details_to_last_event(format!("boot {}, daemon start {}", incarnation.boot, incarnation.counter));
         Ok(())

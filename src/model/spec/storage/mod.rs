@@ -171,6 +171,25 @@ impl Spec {
         self.nodes.get(node)?.addresses.get(self.guests.network.link).copied()
     }
 
+    /// The names of the volumes that each service starts on: its own, and those of the earlier members of its group.
+    pub fn volumes_by_user(&self) -> BTreeMap<&ResourceId, Vec<&ResourceId>> {
+        let mut volumes: BTreeMap<&ResourceId, Vec<&ResourceId>> = BTreeMap::new();
+        for (name, volume) in &self.volumes {
+            volumes.entry(&volume.service).or_default().push(name);
+        }
+        for group in self.groups.values() {
+            let mut mounted_volumes = Vec::new();
+            for member in &group.members {
+                mounted_volumes.extend(volumes.get(member).into_iter().flatten());
+                let may_write = self.resources.get(member).is_some_and(|member| !member.agent.is_floating_address());
+                if may_write && !mounted_volumes.is_empty() {
+                    volumes.insert(member, mounted_volumes.clone());
+                }
+            }
+        }
+        volumes
+    }
+
     /// The disks of a guest, or the disk of a volume.
     pub fn disks_of(&self, name: &ResourceId) -> impl Iterator<Item = (&DiskId, &GuestDisk)> + use<'_> {
         let guest_disks = self.guests.all.get(name).into_iter().flat_map(|guest| &guest.disks);

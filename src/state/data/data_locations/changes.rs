@@ -1,6 +1,6 @@
 //! Compares where each service last wrote with where the next spec would let it write.
 
-use super::planned::{PlannedLocations, ServiceVolume, path_of_data};
+use super::planned::{PlannedLocations, ServiceVolume};
 use super::{DataLocation, DataLocationSwitch, PathRecord, ServiceDataRecord};
 use crate::{Feature, State};
 use hafen_model::planted::{Planted, planted};
@@ -99,7 +99,10 @@ impl State {
     pub(crate) fn data_location_conflict(&self, next_spec: &Spec) -> Option<DataLocationConflict> {
         let mut changes = self.data_location_changes(next_spec);
         changes.retain(|change| change.objection.is_some());
-        let service = changes.first()?.switch.service.clone();
+        // The switch of a service that has a volume also covers the other members of its group.
+        let owners = BTreeSet::from_iter(self.spec()?.volumes.values().map(|volume| &volume.service));
+        let change_of_owner = changes.iter().find(|change| owners.contains(&change.switch.service));
+        let service = change_of_owner.or(changes.first())?.switch.service.clone();
         changes.retain(|change| change.switch.service == service);
         Some(DataLocationConflict { changes, is_running: self.has_claims(&service) })
     }
@@ -107,11 +110,13 @@ impl State {
     /// Called before the target changes. Each service gets its record under its next name, with all its next paths.
     pub(crate) fn prepare_data_locations(&mut self, next_spec: &Spec) {
         if self.spec().is_none() && self.has(Feature::DataLocations) {
-            for (name, volume) in &next_spec.volumes {
-                let paths = &mut self.data_locations.entry(volume.service.clone()).or_default().paths;
-                let path = next_spec.resources.get(name).and_then(path_of_data);
-                paths.extend(path.map(|path| (path.to_owned(), PathRecord::default())));
+            let planned = PlannedLocations::of(self, next_spec);
+            let mut records = self.data_locations.clone();
+            for service in planned.services() {
+                let paths = planned.paths(service).map(|path| (path.to_owned(), PathRecord::default()));
+                records.entry(service.clone()).or_default().paths.extend(paths);
             }
+            self.data_locations = records;
         }
         let Some(comparison) = Comparison::of(self, next_spec) else { return };
         let mut records = self.data_locations.clone();
@@ -185,9 +190,11 @@ impl<'a> Comparison<'a> {
                 continue;
             };
             let mut last = self.current.location(name, path);
-            // The volume takes over a mount that was written by hand, or a new service gets a disk that exists.
+            // The volume takes over a mount that was written by hand, or a new user gets a disk that exists.
+            let joins_group =
+                volume.settings.service != *next_name && self.current.spec.volumes.contains_key(volume.name);
             if matches!(&last, DataLocation::Share(source) if volume.resource.params.get("device") == Some(source))
-                || (!is_known && self.state.is_volume_created(volume.settings))
+                || ((!is_known || joins_group) && self.state.is_volume_created(volume.settings))
             {
                 last = self.next.location(next_name, path);
             }

@@ -167,7 +167,7 @@ impl State {
             for (path, path_record) in &mut record.paths {
                 let volume = planned.volume(service, path);
                 if let Some(volume) = volume {
-                    self.record_writes_to_volume(&planned, volume, path, path_record);
+                    self.record_writes_to_volume(&planned, service, volume, path, path_record);
                 } else if path_record.accepted.is_some() {
                     // Only an operator's choice takes a path to something else than the service's own volume.
                     let location = planned.location(service, path);
@@ -193,6 +193,7 @@ impl State {
     fn record_writes_to_volume(
         &self,
         planned: &PlannedLocations<'_>,
+        service: &ResourceId,
         volume: ServiceVolume<'_>,
         path: &str,
         record: &mut PathRecord,
@@ -207,7 +208,7 @@ impl State {
             if !is_current {
                 continue;
             }
-            if claim.is_running() && self.may_write_to(&volume.settings.service, &key.node, &location, record) {
+            if claim.is_running() && self.may_write_to(service, &key.node, &location, record) {
                 record.record_write(location.clone());
                 record.had_initial_empty = volume.has_initial_empty();
             } else if record.last == DataLocation::Local
@@ -258,9 +259,10 @@ impl State {
         let (Some(spec), true) = (self.spec(), is_known) else {
             return Err(Refusal::UnknownResource { resource: service.clone() });
         };
+        let planned = PlannedLocations::of(self, spec);
         let last = match self.path_record(service, path) {
             Some(record) => record.last.clone(),
-            None => PlannedLocations::of(self, spec).location(service, path),
+            None => planned.location(service, path),
         };
         let gets_existing_disk = matches!(to, DataLocation::Disk(disk) if self.disks.contains_key(disk));
         if self.path_record(service, path).is_none()
@@ -276,12 +278,17 @@ impl State {
             let reason = format!("{service} last wrote {path} to {}; write `--from {last}`", last.describe());
             return Err(Refusal::not_allowed(reason));
         }
-        if self.has_claims(service) {
-            return Err(Refusal::not_allowed(format!("{service} is still writing; run `hafen stop {service}` first")));
+        let mut users = BTreeSet::from([service.clone()]);
+        users.extend(planned.users_of_volume(service, path).into_iter().cloned());
+        if let Some(user) = users.iter().find(|user| self.has_claims(user)) {
+            return Err(Refusal::not_allowed(format!("{user} is still writing; run `hafen stop {service}` first")));
         }
-        let paths = &mut self.data_locations.entry(service.clone()).or_default().paths;
-        let record = paths.entry(path.clone()).or_insert(PathRecord { last, ..PathRecord::default() });
-        record.accepted = Some(to.clone());
+        for user in users {
+            let paths = &mut self.data_locations.entry(user).or_default().paths;
+            let record =
+                paths.entry(path.clone()).or_insert(PathRecord { last: last.clone(), ..PathRecord::default() });
+            record.accepted = Some(to.clone());
+        }
         let text = format!("{by} allowed {service} to use {} instead of {} at {path}", to.describe(), from.describe());
         ctx.emit_event(EventKind::Disk, None, Some(&InstanceId::plain(service.clone())), text);
         Ok(())

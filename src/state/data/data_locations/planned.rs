@@ -6,7 +6,7 @@ use hafen_model::spec::storage::{InitialContent, Volume};
 use hafen_model::{Dependencies, Resource, ResourceId, Spec};
 use std::collections::BTreeMap;
 
-/// A volume of a service, as a spec has it.
+/// A volume that a service starts on, as a spec has it. It may belong to an earlier member of the service's group.
 #[derive(Clone, Copy)]
 pub(super) struct ServiceVolume<'a> {
     pub name: &'a ResourceId,
@@ -34,12 +34,17 @@ pub(super) struct PlannedLocations<'a> {
 impl<'a> PlannedLocations<'a> {
     pub fn of(state: &'a State, spec: &'a Spec) -> Self {
         let mut planned = Self { state, spec, volumes: BTreeMap::new() };
-        for (name, settings) in &spec.volumes {
-            if let Some(resource) = spec.resources.get(name)
-                && let Some(path) = path_of_data(resource)
-            {
-                let volume = ServiceVolume { name, resource, settings };
-                planned.volumes.entry(&settings.service).or_default().insert(path, volume);
+        for (service, names) in spec.volumes_by_user() {
+            for name in names {
+                if let (Some(resource), Some(settings)) = (spec.resources.get(name), spec.volumes.get(name))
+                    && let Some(path) = path_of_data(resource)
+                {
+                    planned
+                        .volumes
+                        .entry(service)
+                        .or_default()
+                        .insert(path, ServiceVolume { name, resource, settings });
+                }
             }
         }
         planned
@@ -56,6 +61,13 @@ impl<'a> PlannedLocations<'a> {
 
     pub fn volume(&self, service: &ResourceId, path: &str) -> Option<ServiceVolume<'a>> {
         self.volumes.get(service)?.get(path).copied()
+    }
+
+    /// The services that start on the volume which this one has at a path. It is one of them.
+    pub fn users_of_volume(&self, service: &ResourceId, path: &str) -> Vec<&'a ResourceId> {
+        let is_user =
+            |user: &&ResourceId| self.volume(user, path).is_some_and(|used| used.settings.service == *service);
+        self.services().filter(is_user).collect()
     }
 
     /// A mount that the service depends on counts like its own volume.

@@ -432,6 +432,50 @@ fn a_service_is_recognised_after_its_removal_under_another_name() {
     site.push(&Commit { service: Some("store"), ..shop_with("data", Storage::Share("nas:/1"), None) }).unwrap();
 }
 
+/// The group has `api` and an address after `shop`, which has the volume.
+fn site_with_running_group() -> Site {
+    let commit = shop_with("data", NEW_DISK, None);
+    let mut site = Site::new(&commit);
+    site.base_spec.resources.insert("api".into(), Resource::new("systemd:api".parse().unwrap()));
+    site.base_spec.resources.insert("address".into(), Resource::new("ocf:heartbeat:IPaddr2".parse().unwrap()));
+    set_group_members(&mut site, &["shop", "api", "address"]);
+    site.push(&commit).unwrap();
+    for node in ["n1", "n2", "n3"] {
+        site.fixture.apply_ok(site.fixture.probe_command("api", node, MonitorResult::Stopped));
+    }
+    site.fixture.run("api@n1");
+    site
+}
+
+fn set_group_members(site: &mut Site, members: &[&str]) {
+    let members = members.iter().map(|member| (*member).into()).collect();
+    site.base_spec.groups.insert("site".into(), hafen_model::Group { members, rank: 0 });
+}
+
+#[test]
+fn a_later_member_of_a_group_keeps_the_volume_that_it_has_started_on() {
+    let mut site = site_with_running_group();
+    set_group_members(&mut site, &["api", "address"]);
+    let refusal = site.refusal_of(&WITHOUT_SERVICE);
+    assert!(refusal.contains("`hafen stop api && hafen disk switch api /srv/a --from disk:shop-data --to local`"));
+    set_group_members(&mut site, &["shop", "address"]);
+    assert_eq!(site.refusal_of(&site.target()), refusal);
+    set_group_members(&mut site, &["shop", "api"]);
+    site.push(&site.target()).expect("an address writes nothing");
+}
+
+#[test]
+fn one_switch_covers_a_group() {
+    let mut site = site_with_running_group();
+    assert!(site.refusal_of(&WITHOUT_VOLUME).starts_with("shop last wrote"));
+    site.fixture.stop("api@n1");
+    site.set_stopped(true);
+    let conflict = site.fixture.state.data_location_conflict(&site.spec_of(&WITHOUT_VOLUME)).unwrap();
+    let switch = conflict.changes[0].switch.clone();
+    site.fixture.apply_ok(Command::Disk(DiskCommand::Switch { switch, by: "ann".into() }));
+    site.push(&WITHOUT_VOLUME).unwrap();
+}
+
 #[test]
 fn a_volume_that_its_service_has_not_used_can_be_undone() {
     let mut site = Site::new(&WITHOUT_VOLUME);
