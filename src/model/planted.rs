@@ -298,6 +298,18 @@ LeaseRenewedBeforeExpiryIsKnown,
 LeaseExpiresInMaintenance,
 /// A node that returns does not stop the services whose claims have expired.
 ExpiredServicesKeepRunning,
+    /// A start waits for the prerequisites with which its claim was granted, although a commit has removed one.
+    StartKeepsOldOrders,
+    /// A start does not wait for a restart that its node has begun without a quorum.
+    StartIgnoresUncommittedRestart,
+    /// A node without a quorum stops no replica while the monitors after a maintenance are outstanding.
+    IsolatedNodeAwaitsMonitors,
+    /// The release of a blocked claim is forgotten if its answer is lost.
+    BlockedReleaseIsForgotten,
+    /// The silence of a peer's previous boot counts against the one that has just joined.
+    PairSilenceOutlastsJoin,
+    /// A voter replaces a leader with a broken link only after `suspectAfter`, however short the leases are.
+    LateTakeoverOfLead,
 }
 
 /// Whether this fault is switched on in this thread.

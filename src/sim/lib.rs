@@ -35,6 +35,8 @@ pub mod mutants;
 mod pair;
 #[cfg(test)]
 mod properties;
+#[cfg(test)]
+mod races;
 mod rng;
 mod schedule;
 pub mod script;

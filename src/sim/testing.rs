@@ -3,7 +3,8 @@
 use crate::rng::Rng;
 use crate::schedule::Schedule;
 use crate::world::Sim;
-use hafen_model::Spec;
+use hafen_model::{ActionKind, AgentRequest, Spec, Strength};
+use hafen_state::{Phase, State};
 
 #[track_caller]
 pub fn run_until_condition(sim: &mut Sim, is_done: impl FnMut(&mut Sim) -> bool) {
@@ -14,6 +15,33 @@ pub fn run_until_condition(sim: &mut Sim, is_done: impl FnMut(&mut Sim) -> bool)
 #[track_caller]
 pub fn run_in_small_steps(sim: &mut Sim, is_done: impl FnMut(&mut Sim) -> bool) {
     run_in_steps(sim, 5, is_done);
+}
+
+/// Like [`run_until_condition`], but returns before any daemon has received a state that meets the condition.
+#[track_caller]
+pub fn run_until_committed(sim: &mut Sim, mut is_done: impl FnMut(&State) -> bool) {
+    run_in_steps(sim, 1, |sim| is_done(sim.newest_state()));
+}
+
+/// The phase of the claim on a resource on a node, if there is one.
+pub fn phase_on(state: &State, resource: &str, node: &str) -> Option<Phase> {
+    state.claim_on(&resource.into(), &node.into()).map(|claim| claim.phase)
+}
+
+/// The request that an agent is carrying out on this host.
+pub fn running_request(sim: &Sim, host: usize, resource: &str, kind: ActionKind) -> Option<AgentRequest> {
+    let mut requests = sim.hosts[host].running_actions.values().map(|action| &action.request);
+    requests.find(|request| request.kind == kind && request.instance.resource.as_str() == resource).cloned()
+}
+
+/// Three nodes. Each of these resources prefers the node beside it.
+pub fn spec_with(resources: &[(&str, &str)]) -> Spec {
+    let mut spec = Spec::with_voters(&["n1", "n2", "n3"]);
+    for (name, node) in resources {
+        spec.add_resource(name);
+        spec.add_location(name, node, Strength::Preferred, 1_000);
+    }
+    spec
 }
 
 #[track_caller]

@@ -214,3 +214,34 @@ fn instances_that_hafen_may_not_touch_are_stopped_by_hand() {
     cluster.resource_mut("db").multiple_active = MultipleActive::Block;
     assert_eq!(remedy_for(&mut cluster, "db"), Some(Remedy::StopByHand { resource: "db".into(), node: None }));
 }
+
+/// `db` is to stop, but only after `web`, whose stop has failed.
+fn cluster_with_failed_stop() -> TestCluster {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["db", "web"]).add_order("db", "web");
+    cluster.add_running(&["db@n1"]).add_claim("web@n1", hafen_state::Phase::Stopping, Role::Started);
+    let failure = cluster.add_failure("web@n1", FailureKind::Failed);
+    failure.action = hafen_model::ActionKind::Stop;
+    failure.blocked = true;
+    cluster.add_override(OverrideScope::Resource("db".into()), OverrideKind::Stop);
+    cluster
+}
+
+#[test]
+fn the_advice_names_the_resource_that_has_failed() {
+    assert_eq!(remedy_for(&mut cluster_with_failed_stop(), "db"), Some(Remedy::Cleanup("web".into())));
+}
+
+#[test]
+fn no_cleanup_is_advised_during_the_fencing_for_a_failure() {
+    let mut cluster = cluster_with_failed_stop();
+    cluster
+        .state
+        .claims
+        .values_mut()
+        .filter_map(|claim| claim.failure.as_mut())
+        .for_each(|failure| failure.fence = true);
+    assert_eq!(remedy_for(&mut cluster, "web"), Some(Remedy::Cleanup("web".into())));
+    cluster.add_fence_attempt("n1", 0, "n2");
+    assert_eq!(remedy_for(&mut cluster, "web"), None);
+}

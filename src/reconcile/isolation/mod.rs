@@ -253,7 +253,9 @@ impl QuorumLossHandler {
         local_state.clear_fence_requests(cx.node());
         // After a maintenance the planner leaves a clone alone until all replicas have reported a monitor. No report
         // can be committed without a quorum.
-        local_state.awaited_monitors.clear();
+        if !planted(Planted::IsolatedNodeAwaitsMonitors) {
+            local_state.awaited_monitors.clear();
+        }
         for &key in instances_to_stop {
             local_state.assignment.remove(&key.instance);
             // The planner normally waits for further log entries before it stops an instance that a probe found, or one

@@ -8,6 +8,7 @@ use crate::Effect;
 use crate::context::Context;
 use crate::log_progress::LogProgressTracker;
 use crate::output::Output;
+use hafen_model::planted::{Planted, planted};
 use hafen_model::{LeaseTiming, NodeId};
 use std::time::Duration;
 
@@ -65,8 +66,8 @@ fn could_election_end_leases(cx: &Context) -> bool {
 /// A link counts as broken after this time.
 fn max_silence(cx: &Context) -> Duration {
     match cx.state.shortest_lease() {
-        Some(lease) => cx.suspect_after().min(lease / LEASE_FRACTION_DIVISOR),
-        None => cx.suspect_after(),
+        Some(lease) if !planted(Planted::LateTakeoverOfLead) => cx.suspect_after().min(lease / LEASE_FRACTION_DIVISOR),
+        Some(_) | None => cx.suspect_after(),
     }
 }
 

@@ -293,6 +293,10 @@ impl InstanceOperations {
     /// proposed until the log accepts or refuses it. Meanwhile nothing else runs under the claim, even if an operator's
     /// cleanup unblocks the claim.
     pub fn release(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, out: &mut Output) {
+        if planted(Planted::BlockedReleaseIsForgotten) {
+            out.propose_for_claim(key, release_command(cx, key, claim));
+            return;
+        }
         self.report_without_agent(cx, key, claim, ActionKind::Stop, release_command(cx, key, claim));
         self.propose_reports(out);
     }

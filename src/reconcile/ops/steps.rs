@@ -81,8 +81,9 @@ impl InstanceOperations {
     fn is_uncommitted_op_running(&self, cx: &Context) -> bool {
         self.current_ops.iter().any(|(key, op)| {
             let Some(claim) = cx.own_claim_with_epoch(key, op.epoch) else { return false };
+            let is_restart = op.kind == ActionKind::Start && claim.phase == Phase::Running && !op.is_report_proposed();
             (op.kind == ActionKind::Stop && claim.phase != Phase::Stopping)
-                || (op.kind == ActionKind::Start && claim.phase == Phase::Running && !op.is_report_proposed())
+                || (is_restart && !planted(Planted::StartIgnoresUncommittedRestart))
         })
     }
 
@@ -198,6 +199,9 @@ fn request_claim(cx: &Context, key: &ClaimKey, out: &mut Output) {
 fn are_start_preconditions_met(state: &State, key: &ClaimKey) -> bool {
     if planted(Planted::OrderIgnored) {
         return true;
+    }
+    if planted(Planted::StartKeepsOldOrders) {
+        return state.claims[key].after.iter().all(|instance| state.has_claims(&instance.resource));
     }
     let Some(assignment) = state.assignment.get(&key.instance) else { return false };
     assignment.to.after.iter().all(|precondition| state.is_satisfied(precondition))

@@ -149,5 +149,8 @@ pub(super) fn allowed_silence(cx: &Context, is_restarting: bool) -> Duration {
 /// A peer that has just booted can get its vote back, or commit a `Join` with this node, before it has echoed a
 /// heartbeat. The silence of its previous boot must not count then.
 fn silence_counts_from(cx: &Context) -> Duration {
+    if planted(Planted::PairSilenceOutlastsJoin) {
+        return cx.voters_changed_at;
+    }
     cx.voters_changed_at.max(cx.joins.last_join_at())
 }

@@ -23,6 +23,8 @@ mod refused;
 mod release;
 mod snapshot_replay;
 mod start_parameters;
+#[cfg(test)]
+mod tests;
 mod trial;
 
 use super::world::Sim;

@@ -248,3 +248,19 @@ fn without_further_faults_a_commit_does_exactly_what_its_plan_says() {
         }
     }
 }
+
+#[test]
+fn an_old_success_of_promote_if_is_not_reported_again() {
+    let mut sim = converged_sim(WITHOUT_ROLLBACK);
+    sim.commit_changes(&[ManifestChange::DropPromoteIf]);
+    run_for(&mut sim, 1_000);
+    sim.inject_fault(Fault::ReplicasLag { duration_ms: 60_000, does_sync_check_hang: true });
+    run_for(&mut sim, 20_000);
+    assert!(sim.missing_write_count(&DATABASE_SERVICE_ID.into(), 1) > 40);
+    sim.commit_changes(&[ManifestChange::DropPromoteIf]);
+    for _ in 0..100 {
+        run_for(&mut sim, 50);
+        assert!(!is_in_sync(&sim, "n2"));
+    }
+    assert!(sim.newest_state().spec().unwrap().files.tracks_replicas(&"pg".into()));
+}

@@ -215,5 +215,16 @@ found_by!(planted_discarded_writes, RejoinDiscardsLostWrites, writes_that_an_ope
 
 #[test]
 fn a_replica_that_was_lost_during_an_accepted_loss_rejoins() {
-    crate::run(&database_schedule(820_000_007_037).with_only_faults(&[0, 1, 4, 5, 6, 9, 10])).unwrap();
+    let mut sim = converged_sim(synchronous(0));
+    sim.power_off_permanently(2);
+    cut_replication(&mut sim, &[1], 10_000);
+    run_until_condition(&mut sim, accepts_writes);
+    sim.power_off_permanently(0);
+    run_for(&mut sim, 12_000);
+    assert_eq!(sim.database_primary(), None);
+    sim.inject_fault(Fault::AcceptLoss);
+    run_until_condition(&mut sim, accepts_writes);
+    sim.hosts[2].stays_off = false;
+    sim.power_on(2);
+    run_until_condition(&mut sim, |sim| in_sync(sim) == ["n3"]);
 }

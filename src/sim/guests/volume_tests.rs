@@ -275,6 +275,17 @@ fn a_disk_that_has_failed_unseen_waits_for_the_other_copy() {
     assert_waits_for_other_copy(&mut sim);
 }
 
+/// DRBD runs its `fence-peer` handler only while the primary's own disk is consistent.
+#[test]
+fn a_primary_without_a_disk_does_not_outdate_its_peer() {
+    let mut sim = sim_with_synced_volume();
+    sim.fail_disk(COPY_SOURCE);
+    power_off_for_good(&mut sim, 0);
+    run_for(&mut sim, 20_000);
+    let outdated_nodes = sim.newest_state().disks[DISK_NAME].outdated_replicas.keys();
+    assert_eq!(Vec::from_iter(outdated_nodes.map(|node| node.as_str())), ["n2"]);
+}
+
 #[test]
 fn after_a_reboot_in_a_maintenance_both_copies_are_asked() {
     let mut sim = sim_with_synced_volume();

@@ -159,6 +159,9 @@ fn failures_found_during_maintenance_are_cleared_when_it_ends() {
     assert_eq!(fixture.claim_at("db@n1").failure, None, "the next monitor tells");
     assert!(!fixture.state.history.contains_key(&claim_key("db@n1")));
     assert!(fixture.claim_at("web@n2").failure.is_some(), "it failed before");
+    assert!(fixture.state.is_unmanaged_on(&"db".into(), &"n1".into()), "nothing shows that it runs");
+    fixture.monitor("db@n1", MonitorResult::Running).unwrap();
+    assert!(!fixture.state.is_unmanaged_on(&"db".into(), &"n1".into()));
 }
 
 /// Whether `db` still has a recorded failure after a push that changes a file set: as the plan of that push predicts,

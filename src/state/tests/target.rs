@@ -127,3 +127,46 @@ fn an_unmanaged_resource_that_leaves_git_goes_on_running() {
     fixture.add_assignment("db@n3", Role::Started);
     assert!(matches!(fixture.claim("db@n3"), Err(Refusal::NotProbed { .. })), "it may still run somewhere");
 }
+
+#[test]
+fn a_stop_and_a_claim_from_before_a_new_target_are_refused() {
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    fixture.run("db@n1");
+    fixture.add_assignment("web@n2", Role::Started);
+    let Claim { epoch, incarnation, .. } = fixture.claim_at("db@n1").clone();
+    let stop = |seen_index: LogIndex| Command::AdvanceIfCurrent {
+        key: claim_key("db@n1"),
+        epoch,
+        incarnation: incarnation.clone(),
+        seen_index,
+        to: Phase::Stopping,
+    };
+    let (old_stop, old_claim) = (stop(fixture.state.index), fixture.claim_command("web@n2"));
+    fixture.manifests.add_order("db", "web");
+    fixture.push("2");
+    assert_eq!(fixture.try_apply(old_stop), Err(Refusal::StaleObservation));
+    assert!(fixture.try_apply(old_claim).is_err());
+    fixture.apply_ok(stop(fixture.state.index));
+    fixture.claim("web@n2").unwrap();
+}
+
+#[test]
+fn a_plan_from_before_a_start_or_a_promotion_does_not_undo_it() {
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    fixture.run("drbd:0@n1");
+    fixture.add_assignment("drbd:0@n1", Role::Promoted);
+    fixture.add_assignment("db@n1", Role::Started);
+    let seen_index = fixture.state.index;
+    fixture.advance("drbd:0@n1", Phase::Promoting).unwrap();
+    fixture.claim("db@n1").unwrap();
+    for (key, role) in [(claim_key("drbd:0@n1"), Role::Unpromoted), (claim_key("db@n2"), Role::Started)] {
+        let (after, after_promote) = (Vec::new(), Vec::new());
+        let to = Some(AssignedPlacement { node: key.node, role, reason: Reason::Placed, after, after_promote });
+        let (leader, changes) = (fixture.leader(), vec![AssignmentChange { instance: key.instance, to }]);
+        let old_plan = Command::AssignIfCurrent { leader: leader.clone(), seen_index, changes: changes.clone() };
+        assert_eq!(fixture.try_apply(old_plan), Err(Refusal::StaleObservation));
+        fixture.apply_ok(Command::AssignIfCurrent { leader, seen_index: fixture.state.index, changes });
+    }
+}

@@ -290,3 +290,24 @@ fn a_failed_instance_keeps_its_turn_through_a_cleanup_without_halting_the_update
     fixture.monitor("api:0@n1", MonitorResult::Stopped).unwrap();
     assert_eq!(fixture.halt_cause(), Some(UpdateHaltCause::Failed));
 }
+
+#[test]
+fn the_instance_that_has_failed_gets_a_fix_first() {
+    let mut fixture = outdated_clone(None);
+    // Later levels excuse the starts of all resources.
+    fixture.state.feature_level = 5;
+    fixture.stop_first_instance(MonitorResult::Stopped);
+    fixture.claim("api:0@n1").unwrap();
+    fixture.push_version("4");
+    fixture.report("api:0@n1", ActionKind::Start, 1).unwrap();
+    assert!(!fixture.state.history.contains_key(&claim_key("api:0@n1")));
+    assert_eq!(fixture.halt_cause(), None);
+}
+
+#[test]
+fn an_instance_that_is_stopping_keeps_its_turn_through_a_commit() {
+    let mut fixture = outdated_clone(None);
+    fixture.apply_ok(fixture.begin_turn_command("api:0@n1"));
+    fixture.push_version("4");
+    assert!(fixture.state.updates["apis"].turns.contains_key("n1"));
+}

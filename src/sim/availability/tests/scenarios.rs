@@ -118,11 +118,17 @@ fn a_distant_node_keeps_its_lease_without_its_link_to_the_leader() {
         clients.sim.inject_fault(Fault::SlowLinks { host, extra_delay_ms: 150, duration_ms });
         clients.expect_others_undisturbed(&[], 3_000);
         clients.sim.inject_fault(Fault::LinkCut { host, other_host: leader, cuts_both_directions: true, duration_ms });
-        clients.expect_others_undisturbed(&[], 15_000);
+        // The rest of the lease must suffice for a slow election and a slow renewal.
+        clients.expect_others_undisturbed(&[], 3_000);
+        assert_ne!(clients.sim.log.leader, Some(leader));
+        clients.expect_others_undisturbed(&[], 12_000);
     });
-    // With this seed, both the last renewal before the cut and the election are slow.
-    assert_eq!(crate::run(&crate::Schedule::from_seed(202_701_336_706)).err(), None);
 }
+hafen_model::found_by!(
+    planted_late_takeover,
+    LateTakeoverOfLead,
+    a_distant_node_keeps_its_lease_without_its_link_to_the_leader
+);
 
 #[test]
 fn a_service_is_back_30_s_after_its_dependency_and_stays_when_its_failures_expire() {

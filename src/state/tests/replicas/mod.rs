@@ -91,6 +91,16 @@ fn a_failed_promote_if_counts_only_if_the_primary_outlives_it() {
 }
 
 #[test]
+fn a_replica_that_falls_behind_before_the_demotion_is_not_promoted() {
+    let mut fixture = replicated_cluster();
+    fixture.add_assignment("drbd:0@n1", Role::Unpromoted);
+    fixture.advance("drbd:0@n1", Phase::Demoting).unwrap();
+    fixture.report_in_sync(false);
+    fixture.report("drbd:0@n1", ActionKind::Demote, 0).unwrap();
+    assert!(!fixture.may_promote("drbd", "n2"));
+}
+
+#[test]
 fn a_replica_is_not_in_sync_after_a_time_without_promote_if() {
     let mut fixture = replicated_cluster();
     let file_sets = std::mem::take(&mut fixture.manifests.spec.files);
