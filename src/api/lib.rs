@@ -1,10 +1,7 @@
 //! The HTTP interface of the daemon, for operators, viewers and git's hooks.
 //!
-//! [`transport`] receives requests and checks who may send them. [`operate`] turns an operator's request into commands
-//! for the log. [`report`] presents the cluster's state to people. [`types`] defines the requests and responses.
-//! [`client`] is the client that the command line uses.
-//!
-//! Imports go one way: `transport` uses `report` and `operate`, which do not use each other. All use `types`.
+//! [`transport`] receives requests and checks who may send them. [`client`] is the client that the command line uses.
+//! [`types`], [`operate`] and [`report`] come from the crate `operator`, which does no IO.
 //!
 //! The daemon provides a [`Backend`]. From it this crate builds an axum router, which is served on the local socket and
 //! on the cluster's port.
@@ -17,23 +14,11 @@
 //! routes that nodes use among themselves.
 
 pub mod client;
-mod clock;
-mod compat;
-pub mod error;
-pub mod format;
-pub mod operate;
-pub mod report;
-#[cfg(test)]
-mod testing;
 pub mod transport;
-pub mod types;
 
 pub use client::Client;
-pub use error::{ApiError, ErrorCode};
-pub use format::single_line;
-pub use report::local_facts::LocalFacts;
-pub use report::planned::differences::differences;
-pub use report::status::UnreplicatedLocalState;
+pub use hafen_operator::{ApiError, ErrorCode, LocalFacts, UnreplicatedLocalState, differences, single_line};
+pub use hafen_operator::{error, format, operate, report, types};
 pub use transport::access::{Access, ApiListener, Caller};
 pub use transport::backend::Backend;
 pub use transport::endpoints;

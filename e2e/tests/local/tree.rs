@@ -35,8 +35,8 @@ const IMPURE_NAMES: &[&str] = &[
 /// More source files than this in one directory are hard to survey.
 const MAX_FILES_PER_DIRECTORY: usize = 20;
 
-/// The directories of `api`, from the lowest layer to the highest.
-const API_LAYERS: &[&str] = &["types", "report", "operate", "transport"];
+/// The directories of `operator`, from the lowest layer to the highest.
+const OPERATOR_LAYERS: &[&str] = &["types", "report", "operate"];
 
 /// A row of the code map.
 struct Layer {
@@ -194,13 +194,13 @@ fn every_module_says_what_it_is_for() {
 }
 
 #[test]
-fn layers_of_api_use_only_lower_layers() {
+fn layers_of_operator_use_only_lower_layers() {
     let files = code_files();
-    for (position, layer) in API_LAYERS.iter().enumerate() {
-        let directory = Path::new("api").join(layer);
+    for (position, layer) in OPERATOR_LAYERS.iter().enumerate() {
+        let directory = Path::new("operator").join(layer);
         assert!(files.iter().any(|file| file.path.starts_with(&directory)), "{layer} has no files");
         for file in files.iter().filter(|file| file.path.starts_with(&directory)) {
-            for higher_layer in &API_LAYERS[position + 1..] {
+            for higher_layer in &OPERATOR_LAYERS[position + 1..] {
                 let uses_higher_layer = file.lines.iter().any(|line| contains_word(line, &format!("{higher_layer}::")));
                 assert!(!uses_higher_layer, "src/{} uses {higher_layer}", file.path.display());
             }

@@ -111,6 +111,7 @@ mod tests {
             let (query, access) = (query.join(", "), access_label(access));
             table += &format!("| `{method} {path}` | {query} | {access} | {summary} |\n");
         }
-        crate::testing::expect_page_to_end_with("api.md", &table);
+        let (path, text) = hafen_operator::testing::page_with_table("api.md", &table);
+        expect_test::expect_file![path].assert_eq(&text);
     }
 }

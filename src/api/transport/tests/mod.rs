@@ -11,13 +11,15 @@ use super::secrets::{SecretFileError, SecretFileProblem};
 use super::socket::{self, LocalSocket};
 use crate::client::{Client, ClientError};
 use crate::error::{ApiError, ErrorCode, ErrorView};
-use crate::testing::{MEMBER_BOOT, contacts_of_n1, db_on_n1, drain_override, member, operate_request, refusal_text};
 use crate::types::*;
 use crate::{Access, ApiListener, Caller, router};
 use axum::http::{Request, StatusCode};
 use expect_test::expect;
 use fake_backend::FakeBackend;
 use hafen_model::{Digest, InstanceId, LogIndex, NodeId, OverrideId, ResourceId, Revision};
+use hafen_operator::testing::{
+    MEMBER_BOOT, contacts_of_n1, db_on_n1, drain_override, member, operate_request, refusal_text,
+};
 use hafen_state::port::{Applied, Leadership, ProposeError};
 use hafen_state::{Command, Event, EventKind, Membership, OverrideKind, OverrideScope, Refusal, State};
 use std::collections::BTreeMap;

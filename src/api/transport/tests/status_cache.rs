@@ -1,9 +1,9 @@
 //! Tests when the daemon must resume invalidating the cached status.
 
 use super::FakeBackend;
-use crate::testing::db_on_n1;
 use crate::transport::cache::{ApiCache, present};
 use futures_util::FutureExt;
+use hafen_operator::testing::db_on_n1;
 use hafen_state::Membership;
 use std::pin::pin;
 use std::sync::Arc;

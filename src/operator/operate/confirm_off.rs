@@ -13,8 +13,8 @@ use super::{PreparedOperation, resolve_node};
 use crate::error::{ApiError, ErrorCode};
 use crate::report::problems::pair::describe_lost_peer;
 use crate::types::WaitFor;
+use hafen_heartbeat::contacts::HeartbeatContacts;
 use hafen_model::{BootId, NodeId, duration};
-use hafen_net::HeartbeatContacts;
 use hafen_state::pair::TieObstacle;
 use hafen_state::port::Leadership;
 use hafen_state::{Command, State};
@@ -109,7 +109,7 @@ pub fn ensure_node_is_silent(
 
 /// Whether the statement that `off_node` is off cannot be committed, because that node has the second vote of a pair. It
 /// goes to the tie-breaker of `this_node` then.
-pub(crate) fn needs_tie_breaker(state: &State, leadership: &Leadership, this_node: &NodeId, off_node: &NodeId) -> bool {
+pub fn needs_tie_breaker(state: &State, leadership: &Leadership, this_node: &NodeId, off_node: &NodeId) -> bool {
     state.pair_peer(this_node) == Some(off_node) && leadership.voters.contains(off_node)
 }
 

@@ -92,5 +92,6 @@ fn the_manual_has_the_schema_of_every_metric() {
     for family in FAMILIES {
         table += &format!("| `{}` | {} | {} |\n", family.name, family.labels.join(", "), family.help);
     }
-    crate::testing::expect_page_to_end_with("monitoring.md", &table);
+    let (path, text) = crate::testing::page_with_table("monitoring.md", &table);
+    expect_test::expect_file![path].assert_eq(&text);
 }

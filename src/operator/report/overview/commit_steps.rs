@@ -48,12 +48,7 @@ fn describe_commits(commits: Option<&UndoableCommits>) -> String {
 }
 
 /// Names the commits in the step that rolls back. After a rollback, adds the step that reverts them.
-pub(crate) fn complete(
-    steps: &mut Vec<StepView>,
-    state: &State,
-    status: &StatusView,
-    commits: Option<&UndoableCommits>,
-) {
+pub fn complete(steps: &mut Vec<StepView>, state: &State, status: &StatusView, commits: Option<&UndoableCommits>) {
     for step in steps.iter_mut().filter(|step| step.operation == Some(Operation::Rollback)) {
         step.label = rollback_label(commits);
     }

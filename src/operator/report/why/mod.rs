@@ -1,5 +1,5 @@
 //! Explains the placement of a resource, the causes of an event, and the origin of a rendered file.
 
 pub mod chain;
-pub(crate) mod file;
+pub mod file;
 pub(super) mod resource;

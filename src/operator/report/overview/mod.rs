@@ -4,7 +4,7 @@
 pub mod commit_steps;
 pub mod fence_test_steps;
 mod headline;
-pub(crate) mod losses;
+pub mod losses;
 pub mod map;
 pub mod outages;
 mod steps;

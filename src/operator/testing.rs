@@ -1,14 +1,13 @@
-//! Fixtures that the tests of this crate share.
+//! Fixtures that the tests of this crate and of `api` share. This is not a stable interface.
 
 use crate::ApiError;
 use crate::operate::{PreparedOperation, prepare};
 use crate::types::{OperateRequest, Operation};
+use hafen_heartbeat::contacts::{HeartbeatContacts, HeartbeatTable};
+use hafen_heartbeat::datagram::{Heartbeat, LastHeardEntry};
 use hafen_model::{
     BootId, Digest, Epoch, FileSet, FileSetId, FileStatus, Incarnation, LogIndex, NodeId, OverrideId, Revision, Role,
 };
-use hafen_net::HeartbeatContacts;
-use hafen_net::contacts::HeartbeatTable;
-use hafen_net::datagram::{Heartbeat, LastHeardEntry};
 use hafen_state::testing::{TestCluster, claim_key};
 use hafen_state::{
     Claim, FileReport, Membership, NodeState, Override, OverrideKind, OverrideScope, Phase, State, Target,
@@ -182,10 +181,10 @@ pub fn contacts_of_n1(received_heartbeats: &[ReceivedHeartbeat]) -> HeartbeatCon
     table.contacts().clone()
 }
 
-/// Compares the table at the end of a page of the manual. `make fix` rewrites it.
-pub fn expect_page_to_end_with(page: &str, table: &str) {
+/// The path of a page of the manual, and the text that it has if it ends with this table.
+pub fn page_with_table(page: &str, table: &str) -> (String, String) {
     let path = format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).unwrap();
     let (prose, _) = text.split_once(table.lines().next().unwrap()).expect("the page has the heading of the table");
-    expect_test::expect_file![path].assert_eq(&format!("{prose}{table}"));
+    (path, format!("{prose}{table}"))
 }

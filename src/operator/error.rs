@@ -1,10 +1,10 @@
 //! Errors of the API: a code, which the command line turns into its exit code, and a message with hints.
 
 use super::types::{ApiVersion, ErrorKind};
-use axum::http::StatusCode;
-use axum::response::{IntoResponse, Response};
+use axum_core::response::{IntoResponse, Response};
 use hafen_model::open_enum::allow_other_values;
 use hafen_model::text::suggest;
+use http::{StatusCode, header};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -174,6 +174,7 @@ impl IntoResponse for ApiError {
             message: self.message,
             hints: self.hints,
         };
-        (status, axum::Json(view)).into_response()
+        let body = serde_json::to_string(&view).expect("a view has only strings");
+        (status, [(header::CONTENT_TYPE, "application/json")], body).into_response()
     }
 }

@@ -4,7 +4,7 @@
 //! for, and a line of text for the operator. `State::apply` decides whether a command is *allowed*. This module only
 //! refuses requests that would have no effect or would do harm. With `force`, the operator can skip such safety checks.
 //!
-//! This module does no I/O, and imports neither `report` nor `transport`.
+//! This module does no I/O, and does not import `report`.
 
 mod alarms;
 pub mod confirm_off;

@@ -192,7 +192,7 @@ fn refuse_impossible_fencing(state: &State, name: &NodeId) -> Result<(), ApiErro
 
 /// Refuses to switch a node off if the remaining voters would have no quorum. The result of the attempt could then not
 /// be recorded, and the node would not be switched on again.
-pub(crate) fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), ApiError> {
+pub fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), ApiError> {
     if let Some(peer) = state.pair_peer(node) {
         if state.can_peer_take_vote(node) {
             return Ok(());

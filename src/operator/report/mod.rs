@@ -1,6 +1,6 @@
 //! Turns the cluster's state into what people read: status, overview, plans and explanations. This module does no I/O.
 //!
-//! This module builds on `types`, and imports neither `operate` nor `transport`. Imports within it run one way: `text`
+//! This module builds on `types`, and does not import `operate`. Imports within it run one way: `text`
 //! and `remedies` come first, then `problems`, `verdicts` and `guests`, and last `status`, `overview` and `why`.
 
 pub mod balancers;
