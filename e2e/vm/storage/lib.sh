@@ -50,6 +50,7 @@ write_cluster() { # [FIELDS [FENCE_AGENT]]
 boot_pair() {
     local i
     for i in 1 2 3; do vm_off $i; done
+    ACTIVE=1 OTHER=2
     rm -rf "$MANIFESTS"
     mkdir "$MANIFESTS"
     strip -o "$RUN/hafen" "${HAFEN:-../../../target/release/hafen}"
