@@ -6,11 +6,11 @@ export PATH := $(PATH):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(CURDIR)/target/n
 # Property tests get the same cases in every run, so that a failure can be repeated. Set another seed to try new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-.PHONY: help deps build build-release dist verify fix debian-13 agents book distro-test ansible-test test test-all pack-test demo db-test db-agent-test db-vm-test recipe-test guest-test pair-test cut-over-test balancer-test upgrade-test drbd-test storage-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim mutants clean
+.PHONY: help deps build build-release dist verify fix debian-13 agents book distro-test ansible-test test test-full test-changed test-all pack-test demo db-test db-agent-test db-vm-test recipe-test guest-test pair-test cut-over-test balancer-test upgrade-test drbd-test storage-test vm-test watchdog-test fuzz chaos bench bench-growth bench-plan conformance conformance-random sim crossing mutants advisories clean
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
-deps: deps-test deps-verify ## install all that `test` and `verify` need (apt when root; never starts a service)
+deps: deps-test deps-verify ## install all that `test`, `test-full` and `verify` need (apt when root; never starts a service)
 
 deps-%:
 	@./e2e/deps.sh $*
@@ -32,6 +32,9 @@ verify: deps-verify book ## check format, lints, shell scripts, documentation an
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --lib --no-deps --document-private-items --quiet
 	$(CARGO) deny --locked check licenses sources bans
 
+advisories: deps-verify ## look the dependencies up in RustSec's database (needs the internet)
+	$(CARGO) deny --locked check advisories
+
 fix: ## may write: format, lints, schemas and the tables of the manual
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace --all-targets
 	$(CARGO) fmt --all
@@ -49,13 +52,19 @@ agents: deps-test debian-13 ## write the snapshots of the agents' metadata in sr
 book: deps-book ## build the manual in target/book; `make test` checks its links
 	mdbook build docs
 
-test: ## all tests, or those whose names contain ONLY=WORD; without root, those with real clusters are skipped
-	@$(if $(ONLY),:,echo "On two cores the first run builds for about 8 minutes, and the tests take 15 to 30." >&2)
-	@./e2e/deps.sh test
-	@./e2e/test.sh $(ONLY)
+test: ## the quick tests and a few on real clusters, or all whose names contain ONLY=WORD; those with real clusters need root
+	@$(if $(ONLY),:,echo "On two cores the first run builds for about 8 minutes, and the tests take about 6." >&2)
+	@./e2e/deps.sh $(if $(ONLY),test,quick-test)
+	@./e2e/test.sh $(or $(ONLY),--quick)
 
-test-all: ## every long suite, or SUITES="db-test chaos"; continues an interrupted run (as root, hours)
-	@./e2e/test-all.sh $(SUITES)
+test-full: deps-test ## the tests that `make test` leaves out, except the long suites (20 minutes)
+	@./e2e/test.sh --rest
+
+test-changed: ## the short forms of the long suites that test what has changed since BASE=origin/main (as root, minutes each)
+	@./e2e/test-all.sh --changed $(or $(BASE),origin/main)
+
+test-all: ## every long suite, or SUITES="db-test chaos"; SHORT=1 runs their short forms; continues an interrupted run (as root, hours)
+	@./e2e/test-all.sh $(if $(SHORT),--short) $(SUITES)
 
 pack-test: deps-build ## a node catches up on more git objects than one answer can hold (a minute)
 	$(CARGO) test --locked --workspace --lib a_node_gets_past_the_longest_answer -- --ignored
@@ -63,13 +72,11 @@ pack-test: deps-build ## a node catches up on more git objects than one answer c
 demo: ## three nodes, one push, one power cut; without root too
 	@./e2e/tools/demo/run.sh
 
-db-test: deps-databases ## a client writes to each database during each fault, and through MINUTES=30 of random ones; then the next two (ONLY=postgresql; as root, three hours)
+db-test: deps-databases ## a client writes to each database during each fault, and through MINUTES=30 of random ones (ONLY=postgresql; as root, three hours)
 	$(CARGO) test --locked --workspace --test cluster databases::$(ONLY) -- --ignored --skip services:: --nocapture --test-threads=1
-	$(if $(ONLY),,$(MAKE) db-agent-test db-vm-test)
 
-db-vm-test: deps-databases build-release ## power cuts of synchronous databases in virtual machines, which lose their page cache (ROUNDS=4; as root, an hour)
-	@./e2e/vm/databases.sh postgresql
-	@./e2e/vm/databases.sh mariadb-replicated
+db-vm-test: deps-databases build-release ## power cuts of synchronous databases in virtual machines, which lose their page cache (DB=postgresql, ROUNDS=4; as root, an hour)
+	@for recipe in $(or $(DB),postgresql mariadb-replicated); do ./e2e/vm/databases.sh $$recipe || exit; done
 
 db-agent-test: deps-databases ## ten power cuts each for Debian's agents of PostgreSQL (also PAF), MariaDB, Galera and Redis, and MariaDB on shared storage (DB=redis, ROUNDS=10; as root, minutes)
 	$(CARGO) test --locked --workspace --test cluster $(if $(DB),databases::replicated_$(DB),services::) -- --ignored --skip services::recipes:: --nocapture --test-threads=1
@@ -86,11 +93,10 @@ distro-test: debian-13 ## the recipes, and a Balancer's updates and power cuts, 
 ansible-test: deps-ansible $(if $(DEB),,deb) ## the role installs the package on three nodes, which survive a power cut (DEB=FILE; as root, minutes)
 	DEB=$$(realpath $(or $(DEB),target/debian/*.deb)) $(CARGO) test --locked --workspace --test cluster lifecycle::ansible:: -- --ignored --nocapture
 
-guest-test: deps-guests ## guests of libvirt: Debian from the browser to a restored backup, cut live moves, a timed drain (as root, half an hour)
+guest-test: deps-guests ## guests of libvirt: Debian from the browser to a restored backup, cut live moves, a timed drain (ONLY=faults; as root, half an hour)
 	./e2e/harness/guests/cloud-image.sh target/cloud-image/debian-12.qcow2
-	$(CARGO) test --locked --workspace --test cluster guests::debian -- --ignored --nocapture --test-threads=1
-	$(CARGO) test --locked --workspace --test cluster guests::faults -- --ignored --nocapture --test-threads=1
-	$(CARGO) test --locked --workspace --bench benchmarks guests:: -- --nocapture --test-threads=1
+	$(CARGO) test --locked --workspace --test cluster guests::$(ONLY) -- --ignored --nocapture --test-threads=1
+	$(if $(ONLY),,$(CARGO) test --locked --workspace --bench benchmarks guests:: -- --nocapture --test-threads=1)
 
 pair-test: deps-test ## the slow tests of a pair: twenty power cuts, a crash at each step of a tie, and more (as root, a quarter of an hour)
 	$(CARGO) test --locked --workspace --test cluster pair::$(ONLY) -- --ignored --nocapture --test-threads=1
@@ -116,14 +122,18 @@ upgrade-test-from-%:
 	$(CARGO) build --locked --manifest-path target/previous-release/source/Cargo.toml --target-dir target/previous-release --bin hafen
 	$(CARGO) test --locked --workspace --test cluster lifecycle::previous_release:: -- --ignored --nocapture $(SKIP)
 
+# CASES=image,install selects cases of a suite in virtual machines.
+COMMA = ,
+CASE_LIST = $(subst $(COMMA), ,$(CASES))
+
 drbd-test: build-release ## DRBD in virtual machines, with a witness and as a pair: power cuts, moves and cut links (ROUNDS=10; as root, one to two hours)
-	@./e2e/vm/drbd.sh
-	@PAIR=1 ./e2e/vm/drbd.sh
-	@./e2e/vm/drbd-agent.sh
+	@./e2e/vm/drbd.sh $(CASE_LIST)
+	@$(if $(CASES),:,PAIR=1 ./e2e/vm/drbd.sh)
+	@$(if $(CASES),:,./e2e/vm/drbd-agent.sh)
 
 storage-test: deps-storage build-release ## volumes, NFS, OCFS2, Ceph and Xen in virtual machines (ONLY=nfs, ROUNDS=10; as root, two hours)
 	$(if $(ONLY),,./e2e/test.sh volume reservation mounts:: sbd_ cases_produce every_code_has)
-	@for suite in $(or $(ONLY),nfs ocfs2 scsi ceph xen drbd); do ./e2e/vm/storage/$$suite.sh || exit; done
+	@for suite in $(or $(ONLY),nfs ocfs2 scsi ceph xen drbd); do ./e2e/vm/storage/$$suite.sh $(CASE_LIST) || exit; done
 
 vm-test: deb ## the package on three Debian machines with systemd, DRBD and MariaDB (as root, minutes; apt installs qemu)
 	@./e2e/vm/systemd.sh
@@ -163,6 +173,9 @@ conformance-random: ## plan random clusters beside crm_simulate: SEEDS=500 FROM=
 
 sim: deps-build ## simulate clusters under faults: SEEDS=1000 new ones, or FROM=1; prints the faults that the first broken promise needs
 	$(CARGO) run --locked --profile sim --package hafen-sim -- run --seeds $(or $(SEEDS),1000) --from $(or $(FROM),$(shell shuf -i 1-800000000000 -n 1))
+
+crossing: deps-build ## try each action of an operator beside each lasting fault, and PAIRS=1000 of the sequences of two (SEED=1; PAIRS=all takes hours)
+	$(CARGO) run --locked --profile sim --package hafen-sim -- cross --pairs $(subst all,1000000000,$(or $(PAIRS),1000)) --seed $(or $(SEED),1)
 
 mutants: deps-build ## plant every known fault in the code, and check that the simulator or a test finds it
 	$(CARGO) test --locked --lib --features hafen-sim/mutants --target-dir target/mutants \

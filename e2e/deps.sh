@@ -34,7 +34,7 @@ nginx-light:/usr/sbin/nginx
 dbus:/usr/bin/dbus-daemon
 systemd:/lib/systemd/systemd
 "
-TEST_PACKAGES="
+QUICK_TEST_PACKAGES="
 python3-psycopg2:/usr/lib/python3/dist-packages/psycopg2
 iputils-ping:/usr/bin/ping
 kmod:/sbin/modprobe
@@ -43,8 +43,12 @@ faketime:/usr/bin/faketime
 age:/usr/bin/age
 gnupg:/usr/bin/gpg-agent
 openssh-client:/usr/bin/ssh-keygen
-openssh-server:/usr/sbin/sshd
 openssl:/usr/bin/openssl
+haproxy:/usr/sbin/haproxy
+postgresql:/usr/share/doc/postgresql
+"
+TEST_PACKAGES="
+openssh-server:/usr/sbin/sshd
 fence-agents:/usr/sbin/fence_ipmilan
 openipmi:/usr/bin/ipmi_sim
 ipmitool:/usr/bin/ipmitool
@@ -57,10 +61,8 @@ redis-server:/usr/bin/redis-server
 slapd:/usr/sbin/slapd
 ldap-utils:/usr/bin/ldapsearch
 chrony:/usr/sbin/chronyd
-haproxy:/usr/sbin/haproxy
 prometheus:/usr/bin/prometheus
 needrestart:/usr/sbin/needrestart
-postgresql:/usr/share/doc/postgresql
 chromium:/usr/bin/chromium|/usr/bin/chromium-browser
 chromium-driver:/usr/bin/chromedriver
 libvirt-daemon-system:/etc/libvirt/qemu.conf
@@ -134,10 +136,14 @@ need() {
         need_packages "$ROOTLESS_PACKAGES"
         [ "$(id -u)" != 0 ] || need_packages "$LAB_PACKAGES"
         ;;
-    test)
+    quick-test)
         need build
-        need_packages "$ROOTLESS_PACKAGES" "$LAB_PACKAGES" "$TEST_PACKAGES"
+        need_packages "$ROOTLESS_PACKAGES" "$LAB_PACKAGES" "$QUICK_TEST_PACKAGES"
         need_tool cargo-nextest "$TARGET/nextest-lab/bin/cargo-nextest" cargo-nextest
+        ;;
+    test)
+        need quick-test
+        need_packages "$TEST_PACKAGES"
         need_tool pacemaker-agents "$TARGET/agent-lab/usr"
         need_tool sushy-tools "$TARGET/bmc-lab/bin/sushy-emulator"
         need_tool check-jsonschema "$TARGET/schema-lab/bin/check-jsonschema"
@@ -209,7 +215,7 @@ need() {
         need_packages ceph-mon:/usr/bin/ceph-mon ceph-osd:/usr/bin/ceph-osd ceph-mds:/usr/bin/ceph-mds xz-utils:/usr/bin/xz
         ;;
     *)
-        echo "usage: deps.sh build|demo|test|verify|book|databases|recipes|ansible|distro|pacemaker|bench|machines|storage|guests|rpm|release..." >&2
+        echo "usage: deps.sh build|demo|quick-test|test|verify|book|databases|recipes|ansible|distro|pacemaker|bench|machines|storage|guests|rpm|release..." >&2
         exit 64
         ;;
     esac

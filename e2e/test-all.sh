@@ -1,41 +1,60 @@
 #!/bin/bash
 # `make test-all`: runs the long suites one after the other, and ends with a table.
 #
-# usage: test-all.sh [SUITE]...    the default is all of them; --list prints their names
+# usage: test-all.sh [--short] [SUITE]...    the default is all of them; --list prints their names
+#        test-all.sh --changed COMMIT        the short forms of those that test a file which differs from COMMIT
 #
 # A suite that has passed with the same source files is not run again, so an interrupted run continues.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# Each is a target of the Makefile with its arguments. The quick ones come first.
+# The quick ones come first. Each row has a target of the Makefile with its arguments, the arguments of its short form,
+# and a regular expression for the paths that it tests.
 SUITES=(
-    pack-test
-    upgrade-test
-    recipe-test
-    distro-test
-    watchdog-test
-    mutants
-    db-test
-    chaos
-    'sim SEEDS=100000'
-    pair-test
-    cut-over-test
-    balancer-test
-    guest-test
-    vm-test
-    ansible-test
-    drbd-test
-    storage-test
+    'pack-test ; ; src/source/|src/daemon/deploy/'
+    'upgrade-test ; PREVIOUS_RELEASE=cf31b3a ; src/(state|log|net|heartbeat)/|src/daemon/membership/|previous_release'
+    'recipe-test ; ONLY=redis ; manifests/|src/cli/author/new/|services/recipes'
+    'distro-test ; ONLY=services::recipes::redis ; src/manifest/agents|e2e/distro'
+    'watchdog-test ; ; watchdog|src/reconcile/fencing/'
+    'mutants ; ; src/sim/|src/model/planted'
+    'db-test ; ONLY=faults::random_postgresql_with_three_nodes MINUTES=2 ; src/daemon/databases/|src/reconcile/replication/|cluster/databases/'
+    'db-agent-test ; DB=redis ROUNDS=1 ; src/agent/ocf|services/databases/'
+    'db-vm-test ; DB=postgresql ROUNDS=1 ; src/daemon/databases/|e2e/vm/databases'
+    'chaos ; MINUTES=3 ; src/(state|plan|reconcile|log|agent)/|src/daemon/run/|chaos'
+    'sim SEEDS=100000 ; SEEDS=10000 ; src/(state|plan|reconcile|files|guest|heartbeat|sim)/'
+    'crossing PAIRS=all ; PAIRS=3000 SEED=2 ; src/(state|plan|reconcile|sim)/|src/operator/operate/'
+    'pair-test ; ONLY=data:: ; /pair'
+    'cut-over-test ; ; pacemaker|cut.over'
+    'balancer-test ; ONLY=planned::changes_with_two_backends ; balanc|/gates|docs/routes'
+    'guest-test ; ONLY=faults::lost_answers ; src/guest/|/guests?/'
+    'vm-test ; ; dist/[^/]*$|dist/debian/|src/agent/systemd/|e2e/vm/(systemd|lib)'
+    'ansible-test ; ; ansible'
+    'drbd-test ; ROUNDS=1 CASES=install,moves,power_cuts ; src/guest/|drbd'
+    'storage-test ; ROUNDS=1 ONLY=drbd CASES=image,install,moves,mended_disk,power_cuts ; volume|mounts|storage'
 )
 NAMES=("${SUITES[@]%% *}")
 
 # These would select a part of a suite or another program, and that must not count as a pass.
-unset MAKEFLAGS BAR BIN DB DEB FROM HAFEN KEEP MINUTES NODES ONLY PAIR ROUNDS SEED WATCHDOG
+unset MAKEFLAGS BAR BIN CASES DB DEB FROM HAFEN KEEP MINUTES NODES ONLY PAIR PAIRS ROUNDS SEED WATCHDOG
 
-# Identifies the contents of all files that git does not ignore, committed or not.
-source_tree() {
-    local index=$PWD/target/test-all/index.$$
-    GIT_INDEX_FILE=$index git add --all && GIT_INDEX_FILE=$index git write-tree && rm "$index"
+# Identifies the contents of all files that git does not ignore, committed or not. A page of the manual counts only if
+# a test on a cluster reads it.
+source_tree() (
+    export GIT_INDEX_FILE=$PWD/target/test-all/index.$$
+    git add --all
+    git ls-files '*.md' | while read -r page; do
+        git grep -qE "\b${page##*/}(\"|$)" -- e2e/tests/cluster e2e/vm || git rm -q --cached "$page"
+    done
+    git write-tree
+    rm "$GIT_INDEX_FILE"
+)
+
+changed_suites() { # COMMIT
+    local paths suite
+    paths=$(git diff --name-only --merge-base "$1" && git ls-files --others --exclude-standard) || return
+    for suite in "${SUITES[@]}"; do
+        if grep -qE "${suite##* ; }" <<<"$paths"; then echo "${suite%% *}"; fi
+    done
 }
 
 run_suite() { # NAME ARGUMENT...
@@ -69,6 +88,20 @@ if [ "${1:-}" = --list ]; then
     printf '%s\n' "${NAMES[@]}"
     exit
 fi
+form=long
+case ${1:-} in
+--short) form=short; shift ;;
+--changed)
+    form=short
+    changed=$(changed_suites "${2:?--changed needs a commit}")
+    if [ -z "$changed" ]; then
+        echo "No long suite tests what has changed since $2."
+        exit
+    fi
+    # shellcheck disable=SC2086 # This is a list of names.
+    set -- $changed
+    ;;
+esac
 [ $# != 0 ] || set -- "${NAMES[@]}"
 for name in "$@"; do
     if [[ " ${NAMES[*]} " != *" $name "* ]]; then
@@ -79,15 +112,16 @@ done
 
 mkdir -p target/test-all
 TREE=$(source_tree)
-RESULTS=target/test-all/${TREE:0:12}
+RESULTS=target/test-all/${TREE:0:12}-$form
 mkdir -p "$RESULTS"
 trap print_table EXIT
 trap 'exit 130' INT TERM
 
 status=0
 for suite in "${SUITES[@]}"; do
-    read -ra arguments <<<"$suite"
-    name=${arguments[0]}
+    IFS=';' read -r long_form short_arguments _ <<<"$suite"
+    name=${suite%% *}
+    if [ $form = long ]; then read -ra arguments <<<"$long_form"; else read -ra arguments <<<"$name $short_arguments"; fi
     [[ " $* " == *" $name "* ]] || continue
     has_passed "$name" || run_suite "${arguments[@]}"
     has_passed "$name" || status=1

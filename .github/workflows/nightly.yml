@@ -20,7 +20,15 @@ jobs:
       - id: list
         run: echo "suites=$(e2e/test-all.sh --list | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
 
-  # Each suite is a job, because together they come close to GitHub's limit of six hours.
+  advisories:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: make advisories
+
+  # Each suite is a job, because together they exceed GitHub's limit of six hours.
   test-all:
     needs: list
     strategy:
@@ -42,7 +50,7 @@ jobs:
           persist-credentials: false
       - name: Run the suite
         # A timeout of the job would skip the upload of the logs.
-        timeout-minutes: 180
+        timeout-minutes: 340
         env:
           SUITES: ${{ matrix.suite }}
         run: |

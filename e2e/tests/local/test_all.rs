@@ -15,22 +15,55 @@ fn run(dir: &Path, suites: &[&str]) -> (Option<i32>, String, String) {
     (output.status.code(), fs::read_to_string(dir.join("target/calls")).unwrap(), text)
 }
 
-#[test]
-fn only_suites_that_have_not_passed_with_these_sources_run_again() {
+fn new_repository() -> tempfile::TempDir {
     let temp_dir = tempfile::tempdir().unwrap();
-    let dir = temp_dir.path();
-    assert!(Command::new("git").args(["init", "-q"]).arg(dir).status().unwrap().success());
     let files = [
         ("e2e/test-all.sh", include_str!("../../test-all.sh")),
+        ("e2e/vm/storage.sh", "MANUAL=../../docs/storage.md\n"),
         ("Makefile", MAKEFILE),
         (".gitignore", "target"),
         ("target/db-test.fails", ""),
     ];
     for (path, text) in files {
-        fs::create_dir_all(dir.join(path).parent().unwrap()).unwrap();
-        fs::write(dir.join(path), text).unwrap();
+        write(temp_dir.path(), path, text);
     }
+    let commit = "git init -q && git add -A && git -c user.name=ann -c user.email=ann@example.com commit -qm first";
+    assert!(Command::new("sh").args(["-c", commit]).current_dir(temp_dir.path()).status().unwrap().success());
+    temp_dir
+}
 
+fn write(dir: &Path, path: &str, text: &str) {
+    fs::create_dir_all(dir.join(path).parent().unwrap()).unwrap();
+    fs::write(dir.join(path), text).unwrap();
+}
+
+#[test]
+fn a_change_selects_the_short_forms_of_its_suites() {
+    let temp_dir = new_repository();
+    let dir = temp_dir.path();
+    write(dir, "docs/operate.md", "");
+    assert_eq!(run(dir, &["--changed", "HEAD"]).1, "");
+    write(dir, "manifests/redis/redis.yaml", "");
+    assert_eq!(run(dir, &["--changed", "HEAD"]).1, "recipe-testredis\n");
+    assert_eq!(run(dir, &["recipe-test"]).1, "recipe-test\n", "the short form is no pass of the long one");
+    assert_ne!(run(dir, &["--changed", "no-such-commit"]).0, Some(0));
+}
+
+#[test]
+fn only_a_page_that_a_suite_reads_discards_the_results() {
+    let temp_dir = new_repository();
+    let dir = temp_dir.path();
+    run(dir, &["chaos"]);
+    write(dir, "docs/operate.md", "");
+    assert_eq!(run(dir, &["chaos"]).1, "");
+    write(dir, "docs/storage.md", "");
+    assert_eq!(run(dir, &["chaos"]).1, "chaos\n");
+}
+
+#[test]
+fn only_suites_that_have_not_passed_with_these_sources_run_again() {
+    let temp_dir = new_repository();
+    let dir = temp_dir.path();
     let (code, calls, table) = run(dir, &["db-test", "chaos"]);
     assert_eq!((code, calls.as_str()), (Some(1), "db-test\nchaos\n"));
     assert!(["db-test FAILED", "chaos passed", "sim not run"].iter().all(|row| table.contains(row)), "{table}");
