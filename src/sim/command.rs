@@ -2,11 +2,14 @@
 //!
 //! This file and `main.rs` are the only ones of this crate that use threads, clocks and files.
 
-use crate::{RunStats, Schedule, TraceLevel, Violation};
+use crate::crossing::{self, Case, CaseRunner};
+use crate::{KnownViolation, RunResult, RunStats, Schedule, TraceLevel, TraceLine, Violation};
 #[cfg(feature = "mutants")]
 use hafen_model::planted::Planted;
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -62,6 +65,20 @@ enum SimCommand {
         #[arg(long)]
         jobs: Option<usize>,
     },
+    /// Try each action of an operator beside each lasting fault, in each shape of cluster
+    Cross {
+        /// How many of the sequences of two actions to try too; they are chosen by `--seed`
+        #[arg(long, default_value_t = 0)]
+        pairs: u64,
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// Run only this case, such as `three nodes; n3 dies; cleanup`, and print what happens
+        #[arg(long)]
+        case: Option<Case>,
+        /// The number of threads; default: the number of processors
+        #[arg(long)]
+        jobs: Option<usize>,
+    },
     /// Inject known bugs into hafen's code, one at a time, and print which check detects each bug
     #[cfg(feature = "mutants")]
     Mutants {
@@ -90,6 +107,8 @@ pub fn run(args: &SimArgs, program: &str) -> Result<SimOutcome, CommandError> {
     match &args.subcommand {
         SimCommand::Replay { seed, only, verbose, .. } => replay(program, *seed, only.as_deref(), *verbose),
         SimCommand::Run { seeds, from, jobs } => run_seeds(program, *seeds, *from, *jobs),
+        SimCommand::Cross { case: Some(case), .. } => replay_case(case),
+        SimCommand::Cross { pairs, seed, case: None, jobs } => run_crossing(program, *pairs, *seed, *jobs),
         SimCommand::Script { files } => run_scripts(files),
         #[cfg(feature = "mutants")]
         SimCommand::Mutants { seeds, only } => run_mutants(program, *seeds, only),
@@ -120,15 +139,7 @@ fn replay(
     }
     let (trace_lines, run_result) = crate::run_with_trace(&schedule);
     let min_level = if is_verbose { TraceLevel::Detail } else { TraceLevel::Step };
-    for line in trace_lines.iter().filter(|line| line.level >= min_level) {
-        let level_prefix = match line.level {
-            TraceLevel::Detail | TraceLevel::Step => "    ",
-            TraceLevel::Notable => "",
-            TraceLevel::Fault => "-- ",
-        };
-        text.push_str(&format!("{:>8.3} s  {level_prefix}{}\n", line.at_ms as f64 / 1_000.0, line.text));
-    }
-    print(&text)?;
+    print(&(text + &format_trace(&trace_lines, min_level)))?;
     Ok(match run_result {
         Ok(stats) => {
             eprintln!(
@@ -148,6 +159,91 @@ fn replay(
     })
 }
 
+fn format_trace(lines: &[TraceLine], min_level: TraceLevel) -> String {
+    let mut text = String::new();
+    for line in lines.iter().filter(|line| line.level >= min_level) {
+        let level_prefix = match line.level {
+            TraceLevel::Detail | TraceLevel::Step => "    ",
+            TraceLevel::Notable => "",
+            TraceLevel::Fault => "-- ",
+        };
+        text.push_str(&format!("{:>8.3} s  {level_prefix}{}\n", line.at_ms as f64 / 1_000.0, line.text));
+    }
+    text
+}
+
+fn thread_count_or_default(thread_count: Option<usize>) -> usize {
+    thread_count.or_else(|| std::thread::available_parallelism().ok().map(usize::from)).unwrap_or(1).max(1)
+}
+
+fn replay_case(case: &Case) -> Result<SimOutcome, CommandError> {
+    let (trace_lines, result) = crossing::run_with_trace(case);
+    print(&format_trace(&trace_lines, TraceLevel::Step))?;
+    if let Err(violation) = result {
+        eprintln!("{violation}");
+        return Ok(SimOutcome::Failed);
+    }
+    Ok(SimOutcome::Passed)
+}
+
+fn run_crossing(
+    program: &str,
+    pair_count: u64,
+    seed: u64,
+    thread_count: Option<usize>,
+) -> Result<SimOutcome, CommandError> {
+    let started_at = Instant::now();
+    let (singles, pairs) = crossing::all_cases();
+    let total_count = singles.len() + pairs.len();
+    let cases = [singles, crossing::sample(pairs, pair_count, seed)].concat();
+    let results = run_cases(&cases, thread_count_or_default(thread_count));
+    let mut outcome = SimOutcome::Passed;
+    let mut cases_by_violation: BTreeMap<KnownViolation, Vec<&Case>> = BTreeMap::new();
+    let mut affected_count = 0;
+    for (case, result) in results {
+        match result {
+            Ok(stats) => {
+                affected_count += usize::from(!stats.known_violations.is_empty());
+                for known in stats.known_violations {
+                    cases_by_violation.entry(known).or_default().push(case);
+                }
+            }
+            Err(violation) => {
+                eprintln!("{program} cross --case \"{case}\": {violation}");
+                outcome = SimOutcome::Failed;
+            }
+        }
+    }
+    let (case_count, seconds) = (cases.len(), started_at.elapsed().as_secs());
+    let mut text =
+        format!("{case_count} of {total_count} cases in {seconds} s; {affected_count} have known violations\n");
+    for (known, cases) in cases_by_violation {
+        text += &format!("{:>7} {known:?}, such as \"{}\"\n", cases.len(), cases[0]);
+    }
+    print(&text)?;
+    Ok(outcome)
+}
+
+fn run_cases(cases: &[Case], thread_count: usize) -> Vec<(&Case, RunResult)> {
+    /// Neighbouring cases share their first steps, so each thread takes this many at once.
+    const BATCH_LEN: usize = 200;
+    let batches = Mutex::new(cases.chunks(BATCH_LEN));
+    let results = Mutex::new(Vec::new());
+    let next_batch = || batches.lock().expect("no thread panics with the lock").next();
+    std::thread::scope(|scope| {
+        for _ in 0..thread_count {
+            scope.spawn(|| {
+                let mut runner = CaseRunner::default();
+                while let Some(batch) = next_batch() {
+                    let batch_results = Vec::from_iter(batch.iter().map(|case| (case, runner.run(case))));
+                    results.lock().expect("no thread panics with the lock").extend(batch_results);
+                }
+            });
+        }
+    });
+    results.into_inner().expect("no thread panics with the lock")
+}
+
 fn print_minimal_faults(program: &str, schedule: &Schedule, violation: &Violation) {
     let fault_indexes = crate::shrink(schedule, violation.invariant);
     let fault_numbers: Vec<String> = fault_indexes.iter().map(ToString::to_string).collect();
@@ -161,8 +257,7 @@ fn run_seeds(
     first_seed: u64,
     thread_count: Option<usize>,
 ) -> Result<SimOutcome, CommandError> {
-    let thread_count =
-        thread_count.or_else(|| std::thread::available_parallelism().ok().map(usize::from)).unwrap_or(1).max(1);
+    let thread_count = thread_count_or_default(thread_count);
     let end_seed = first_seed.saturating_add(seed_count);
     let next_seed = AtomicU64::new(first_seed);
     let passed_count = AtomicU64::new(0);
@@ -170,6 +265,7 @@ fn run_seeds(
     let fault_count = AtomicU64::new(0);
     let log_entry_count = AtomicU64::new(0);
     let fence_attempt_count = AtomicU64::new(0);
+    let affected_count = AtomicU64::new(0);
     let started_at = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..thread_count {
@@ -184,6 +280,7 @@ fn run_seeds(
                             fault_count.fetch_add(stats.fault_count, Ordering::Relaxed);
                             log_entry_count.fetch_add(stats.log_entry_count, Ordering::Relaxed);
                             fence_attempt_count.fetch_add(stats.fence_attempt_count, Ordering::Relaxed);
+                            affected_count.fetch_add(u64::from(!stats.known_violations.is_empty()), Ordering::Relaxed);
                             passed_count.fetch_add(1, Ordering::Relaxed);
                         }
                         Err(_) => _ = failing_seed.fetch_min(seed, Ordering::Relaxed),
@@ -208,11 +305,12 @@ fn run_seeds(
     let passed_count = passed_count.into_inner();
     let text = format!(
         "{passed_count} schedules from seed {first_seed} in {elapsed_seconds:.0} s ({:.0} per second per thread): \
-         {} faults, {} entries, {} fencing attempts\n",
+         {} faults, {} entries, {} fencing attempts; {} have known violations\n",
         passed_count as f64 / elapsed_seconds / thread_count as f64,
         fault_count.into_inner(),
         log_entry_count.into_inner(),
-        fence_attempt_count.into_inner()
+        fence_attempt_count.into_inner(),
+        affected_count.into_inner()
     );
     print(&text)?;
     let failing_seed = failing_seed.into_inner();

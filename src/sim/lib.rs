@@ -14,7 +14,10 @@
 //! - `pair` adds clusters of two nodes, of which one may continue alone.
 //! - `stateless` adds services that fail over without fencing.
 //! - `check` has one file per invariant. `mutants` lists deliberate errors, and the checkers that must find them.
-//! - `availability` checks what clients see while a fault lasts.
+//! - `operator` sends commands and pushes through their real checks.
+//! - `clients` checks what clients see. `availability` has clusters with the default timeouts, and faults that last.
+//! - `crossing` tries each action of an operator beside each of those faults.
+//! - `known_violations` lists what these find, and hafen still has to fix.
 //! - `shrink` finds fewer faults that cause the same violation.
 //! - `script` runs scenarios that are written as sentences. `command` is the command line.
 //!
@@ -22,16 +25,20 @@
 
 mod availability;
 mod check;
+mod clients;
 pub mod command;
 mod commits;
+mod crossing;
 mod databases;
 #[cfg(test)]
 mod export_tests;
 mod faults;
 mod files;
 mod guests;
+mod known_violations;
 #[cfg(feature = "mutants")]
 pub mod mutants;
+mod operator;
 mod pair;
 #[cfg(test)]
 mod properties;
@@ -50,6 +57,7 @@ mod updates;
 mod world;
 
 pub use check::{Invariant, Violation};
+pub use known_violations::KnownViolation;
 pub use schedule::Schedule;
 pub use shrink::shrink;
 pub use world::{RunStats, TraceLevel, TraceLine};

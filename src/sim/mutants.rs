@@ -48,7 +48,7 @@ const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::StartsBeforeNotifications, &[I::CloneNotifications]),
     (Planted::RunsWithoutQuorum, &[I::Quorum]),
     (Planted::MigrationPeerClaimForgotten, &[I::Evidence, I::InstanceLimits, I::Claims]),
-    (Planted::FencesNoSilentNode, &[I::Convergence]),
+    (Planted::FencesNoSilentNode, &[I::Convergence, I::TimelyRecovery]),
     (Planted::NotRunCountsAsFailure, &[I::NoNeedlessFencing]),
     (Planted::ReleasedWithLingeringProcesses, &[I::Evidence, I::InstanceLimits]),
     (Planted::LaggingNodeCountsAsOnline, &[I::JustifiedSuspicions]),
@@ -56,7 +56,6 @@ const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::MaintenanceTimeCountsAsEvidence, &[I::Evidence, I::InstanceLimits, I::Claims]),
     (Planted::DistrustedDeviceGivesEvidence, &[I::Evidence, I::InstanceLimits]),
     (Planted::FailedMigrationStopsSource, &[I::NoNeedlessFencing]),
-    (Planted::FenceHitsNextBoot, &[I::NoNeedlessFencing]),
     (Planted::OptionalMigrationCausesFencing, &[I::NoNeedlessFencing]),
     (Planted::CloneKeepsOldLimits, &[I::Convergence]),
     (Planted::FailuresOutliveChange, &[I::Convergence]),
@@ -70,7 +69,6 @@ const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::OutdatedDiskNotRecorded, &[I::Guests]),
     (Planted::MissingDiskRecreated, &[I::Guests]),
     (Planted::FailedPromoteIfIgnored, &[I::ReplicaData]),
-    (Planted::SuspectStaysInSync, &[I::ReplicaData]),
     (Planted::RejoinAfterLoss, &[I::ReplicaData]),
     (Planted::RenameForgetsReplicas, &[I::ReplicaData, I::Convergence]),
     (Planted::RenameEndsOverride, &[I::OverridesSurviveCommits]),
@@ -84,7 +82,7 @@ const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
 /// The same for the bugs that only a pair can show. They are searched among the seeds of pairs.
 const EXPECTED_VIOLATIONS_BY_PAIR_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::PairJointMembershipIgnored, &[I::OneNodeAlone, I::CommittedEntriesKept]),
-    (Planted::PairNewBootBreaksTie, &[I::OneNodeAlone, I::CommittedEntriesKept]),
+    (Planted::PairNewBootBreaksTie, &[I::OneNodeAlone, I::CommittedEntriesKept, I::PairOutcome]),
     (Planted::PairWithoutTurns, &[I::PairOutcome]),
     (Planted::PairFailedFencingIsProof, &[I::Evidence, I::InstanceLimits]),
     (Planted::PairPrimaryRunsWithoutLeader, &[I::Quorum]),

@@ -1,6 +1,7 @@
 //! Creates schedules in which clients watch a few hiccups, and then a fault that outlasts them.
 
-use super::HICCUP_MS;
+use crate::clients::HICCUP_MS;
+use crate::crossing::Shape;
 use crate::faults::Fault;
 use crate::rng::Rng;
 use crate::schedule::{FIRST_FAULT_MS, PlannedFault, Schedule};
@@ -14,11 +15,12 @@ pub const DEVICE_LATENCY_MS: u64 = 2_000;
 /// No other kind of schedule has cluster ids this high.
 const FIRST_CLUSTER_ID: u64 = 1 << 50;
 const SETTLED_BY_MS: u64 = 15_000;
+const MAX_PAUSE_OF_OPERATOR_MS: u64 = 6_000;
 const HICCUP_DISTANCE_MS: u64 = 12_000;
 /// Longer than any recovery may take, and than a pair waits for a leader.
 const LASTING_FAULT_MS: u64 = 90_000;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterKind {
     ThreeNodes,
     FiveNodes,
@@ -29,10 +31,10 @@ pub enum ClusterKind {
 }
 
 impl ClusterKind {
-    const ALL: [Self; 6] =
+    pub const ALL: [Self; 6] =
         [Self::ThreeNodes, Self::FiveNodes, Self::Witness, Self::Watchdogs, Self::BmcsAndWatchdogs, Self::Pair];
 
-    fn nodes(self) -> &'static [&'static str] {
+    pub fn nodes(self) -> &'static [&'static str] {
         match self {
             Self::Pair => &["n1", "n2"],
             Self::FiveNodes => &["n1", "n2", "n3", "n4", "n5"],
@@ -68,9 +70,41 @@ impl ClusterKind {
         spec
     }
 
-    /// Adds the replicated database `dir` with its address `vip`.
+    #[cfg(test)]
     pub fn spec_with_database(self) -> Spec {
-        let mut spec = self.spec();
+        self.with_database(self.spec())
+    }
+
+    /// The faults of one host that last, each with the words that follow the name of its node.
+    pub fn lasting_faults_of(self, host: usize, duration_ms: u64) -> Vec<(&'static str, Fault)> {
+        let mut faults = vec![
+            ("dies", Fault::NodeDies { host, duration_ms }),
+            ("dies with its devices", Fault::PowerCutWithDevices { host, duration_ms }),
+            ("has a frozen daemon", Fault::DaemonStalled { host, duration_ms }),
+            ("has no daemon", Fault::DaemonKilled { host, duration_ms }),
+            ("loses its clients' cable", Fault::CablePulled { host, duration_ms }),
+            ("has a hung disk", Fault::DiskStalls { host, duration_ms }),
+            ("cannot run agents", Fault::AgentsUnavailable { host_mask: 1 << host, duration_ms }),
+        ];
+        // A paused machine also pauses its watchdog.
+        if !self.has_watchdogs() {
+            faults.push(("is paused", Fault::MachinePaused { host, duration_ms }));
+        }
+        // A pair cannot tell on which side a cut is.
+        if self != Self::Pair {
+            let other_host = (host + 1) % self.nodes().len();
+            faults.extend([
+                ("is isolated", Fault::Isolated { host, duration_ms }),
+                ("receives nothing", Fault::InboundBlocked { host, duration_ms }),
+                ("has a closed port", Fault::TcpBlocked { host, duration_ms }),
+                ("loses one link", Fault::LinkCut { host, other_host, cuts_both_directions: true, duration_ms }),
+            ]);
+        }
+        faults
+    }
+
+    /// Adds the replicated database `dir` with its address `vip`.
+    pub fn with_database(self, mut spec: Spec) -> Spec {
         add_service(&mut spec, "vip");
         spec.add_colocation("vip", "dirs", Strength::Required, 1).with.role = Some(Role::Promoted);
         crate::files::add_services_with_config_files(spec)
@@ -100,8 +134,8 @@ pub fn lasting_fault_schedule(seed: u64) -> Schedule {
         at_ms += HICCUP_DISTANCE_MS;
     }
     faults.extend(random_lasting_fault(kind, &mut rng).into_iter().map(|fault| PlannedFault::new(at_ms, fault)));
+    faults.extend(random_work(kind, at_ms, &mut rng));
     let duration_ms = at_ms + LASTING_FAULT_MS - SETTLED_BY_MS;
-    faults.push(PlannedFault::new(SETTLED_BY_MS, Fault::ClientsWatch { duration_ms }));
     if is_slow {
         let host = rng.index_below(kind.nodes().len());
         let choices = [
@@ -110,7 +144,26 @@ pub fn lasting_fault_schedule(seed: u64) -> Schedule {
         ];
         faults.push(PlannedFault::new(SETTLED_BY_MS, rng.pick(&choices).clone()));
     }
-    Schedule { seed, faults, ..Schedule::without_faults(FIRST_CLUSTER_ID + kind as u64, kind.spec_with_database()) }
+    Schedule { seed, faults, ..Schedule::without_faults(FIRST_CLUSTER_ID + kind as u64, Shape::Services(kind).spec()) }
+}
+
+/// In half of the schedules an operator works while the fault lasts, and a service crashes afterwards.
+fn random_work(kind: ClusterKind, fault_at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
+    let mut faults = Vec::new();
+    if rng.one_in(2) {
+        return faults;
+    }
+    let actions = Shape::Services(kind).actions();
+    let mut at_ms = fault_at_ms;
+    for _ in 0..rng.range(1, 4) {
+        for part in &rng.pick(&actions).parts {
+            at_ms += rng.range(200, MAX_PAUSE_OF_OPERATOR_MS);
+            faults.push(PlannedFault::new(at_ms, part.clone()));
+        }
+    }
+    let crash = Fault::ServiceDies { resource: (*rng.pick(&SERVICES)).into() };
+    faults.push(PlannedFault::new(at_ms + MAX_PAUSE_OF_OPERATOR_MS, crash));
+    faults
 }
 
 fn random_hiccup(kind: ClusterKind, rng: &mut Rng) -> Vec<Fault> {
@@ -128,38 +181,14 @@ fn random_hiccup(kind: ClusterKind, rng: &mut Rng) -> Vec<Fault> {
 }
 
 fn random_lasting_fault(kind: ClusterKind, rng: &mut Rng) -> Vec<Fault> {
-    let host_count = kind.nodes().len();
-    let host = rng.index_below(host_count);
-    let duration_ms = LASTING_FAULT_MS;
+    let host = rng.index_below(kind.nodes().len());
     let service = *rng.pick(&SERVICES);
     let crash = Fault::ServiceDies { resource: service.into() };
-    let mut choices = vec![
-        vec![Fault::PowerCut { host, duration_ms }],
-        vec![Fault::PowerCutWithDevices { host, duration_ms }],
-        vec![Fault::DaemonStalled { host, duration_ms }],
-        vec![Fault::DaemonKilled { host, duration_ms }],
-        vec![Fault::CablePulled { host, duration_ms }],
-        vec![Fault::DiskStalls { host, duration_ms }],
-        vec![Fault::AgentsUnavailable { host_mask: 1 << host, duration_ms }],
-        vec![Fault::LeaveRequested { host }],
-        vec![
-            Fault::BrokenAgent { resource: service.into(), fails_all_actions: false, duration_ms: 30_000 },
-            crash.clone(),
-        ],
-    ];
-    // A paused machine also pauses its watchdog.
-    if !kind.has_watchdogs() {
-        choices.push(vec![Fault::MachinePaused { host, duration_ms }]);
-    }
-    // A pair cannot tell on which side a cut is.
-    if kind != ClusterKind::Pair {
-        let other_host = (host + 1) % host_count;
-        choices.extend([
-            vec![Fault::Isolated { host, duration_ms }],
-            vec![Fault::InboundBlocked { host, duration_ms }],
-            vec![Fault::TcpBlocked { host, duration_ms }],
-            vec![Fault::LinkCut { host, other_host, cuts_both_directions: true, duration_ms }, crash],
-        ]);
+    let broken_agent = Fault::BrokenAgent { resource: service.into(), fails_all_actions: false, duration_ms: 30_000 };
+    let mut choices = vec![vec![Fault::LeaveRequested { host }], vec![broken_agent, crash.clone()]];
+    for (_, fault) in kind.lasting_faults_of(host, LASTING_FAULT_MS) {
+        // A cut link shows only when a service must start.
+        choices.push(if matches!(fault, Fault::LinkCut { .. }) { vec![fault, crash.clone()] } else { vec![fault] });
     }
     rng.pick(&choices).clone()
 }

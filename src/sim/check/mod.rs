@@ -101,6 +101,10 @@ pub enum Invariant {
     TimelyRecovery,
     /// A fault elsewhere stops no healthy service.
     HealthyServicesKeepRunning,
+    /// An accepted command or push does what it has printed.
+    Plans,
+    /// A command or push is refused only if it would do harm, and the refusal ends when its advice is followed.
+    Refusals,
     /// An idle cluster does nothing.
     QuietWhenIdle,
 }
@@ -137,6 +141,8 @@ impl fmt::Display for Invariant {
             Self::RollingUpdates => "Updates",
             Self::TimelyRecovery => "Recovery",
             Self::HealthyServicesKeepRunning => "Undisturbed",
+            Self::Plans => "Plans",
+            Self::Refusals => "Refusals",
             Self::QuietWhenIdle => "Rest",
         })
     }

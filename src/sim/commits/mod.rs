@@ -15,8 +15,7 @@ use super::world::Sim;
 use crate::world::agents::resource_service_id;
 use hafen_files::{analyze_file_sets, template_nodes_and_services};
 use hafen_model::*;
-use hafen_plan::{TargetProposal, WaivedChecks, check_target};
-use hafen_state::{Command, OverrideKind, OverrideScope};
+use hafen_state::{OverrideKind, OverrideScope};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -418,49 +417,10 @@ impl Sim {
     /// Pushes these manifests, unless the cluster would refuse them.
     fn push_manifests(&mut self, next_manifests: SimManifests) {
         let spec = next_manifests.spec();
-        if self.would_accept_as_target(&spec) {
+        if self.accepts_push(&spec) {
             self.spec = spec;
             self.manifests = Some(next_manifests);
             self.push();
-        }
-    }
-
-    fn would_accept_as_target(&mut self, spec: &Spec) -> bool {
-        let proposal = TargetProposal {
-            spec,
-            waived: WaivedChecks { held_revision: false, ..WaivedChecks::ALL },
-            proposer: None,
-            now_ms: 0,
-        };
-        let check_result = check_target(proposal, self.newest_state());
-        if let Err(refusal) = &check_result {
-            self.trace_notable(|| format!("it is refused: {refusal}"));
-        }
-        check_result.is_ok()
-    }
-
-    /// An operator runs `hafen rollback`.
-    pub fn roll_back(&mut self) {
-        let state = Arc::clone(self.newest_state());
-        let Some(target) = &state.target else { return };
-        let Some(last_good_spec) = state.last_good_spec() else { return };
-        if self.would_accept_as_target(last_good_spec) {
-            let current_revision = target.revision.clone();
-            let by = "ann".into();
-            let reason = "a test".into();
-            _ = self.submit_as_operator(vec![Command::Rollback { from: current_revision, by, reason }]);
-        }
-    }
-
-    /// Resets the spec to the current target if the log would refuse its renames. A rename can be valid after the
-    /// previous commit but invalid against the current target, if that previous commit never reached the cluster.
-    pub fn reset_spec_if_renames_refused(&mut self) {
-        let state = Arc::clone(self.newest_state());
-        if let Some(spec) = state.spec()
-            && self.manifests.is_some()
-            && state.detect_renames(&self.spec).is_err()
-        {
-            self.spec = Spec::clone(spec);
         }
     }
 
@@ -498,6 +458,7 @@ impl Sim {
     /// The service id of a resource, looked up by the name that the resource had in the first commit.
     pub fn service_id_by_original_name(&self, name: &ResourceId) -> Option<crate::world::agents::ServiceId> {
         let first_spec = SimManifests::new(&self.spec).spec();
-        first_spec.resources.get(name).map(|resource| resource_service_id(name, resource))
+        let resource = first_spec.resources.get(name).or(self.spec.resources.get(name))?;
+        Some(resource_service_id(name, resource))
     }
 }

@@ -6,6 +6,7 @@ use crate::faults::FOREVER_MS;
 use crate::testing::{for_each_seed, run_for, run_in_small_steps, run_until_condition};
 use crate::world::agents::SimulatedBehavior;
 use hafen_model::found_by;
+use hafen_state::Command;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Request {

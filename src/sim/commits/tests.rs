@@ -6,7 +6,7 @@ use crate::world::agents::SimulatedBehavior;
 use expect_test::expect;
 use hafen_plan::{PredictedKind, predict};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{ClaimKey, State};
+use hafen_state::{ClaimKey, Command, State};
 
 /// The number of a cluster variant with three nodes and no automatic rollback.
 pub(super) const WITHOUT_ROLLBACK: u64 = 2;

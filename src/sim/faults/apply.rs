@@ -2,9 +2,11 @@
 
 use super::Fault;
 use super::recovery::FaultRecoveryStep;
+use crate::operator::Request;
 use crate::world::agents::{ServiceId, SimulatedBehavior, resource_service_id};
 use crate::world::{Sim, SimEvent};
 use hafen_model::{ActionKind, CloneSpec, Resource, ResourceId, Spec};
+use hafen_operator::types::{FenceKind, Operation};
 use hafen_reconcile::NodeEvent;
 use hafen_state::{FEATURE_LEVEL, Feature, OverrideKind, OverrideScope};
 
@@ -31,7 +33,7 @@ impl Sim {
             }
             Fault::Commit(changes) => self.commit_changes(&changes),
             Fault::Revert => self.revert_last_commit(),
-            Fault::Rollback => self.roll_back(),
+            Fault::Rollback => _ = self.run_command(Operation::Rollback),
             Fault::ReplicasLag { duration_ms, does_sync_check_hang } => {
                 self.lag_replicas(duration_ms, does_sync_check_hang)
             }
@@ -207,7 +209,13 @@ impl Sim {
                 let destination_node = self.hosts[host].name.clone();
                 _ = self.set_override(OverrideScope::Resource(name), OverrideKind::Move { to: destination_node });
             }
-            Fault::ClientsWatch { duration_ms } => self.clients.watch_until_ms = self.now_ms + duration_ms,
+            Fault::Request(request) => _ = self.request(&request),
+            // `symptoms_on` looks for it.
+            Fault::DependencyAway { .. } => {}
+            Fault::NodeDies { host, duration_ms } => {
+                self.power_off_permanently(host);
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RepairNode(host)));
+            }
             Fault::CablePulled { host, duration_ms } => {
                 self.set_cable_pulled(host, true);
                 self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::PlugCable(host)));
@@ -247,11 +255,9 @@ impl Sim {
             }
             Fault::Cleanup => self.clear_failures(),
             Fault::RollingRestart { resource } => {
-                let command =
-                    hafen_state::Command::RollingRestart { resource, by: "ann".into(), reason: "restart".into() };
-                _ = self.submit_as_operator(vec![command]);
+                self.run_command(Operation::RollingRestart { resource: resource.to_string() });
             }
-            Fault::FenceRequested { host } => self.request_fencing(host),
+            Fault::FenceRequested { host } => _ = self.request(&Request::Fencing { host, kind: FenceKind::Fence }),
             Fault::LeaveRequested { host } => self.send_to_daemon(host, NodeEvent::Stop),
             Fault::Upgrade { host } => {
                 self.hosts[host].feature_level = FEATURE_LEVEL;
@@ -284,7 +290,7 @@ impl Sim {
         self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::FixAgent(service_id)));
     }
 
-    pub(super) fn send_to_daemon(&mut self, host: usize, event: NodeEvent) {
+    pub fn send_to_daemon(&mut self, host: usize, event: NodeEvent) {
         if self.is_daemon_responsive(host) {
             self.step_daemon(host, [event]);
         }

@@ -98,7 +98,13 @@ impl fmt::Display for Fault {
             Self::DeviceMisbehaves { host, behavior, duration_ms } => {
                 write!(f, "the devices of {} {behavior}{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
-            Self::ClientsWatch { duration_ms } => write!(f, "clients watch{}", FaultDurationSuffix(*duration_ms)),
+            Self::Request(request) => request.fmt(f),
+            Self::DependencyAway { resource, duration_ms } => {
+                write!(f, "what {resource} uses is away{}", FaultDurationSuffix(*duration_ms))
+            }
+            Self::NodeDies { host, duration_ms } => {
+                write!(f, "{} is broken{}", HostName(*host), FaultDurationSuffix(*duration_ms))
+            }
             Self::CablePulled { host, duration_ms } => {
                 write!(f, "{} loses the clients' cable{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }

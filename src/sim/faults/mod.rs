@@ -3,11 +3,9 @@
 //! `apply` carries them out, with the help of `operator` and `by_hand`. `recovery` ends them, and `display` prints
 //! them.
 
-mod advice;
 mod apply;
 mod by_hand;
 mod display;
-mod operator;
 pub(crate) mod recovery;
 
 use crate::commits::ManifestChange;
@@ -17,7 +15,7 @@ use hafen_model::{ActionKind, ResourceId};
 use hafen_state::{OverrideKind, OverrideScope};
 
 /// Something that the simulation does to the cluster: a failure, or an action of an operator.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
     Guest(GuestFault),
     /// A commit makes these changes to the manifests.
@@ -234,8 +232,16 @@ pub enum Fault {
     LeaveRequested {
         host: usize,
     },
-    /// Clients use all services, and expect the promises about availability.
-    ClientsWatch {
+    /// An operator runs a command, or pushes a commit.
+    Request(crate::operator::Request),
+    /// Something that this resource uses is away, so all its versions fail their health checks.
+    DependencyAway {
+        resource: ResourceId,
+        duration_ms: u64,
+    },
+    /// A machine breaks, and stays off even if its devices switch it on.
+    NodeDies {
+        host: usize,
         duration_ms: u64,
     },
     /// The host loses the clients' network, but not the other nodes.
@@ -325,7 +331,8 @@ impl Fault {
             | Self::SnapshotRestored { duration_ms, .. }
             | Self::BecomesLearner { duration_ms, .. }
             | Self::TcpBlocked { duration_ms, .. }
-            | Self::ClientsWatch { duration_ms }
+            | Self::NodeDies { duration_ms, .. }
+            | Self::DependencyAway { duration_ms, .. }
             | Self::CablePulled { duration_ms, .. }
             | Self::SlowDisks { duration_ms, .. }
             | Self::RouterLost { duration_ms, .. }
@@ -349,6 +356,7 @@ impl Fault {
             | Self::HigherCloneMaxPushed
             | Self::Move { .. }
             | Self::Cleanup
+            | Self::Request(_)
             | Self::RollingRestart { .. }
             | Self::OffConfirmed { .. }
             | Self::SlowDevices { .. }

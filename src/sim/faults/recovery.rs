@@ -20,6 +20,7 @@ pub enum FaultRecoveryStep {
     EndSlowDisks,
     PlugCable(usize),
     FixDevices(usize),
+    RepairNode(usize),
     FixAgent(ServiceId),
     /// An operator removes an override.
     ClearOverride(OverrideScope, OverrideKind),
@@ -60,6 +61,10 @@ impl Sim {
             FaultRecoveryStep::PlugCable(host) => self.set_cable_pulled(host, false),
             FaultRecoveryStep::EndSlowLinks(host) => self.hosts[host].extra_delay_ms = 0,
             FaultRecoveryStep::FixDevices(host) => self.hosts[host].device_behavior = SimulatedBehavior::Works,
+            FaultRecoveryStep::RepairNode(host) => {
+                self.hosts[host].stays_off = false;
+                self.power_on(host);
+            }
             FaultRecoveryStep::FixAgent(service_id) => {
                 for host in &mut self.hosts {
                     host.permanent_action_faults.retain(|(broken_id, _), _| *broken_id != service_id);
@@ -110,6 +115,7 @@ impl Sim {
                     self.restart_hosts_left_fenced();
                 }
                 self.clear_failures();
+                self.correct_mistyped_parameters();
                 self.operator_allows_replica_rejoins();
                 self.operator_accepts_write_loss();
             }

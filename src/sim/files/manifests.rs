@@ -93,6 +93,13 @@ pub fn refresh_file_sets(spec: &mut Spec) {
     }
 }
 
+/// Gives the shared template another good text. None if the spec has no templates.
+pub fn change_shared_template(spec: &mut Spec) -> Option<()> {
+    let text = format!("{}+", spec.files.templates.get(SHARED_TEMPLATE)?.trim_end());
+    set_shared_template_text(spec, &text);
+    Some(())
+}
+
 pub fn has_templates(spec: &Spec) -> bool {
     spec.files.templates.contains_key(SHARED_TEMPLATE)
 }

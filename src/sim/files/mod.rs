@@ -4,7 +4,10 @@ mod manifests;
 #[cfg(test)]
 mod tests;
 
-pub use manifests::{add_services_with_config_files, random_file_faults, refresh_file_sets, set_shared_template_text};
+pub use manifests::{
+    add_services_with_config_files, change_shared_template, has_bad_template, random_file_faults, refresh_file_sets,
+    set_shared_template_text,
+};
 
 use super::check::Invariant;
 use super::faults::Fault;

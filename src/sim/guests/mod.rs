@@ -16,7 +16,7 @@ mod tests;
 mod volume_tests;
 mod volumes;
 
-pub use schedule::{GuestFault, guest_schedule};
+pub use schedule::{GuestFault, add_guest, guest_schedule};
 pub use tasks::GuestTask;
 
 use super::check::Invariant;

@@ -47,6 +47,16 @@ pub enum GuestFault {
 /// otherwise it is a file in a shared directory.
 pub(super) fn guest_cluster(host_count: usize, is_replicated: bool, freezes_on_quorum_loss: bool) -> Spec {
     let mut spec = Spec::with_voters(&["n1", "n2", "n3"][..host_count]);
+    add_guest(&mut spec, is_replicated, freezes_on_quorum_loss);
+    spec.cluster.fencing.timeout = Duration::from_secs(5);
+    spec.cluster.fencing.max_fences = 20;
+    for device in spec.devices.values_mut() {
+        device.check_interval = Duration::from_secs(5);
+    }
+    spec
+}
+
+pub fn add_guest(spec: &mut Spec, is_replicated: bool, freezes_on_quorum_loss: bool) {
     let resource = spec.add_resource(GUEST_NAME);
     resource.agent = GUEST_AGENT.parse().expect("it is an agent");
     resource.params = [("uuid".to_owned(), "1".to_owned())].into();
@@ -67,12 +77,6 @@ pub(super) fn guest_cluster(host_count: usize, is_replicated: bool, freezes_on_q
     let disks = [(disk_id(), GuestDisk { location: disk_location, size: Some(SizeMib(8)), image })].into();
     let guest_spec = Guest { uuid: "1".into(), disks, shutdown_timeout: Duration::from_secs(2), ..Guest::default() };
     spec.guests.all.insert(guest_id(), Arc::new(guest_spec));
-    spec.cluster.fencing.timeout = Duration::from_secs(5);
-    spec.cluster.fencing.max_fences = 20;
-    for device in spec.devices.values_mut() {
-        device.check_interval = Duration::from_secs(5);
-    }
-    spec
 }
 
 pub fn guest_schedule(seed: u64, host_count: usize) -> Schedule {

@@ -9,4 +9,4 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 
-pub use schedule::stateless_schedule;
+pub use schedule::{add_address, stateless_schedule};

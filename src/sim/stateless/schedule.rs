@@ -97,3 +97,14 @@ fn random_other_fault(spec: &Spec, rng: &mut Rng) -> Fault {
         _ => random_fault(spec, &BTreeMap::new(), spec.nodes.len(), rng),
     }
 }
+
+/// Gives a stateless service an address, as its field `address` does.
+pub fn add_address(spec: &mut Spec, service: &str, address: &str) {
+    let name = format!("{service}-address");
+    let resource = spec.add_resource(&name);
+    resource.agent = AgentRef::Ocf { provider: "heartbeat".into(), name: "IPaddr2".into() };
+    resource.params.insert("ip".into(), address.into());
+    spec.stateless.insert(name.as_str().into());
+    spec.add_order(&name, service);
+    spec.add_colocation(&name, service, Strength::Required, 1);
+}

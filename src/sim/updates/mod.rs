@@ -2,6 +2,7 @@
 
 mod checks;
 mod schedule;
+mod symptoms;
 #[cfg(test)]
 mod tests;
 

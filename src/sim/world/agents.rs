@@ -14,6 +14,9 @@ use std::time::Duration;
 /// `state` parameter, as for the OCF agent Dummy.
 pub type ServiceId = Arc<str>;
 
+/// A service with this parameter fails every start.
+pub const MISTYPED_PARAMETER: &str = "typo";
+
 /// The maximum duration of a slow agent action, in ms. It is just below the action timeout of 3 s.
 const MAX_SLOW_ACTION_MS: u64 = 2_900;
 /// How often the start of an address looks whether it has a lease, in ms.
@@ -239,6 +242,9 @@ impl Sim {
             .remove(&fault_key)
             .or(self.hosts[host].permanent_action_faults.get(&fault_key).copied());
         let mut behavior = behavior.unwrap_or(SimulatedBehavior::Works);
+        if request.kind == ActionKind::Start && request.definition.resource.params.contains_key(MISTYPED_PARAMETER) {
+            behavior = SimulatedBehavior::Fails;
+        }
         let installed_files = if self.hosts[host].agent_exec_fails_until_ms > self.now_ms {
             Err(())
         } else {

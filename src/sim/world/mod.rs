@@ -20,6 +20,7 @@ pub use trace::{TraceLevel, TraceLine};
 
 use super::check::{Invariant, InvariantChecker, Violation};
 use super::faults::Fault;
+use super::known_violations::KnownViolation;
 use super::pair::SimPair;
 use super::rng::Rng;
 use super::schedule::{PlannedFault, Schedule};
@@ -67,6 +68,7 @@ pub struct RunStats {
     pub reload_count: u64,
     /// The number of live migrations.
     pub migration_count: u64,
+    pub known_violations: BTreeSet<KnownViolation>,
 }
 
 /// One simulated cluster.
@@ -95,7 +97,8 @@ pub struct Sim {
     pub log: SimLog,
     /// How much longer than usual a write to a log takes, in ms.
     pub extra_write_ms: u64,
-    pub clients: crate::availability::SimClients,
+    pub clients: crate::clients::SimClients,
+    pub operator: crate::operator::SimOperator,
     pub forge: SimForge,
     /// None unless the first commit has `pair`.
     pub pair: Option<SimPair>,
@@ -162,6 +165,7 @@ impl Sim {
             voters_changed_at_ms: 0,
             extra_write_ms: 0,
             clients: Default::default(),
+            operator: Default::default(),
             hosts,
             cut_links: BTreeMap::new(),
             tcp_cut_links: BTreeSet::new(),
@@ -204,6 +208,9 @@ impl Sim {
         self.faults = schedule.faults.clone();
         self.stats.fault_count = schedule.faults.len() as u64;
         self.uses_long_stable_period = self.rng.chance_percent(LONG_STABLE_PERIOD_RUN_PERCENT);
+        self.clients.is_watching = true;
+        self.operator.checks_pushes = true;
+        self.operator.forces = self.rng.one_in(2);
         let now_ms = self.now_ms;
         for (fault_index, planned_fault) in schedule.faults.iter().enumerate() {
             self.enqueue(planned_fault.at_ms.saturating_sub(now_ms), SimEvent::InjectFault(fault_index));
@@ -345,7 +352,7 @@ impl Sim {
     }
 
     /// Returns the first violation that a checker has reported since the last call.
-    fn take_violation(&mut self) -> Result<(), Violation> {
+    pub fn take_violation(&mut self) -> Result<(), Violation> {
         match self.first_violation.take() {
             Some(violation) => Err(violation),
             None => Ok(()),
@@ -393,7 +400,12 @@ impl Sim {
 
     /// Injects a fault immediately.
     pub fn inject_fault(&mut self, fault: Fault) {
-        self.faults.push(PlannedFault { at_ms: self.now_ms, fault });
+        self.note_fault(fault);
         self.apply_fault(self.faults.len() - 1);
+    }
+
+    /// Tells the checkers of a fault that the caller carries out itself.
+    pub fn note_fault(&mut self, fault: Fault) {
+        self.faults.push(PlannedFault { at_ms: self.now_ms, fault });
     }
 }

@@ -146,6 +146,7 @@ impl Sim {
                 events.extend(lease_renewal);
                 events.extend(self.leadership_confirmation(host));
             }
+            events.extend(self.symptoms_on(host).map(NodeEvent::Symptoms));
             self.step_daemon(host, events);
         }
         self.check_isolated_hosts();

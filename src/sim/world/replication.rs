@@ -7,6 +7,7 @@ use super::agents::{ServiceId, instance_service_id, is_claim_for_service, resour
 use super::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
 use crate::check::Invariant;
 use hafen_model::{ActionKind, AgentRequest, ResourceId, Role};
+use hafen_operator::types::Operation;
 use hafen_reconcile::NodeEvent;
 use hafen_state::FirstPrimary;
 use hafen_state::{Command, Feature, Membership, Phase, State};
@@ -335,28 +336,19 @@ impl Sim {
             if let Some(node) = online_nodes.first()
                 && online_nodes.iter().all(|candidate| state.may_lack_writes(spec, resource, candidate))
             {
-                let resource = resource.clone();
-                let node = (*node).clone();
-                let by = "ann".into();
-                _ = self.submit_as_operator(vec![Command::AcceptLoss { resource, node, by, reason: String::new() }]);
+                let (resource, node) = (resource.to_string(), node.to_string());
+                self.run_command(Operation::Promote { resource, node, accept_loss: true });
             }
         }
     }
 
     /// Simulates an operator who allows all diverged replicas to discard their extra writes and rejoin.
     pub fn operator_allows_replica_rejoins(&mut self) {
-        let mut commands = Vec::new();
-        for (resource, primary_record) in &self.newest_state().primaries {
+        let state = self.newest_state().clone();
+        for (resource, primary_record) in &state.primaries {
             for node in &primary_record.diverged {
-                commands.push(Command::AllowRejoin {
-                    resource: resource.clone(),
-                    node: node.clone(),
-                    by: "ann".into(),
-                });
+                self.run_command(Operation::Rejoin { resource: resource.to_string(), node: node.to_string() });
             }
-        }
-        if !commands.is_empty() {
-            _ = self.submit_as_operator(commands);
         }
     }
 }

@@ -60,6 +60,23 @@ fn fencing_needs_a_suspect_node_another_online_executor_and_the_listed_devices()
     assert!(matches!(fixture.try_apply(fence_of_other_boot), Err(Refusal::StaleIncarnation { .. })));
 }
 
+hafen_model::found_by!(planted_fence_hits_next_boot, FenceHitsNextBoot, a_late_request_to_fence_spares_the_next_boot);
+
+#[test]
+fn a_late_request_to_fence_spares_the_next_boot() {
+    let mut fixture = StateFixture::new();
+    let request = Command::FenceBoot {
+        node: "n3".into(),
+        boot: incarnation("n3", 1, 1).boot,
+        test_level: None,
+        by: "ann".into(),
+        reason: "it hangs".into(),
+        expires_ms: None,
+    };
+    fixture.reboot("n3", 2);
+    assert!(matches!(fixture.try_apply(request), Err(Refusal::StaleIncarnation { .. })));
+}
+
 #[test]
 fn a_second_fence_attempt_waits_for_the_deadline_of_the_first() {
     let mut fixture = StateFixture::new();

@@ -5,7 +5,7 @@ use crate::faults::FOREVER_MS;
 use hafen_model::{QuorumLoss, found_by};
 
 fn primary(sim: &Sim) -> Option<usize> {
-    sim.answering_host(&"dir".into())
+    sim.answering_host(&sim.spec, &"dir".into())
 }
 
 fn break_devices(sim: &mut Sim, host: usize, duration_ms: u64) {

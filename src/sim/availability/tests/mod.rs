@@ -3,8 +3,8 @@
 mod databases;
 mod scenarios;
 
-use super::HICCUP_MS;
 use super::schedule::{ClusterKind, DEVICE_LATENCY_MS, SERVICES};
+use crate::clients::HICCUP_MS;
 use crate::faults::Fault;
 use crate::testing::{for_each_seed, run_for, settled_sim};
 use crate::world::Sim;
@@ -85,7 +85,7 @@ impl Clients<'_> {
     }
 
     fn is_answering(&self, service: usize) -> bool {
-        self.sim.answering_host(&SERVICES[service].into()).is_some()
+        self.sim.answering_host(&self.sim.spec, &SERVICES[service].into()).is_some()
     }
 
     fn service_id(&self, service: usize) -> ServiceId {

@@ -273,7 +273,7 @@ fn storage_stops_only_after_the_lost_node_of_its_client_is_fenced() {
 fn a_stopped_daemon_leaves_services_in_maintenance_running_and_is_not_fenced_at_its_end() {
     for kind in [ClusterKind::ThreeNodes, ClusterKind::Watchdogs, ClusterKind::Pair] {
         let settled = settled_sim(kind.spec(), |_| {});
-        let host = settled.answering_host(&"web".into()).unwrap();
+        let host = settled.answering_host(&settled.spec, &"web".into()).unwrap();
         let node = settled.hosts[host].name.clone();
         for scope in [OverrideScope::Cluster, OverrideScope::Node(node), OverrideScope::Resource("web".into())] {
             let mut sim = settled.clone();

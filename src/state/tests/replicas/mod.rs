@@ -116,6 +116,12 @@ hafen_model::found_by!(
     a_replica_is_not_in_sync_after_a_time_without_promote_if
 );
 
+hafen_model::found_by!(
+    planted_suspect_stays_in_sync,
+    SuspectStaysInSync,
+    a_suspect_replica_is_behind_until_it_is_asked_again
+);
+
 #[test]
 fn a_suspect_replica_is_behind_until_it_is_asked_again() {
     let mut fixture = replicated_cluster();

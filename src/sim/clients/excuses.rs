@@ -1,0 +1,273 @@
+//! The one list of excuses for an outage. A wait for an operator that is not on it is a violation.
+
+use super::is_promotable;
+use crate::operator::has_mistyped_parameter;
+use crate::world::Sim;
+use crate::world::agents::{MISTYPED_PARAMETER, SimulatedBehavior, is_claim_for_service, resource_service_id};
+use hafen_model::{NodeId, ResourceId, Spec, Strength, TargetRole};
+use hafen_state::deploy::rollout::Trial;
+use hafen_state::{Claim, ClaimKey, Membership, Override, OverrideKind, OverrideScope, State};
+use std::collections::BTreeSet;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Excuse {
+    // The table "Where safety wins" of docs/safety.md.
+    LostNodeCannotBeFenced,
+    NoReplicaInSync,
+    OtherCopyMayBeNewer,
+    StopFailed,
+    /// Also for a node of a pair that cannot fence its peer.
+    NoQuorum,
+    // What somebody has asked for.
+    Operator,
+    Manifest,
+    /// The manifest's `joinGrace`.
+    NodeMayStillBoot,
+    // What promise 25 assumes.
+    NoHealthyNode,
+    FaultWithoutLimit,
+}
+
+/// Which constraints tie resources together.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ties {
+    SameNode,
+    All,
+}
+
+impl Sim {
+    /// Why a service may be down now. It shares the excuses of all resources that are tied to it.
+    pub fn excuse_for_outage(&self, spec: &Spec, name: &ResourceId) -> Option<Excuse> {
+        if self.has_fault_without_limit() {
+            return Some(Excuse::FaultWithoutLimit);
+        }
+        if !(0..self.hosts.len()).any(|host| self.is_host_healthy(host)) {
+            return Some(Excuse::NoQuorum);
+        }
+        let related = tied_resources(spec, name, Ties::All);
+        // Nothing that has served may come to wait for something new.
+        let is_new =
+            |name: &ResourceId| self.watched(spec, name).is_none_or(|it| it.host.is_none() && !it.is_successor);
+        if is_new(name) && related.iter().any(|other| self.is_unprobed_by_lost_host(spec, other)) {
+            return Some(Excuse::LostNodeCannotBeFenced);
+        }
+        related.iter().find_map(|other| self.own_excuse(spec, other, !is_new(other)))
+    }
+
+    fn watched(&self, spec: &Spec, name: &ResourceId) -> Option<&super::WatchedService> {
+        self.clients.services.get(&resource_service_id(name, spec.resources.get(name)?))
+    }
+
+    fn own_excuse(&self, spec: &Spec, name: &ResourceId, has_served: bool) -> Option<Excuse> {
+        let state = self.newest_state();
+        if state.overrides.values().any(|override_| self.keeps_down(spec, override_, name)) {
+            return Some(Excuse::Operator);
+        }
+        if self.is_kept_down_by_manifest(spec, name) {
+            return Some(Excuse::Manifest);
+        }
+        let id = resource_service_id(name, &spec.resources[name]);
+        for (key, claim) in &state.claims {
+            if !is_claim_for_service(state, &key.instance, claim, &id) && key.instance.resource != *name {
+                continue;
+            }
+            let host = self.host_index(&key.node);
+            if claim.failure.as_ref().is_some_and(|it| it.blocked || (it.fence && !self.can_be_fenced(spec, host))) {
+                return Some(Excuse::StopFailed);
+            }
+            if self.is_lost_for_long(spec, host) && self.needs_fencing_to_move(spec, name, key, claim) {
+                return Some(Excuse::LostNodeCannotBeFenced);
+            }
+            if self.is_within_join_grace(spec, host) {
+                return Some(Excuse::NodeMayStillBoot);
+            }
+        }
+        let is_successor = self.watched(spec, name).is_some_and(|watched| watched.is_successor);
+        if has_served && !is_successor && self.is_unprobed_by_lost_host(spec, name) {
+            return Some(Excuse::LostNodeCannotBeFenced);
+        }
+        self.excuse_of_nodes(spec, name)
+    }
+
+    fn keeps_down(&self, spec: &Spec, override_: &Override, name: &ResourceId) -> bool {
+        match (&override_.kind, &override_.scope) {
+            (OverrideKind::Stop | OverrideKind::Maintenance, OverrideScope::Resource(other)) => {
+                spec.primitives_of(other).contains(&name)
+            }
+            (OverrideKind::Maintenance, OverrideScope::Cluster) => true,
+            (OverrideKind::Maintenance, OverrideScope::Node(node)) => {
+                self.newest_state().claim_on(name, node).is_some()
+            }
+            _ => false,
+        }
+    }
+
+    fn is_kept_down_by_manifest(&self, spec: &Spec, name: &ResourceId) -> bool {
+        let state = self.newest_state();
+        let resource = &spec.resources[name];
+        let is_stopped_by_failure = state.history.iter().any(|(key, it)| key.instance.resource == *name && it.stopped);
+        let has_bad_files = spec.files.of_resource(name).is_some() && crate::files::has_bad_template(spec);
+        let is_past_deadline = match state.rollout.trial {
+            Trial::On { until_ms, .. } => until_ms <= state.now_ms,
+            Trial::Failed { .. } => true,
+            Trial::Off | Trial::Passed { .. } => false,
+        };
+        let is_rollback_due =
+            is_past_deadline && state.last_good_spec().is_some_and(|spec| !has_mistyped_parameter(spec));
+        let has_bad_parameter = resource.params.contains_key(MISTYPED_PARAMETER) && !is_rollback_due;
+        resource.target_role == TargetRole::Stopped
+            || has_bad_parameter
+            || !resource.managed
+            || is_stopped_by_failure
+            || state.halted.contains(name)
+            || has_bad_files
+    }
+
+    /// Whether a host is away, and only an operator can end its boot.
+    fn is_lost_for_long(&self, spec: &Spec, host: usize) -> bool {
+        let node = self.newest_state().nodes.get(&self.hosts[host].name);
+        let has_ended = node.is_some_and(|node| matches!(node.membership, Membership::Fenced | Membership::Left));
+        !self.is_host_healthy(host) && !has_ended && !self.can_be_fenced(spec, host)
+    }
+
+    /// Whether a host is away, and no daemon has run long enough to tell that from a slow boot.
+    fn is_within_join_grace(&self, spec: &Spec, host: usize) -> bool {
+        let Some(watched) = self.clients.hosts.get(&host) else { return false };
+        if self.is_host_healthy(host) {
+            return false;
+        }
+        let grace_ms = spec.cluster.join_grace.as_millis() as u64;
+        let healthy_hosts = (0..self.hosts.len()).filter(|other| self.is_host_healthy(*other));
+        let mut daemons = healthy_hosts.filter_map(|other| self.hosts[other].daemon.as_ref());
+        daemons.all(|it| it.started_at_ms >= watched.healthy_at_ms && self.now_ms < it.started_at_ms + grace_ms)
+    }
+
+    fn can_be_fenced(&self, spec: &Spec, host: usize) -> bool {
+        let state = self.newest_state();
+        let machine = &self.hosts[host];
+        let attempt_count = state.attempts.values().filter(|attempt| attempt.node == machine.name).count();
+        let (Some(definition), Some(node)) = (spec.nodes.get(&machine.name), state.nodes.get(&machine.name)) else {
+            return false;
+        };
+        if state.is_node_in_maintenance(&machine.name) {
+            return false;
+        }
+        definition.fencing.iter().any(|level| {
+            level.iter().all(|device| match spec.devices.get(device) {
+                Some(settings) if settings.is_watchdog() => node.watchdog.is_some(),
+                Some(_) => machine.device_works(device) && attempt_count < spec.cluster.fencing.max_fences as usize,
+                None => false,
+            })
+        })
+    }
+
+    /// Another replica may run beside a lost one, and a stateless service beside its lost copy.
+    fn needs_fencing_to_move(&self, spec: &Spec, name: &ResourceId, key: &ClaimKey, claim: &Claim) -> bool {
+        if spec.stateless.contains(name) {
+            let id = resource_service_id(name, &spec.resources[name]);
+            let host = self.clients.hosts.get(&self.host_index(&key.node));
+            return host.is_some_and(|host| host.permanent_addresses.contains(&id));
+        }
+        match spec.clone_of(name) {
+            Some(_) if is_promotable(spec, name) => claim.may_be_promoted(),
+            Some((_, clone)) => clone.globally_unique || clone.max == Some(1),
+            None => true,
+        }
+    }
+
+    /// Whether a lost node may run a service without a claim, because it had not probed it when it was lost.
+    fn is_unprobed_by_lost_host(&self, spec: &Spec, name: &ResourceId) -> bool {
+        for (host, watched) in &self.clients.hosts {
+            let node = &self.hosts[*host].name;
+            if let Some(index) = watched.state_when_lost
+                && self.is_lost_for_long(spec, *host)
+                && spec.resource_nodes().any(|other| other == node)
+                && !knows_service(&self.states[index], node, spec, name)
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Whether any node is left for a resource and for all that must run with it.
+    fn excuse_of_nodes(&self, spec: &Spec, name: &ResourceId) -> Option<Excuse> {
+        let state = self.newest_state();
+        let mut nodes = BTreeSet::from_iter(spec.resource_nodes());
+        let together = tied_resources(spec, name, Ties::SameNode);
+        for other in &together {
+            nodes = &nodes & &spec.nodes_without_ban(other);
+        }
+        nodes.retain(|node| together.iter().all(|other| self.can_run(spec, other, self.host_index(node))));
+        if nodes.is_empty() {
+            return Some(Excuse::NoHealthyNode);
+        }
+        nodes.retain(|node| !state.overrides.values().any(|override_| bans(spec, override_, &together, node)));
+        if nodes.is_empty() {
+            return Some(Excuse::Operator);
+        }
+        for other in together.iter().filter(|other| spec.files.tracks_replicas(other)) {
+            nodes.retain(|node| !state.may_lack_writes(spec, other, node));
+        }
+        if nodes.is_empty() {
+            return Some(Excuse::NoReplicaInSync);
+        }
+        for (disk, _) in together.iter().flat_map(|other| spec.disks_of(other)) {
+            nodes.retain(|node| state.disks.get(disk).is_none_or(|disk| disk.unusable_reason(node).is_none()));
+        }
+        nodes.is_empty().then_some(Excuse::OtherCopyMayBeNewer)
+    }
+
+    fn can_run(&self, spec: &Spec, name: &ResourceId, host: usize) -> bool {
+        let machine = &self.hosts[host];
+        let id = resource_service_id(name, &spec.resources[name]);
+        let is_broken = |((other, _), behavior): (&(_, _), &SimulatedBehavior)| {
+            *other == id && *behavior != SimulatedBehavior::Works
+        };
+        self.is_host_healthy(host)
+            && machine.agent_exec_fails_until_ms <= self.now_ms
+            && !self.lacks_cable(host, name)
+            && !machine.permanent_action_faults.iter().any(is_broken)
+    }
+}
+
+/// Whether the log knew of a node whether it runs this service, under any name and with any parameters.
+pub fn knows_service(state: &State, node: &NodeId, spec: &Spec, name: &ResourceId) -> bool {
+    let id = resource_service_id(name, &spec.resources[name]);
+    let mut resources = state.spec().into_iter().flat_map(|spec| &spec.resources);
+    let Some((old_name, _)) = resources.find(|(name, resource)| resource_service_id(name, resource) == id) else {
+        return false;
+    };
+    !state.awaits_probe(old_name, node)
+}
+
+fn bans(spec: &Spec, override_: &Override, resources: &BTreeSet<ResourceId>, node: &NodeId) -> bool {
+    match (&override_.kind, &override_.scope) {
+        (OverrideKind::Drain | OverrideKind::Maintenance | OverrideKind::Shutdown, OverrideScope::Node(other)) => {
+            other == node
+        }
+        (OverrideKind::Ban { node: other }, OverrideScope::Resource(name)) => {
+            other == node && spec.primitives_of(name).iter().any(|name| resources.contains(*name))
+        }
+        _ => false,
+    }
+}
+
+/// A resource, and all that constraints tie to it, directly or through others.
+pub(super) fn tied_resources(spec: &Spec, name: &ResourceId, ties: Ties) -> BTreeSet<ResourceId> {
+    let mut sets = Vec::from_iter(spec.groups.keys().map(|group| spec.primitives_of(group)));
+    for colocation in spec.colocations.values().filter(|colocation| colocation.strength == Strength::Required) {
+        sets.push(
+            [spec.primitives_of(&colocation.resource.resource), spec.primitives_of(&colocation.with.resource)].concat(),
+        );
+    }
+    for order in spec.orders.values().filter(|_| ties == Ties::All) {
+        sets.push([spec.primitives_of(&order.first.resource), spec.primitives_of(&order.then.resource)].concat());
+    }
+    let mut tied = BTreeSet::from([name.clone()]);
+    while let Some(position) = sets.iter().position(|set| set.iter().any(|member| tied.contains(*member))) {
+        tied.extend(sets.swap_remove(position).into_iter().cloned());
+    }
+    tied.retain(|name| spec.resources.contains_key(name));
+    tied
+}

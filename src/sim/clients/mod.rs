@@ -1,0 +1,264 @@
+//! The clients of all services. They check promises 25 and 26 in every schedule: a service that can safely run does so
+//! in time, and a fault elsewhere stops no healthy service.
+//!
+//! They judge by what truly runs. `excuses` lists all that may keep a service down, and `faults` says what each fault
+//! may disturb.
+
+mod excuses;
+mod faults;
+
+pub use excuses::knows_service;
+pub use faults::HICCUP_MS;
+
+use crate::known_violations::Finding;
+use crate::world::agents::{MISTYPED_PARAMETER, ServiceId, instance_service_id, resource_service_id};
+use crate::world::{HEARTBEAT_INTERVAL_MS, Sim};
+use excuses::Excuse;
+use hafen_model::{ActionKind, AgentRequest, ResourceId, Spec};
+use hafen_reconcile::{LostLinks, NodeEvent};
+use hafen_state::{ClientLink, State};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+// The times of docs/safety.md.
+const RECOVERY_WITH_DEVICES_MS: u64 = 15_000;
+const RECOVERY_WITH_WATCHDOGS_MS: u64 = 30_000;
+const RECOVERY_IN_PAIR_MS: u64 = 40_000;
+const EXTRA_TIME_IF_SLOW_MS: u64 = 20_000;
+const MAX_RETRY_PAUSE_MS: u64 = 30_000;
+
+/// The resources that need the clients' cable.
+const ADDRESSES: [&str; 4] = ["web", "db", "mail", "vip"];
+
+#[derive(Debug, Clone, Default)]
+pub struct SimClients {
+    pub is_watching: bool,
+    services: BTreeMap<ServiceId, WatchedService>,
+    hosts: BTreeMap<usize, WatchedHost>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct WatchedService {
+    /// The host that gave the last answer. None if there has been none.
+    host: Option<usize>,
+    is_answering: bool,
+    /// When it last answered, or had an excuse not to.
+    justified_at_ms: u64,
+    /// When it was last seen down, after an answer.
+    failed_at_ms: Option<u64>,
+    /// It has come with a commit that removed a running service.
+    is_successor: bool,
+    /// The stop or demotion that ends it was judged when it began.
+    is_stopping: bool,
+    excuse: Option<Excuse>,
+    /// Its outage is a known violation.
+    is_reported: bool,
+}
+
+#[derive(Debug, Clone, Default)]
+struct WatchedHost {
+    healthy_at_ms: u64,
+    /// The index in `Sim::states` of the state at the first request after that time.
+    state_when_lost: Option<usize>,
+    /// When it had last been away for longer than a hiccup.
+    troubled_at_ms: Option<u64>,
+    /// Its addresses without a lifetime, when it was last up.
+    permanent_addresses: Vec<ServiceId>,
+}
+
+impl Sim {
+    /// Sends a request to each deployed service. Called once per heartbeat interval.
+    pub fn check_availability(&mut self) {
+        if !self.clients.is_watching {
+            return;
+        }
+        let Some(spec) = self.newest_state().spec().cloned() else { return };
+        for host in 0..self.hosts.len() {
+            self.watch_host(host);
+        }
+        let deployed = BTreeMap::from_iter(
+            spec.resources.iter().map(|(name, resource)| (resource_service_id(name, resource), name)),
+        );
+        let mut has_lost_service = false;
+        self.clients.services.retain(|id, service| {
+            has_lost_service |= service.is_answering && !deployed.contains_key(id);
+            deployed.contains_key(id)
+        });
+        for (id, name) in deployed {
+            let new_service =
+                WatchedService { justified_at_ms: self.now_ms, is_successor: has_lost_service, ..Default::default() };
+            let previous = self.clients.services.entry(id.clone()).or_insert(new_service).clone();
+            let service = self.watch_service(&spec, name, previous);
+            self.clients.services.insert(id, service);
+        }
+    }
+
+    fn watch_host(&mut self, host: usize) {
+        let mut watched = self
+            .clients
+            .hosts
+            .remove(&host)
+            .unwrap_or_else(|| WatchedHost { healthy_at_ms: self.now_ms, ..WatchedHost::default() });
+        if self.is_host_healthy(host) {
+            watched.healthy_at_ms = self.now_ms;
+            watched.state_when_lost = None;
+        } else {
+            watched.state_when_lost.get_or_insert(self.states.len() - 1);
+            if !self.hosts[host].is_up || self.now_ms > watched.healthy_at_ms + HICCUP_MS + HEARTBEAT_INTERVAL_MS {
+                watched.troubled_at_ms = Some(self.now_ms);
+            }
+        }
+        if self.hosts[host].is_up {
+            watched.permanent_addresses.clear();
+            for (id, service) in &self.hosts[host].services {
+                if service.expires_at_ms.is_none() && service.definition.resource.agent.is_floating_address() {
+                    watched.permanent_addresses.push(Arc::clone(id));
+                }
+            }
+        }
+        self.clients.hosts.insert(host, watched);
+    }
+
+    fn is_host_healthy(&self, host: usize) -> bool {
+        self.has_majority(host) && self.hosts[host].disk_stalled_until_ms <= self.now_ms
+    }
+
+    fn watch_service(&mut self, spec: &Spec, name: &ResourceId, mut service: WatchedService) -> WatchedService {
+        if let Some(host) = self.answering_host(spec, name) {
+            let id = resource_service_id(name, &spec.resources[name]);
+            let is_stopping = self.runs_action(host, &id, &[ActionKind::Stop, ActionKind::Demote]);
+            return WatchedService {
+                host: Some(host),
+                is_answering: true,
+                justified_at_ms: self.now_ms,
+                failed_at_ms: service.failed_at_ms,
+                is_stopping,
+                ..WatchedService::default()
+            };
+        }
+        if let Some(host) = service.host {
+            // A host that is cut off or paused gives no answer either, but nothing has ended its service.
+            let has_just_failed = std::mem::take(&mut service.is_answering);
+            if has_just_failed && !service.is_stopping && !self.runs_in_serving_role(spec, name, host) {
+                self.check_may_interrupt(spec, name, host);
+            }
+            service.failed_at_ms = Some(self.now_ms);
+        }
+        let excuse = self.excuse_for_outage(spec, name);
+        if std::mem::replace(&mut service.excuse, excuse) != excuse {
+            self.trace_step(|| format!("{name} is down; excuse: {excuse:?}"));
+        }
+        if excuse.is_some() {
+            service.justified_at_ms = self.now_ms;
+        }
+        let since_ms = service.justified_at_ms.max(self.last_event_at_ms());
+        if !service.is_reported && self.now_ms > since_ms + self.recovery_time_ms() {
+            service.is_reported = true;
+            self.report_finding(Finding::StaysDown { resource: name.clone(), duration_ms: self.now_ms - since_ms });
+        }
+        service
+    }
+
+    /// A quick restart would fall between two requests.
+    pub fn check_action_spares_healthy_service(&mut self, host: usize, request: &AgentRequest) {
+        if !matches!(request.kind, ActionKind::Stop | ActionKind::Demote) {
+            return;
+        }
+        let id = instance_service_id(&request.instance, &request.definition);
+        let Some(spec) = self.newest_state().spec().cloned() else { return };
+        let Some(service) = self.clients.services.get_mut(&id) else { return };
+        if service.is_answering && service.host == Some(host) {
+            service.is_stopping = true;
+            self.check_may_interrupt(&spec, &request.instance.resource, host);
+        }
+    }
+
+    fn check_may_interrupt(&mut self, spec: &Spec, name: &ResourceId, host: usize) {
+        if !self.may_be_interrupted(spec, name, host) {
+            self.report_finding(Finding::Interrupted { resource: name.clone(), host });
+        }
+    }
+
+    /// Whether a service is down without an excuse, and still has time.
+    pub fn are_clients_waiting(&self) -> bool {
+        let mut services = self.clients.services.values();
+        services.any(|service| !service.is_answering && service.excuse.is_none() && !service.is_reported)
+    }
+
+    /// The host on which a client gets an answer. Of a promotable clone, only the primary answers.
+    pub fn answering_host(&self, spec: &Spec, resource: &ResourceId) -> Option<usize> {
+        let id = resource_service_id(resource, spec.resources.get(resource)?);
+        for (host, machine) in self.hosts.iter().enumerate() {
+            if !self.runs_in_serving_role(spec, resource, host) {
+                continue;
+            }
+            let is_isolated =
+                (0..self.hosts.len()).all(|other| other == host || self.cut_links.contains_key(&(other, host)));
+            let is_hung = machine.machine_paused_until_ms > self.now_ms
+                || machine.permanent_action_faults.contains_key(&(id.clone(), ActionKind::Monitor));
+            let is_starting = self.runs_action(host, &id, &[ActionKind::Start]);
+            let is_broken = machine
+                .services
+                .get(&id)
+                .is_some_and(|service| service.definition.resource.params.contains_key(MISTYPED_PARAMETER));
+            if !is_isolated && !is_hung && !is_starting && !is_broken && !self.lacks_cable(host, resource) {
+                return Some(host);
+            }
+        }
+        None
+    }
+
+    fn runs_action(&self, host: usize, id: &ServiceId, kinds: &[ActionKind]) -> bool {
+        let mut actions = self.hosts[host].running_actions.values();
+        actions.any(|action| kinds.contains(&action.request.kind) && action.service_id() == *id)
+    }
+
+    fn runs_in_serving_role(&self, spec: &Spec, resource: &ResourceId, host: usize) -> bool {
+        let id = resource_service_id(resource, &spec.resources[resource]);
+        // The instances of a globally unique clone have a number after the id.
+        let mut instances = self.hosts[host].services.iter().filter(|(other, _)| other.split('#').next() == Some(&*id));
+        instances.any(|(_, service)| service.is_promoted == is_promotable(spec, resource))
+    }
+
+    /// The state in which this host was lost. None if it is healthy.
+    pub fn state_when_lost(&self, host: usize) -> Option<&State> {
+        Some(&self.states[self.clients.hosts.get(&host)?.state_when_lost?])
+    }
+
+    fn lacks_cable(&self, host: usize, resource: &ResourceId) -> bool {
+        self.hosts[host].is_cable_pulled && ADDRESSES.contains(&resource.as_str())
+    }
+
+    /// The nodes reach each other over another network.
+    pub fn set_cable_pulled(&mut self, host: usize, is_pulled: bool) {
+        self.hosts[host].is_cable_pulled = is_pulled;
+        let mut links = LostLinks::new();
+        if is_pulled {
+            links.insert(ClientLink::Interface("eth0".to_owned()), ADDRESSES.map(Into::into).into());
+        }
+        if self.is_daemon_responsive(host) {
+            self.step_daemon(host, [NodeEvent::LostLinks(links)]);
+        }
+    }
+
+    pub fn recovery_time_ms(&self) -> u64 {
+        let mut limit_ms = if self.pair.is_some() {
+            RECOVERY_IN_PAIR_MS
+        } else if self.has_watchdogs {
+            RECOVERY_WITH_WATCHDOGS_MS
+        } else {
+            RECOVERY_WITH_DEVICES_MS
+        };
+        if self.extra_write_ms > 0 || self.hosts.iter().any(|host| host.extra_delay_ms > 0) {
+            limit_ms += EXTRA_TIME_IF_SLOW_MS;
+        }
+        if self.newest_state().history.values().any(|history| history.start_failed || history.fail_count > 1) {
+            limit_ms += MAX_RETRY_PAUSE_MS;
+        }
+        limit_ms
+    }
+}
+
+fn is_promotable(spec: &Spec, resource: &ResourceId) -> bool {
+    spec.clone_of(resource).is_some_and(|(_, clone)| clone.promotable.is_some())
+}

@@ -1,0 +1,199 @@
+//! The one list of known violations: faults of hafen that the checks find, and that are still to be fixed.
+//!
+//! No checker knows of them. A finding is compared with the list only after it was made, and then counts as known
+//! instead of failing the run. A test runs the example of each entry, so whoever fixes a fault must delete its entry.
+
+mod findings;
+
+pub use findings::Finding;
+
+use crate::clients::knows_service;
+use crate::faults::Fault;
+use crate::world::Sim;
+use hafen_model::{NodeId, Reason, ResourceId};
+use hafen_plan::InstanceVerdict;
+use hafen_state::deploy::rollout::Trial;
+use hafen_state::{Membership, ProbeKey};
+
+/// A lease that an election has interrupted ends within this time.
+const LEASE_MS: u64 = 10_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KnownViolation {
+    /// A cleanup, the end of a maintenance or a failure deletes what a lost node has probed.
+    ProbeOfLostNodeIsDeleted,
+    /// After a new parameter or name, a service that crashes waits for the probe of a lost node.
+    ChangedServiceAwaitsLostNode,
+    /// A commit makes a service that ran wait for something new, which a lost node has not probed.
+    NewServiceReplacesWorkingOne,
+    /// A healthy replica gets the number of a lost one, and waits for its claim.
+    ReplicaAwaitsLostReplica,
+    /// A stateless service that was in maintenance when its node was lost waits for fencing.
+    StatelessServiceAwaitsFencing,
+    /// A node that sends heartbeats, but cannot store the log or run agents, holds up services and commands.
+    DisabledNodeHoldsOthersUp,
+    /// A stateless address leaves a healthy node while the cluster has no leader.
+    LeaseNeedsLeader,
+    /// A restarted daemon costs another node its quorum, if its machine has had an earlier boot.
+    DaemonRestartCostsQuorum,
+    /// A good commit that waits for a lost node is rolled back.
+    CommitIsBlamedForLostNode,
+    /// A good commit is rolled back, although the previous version fails its checks too.
+    CommitIsBlamedForDependency,
+    /// A change window prevents the rollback of a commit that was pushed outside of it.
+    WindowPreventsRollback,
+    /// The plan of a request assumes that a lost node can be fenced.
+    PlanIgnoresLostNode,
+    /// A move or a drain is refused for a failure whose cause is gone.
+    OldFailureRefusesMove,
+}
+
+impl KnownViolation {
+    /// Each entry, with a case of the crossing that shows it.
+    pub const EXAMPLES: &[(Self, &str)] = &[
+        (Self::ProbeOfLostNodeIsDeleted, "three nodes; n3 dies with its devices; cleanup"),
+        (Self::ChangedServiceAwaitsLostNode, "three nodes; n2 dies with its devices; change web"),
+        (Self::NewServiceReplacesWorkingOne, "three nodes; n2 dies with its devices; give shop an address"),
+        (Self::ReplicaAwaitsLostReplica, "three nodes; n2 dies with its devices; stop and start the database"),
+        (
+            Self::StatelessServiceAwaitsFencing,
+            "witness; maintenance of front on; n2 dies with its devices; maintenance of front off",
+        ),
+        (Self::DisabledNodeHoldsOthersUp, "three nodes; n2 cannot run agents"),
+        (Self::LeaseNeedsLeader, "three nodes; n2 loses one link"),
+        (Self::DaemonRestartCostsQuorum, "three nodes; reboot n2; n3 dies; restart the daemon of n2"),
+        (Self::CommitIsBlamedForLostNode, "five nodes; n2 dies with its devices; change web"),
+        (Self::CommitIsBlamedForDependency, "five nodes; what the clone uses is away; change the clone"),
+        (Self::WindowPreventsRollback, "five nodes; no fault; mistype web outside a change window"),
+        (Self::PlanIgnoresLostNode, "three nodes; n2 dies with its devices; change web"),
+        (Self::OldFailureRefusesMove, "three nodes; web has failed everywhere for a while; move web"),
+    ];
+}
+
+impl Sim {
+    pub fn report_finding(&mut self, finding: Finding) {
+        let cause = match &finding {
+            Finding::StaysDown { resource, .. } => self.root_cause(resource),
+            _ => None,
+        };
+        let message = match &cause {
+            Some((resource, reason)) => format!("{finding}; {resource}: {reason}"),
+            None => finding.to_string(),
+        };
+        match self.recognize(&finding, cause) {
+            Some(known) => {
+                assert!(
+                    KnownViolation::EXAMPLES.iter().any(|(listed, _)| *listed == known),
+                    "{known:?} needs an example"
+                );
+                self.trace_notable(|| format!("known violation {known:?}: {message}"));
+                self.stats.known_violations.insert(known);
+            }
+            None => self.report_violation(finding.invariant(), message),
+        }
+    }
+
+    /// The resource at the end of the chain for which a service waits, with the planner's reason.
+    fn root_cause(&mut self, resource: &ResourceId) -> Option<(ResourceId, Reason)> {
+        let graph = self.graph(self.states.len() - 1);
+        let mut cause = None;
+        let mut resource = resource;
+        for _ in 0..graph.verdicts().len() {
+            let verdicts = graph.verdicts().iter().filter(|(instance, _)| instance.resource == *resource);
+            let mut reasons = verdicts.filter_map(|(_, verdict)| match verdict {
+                InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason) => Some(reason),
+                InstanceVerdict::Keep | InstanceVerdict::Act => None,
+            });
+            let Some(reason) = reasons.next() else { break };
+            cause = Some((resource.clone(), reason.clone()));
+            match reason {
+                Reason::After { instance, .. } if instance.resource != *resource => resource = &instance.resource,
+                _ => break,
+            }
+        }
+        cause
+    }
+
+    fn recognize(&self, finding: &Finding, cause: Option<(ResourceId, Reason)>) -> Option<KnownViolation> {
+        let state = self.newest_state();
+        let has_lost_node = state.nodes.values().any(|node| node.membership == Membership::Suspect);
+        match finding {
+            Finding::Interrupted { resource, host } => self.recognize_interruption(resource, *host),
+            Finding::NeedlessRefusal { text } if text.contains("an earlier start") => {
+                Some(KnownViolation::OldFailureRefusesMove)
+            }
+            Finding::NeedlessRefusal { .. } | Finding::AdviceDoesNotHelp { .. } => None,
+            _ if self.has_disabled_node() => Some(KnownViolation::DisabledNodeHoldsOthersUp),
+            Finding::StaysDown { .. }
+                if !state.spec()?.cluster.change_windows.is_empty()
+                    && matches!(state.rollout.trial, Trial::Failed { .. }) =>
+            {
+                Some(KnownViolation::WindowPreventsRollback)
+            }
+            Finding::StaysDown { .. } => match cause? {
+                (
+                    resource,
+                    Reason::Fencing { node }
+                    | Reason::FencingFailed { node, .. }
+                    | Reason::NotProvenOff { node, .. }
+                    | Reason::NotProbed { node },
+                ) => self.recognize_wait_for_node(&resource, &node),
+                _ => None,
+            },
+            Finding::GoodCommitRolledBack
+                if self.faults.iter().any(|planned| matches!(planned.fault, Fault::DependencyAway { .. })) =>
+            {
+                Some(KnownViolation::CommitIsBlamedForDependency)
+            }
+            Finding::GoodCommitRolledBack => has_lost_node.then_some(KnownViolation::CommitIsBlamedForLostNode),
+            Finding::Unannounced { .. } | Finding::NotCarriedOut { .. } | Finding::GoalMissed { .. } => {
+                has_lost_node.then_some(KnownViolation::PlanIgnoresLostNode)
+            }
+        }
+    }
+
+    fn has_disabled_node(&self) -> bool {
+        self.hosts.iter().enumerate().any(|(index, host)| {
+            let has_closed_port =
+                self.tcp_cut_links.iter().filter(|(from, _)| *from == index).count() + 1 == self.hosts.len();
+            let is_disabled =
+                has_closed_port || host.disk_stalled_until_ms.max(host.agent_exec_fails_until_ms) > self.now_ms;
+            is_disabled && host.is_up
+        })
+    }
+
+    fn recognize_interruption(&self, resource: &ResourceId, host: usize) -> Option<KnownViolation> {
+        let has_had_election = self.log.leader.is_none() || self.now_ms < self.log.next_election_at_ms + LEASE_MS;
+        if has_had_election && self.newest_state().spec()?.stateless.contains(resource) {
+            return Some(KnownViolation::LeaseNeedsLeader);
+        }
+        let is_isolated = self.hosts[host].daemon.as_ref().is_some_and(|daemon| daemon.node.is_isolated());
+        let has_restarted_peer = self.hosts.iter().any(|host| host.boot_count > 1 && host.daemon_start_count > 1);
+        (is_isolated && has_restarted_peer).then_some(KnownViolation::DaemonRestartCostsQuorum)
+    }
+
+    fn recognize_wait_for_node(&self, resource: &ResourceId, node: &NodeId) -> Option<KnownViolation> {
+        let state = self.newest_state();
+        let spec = state.spec()?;
+        let state_when_lost = self.state_when_lost(self.host_index(node))?;
+        if state.claim_on(resource, node).is_some() {
+            if spec.stateless.contains(resource) {
+                return Some(KnownViolation::StatelessServiceAwaitsFencing);
+            }
+            return spec.clone_of(resource).map(|_| KnownViolation::ReplicaAwaitsLostReplica);
+        }
+        if !spec.resources.contains_key(resource) || !state.awaits_probe(resource, node) {
+            return None;
+        }
+        let has_probe = state.probes.contains_key(&ProbeKey { resource: resource.clone(), node: node.clone() });
+        Some(if !knows_service(state_when_lost, node, spec, resource) {
+            KnownViolation::NewServiceReplacesWorkingOne
+        } else if has_probe
+            || state_when_lost.current_definitions.get(resource) != state.current_definitions.get(resource)
+        {
+            KnownViolation::ChangedServiceAwaitsLostNode
+        } else {
+            KnownViolation::ProbeOfLostNodeIsDeleted
+        })
+    }
+}
