@@ -8,20 +8,18 @@
 mod claims;
 mod clock;
 mod commits;
-mod committed_entries;
 mod convergence;
 mod evidence;
 mod failed_stops;
 mod fenced_boots;
 mod leader;
 mod limits;
+mod log;
 mod needless_fencing;
 mod notices;
 mod order;
 mod quorum;
-mod refused;
 mod release;
-mod snapshot_replay;
 mod start_parameters;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@
 //! get lost, or may be committed much later with the next leader. Answers may never arrive. This is not Raft: it
 //! simulates the result of elections, but not their messages.
 //!
-//! Invariant, checked in `check::committed_entries`: committed entries are never lost, whoever leads next.
+//! Invariant, checked in `check::log::committed_entries`: committed entries are never lost, whoever leads next.
 
 use super::{Sim, SimEvent, TraceLevel};
 use hafen_model::LogIndex;

@@ -1,6 +1,6 @@
 //! Checks that committed entries are never lost.
 
-use super::Invariant;
+use crate::check::Invariant;
 use crate::world::Sim;
 
 impl Sim {

@@ -1,7 +1,7 @@
 //! Checks that a state machine that starts from a snapshot and applies the remaining log entries reaches a
 //! byte-identical state.
 
-use super::Invariant;
+use crate::check::Invariant;
 use crate::world::Sim;
 use hafen_model::LogIndex;
 use hafen_state::storage::snapshot;

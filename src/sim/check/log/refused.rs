@@ -1,6 +1,6 @@
 //! Checks that a refused command changes nothing.
 
-use super::Invariant;
+use crate::check::Invariant;
 use crate::world::Sim;
 use hafen_state::{Entry, Refusal, State};
 
@@ -9,7 +9,7 @@ use hafen_state::{Entry, Refusal, State};
 const MAX_REFUSALS_PER_SECOND: u32 = 40;
 
 impl Sim {
-    pub(super) fn check_refusal_changes_nothing(
+    pub(in crate::check) fn check_refusal_changes_nothing(
         &mut self,
         state_before: &State,
         state: &State,
