@@ -33,7 +33,7 @@ fn a_failed_stop_keeps_the_claim_and_a_cleanup_lets_it_be_tried_again() {
 #[test]
 fn a_start_that_began_before_its_failures_were_cleared_bans_no_node() {
     let clean_up: fn(&mut StateFixture) =
-        |fixture| _ = fixture.apply_ok(Command::ClearFailures { resource: None, node: None, by: "ann".into() });
+        |fixture| fixture.apply_ok(Command::ClearFailures { resource: None, node: None, by: "ann".into() });
     let push_fix: fn(&mut StateFixture) = |fixture| {
         fixture.manifests.resource_mut("db").params.insert("port".into(), "5433".into());
         fixture.push("fix");
