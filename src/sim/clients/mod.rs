@@ -192,8 +192,9 @@ impl Sim {
             if !self.runs_in_serving_role(spec, resource, host) {
                 continue;
             }
-            let is_isolated =
-                (0..self.hosts.len()).all(|other| other == host || self.cut_links.contains_key(&(other, host)));
+            // A node of a pair that continues alone has lost only its peer.
+            let is_isolated = !self.has_majority(host)
+                && (0..self.hosts.len()).all(|other| other == host || self.cut_links.contains_key(&(other, host)));
             let is_hung = machine.machine_paused_until_ms > self.now_ms
                 || machine.permanent_action_faults.contains_key(&(id.clone(), ActionKind::Monitor));
             let is_starting = self.runs_action(host, &id, &[ActionKind::Start]);
