@@ -141,8 +141,8 @@ impl Sim {
         let revision = Revision::new(format!("{:010x}{:030x}", self.last_unique_id, 0));
         commands.extend(self.promotion_score_commands());
         let is_already_target = self.newest_state().target.as_ref().is_some_and(|target| target.spec == digest);
-        // The first push may have come before a node joined.
-        if is_already_target && self.lacks_promotion_score() {
+        // The first push may have come before any node joined.
+        if is_already_target && self.lacks_promotion_scores() {
             _ = self.submit_as_operator(self.promotion_score_commands());
         }
         // Do not push if this spec is already the target, or if the cluster has rolled it back.
@@ -160,10 +160,10 @@ impl Sim {
         self.enqueue(1_000, SimEvent::PushPendingSpec);
     }
 
-    fn lacks_promotion_score(&self) -> bool {
+    fn lacks_promotion_scores(&self) -> bool {
         let mut nodes = self.newest_state().nodes.values();
         self.spec.resources.contains_key("drbd")
-            && nodes.any(|node| !node.permanent_attributes.contains_key(PROMOTION_SCORE))
+            && nodes.all(|node| !node.permanent_attributes.contains_key(PROMOTION_SCORE))
     }
 
     /// The promotion scores that the agents of promotable resources report for each node.
