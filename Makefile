@@ -53,11 +53,11 @@ book: deps-book ## build the manual in target/book; `make test` checks its links
 	mdbook build docs
 
 test: ## the quick tests and a few on real clusters, or all whose names contain ONLY=WORD; those with real clusters need root
-	@$(if $(ONLY),:,echo "On two cores the first run builds for about 8 minutes, and the tests take about 6." >&2)
+	@$(if $(ONLY),:,echo "On two cores the first run builds for about 8 minutes, and the tests take about 7." >&2)
 	@./e2e/deps.sh $(if $(ONLY),test,quick-test)
 	@./e2e/test.sh $(or $(ONLY),--quick)
 
-test-full: deps-test ## the tests that `make test` leaves out, except the long suites (20 minutes)
+test-full: deps-test ## the tests that `make test` leaves out, except the long suites (25 minutes)
 	@./e2e/test.sh --rest
 
 test-changed: ## the short forms of the long suites that test what has changed since BASE=origin/main (as root, minutes each)
