@@ -322,7 +322,8 @@ mod tests {
         cluster.colocate("app", "data", Strength::Required, 1);
         cluster.colocate("data", "lvm", Strength::Required, 1);
         let history = cluster.add_history("lvm@n1", 1);
-        (history.start_failed, history.retry_ms) = (true, u64::MAX);
+        history.start_failed = true;
+        history.retry_ms = u64::MAX;
         let obstacles = obstacles_on_node(&cluster.spec, &cluster.state, &"app".into(), &"n1".into());
         let last = obstacles.last().unwrap();
         assert_eq!(last.reason, "an earlier start of lvm on n1 has failed");

@@ -261,8 +261,10 @@ pub(super) fn tied_resources(spec: &Spec, name: &ResourceId, ties: Ties) -> BTre
             [spec.primitives_of(&colocation.resource.resource), spec.primitives_of(&colocation.with.resource)].concat(),
         );
     }
-    for order in spec.orders.values().filter(|_| ties == Ties::All) {
-        sets.push([spec.primitives_of(&order.first.resource), spec.primitives_of(&order.then.resource)].concat());
+    if ties == Ties::All {
+        for order in spec.orders.values() {
+            sets.push([spec.primitives_of(&order.first.resource), spec.primitives_of(&order.then.resource)].concat());
+        }
     }
     let mut tied = BTreeSet::from([name.clone()]);
     while let Some(position) = sets.iter().position(|set| set.iter().any(|member| tied.contains(*member))) {

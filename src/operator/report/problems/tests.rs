@@ -282,7 +282,8 @@ fn a_failed_service_names_the_drained_node_that_could_run_it() {
     let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
     cluster.add_resources(&["db"]).drain("n2").drain("n3").add_location("db", "n2", Strength::Forbidden, 0);
     let history = cluster.add_history("db@n1", 1);
-    (history.start_failed, history.retry_ms) = (true, u64::MAX);
+    history.start_failed = true;
+    history.retry_ms = u64::MAX;
     history.last_failure = "start of db@n1 failed: no such user".into();
     expect!["start of db on n1 failed: no such user. Next: read `hafen output db --node n1`, fix the cause, then run `hafen cleanup db`. To let db try n3, run `hafen undrain n3`"].assert_eq(&planned_status(&cluster, DEFAULT_CONTEXT).problems[0]);
 }
@@ -308,7 +309,8 @@ fn a_clone_that_runs_nowhere_is_the_cause_for_what_waits_for_a_replica() {
     cluster.add_order("relays", "app");
     cluster.probe_all().add_assignment("app@n1", Role::Started);
     let history = cluster.add_history("relay:0@n1", 1);
-    (history.start_failed, history.retry_ms) = (true, u64::MAX);
+    history.start_failed = true;
+    history.retry_ms = u64::MAX;
     history.last_failure = "start of relay:0@n1 failed: no such user".into();
     let status = planned_status(&cluster, DEFAULT_CONTEXT);
     assert_eq!(status.problems.len(), 1, "{:?}", status.problems);
