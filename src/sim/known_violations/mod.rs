@@ -46,10 +46,16 @@ pub enum KnownViolation {
     PlanIgnoresLostNode,
     /// A move or a drain is refused for a failure whose cause is gone.
     OldFailureRefusesMove,
+    /// A fetched commit that was refused for a lost node stays refused after its return.
+    FetchedCommitStaysRefused,
+    /// A fencing attempt goes on after the node was confirmed off, and hits its next boot.
+    FencingOutlivesEvidence,
+    /// The status is healthy on a node that is not at either end of a cut link.
+    StatusMissesLinksOfOthers,
 }
 
 impl KnownViolation {
-    /// Each entry, with a case of the crossing that shows it.
+    /// The entries that the simulator finds, each with a case of the crossing that shows it.
     pub const EXAMPLES: &[(Self, &str)] = &[
         (Self::ProbeOfLostNodeIsDeleted, "three nodes; n3 dies with its devices; cleanup"),
         (Self::ChangedServiceAwaitsLostNode, "three nodes; n2 dies with its devices; change web"),
@@ -67,6 +73,16 @@ impl KnownViolation {
         (Self::WindowPreventsRollback, "five nodes; no fault; mistype web outside a change window"),
         (Self::PlanIgnoresLostNode, "three nodes; n2 dies with its devices; change web"),
         (Self::OldFailureRefusesMove, "three nodes; web has failed everywhere for a while; move web"),
+    ];
+
+    /// The entries that need real daemons, each with a case of `make chaos` that shows it.
+    pub const CHAOS_EXAMPLES: &[(Self, &str)] = &[
+        (
+            Self::FetchedCommitStaysRefused,
+            "witness with a source; drain n2; n2 dies with its devices; change the address of web; repair",
+        ),
+        (Self::FencingOutlivesEvidence, "three nodes with power-off; n3 dies with its devices; confirm n3; repair"),
+        (Self::StatusMissesLinksOfOthers, "three nodes; n2 loses its links to n3"),
     ];
 }
 
