@@ -79,9 +79,12 @@ impl KnownViolation {
     pub const CHAOS_EXAMPLES: &[(Self, &str)] = &[
         (
             Self::FetchedCommitStaysRefused,
-            "witness with a source; drain n2; n2 dies with its devices; change the address of web; repair",
+            "three nodes with a source; n3 dies with its devices; change the address of web; repair",
         ),
-        (Self::FencingOutlivesEvidence, "three nodes with power-off; n3 dies with its devices; confirm n3; repair"),
+        (
+            Self::FencingOutlivesEvidence,
+            "three nodes with power-off; n3 dies, and its devices hang; confirm n3; repair",
+        ),
         (Self::StatusMissesLinksOfOthers, "three nodes; n2 loses its links to n3"),
     ];
 }
