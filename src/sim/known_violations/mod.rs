@@ -50,8 +50,8 @@ pub enum KnownViolation {
     FetchedCommitStaysRefused,
     /// A fencing attempt goes on after the node was confirmed off, and hits its next boot.
     FencingOutlivesEvidence,
-    /// The status is healthy on a node that is not at either end of a cut link.
-    StatusMissesLinksOfOthers,
+    /// Beside a cut link, one node calls the cluster healthy, and the commands of another wait for services that run.
+    NodeJudgesByOwnLinks,
 }
 
 impl KnownViolation {
@@ -85,7 +85,7 @@ impl KnownViolation {
             Self::FencingOutlivesEvidence,
             "three nodes with power-off; n3 dies, and its devices hang; confirm n3; repair",
         ),
-        (Self::StatusMissesLinksOfOthers, "three nodes; n2 loses its links to n3"),
+        (Self::NodeJudgesByOwnLinks, "three nodes; n2 loses its links to n3"),
     ];
 }
 
