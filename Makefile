@@ -146,8 +146,8 @@ watchdog-test: build-release ## takeover from a virtual machine whose only fenci
 fuzz: ## feed the parsers what nobody would write: SECONDS=180 for each target (needs nightly; rustup installs it; not part of test)
 	@./fuzz/run.sh $(or $(SECONDS),180)
 
-chaos: deps-test build ## break a real cluster in every way at once for MINUTES=15 (SEED=, NODES=2, 3 or 5; as root)
-	./target/debug/chaos --minutes $(or $(MINUTES),15) $(if $(SEED),--seed $(SEED)) $(if $(NODES),--nodes $(NODES))
+chaos: deps-test build ## play commits, commands and lasting faults on real clusters for MINUTES=15, while clients watch (SEED=, NODES=2, 3 or 5, CASE=; as root)
+	./target/debug/chaos --minutes $(or $(MINUTES),15) $(if $(SEED),--seed $(SEED)) $(if $(NODES),--nodes $(NODES)) $(if $(CASE),--case '$(CASE)')
 
 bench: deps-bench ## measure outages, cold start, pushes and the cost at rest (ONLY=balancer; dist build, as root)
 	$(CARGO) test --locked --profile dist --bench benchmarks $(ONLY) -- --nocapture --test-threads=1

@@ -35,7 +35,7 @@ SUITES=(
 NAMES=("${SUITES[@]%% *}")
 
 # These would select a part of a suite or another program, and that must not count as a pass.
-unset MAKEFLAGS BAR BIN CASES DB DEB FROM HAFEN KEEP MINUTES NODES ONLY PAIR PAIRS ROUNDS SEED WATCHDOG
+unset MAKEFLAGS BAR BIN CASE CASES DB DEB FROM HAFEN KEEP MINUTES NODES ONLY PAIR PAIRS ROUNDS SEED WATCHDOG
 
 # Identifies the contents of all files that git does not ignore, committed or not. A page of the manual counts only if
 # a test on a cluster reads it.

@@ -69,7 +69,7 @@ large skip_without /usr/sbin/fence_ipmilan 'test(/real_agents_are_listed|a_real_
 skip_without /usr/bin/ssh-keygen 'test(/^tests::signing::|^push::signatures::|^operate::console::/)'
 skip_without /usr/bin/gpg-agent 'test(openpgp_signatures)'
 skip_without /lib/systemd/systemd 'test(/^services::(systemd|files|relocatable)::|^operate::advice::|^balancer::/) |
-    test(/^lifecycle::(upgrade|packages)::/) |
+    test(/^lifecycle::(upgrade|packages)::|^failure::chaos::/) |
     test(as_root_real_units) | test(each_local_group)'
 skip_without /usr/sbin/haproxy 'test(/^balancer::|haproxy_accepts/)'
 large skip_without /usr/bin/mariadb-backup 'test(/^databases::.*mariadb/)'

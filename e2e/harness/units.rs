@@ -8,6 +8,12 @@ pub fn write_file(node: Node<'_>, path: &str, text: &str) {
 
 /// Installs the repository's units, with the lab's paths, and makes hafen's unit start the daemon of the nodes.
 pub fn install_hafen_units(lab: &Lab) {
+    for node in lab.nodes() {
+        install_hafen_units_on(node);
+    }
+}
+
+pub fn install_hafen_units_on(node: Node<'_>) {
     let path = "/opt/hafen:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     let drop_in = format!(
         "[Service]\nEnvironment=HAFEN_BOOT_ID_FILE=/run/hafen-boot-id OCF_ROOT=/usr/lib/ocf PATH={path}\n\
@@ -19,15 +25,9 @@ pub fn install_hafen_units(lab: &Lab) {
         ("session-.scope.d/hafen.conf", include_str!("../../dist/sessions.conf")),
         ("hafen.service.d/lab.conf", &drop_in),
     ];
-    for node in lab.nodes() {
-        for (name, text) in files {
-            write_file(
-                node,
-                &format!("/etc/systemd/system/{name}"),
-                &text.replace("/usr/bin/hafen", "/opt/hafen/hafen"),
-            );
-        }
-        node.sh("systemctl daemon-reload").ok();
+    for (name, text) in files {
+        write_file(node, &format!("/etc/systemd/system/{name}"), &text.replace("/usr/bin/hafen", "/opt/hafen/hafen"));
     }
-    lab.set_daemon_command("systemctl start hafen hafen-shutdown");
+    node.sh("systemctl daemon-reload").ok();
+    node.set_daemon_command("systemctl start hafen hafen-shutdown");
 }

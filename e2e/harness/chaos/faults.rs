@@ -3,51 +3,23 @@
 //! Nothing here waits for the cluster. A fault does nothing if the thing it needs is gone, such as a node without power
 //! or a daemon that another fault killed.
 
-use crate::cluster::VIP;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 
+use super::event::Service;
 use super::manifests;
-use super::observer::Observer;
-use super::schedule::{AgentAction, AgentFault, DeviceFault, Devices, Fault};
+use super::model::Definition;
+use super::schedule::{AgentAction, AgentFault, DeviceFault, Devices, Fault, PlannedFault};
 use crate::lab::{Cable, Lab, Link, Node, PacketLoss, PduMode, Relay};
 
 /// Time limit for a short command on a node.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
-/// The library of Debian's package `faketime`, below the library folder of the machine's architecture.
-const FAKETIME_LIBRARY: &str = "faketime/libfaketimeMT.so.1";
-
-/// Prepares the lab: the agents, the clocks and the command that starts the daemon.
-pub fn prepare(lab: &Lab) {
-    fs::create_dir_all(lab.shared().join("chaos")).expect("the shared folder is writable");
-    for node in lab.nodes() {
-        set_clock(lab, node.name(), 0);
-        set_agents_available(lab, node.name(), true);
-        let folder = format!("/srv/shared/chaos/{}.agents", node.name());
-        node.sh(&format!("mkdir -p /usr/lib/ocf/resource.d && ln -sfn {folder} /usr/lib/ocf/resource.d/chaos")).ok();
-    }
-    lab.set_daemon_command_with_library("stall", &daemon_command());
-}
-
-/// The command that starts the daemon. It lets the chaos test change the daemon's wall clock, but not its monotonic
-/// clocks.
-fn daemon_command() -> String {
-    let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
-    let library = folders.map(|folder| folder.path().join(FAKETIME_LIBRARY)).find(|path| path.exists());
-    // Fail here: without the library, the report would count clock faults that never happened.
-    let library = library.unwrap_or_else(|| panic!("{FAKETIME_LIBRARY} is missing: `make deps` installs it"));
-    format!(
-        "env LD_PRELOAD=/srv/shared/stall.so:{} DONT_FAKE_MONOTONIC=1 FAKETIME_CACHE_DURATION=1 \
-         FAKETIME_TIMESTAMP_FILE=/srv/shared/.lab/$(hostname).clock hafen agent",
-        library.display()
-    )
-}
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Makes the folder with a node's agents available, or removes it, as if it were on a share that is not mounted.
-fn set_agents_available(lab: &Lab, node: &str, are_available: bool) {
+pub fn set_agents_available(lab: &Lab, node: &str, are_available: bool) {
     let folder = lab.shared().join(format!("chaos/{node}.agents"));
     let hidden_folder = folder.with_extension("away");
     if !are_available {
@@ -58,7 +30,7 @@ fn set_agents_available(lab: &Lab, node: &str, are_available: bool) {
     }
 }
 
-fn set_clock(lab: &Lab, node: &str, seconds: i64) {
+pub fn set_clock(lab: &Lab, node: &str, seconds: i64) {
     let path = lab.shared().join(format!(".lab/{node}.clock"));
     let temporary_path = path.with_extension("new");
     // Write a new file and rename it, so that the daemon never reads a half-written one.
@@ -67,15 +39,24 @@ fn set_clock(lab: &Lab, node: &str, seconds: i64) {
     }
 }
 
+fn pdu_mode(behaviour: DeviceFault) -> PduMode {
+    match behaviour {
+        DeviceFault::Fails => PduMode::Fails,
+        DeviceFault::Hangs => PduMode::Hangs,
+        DeviceFault::Sticks => PduMode::Sticks,
+        DeviceFault::Late => PduMode::Late,
+    }
+}
+
 /// The faults that are active.
 pub struct Faults<'r> {
     lab: &'r Lab,
-    observer: &'r Observer,
     active: Vec<ActiveFault>,
 }
 
 struct ActiveFault {
-    ends_at: Instant,
+    /// None if it lasts until [`Faults::end_all`].
+    ends_at: Option<Instant>,
     fault: Fault,
     /// The packets that the switch drops while the fault lasts.
     losses: Vec<PacketLoss>,
@@ -84,11 +65,30 @@ struct ActiveFault {
 }
 
 impl<'r> Faults<'r> {
-    pub fn new(lab: &'r Lab, observer: &'r Observer) -> Self {
-        Self { lab, observer, active: Vec::new() }
+    pub fn new(lab: &'r Lab) -> Self {
+        Self { lab, active: Vec::new() }
     }
 
-    pub fn begin(&mut self, fault: Fault, duration: Duration) {
+    /// Causes each fault at its time, and returns when all have ended.
+    pub fn run(&mut self, planned_faults: &[PlannedFault]) {
+        let started_at = Instant::now();
+        let mut pending_faults = planned_faults.iter().peekable();
+        while pending_faults.peek().is_some() || self.active.iter().any(|active_fault| active_fault.ends_at.is_some()) {
+            while let Some(planned) = pending_faults.next_if(|planned| planned.starts_after <= started_at.elapsed()) {
+                self.begin(planned.fault, Some(planned.duration));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+            self.end_expired_faults();
+        }
+    }
+
+    /// Causes these faults, and returns when they have ended.
+    pub fn inject_for(&mut self, faults: &[Fault], duration: Duration) {
+        let planned = |fault: &Fault| PlannedFault { starts_after: Duration::ZERO, duration, fault: *fault };
+        self.run(&Vec::from_iter(faults.iter().map(planned)));
+    }
+
+    pub fn begin(&mut self, fault: Fault, duration: Option<Duration>) {
         self.lab.note(&format!("begin {fault:?} for {duration:?}"));
         let losses = self.losses(fault);
         let mut relays = Vec::new();
@@ -99,6 +99,10 @@ impl<'r> Faults<'r> {
             Fault::Freeze { node } => drop(self.node(node).try_freeze(true)),
             Fault::PowerCut { node } => self.node(node).set_power(false),
             Fault::PowerCutAll => self.lab.nodes().iter().for_each(|node| node.set_power(false)),
+            Fault::DiesWithDevices { node, behaviour } => {
+                self.lab.set_outlet_mode(self.node(node).name(), Some(pdu_mode(behaviour)));
+                self.node(node).set_power(false);
+            }
             Fault::Rate { node, kbit } => self.set_rate(node, Some(kbit)),
             Fault::Delay { node, ms, jitter_ms } => {
                 let (delay, jitter) = (Duration::from_millis(ms.into()), Duration::from_millis(jitter_ms.into()));
@@ -116,7 +120,11 @@ impl<'r> Faults<'r> {
             Fault::Clock { node, seconds } => set_clock(self.lab, self.node(node).name(), seconds),
             Fault::Devices { devices, behaviour } => self.set_devices(devices, Some(behaviour)),
             Fault::PullCable { node } => self.node(node).set_cable(Link::Eth0, Cable::Pulled),
-            Fault::RemoveAddress { node } => self.run_on(node, &format!("ip address delete {VIP}/24 dev eth0")),
+            Fault::RemoveAddress { service } => {
+                if let Some((node, address)) = self.find_address(service) {
+                    self.run_on(node, &format!("ip address delete {address}/24 dev eth0"));
+                }
+            }
             Fault::SlowDisk { node } => self.run_on(node, "touch /run/local-disk-is-slow"),
             Fault::DrainDaemon { node } => drop(self.node(node).try_signal_daemon(Signal::SIGUSR1)),
             Fault::AllClocks { seconds } => self.set_all_clocks(seconds),
@@ -131,14 +139,16 @@ impl<'r> Faults<'r> {
             | Fault::PacketLoss { .. } => {}
         }
         let has_packet_losses = !losses.is_empty();
-        self.active.push(ActiveFault { ends_at: Instant::now() + duration, fault, losses, relays });
+        let ends_at = duration.map(|duration| Instant::now() + duration);
+        self.active.push(ActiveFault { ends_at, fault, losses, relays });
         if has_packet_losses {
             self.apply_losses();
         }
     }
 
-    pub fn end_expired_faults(&mut self) {
-        while let Some(index) = self.active.iter().position(|active_fault| active_fault.ends_at <= Instant::now()) {
+    fn end_expired_faults(&mut self) {
+        let has_expired = |active_fault: &ActiveFault| active_fault.ends_at.is_some_and(|end| end <= Instant::now());
+        while let Some(index) = self.active.iter().position(has_expired) {
             let ended_fault = self.active.swap_remove(index);
             self.end(ended_fault);
         }
@@ -169,6 +179,10 @@ impl<'r> Faults<'r> {
             Fault::Freeze { node } => drop(self.node(node).try_freeze(false)),
             Fault::PowerCut { node } => self.node(node).set_power(true),
             Fault::PowerCutAll => self.lab.nodes().iter().for_each(|node| node.set_power(true)),
+            Fault::DiesWithDevices { node, .. } => {
+                self.lab.set_outlet_mode(self.node(node).name(), None);
+                self.node(node).set_power(true);
+            }
             Fault::Rate { node, .. } => self.set_rate(node, None),
             Fault::Clock { node, .. } => set_clock(self.lab, self.node(node).name(), 0),
             Fault::Devices { devices, .. } => self.set_devices(devices, None),
@@ -223,6 +237,7 @@ impl<'r> Faults<'r> {
             | Fault::Freeze { .. }
             | Fault::PowerCut { .. }
             | Fault::PowerCutAll
+            | Fault::DiesWithDevices { .. }
             | Fault::Rate { .. }
             | Fault::Delay { .. }
             | Fault::Clock { .. }
@@ -275,32 +290,39 @@ impl<'r> Faults<'r> {
             Devices::Second => &["pdu-b"],
             Devices::Both => &["pdu-a", "pdu-b"],
         };
-        let mode = match behaviour {
-            None => PduMode::Works,
-            Some(DeviceFault::Fails) => PduMode::Fails,
-            Some(DeviceFault::Hangs) => PduMode::Hangs,
-            Some(DeviceFault::Sticks) => PduMode::Sticks,
-            Some(DeviceFault::Late) => PduMode::Late,
-        };
+        let mode = behaviour.map_or(PduMode::Works, pdu_mode);
         names.iter().for_each(|pdu_name| self.lab.set_pdu(pdu_name, mode));
     }
 
-    fn kill_service(&self, service: usize) {
-        let lock = format!("{}.0", manifests::SERVICES[service].lock);
-        if let Some(pid) = self.observer.holder(&lock) {
-            let kill_result = kill(Pid::from_raw(pid), Signal::SIGKILL);
-            self.lab.note(&format!("killed the holder of {lock}, pid {pid}: {kill_result:?}"));
+    /// The node that has an address of a service, and that address.
+    fn find_address(&self, service: Service) -> Option<(usize, String)> {
+        for has_second_address in [false, true] {
+            let address = manifests::address(service, Definition { has_second_address, ..Definition::default() });
+            if let Some(node) = self.lab.nodes().iter().position(|node| node.local_addresses().contains(&address)) {
+                return Some((node, address));
+            }
         }
+        None
     }
 
-    fn set_agent_fault(&self, service: usize, action: AgentAction, behaviour: Option<AgentFault>) {
+    /// Each node has its own namespace of processes.
+    fn kill_service(&self, service: Service) {
+        let Some((node, _)) = self.find_address(service) else { return };
+        let pids = match service {
+            Service::Orders => "pidof postgres".to_owned(),
+            _ => format!("cat /run/chaos/{service}.*pid"),
+        };
+        self.run_on(node, &format!("kill -KILL $({pids})"));
+    }
+
+    fn set_agent_fault(&self, service: Service, action: AgentAction, behaviour: Option<AgentFault>) {
         let action = match action {
             AgentAction::Start => "start",
             AgentAction::Stop => "stop",
             AgentAction::Monitor => "monitor",
             AgentAction::Promote => "promote",
         };
-        let path = self.lab.shared().join(format!("chaos/fault.{}.{action}", manifests::SERVICES[service].lock));
+        let path = self.lab.shared().join(format!("chaos/fault.{service}.{action}"));
         let _ = match behaviour {
             None => fs::remove_file(path),
             Some(AgentFault::Fails) => fs::write(path, "fail"),

@@ -1,116 +1,136 @@
-//! The services that run during the chaos test: some that leave a record of every run (`e2e/harness/lab/Holder`), and a
-//! web server with a virtual address.
+//! The manifests of an episode. They set no timeout. All services but PostgreSQL run `e2e/harness/lab/Holder`.
 
-use crate::manifests::{Manifests, quickstart};
+use super::case::{Extra, Setup, Shape};
+use super::event::{Service, node_name};
+use super::model::{Definition, Definitions};
+use crate::manifests::document;
 
-/// A service in the manifests of [`tree`].
-#[derive(Debug, Clone, Copy)]
-pub struct Service {
-    /// The name of its document, for commands.
-    pub name: &'static str,
-    /// The name of its locks and records.
-    pub lock: &'static str,
-    /// How many copies may run at most.
-    pub copies: Copies,
-    pub promotable: bool,
+/// The git server of a cluster with [`Extra::Source`].
+pub const SOURCE_URL: &str = "/srv/shared/source.git";
+const BALANCER_PORT: u16 = 80;
+
+pub fn address(service: Service, definition: Definition) -> String {
+    let first = if definition.has_second_address { 111 } else { 101 };
+    format!("10.77.0.{}", first + service as u8)
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Copies {
-    One,
-    Two,
-    OnePerNode,
+fn port(service: Service) -> u16 {
+    8001 + service as u16
 }
 
-pub const SERVICES: &[Service] = &[
-    Service { name: "one", lock: "one", copies: Copies::One, promotable: false },
-    Service { name: "two", lock: "two", copies: Copies::One, promotable: false },
-    Service { name: "three", lock: "three", copies: Copies::One, promotable: false },
-    Service { name: "pair", lock: "pair", copies: Copies::Two, promotable: false },
-    Service { name: "db", lock: "db", copies: Copies::OnePerNode, promotable: true },
-];
+/// Where clients send their requests.
+pub fn endpoint(service: Service, definition: Definition) -> String {
+    format!("{}:{}", address(service, definition), if service == Service::Shop { BALANCER_PORT } else { port(service) })
+}
 
-impl Service {
-    pub fn copies(self, node_count: usize) -> usize {
-        match self.copies {
-            Copies::One => 1,
-            Copies::Two => 2,
-            Copies::OnePerNode => node_count,
+/// The name by which commands stop and start a service.
+pub fn resource_name(service: Service, definition: Definition) -> String {
+    match definition.rename_count {
+        _ if service.is_clone() => format!("{service}-replicas"),
+        0 => service.to_string(),
+        count => format!("{service}{count}"),
+    }
+}
+
+/// Everything but PostgreSQL, whose files `hafen new service` writes. No two commits have the same `number`, because a
+/// cluster refuses manifests that it has rolled back.
+pub fn text(setup: &Setup, definitions: &Definitions, number: u64) -> String {
+    let mut text = cluster_documents(setup, number);
+    for (service, definition) in definitions {
+        text += &service_documents(setup, *service, *definition);
+        if let Some(first) = service.dependency() {
+            let (first, then) = (resource_name(first, definitions[&first]), resource_name(*service, *definition));
+            let spec = format!("first: {{ resource: {first} }}, then: {{ resource: {then} }}");
+            text += &document("Order", &format!("{service}-order"), &spec);
         }
     }
+    text
 }
 
-/// The names of all locks.
-pub fn locks(node_count: usize) -> Vec<String> {
-    let locks_of_service = |service: &Service| {
-        let copies = (0..service.copies(node_count)).map(|copy| format!("{}.{copy}", service.lock));
-        let promoted = service.promotable.then(|| format!("{}.promoted", service.lock));
-        copies.chain(promoted).collect::<Vec<_>>()
-    };
-    SERVICES.iter().flat_map(locks_of_service).collect()
-}
-
-/// The manifests of push `number`. `random_number` decides what the push changes: a parameter of one service, the
-/// times of failure detection, or only an annotation.
-pub fn tree(node_count: usize, number: u64, random_number: u64) -> Manifests {
-    let mut tree = quickstart();
-    tree.retain(|_, text| text.contains("kind: Group"));
-    let defaults = "defaults: { failure: { threshold: 3, timeout: 5s } }";
-    let pair = if node_count == 2 { "  pair: { delay: 5s }\n" } else { "" };
-    // While such a push spreads, and while a node is cut off, the nodes judge each other by different times.
-    let detection = if random_number % 4 == 1 { "  detection: { heartbeat: 1s, suspectAfter: 4s }\n" } else { "" };
-    let cluster = format!(
-        "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: {{ name: chaos, annotations: {{ push: \"{number}\" }} }}\n\
-         spec:\n  fencing: {{ timeout: 20s, maxFences: 1000000 }}\n  joinGrace: 20s\n  maxRemovals: 50\n  {defaults}\n{pair}{detection}"
-    );
-    let device_documents = ["pdu-a", "pdu-b"].map(|pdu| {
-        format!(
-            "---\napiVersion: hafen/v1alpha1\nkind: FencingDevice\nmetadata: {{ name: {pdu} }}\n\
-             spec: {{ agent: fence_lab, params: {{ pdu: {pdu} }}, timeout: 4s, retries: 0, check: 30s }}\n"
-        )
-    });
-    let node_documents = (1..=node_count).map(|n| {
-        format!(
-            "---\napiVersion: hafen/v1alpha1\nkind: Node\nmetadata: {{ name: n{n} }}\n\
-             spec: {{ addresses: [10.77.0.1{n}, 10.78.0.1{n}], fencing: [[pdu-a], [pdu-b]] }}\n"
-        )
-    });
-    tree.insert("cluster.yaml".into(), cluster + &device_documents.concat() + &node_documents.collect::<String>());
-    // One push in three changes a parameter and so restarts a service.
-    let changed_service_index = random_number.is_multiple_of(3).then(|| (random_number / 3) as usize % SERVICES.len());
-    let mut services = String::new();
-    for (index, service) in SERVICES.iter().enumerate() {
-        let tag = if changed_service_index == Some(index) { number } else { 0 };
-        services += &document(service, node_count, tag);
+/// Each level has one device.
+pub fn fencing_levels(shape: Shape) -> &'static [&'static str] {
+    match shape {
+        Shape::Watchdogs => &["watchdog"],
+        Shape::DevicesAndWatchdogs => &["pdu-a", "watchdog"],
+        Shape::ThreeNodes | Shape::FiveNodes | Shape::Witness | Shape::Pair => &["pdu-a", "pdu-b"],
     }
-    services += "apiVersion: hafen/v1alpha1\nkind: Order\nmetadata: { name: one-two }\n\
-                 spec: { first: { resource: one }, then: { resource: two } }\n---\n\
-                 apiVersion: hafen/v1alpha1\nkind: Colocation\nmetadata: { name: two-not-three }\n\
-                 spec: { resource: two, with: { resource: three }, strength: Avoid }\n---\n\
-                 apiVersion: hafen/v1alpha1\nkind: Order\nmetadata: { name: db-web }\n\
-                 spec: { first: { resource: db, action: Promote }, then: { resource: web }, strength: Advisory }\n";
-    tree.insert("services.yaml".into(), services);
-    tree
 }
 
-fn document(service: &Service, node_count: usize, tag: u64) -> String {
-    let copies = service.copies(node_count);
-    let resource_name = if copies == 1 { service.name.to_owned() } else { format!("{}-copy", service.name) };
-    let promotable = if service.promotable { "yes" } else { "no" };
-    let operations = "operations: { monitor: { interval: 3s, timeout: 5s }, start: { timeout: 6s }, stop: { timeout: 6s }, \
-                      promote: { timeout: 6s }, demote: { timeout: 6s } }";
-    let mut text = format!(
-        "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: {{ name: {resource_name} }}\nspec:\n  agent: ocf:chaos:Holder\n  \
-         params: {{ name: {}, copies: \"{copies}\", promotable: \"{promotable}\", tag: \"{tag}\" }}\n  {operations}\n---\n",
-        service.lock
-    );
-    if copies > 1 {
-        let promotable = if service.promotable { ", promotable: { max: 1 }" } else { "" };
-        text += &format!(
-            "apiVersion: hafen/v1alpha1\nkind: Clone\nmetadata: {{ name: {} }}\n\
-             spec: {{ resource: {resource_name}, max: {copies}{promotable} }}\n---\n",
-            service.name
-        );
+fn cluster_documents(setup: &Setup, number: u64) -> String {
+    let action = if setup.has(Extra::PowerOff) { "Off" } else { "Reboot" };
+    let mut spec = format!("fencing: {{ action: \"{action}\", maxFences: 1000 }}");
+    if setup.shape == Shape::Pair {
+        spec += ", pair: {}";
+    }
+    if setup.has(Extra::Confirmation) {
+        // As `hafen new cluster` writes it.
+        spec += ", confirmation: { deadline: 3m }";
+    }
+    if setup.has(Extra::Source) {
+        spec += &format!(", source: {{ url: {SOURCE_URL}, interval: 5s }}");
+    }
+    let metadata = format!("lab, annotations: {{ commit: \"{number}\" }}");
+    let mut text = document("Cluster", &metadata, &spec);
+    let devices = fencing_levels(setup.shape);
+    for device in devices {
+        let spec = match *device {
+            "watchdog" => "agent: watchdog".to_owned(),
+            pdu => format!("agent: fence_lab, params: {{ pdu: {pdu} }}"),
+        };
+        text += &document("FencingDevice", device, &spec);
+    }
+    for number in 1..=setup.shape.node_count() {
+        let role = if setup.shape == Shape::Witness && number == 3 { "Witness" } else { "Voter" };
+        let (addresses, levels) = (format!("10.77.0.1{number}, 10.78.0.1{number}"), devices.join("], ["));
+        let spec = format!("role: {role}, addresses: [{addresses}], fencing: [[{levels}]]");
+        text += &document("Node", &node_name(number - 1), &spec);
     }
     text
+}
+
+fn service_documents(setup: &Setup, service: Service, definition: Definition) -> String {
+    let name = resource_name(service, definition);
+    let address = format!("address: {}/24", address(service, definition));
+    let may_run_twice = service.is_clone() || service == Service::Front;
+    let params = [
+        ("name", service.to_string()),
+        ("port", port(service).to_string()),
+        ("copies", if may_run_twice { setup.shape.node_count() } else { 1 }.to_string()),
+        ("promotable", if service == Service::Dir { "yes" } else { "no" }.to_owned()),
+        ("tag", definition.version.to_string()),
+    ];
+    match service {
+        Service::Web => document("Resource", &name, &format!("{}, {address}", ocf_agent(&params))),
+        Service::Front => document("Resource", &name, &format!("{}, {address}, stateless: true", ocf_agent(&params))),
+        Service::Mail | Service::Wiki => document("Resource", &name, &format!("{}, {address}", unit(service, &params))),
+        Service::Dir => {
+            document("Resource", "dir", &format!("{}, {address}", ocf_agent(&params)))
+                + &document("Clone", &name, "resource: dir, promotable: {}")
+        }
+        Service::Shop => {
+            let backends = format!("backends: {{ resource: {name}, port: {} }}", port(service));
+            document("Resource", "shop-backend", &unit(service, &params))
+                + &document("Clone", &name, "resource: shop-backend, update: { atLeast: 1, minHealthy: 1s }")
+                + &document(
+                    "Balancer",
+                    "shop",
+                    &format!("{address}, port: {BALANCER_PORT}, {backends}, check: {{ path: / }}"),
+                )
+        }
+        Service::Orders => String::new(),
+    }
+}
+
+fn ocf_agent(params: &[(&str, String)]) -> String {
+    let params = Vec::from_iter(params.iter().map(|(name, value)| format!("{name}: \"{value}\"")));
+    format!("agent: \"ocf:chaos:Holder\", params: {{ {} }}", params.join(", "))
+}
+
+fn unit(service: Service, params: &[(&str, String)]) -> String {
+    let mut text = "[Service]\\nExecStart=/opt/lab/Holder run\\n".to_owned();
+    for (name, value) in params {
+        text += &format!("Environment=OCF_RESKEY_{name}={value}\\n");
+    }
+    let path = format!("/etc/systemd/system/chaos-{service}.service");
+    format!("agent: \"systemd:chaos-{service}\", files: {{ {path}: {{ text: \"{text}\" }} }}")
 }

@@ -1,235 +1,215 @@
-//! Plays operators during chaos: pushes and runs commands on nodes that fail and return, and remembers which writes
-//! were acknowledged.
-//!
-//! Every answer is one of three: done, refused, unknown. A write that was done must exist at the end. A write with an
-//! unknown answer may exist.
+//! The operator: reads the plan, and then pushes or runs a command, without any option that overrides a check.
 
-use std::collections::BTreeMap;
+use super::case::{Extra, Setup};
+use super::event::{Command, Service, node_name};
+use super::manifests::{self, SOURCE_URL};
+use super::model::Definitions;
+use super::writes::{OverrideName, WriteOutcome, Writes};
+use crate::lab::{Lab, Node, Output};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+/// A cluster that follows a git server has judged a commit within this time.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 
-use super::manifests;
-use super::schedule::Rng;
-use crate::lab::{Lab, Node, Output};
-use crate::manifests::Manifests;
-
-/// The time limit of a command. After it, the answer is unknown.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(12);
-
-/// The answer to a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum WriteOutcome {
-    Done,
-    Refused,
-    Unknown,
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reply {
+    pub outcome: WriteOutcome,
+    pub text: String,
 }
 
-/// The operators, and what they remember of their writes.
-pub struct Operator {
-    rng: Rng,
-    nodes: usize,
-    push_count: u64,
-    /// The revisions whose push was accepted, oldest first.
-    accepted_revisions: Vec<String>,
-    /// The possible states of each override, such as `drain n1` or `maintenance one`.
-    overrides: BTreeMap<String, PossibleReasons>,
-    pub write_counts: BTreeMap<(&'static str, WriteOutcome), usize>,
+/// How long the operator stays with a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Patience {
+    UntilDone,
+    /// For a request that cannot finish beside a fault.
+    UntilAccepted,
 }
 
-/// The reasons that an override may have at the end. An empty reason means that the override does not exist.
-#[derive(Default)]
-struct PossibleReasons {
-    /// The reason of the last write that was acknowledged.
-    acknowledged: String,
-    /// Writes with an unknown answer. A node that stalled may still propose such a write later, so it remains possible
-    /// for a while, even after a newer write was acknowledged.
-    unknown: Vec<(Instant, String)>,
+impl Patience {
+    fn timeout(self) -> Duration {
+        match self {
+            Self::UntilDone => Duration::from_secs(75),
+            Self::UntilAccepted => Duration::from_secs(12),
+        }
+    }
 }
 
-/// After this time, no node proposes a write any more whose client has given up. It is much longer than the longest
-/// pause and the time-out of proposals.
-const MAX_WRITE_DELAY: Duration = Duration::from_secs(60);
+/// What a plan says about the services.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// Some part of them is stopped, moved or demoted.
+    pub may_interrupt: BTreeSet<Service>,
+    /// Their only process is stopped.
+    pub must_interrupt: BTreeSet<Service>,
+}
 
-impl Operator {
-    pub fn new(seed: u64, nodes: usize) -> Self {
-        Self {
-            rng: Rng::new(seed ^ 0x6f70_6572_6174_6f72),
-            nodes,
-            push_count: 0,
-            accepted_revisions: Vec::new(),
-            overrides: BTreeMap::new(),
-            write_counts: BTreeMap::new(),
-        }
-    }
-
-    /// How many writes were acknowledged.
-    pub fn acknowledged_count(&self) -> usize {
-        self.write_counts
-            .iter()
-            .filter(|((_, outcome), _)| *outcome == WriteOutcome::Done)
-            .map(|(_, count)| count)
-            .sum()
-    }
-
-    /// Does one random thing on some node that is on.
-    pub fn act(&mut self, lab: &Lab) {
-        let running_nodes: Vec<Node<'_>> = lab.nodes().into_iter().filter(|node| node.is_up()).collect();
-        if running_nodes.is_empty() {
-            return;
-        }
-        let node = self.rng.pick(&running_nodes);
-        let object = format!("n{}", 1 + self.rng.below(self.nodes));
-        let service = self.rng.pick(manifests::SERVICES).name;
-        match self.rng.below(20) {
-            0..=6 => self.push(lab, node),
-            7..=9 => self.set_override(lab, node, "drain", &object),
-            10..=13 => self.clear_override(lab, node, "drain", &object),
-            14 => self.set_override(lab, node, "maintenance", service),
-            15..=16 => self.clear_override(lab, node, "maintenance", service),
-            17..=18 => {
-                let move_output =
-                    self.run(lab, node, &format!("hafen move {service} --to {object} --reason moved --no-wait"));
-                self.count("move", write_outcome(&move_output));
+impl Plan {
+    /// Reads rows such as `2  restart  web  on n1`. The dry run of a command has no JSON.
+    fn read(text: &str) -> Self {
+        let mut plan = Self::default();
+        for row in text.lines().skip_while(|line| *line != "actions").take_while(|line| !line.is_empty()) {
+            let [_, action, object, ..] = Vec::from_iter(row.split_whitespace())[..] else { continue };
+            let Some(service) = Service::of_resource(object) else { continue };
+            let is_address = object.ends_with("-address");
+            let is_interruption = matches!(action, "stop" | "restart" | "move" | "migrate" | "demote");
+            // The clients of a Balancer must not notice what happens to a backend.
+            if is_interruption && (service != Service::Shop || is_address) {
+                plan.may_interrupt.insert(service);
             }
-            _ => {
-                let cleanup_output = self.run(lab, node, "hafen cleanup --all");
-                self.count("cleanup", write_outcome(&cleanup_output));
+            if is_interruption && !service.is_clone() && !is_address {
+                plan.must_interrupt.insert(service);
             }
         }
+        plan
+    }
+}
+
+pub struct Operator<'l> {
+    lab: &'l Lab,
+    setup: Setup,
+    request_count: u64,
+    /// Each commit so far.
+    pub history: BTreeMap<String, Definitions>,
+    pub writes: Writes,
+}
+
+impl<'l> Operator<'l> {
+    pub fn new(lab: &'l Lab, setup: Setup) -> Self {
+        let operator = Self { lab, setup, request_count: 0, history: BTreeMap::new(), writes: Writes::default() };
+        std::fs::create_dir(lab.shared().join("prod")).expect("the shared folder is writable");
+        operator.git("git init -qb main && git init -qb main --bare ../source.git");
+        operator.git("git config user.name Ada && git config user.email ada@example.org");
+        operator
     }
 
-    /// Pushes new manifests. The first push must be accepted, because without services there is nothing to watch.
-    pub fn push(&mut self, lab: &Lab, node: Node<'_>) {
-        self.push_count += 1;
-        let manifests = manifests::tree(self.nodes, self.push_count, self.rng.next());
-        let script = commit_script(&manifests, self.push_count);
-        let push_output = self.run(
-            lab,
-            node,
-            &format!("{script}\ngit rev-parse HEAD\ngit push -o allow-removals /var/lib/hafen/repo.git main 2>&1"),
-        );
-        let outcome = match (push_output.status, push_output.stdout.as_str()) {
-            (Some(0), _) => WriteOutcome::Done,
-            (Some(_), text) if text.contains("[remote rejected]") && !text.contains("UNKNOWN") => WriteOutcome::Refused,
-            (Some(_) | None, _) => WriteOutcome::Unknown,
-        };
-        if outcome == WriteOutcome::Done
-            && let Some(revision) = push_output.stdout.lines().find(|line| line.len() == 40)
-        {
-            lab.note(&format!("accepted {revision}"));
-            self.accepted_revisions.push(revision.to_owned());
-        }
-        self.count("push", outcome);
+    /// Runs outside the nodes, so that no fault leaves the repository half changed.
+    fn git(&self, script: &str) -> String {
+        self.lab.client_sh(&format!("cd '{}/prod' && {script}", self.lab.shared().display())).ok()
     }
 
-    fn set_override(&mut self, lab: &Lab, node: Node<'_>, kind: &'static str, object: &str) {
-        let reason = format!("r{}", self.rng.next() % 1_000_000_000);
-        let command = match kind {
-            "drain" => format!("hafen drain {object} --no-wait --reason {reason}"),
-            _ => format!("hafen maintenance on --resource {object} --reason {reason}"),
-        };
-        let outcome = write_outcome(&self.run(lab, node, &command));
-        self.record_override_write(kind, object, outcome, reason);
-    }
-
-    fn clear_override(&mut self, lab: &Lab, node: Node<'_>, kind: &'static str, object: &str) {
-        let command = match kind {
-            "drain" => format!("hafen undrain {object}"),
-            _ => format!("hafen maintenance off --resource {object}"),
-        };
-        let outcome = write_outcome(&self.run(lab, node, &command));
-        self.record_override_write(kind, object, outcome, String::new());
-    }
-
-    fn record_override_write(&mut self, kind: &'static str, object: &str, outcome: WriteOutcome, reason: String) {
-        let possible_reasons = self.overrides.entry(format!("{kind} {object}")).or_default();
-        match outcome {
-            WriteOutcome::Done => {
-                possible_reasons.acknowledged = reason;
-                possible_reasons.unknown.retain(|(sent_at, _)| sent_at.elapsed() < MAX_WRITE_DELAY);
-            }
-            WriteOutcome::Unknown => possible_reasons.unknown.push((Instant::now(), reason)),
-            WriteOutcome::Refused => {}
-        }
-        self.count(kind, outcome);
-    }
-
-    fn count(&mut self, kind: &'static str, outcome: WriteOutcome) {
-        *self.write_counts.entry((kind, outcome)).or_default() += 1;
-    }
-
-    fn run(&self, lab: &Lab, node: Node<'_>, command: &str) -> Output {
-        let output = node.sh_for(command, COMMAND_TIMEOUT);
-        let last_command_line = command.lines().last().unwrap_or_default();
-        let output_text = format!("{}{}", output.stdout, output.stderr).replace('\n', " | ");
-        lab.note(&format!("operator at {}: {last_command_line}: {:?}: {output_text}", node.name(), output.status));
+    /// Runs a script on a node, in the repository.
+    pub fn run(&self, node: Node<'_>, script: &str, patience: Patience) -> Output {
+        let output = node.sh_for(&format!("cd /srv/shared/prod && {{ {script}\n}} 2>&1"), patience.timeout());
+        self.lab.note(&format!("{}# {script}\n{}=> {:?}", node.name(), output.stdout, output.status));
         output
     }
 
-    /// The acknowledged writes that are missing. `node` must have applied the whole log.
-    pub fn lost_writes(&self, lab: &Lab, node: Node<'_>, status: &Value) -> Vec<String> {
-        let mut lost = Vec::new();
-        let target = status["target"]["revision"].as_str().unwrap_or("none");
-        for revision in &self.accepted_revisions {
-            let ancestor_check = node.sh(&format!(
-                "git -c safe.directory='*' -C /var/lib/hafen/repo.git merge-base --is-ancestor {revision} {target}"
-            ));
-            if !ancestor_check.success() {
-                lost.push(format!(
-                    "the push of {revision} was accepted and is not part of {target}: {}",
-                    ancestor_check.stderr
-                ));
-            }
+    fn read_plan(&self, node: Node<'_>, arguments: &str) -> Plan {
+        Plan::read(&self.run(node, &format!("hafen {arguments}"), Patience::UntilDone).stdout)
+    }
+
+    pub fn write_manifests(&mut self, definitions: &Definitions) {
+        self.request_count += 1;
+        let text = manifests::text(&self.setup, definitions, self.request_count);
+        std::fs::write(self.lab.shared().join("prod/cluster.yaml"), text).expect("the repository is writable");
+    }
+
+    pub fn plan_commit(&mut self, node: Node<'_>, definitions: &Definitions) -> Plan {
+        self.write_manifests(definitions);
+        self.read_plan(node, "plan")
+    }
+
+    pub fn commit(&mut self, node: Node<'_>, definitions: &Definitions, patience: Patience) -> Reply {
+        self.write_manifests(definitions);
+        let revision = self.git("git add -A && git commit -qm change && git rev-parse HEAD");
+        self.history.insert(revision.clone(), definitions.clone());
+        if self.setup.has(Extra::Source) {
+            self.git(&format!("git push -q ..{} main", SOURCE_URL.trim_start_matches("/srv/shared")));
         }
-        let actual_overrides = status["overrides"].as_array().cloned().unwrap_or_default();
-        for (key, possible_reasons) in &self.overrides {
-            let (kind, object) = key.split_once(' ').expect("made of two words");
-            let scope_names_object =
-                |scope: &Value| scope.as_str().is_some_and(|scope| scope.split([' ', '/']).any(|word| word == object));
-            let actual_override = actual_overrides
-                .iter()
-                .find(|override_| override_["what"] == kind && scope_names_object(&override_["scope"]));
-            let reason = actual_override.and_then(|override_| override_["reason"].as_str()).unwrap_or_default();
-            if possible_reasons.acknowledged != reason
-                && possible_reasons.unknown.iter().all(|(_, unknown)| unknown != reason)
-            {
-                let acknowledged_reason = &possible_reasons.acknowledged;
-                let unknown = &possible_reasons.unknown;
-                lost.push(format!(
-                    "override `{key}` has the reason {reason:?}, acknowledged {acknowledged_reason:?}, unknown {unknown:?}"
-                ));
-            }
+        let is_fetched = self.setup.has(Extra::Source) && self.writes.accepted_revision.is_some();
+        let reply = if is_fetched { await_fetch(node, &revision, patience) } else { self.push(node, patience) };
+        if reply.outcome == WriteOutcome::Done {
+            self.writes.accepted_revision = Some(revision);
         }
-        lab.note(&format!(
-            "{} acknowledged pushes and {} overrides looked for",
-            self.accepted_revisions.len(),
-            self.overrides.len()
-        ));
-        lost
+        reply
+    }
+
+    fn push(&self, node: Node<'_>, patience: Patience) -> Reply {
+        let output = self.run(node, "git push /var/lib/hafen/repo.git main", patience);
+        let is_rejected = output.stdout.contains("[remote rejected]") && !output.stdout.contains("UNKNOWN");
+        let outcome = match output.status {
+            Some(0) => WriteOutcome::Done,
+            Some(_) if is_rejected => WriteOutcome::Refused,
+            Some(_) | None => WriteOutcome::Unknown,
+        };
+        Reply { outcome, text: output.stdout }
+    }
+
+    pub fn plan_command(&self, node: Node<'_>, command: Command, definitions: &Definitions) -> Plan {
+        if matches!(command, Command::ConfirmOff(_)) {
+            return Plan::default();
+        }
+        self.read_plan(node, &format!("{} --dry-run", arguments(command, definitions, "planned")))
+    }
+
+    pub fn command(
+        &mut self,
+        node: Node<'_>,
+        command: Command,
+        definitions: &Definitions,
+        patience: Patience,
+    ) -> Reply {
+        self.request_count += 1;
+        let reason = format!("r{}", self.request_count);
+        let waits = matches!(command, Command::Drain(_) | Command::Move(..) | Command::Stop(_));
+        let option = if waits && patience == Patience::UntilAccepted { "--no-wait" } else { "" };
+        let output = self.run(node, &format!("hafen {} {option}", arguments(command, definitions, &reason)), patience);
+        let outcome = match output.status {
+            Some(0) => WriteOutcome::Done,
+            // With any other code, such as 69 (no daemon), the write may still have happened.
+            Some(64 | 105 | 107) => WriteOutcome::Refused,
+            Some(_) | None => WriteOutcome::Unknown,
+        };
+        let name = |service: Service| manifests::resource_name(service, definitions[&service]);
+        let written_override = match command {
+            Command::Drain(node) => Some(("drain", node_name(node), reason)),
+            Command::Undrain(node) => Some(("drain", node_name(node), String::new())),
+            Command::BeginMaintenance(service) => Some(("maintenance", name(service), reason)),
+            Command::EndMaintenance(service) => Some(("maintenance", name(service), String::new())),
+            _ => None,
+        };
+        if let Some((kind, object, reason)) = written_override {
+            self.writes.record_override(OverrideName { kind, object }, reason, outcome);
+        }
+        Reply { outcome, text: output.stdout }
     }
 }
 
-fn write_outcome(output: &Output) -> WriteOutcome {
-    match output.status {
-        Some(0) => WriteOutcome::Done,
-        // 105, 107 and 64 mean refused. With any other code, such as 69 (no daemon), the write may still have happened.
-        Some(105 | 107 | 64) => WriteOutcome::Refused,
-        Some(_) | None => WriteOutcome::Unknown,
+/// Waits until the cluster has accepted or refused a commit of the git server.
+fn await_fetch(node: Node<'_>, revision: &str, patience: Patience) -> Reply {
+    let deadline = Instant::now() + FETCH_TIMEOUT.min(patience.timeout());
+    while Instant::now() < deadline {
+        let json = node.sh_for("hafen status -o json", Patience::UntilAccepted.timeout()).stdout;
+        let status: Value = serde_json::from_str(&json).unwrap_or_default();
+        let refusal = &status["rollout"]["refused"];
+        if status["target"]["revision"] == revision {
+            return Reply { outcome: WriteOutcome::Done, text: String::new() };
+        }
+        if refusal["revision"] == revision {
+            let text = refusal["message"].as_str().unwrap_or_default().to_owned();
+            return Reply { outcome: WriteOutcome::Refused, text };
+        }
+        std::thread::sleep(Duration::from_millis(300));
     }
+    Reply { outcome: WriteOutcome::Unknown, text: format!("{revision} was neither accepted nor refused") }
 }
 
-/// A shell script that writes the manifests and commits them on top of the branch in the node's repository.
-fn commit_script(manifests: &Manifests, number: u64) -> String {
-    let mut script = "set -e\nexport HOME=/root\ngit config --global user.email admin@example.net\n\
-         git config --global user.name admin\ngit config --global init.defaultBranch main\n\
-         git config --global safe.directory '*'\n\
-         mkdir -p /root/manifests\ncd /root/manifests\n[ -d .git ] || git init -q\nrm -f .git/*.lock\n\
-         if git fetch -q /var/lib/hafen/repo.git main 2>/dev/null; then git reset -q --soft FETCH_HEAD; fi\n\
-         git rm -rq --cached . 2>/dev/null || :\n"
-        .to_owned();
-    for (name, text) in manifests {
-        script += &format!("cat >{name} <<'MANIFEST'\n{text}\nMANIFEST\n");
+fn arguments(command: Command, definitions: &Definitions, reason: &str) -> String {
+    let name = |service: Service| manifests::resource_name(service, definitions[&service]);
+    match command {
+        Command::Drain(node) => format!("drain {} --reason {reason}", node_name(node)),
+        Command::Undrain(node) => format!("undrain {}", node_name(node)),
+        Command::Move(Service::Shop, node) => format!("move shop-address --to {}", node_name(node)),
+        Command::Move(service, node) => format!("move {} --to {}", name(service), node_name(node)),
+        Command::Stop(service) => format!("stop {} --reason {reason}", name(service)),
+        Command::Start(service) => format!("start {}", name(service)),
+        Command::Restart(service) => format!("restart {}", name(service)),
+        Command::Cleanup(service) => format!("cleanup {}", name(service)),
+        Command::BeginMaintenance(service) => format!("maintenance on --resource {} --reason {reason}", name(service)),
+        Command::EndMaintenance(service) => format!("maintenance off --resource {}", name(service)),
+        Command::ConfirmOff(node) => format!("fence confirm {} --reason {reason} --yes", node_name(node)),
+        Command::Rollback => "rollback".to_owned(),
     }
-    script + &format!("git add -A\ngit commit -q --allow-empty -m 'change {number}'\n")
 }

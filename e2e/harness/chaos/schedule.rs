@@ -1,27 +1,22 @@
-//! Decides which faults happen when: a pure function of a seed.
-//!
-//! The result is a list of [`PlannedFault`]s in order of time. Nodes are numbered from 0.
-//!
-//! The schedule consists of rounds. Each round begins with [`FAULT_PHASE`], in which a handful of faults may be active
-//! at once. Then follows [`CALM_PHASE`] without faults, so that the cluster can recover and make progress.
+//! The faults that the lab can cause, and which of them happen when in a storm: a pure function of a seed.
 
+use super::event::Service;
+use super::rng::Rng;
 use std::time::Duration;
 
-/// How long faults happen in each round, and how long the calm after them lasts.
-pub const FAULT_PHASE: Duration = Duration::from_secs(60);
-pub const CALM_PHASE: Duration = Duration::from_secs(15);
+const STORM_LENGTH: Duration = Duration::from_secs(45);
 /// The time between the beginnings of two faults.
 const FAULT_INTERVAL_MS: std::ops::Range<u64> = 800..4_500;
 const FAULT_DURATION_MS: std::ops::Range<u64> = 300..12_000;
 
-/// A fault. Nodes and services are numbers from 0.
+/// A fault. Nodes are numbers from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// Kills the daemon with `kill -9`, and starts it again at the end.
+    /// Kills the daemon with `kill -9`. systemd starts it again.
     KillDaemon {
         node: usize,
     },
-    /// Ends the daemon with SIGTERM, and starts it again at the end.
+    /// Ends the daemon with SIGTERM. systemd starts it again.
     StopDaemon {
         node: usize,
     },
@@ -37,6 +32,11 @@ pub enum Fault {
         node: usize,
     },
     PowerCutAll,
+    /// The node loses its power, and the PDUs cannot switch or read its outlets.
+    DiesWithDevices {
+        node: usize,
+        behaviour: DeviceFault,
+    },
     /// Cuts the node off from all other nodes, in both directions.
     Isolate {
         node: usize,
@@ -81,10 +81,10 @@ pub enum Fault {
     },
     /// Kills the process of a service with `kill -9`, on the node that runs it.
     KillService {
-        service: usize,
+        service: Service,
     },
     Agent {
-        service: usize,
+        service: Service,
         action: AgentAction,
         behaviour: AgentFault,
     },
@@ -96,9 +96,9 @@ pub enum Fault {
     PullCable {
         node: usize,
     },
-    /// Another program removes the floating address from the node.
+    /// Another program removes the floating address of a service.
     RemoveAddress {
-        node: usize,
+        service: Service,
     },
     /// Each sync of the daemon takes 0.4 s.
     SlowDisk {
@@ -153,94 +153,22 @@ pub struct PlannedFault {
     pub fault: Fault,
 }
 
-impl Fault {
-    /// The name under which the report counts this fault.
-    pub fn kind(self) -> &'static str {
-        match self {
-            Self::KillDaemon { .. } => "daemon killed",
-            Self::StopDaemon { .. } => "daemon stopped",
-            Self::PauseDaemon { .. } => "daemon paused",
-            Self::Freeze { .. } => "node frozen",
-            Self::PowerCut { .. } => "power cut",
-            Self::PowerCutAll => "power cut of all",
-            Self::Isolate { .. } => "node isolated",
-            Self::ClosePort { .. } => "TCP port closed",
-            Self::CutPair { .. } => "link of two cut",
-            Self::OneWay { .. } => "link cut one way",
-            Self::LoseNetwork { .. } => "network lost",
-            Self::PacketLoss { .. } => "packets lost",
-            Self::Rate { .. } => "rate limited",
-            Self::Delay { .. } => "packets delayed",
-            Self::Clock { .. } => "clock stepped",
-            Self::Devices { .. } => "fence device faulty",
-            Self::KillService { .. } => "service killed",
-            Self::Agent { .. } => "agent faulty",
-            Self::NoAgents { .. } => "agents away",
-            Self::PullCable { .. } => "cable pulled",
-            Self::RemoveAddress { .. } => "address removed",
-            Self::SlowDisk { .. } => "disk slow",
-            Self::DrainDaemon { .. } => "daemon drained",
-            Self::AllClocks { .. } => "all clocks stepped",
-        }
-    }
-}
-
-/// Random numbers from a seed (SplitMix64).
-#[derive(Debug, Clone)]
-pub struct Rng(u64);
-
-impl Rng {
-    pub fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
-    pub fn below(&mut self, end: usize) -> usize {
-        usize::try_from(self.next() % end.max(1) as u64).unwrap_or(0)
-    }
-
-    pub fn within(&mut self, range: std::ops::Range<u64>) -> u64 {
-        range.start + self.next() % (range.end - range.start).max(1)
-    }
-
-    pub fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        from[self.below(from.len())]
-    }
-}
-
-/// The faults of a run.
-pub fn schedule(seed: u64, nodes: usize, services: usize, run_length: Duration) -> Vec<PlannedFault> {
-    let mut rng = Rng::new(seed);
+/// The faults of a storm, in order of time. A handful may be active at once.
+pub fn storm(rng: &mut Rng, nodes: usize, services: &[Service]) -> Vec<PlannedFault> {
     let mut planned = Vec::new();
-    let mut starts_after = Duration::from_secs(1);
-    while starts_after < run_length {
-        let time_in_round =
-            Duration::from_millis((starts_after.as_millis() % (FAULT_PHASE + CALM_PHASE).as_millis()) as u64);
-        let Some(remaining_time) =
-            FAULT_PHASE.checked_sub(time_in_round).filter(|remaining_time| *remaining_time > Duration::from_secs(1))
-        else {
-            starts_after += (FAULT_PHASE + CALM_PHASE) - time_in_round + Duration::from_millis(500);
-            continue;
-        };
-        let duration =
-            Duration::from_millis(rng.within(FAULT_DURATION_MS)).min(remaining_time).min(run_length - starts_after);
-        planned.push(PlannedFault { starts_after, duration, fault: random_fault(&mut rng, nodes, services) });
+    let mut starts_after = Duration::ZERO;
+    while starts_after < STORM_LENGTH {
+        let duration = Duration::from_millis(rng.within(FAULT_DURATION_MS)).min(STORM_LENGTH - starts_after);
+        planned.push(PlannedFault { starts_after, duration, fault: random_fault(rng, nodes, services) });
         starts_after += Duration::from_millis(rng.within(FAULT_INTERVAL_MS));
     }
     planned
 }
 
-fn random_fault(rng: &mut Rng, nodes: usize, services: usize) -> Fault {
+fn random_fault(rng: &mut Rng, nodes: usize, services: &[Service]) -> Fault {
     let node = rng.below(nodes);
     let other_node = (node + 1 + rng.below(nodes - 1)) % nodes;
-    let service = rng.below(services);
+    let service = rng.pick(services);
     match rng.below(120) {
         0..=9 => Fault::KillDaemon { node },
         10..=12 => Fault::StopDaemon { node },
@@ -264,7 +192,7 @@ fn random_fault(rng: &mut Rng, nodes: usize, services: usize) -> Fault {
         85..=88 => Fault::KillService { service },
         89..=91 => Fault::NoAgents { node },
         92..=97 => Fault::PullCable { node },
-        98..=101 => Fault::RemoveAddress { node },
+        98..=101 => Fault::RemoveAddress { service },
         102..=106 => Fault::SlowDisk { node },
         107..=109 => Fault::DrainDaemon { node },
         110..=111 => Fault::AllClocks { seconds: rng.pick(&[-21_600, 21_600]) },

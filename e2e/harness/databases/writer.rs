@@ -64,6 +64,10 @@ impl<'a> Writer<'a> {
         rows.windows(2).filter(|pair| pair[1].1 >= moment).map(|pair| pair[1].1 - pair[0].1).max().unwrap_or_default()
     }
 
+    pub fn time_since_last_row(&self) -> Duration {
+        self.acknowledged.lock().expect("no holder panics").last().map_or(Duration::MAX, |(_, time)| time.elapsed())
+    }
+
     /// The number of all acknowledged rows that the primary lacks.
     pub fn lost_rows(&self) -> usize {
         let acknowledged = self.acknowledged.lock().expect("no holder panics").clone();

@@ -10,8 +10,8 @@
 //! for that); several labs may exist at once; a node never touches the host's files (`init.sh` checks its root before
 //! it starts or deletes anything).
 //!
-//! The lab cannot lose the page cache at a power cut, change clocks (`chaos` does that), or corrupt packets. It has no
-//! watchdog device. Failures panic with a message, because only tests call the lab.
+//! The lab cannot lose the page cache at a power cut, change clocks (`chaos` does that), or corrupt packets. Its
+//! watchdogs are emulated (`watchdog`). Failures panic with a message, because only tests call the lab.
 
 mod control;
 mod node;
@@ -22,6 +22,7 @@ mod relay;
 mod rows;
 pub mod services;
 mod switch;
+mod watchdog;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -190,11 +191,23 @@ impl Lab {
     /// Like `set_daemon_command`, with a library preloaded into the daemon. `stall` lets its disks hang, and `trace`
     /// records its calls. The C file of that name says how.
     pub fn set_daemon_command_with_library(&self, name: &str, command: &str) {
+        self.build_library(name);
+        self.set_daemon_command(&format!("env LD_PRELOAD=/srv/shared/{name}.so {command}"));
+    }
+
+    /// Compiles a C file of the lab to `/srv/shared/NAME.so`.
+    pub fn build_library(&self, name: &str) {
         let mut compiler = Command::new("cc");
         compiler.args(["-shared", "-fPIC", "-o"]).arg(self.shared().join(format!("{name}.so")));
         compiler.arg(script(&format!("{name}.c")));
         node::run(compiler, &self.lab_state.dir, node::SH_TIMEOUT).ok();
-        self.set_daemon_command(&format!("env LD_PRELOAD=/srv/shared/{name}.so {command}"));
+    }
+
+    /// Gives each node a watchdog, for a daemon that preloads `/srv/shared/watchdog.so`. The file `/dev/watchdog` must be
+    /// created after each boot.
+    pub fn start_watchdogs(&self) {
+        self.build_library("watchdog");
+        watchdog::start(Arc::clone(&self.lab_state));
     }
 
     /// Puts `binary` at `/opt/hafen/hafen` of every node; running processes keep the old one.
@@ -257,6 +270,23 @@ impl Lab {
         self.lab_state.note(&format!("{name} mode {mode:?}"));
     }
 
+    /// Sets how the outlets of one node behave in both PDUs. With `None`, they behave like the others.
+    pub fn set_outlet_mode(&self, node: &str, mode: Option<PduMode>) {
+        for pdu in &self.lab_state.pdus {
+            pdu.set_outlet_mode(node, mode);
+        }
+        self.lab_state.note(&format!("outlets of {node} mode {mode:?}"));
+    }
+
+    /// Runs `work` on a new thread in the client's network.
+    pub fn spawn_on_client(&self, work: impl FnOnce() + Send + 'static) {
+        let netns = self.lab_state.switch.client_netns();
+        std::thread::spawn(move || {
+            switch::enter(&netns);
+            work();
+        });
+    }
+
     /// Sends one HTTP request to `IP` or `IP:PORT` from the client host. Returns the body or the error. Waits for at
     /// most a second.
     pub fn client_http(&self, address: &str) -> std::io::Result<String> {
@@ -313,6 +343,11 @@ impl Lab {
     /// Starts to record, every 10 ms, which powered nodes hold `vip`.
     pub fn watch_vip(&self, vip: &str) -> VipObserver {
         VipObserver::start(Arc::clone(&self.lab_state), vip)
+    }
+
+    /// Starts to record each address that two powered nodes hold at once, as `ADDRESS on NODE`.
+    pub fn watch_duplicate_addresses(&self) -> VipObserver {
+        VipObserver::start_for_duplicates(Arc::clone(&self.lab_state))
     }
 
     /// Starts to record, every 20 ms, on which nodes a process called `name` works in `folder` below `/srv/shared`.

@@ -4,6 +4,7 @@
 //! has ended all its processes. Power on: a new boot on the same disk, with a new boot id. A power cut does not change
 //! the state of the cables.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -103,6 +104,17 @@ impl<'lab> Node<'lab> {
     /// The node's addresses on both networks, as `--addresses` takes them.
     pub fn addresses(&self) -> String {
         format!("{},{}", self.address(Link::Eth0), self.address(Link::Eth1))
+    }
+
+    /// The IPv4 addresses that the node's kernel has now. None while it is off.
+    pub fn local_addresses(&self) -> BTreeSet<String> {
+        self.pid().map(super::observe::local_addresses).unwrap_or_default()
+    }
+
+    /// Turns a node that is off into a new machine.
+    pub fn erase_disk(&self) {
+        assert!(!self.is_on(), "{} still uses its disk", self.name());
+        fs::remove_dir_all(self.dir().join("disk")).expect("the lab's folder is writable");
     }
 
     /// Switches the power on, and waits until the node has booted and has started its daemon, if one is set.

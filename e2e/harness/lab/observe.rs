@@ -4,7 +4,7 @@
 //! processes whose working directory is a given folder, as a database works in its data folder. Both measure for how
 //! long more than one node did so at the same time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use super::LabState;
 
 const VIP_INTERVAL: Duration = Duration::from_millis(10);
+const DUPLICATES_INTERVAL: Duration = Duration::from_millis(50);
 /// One check reads every process of the host, which takes a millisecond or two.
 const DIRECTORY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -41,10 +42,17 @@ struct ObserverThread {
 
 impl VipObserver {
     pub(super) fn start(lab_state: Arc<LabState>, vip: &str) -> VipObserver {
-        let line = format!("|-- {vip}");
+        let vip = vip.to_owned();
         VipObserver(ObserverThread::start(VIP_INTERVAL, move || {
-            let powered_nodes = lab_state.machines.keys().filter_map(|name| Some((name, lab_state.node(name).pid()?)));
-            powered_nodes.filter(|(_, pid)| holds_address(*pid, &line)).map(|(name, _)| name.clone()).collect()
+            holders_by_address(&lab_state).remove(&vip).unwrap_or_default()
+        }))
+    }
+
+    pub(super) fn start_for_duplicates(lab_state: Arc<LabState>) -> VipObserver {
+        VipObserver(ObserverThread::start(DUPLICATES_INTERVAL, move || {
+            // The nodes are read one after the other, so an address may only have moved in between.
+            let duplicates = duplicate_addresses(&lab_state);
+            if duplicates.is_empty() { duplicates } else { &duplicates & &duplicate_addresses(&lab_state) }
         }))
     }
 
@@ -106,10 +114,31 @@ impl Drop for ObserverThread {
     }
 }
 
-/// Whether an address is local in the network namespace of a process. `line` has the form `|-- ADDRESS`.
-fn holds_address(pid: i32, line: &str) -> bool {
+fn holders_by_address(lab_state: &LabState) -> BTreeMap<String, BTreeSet<String>> {
+    let mut holders = BTreeMap::<String, BTreeSet<String>>::new();
+    for name in lab_state.machines.keys() {
+        for address in lab_state.node(name).local_addresses() {
+            holders.entry(address).or_default().insert(name.clone());
+        }
+    }
+    holders
+}
+
+fn duplicate_addresses(lab_state: &LabState) -> BTreeSet<String> {
+    let mut duplicates = BTreeSet::new();
+    for (address, nodes) in holders_by_address(lab_state) {
+        if nodes.len() > 1 && !address.starts_with("127.") {
+            duplicates.extend(nodes.iter().map(|node| format!("{address} on {node}")));
+        }
+    }
+    duplicates
+}
+
+/// The IPv4 addresses that are local in the network namespace of a process.
+pub(super) fn local_addresses(pid: i32) -> BTreeSet<String> {
     let table = fs::read_to_string(format!("/proc/{pid}/net/fib_trie")).unwrap_or_default();
-    let mut lines = table.lines().map(str::trim);
+    let mut lines = table.lines().map(str::trim).peekable();
+    let mut addresses = BTreeSet::new();
     // A node that finishes forwarded connections has a local route in a numbered table, but not the address.
     let mut is_numbered_table = false;
     while let Some(table_line) = lines.next() {
@@ -117,13 +146,13 @@ fn holds_address(pid: i32, line: &str) -> bool {
             is_numbered_table = table_line.starts_with("Id ");
         }
         if !is_numbered_table
-            && table_line == line
-            && lines.next().is_some_and(|kind| kind.starts_with("/32 host LOCAL"))
+            && let Some(address) = table_line.strip_prefix("|-- ")
+            && lines.peek().is_some_and(|kind| kind.starts_with("/32 host LOCAL"))
         {
-            return true;
+            addresses.insert(address.to_owned());
         }
     }
-    false
+    addresses
 }
 
 fn nodes_working_in(folder: &Path, program: &str) -> BTreeSet<String> {

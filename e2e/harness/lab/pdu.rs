@@ -58,6 +58,8 @@ struct PduState {
     outlets: BTreeMap<String, bool>,
     /// For each outlet, the state that a lying PDU reports.
     reported_states: BTreeMap<String, bool>,
+    /// The outlets that do not behave like the rest of the PDU.
+    outlet_modes: BTreeMap<String, PduMode>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +73,9 @@ enum Request {
 impl Pdu {
     pub fn new(name: &'static str, nodes: &[String]) -> Pdu {
         let outlets = nodes.iter().map(|node| (node.clone(), false)).collect();
-        Pdu { name, state: Mutex::new(PduState { mode: PduMode::Works, outlets, reported_states: BTreeMap::new() }) }
+        let state =
+            PduState { mode: PduMode::Works, outlets, reported_states: BTreeMap::new(), outlet_modes: BTreeMap::new() };
+        Pdu { name, state: Mutex::new(state) }
     }
 
     pub fn set_mode(&self, mode: PduMode) {
@@ -84,12 +88,21 @@ impl Pdu {
         self.state().outlets.insert(node.to_owned(), on);
     }
 
+    pub fn set_outlet_mode(&self, node: &str, mode: Option<PduMode>) {
+        match mode {
+            Some(mode) => self.state().outlet_modes.insert(node.to_owned(), mode),
+            None => self.state().outlet_modes.remove(node),
+        };
+    }
+
     fn is_outlet_on(&self, node: &str) -> bool {
         self.state().outlets.get(node).copied().unwrap_or(false)
     }
 
-    fn mode(&self) -> PduMode {
-        self.state().mode
+    fn mode_for(&self, request: &str) -> PduMode {
+        let state = self.state();
+        let outlet_mode = request.split_whitespace().nth(1).and_then(|plug| state.outlet_modes.get(plug));
+        outlet_mode.copied().unwrap_or(state.mode)
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, PduState> {
@@ -135,17 +148,18 @@ fn serve_connection(lab_state: &LabState, pdu: &Pdu, mut stream: UnixStream) {
         return;
     }
     lab_state.note(&format!("{} asked: {}", pdu.name, line.trim()));
-    if pdu.mode() == PduMode::Hangs {
-        while pdu.mode() == PduMode::Hangs && !lab_state.is_closing() {
+    if pdu.mode_for(&line) == PduMode::Hangs {
+        while pdu.mode_for(&line) == PduMode::Hangs && !lab_state.is_closing() {
             thread::sleep(CLOSING_POLL_INTERVAL);
         }
         return;
     }
     let received_at = Instant::now();
-    while pdu.mode() == PduMode::Late && received_at.elapsed() < LATE_RESPONSE_DELAY && !lab_state.is_closing() {
+    while pdu.mode_for(&line) == PduMode::Late && received_at.elapsed() < LATE_RESPONSE_DELAY && !lab_state.is_closing()
+    {
         thread::sleep(CLOSING_POLL_INTERVAL);
     }
-    while pdu.mode() == PduMode::DelaysOff && line.starts_with("off ") && !lab_state.is_closing() {
+    while pdu.mode_for(&line) == PduMode::DelaysOff && line.starts_with("off ") && !lab_state.is_closing() {
         thread::sleep(CLOSING_POLL_INTERVAL);
     }
     let text = execute_request(lab_state, pdu, line.trim()).unwrap_or_else(|error| format!("error: {error}"));
@@ -155,7 +169,7 @@ fn serve_connection(lab_state: &LabState, pdu: &Pdu, mut stream: UnixStream) {
 }
 
 fn execute_request(lab_state: &LabState, pdu: &Pdu, line: &str) -> Result<String, String> {
-    let mode = pdu.mode();
+    let mode = pdu.mode_for(line);
     if mode == PduMode::Fails {
         return Err("outlet controller does not respond".into());
     }

@@ -1,18 +1,65 @@
-//! Runs the chaos test (see `chaos`) for a minute. `make chaos` runs it for longer.
+//! Short episodes of the chaos test (see `chaos`), and tests of its checks. `make chaos` plays long random ones.
 
-use std::time::Duration;
+use hafen_harness::chaos::{self, Check, Episode, Service, Setup};
+use hafen_sim::KnownViolation;
 
-use hafen_harness::chaos::{Settings, run};
-
-/// One round of faults, without the calm after it.
-const LENGTH: Duration = Duration::from_secs(60);
+/// The other checks depend on the time that a busy machine needs.
+#[test]
+fn a_storm_of_faults_and_requests_runs_nothing_twice_and_loses_no_acknowledged_write() {
+    let report = chaos::run(&"devices and watchdogs with a Balancer, PostgreSQL; storm 4".parse().unwrap());
+    eprint!("{report}");
+    let mut checks = report.violations.iter().map(|violation| violation.finding.check());
+    assert!(!checks.any(|check| check.is_about_safety() || check == Check::LateRecovery), "{report}");
+    assert!(report.row_count > 0, "nothing was acknowledged");
+}
 
 #[test]
-fn a_minute_of_everything_at_once_exceeds_no_limit_and_loses_no_acknowledged_write() {
-    let settings = Settings { seed: 4, nodes: 3, length: LENGTH };
-    let report = run(settings);
-    eprint!("{}", report.text());
-    assert_eq!(report.violation, None);
-    assert!(report.faults.values().sum::<usize>() > 10 && report.observations.starts > 10, "nothing happened");
-    assert!(report.acknowledged_count > 0, "nothing was acknowledged");
+fn every_known_violation_of_real_daemons_still_occurs() {
+    for (known, example) in KnownViolation::CHAOS_EXAMPLES {
+        let report = chaos::run(&example.parse().unwrap());
+        let occurs = report.violations.iter().any(|violation| violation.known == Some(*known));
+        assert!(occurs, "{known:?} is fixed, so delete it: {example}\n{report}");
+    }
+}
+
+#[track_caller]
+fn assert_fires(episode: &mut Episode<'_>, event: &str, expected: &[Check]) {
+    let violations = episode.play(event.parse().unwrap());
+    for check in expected {
+        let has_fired = violations.iter().any(|it| it.finding.check() == *check && it.known.is_none());
+        assert!(has_fired, "{check:?} has not fired at `{event}`: {violations:#?}");
+    }
+}
+
+#[test]
+fn each_check_fires_in_a_sabotaged_cluster() {
+    let setup: Setup = "three nodes with PostgreSQL".parse().unwrap();
+    let cluster = chaos::install(&setup);
+    let lab = &cluster.lab;
+    let mut episode = Episode::begin(&cluster, &setup);
+    let node_of = |episode: &Episode<'_>, service| lab.nodes()[episode.locations()[&service]];
+
+    node_of(&episode, Service::Mail).sh("systemctl restart chaos-mail").ok();
+    assert_fires(&mut episode, "n3 pauses", &[Check::NeedlessInterruption]);
+
+    node_of(&episode, Service::Mail).sh("systemctl restart chaos-mail").ok();
+    assert_fires(&mut episode, "change front", &[Check::WrongPlan]);
+
+    cluster.hafen("n1", "suspend --until 1h --reason sabotage").ok();
+    assert_fires(&mut episode, "add wiki", &[Check::NeedlessWork]);
+    cluster.hafen("n1", "resume").ok();
+
+    let node = node_of(&episode, Service::Dir);
+    node.sh("nft 'table ip wall { chain input { type filter hook input priority 0; tcp dport 8005 drop; }; }'").ok();
+    assert_fires(&mut episode, "n3 pauses", &[Check::LateRecovery, Check::WrongStatus]);
+    node.sh("nft delete table ip wall").ok();
+
+    let standby = cluster.other_running_node(node_of(&episode, Service::Mail).name());
+    lab.node(&standby).sh("systemctl start chaos-mail").ok();
+    assert_fires(&mut episode, "n3 pauses", &[Check::RunsTwice]);
+    lab.node(&standby).sh("systemctl stop chaos-mail").ok();
+
+    let delete = "DELETE FROM orders WHERE id = (SELECT min(id) FROM orders)";
+    node_of(&episode, Service::Orders).sh(&format!("cd /; runuser -u postgres -- psql shop -c '{delete}'")).ok();
+    assert_fires(&mut episode, "repair", &[Check::LostWrite]);
 }
