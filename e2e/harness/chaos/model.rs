@@ -116,6 +116,20 @@ impl Model {
             .collect()
     }
 
+    /// Whether a node has left the cluster, whatever its fencing does.
+    pub fn has_lost_node(&self) -> bool {
+        match self.fault {
+            Some(LastingFault::CablePulled(_) | LastingFault::LinkCut(..) | LastingFault::SlowDisk(_)) | None => false,
+            Some(
+                LastingFault::PowerCut(_)
+                | LastingFault::DiesWithDevices(..)
+                | LastingFault::Frozen(_)
+                | LastingFault::Isolated(_)
+                | LastingFault::DaemonStopped(_),
+            ) => true,
+        }
+    }
+
     /// The node that has died with its devices.
     pub fn dead_node(&self) -> Option<usize> {
         let Some(LastingFault::DiesWithDevices(node, _)) = self.fault else { return None };

@@ -31,7 +31,8 @@ pub fn is_at_rest(status: &Value, model: &Model) -> bool {
     let healthy_nodes = Vec::from_iter(model.healthy_nodes().into_iter().map(node_name));
     let has_settled_nodes = list(status, "nodes").all(|node| match node["membership"].as_str() {
         Some("Online") => true,
-        Some("Suspect") if model.in_maintenance.is_none() => false,
+        // A lost node that ran nothing is not fenced.
+        Some("Suspect") if is_busy("Wait") && model.in_maintenance.is_none() => false,
         _ => !healthy_nodes.iter().any(|name| node["name"] == name.as_str()),
     });
     let has_replica = list(&status["replication"][0], "replicas")

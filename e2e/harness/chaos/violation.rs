@@ -117,19 +117,18 @@ impl Finding {
 
     /// Tells a known violation by the events that have led to it. The model already has `event`.
     pub fn recognize(&self, event: Event, model: &Model) -> Option<KnownViolation> {
-        let has_lost_node = model.unfenceable_node().is_some();
+        let cannot_fence = model.unfenceable_node().is_some();
         match (self, event) {
             (Self::AwaitsOperator(service), _) => recognize_wait(*service, model),
-            (Self::Failed { .. }, Event::Command(Command::Start(service) | Command::Restart(service)))
-                if has_lost_node =>
-            {
-                recognize_wait(service, model)
-            }
-            (Self::Unannounced(_) | Self::NotCarriedOut(_), _) if has_lost_node => {
+            (
+                Self::Failed { .. } | Self::Refused { .. },
+                Event::Command(Command::Start(service) | Command::Restart(service)),
+            ) if model.has_lost_node() => recognize_wait(service, model),
+            (Self::Unannounced(_) | Self::NotCarriedOut(_), _) if cannot_fence => {
                 Some(KnownViolation::PlanIgnoresLostNode)
             }
-            (Self::GoodCommitRolledBack, _) if has_lost_node => Some(KnownViolation::CommitIsBlamedForLostNode),
-            (Self::Interrupted(_), Event::RestartDaemon(_) | Event::KillDaemon(_)) if model.fault.is_some() => {
+            (Self::GoodCommitRolledBack, _) if cannot_fence => Some(KnownViolation::CommitIsBlamedForLostNode),
+            (Self::Interrupted(_), Event::RestartDaemon(_) | Event::KillDaemon(_)) if model.has_lost_node() => {
                 Some(KnownViolation::DaemonRestartCostsQuorum)
             }
             (Self::Interrupted(Service::Front), Event::Fault(_)) => Some(KnownViolation::LeaseNeedsLeader),
@@ -174,7 +173,7 @@ fn recognize_wait(service: Service, model: &Model) -> Option<KnownViolation> {
             _ => {}
         }
     }
-    service.is_clone().then_some(KnownViolation::ReplicaAwaitsLostReplica)
+    (service.is_clone() && model.unfenceable_node().is_some()).then_some(KnownViolation::ReplicaAwaitsLostReplica)
 }
 
 impl fmt::Display for Finding {

@@ -18,6 +18,7 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 const REST_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a node may lag behind the truth.
 const STATUS_DELAY: Duration = Duration::from_secs(6);
+const PROBE_TIME: Duration = Duration::from_secs(2);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// For how long the clients watch even if all is as expected.
@@ -207,6 +208,8 @@ impl Episode<'_> {
         self.trust_fencing();
         self.operator.run(node, "hafen cleanup --all; hafen fence check; hafen ack --all", Patience::UntilDone);
         self.model.failure_counts.clear();
+        // A node that is lost before it has probed again may run anything.
+        sleep(PROBE_TIME);
         let deadline = Instant::now() + HEALTH_TIMEOUT;
         while self.model.is_untouched() && self.reported.is_empty() {
             let status = self.status(node);
