@@ -3,6 +3,7 @@
 //! Each episode has a new seed, and the next shape of cluster. It fails if it finds a violation that is not known.
 
 use std::process::ExitCode;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use hafen_harness::chaos::{self, Case, Report, Shape};
@@ -16,10 +17,20 @@ const MIN_EPISODE_LENGTH: Duration = Duration::from_secs(90);
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
+    if args.iter().any(|word| word == "--help") {
+        println!("{USAGE}");
+        return ExitCode::SUCCESS;
+    }
     match run(&args) {
-        Ok(reports) => {
+        Ok(results) => {
+            let episode_count = results.len();
+            let reports = Vec::from_iter(results.into_iter().flatten());
             print!("\n{}", chaos::summary(&reports));
             let mut violations = reports.iter().flat_map(|report| &report.violations);
+            if reports.len() < episode_count {
+                eprintln!("error: {} episodes have ended with a panic", episode_count - reports.len());
+                return ExitCode::FAILURE;
+            }
             if violations.all(|violation| violation.known.is_some()) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
@@ -29,7 +40,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(args: &[String]) -> Result<Vec<Report>, String> {
+fn run(args: &[String]) -> Result<Vec<thread::Result<Report>>, String> {
     let mut minutes = 15.0;
     let mut seed = chaos::fresh_seed();
     let mut shapes = Shape::ALL.to_vec();
@@ -49,15 +60,16 @@ fn run(args: &[String]) -> Result<Vec<Report>, String> {
     if shapes.is_empty() {
         return Err("a cluster has 2, 3 or 5 nodes".to_owned());
     }
-    let total_time = Duration::try_from_secs_f64(minutes * 60.0).map_err(|error| error.to_string())?;
+    let total_time =
+        Duration::try_from_secs_f64(minutes * 60.0).map_err(|_| format!("{minutes} minutes are no time"))?;
     lab::check_host()?;
     let Some(case) = case else { return Ok(run_episodes(seed, &shapes, total_time)) };
-    let report = chaos::run(&case);
+    let report = chaos::run(&case)?;
     print!("{report}");
-    Ok(vec![report])
+    Ok(vec![Ok(report)])
 }
 
-fn run_episodes(first_seed: u64, shapes: &[Shape], total_time: Duration) -> Vec<Report> {
+fn run_episodes(first_seed: u64, shapes: &[Shape], total_time: Duration) -> Vec<thread::Result<Report>> {
     let started_at = Instant::now();
     let mut reports = Vec::new();
     for seed in first_seed.. {
@@ -67,9 +79,13 @@ fn run_episodes(first_seed: u64, shapes: &[Shape], total_time: Duration) -> Vec<
         }
         eprintln!("seed {seed} …");
         let shape = shapes[(seed % shapes.len() as u64) as usize];
-        let report = chaos::run_random(seed, shape, MAX_EPISODE_LENGTH.min(remaining_time));
-        print!("{report}");
-        reports.push(report);
+        let length = MAX_EPISODE_LENGTH.min(remaining_time);
+        // The figures of the other episodes must survive.
+        let result = std::panic::catch_unwind(|| chaos::run_random(seed, shape, length));
+        if let Ok(report) = &result {
+            print!("{report}");
+        }
+        reports.push(result);
     }
     reports
 }

@@ -162,7 +162,7 @@ impl FromStr for Case {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut parts = text.split(';').map(str::trim);
+        let mut parts = text.split_terminator(';').map(str::trim);
         let setup = parts.next().unwrap_or_default().parse()?;
         Ok(Self { setup, events: parts.map(str::parse).collect::<Result<_, _>>()? })
     }

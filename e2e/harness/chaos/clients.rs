@@ -79,6 +79,24 @@ impl<'l> Clients<'l> {
         Some(answer?.server)
     }
 
+    /// The longest time between two answers at the present address.
+    pub fn longest_outage(&self, service: Service, definition: Definition, since: Instant) -> Duration {
+        if let (Service::Orders, Some(writer)) = (service, &self.writer) {
+            return writer.longest_outage_since(since);
+        }
+        let Some((_, requests)) = self.requests.get(&manifests::endpoint(service, definition)) else {
+            return Duration::ZERO;
+        };
+        let (mut answered_at, mut longest) = (since, Duration::ZERO);
+        for (ended_at, answer) in requests.lock().expect("no holder panics").iter() {
+            if answer.is_some() && *ended_at > since {
+                longest = longest.max(*ended_at - answered_at);
+                answered_at = *ended_at;
+            }
+        }
+        longest
+    }
+
     /// Whether a service that answered at that moment has had a gap or a new process since.
     pub fn was_interrupted(&self, service: Service, since: Instant) -> bool {
         if let (Service::Orders, Some(writer)) = (service, &self.writer) {

@@ -271,6 +271,9 @@ impl FromStr for Event {
         let storm_seed = text.strip_prefix("storm ").and_then(|seed| seed.parse().ok()).unwrap_or_default();
         let mut events = kinds(storm_seed).into_iter().flat_map(|(_, events)| events);
         let event = events.find(|event| event.to_string() == text);
-        event.ok_or_else(|| format!("`{text}` is no event; e2e/harness/chaos/event.rs has them"))
+        event.ok_or_else(|| {
+            let examples = Vec::from_iter(kinds(1).iter().map(|(_, events)| events[0].to_string()));
+            format!("`{text}` is no event. They have these forms:\n  {}", examples.join("\n  "))
+        })
     }
 }

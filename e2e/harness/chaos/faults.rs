@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use super::event::Service;
+use super::event::{Service, node_name};
 use super::manifests;
-use super::model::Definition;
 use super::schedule::{AgentAction, AgentFault, DeviceFault, Devices, Fault, PlannedFault};
 use crate::lab::{Cable, Lab, Link, Node, PacketLoss, PduMode, Relay};
 
@@ -94,7 +93,7 @@ impl<'r> Faults<'r> {
         let mut relays = Vec::new();
         match fault {
             Fault::KillDaemon { node } => drop(self.node(node).try_signal_daemon(Signal::SIGKILL)),
-            Fault::StopDaemon { node } => drop(self.node(node).try_signal_daemon(Signal::SIGTERM)),
+            Fault::TerminateDaemon { node } => drop(self.node(node).try_signal_daemon(Signal::SIGTERM)),
             Fault::PauseDaemon { node } => drop(self.node(node).try_signal_daemon(Signal::SIGSTOP)),
             Fault::Freeze { node } => drop(self.node(node).try_freeze(true)),
             Fault::PowerCut { node } => self.node(node).set_power(false),
@@ -174,7 +173,7 @@ impl<'r> Faults<'r> {
         self.lab.note(&format!("end {:?}", ended_fault.fault));
         drop(ended_fault.relays);
         match ended_fault.fault {
-            Fault::KillDaemon { node } | Fault::StopDaemon { node } => self.start_daemon(self.node(node)),
+            Fault::KillDaemon { node } | Fault::TerminateDaemon { node } => self.start_daemon(self.node(node)),
             Fault::PauseDaemon { node } => drop(self.node(node).try_signal_daemon(Signal::SIGCONT)),
             Fault::Freeze { node } => drop(self.node(node).try_freeze(false)),
             Fault::PowerCut { node } => self.node(node).set_power(true),
@@ -207,12 +206,12 @@ impl<'r> Faults<'r> {
     }
 
     fn node(&self, number: usize) -> Node<'r> {
-        self.lab.node(&format!("n{}", number + 1))
+        self.lab.node(&node_name(number))
     }
 
     /// The packets that the switch drops for a fault.
     fn losses(&self, fault: Fault) -> Vec<PacketLoss> {
-        let node_name = |node: usize| Some(format!("n{}", node + 1));
+        let node_name = |node: usize| Some(node_name(node));
         let all_nodes = 0..self.lab.nodes().len();
         let both_directions = |a: usize, b: usize| [(a, b), (b, a)];
         let pairs: Vec<(usize, usize)> = match fault {
@@ -232,7 +231,7 @@ impl<'r> Faults<'r> {
                 return vec![loss_between(node_name(node), None), loss_between(None, node_name(node))];
             }
             Fault::KillDaemon { .. }
-            | Fault::StopDaemon { .. }
+            | Fault::TerminateDaemon { .. }
             | Fault::PauseDaemon { .. }
             | Fault::Freeze { .. }
             | Fault::PowerCut { .. }
@@ -296,8 +295,7 @@ impl<'r> Faults<'r> {
 
     /// The node that has an address of a service, and that address.
     fn find_address(&self, service: Service) -> Option<(usize, String)> {
-        for has_second_address in [false, true] {
-            let address = manifests::address(service, Definition { has_second_address, ..Definition::default() });
+        for address in manifests::addresses(service) {
             if let Some(node) = self.lab.nodes().iter().position(|node| node.local_addresses().contains(&address)) {
                 return Some((node, address));
             }

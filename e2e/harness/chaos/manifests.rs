@@ -2,7 +2,7 @@
 
 use super::case::{Extra, Setup, Shape};
 use super::event::{Service, node_name};
-use super::model::{Definition, Definitions};
+use super::model::{BACKEND_COUNT, Definition, Definitions};
 use crate::manifests::document;
 
 /// The git server of a cluster with [`Extra::Source`].
@@ -12,6 +12,11 @@ const BALANCER_PORT: u16 = 80;
 pub fn address(service: Service, definition: Definition) -> String {
     let first = if definition.has_second_address { 111 } else { 101 };
     format!("10.77.0.{}", first + service as u8)
+}
+
+/// Both addresses that a service can have.
+pub fn addresses(service: Service) -> [String; 2] {
+    [false, true].map(|has_second_address| address(service, Definition { has_second_address, ..Definition::default() }))
 }
 
 fn port(service: Service) -> u16 {
@@ -91,11 +96,15 @@ fn cluster_documents(setup: &Setup, number: u64) -> String {
 fn service_documents(setup: &Setup, service: Service, definition: Definition) -> String {
     let name = resource_name(service, definition);
     let address = format!("address: {}/24", address(service, definition));
-    let may_run_twice = service.is_clone() || service == Service::Front;
+    let copies = match service {
+        Service::Shop => BACKEND_COUNT,
+        Service::Front | Service::Dir | Service::Orders => setup.shape.node_count(),
+        Service::Web | Service::Mail | Service::Wiki => 1,
+    };
     let params = [
         ("name", service.to_string()),
         ("port", port(service).to_string()),
-        ("copies", if may_run_twice { setup.shape.node_count() } else { 1 }.to_string()),
+        ("copies", copies.to_string()),
         ("promotable", if service == Service::Dir { "yes" } else { "no" }.to_owned()),
         ("tag", definition.version.to_string()),
     ];
@@ -108,9 +117,10 @@ fn service_documents(setup: &Setup, service: Service, definition: Definition) ->
                 + &document("Clone", &name, "resource: dir, promotable: {}")
         }
         Service::Shop => {
+            let update = "update: { atLeast: 1, minHealthy: 1s }";
             let backends = format!("backends: {{ resource: {name}, port: {} }}", port(service));
             document("Resource", "shop-backend", &unit(service, &params))
-                + &document("Clone", &name, "resource: shop-backend, update: { atLeast: 1, minHealthy: 1s }")
+                + &document("Clone", &name, &format!("resource: shop-backend, max: {copies}, {update}"))
                 + &document(
                     "Balancer",
                     "shop",

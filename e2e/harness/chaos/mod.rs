@@ -7,7 +7,7 @@
 //! - `case` and `event` say what can happen, and `model` what must follow. They are pure.
 //! - `episode` carries out and judges each event, with `operator`, `faults` and `clients`.
 //! - `schedule` has the faults of a storm.
-//! - `violation` has the checks, and recognises the known violations of `hafen_sim`.
+//! - `violation` has what the checks can find, and `known` compares that with the known violations.
 //!
 //! A seed decides the events. They also depend on where hafen has put the services, so the same seed may end
 //! differently. The report has the case that has happened.
@@ -17,6 +17,7 @@ mod clients;
 mod episode;
 mod event;
 mod faults;
+mod known;
 mod machines;
 mod manifests;
 mod model;
@@ -41,7 +42,7 @@ pub use violation::{Check, Violation};
 use rng::Rng;
 use std::time::{Duration, Instant};
 
-/// Plays random events in a new cluster until the time is over.
+/// Plays random events in a new cluster until the time is over, and then a storm.
 pub fn run_random(seed: u64, shape: Shape, length: Duration) -> Report {
     let mut rng = Rng::new(seed);
     let setup = Setup::random(shape, &mut rng);
@@ -53,17 +54,27 @@ pub fn run_random(seed: u64, shape: Shape, length: Duration) -> Report {
     {
         episode.play(event);
     }
+    if episode.restore() {
+        episode.play(Event::Storm(seed));
+    }
     episode.finish()
 }
 
 /// Plays these events in a new cluster.
-pub fn run(case: &Case) -> Report {
+pub fn run(case: &Case) -> Result<Report, String> {
     let cluster = install(&case.setup);
     let mut episode = Episode::begin(&cluster, &case.setup);
-    for event in &case.events {
+    for (index, event) in case.events.iter().enumerate() {
+        if !episode.is_possible(*event) {
+            let report = episode.finish();
+            return Err(format!(
+                "event {}, `{event}`, makes no sense in this cluster at that time\n{report}",
+                index + 1
+            ));
+        }
         episode.play(*event);
     }
-    episode.finish()
+    Ok(episode.finish())
 }
 
 /// A seed from the current time, so that each run is different.

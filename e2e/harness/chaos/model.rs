@@ -11,6 +11,7 @@ use std::time::Duration;
 const RECOVERY_WITH_DEVICES: u64 = 15;
 const RECOVERY_WITH_WATCHDOGS: u64 = 30;
 const RECOVERY_IN_PAIR: u64 = 40;
+const RECOVERY_IF_STATELESS: u64 = 10;
 const EXTRA_TIME_IF_SLOW: u64 = 20;
 const EXTRA_TIME_FOR_NEW_LINK: u64 = 30;
 const MAX_RETRY_PAUSE: u64 = 30;
@@ -21,6 +22,9 @@ const DATABASE_RESTART_TIME: u64 = 20;
 const WORK_TIME: u64 = 45;
 /// It also covers a hanging agent, and a fencing attempt with slow devices.
 const RECOVERY_AFTER_STORM: u64 = 120;
+
+/// Fewer than most clusters have nodes, so that a further backend is a violation.
+pub const BACKEND_COUNT: usize = 2;
 
 /// The variable parts of a service's manifests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -62,6 +66,8 @@ pub struct Model {
     awaiting_fencing: BTreeSet<Service>,
     /// The only copy of the database that is known to be current may be on the faulty node.
     lacks_replica: bool,
+    /// The nodes that may have had more than one boot.
+    pub rebooted_nodes: BTreeSet<usize>,
     /// The failures since the last cleanup.
     pub failure_counts: BTreeMap<Service, usize>,
 }
@@ -85,6 +91,7 @@ impl Model {
             changed_since_loss: BTreeSet::new(),
             awaiting_fencing: BTreeSet::new(),
             lacks_replica: false,
+            rebooted_nodes: BTreeSet::new(),
             failure_counts: BTreeMap::new(),
         }
     }
@@ -103,6 +110,39 @@ impl Model {
                 | LastingFault::DaemonStopped(faulty),
             ) => node == faulty,
         }
+    }
+
+    pub fn may_lose_power(&self, node: usize) -> bool {
+        self.is_faulty(node)
+            && !matches!(self.fault, Some(LastingFault::CablePulled(_) | LastingFault::DaemonStopped(_)))
+    }
+
+    /// Whether a commit has changed a service or its dependency beside a node that cannot be fenced.
+    pub fn has_changed_since_loss(&self, service: Service) -> bool {
+        self.changed_since_loss.iter().any(|other| *other == service || service.dependency() == Some(*other))
+    }
+
+    /// How many processes of `Holder` a service must have on the healthy nodes. None if that is open.
+    pub fn process_count(&self, service: Service) -> Option<usize> {
+        match (self.expectation(service), service) {
+            (Expectation::Silent, _) => Some(0),
+            _ if self.fault.is_some() => None,
+            (Expectation::Answers(_), Service::Dir) => Some(self.usable_nodes(service).len()),
+            (Expectation::Answers(_), Service::Shop) => Some(self.usable_nodes(service).len().min(BACKEND_COUNT)),
+            _ => None,
+        }
+    }
+
+    /// The next event that ends the fault or an override.
+    pub fn next_step_back(&self) -> Option<Event> {
+        if self.fault.is_some() {
+            return Some(Event::Repair);
+        }
+        let end_of_maintenance = self.in_maintenance.map(Command::EndMaintenance);
+        end_of_maintenance
+            .or(self.drained.map(Command::Undrain))
+            .or(self.stopped.map(Command::Start))
+            .map(Event::Command)
     }
 
     pub fn healthy_nodes(&self) -> Vec<usize> {
@@ -168,19 +208,20 @@ impl Model {
     }
 
     fn is_excused(&self, service: Service) -> bool {
-        let is_tie = self.setup.shape == Shape::Pair && self.healthy_nodes().is_empty();
-        if is_tie {
-            return service == Service::Orders && self.lacks_replica || self.drained.is_some();
+        if self.in_maintenance == Some(service) || (service == Service::Orders && self.lacks_replica) {
+            return true;
+        }
+        // Either node of a pair may win a tie, also a drained one.
+        if self.healthy_nodes().is_empty() {
+            return self.drained.is_some();
         }
         let has_roles = matches!(service, Service::Dir | Service::Orders);
-        self.in_maintenance == Some(service)
-            || self.usable_nodes(service).is_empty()
+        self.usable_nodes(service).is_empty()
             || (self.unfenceable_node().is_some() && self.awaiting_fencing.contains(&service))
-            || (service == Service::Orders && self.lacks_replica)
             || (has_roles && !self.has_quorum())
     }
 
-    fn is_served(&self, service: Service) -> bool {
+    pub fn is_served(&self, service: Service) -> bool {
         matches!(self.expectation(service), Expectation::Answers(_))
     }
 
@@ -210,7 +251,7 @@ impl Model {
 
     /// Whether there is neither a fault nor an override.
     pub fn is_untouched(&self) -> bool {
-        self.fault.is_none() && self.stopped.is_none() && self.in_maintenance.is_none() && self.drained.is_none()
+        self.next_step_back().is_none()
     }
 
     fn can_happen(&self, fault: LastingFault) -> bool {
@@ -337,6 +378,8 @@ impl Model {
             Event::Crash(service) => *self.failure_counts.entry(service).or_default() += 1,
             Event::DependencyAway(service) => *self.failure_counts.entry(service).or_default() += 2,
             Event::Fault(fault) => self.begin_fault(fault, locations),
+            Event::Reboot(node) => _ = self.rebooted_nodes.insert(node),
+            Event::Storm(_) => self.rebooted_nodes.extend(0..self.setup.shape.node_count()),
             Event::Repair | Event::Replace(_) => {
                 if let Some(definitions) = self.refused_definitions.take() {
                     self.deploy(definitions);
@@ -346,12 +389,10 @@ impl Model {
             }
             Event::Commit(_)
             | Event::Command(Command::Move(..) | Command::Restart(_) | Command::ConfirmOff(_) | Command::Rollback)
-            | Event::Reboot(_)
             | Event::RestartDaemon(_)
             | Event::KillDaemon(_)
             | Event::Pause(_)
-            | Event::RemoveAddress(_)
-            | Event::Storm(_) => {}
+            | Event::RemoveAddress(_) => {}
         }
     }
 
@@ -360,6 +401,11 @@ impl Model {
         self.fault = Some(fault);
         self.events_since_fault.clear();
         self.changed_since_loss.clear();
+        for node in 0..self.setup.shape.node_count() {
+            if self.may_lose_power(node) {
+                self.rebooted_nodes.insert(node);
+            }
+        }
         self.awaiting_fencing = self.services_on(locations, |node| self.is_faulty(node));
         // The address of a stateless service has a lifetime, except in a maintenance.
         if self.in_maintenance != Some(Service::Front) {
@@ -376,8 +422,6 @@ impl Model {
 
     /// The services that an event may interrupt, apart from those that its plan names. Ask before and after the event.
     pub fn may_interrupt(&self, event: Event, locations: &Locations) -> BTreeSet<Service> {
-        // These have a part on several nodes, and clients wait until hafen or HAProxy has given one up.
-        let spread_services = [Service::Shop, Service::Orders];
         let mut services = self.services_on(locations, |node| self.is_faulty(node));
         match event {
             Event::Crash(service)
@@ -385,7 +429,14 @@ impl Model {
             | Event::DependencyAway(service)
             | Event::Command(Command::Stop(service)) => _ = services.insert(service),
             Event::Reboot(rebooted) => services.extend(self.services_on(locations, |node| node == rebooted)),
-            Event::Pause(_) | Event::Fault(_) => services.extend(spread_services),
+            // Clients wait until HAProxy has given a backend up, or the primary its replica.
+            Event::Pause(_) => _ = services.insert(Service::Shop),
+            Event::Fault(fault) => {
+                services.insert(Service::Shop);
+                if fault == LastingFault::LinkCut(0, 1) || self.is_faulty(0) || self.is_faulty(1) {
+                    services.insert(Service::Orders);
+                }
+            }
             Event::Storm(_) => services.extend(Service::ALL),
             Event::Command(Command::ConfirmOff(_)) | Event::Repair | Event::Replace(_) => {
                 services.extend(&self.changed_since_loss);
@@ -404,6 +455,7 @@ impl Model {
         let mut seconds = match event {
             Event::Storm(_) => RECOVERY_AFTER_STORM,
             Event::Commit(_) | Event::Command(_) | Event::Reboot(_) | Event::Repair | Event::Replace(_) => WORK_TIME,
+            Event::Fault(_) if service == Service::Front && self.has_lost_node() => RECOVERY_IF_STATELESS,
             Event::Fault(_) if self.setup.shape == Shape::Pair => RECOVERY_IN_PAIR,
             Event::Fault(_) if self.setup.shape.has_watchdogs() => RECOVERY_WITH_WATCHDOGS,
             Event::Fault(_)

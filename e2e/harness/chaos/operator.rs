@@ -16,7 +16,14 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {
     pub outcome: WriteOutcome,
+    pub has_timed_out: bool,
     pub text: String,
+}
+
+impl Reply {
+    fn new(outcome: WriteOutcome, output: Output) -> Self {
+        Self { outcome, has_timed_out: matches!(output.status, None | Some(124)), text: output.stdout }
+    }
 }
 
 /// How long the operator stays with a request.
@@ -41,7 +48,7 @@ impl Patience {
 pub struct Plan {
     /// Some part of them is stopped, moved or demoted.
     pub may_interrupt: BTreeSet<Service>,
-    /// Their only process is stopped.
+    /// The process that answers is stopped.
     pub must_interrupt: BTreeSet<Service>,
 }
 
@@ -53,7 +60,7 @@ impl Plan {
             let [_, action, object, ..] = Vec::from_iter(row.split_whitespace())[..] else { continue };
             let Some(service) = Service::of_resource(object) else { continue };
             let is_address = object.ends_with("-address");
-            let is_interruption = matches!(action, "stop" | "restart" | "move" | "migrate" | "demote");
+            let is_interruption = matches!(action, "stop" | "restart" | "move" | "live-migrate" | "demote");
             // The clients of a Balancer must not notice what happens to a backend.
             if is_interruption && (service != Service::Shop || is_address) {
                 plan.may_interrupt.insert(service);
@@ -134,14 +141,18 @@ impl<'l> Operator<'l> {
             Some(_) if is_rejected => WriteOutcome::Refused,
             Some(_) | None => WriteOutcome::Unknown,
         };
-        Reply { outcome, text: output.stdout }
+        Reply::new(outcome, output)
     }
 
     pub fn plan_command(&self, node: Node<'_>, command: Command, definitions: &Definitions) -> Plan {
         if matches!(command, Command::ConfirmOff(_)) {
             return Plan::default();
         }
-        self.read_plan(node, &format!("{} --dry-run", arguments(command, definitions, "planned")))
+        let mut plan = self.read_plan(node, &format!("{} --dry-run", arguments(command, definitions, "planned")));
+        if command == Command::Restart(Service::Dir) {
+            plan.must_interrupt.insert(Service::Dir);
+        }
+        plan
     }
 
     pub fn command(
@@ -173,7 +184,7 @@ impl<'l> Operator<'l> {
         if let Some((kind, object, reason)) = written_override {
             self.writes.record_override(OverrideName { kind, object }, reason, outcome);
         }
-        Reply { outcome, text: output.stdout }
+        Reply::new(outcome, output)
     }
 }
 
@@ -185,15 +196,19 @@ fn await_fetch(node: Node<'_>, revision: &str, patience: Patience) -> Reply {
         let status: Value = serde_json::from_str(&json).unwrap_or_default();
         let refusal = &status["rollout"]["refused"];
         if status["target"]["revision"] == revision {
-            return Reply { outcome: WriteOutcome::Done, text: String::new() };
+            return Reply { outcome: WriteOutcome::Done, has_timed_out: false, text: String::new() };
         }
         if refusal["revision"] == revision {
             let text = refusal["message"].as_str().unwrap_or_default().to_owned();
-            return Reply { outcome: WriteOutcome::Refused, text };
+            return Reply { outcome: WriteOutcome::Refused, has_timed_out: false, text };
         }
         std::thread::sleep(Duration::from_millis(300));
     }
-    Reply { outcome: WriteOutcome::Unknown, text: format!("{revision} was neither accepted nor refused") }
+    Reply {
+        outcome: WriteOutcome::Unknown,
+        has_timed_out: true,
+        text: format!("{revision} was neither accepted nor refused"),
+    }
 }
 
 fn arguments(command: Command, definitions: &Definitions, reason: &str) -> String {

@@ -17,7 +17,7 @@ pub enum Fault {
         node: usize,
     },
     /// Ends the daemon with SIGTERM. systemd starts it again.
-    StopDaemon {
+    TerminateDaemon {
         node: usize,
     },
     /// Stops the daemon's process with SIGSTOP, and continues it with SIGCONT at the end.
@@ -171,7 +171,7 @@ fn random_fault(rng: &mut Rng, nodes: usize, services: &[Service]) -> Fault {
     let service = rng.pick(services);
     match rng.below(120) {
         0..=9 => Fault::KillDaemon { node },
-        10..=12 => Fault::StopDaemon { node },
+        10..=12 => Fault::TerminateDaemon { node },
         13..=19 => Fault::PauseDaemon { node },
         20..=27 => Fault::Freeze { node },
         28..=36 => Fault::PowerCut { node },

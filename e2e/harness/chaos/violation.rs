@@ -1,7 +1,6 @@
-//! The seven checks, what they can find, and which findings are known violations.
+//! The seven checks, and what they can find.
 
-use super::event::{Command, Edit, Event, LastingFault, Service, node_name};
-use super::model::Model;
+use super::event::{Event, Service, node_name};
 use hafen_sim::KnownViolation;
 use std::fmt;
 
@@ -57,7 +56,12 @@ pub enum Finding {
     SwitchedOff {
         node: usize,
     },
+    Panicked {
+        node: usize,
+    },
     StaysDown(Service),
+    /// Without any fault, nodes or replicas do not return, or hafen keeps acting.
+    NeverRests,
     /// It is down beside a node that cannot be fenced, although it never ran there.
     AwaitsOperator(Service),
     Refused {
@@ -67,6 +71,9 @@ pub enum Finding {
         text: String,
     },
     Failed {
+        text: String,
+    },
+    TimedOut {
         text: String,
     },
     /// The cause of the refusal of a fetched commit is gone.
@@ -100,12 +107,13 @@ impl Finding {
         match self {
             Self::RunsTwice { .. } => Check::RunsTwice,
             Self::LostWrite { .. } => Check::LostWrite,
-            Self::Interrupted(_) | Self::SwitchedOff { .. } => Check::NeedlessInterruption,
-            Self::StaysDown(_) => Check::LateRecovery,
+            Self::Interrupted(_) | Self::SwitchedOff { .. } | Self::Panicked { .. } => Check::NeedlessInterruption,
+            Self::StaysDown(_) | Self::NeverRests => Check::LateRecovery,
             Self::AwaitsOperator(_)
             | Self::Refused { .. }
             | Self::WorkedAtSecondTry { .. }
             | Self::Failed { .. }
+            | Self::TimedOut { .. }
             | Self::StaysRefused => Check::NeedlessWork,
             Self::Unannounced(_) | Self::NotCarriedOut(_) | Self::GoodCommitRolledBack => Check::WrongPlan,
             Self::HealthyWithoutService(_)
@@ -114,66 +122,6 @@ impl Finding {
             | Self::NotHealthy { .. } => Check::WrongStatus,
         }
     }
-
-    /// Tells a known violation by the events that have led to it. The model already has `event`.
-    pub fn recognize(&self, event: Event, model: &Model) -> Option<KnownViolation> {
-        let cannot_fence = model.unfenceable_node().is_some();
-        match (self, event) {
-            (Self::AwaitsOperator(service), _) => recognize_wait(*service, model),
-            (
-                Self::Failed { .. } | Self::Refused { .. },
-                Event::Command(Command::Start(service) | Command::Restart(service)),
-            ) if model.has_lost_node() => recognize_wait(service, model),
-            (Self::Unannounced(_) | Self::NotCarriedOut(_), _) if cannot_fence => {
-                Some(KnownViolation::PlanIgnoresLostNode)
-            }
-            (Self::GoodCommitRolledBack, _) if cannot_fence => Some(KnownViolation::CommitIsBlamedForLostNode),
-            (Self::Interrupted(_), Event::RestartDaemon(_) | Event::KillDaemon(_)) if model.has_lost_node() => {
-                Some(KnownViolation::DaemonRestartCostsQuorum)
-            }
-            (Self::Interrupted(Service::Front), Event::Fault(_)) => Some(KnownViolation::LeaseNeedsLeader),
-            (Self::Refused { .. }, Event::Command(Command::Move(..) | Command::Drain(_)))
-                if model.failure_counts.values().any(|count| *count > 1) =>
-            {
-                Some(KnownViolation::OldFailureRefusesMove)
-            }
-            (Self::Failed { .. }, Event::Command(_)) if matches!(model.fault, Some(LastingFault::LinkCut(..))) => {
-                Some(KnownViolation::NodeJudgesByOwnLinks)
-            }
-            (Self::StaysRefused, _) => Some(KnownViolation::FetchedCommitStaysRefused),
-            (Self::SwitchedOff { node }, Event::Repair) if model.is_confirmed_off(*node) => {
-                Some(KnownViolation::FencingOutlivesEvidence)
-            }
-            (Self::HealthyBesideFault { node }, _) => {
-                let is_cut_elsewhere =
-                    matches!(model.fault, Some(LastingFault::LinkCut(a, b)) if a != *node && b != *node);
-                is_cut_elsewhere.then_some(KnownViolation::NodeJudgesByOwnLinks)
-            }
-            _ => None,
-        }
-    }
-}
-
-fn recognize_wait(service: Service, model: &Model) -> Option<KnownViolation> {
-    for event in model.events_since_fault.iter().rev() {
-        let is_affected = |other: &Service| *other == service || service.dependency() == Some(*other);
-        match event {
-            Event::Commit(Edit::Change(other) | Edit::Rename(other)) if is_affected(other) => {
-                return Some(KnownViolation::ChangedServiceAwaitsLostNode);
-            }
-            Event::Commit(Edit::ChangeAddress(other)) if is_affected(other) => {
-                return Some(KnownViolation::NewServiceReplacesWorkingOne);
-            }
-            Event::Commit(Edit::Revert) | Event::Command(Command::Rollback) => {
-                return Some(KnownViolation::ChangedServiceAwaitsLostNode);
-            }
-            Event::Command(Command::Cleanup(other) | Command::EndMaintenance(other)) if is_affected(other) => {
-                return Some(KnownViolation::ProbeOfLostNodeIsDeleted);
-            }
-            _ => {}
-        }
-    }
-    (service.is_clone() && model.unfenceable_node().is_some()).then_some(KnownViolation::ReplicaAwaitsLostReplica)
 }
 
 impl fmt::Display for Finding {
@@ -188,7 +136,10 @@ impl fmt::Display for Finding {
             Self::AwaitsOperator(service) => write!(f, "{service} is down, although it never ran on the lost node"),
             Self::Refused { text } => write!(f, "refused: {}", one_line(text)),
             Self::WorkedAtSecondTry { text } => write!(f, "accepted only at the second try: {}", one_line(text)),
-            Self::Failed { text } => write!(f, "failed or did not end: {}", one_line(text)),
+            Self::Failed { text } => write!(f, "failed: {}", one_line(text)),
+            Self::TimedOut { text } => write!(f, "did not end: {}", one_line(text)),
+            Self::Panicked { node } => write!(f, "the daemon of {} has panicked", node_name(*node)),
+            Self::NeverRests => write!(f, "the nodes and replicas do not come to rest"),
             Self::StaysRefused => write!(f, "the fetched commit stays refused, although the cause is gone"),
             Self::Unannounced(service) => write!(f, "{service} was interrupted, and the plan did not say so"),
             Self::NotCarriedOut(service) => write!(f, "{service} is not as the request or its plan has said"),

@@ -95,7 +95,7 @@ impl Pdu {
         };
     }
 
-    fn is_outlet_on(&self, node: &str) -> bool {
+    pub fn is_outlet_on(&self, node: &str) -> bool {
         self.state().outlets.get(node).copied().unwrap_or(false)
     }
 

@@ -28,7 +28,10 @@ pub(super) fn start(lab_state: Arc<LabState>) {
                 } else if last_write.1.elapsed() > TIMEOUT {
                     lab_state.note(&format!("the watchdog resets {name}"));
                     node.power_off();
-                    node.power_on();
+                    // A PDU may have switched it off meanwhile.
+                    if lab_state.pdus.iter().all(|pdu| pdu.is_outlet_on(name)) {
+                        node.power_on();
+                    }
                 }
             }
             std::thread::sleep(POLL_INTERVAL);

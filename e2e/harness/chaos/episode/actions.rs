@@ -25,6 +25,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(75);
 const REQUEST_PAUSE: Duration = Duration::from_secs(2);
 /// hafen repeats a failed fencing within this time, unless it does not need the node to be off.
 const FENCING_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// No address moves to a node whose link has returned less than this ago.
+const LINK_STABLE_AFTER: Duration = Duration::from_secs(30);
 const RETURN_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
@@ -126,7 +128,6 @@ impl<'c> Episode<'c> {
 
     fn reboot(&mut self, index: usize) -> Option<Finding> {
         let node = self.node(index);
-        self.boots.remove(&index);
         // The lab's machines cannot restart by themselves.
         node.sh("systemctl poweroff --no-block");
         let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
@@ -134,9 +135,9 @@ impl<'c> Episode<'c> {
         while node.pid() == boot && node.is_on() && Instant::now() < deadline {
             sleep(Duration::from_millis(50));
         }
-        let finding = (Instant::now() >= deadline).then(|| Finding::Failed { text: "the shutdown".to_owned() });
+        let finding = (Instant::now() >= deadline).then(|| Finding::TimedOut { text: "the shutdown".to_owned() });
         node.off();
-        node.on();
+        self.boot_and_await_join(index);
         finding
     }
 
@@ -171,17 +172,20 @@ impl<'c> Episode<'c> {
             None => {}
         }
         self.end_faults();
+        if matches!(self.model.fault, Some(LastingFault::CablePulled(_))) {
+            sleep(LINK_STABLE_AFTER);
+        }
     }
 
     /// Nothing may switch a node off that has joined again.
     fn boot_and_await_join(&mut self, index: usize) {
         let node = self.node(index);
         node.on();
+        self.boots.extend(node.pid().map(|pid| (index, pid)));
         let deadline = Instant::now() + RETURN_TIMEOUT;
-        while !self.is_online(node) && Instant::now() < deadline {
+        while node.is_on() && !self.is_online(node) && Instant::now() < deadline {
             sleep(Duration::from_millis(500));
         }
-        self.boots.extend(node.pid().map(|pid| (index, pid)));
     }
 
     fn is_online(&self, node: Node<'_>) -> bool {
@@ -288,9 +292,10 @@ impl<'c> Episode<'c> {
 
 /// Sends a request, and once more if it was refused without an excuse.
 fn send_twice(may_refuse: bool, mut send: impl FnMut() -> Reply) -> (WriteOutcome, Option<Finding>) {
-    let Reply { outcome, text } = send();
+    let Reply { outcome, has_timed_out, text } = send();
     match outcome {
         WriteOutcome::Done => (outcome, None),
+        WriteOutcome::Unknown if has_timed_out => (outcome, Some(Finding::TimedOut { text })),
         WriteOutcome::Unknown => (outcome, Some(Finding::Failed { text })),
         WriteOutcome::Refused if may_refuse => (outcome, None),
         WriteOutcome::Refused => {

@@ -4,6 +4,7 @@ use super::Episode;
 use super::actions::ActionResult;
 use crate::chaos::clients::Response;
 use crate::chaos::event::{Command, Event, LastingFault, Service};
+use crate::chaos::manifests;
 use crate::chaos::model::Expectation;
 use crate::chaos::operator::Patience;
 use crate::chaos::status;
@@ -92,15 +93,71 @@ impl Episode<'_> {
         }
     }
 
-    pub(super) fn await_rest(&self) {
+    /// Beside a fault, hafen may have a reason to wait.
+    pub(super) fn await_rest(&self) -> Option<Finding> {
         let deadline = Instant::now() + REST_TIMEOUT;
         while !status::is_at_rest(&self.status(self.login_node()), &self.model) {
             if Instant::now() > deadline {
                 self.lab.note(&format!("not at rest:\n{}", self.status_text()));
-                return;
+                return (self.model.fault.is_none() && self.check_boots().is_empty()).then_some(Finding::NeverRests);
             }
             sleep(STATUS_INTERVAL);
         }
+        None
+    }
+
+    /// Planned work may take long, but must not cost more than a crash.
+    pub(super) fn check_planned_outages(&self, event: Event) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if !matches!(event, Event::Commit(_) | Event::Command(_) | Event::Reboot(_)) {
+            return findings;
+        }
+        for &service in self.served.keys().filter(|service| self.model.is_served(**service)) {
+            let outage = self.clients.longest_outage(service, self.definition(service), self.judged_until);
+            if outage > self.model.time_limit(Event::Crash(service), service) {
+                findings.push(Finding::StaysDown(service));
+            }
+        }
+        findings
+    }
+
+    /// Checks what no client sees: the replicas run, and stopped processes and former addresses are gone.
+    pub(super) fn check_processes_and_addresses(&mut self) -> Vec<Finding> {
+        let deadline = Instant::now() + STATUS_DELAY;
+        let mut services = self.services_with_wrong_parts();
+        while !services.is_empty() && Instant::now() < deadline {
+            sleep(STATUS_INTERVAL);
+            services = self.services_with_wrong_parts();
+        }
+        self.reported.extend(&services);
+        services.into_iter().map(Finding::NotCarriedOut).collect()
+    }
+
+    fn services_with_wrong_parts(&self) -> Vec<Service> {
+        let (mut processes, mut addresses) = (String::new(), BTreeSet::new());
+        for node in self.model.healthy_nodes() {
+            processes += &self.node(node).sh("pgrep -af ^chaos-holder").stdout;
+            addresses.extend(self.node(node).local_addresses());
+        }
+        let mut services = self.model.setup.services();
+        services.retain(|service| {
+            let process_count = processes.matches(&format!(" {service} copy")).count();
+            let address = self.model.definitions.get(service).map(|it| manifests::address(*service, *it));
+            let is_former = |other: &String| addresses.contains(other) && address.as_ref() != Some(other);
+            let is_wrong = self.model.process_count(*service).is_some_and(|count| count != process_count)
+                || manifests::addresses(*service).iter().any(is_former);
+            is_wrong && !self.reported.contains(service) && self.model.expectation(*service) != Expectation::Excused
+        });
+        services
+    }
+
+    /// systemd restarts the daemon so quickly that clients notice nothing.
+    pub(super) fn check_logs(&self) -> Vec<Finding> {
+        let nodes = 0..self.model.setup.shape.node_count();
+        nodes
+            .filter(|node| self.node(*node).logs().contains("panicked at"))
+            .map(|node| Finding::Panicked { node })
+            .collect()
     }
 
     /// All commits of an episode are good, so the cluster must keep them.
@@ -159,7 +216,7 @@ impl Episode<'_> {
     pub(super) fn check_boots(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         for (node, pid) in &self.boots {
-            if !self.model.is_faulty(*node) && self.node(*node).pid() != Some(*pid) {
+            if !self.model.may_lose_power(*node) && self.node(*node).pid() != Some(*pid) {
                 findings.push(Finding::SwitchedOff { node: *node });
             }
         }
@@ -198,12 +255,13 @@ impl Episode<'_> {
     }
 
     /// Does what the manual asks for after a repair. Without an override, the status must then be healthy.
-    pub(super) fn finish_repair(&mut self) -> Option<Finding> {
+    pub(super) fn finish_repair(&mut self) -> Vec<Finding> {
         let node = self.login_node();
+        let mut findings = Vec::new();
         if self.status(node)["rollout"]["refused"].is_object() {
-            self.push_again(node);
+            findings.extend(self.push_again(node));
             self.reported.clear();
-            self.await_expectations(Event::Repair);
+            findings.extend(self.await_expectations(Event::Repair));
         }
         self.trust_fencing();
         self.operator.run(node, "hafen cleanup --all; hafen fence check; hafen ack --all", Patience::UntilDone);
@@ -218,16 +276,17 @@ impl Episode<'_> {
                 break;
             }
             if Instant::now() > deadline {
-                return Some(Finding::NotHealthy { summary: status["summary"].to_string() });
+                findings.push(Finding::NotHealthy { summary: status["summary"].to_string() });
+                break;
             }
             sleep(STATUS_INTERVAL);
         }
-        None
+        findings
     }
 
     pub(super) fn check_rows(&self) -> Option<Finding> {
         let writer = self.clients.writer.as_ref()?;
-        if self.response(Service::Orders) == Response::None {
+        if !self.model.is_served(Service::Orders) || self.reported.contains(&Service::Orders) {
             return None;
         }
         let count = writer.lost_rows();
@@ -261,8 +320,9 @@ impl Episode<'_> {
             }
         }
         self.boots.clear();
-        for node in self.model.healthy_nodes() {
+        for node in (0..self.model.setup.shape.node_count()).filter(|node| !self.model.may_lose_power(*node)) {
             self.boots.extend(self.node(node).pid().map(|pid| (node, pid)));
         }
+        self.term = self.status(self.login_node())["term"].as_u64();
     }
 }

@@ -8,22 +8,27 @@ use super::case::{Case, Extra, Setup};
 use super::clients::Clients;
 use super::event::{Event, Service, node_name};
 use super::faults::Faults;
+use super::known;
 use super::manifests;
 use super::model::{Definition, Locations, Model};
 use super::operator::{Operator, Patience};
 use super::records::Records;
 use super::report::Report;
 use super::rng::Rng;
-use super::violation::{Check, Finding, Violation};
+use super::violation::{Finding, Violation};
 use super::writes::WriteOutcome;
 use crate::cluster::Cluster;
 use crate::databases::{CREATE_SHOP, Writer};
 use crate::lab::{Lab, Node};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 use std::time::Instant;
 
-const DATABASE_ADDRESS: &str = "10.77.0.107";
+const MAX_STEPS_BACK: usize = 8;
+/// The writer borrows it for as long as it runs.
+static DATABASE_ADDRESS: LazyLock<String> =
+    LazyLock::new(|| manifests::address(Service::Orders, Definition::default()));
 
 pub struct Episode<'c> {
     cluster: &'c Cluster,
@@ -39,6 +44,8 @@ pub struct Episode<'c> {
     judged_until: Instant,
     /// The services that answered then, each with its server.
     served: BTreeMap<Service, Option<String>>,
+    /// The term of the leader then.
+    term: Option<u64>,
     /// The services with a violation that lasts. They are not judged again before the next repair.
     reported: BTreeSet<Service>,
     has_wrong_status: bool,
@@ -64,6 +71,7 @@ impl<'c> Episode<'c> {
             boots: BTreeMap::new(),
             judged_until: Instant::now(),
             served: BTreeMap::new(),
+            term: None,
             reported: BTreeSet::new(),
             has_wrong_status: false,
             needs_repair: false,
@@ -72,9 +80,9 @@ impl<'c> Episode<'c> {
             violations: Vec::new(),
         };
         episode.deploy_services();
-        let findings = episode.await_expectations(Event::Repair);
+        let mut findings = episode.await_expectations(Event::Repair);
+        findings.extend(episode.await_rest());
         assert!(findings.is_empty(), "the first commit does not run: {findings:?}\n{}", episode.status_text());
-        episode.await_rest();
         episode.begin_next_period();
         episode
     }
@@ -84,7 +92,7 @@ impl<'c> Episode<'c> {
         let definitions = self.model.definitions.clone();
         self.operator.write_manifests(&definitions);
         if self.model.setup.has(Extra::PostgreSql) {
-            let command = format!("hafen new service postgresql --name orders --address {DATABASE_ADDRESS}/24");
+            let command = format!("hafen new service postgresql --name orders --address {}/24", *DATABASE_ADDRESS);
             self.operator.run(node, &format!("{command} --nodes n1,n2"), Patience::UntilDone).ok();
         }
         let reply = self.operator.commit(node, &definitions, Patience::UntilDone);
@@ -94,7 +102,7 @@ impl<'c> Episode<'c> {
         if let Some(primary) = self.locations().get(&Service::Orders) {
             let psql = "cd /; runuser -u postgres -- psql -XqAt -v ON_ERROR_STOP=1";
             self.node(*primary).sh(&format!("{psql} <<'SQL'\n{CREATE_SHOP}\nSQL")).ok();
-            self.clients.writer = Some(Writer::start(self.lab, "postgresql", DATABASE_ADDRESS));
+            self.clients.writer = Some(Writer::start(self.lab, "postgresql", &DATABASE_ADDRESS));
         }
     }
 
@@ -122,10 +130,12 @@ impl<'c> Episode<'c> {
 
         let mut findings = Vec::from_iter(result.finding.clone());
         findings.extend(self.await_expectations(event));
-        self.await_rest();
+        findings.extend(self.await_rest());
+        findings.extend(self.check_planned_outages(event));
         findings.extend(self.check_deployed_revision());
         findings.extend(self.check_interruptions(&result, &may_interrupt));
         findings.extend(self.check_location(event, &result));
+        findings.extend(self.check_processes_and_addresses());
         findings.extend(self.check_boots());
         findings.extend(self.check_status());
         if matches!(event, Event::Repair | Event::Replace(_) | Event::Storm(_)) {
@@ -137,38 +147,58 @@ impl<'c> Episode<'c> {
         for evidence in duplicates.into_iter().chain(self.records.forbidden_starts()) {
             findings.push(Finding::RunsTwice { evidence });
         }
+        let previous_term = self.term;
         self.begin_next_period();
-        self.add_violations(event, findings)
+        self.add_violations(event, findings, self.term != previous_term)
     }
 
-    fn add_violations(&mut self, event: Event, findings: Vec<Finding>) -> &[Violation] {
-        let first_new = self.violations.len();
+    fn add_violations(&mut self, event: Event, findings: Vec<Finding>, had_election: bool) -> &[Violation] {
+        let needs_repair = findings.iter().any(|finding| match finding {
+            Finding::SwitchedOff { .. } | Finding::StaysDown(_) | Finding::NeverRests => true,
+            Finding::NotCarriedOut(_) | Finding::Refused { .. } | Finding::Failed { .. } => self.model.fault.is_none(),
+            _ => false,
+        });
+        self.is_beyond_repair |= needs_repair && self.needs_repair;
+        self.needs_repair = needs_repair;
         if !findings.is_empty() {
             self.lab.note(&self.status_text());
         }
+        let first_new = self.violations.len();
         for finding in findings {
-            let is_repair = event == Event::Repair;
             self.is_beyond_repair |= finding.check().is_about_safety();
-            self.is_beyond_repair |= is_repair && finding.check() == Check::LateRecovery && self.needs_repair;
-            let known = finding.recognize(event, &self.model);
+            let known = known::recognize(&finding, event, &self.model, had_election);
             let violation = Violation { event_number: self.events.len(), event, finding, known };
             self.lab.note(&violation.to_string());
             self.violations.push(violation);
         }
-        let new_violations = &self.violations[first_new..];
-        self.needs_repair = new_violations.iter().any(|violation| match violation.finding {
-            Finding::SwitchedOff { .. } | Finding::StaysDown(_) => true,
-            Finding::NotCarriedOut(_) | Finding::Refused { .. } | Finding::Failed { .. } => self.model.fault.is_none(),
-            _ => false,
-        });
-        new_violations
+        &self.violations[first_new..]
     }
 
-    /// Repairs what is still broken, which also checks that the database has all rows.
-    pub fn finish(mut self) -> Report {
-        if !self.is_beyond_repair && !matches!(self.events.last(), Some(Event::Repair | Event::Storm(_))) {
-            self.play(Event::Repair);
+    pub fn is_possible(&self, event: Event) -> bool {
+        event == Event::Repair || self.model.is_possible(event, &self.locations())
+    }
+
+    /// Ends the fault and all overrides. Returns false if that is not possible.
+    pub fn restore(&mut self) -> bool {
+        // A refused command would be due again and again.
+        for _ in 0..MAX_STEPS_BACK {
+            let event = if self.needs_repair { Some(Event::Repair) } else { self.model.next_step_back() };
+            match event {
+                _ if self.is_beyond_repair => return false,
+                None => return true,
+                Some(event) => _ = self.play(event),
+            }
         }
+        false
+    }
+
+    /// Restores the cluster, and checks that the database has all rows.
+    pub fn finish(mut self) -> Report {
+        let mut findings = self.check_logs();
+        if self.restore() {
+            findings.extend(self.check_rows());
+        }
+        self.add_violations(self.events.last().copied().unwrap_or(Event::Repair), findings, false);
         let row_count = self.clients.writer.as_ref().map_or(0, Writer::count);
         Report::new(self.lab, Case { setup: self.model.setup, events: self.events }, self.violations, row_count)
     }

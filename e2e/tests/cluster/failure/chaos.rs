@@ -3,20 +3,17 @@
 use hafen_harness::chaos::{self, Check, Episode, Service, Setup};
 use hafen_sim::KnownViolation;
 
-/// The other checks depend on the time that a busy machine needs.
 #[test]
 fn a_storm_of_faults_and_requests_runs_nothing_twice_and_loses_no_acknowledged_write() {
-    let report = chaos::run(&"devices and watchdogs with a Balancer, PostgreSQL; storm 4".parse().unwrap());
-    eprint!("{report}");
-    let mut checks = report.violations.iter().map(|violation| violation.finding.check());
-    assert!(!checks.any(|check| check.is_about_safety() || check == Check::LateRecovery), "{report}");
+    let report = chaos::run(&"devices and watchdogs with a Balancer, PostgreSQL; storm 4".parse().unwrap()).unwrap();
+    assert!(report.violations.is_empty(), "{report}");
     assert!(report.row_count > 0, "nothing was acknowledged");
 }
 
 #[test]
 fn every_known_violation_of_real_daemons_still_occurs() {
     for (known, example) in KnownViolation::CHAOS_EXAMPLES {
-        let report = chaos::run(&example.parse().unwrap());
+        let report = chaos::run(&example.parse().unwrap()).unwrap();
         let occurs = report.violations.iter().any(|violation| violation.known == Some(*known));
         assert!(occurs, "{known:?} is fixed, so delete it: {example}\n{report}");
     }
