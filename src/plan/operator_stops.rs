@@ -37,7 +37,7 @@ pub fn is_target_delayed_by_override(spec: &Spec, state: &State) -> bool {
         return true;
     }
     let mut state_without_overrides = state.clone();
-    state_without_overrides.overrides.retain(|_, override_entry| !override_delays_target(spec, state, override_entry));
+    state_without_overrides.suppose().ignore_overrides(|_, entry| override_delays_target(spec, state, entry));
     !crate::predict(spec, &state_without_overrides).is_empty()
         || state_without_overrides.out_of_date_file_sets().iter().any(OutOfDateFileSet::is_under_way)
 }

@@ -185,13 +185,6 @@ pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), T
     check_voters_have_quorum(spec, state, proposer)
 }
 
-/// A copy of `state`, changed as if `next_spec` had become the target. Only the changes that affect planning are made.
-fn state_after_target_change(next_spec: &Spec, state: &State) -> State {
-    let mut state = state.clone();
-    state.preview_target_change(next_spec);
-    state
-}
-
 /// Refuses a spec that would leave a replicated resource without a node that can be primary, or would drop the record
 /// of which replicas have diverged.
 fn check_replicated_data_safety(
@@ -205,7 +198,7 @@ fn check_replicated_data_safety(
     if replicated_resources.is_empty() {
         return Ok(());
     }
-    let next_state = state_after_target_change(next_spec, state);
+    let next_state = state.before_target(next_spec);
     let renames = state.detect_renames(next_spec).unwrap_or_default();
     let adds_replicated_resource = next_spec
         .resources
@@ -259,8 +252,7 @@ fn check_change_window(current_spec: &Spec, next_spec: &Spec, state: &State, now
     };
     // Interruptions that would happen anyway do not count, such as the recovery from a failure.
     let already_interrupted = interrupted_instances_and_nodes(current_spec, state);
-    let mut interrupted_names =
-        interrupted_instances_and_nodes(next_spec, &state_after_target_change(next_spec, state));
+    let mut interrupted_names = interrupted_instances_and_nodes(next_spec, &state.before_target(next_spec));
     interrupted_names.retain(|name| !already_interrupted.contains(name));
     if interrupted_names.is_empty() {
         return Ok(());
@@ -291,7 +283,7 @@ fn interrupted_instances_and_nodes(spec: &Spec, state: &State) -> Vec<String> {
 fn check_unintended_stops(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
     let mut stopped_resources = running_resources_losing_node(
         &spec_without_explicit_stops(current_spec, next_spec),
-        state_after_target_change(next_spec, state),
+        state.before_target(next_spec),
     );
     if stopped_resources.is_empty() {
         return Ok(());
@@ -349,7 +341,7 @@ fn check_successors_can_be_probed(current_spec: &Spec, next_spec: &Spec, state: 
 /// The planner delays a restart or a rename while the service could not start again. That does not help a service that
 /// is replaced by another one, or those that already use the new value of an address.
 fn check_replacements_can_start(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
-    let probes = probes_awaited_from_lost_nodes(next_spec, &state_after_target_change(next_spec, state));
+    let probes = probes_awaited_from_lost_nodes(next_spec, &state.before_target(next_spec));
     let awaited_address = probes.iter().find(|probe| next_spec.floating_address_of(&probe.resource).is_some());
     let awaited_new_resource = probes.iter().find(|probe| !current_spec.resources.contains_key(&probe.resource));
     for (key, claim) in &state.claims {
@@ -391,8 +383,8 @@ fn spec_without_explicit_stops(current_spec: &Spec, next_spec: &Spec) -> Spec {
 /// The resources that run now but would get no node under `spec`. Maintenance is ignored, because it only delays their
 /// stop.
 fn running_resources_losing_node(spec: &Spec, mut state: State) -> BTreeSet<ResourceId> {
-    state.overrides.retain(|_, override_entry| override_entry.kind != OverrideKind::Maintenance);
-    state.awaited_monitors.clear();
+    state.suppose().ignore_overrides(|_, entry| entry.kind == OverrideKind::Maintenance);
+    state.suppose().pass_checks();
     let running_claims = state.claims.iter().filter(|(_, claim)| claim.is_running() || claim.phase.is_migrating());
     let mut running_resources: BTreeSet<ResourceId> =
         running_claims.map(|(key, _)| key.instance.resource.clone()).collect();

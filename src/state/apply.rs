@@ -96,7 +96,8 @@ impl State {
         (command_results, events)
     }
 
-    /// Updates the records that follow from claims and nodes. Called after every accepted command.
+    /// Updates the records that follow from claims and nodes. Called after every accepted command. An update
+    /// that asks the nodes nothing also belongs in [`crate::Hypothesis::end_entry`].
     fn update_records_after_command(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) {
         self.update_leases(ctx);
         self.update_probed_addresses();

@@ -25,6 +25,7 @@
 //! - `pair` has the rules by which one of two nodes continues alone.
 //! - `event` has the events that operators see, and `feature` says which rules a feature level has.
 //! - `storage` turns states into bytes, and into documents for plans that are made outside the cluster.
+//! - `hypothesis` changes a copy of the state, for predictions.
 //! - `query` answers questions that several modules ask.
 //! - `node_local` has the types of what only one node knows, and `port` is the interface to consensus.
 
@@ -38,6 +39,7 @@ pub mod deploy;
 mod durations;
 pub mod event;
 mod feature;
+mod hypothesis;
 pub mod keys;
 mod maintenance;
 pub mod node_local;
@@ -104,6 +106,7 @@ pub use deploy::upload::{SpecUpload, decode_spec, encode_spec};
 pub use durations::Durations;
 pub use event::{Event, EventKind};
 pub use feature::Feature;
+pub use hypothesis::Hypothesis;
 pub use nodes::admission::{AdmittedNode, StoredToken, StoredTokenRole};
 pub use nodes::devices::MAX_REASON_CHARS as MAX_DEVICE_ERROR_CHARS;
 pub use nodes::feature_level::needs_finished_upgrade;

@@ -291,6 +291,7 @@ impl TestCluster {
         let override_id = OverrideId(self.state.overrides.len() as u64 + 1);
         let override_ =
             Override { scope, kind, by: "root".into(), reason: "a test".into(), since_ms: 0, expires_ms: None };
+        self.state.last_override = override_id;
         self.state.overrides.insert(override_id, override_);
         self.state.overrides.get_mut(&override_id).unwrap()
     }

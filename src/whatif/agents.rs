@@ -68,17 +68,7 @@ pub(super) fn score_running_replicas_in_sync(spec: &Spec, state: &mut State) {
     for replica in running_replicas(spec, state) {
         set_promotion_score(state, &replica, IN_SYNC_PROMOTION_SCORE);
     }
-    mark_replicas_in_sync(state);
-}
-
-/// Records that `promoteIf` has succeeded for all running replicas.
-pub fn mark_replicas_in_sync(state: &mut State) {
-    let resources_with_primary: Vec<_> =
-        state.primaries.keys().filter(|resource| state.healthy_primary(resource).is_some()).cloned().collect();
-    for resource in resources_with_primary {
-        let running_nodes = state.claims_of(&resource).map(|(key, _)| key.node.clone()).collect();
-        state.primaries.entry(resource).or_default().in_sync = running_nodes;
-    }
+    state.suppose().find_replicas_in_sync();
 }
 
 fn running_replicas(spec: &Spec, state: &State) -> BTreeSet<PromotionScoreKey> {
@@ -95,9 +85,7 @@ fn running_replicas(spec: &Spec, state: &State) -> BTreeSet<PromotionScoreKey> {
 }
 
 fn set_promotion_score(state: &mut State, (node, attribute): &PromotionScoreKey, value: &str) {
-    if let Some(node) = state.nodes.get_mut(node) {
-        node.attributes.insert(attribute.clone(), value.to_owned());
-    }
+    state.suppose().set_attribute(node, attribute, Some(value));
 }
 
 /// Simulates the node attributes that agents such as `ocf:pacemaker:ping` set on the nodes where they run.
@@ -120,9 +108,7 @@ impl SimulatedAttributes {
     /// Sets a node attribute to `value` for the rest of the simulation, even if an agent would report another value.
     pub fn force_attribute_value(&mut self, state: &mut State, node: &NodeId, name: &str, value: &str) {
         self.fault_injected_attributes.insert((node.clone(), name.to_owned()), value.to_owned());
-        if let Some(node) = state.nodes.get_mut(node) {
-            node.attributes.insert(name.to_owned(), value.to_owned());
-        }
+        state.suppose().set_attribute(node, name, Some(value));
     }
 
     /// Sets the attributes of the agents that were started, and removes those of the agents that were stopped. Other
@@ -135,16 +121,12 @@ impl SimulatedAttributes {
             current_attributes.iter().filter(|(key, _)| !self.agent_reported_attributes.contains(*key)).collect();
         let has_changed = !removed_keys.is_empty() || !added_attributes.is_empty();
         for (node, attribute) in removed_keys {
-            if let Some(node) = state.nodes.get_mut(node) {
-                node.attributes.remove(attribute);
-            }
+            state.suppose().set_attribute(node, attribute, None);
         }
         for (key, value) in added_attributes {
             let value = self.fault_injected_attributes.get(key).unwrap_or(value);
             let (node, attribute) = key;
-            if let Some(node) = state.nodes.get_mut(node) {
-                node.attributes.insert(attribute.clone(), value.clone());
-            }
+            state.suppose().set_attribute(node, attribute, Some(value));
         }
         self.agent_reported_attributes = current_attributes.into_keys().collect();
         has_changed

@@ -33,15 +33,10 @@ fn subnet_of(resource: &Resource) -> Option<IpNet> {
 /// Adds what each node would report about its links.
 pub(crate) fn report_lost_links(spec: &Spec, failed: &FailedComponents, state: &mut State) {
     let link = ClientLink::Interface("the clients' network".to_owned());
-    for observations in state.observations.values_mut() {
-        observations.link_faults.remove(&link);
-    }
     for node in spec.nodes.keys() {
         let resources = unreachable_on(spec, failed, node);
-        if !resources.is_empty() {
-            let fault = LinkFault { kind: LinkFaultKind::Down, resources };
-            state.observations.entry(node.clone()).or_default().link_faults.insert(link.clone(), fault);
-        }
+        let fault = if resources.is_empty() { None } else { Some(LinkFault { kind: LinkFaultKind::Down, resources }) };
+        state.suppose().set_link_fault(node, &link, fault);
     }
 }
 

@@ -10,6 +10,7 @@ use crate::connectivity::cluster_nodes;
 use hafen_model::{BootId, Incarnation, LogIndex, NodeId, Spec};
 use hafen_plan::DryRun;
 use hafen_state::{Membership, NodeState, State, StateOrigin, StoredNodeManifest};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The maximum number of rounds in which simulated agents update their node attributes. It ends an endless loop, in
@@ -18,12 +19,7 @@ const MAX_ATTRIBUTE_UPDATE_ROUNDS: usize = 10;
 
 /// The state of a healthy cluster, with everything placed and started.
 pub fn healthy_state(spec: &Spec) -> State {
-    let mut state = State {
-        index: LogIndex(1),
-        feature_level: hafen_state::FEATURE_LEVEL,
-        origin: StateOrigin::Hypothetical,
-        ..State::default()
-    };
+    let mut nodes = BTreeMap::new();
     let scores = promotion_scores(spec);
     for (name, node) in cluster_nodes(spec) {
         let document = StoredNodeManifest { node: node.clone(), devices: spec.devices.clone() };
@@ -33,8 +29,15 @@ pub fn healthy_state(spec: &Spec) -> State {
             addresses: node.addresses.clone(),
             ..online_node_state(name)
         };
-        state.nodes.insert(name.clone(), node_state);
+        nodes.insert(name.clone(), node_state);
     }
+    let mut state = State {
+        index: LogIndex(1),
+        feature_level: hafen_state::FEATURE_LEVEL,
+        origin: StateOrigin::Hypothetical,
+        nodes,
+        ..State::default()
+    };
     hafen_plan::mark_unsupported_resources(spec, &mut state);
     let mut state = run_to_completion(spec, state);
     let mut attributes = SimulatedAttributes::default();

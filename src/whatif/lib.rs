@@ -31,7 +31,6 @@ mod simulation;
 mod survey;
 mod unplaced;
 
-pub use agents::mark_replicas_in_sync;
 pub use client_links::addresses_by_link;
 pub use connectivity::{Connectivity, FailedComponents, UnfenceableReason, connectivity_after};
 pub use events::{FaultIgnoredReason, SimulationEvent, SimulationEventKind};

@@ -20,11 +20,9 @@ use crate::connectivity::{
 use crate::events::{FaultIgnoredReason, SimulationEvent, SimulationEventKind};
 use crate::unplaced::{AvailabilityShortfall, RunningResources, UnplacedResource, unplaced_resources};
 use hafen_model::scenario::{FailedOperation, ScenarioFault};
-use hafen_model::{
-    ActionKind, BootId, ExecStatus, Incarnation, LogIndex, MonitorResult, NodeId, OpName, ResourceId, Role, Spec,
-};
+use hafen_model::{ActionKind, NodeId, OpName, ResourceId, Spec};
 use hafen_plan::{DryRun, DryRunRound, FenceDecision, Step, StepKind};
-use hafen_state::{ClaimKey, Command, Entry, Membership, OperationReport, Phase, State, Suspicion};
+use hafen_state::{ClaimKey, Membership, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of plans in one simulation step, far more than are normally needed. It ends a failure that
@@ -74,7 +72,6 @@ pub struct FaultSimulation {
     unplugged_nodes: BTreeSet<NodeId>,
     replicas: SimulatedReplicas,
     attributes: SimulatedAttributes,
-    boot_count: u64,
 }
 
 impl FaultSimulation {
@@ -103,7 +100,6 @@ impl FaultSimulation {
             unplugged_nodes: BTreeSet::new(),
             replicas,
             attributes,
-            boot_count: 1,
         }
     }
 
@@ -204,7 +200,7 @@ impl FaultSimulation {
                         self.failed_components.devices.remove(bmc);
                     }
                 }
-                self.boot(node);
+                self.state.suppose().boot(node);
             }
             ScenarioFault::DeviceDown(device) => {
                 self.failed_components.devices.insert(device.clone());
@@ -228,24 +224,6 @@ impl FaultSimulation {
         }
     }
 
-    /// Boots a node. Nothing that ran on it before still runs.
-    fn boot(&mut self, name: &NodeId) {
-        self.boot_count += 1;
-        let Some(node) = self.state.nodes.get_mut(name) else { return };
-        node.incarnation = Incarnation { boot: BootId::new(format!("boot-{}-of-{name}", self.boot_count)), counter: 1 };
-        node.membership = Membership::Online;
-        node.suspicion = None;
-        // A reboot installs no missing agent, so carry the "not installed" probe results over to the new boot.
-        for (key, probe) in &mut self.state.probes {
-            if &key.node == name && probe.reading == MonitorResult::NotInstalled {
-                probe.incarnation = node.incarnation.clone();
-            }
-        }
-        self.state.claims.retain(|key, _| &key.node != name);
-        self.state.history.retain(|key, _| &key.node != name);
-        self.state.leases.remove(name);
-    }
-
     /// Finds out which nodes are online after the faults, and whether there is a quorum.
     fn update_membership(&mut self, events: &mut Vec<SimulationEvent>) {
         let had_quorum = self.connectivity.has_quorum;
@@ -259,7 +237,7 @@ impl FaultSimulation {
                 events.push(SimulationEvent { round: 0, kind });
             }
         }
-        self.state.without_quorum = !self.connectivity.has_quorum;
+        self.state.suppose().set_quorum(self.connectivity.has_quorum);
         if had_quorum != self.connectivity.has_quorum {
             let (votes, voters) = self.connectivity.votes;
             let kind = if had_quorum {
@@ -275,34 +253,18 @@ impl FaultSimulation {
     fn update_node_membership(&mut self, name: NodeId) -> Option<SimulationEventKind> {
         let is_down = self.failed_components.nodes.contains(&name);
         let is_cut_off = self.connectivity.cut_off.contains(&name);
-        let is_lost = is_down || is_cut_off;
-        let node = self.state.nodes.get_mut(&name)?;
-        match node.membership {
-            Membership::Online | Membership::Joining if is_lost => {
-                node.membership = Membership::Suspect;
-                let reason = if is_down { "no heartbeat" } else { "cut off from the majority" };
-                node.suspicion = Some(Suspicion {
-                    number: 1,
-                    boot: node.incarnation.boot.clone(),
-                    since_ms: self.state.now_ms,
-                    reason: reason.into(),
-                });
-                is_cut_off.then_some(SimulationEventKind::CutOff { node: name })
-            }
-            Membership::Suspect if !is_lost => {
-                node.membership = Membership::Online;
-                node.suspicion = None;
-                self.state.leases.remove(&name);
+        if is_down || is_cut_off {
+            let reason = if is_down { "no heartbeat" } else { "cut off from the majority" };
+            let is_newly_lost = self.state.suppose().lose(&name, reason);
+            return (is_newly_lost && is_cut_off).then_some(SimulationEventKind::CutOff { node: name });
+        }
+        match self.state.nodes.get(&name)?.membership {
+            // A node that was proven off while it was cut off was reset, and boots again now.
+            Membership::Suspect | Membership::Fenced => {
+                self.state.suppose().bring_online(&name);
                 Some(SimulationEventKind::Reconnected { node: name })
             }
-            // The node was proven off while it was cut off. So it was reset, and it boots again now.
-            Membership::Fenced if !is_lost => {
-                self.boot(&name);
-                Some(SimulationEventKind::Reconnected { node: name })
-            }
-            Membership::Online | Membership::Joining | Membership::Suspect | Membership::Fenced | Membership::Left => {
-                None
-            }
+            Membership::Online | Membership::Joining | Membership::Left => None,
         }
     }
 
@@ -326,7 +288,7 @@ impl FaultSimulation {
             return;
         }
         for key in keys {
-            report_failure(&mut self.state, &key, ActionKind::Monitor);
+            self.state.suppose().fail(&key, ActionKind::Monitor);
         }
     }
 
@@ -400,7 +362,7 @@ impl FaultSimulation {
         if !self.connectivity.has_quorum {
             return None;
         }
-        self.connectivity.lost_nodes().find(|node| state.assume_lease_expired(&self.original_spec, node)).cloned()
+        self.connectivity.lost_nodes().find(|node| state.suppose().expire_lease(&self.original_spec, node)).cloned()
     }
 
     /// Carries out steps that happen at the same time. Returns whether something happened that needs a new plan.
@@ -480,47 +442,18 @@ fn failure_matches(failure: &FailedOperation, step: &Step) -> bool {
 
 /// Makes a step of the plan begin and fail.
 fn fail_step(dry_run: &mut DryRun<'_>, step: &Step) {
-    let (phase, action) = match step.kind {
-        StepKind::Start => {
-            dry_run.pretend(step);
-            (Phase::Starting, ActionKind::Start)
-        }
-        StepKind::Stop => (Phase::Stopping, ActionKind::Stop),
-        StepKind::Promote => (Phase::Promoting, ActionKind::Promote),
-        StepKind::Demote => (Phase::Demoting, ActionKind::Demote),
-        StepKind::MigrateTo => {
-            dry_run.pretend(step);
-            (Phase::MigratingTo, ActionKind::MigrateTo)
-        }
-        StepKind::MigrateFrom => (Phase::MigratingFrom, ActionKind::MigrateFrom),
+    let action = match step.kind {
+        StepKind::Start => ActionKind::Start,
+        StepKind::Stop => ActionKind::Stop,
+        StepKind::Promote => ActionKind::Promote,
+        StepKind::Demote => ActionKind::Demote,
+        StepKind::MigrateTo => ActionKind::MigrateTo,
+        StepKind::MigrateFrom => ActionKind::MigrateFrom,
         StepKind::Probe | StepKind::Fence { .. } | StepKind::Reload | StepKind::Notify { .. } => return,
     };
-    if let Some(claim) = dry_run.state.claims.get_mut(&step.key) {
-        claim.phase = phase;
+    // These steps bring the claims that fail.
+    if matches!(action, ActionKind::Start | ActionKind::MigrateTo) {
+        dry_run.pretend(step);
     }
-    report_failure(&mut dry_run.state, &step.key, action);
-}
-
-/// Reports a failed operation to the state, as a node does.
-fn report_failure(state: &mut State, key: &ClaimKey, action: ActionKind) {
-    let Some(claim) = state.claims.get(key) else { return };
-    let failed_monitor_result = match claim.role {
-        Role::Promoted => MonitorResult::FailedPromoted,
-        Role::Started | Role::Unpromoted => MonitorResult::Failed,
-    };
-    let log_index = LogIndex(state.index.0 + 1);
-    let report = OperationReport {
-        key: key.clone(),
-        epoch: claim.epoch,
-        incarnation: claim.incarnation.clone(),
-        action,
-        status: ExecStatus::Exited(1),
-        reading: (action == ActionKind::Monitor).then_some(failed_monitor_result),
-        began: log_index,
-        duration_ms: 0,
-        text: "simulated failure".into(),
-    };
-    let entry = Entry { at_ms: state.now_ms, commands: vec![Command::Report(report)] };
-    // Ignore the result: the report was built from the current claim, so the state accepts it.
-    let _ = state.apply(log_index, &entry);
+    dry_run.state.suppose().fail(&step.key, action);
 }

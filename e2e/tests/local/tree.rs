@@ -38,6 +38,39 @@ const MAX_FILES_PER_DIRECTORY: usize = 20;
 /// The directories of `operator`, from the lowest layer to the highest.
 const OPERATOR_LAYERS: &[&str] = &["types", "report", "operate"];
 
+/// The crates and files that may change a `State` themselves. All others use `State::suppose`.
+const STATE_WRITERS: &[&str] = &[
+    "state",
+    "pacemaker",
+    "sim",
+    // It applies the log.
+    "log/state_machine.rs",
+    // They predict nothing. A node without the log tells the planner which of its services to stop.
+    "reconcile/isolation/mod.rs",
+    "reconcile/local_stops.rs",
+];
+
+/// What follows a field that is being changed, without white space.
+const FIELD_CHANGES: &[&str] = &[
+    "+=",
+    "-=",
+    ".append(",
+    ".as_mut(",
+    ".clear(",
+    ".drain(",
+    ".entry(",
+    ".extend(",
+    ".get_mut(",
+    ".insert(",
+    ".iter_mut(",
+    ".pop",
+    ".push(",
+    ".remove(",
+    ".retain(",
+    ".take(",
+    ".values_mut(",
+];
+
 /// A row of the code map.
 struct Layer {
     builds_on: Vec<String>,
@@ -179,6 +212,63 @@ fn pure_crates_depend_neither_on_tokio_nor_on_an_impure_crate() {
     for name in forbidden {
         assert!(!used.contains(&name.as_str()), "a pure crate depends on {name}");
     }
+}
+
+/// The names of the fields of `State`, and of its public methods that change it.
+fn fields_and_mutators_of_state(files: &[CodeFile]) -> (Vec<String>, Vec<String>) {
+    let (mut fields, mut mutators) = (Vec::new(), Vec::new());
+    for file in files.iter().filter(|file| file.crate_name == "state") {
+        let mut block = "";
+        for line in &file.lines {
+            if line.starts_with(char::is_alphabetic) {
+                block = line;
+            }
+            let Some(item) = line.strip_prefix("    pub ") else { continue };
+            let name = item.trim_start_matches("fn ").split([':', '(']).next().unwrap().to_owned();
+            if block == "pub struct State {" {
+                fields.push(name);
+            } else if block == "impl State {" && item.contains("(&mut self") && name != "suppose" {
+                mutators.push(name);
+            }
+        }
+    }
+    (fields, mutators)
+}
+
+/// The fields and methods by which this code changes a variable whose name ends with `state`.
+fn changes_of_state<'a>(code: &str, fields: &'a [String], mutators: &'a [String]) -> Vec<&'a str> {
+    let is_in_name = |character: char| character.is_alphanumeric() || character == '_';
+    let code: String = code.replace("&mut ", "&mut:").split_whitespace().collect();
+    let mut changes = Vec::new();
+    for (offset, receiver) in code.match_indices("state.") {
+        let rest = &code[offset + receiver.len()..];
+        let (name, rest) = rest.split_at(rest.find(|character| !is_in_name(character)).unwrap_or(rest.len()));
+        let is_borrowed = code[..offset].trim_end_matches(|c| is_in_name(c) || c == '.').ends_with("&mut:");
+        let is_assigned = rest.starts_with('=') && !rest.starts_with("==") && !rest.starts_with("=>");
+        if is_borrowed || is_assigned || FIELD_CHANGES.iter().any(|change| rest.starts_with(change)) {
+            changes.extend(fields.iter().find(|field| *field == name).map(String::as_str));
+        }
+        changes.extend(mutators.iter().find(|mutator| *mutator == name).map(String::as_str));
+    }
+    changes
+}
+
+/// The fields of `State` are a stable entry point, so the compiler cannot check this.
+#[test]
+fn predictions_change_a_state_only_through_a_hypothesis() {
+    let files = code_files();
+    let (fields, mutators) = fields_and_mutators_of_state(&files);
+    let example = "next_state\n.claims.clear(); state.now_ms = 1; for _ in &mut run.state.nodes {} state.apply(1, entry); \
+                   state.index == index; state.probes.get(key); state.suppose().boot(node);";
+    assert_eq!(changes_of_state(example, &fields, &mutators), ["claims", "now_ms", "nodes", "apply"]);
+
+    let mut violations = Vec::new();
+    for file in files.iter().filter(|file| !STATE_WRITERS.iter().any(|writer| file.path.starts_with(writer))) {
+        for name in changes_of_state(&file.lines.join("\n"), &fields, &mutators) {
+            violations.push(format!("src/{} changes a state with `{name}`", file.path.display()));
+        }
+    }
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]

@@ -143,7 +143,7 @@ fn read_cluster_from_state_file(
     }
     let mut state = document.to_state(&spec);
     if let Some(now) = now {
-        state.now_ms = term::unix_ms(now);
+        state.suppose().set_time(term::unix_ms(now));
     }
     Ok(ClusterFromFile { spec, state, diff })
 }

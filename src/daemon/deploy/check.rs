@@ -218,11 +218,12 @@ pub(super) fn silent_node_refusal(daemon: &Daemon, spec: &Spec, options: &PushOp
     }
     let contacts = daemon.parts.heartbeats.contacts();
     let max_silence = spec.cluster.detection.suspect_after / 2;
-    let mut state = State::clone(&daemon.log().state());
-    for (name, node) in &mut state.nodes {
+    let current_state = daemon.log().state();
+    let mut state = State::clone(&current_state);
+    for (name, node) in &current_state.nodes {
         let is_silent = contacts.silent_for(name, &node.incarnation.boot).is_some_and(|time| time > max_silence);
         if is_silent && node.membership == Membership::Online && !node.restarting {
-            node.membership = Membership::Suspect;
+            state.suppose().lose(name, "no heartbeat");
         }
     }
     check_against_lost_nodes(spec, &state).err().map(PushRefusal::Target)

@@ -1,6 +1,6 @@
 //! Turns an operator's decision about a disk into a command. This module does no I/O.
 
-use super::{PreparedOperation, state_after_commands};
+use super::PreparedOperation;
 use crate::error::{ApiError, ErrorCode};
 use crate::types::{OperateRequest, WaitFor};
 use hafen_model::{DiskId, NodeId, ResourceId, duration};
@@ -55,7 +55,7 @@ pub(super) fn prepare_disk_decision(
     }
 
     // Apply the command to a copy of the state, so that a dry run fails with the same refusal as a real run.
-    state_after_commands(state, &commands)?;
+    state.after_commands(&commands)?;
     Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
 }
 
@@ -79,7 +79,7 @@ pub(super) fn prepare_switch(
     let summary =
         format!("a commit {verb} give {service} {} at {path}; its writes stay on {}", to.describe(), from.describe());
     let commands = vec![Command::Disk(DiskCommand::Switch { switch, by: operator.to_owned() })];
-    state_after_commands(state, &commands)?;
+    state.after_commands(&commands)?;
     Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
 }
 
@@ -93,7 +93,7 @@ fn adopt_reservation(
     let summary = format!("{resource} {verb} the keys of other clusters and programs at its next start");
     let adopt = Command::Disk(DiskCommand::AdoptReservation { resource: resource.clone(), by: operator.to_owned() });
     let commands = vec![adopt, retry_start(resource, operator)];
-    state_after_commands(state, &commands)?;
+    state.after_commands(&commands)?;
     Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Services stay where they are when a drain ends, so each needs a move. A move without an expiry ends on arrival.
 
-use super::{prepare, state_after_commands};
+use super::prepare;
 use crate::error::ApiError;
 use crate::format::single_line;
 use crate::types::{OperateRequest, Operation};
@@ -53,7 +53,7 @@ pub fn prepare_return(
 
     // A service needs no move if it returns by itself, as a clone does that runs on every node.
     let mut away = departed_services(spec, state, events, &node);
-    let assignment = plan::assign(spec, &state_after_commands(state, &commands)?);
+    let assignment = plan::assign(spec, &state.after_commands(&commands)?);
     away.retain(|name, role| !is_placed_on(spec, &assignment, name, *role, &node));
     // A move of a promotable clone moves its primary, so a replica cannot be moved back.
     let is_movable = |name: &ResourceId, role: Role| {
@@ -62,7 +62,7 @@ pub fn prepare_return(
     let mut trial_commands = commands.clone();
     trial_commands
         .extend(away.iter().filter(|(name, role)| is_movable(name, **role)).map(|(name, _)| move_command(name)));
-    let assignment = plan::assign(spec, &state_after_commands(state, &trial_commands)?);
+    let assignment = plan::assign(spec, &state.after_commands(&trial_commands)?);
 
     let mut moved = Vec::new();
     let mut staying_away = Vec::new();
@@ -157,6 +157,6 @@ mod tests {
         let prepared = prepare_return(&state, &events.map(stopped_on_n2), "n2", "", "anna").unwrap();
         assert_eq!(prepared.moved, ["g"]);
         assert_eq!(prepared.staying_away, ["bound"]);
-        assert!(state_after_commands(&state, &prepared.commands).unwrap().drain_override(&"n2".into()).is_none());
+        assert!(state.after_commands(&prepared.commands).unwrap().drain_override(&"n2".into()).is_none());
     }
 }

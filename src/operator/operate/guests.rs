@@ -1,8 +1,8 @@
 //! Turns the operations that only guests have into commands. This module does no I/O.
 
+use super::PreparedOperation;
 use super::overrides::OverrideRequest;
 use super::restart::stop_for_restart;
-use super::{PreparedOperation, state_after_commands};
 use crate::error::ApiError;
 use crate::report::guests::node_running_guest;
 use crate::types::WaitFor;
@@ -46,6 +46,6 @@ pub(super) fn check_hosts(state: &State) -> Result<PreparedOperation, ApiError> 
 
 /// Refuses the operation if the log would refuse one of its commands, so that none of them is applied alone.
 fn checked(state: &State, operation: PreparedOperation) -> Result<PreparedOperation, ApiError> {
-    state_after_commands(state, &operation.commands)?;
+    state.after_commands(&operation.commands)?;
     Ok(operation)
 }

@@ -30,8 +30,8 @@ pub use names::{resolve_node, resolve_resource};
 use crate::error::ApiError;
 use crate::format::single_line;
 use crate::types::{OperateRequest, Operation, WaitFor};
-use hafen_model::{LogIndex, ResourceId};
-use hafen_state::{Command, DataLocationSwitch, Entry, OperatorDiskDecision, Refusal, State};
+use hafen_model::ResourceId;
+use hafen_state::{Command, DataLocationSwitch, OperatorDiskDecision, State};
 use names::{member_resources, resolve_override_scope};
 use overrides::OverrideRequest;
 use preflight::preflight;
@@ -178,17 +178,6 @@ fn cleanup(
         by: operator.to_owned(),
     });
     Ok(PreparedOperation::new(commands.collect(), WaitFor::Nothing, summary))
-}
-
-/// Applies commands to a copy of the state. Fails with the first refusal.
-fn state_after_commands(state: &State, commands: &[Command]) -> Result<State, Refusal> {
-    let mut next_state = state.clone();
-    let entry = Entry { at_ms: state.now_ms, commands: commands.to_vec() };
-    let (results, _) = next_state.apply(LogIndex(state.index.0 + 1), &entry);
-    for result in results {
-        result?;
-    }
-    Ok(next_state)
 }
 
 #[cfg(test)]

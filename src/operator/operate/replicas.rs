@@ -1,6 +1,6 @@
 //! Operations on replicated services: `hafen promote` and `hafen rejoin`. This module does no I/O.
 
-use super::{PreparedOperation, resolve_node, resolve_resource, state_after_commands};
+use super::{PreparedOperation, resolve_node, resolve_resource};
 use crate::error::{ApiError, ErrorCode};
 use crate::format::format_timestamp;
 use crate::types::{OperateRequest, WaitFor};
@@ -74,7 +74,7 @@ impl<'a> ReplicasOnNode<'a> {
                 reason: request.reason.clone(),
             });
         }
-        let next_state = state_after_commands(state, &commands)?;
+        let next_state = state.after_commands(&commands)?;
         let instances = predict_promotions(spec, &next_state, &members, &node);
         if instances.is_empty() {
             let message = format!("{name} cannot be promoted on {node} now; nothing was changed");

@@ -5,7 +5,7 @@
 
 use super::overrides::OverrideRequest;
 use super::rolling_restart::{self, needs_rolling_restart};
-use super::{PreparedOperation, member_resources, resolve_resource, state_after_commands};
+use super::{PreparedOperation, member_resources, resolve_resource};
 use crate::ApiError;
 use crate::report::hosts::missing_cdrom_finding;
 use crate::report::remedies::{confirm_off_hint, why_command_hint};
@@ -24,7 +24,7 @@ pub(super) fn prepare(request: &OverrideRequest<'_>, service: &str) -> Result<Pr
     let mut commands = stop_for_restart(request, &name)?;
     commands.push(Command::Restart { resource: name.clone() });
     // If only the stop were applied, nothing would start the service again.
-    state_after_commands(state, &commands)?;
+    state.after_commands(&commands)?;
 
     let members = member_resources(state, &name);
     let dependants = Dependencies::of(state.spec().ok_or_else(ApiError::no_manifests)?).dependants_of(&members);
@@ -57,14 +57,14 @@ pub fn restart_obstacle(state: &State, resource: &ResourceId, stop_commands: &[C
         return Some(finding);
     }
 
-    let mut dry_run = DryRun::new(spec, &state_after_commands(state, stop_commands).ok()?);
+    let mut dry_run = DryRun::new(spec, &state.after_commands(stop_commands).ok()?);
     dry_run.finish();
     if let Some(obstacle) = lost_node_obstacle(state, &members, &dry_run.state) {
         return Some(obstacle);
     }
     let mut restarted_state = dry_run.state;
     let scope = OverrideScope::Resource(resource.clone());
-    restarted_state.overrides.retain(|_, entry| !(entry.scope == scope && entry.kind == OverrideKind::Stop));
+    restarted_state.suppose().ignore_overrides(|_, entry| entry.scope == scope && entry.kind == OverrideKind::Stop);
     plan::assign(spec, &restarted_state).commit(&mut restarted_state);
 
     let mut blocked_members = verdict_views(spec, &restarted_state, &plan::order(spec, &restarted_state));

@@ -1,6 +1,6 @@
 //! Restarts the instances of a clone with `update` one after the other.
 
-use super::{PreparedOperation, resolve_resource, state_after_commands};
+use super::{PreparedOperation, resolve_resource};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::WaitFor;
 use hafen_model::{Balancer, ResourceId, UpdateObstacle};
@@ -61,7 +61,7 @@ fn ensure_no_balancer(state: &State, service: &ResourceId) -> Result<(), ApiErro
 }
 
 fn lasting_obstacle(state: &State, clone: &ResourceId, commands: &[Command]) -> Option<UpdateObstacle> {
-    let next_state = state_after_commands(state, commands).ok()?;
+    let next_state = state.after_commands(commands).ok()?;
     hafen_plan::predict_stalled_updates(next_state.spec()?, &next_state).remove(clone)
 }
 

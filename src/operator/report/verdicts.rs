@@ -82,7 +82,7 @@ fn views_after_maintenance(spec: &Spec, state: &State) -> BTreeMap<InstanceId, V
         return BTreeMap::new();
     }
     let mut later_state = state.clone();
-    later_state.overrides.retain(|_, entry| entry.kind != OverrideKind::Maintenance);
+    later_state.suppose().ignore_overrides(|_, entry| entry.kind == OverrideKind::Maintenance);
     verdict_views(spec, &later_state, &plan::order(spec, &later_state))
 }
 

@@ -17,9 +17,9 @@ use crate::place::placer::Placer;
 use crate::place::score::{ScoreSource, visit_score_parts};
 use crate::{InstanceVerdict, MissingAgent, ObstacleHint};
 use hafen_model::{
-    InstanceId, Kind, LogIndex, MonitorResult, NodeId, Origin, OverrideId, Reason, ResourceId, Role, Spec, TargetRole,
+    InstanceId, Kind, MonitorResult, NodeId, Origin, OverrideId, Reason, ResourceId, Role, Spec, TargetRole,
 };
-use hafen_state::{Command, Entry, OverrideKind, State};
+use hafen_state::{Command, OverrideKind, State};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -108,7 +108,7 @@ pub(super) fn find_remedies(
     let mut trial_state = state.clone();
     // The monitors that follow a maintenance need no operator.
     if !state.awaited_monitors.is_empty() {
-        trial_state.awaited_monitors.clear();
+        trial_state.suppose().pass_checks();
         for instance in instances_that_can_run(spec, &trial_state, &stuck_instances) {
             stuck_instances.remove(instance);
         }
@@ -252,10 +252,9 @@ fn remedies_for_any_resource(state: &State) -> Vec<Remedy> {
 
 /// Applies the command of a remedy. If it is refused, the state stays as it is, and the remedy is seen not to help.
 fn apply_remedy(state: &mut State, remedy: &Remedy) {
-    let entry = Entry { at_ms: state.now_ms, commands: Vec::from_iter(remedy.command("diagnosis")) };
-    state.apply(LogIndex(state.index.0 + 1), &entry);
-    // No monitor runs in a trial, so the end of a maintenance must not wait for one.
-    state.awaited_monitors.clear();
+    if let Some(command) = remedy.command("diagnosis") {
+        state.suppose().try_command(command);
+    }
 }
 
 /// Those of `instances` that hafen manages in this state, and whose resource gets a node.

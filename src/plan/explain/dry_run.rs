@@ -4,19 +4,14 @@
 //! [`MAX_ROUNDS_PER_RESOURCE`] for each resource.
 
 use crate::assign;
-use crate::explain::file_reports::{predict_file_reports, record_files_applied};
 use crate::explain::timeline::{TimeEstimate, Timeline, step_duration};
 use crate::order::graph::{Graph, Step, StepKind};
 use crate::order::order_without_notifications;
 use crate::place::fencing::FenceDecision;
-use hafen_model::compat::CLAIM_RELEASED_PROBE_TEXT;
-use hafen_model::{
-    ActionKind, CloneSpec, Epoch, InstanceDefinition, LogIndex, MonitorResult, NodeId, ResourceId, Role, Spec,
-};
+use hafen_model::{CloneSpec, NodeId, ResourceId, Spec};
+use hafen_state::State;
 use hafen_state::query::definition_with_clone;
-use hafen_state::{Claim, ClaimKey, Membership, Phase, Probe, ProbeKey, State, StoredNodeManifest};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 /// The limit of rounds per resource. A plan needs far fewer: one round per step of the longest chain of orders, stops
 /// and starts. The limit ends a prediction that would alternate forever.
@@ -50,22 +45,9 @@ pub struct DryRunRound {
 impl<'a> DryRun<'a> {
     /// Starts a dry run on a copy of `state`. The copy is changed as if `spec` had become the target.
     pub fn new(spec: &'a Spec, state: &State) -> Self {
-        let clones = spec.clones_by_resource();
-        let mut dry_run = Self { spec, clones, state: state.clone(), done: Vec::new(), timeline: None };
-        // Replace the stored Node documents with those of `spec`, as a new target does.
-        for (name, node) in &mut dry_run.state.nodes {
-            if let Some(document) = spec.nodes.get(name) {
-                let devices = spec.devices.clone();
-                node.document = Some(Arc::new(StoredNodeManifest { node: document.clone(), devices }));
-            }
-        }
-        dry_run.state.awaited_monitors.clear();
-        for update in dry_run.state.updates.values_mut() {
-            update.unverified.clear();
-            update.untried_checks.clear();
-        }
-        predict_file_reports(spec, &mut dry_run.state);
-        dry_run
+        let mut state = state.clone();
+        state.suppose().deploy(spec);
+        Self { spec, clones: spec.clones_by_resource(), state, done: Vec::new(), timeline: None }
     }
 
     /// Computes and commits the assignment, then treats every ready step as done. Returns false if nothing was left to
@@ -106,8 +88,7 @@ impl<'a> DryRun<'a> {
 
     /// Commits the assignment, and returns what can be done now without doing it.
     pub fn decide(&mut self) -> DryRunRound {
-        // The planner compares log indexes to tell whether a stop came after an assignment.
-        self.state.index = LogIndex(self.state.index.0 + 1);
+        self.state.suppose().end_entry();
         let assignment = assign(self.spec, &self.state);
         let assignment_changed = assignment.commit(&mut self.state);
         // A prediction does not show the `notify` operations of clones, so do not plan them.
@@ -125,137 +106,28 @@ impl<'a> DryRun<'a> {
 
     /// Changes the simulated state as if the step had succeeded. Does not check whether the step is ready.
     pub fn pretend(&mut self, step: &Step) {
-        let key = step.key.clone();
-        match &step.kind {
-            StepKind::Probe => self.record_probe(&key, ""),
-            StepKind::Start => self.apply_start(key),
-            StepKind::Stop => {
-                self.state.claims.remove(&key);
-                self.record_probe(&key, CLAIM_RELEASED_PROBE_TEXT);
-            }
-            StepKind::Promote => self.set_role(&key, Role::Promoted),
-            StepKind::Demote => self.set_role(&key, Role::Unpromoted),
-            StepKind::Notify { .. } => {}
-            StepKind::Reload => self.apply_reload(&key),
-            StepKind::MigrateTo => self.apply_migrate_to(&key),
-            StepKind::MigrateFrom => self.apply_migrate_from(&key),
-            StepKind::Fence { node } => {
-                self.state.claims.retain(|key, _| &key.node != node);
-                if let Some(node) = self.state.nodes.get_mut(node) {
-                    node.membership = Membership::Fenced;
-                }
-            }
-        }
-    }
-
-    fn record_probe(&mut self, key: &ClaimKey, text: &str) {
+        let (spec, key) = (self.spec, &step.key);
         let resource = &key.instance.resource;
-        let Some(node) = self.state.nodes.get(&key.node) else { return };
-        let Some(definition) = self.spec.resources.get(resource) else { return };
-        let probe = Probe {
-            incarnation: node.incarnation.clone(),
-            identity: definition.identity_digest(),
-            reading: MonitorResult::Stopped,
-            recorded_at: self.state.index,
-            text: text.to_owned(),
-        };
-        self.state.store_probe(ProbeKey { resource: resource.clone(), node: key.node.clone() }, probe);
-    }
-
-    fn apply_start(&mut self, key: ClaimKey) {
-        let Some(definition) = self.definition_of(&key.instance.resource) else { return };
-        let Some(node) = self.state.nodes.get(&key.node) else { return };
-        let is_promotable = definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
-        // The key need not be the digest that a real cluster would use, because this copy of the state is never
-        // committed.
-        let definition_digest = definition.resource.identity_digest();
-        self.state.definitions.insert(definition_digest, Arc::new(definition));
-        let assigned = self.state.assignment.get(&key.instance).map(|assignment| &assignment.to);
-        let preconditions =
-            assigned.into_iter().flat_map(|assigned| assigned.after.iter().chain(&assigned.after_promote));
-        let prerequisites = preconditions.map(|precondition| precondition.instance.clone()).collect();
-        let claim = Claim {
-            incarnation: node.incarnation.clone(),
-            epoch: Epoch(self.state.last_epoch.0 + 1),
-            definition: definition_digest,
-            phase: Phase::Running,
-            role: if is_promotable { Role::Unpromoted } else { Role::Started },
-            granted_at: self.state.index,
-            changed_at: self.state.index,
-            since_ms: self.state.now_ms,
-            after: prerequisites,
-            found_by_probe: false,
-            failure: None,
-        };
-        self.state.last_epoch = claim.epoch;
-        self.state.claims.insert(key.clone(), claim);
-        self.state.assume_volume_created(self.spec, &key.instance.resource);
-        if let Some(guest) = self.spec.guests.all.get(&key.instance.resource) {
-            self.state.started_guests.insert(key.instance.resource.clone(), Arc::clone(guest));
+        let definition = || definition_with_clone(spec, resource, self.clones.get(resource).copied());
+        let mut hypothesis = self.state.suppose();
+        match &step.kind {
+            StepKind::Probe => hypothesis.probe(spec, key),
+            StepKind::Start => {
+                let Some(definition) = definition() else { return };
+                hypothesis.start(spec, key, definition);
+            }
+            StepKind::Reload => {
+                let Some(definition) = definition() else { return };
+                hypothesis.reload(spec, key, definition);
+            }
+            StepKind::Stop => hypothesis.stop(spec, key),
+            StepKind::Promote => hypothesis.promote(spec, key),
+            StepKind::Demote => hypothesis.demote(spec, key),
+            StepKind::MigrateTo => hypothesis.migrate_to(spec, key),
+            StepKind::MigrateFrom => hypothesis.migrate_from(spec, key),
+            StepKind::Fence { node } => hypothesis.prove_off(node),
+            StepKind::Notify { .. } => {}
         }
-        record_files_applied(self.spec, &mut self.state, &key);
-        // The files have brought the unit. A real node probes again when it has written them.
-        let probe_key = ProbeKey { resource: key.instance.resource.clone(), node: key.node.clone() };
-        if self.state.probes.get(&probe_key).is_some_and(|probe| probe.reading == MonitorResult::NotInstalled) {
-            self.record_probe(&key, "");
-        }
-        self.state.record_role_change(self.spec, &key, ActionKind::Start);
-    }
-
-    fn definition_of(&self, resource: &ResourceId) -> Option<InstanceDefinition> {
-        definition_with_clone(self.spec, resource, self.clones.get(resource).copied())
-    }
-
-    fn apply_reload(&mut self, key: &ClaimKey) {
-        let Some(definition) = self.definition_of(&key.instance.resource) else { return };
-        let definition_digest = definition.resource.identity_digest();
-        self.state.definitions.insert(definition_digest, Arc::new(definition));
-        if let Some(claim) = self.state.claims.get_mut(key) {
-            claim.definition = definition_digest;
-            claim.phase = Phase::Running;
-        }
-        record_files_applied(self.spec, &mut self.state, key);
-    }
-
-    fn apply_migrate_to(&mut self, key: &ClaimKey) {
-        let Some(source_claim) = self.state.claims.get_mut(key) else { return };
-        source_claim.phase = Phase::Migrated;
-        let source_claim = source_claim.clone();
-        let Some(assigned) = self.state.assignment.get(&key.instance) else { return };
-        let destination_key = ClaimKey { instance: key.instance.clone(), node: assigned.to.node.clone() };
-        let Some(node) = self.state.nodes.get(&destination_key.node) else { return };
-        let epoch = Epoch(self.state.last_epoch.0 + 1);
-        self.state.last_epoch = epoch;
-
-        // If the migration was already under way, the target node already has its claim.
-        self.state.claims.entry(destination_key).or_insert(Claim {
-            incarnation: node.incarnation.clone(),
-            epoch,
-            phase: Phase::MigratingFrom,
-            found_by_probe: false,
-            ..source_claim
-        });
-    }
-
-    fn apply_migrate_from(&mut self, key: &ClaimKey) {
-        let claim_keys: Vec<ClaimKey> =
-            self.state.claims_of(&key.instance.resource).map(|(other, _)| other.clone()).collect();
-        for other in claim_keys.into_iter().filter(|other| other.instance == key.instance && other != key) {
-            self.state.claims.remove(&other);
-            self.record_probe(&other, CLAIM_RELEASED_PROBE_TEXT);
-        }
-        if let Some(claim) = self.state.claims.get_mut(key) {
-            claim.phase = Phase::Running;
-        }
-    }
-
-    fn set_role(&mut self, key: &ClaimKey, role: Role) {
-        if let Some(claim) = self.state.claims.get_mut(key) {
-            claim.role = role;
-            claim.phase = Phase::Running;
-        }
-        let action = if role == Role::Promoted { ActionKind::Promote } else { ActionKind::Demote };
-        self.state.record_role_change(self.spec, key, action);
     }
 }
 

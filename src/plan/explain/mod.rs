@@ -7,7 +7,6 @@
 //! It runs the same code that decides, and records how that code got its scores. Nothing is decided a second time here.
 
 pub mod dry_run;
-mod file_reports;
 pub mod lost_probes;
 pub mod obstacles;
 pub mod predict;

@@ -11,7 +11,7 @@ use crate::assign;
 use crate::explain::describe_override;
 use crate::place::nodes::is_override_active;
 use hafen_model::{Kind, NodeId, Origin, OverrideId, Resource, ResourceId, Spec, TargetRole};
-use hafen_state::{Membership, Override, OverrideKind, OverrideScope, State};
+use hafen_state::{Command, Membership, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 
 /// The maximum number of plans with hypothetical changes in one search. A plan of a large cluster takes about 15 ms,
@@ -229,18 +229,14 @@ impl<'a> WantedPlacement<'a> {
                 spec.colocations.remove(name);
             }
             HypotheticalEdit::RemoveOverride(id) => {
-                state.overrides.remove(id);
+                state.suppose().try_command(Command::ClearOverride { id: *id, by: String::new() });
             }
-            HypotheticalEdit::BringOnline => {
-                if let Some(node) = state.nodes.get_mut(self.node) {
-                    node.membership = Membership::Online;
-                    node.suspicion = None;
-                }
-            }
+            HypotheticalEdit::BringOnline => state.suppose().bring_online(self.node),
             HypotheticalEdit::ClearFailures => {
-                state.history.retain(|key, _| {
-                    &key.node != self.node || !self.related_resource_ids.contains(&key.instance.resource)
-                });
+                for member in self.members() {
+                    let (resource, node) = (Some(member.clone()), Some(self.node.clone()));
+                    state.suppose().try_command(Command::ClearFailures { resource, node, by: String::new() });
+                }
             }
             HypotheticalEdit::ClearStickiness => self.edit_member_resources(spec, |resource| resource.stickiness = 0),
             HypotheticalEdit::SetTargetRoleStarted => {
@@ -249,17 +245,13 @@ impl<'a> WantedPlacement<'a> {
             HypotheticalEdit::ClearUtilization => {
                 self.edit_member_resources(spec, |resource| resource.utilization.clear())
             }
-            HypotheticalEdit::DrainNode(current_node) => {
-                let drain = Override {
-                    scope: OverrideScope::Node(current_node.clone()),
-                    kind: OverrideKind::Drain,
-                    by: String::new(),
-                    reason: String::new(),
-                    since_ms: state.now_ms,
-                    expires_ms: None,
-                };
-                state.overrides.insert(OverrideId(u64::MAX), drain);
-            }
+            HypotheticalEdit::DrainNode(current_node) => state.suppose().try_command(Command::SetOverride {
+                scope: OverrideScope::Node(current_node.clone()),
+                kind: OverrideKind::Drain,
+                by: String::new(),
+                reason: String::new(),
+                expires_ms: None,
+            }),
         }
     }
 

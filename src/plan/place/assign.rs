@@ -19,7 +19,7 @@ use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::reasons::reason_for_role;
 use crate::place::requirements::{PlacedPredecessors, preconditions};
 use hafen_model::{InstanceId, NodeId, Reason, ResourceId, Role, Spec};
-use hafen_state::{AssignedPlacement, Assignment, AssignmentChange, Phase, State};
+use hafen_state::{AssignedPlacement, AssignmentChange, Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The result of [`assign`]: the node and role of every instance, and the nodes to fence. It is not committed yet.
@@ -78,17 +78,7 @@ impl ProposedAssignment {
     pub fn commit(&self, state: &mut State) -> bool {
         let changes = self.changes(state);
         let has_changed = !changes.is_empty();
-        for change in changes {
-            match change.to {
-                Some(assigned) => {
-                    let committed_assignment = Assignment { to: assigned, index: state.index, since_ms: state.now_ms };
-                    state.assignment.insert(change.instance, committed_assignment);
-                }
-                None => {
-                    state.assignment.remove(&change.instance);
-                }
-            }
-        }
+        state.suppose().assign(changes);
         has_changed
     }
 }

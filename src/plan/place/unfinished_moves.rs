@@ -13,7 +13,7 @@ pub fn is_override_needed_to_finish_moves(spec: &Spec, state: &State, id: Overri
         return false;
     }
     let mut state_without_override = state.clone();
-    state_without_override.overrides.remove(&id);
+    state_without_override.suppose().ignore_overrides(|other_id, _| other_id == id);
     let placements_without_override = assign(spec, &state_without_override).placements;
     for (instance, placement) in assign_with_context(&ctx).placements {
         let other_placement = placements_without_override.get(&instance).and_then(Option::as_ref);

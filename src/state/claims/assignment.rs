@@ -57,18 +57,21 @@ impl State {
 
     /// Stores where an instance is to run. Only a change of its node or role becomes an event.
     fn assign(&mut self, ctx: &mut ApplyContext<'_>, instance: &InstanceId, placement: &AssignedPlacement) {
-        let mut assignment = Assignment { to: placement.clone(), index: ctx.index, since_ms: ctx.at_ms };
-        if let Some(old_assignment) = self.assignment.get(instance)
-            && old_assignment.to.node == placement.node
-            && old_assignment.to.role == placement.role
-        {
-            assignment.since_ms = old_assignment.since_ms;
-        } else {
+        if self.assignment_with_same_node_and_role(instance, placement).is_none() {
             let text = format!("decided to {}", self.describe_assignment(instance, placement));
             ctx.emit_event(EventKind::Assigned, Some(&placement.node), Some(instance), text);
             ctx.attach_reason_to_last_event(&placement.reason);
         }
-        self.assignment.insert(instance.clone(), assignment);
+        self.store_assignment(ctx, instance.clone(), placement.clone());
+    }
+
+    pub(crate) fn store_assignment(&mut self, ctx: &ApplyContext<'_>, instance: InstanceId, to: AssignedPlacement) {
+        let since_ms = self.assignment_with_same_node_and_role(&instance, &to).map_or(ctx.at_ms, |old| old.since_ms);
+        self.assignment.insert(instance, Assignment { to, index: ctx.index, since_ms });
+    }
+
+    fn assignment_with_same_node_and_role(&self, instance: &InstanceId, to: &AssignedPlacement) -> Option<&Assignment> {
+        self.assignment.get(instance).filter(|old| old.to.node == to.node && old.to.role == to.role)
     }
 
     fn unassign(&mut self, ctx: &mut ApplyContext<'_>, instance: &InstanceId) {

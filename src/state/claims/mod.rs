@@ -38,8 +38,7 @@ use hafen_model::{ActionKind, Digest, Epoch, Incarnation, InstanceDefinition, Lo
 pub const MAX_AGENT_OUTPUT_CHARS: usize = 240;
 
 /// What a claim that has passed all checks is granted with.
-struct ClaimGrant<'a> {
-    placement: &'a AssignedPlacement,
+struct ClaimGrant {
     /// The digest of the resource's current definition.
     digest: Digest,
     role: Role,
@@ -54,28 +53,8 @@ impl State {
         assignment_index: LogIndex,
     ) -> Result<(), Refusal> {
         let resource = &key.instance.resource;
-        let ClaimGrant { placement, digest, role } = self.check_claim(key, incarnation, assignment_index)?;
-        let dependencies = placement
-            .after
-            .iter()
-            .chain(&placement.after_promote)
-            .map(|condition| condition.instance.clone())
-            .collect();
-        let epoch = self.next_epoch();
-        let claim = Claim {
-            incarnation: incarnation.clone(),
-            epoch,
-            definition: digest,
-            phase: Phase::Starting,
-            role,
-            granted_at: ctx.index,
-            changed_at: ctx.index,
-            since_ms: ctx.at_ms,
-            after: dependencies,
-            found_by_probe: false,
-            failure: None,
-        };
-        self.claims.insert(key.clone(), claim);
+        let ClaimGrant { digest, role } = self.check_claim(key, incarnation, assignment_index)?;
+        let epoch = self.grant_claim(ctx, key, incarnation.clone(), digest, role);
         // Check the limits a second time, now with the new claim. If `check_claim_limits` above missed a violation, the
         // claim is removed again.
         if let Some(usage) = self.exceeded_limit(resource)
@@ -91,6 +70,38 @@ impl State {
         ctx.attach_details_to_last_event(format!("claim granted, epoch {epoch}"));
         self.record_started_guest(ctx, key);
         Ok(())
+    }
+
+    /// Adds a claim in the phase `Starting`, without any check.
+    pub(crate) fn grant_claim(
+        &mut self,
+        ctx: &ApplyContext<'_>,
+        key: &ClaimKey,
+        incarnation: Incarnation,
+        definition: Digest,
+        role: Role,
+    ) -> Epoch {
+        let mut dependencies = Vec::new();
+        if let Some(assignment) = self.assignment.get(&key.instance) {
+            let conditions = assignment.to.after.iter().chain(&assignment.to.after_promote);
+            dependencies.extend(conditions.map(|condition| condition.instance.clone()));
+        }
+        let epoch = self.next_epoch();
+        let claim = Claim {
+            incarnation,
+            epoch,
+            definition,
+            phase: Phase::Starting,
+            role,
+            granted_at: ctx.index,
+            changed_at: ctx.index,
+            since_ms: ctx.at_ms,
+            after: dependencies,
+            found_by_probe: false,
+            failure: None,
+        };
+        self.claims.insert(key.clone(), claim);
+        epoch
     }
 
     /// Why the log would refuse the claim if the assigned node requested it now. None: it would be granted.
@@ -109,7 +120,7 @@ impl State {
         key: &ClaimKey,
         incarnation: &Incarnation,
         assignment_index: LogIndex,
-    ) -> Result<ClaimGrant<'_>, Refusal> {
+    ) -> Result<ClaimGrant, Refusal> {
         let resource = &key.instance.resource;
         self.check_online(&key.node, incarnation)?;
         if self.claims.contains_key(key) {
@@ -139,8 +150,7 @@ impl State {
         }
         self.check_preconditions(&placement.after)?;
         self.check_pre_notification_done(ActionKind::Start, key)?;
-        let role = if is_promotable(definition) { Role::Unpromoted } else { Role::Started };
-        Ok(ClaimGrant { placement, digest, role })
+        Ok(ClaimGrant { digest, role: initial_role(definition) })
     }
 
     /// Refuses a claim unless the instance is currently assigned to the claiming node, by the log entry at `index`.
@@ -360,7 +370,7 @@ impl State {
         self.check_pre_notification_done(ActionKind::Promote, key)
     }
 
-    /// Ends a claim whose instance has stopped. Also stores a probe result that says that the instance is stopped.
+    /// Ends a claim whose instance has stopped.
     pub(super) fn apply_release(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -372,21 +382,8 @@ impl State {
         if claim.phase != Phase::Stopping {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
-        let resource = &key.instance.resource;
-        let identity = self.definitions.get(&claim.definition).map(|definition| definition.resource.identity_digest());
-        self.record_stop_duration(resource, &claim, ctx.at_ms);
-        self.fenced_for_stop.remove(resource);
-        self.claims.remove(key);
-        if let Some(identity) = identity {
-            let probe = Probe {
-                incarnation: incarnation.clone(),
-                identity,
-                reading: MonitorResult::Stopped,
-                recorded_at: ctx.index,
-                text: CLAIM_RELEASED_PROBE_TEXT.into(),
-            };
-            self.probes.insert(ProbeKey { resource: resource.clone(), node: key.node.clone() }, probe);
-        }
+        self.record_stop_duration(&key.instance.resource, &claim, ctx.at_ms);
+        self.release_claim(ctx, key);
         self.prune_unreferenced_records();
         if self.has_migrated_away(key, &claim) {
             let text = format!("{} cleaned up after the live migration of {}", key.node, key.instance);
@@ -396,6 +393,22 @@ impl State {
             ctx.emit_claim_event(EventKind::Stopped, key, format!("{} stopped on {}", key.instance, key.node));
         }
         Ok(())
+    }
+
+    /// Removes a claim, and stores a probe result that says that its instance is stopped.
+    pub(crate) fn release_claim(&mut self, ctx: &ApplyContext<'_>, key: &ClaimKey) {
+        let resource = &key.instance.resource;
+        let Some(claim) = self.claims.remove(key) else { return };
+        self.fenced_for_stop.remove(resource);
+        let Some(definition) = self.definitions.get(&claim.definition) else { return };
+        let probe = Probe {
+            incarnation: claim.incarnation,
+            identity: definition.resource.identity_digest(),
+            reading: MonitorResult::Stopped,
+            recorded_at: ctx.index,
+            text: CLAIM_RELEASED_PROBE_TEXT.into(),
+        };
+        self.probes.insert(ProbeKey { resource: resource.clone(), node: key.node.clone() }, probe);
     }
 
     pub(super) fn next_epoch(&mut self) -> Epoch {
@@ -422,6 +435,10 @@ impl State {
         }
         Ok(claim)
     }
+}
+
+pub(crate) fn initial_role(definition: &InstanceDefinition) -> Role {
+    if is_promotable(definition) { Role::Unpromoted } else { Role::Started }
 }
 
 fn is_promotable(definition: &InstanceDefinition) -> bool {

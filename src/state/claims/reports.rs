@@ -107,9 +107,17 @@ impl State {
         }
     }
 
-    /// Moves a claim to the phase that follows a successful operation.
     fn record_success(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) {
         self.record_action_duration(report);
+        let replaces_definition = report.action == ActionKind::Reload && self.reloads.contains_key(&report.key);
+        self.advance_claim_after_success(ctx, report);
+        if replaces_definition {
+            self.prune_unreferenced_records();
+        }
+    }
+
+    /// Moves a claim to the phase that follows a successful operation.
+    pub(crate) fn advance_claim_after_success(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) {
         let key = &report.key;
         let Some(claim) = self.claims.get_mut(key) else { return };
         let (node, duration_ms) = (&key.node, report.duration_ms);
@@ -162,7 +170,6 @@ impl State {
                 claim.definition = definition;
                 claim.changed_at = ctx.index;
                 ctx.emit_timed_event(EventKind::Reloaded, key, &format!("reloaded on {node}"), duration_ms);
-                self.prune_unreferenced_records();
             }
             ActionKind::Stop | ActionKind::Notify => {}
         }

@@ -5,7 +5,7 @@ pub use super::upload::{SPEC_CHUNK_BYTES, spec_to_chunks};
 use crate::apply::ApplyContext;
 use crate::claims::limits::has_same_clone_mode;
 use crate::overrides::reason_suffix;
-use crate::query::definition_of;
+use crate::query::definition_with_clone;
 use crate::{ClaimKey, EventKind, Feature, OverrideKind, Phase, Refusal, State, Target};
 use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
@@ -94,16 +94,7 @@ impl State {
         spec: Arc<Spec>,
     ) {
         let AcceptedTarget { revision, digest, by, is_rollback } = accepted_target;
-        self.reprobe_newly_managed(&spec);
-        let renames = self.apply_renames(&spec);
-        self.forget_primaries_of_reused_data(&spec);
-        self.prepare_data_locations(&spec);
-        self.record_owners_of_removed_files(&spec);
-        self.drop_removed_unmanaged_claims(ctx, &spec);
-        self.record_replacement(&spec);
-        self.clear_failures_of_changed_resources(&spec, &renames);
-        self.forget_superseded_updates(&spec);
-        self.update_receivers(&spec);
+        self.prepare_for_target(ctx, &spec);
         let unhealthy_definitions = self.take_previous_target();
         self.target = Some(Target { revision, spec: digest, accepted_at: ctx.index, accepted_ms: ctx.at_ms, by });
         self.update_definitions_from_spec(&spec);
@@ -112,6 +103,20 @@ impl State {
         self.begin_trial(ctx, &spec, unhealthy_definitions, is_rollback);
         self.specs.insert(digest, spec);
         self.prune_unreferenced_records();
+    }
+
+    /// The first half of a change of the target, which compares the next spec with the previous one.
+    pub(crate) fn prepare_for_target(&mut self, ctx: &mut ApplyContext<'_>, next_spec: &Spec) {
+        self.reprobe_newly_managed(next_spec);
+        let renames = self.apply_renames(next_spec);
+        self.forget_primaries_of_reused_data(next_spec);
+        self.prepare_data_locations(next_spec);
+        self.record_owners_of_removed_files(next_spec);
+        self.drop_removed_unmanaged_claims(ctx, next_spec);
+        self.record_replacement(next_spec);
+        self.clear_failures_of_changed_resources(next_spec, &renames);
+        self.forget_superseded_updates(next_spec);
+        self.update_receivers(next_spec);
     }
 
     /// Invalidates the claim requests that nodes proposed under the previous target, because the new target may have
@@ -176,11 +181,15 @@ impl State {
     }
 
     /// Updates the resource definitions and the `Node` manifests in the state from the spec of a new target.
-    fn update_definitions_from_spec(&mut self, spec: &Spec) {
+    pub(crate) fn update_definitions_from_spec(&mut self, spec: &Spec) {
         self.current_definitions.clear();
         self.store_target_definitions(spec);
         self.apply_settings_without_restart();
         self.reconcile_primary_records(spec);
+        self.update_node_manifests(spec);
+    }
+
+    pub(crate) fn update_node_manifests(&mut self, spec: &Spec) {
         for (name, node) in &mut self.nodes {
             node.update_node_manifest(spec, name);
         }
@@ -188,25 +197,13 @@ impl State {
 
     /// Makes the definitions of a spec's resources the current ones, with the settings of their clones.
     pub(crate) fn store_target_definitions(&mut self, spec: &Spec) {
+        let clones = spec.clones_by_resource();
         for name in spec.resources.keys() {
-            if let Some(definition) = definition_of(spec, name) {
+            if let Some(definition) = definition_with_clone(spec, name, clones.get(name).copied()) {
                 let digest = self.store_definition(definition);
                 self.current_definitions.insert(name.clone(), digest);
             }
         }
-    }
-
-    /// Changes claims, failures, overrides and the records of replicas as a push of this spec would. Used on a clone of
-    /// the state, to predict the effect of a commit.
-    pub fn preview_target_change(&mut self, next_spec: &Spec) {
-        let renames = self.apply_renames(next_spec);
-        self.record_owners_of_removed_files(next_spec);
-        for key in self.removed_unmanaged_claims(next_spec) {
-            self.claims.remove(&key);
-        }
-        self.record_replacement(next_spec);
-        self.clear_failures_of_changed_resources(next_spec, &renames);
-        self.forget_superseded_updates(next_spec);
     }
 
     /// Lets settings that do not concern the agent, such as time-outs and `onFail`, take effect on running instances.

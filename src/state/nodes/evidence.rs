@@ -86,9 +86,7 @@ impl State {
         if !node.has_suspicion(suspicion_number, boot) {
             return Err(Refusal::NothingToDo);
         }
-        node.membership = Membership::Online;
-        node.suspicion = None;
-        node.since_ms = ctx.at_ms;
+        node.clear_suspicion(ctx.at_ms);
         ctx.emit_event(EventKind::Cleared, Some(node_name), None, format!("{node_name} is responding again"));
         Ok(())
     }
@@ -289,6 +287,18 @@ impl State {
         let is_unplanned =
             self.check_boot_is_live(node_name, boot).is_ok_and(|node| node.membership != Membership::Left);
         let notification_kind = self.kind_of_boot_end(node_name);
+        let ended_claim_count = self.end_boot(ctx, node_name, boot);
+        self.prune_unreferenced_records();
+        let (text, details) = evidence.event_texts(node_name, boot, ended_claim_count);
+        if is_unplanned {
+            self.notify_of_ended_boot(ctx, notification_kind, node_name, &text);
+        }
+        ctx.emit_event(EventKind::Evidence, Some(node_name), None, text);
+        ctx.attach_details_to_last_event(details);
+    }
+
+    /// Removes all that belongs to a boot, and returns the number of its claims.
+    pub(crate) fn end_boot(&mut self, ctx: &mut ApplyContext<'_>, node_name: &NodeId, boot: &BootId) -> usize {
         let ended_claim_count = self.end_claims_of_boot(node_name, boot);
         self.forget_probes_on(node_name);
         self.history.retain(|key, _| &key.node != node_name);
@@ -315,13 +325,7 @@ impl State {
         // A request to fence is meant for one boot only. This boot is over, so the request must not hit the next one.
         self.remove_node_overrides(node_name, OverrideKind::is_fence);
         self.clear_shutdown_override(node_name);
-        self.prune_unreferenced_records();
-        let (text, details) = evidence.event_texts(node_name, boot, ended_claim_count);
-        if is_unplanned {
-            self.notify_of_ended_boot(ctx, notification_kind, node_name, &text);
-        }
-        ctx.emit_event(EventKind::Evidence, Some(node_name), None, text);
-        ctx.attach_details_to_last_event(details);
+        ended_claim_count
     }
 
     /// Removes the claims of a boot that is over, and returns their number.

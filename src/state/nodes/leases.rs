@@ -204,7 +204,12 @@ impl State {
         Ok(())
     }
 
-    fn apply_lease_expiry(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId, waited_ms: u64) -> Result<(), Refusal> {
+    pub(crate) fn apply_lease_expiry(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        name: &NodeId,
+        waited_ms: u64,
+    ) -> Result<(), Refusal> {
         let ttl_ms = self.lease_expiry_wait(name).ok_or(Refusal::NothingToDo)?.as_millis();
         if u128::from(waited_ms) < ttl_ms {
             let reason = format!("the lease of {name} lasts {ttl_ms} ms; only {waited_ms} ms have passed");
@@ -240,7 +245,7 @@ impl State {
 
     /// Changes a simulated state as the expiry of a suspect node's lease would under `spec`. Returns false if that
     /// concerns no service, or has already happened.
-    pub fn assume_lease_expired(&mut self, spec: &Spec, name: &NodeId) -> bool {
+    pub(crate) fn assume_lease_expired(&mut self, spec: &Spec, name: &NodeId) -> bool {
         let runs_resources = spec.nodes.get(name).is_some_and(|node| node.role.runs_resources());
         if spec.stateless.is_empty() || !runs_resources || !self.may_lease_expire(name) {
             return false;
@@ -302,7 +307,7 @@ impl State {
     }
 
     /// Gives a node that is back its expired claims, so that it stops their services.
-    fn end_lease_expiry_unless_suspect(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) {
+    pub(crate) fn end_lease_expiry_unless_suspect(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) {
         let Some(node) = self.nodes.get(name).filter(|node| node.membership != Membership::Suspect) else { return };
         let has_returned = matches!(node.membership, Membership::Online | Membership::Joining);
         let incarnation = node.incarnation.clone();

@@ -67,17 +67,12 @@ impl State {
             self.store_node_numbers(node_name);
         }
         let node = self.nodes.entry(node_name.clone()).or_insert_with(|| NodeState::new(incarnation));
-        node.membership = membership;
-        node.incarnation = incarnation.clone();
-        node.joined_at = ctx.index;
-        node.since_ms = ctx.at_ms;
+        node.mark_joined(ctx, incarnation.clone(), membership);
         node.addresses = join_info.addresses.clone();
         node.port = join_info.port;
         node.version = join_info.version.clone();
         node.feature_level = join_info.feature_level;
         node.recipient = join_info.recipient.clone();
-        node.suspicion = None;
-        node.restarting = false;
         node.listed = false;
         if let Some(spec) = &spec {
             node.update_node_manifest(spec, node_name);

@@ -1,6 +1,7 @@
 //! What the state stores about nodes: their membership, their boots and the attempts to fence them.
 
 use crate::FenceOutcome;
+use crate::apply::ApplyContext;
 use hafen_model::{
     BootId, DeviceId, Digest, FencingAction, FencingDevice, FencingPolicy, Incarnation, LeaseTiming, LogIndex,
     NodeDefinition, NodeId, Spec, WatchdogInfo,
@@ -247,6 +248,21 @@ impl NodeState {
     /// Whether the node's current suspicion has this number and is against this boot.
     pub(crate) fn has_suspicion(&self, number: u64, boot: &BootId) -> bool {
         self.suspicion.as_ref().is_some_and(|suspicion| suspicion.number == number && suspicion.boot == *boot)
+    }
+
+    pub(crate) fn mark_joined(&mut self, ctx: &ApplyContext<'_>, incarnation: Incarnation, membership: Membership) {
+        self.membership = membership;
+        self.incarnation = incarnation;
+        self.joined_at = ctx.index;
+        self.since_ms = ctx.at_ms;
+        self.suspicion = None;
+        self.restarting = false;
+    }
+
+    pub(crate) fn clear_suspicion(&mut self, at_ms: u64) {
+        self.membership = Membership::Online;
+        self.suspicion = None;
+        self.since_ms = at_ms;
     }
 
     /// Begins a new suspicion against this boot.

@@ -19,9 +19,9 @@ use crate::connectivity::{Connectivity, FailedComponents, cluster_nodes, connect
 use crate::equivalence::{EquivalentNodes, LossEffect};
 use crate::unplaced::{AvailabilityShortfall, RunningResources, UnplacedResource, unplaced_resources};
 use hafen_model::scenario::ScenarioFault;
-use hafen_model::{DeviceId, FenceWhen, MonitorResult, NodeId, ResourceId, Spec};
+use hafen_model::{DeviceId, FenceWhen, NodeId, ResourceId, Spec};
 use hafen_plan as plan;
-use hafen_state::{Membership, State, Suspicion};
+use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::OnceLock;
@@ -233,7 +233,7 @@ impl<'a> LossSurvey<'a> {
             return Err(TooManyLossCombinations { losses: options.max_losses, parts: components.len() });
         }
         let mut state_without_ordinary_probes = state.clone();
-        state_without_ordinary_probes.probes.retain(|_, probe| probe.reading == MonitorResult::NotInstalled);
+        state_without_ordinary_probes.suppose().forget_ordinary_probes();
         Ok(Self {
             spec,
             state,
@@ -311,20 +311,13 @@ impl<'a> LossSurvey<'a> {
             .filter(|key| fences_always || self.movable_resources.contains(&key.instance.resource))
             .map(|key| &key.node)
             .collect();
+        let mut hypothesis = next_state.suppose();
         for name in connectivity.lost_nodes() {
-            let Some(node) = next_state.nodes.get_mut(name) else { continue };
-            if matches!(node.membership, Membership::Left | Membership::Fenced) {
-                continue;
-            }
             if connectivity.unfenceable.contains_key(name) || !nodes_to_fence.contains(name) {
-                node.membership = Membership::Suspect;
-                let boot = node.incarnation.boot.clone();
-                node.suspicion = Some(Suspicion { number: 1, boot, since_ms: 0, reason: "silent".into() });
-                next_state.assume_lease_expired(self.spec, name);
+                hypothesis.lose(name, "silent");
+                hypothesis.expire_lease(self.spec, name);
             } else {
-                node.membership = Membership::Fenced;
-                node.suspicion = None;
-                next_state.claims.retain(|key, _| &key.node != name);
+                hypothesis.prove_off(name);
             }
         }
         next_state

@@ -6,7 +6,6 @@ use hafen_api::report::planned::file_changes::FilePreview;
 use hafen_api::types::RenderedFileView;
 use hafen_model::{NodeId, Spec};
 use hafen_plan as plan;
-use hafen_state::Membership;
 use hafen_whatif as whatif;
 
 /// Renders the files of a node. If `owner` is the name of a Resource or Files document, renders only the files of that
@@ -28,8 +27,7 @@ pub fn render_node_files(
     }
     let mut state = whatif::healthy_state(spec);
     for name in lost_nodes {
-        state.claims.retain(|key, _| key.node.as_str() != name);
-        state.nodes.entry(name.as_str().into()).and_modify(|node| node.membership = Membership::Fenced);
+        state.suppose().prove_off(&name.as_str().into());
     }
     let mut dry_run = plan::DryRun::new(spec, &state);
     dry_run.finish();

@@ -115,7 +115,7 @@ fn read_cluster_from_file(args: &SimulateArgs) -> Result<Option<(Spec, State)>, 
     let Some((spec, mut state)) = args.offline.read(&args.path, LineNumbers::Needed)? else { return Ok(None) };
     let is_deployed = state.spec().is_some_and(|target| target.nodes == spec.nodes && target.devices == spec.devices);
     if state.origin == StateOrigin::Cluster && !is_deployed {
-        state.origin = StateOrigin::Hypothetical;
+        state.suppose().trust_watchdogs();
     }
     Ok(Some((spec, state)))
 }

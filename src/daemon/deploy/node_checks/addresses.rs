@@ -135,7 +135,6 @@ fn is_needed_by_running_service(spec: &Spec, state: &State, address: &ResourceId
 }
 
 fn count_lasting_outages(spec: &Spec, state: &State) -> usize {
-    let mut state = state.clone();
-    state.preview_target_change(spec);
+    let state = state.before_target(spec);
     hafen_plan::predict_with_outages(spec, &state).outages.iter().filter(|outage| outage.duration.is_none()).count()
 }

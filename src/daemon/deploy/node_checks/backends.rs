@@ -72,8 +72,7 @@ async fn failure_of_all_backends(spec: &Spec, state: &State, service: &BackendSe
 }
 
 fn has_planned_action(spec: &Spec, state: &State, resource: &ResourceId) -> bool {
-    let mut state = state.clone();
-    state.preview_target_change(spec);
+    let state = state.before_target(spec);
     let actions = hafen_plan::predict_with_outages(spec, &state).actions;
     actions.iter().filter_map(|action| action.instance.as_ref()).any(|instance| instance.resource == *resource)
 }

@@ -18,7 +18,7 @@
 mod at_least;
 mod destination;
 
-use super::{find_stopped_by_manifest, state_after_commands};
+use super::find_stopped_by_manifest;
 use crate::error::{ApiError, ErrorCode};
 use crate::types::Operation;
 use hafen_model::{InstanceId, NodeId, Reason, ResourceId, Role, Spec, Strength};
@@ -49,7 +49,7 @@ pub fn preflight(
 ) -> Result<PredictedOperationEffects, ApiError> {
     // If `State::apply` refuses a command, skip the prediction. The real proposal will be refused too, and reports the
     // error.
-    let Ok(next_state) = state_after_commands(state, commands) else { return Ok(PredictedOperationEffects::default()) };
+    let Ok(next_state) = state.after_commands(commands) else { return Ok(PredictedOperationEffects::default()) };
     let Some(spec) = next_state.spec().cloned() else { return Ok(PredictedOperationEffects::default()) };
     let is_temporary =
         commands.iter().any(|command| matches!(command, Command::SetOverride { expires_ms: Some(_), .. }));
@@ -156,10 +156,9 @@ impl OperationPredictor<'_> {
             return Ok(());
         }
         let scope = OverrideScope::Resource(resource.clone());
-        state
-            .overrides
-            .retain(|_, override_| !(override_.scope == scope && matches!(override_.kind, OverrideKind::Move { .. })));
-        hafen_whatif::mark_replicas_in_sync(state);
+        let mut hypothesis = state.suppose();
+        hypothesis.ignore_overrides(|_, entry| entry.scope == scope && matches!(entry.kind, OverrideKind::Move { .. }));
+        hypothesis.find_replicas_in_sync();
         self.clear_promotion_scores_of_stopped_replicas(state, &members);
         let next_assignment = plan::assign(&self.spec, state);
         let leaves = |assignment: &ProposedAssignment, member: &ResourceId| {
@@ -189,10 +188,11 @@ impl OperationPredictor<'_> {
     fn clear_promotion_scores_of_stopped_replicas(&self, state: &mut State, members: &[&ResourceId]) {
         for &member in members {
             for (key, _) in self.current_state.claims_of(member) {
-                let still_runs = state.claims_of(member).any(|(other, _)| other.node == key.node);
-                if !still_runs && let Some(node) = state.nodes.get_mut(&key.node) {
-                    node.attributes.remove(&plan::promotion_attribute_name(member, None));
-                    node.attributes.remove(&plan::promotion_attribute_name(member, key.instance.number));
+                if state.claim_on(member, &key.node).is_some() {
+                    continue;
+                }
+                for number in [None, key.instance.number] {
+                    state.suppose().set_attribute(&key.node, &plan::promotion_attribute_name(member, number), None);
                 }
             }
         }

@@ -20,9 +20,7 @@ const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 /// The nodes on which the planner would place the resources if `spec` became the target. The push clears the
 /// failures of what it changes, so those keep no resource off a node.
 pub fn placements_after_push(spec: &Spec, state: &State) -> ServicePlacements {
-    let mut next_state = state.clone();
-    next_state.preview_target_change(spec);
-    planned_placements(spec, &next_state)
+    planned_placements(spec, &state.before_target(spec))
 }
 
 fn planned_placements(spec: &Spec, state: &State) -> ServicePlacements {
@@ -80,9 +78,7 @@ pub(super) struct FileChanges {
 
 /// How the rendered files would change if `spec` became the target.
 pub fn changed_files(spec: &Spec, state: &State) -> Vec<FileChange> {
-    let mut next_state = state.clone();
-    next_state.preview_target_change(spec);
-    file_changes(spec, &next_state).changes
+    file_changes(spec, &state.before_target(spec)).changes
 }
 
 /// Compares the files of the target with those of `spec`.

@@ -18,7 +18,7 @@ use hafen_model::{InstanceId, Kind, PlanId, Reason, Resource, ResourceId, Role, 
 use hafen_plan::{
     self as plan, EstimateSource, PredictedAction, PredictedKind, PredictedOutage, ProposedAssignment, TimeEstimate,
 };
-use hafen_state::{Command, Entry, Feature, Refusal, State};
+use hafen_state::{Command, Feature, Refusal, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a push tries on the nodes, for the message of a dry run that does not.
@@ -38,8 +38,7 @@ pub fn spec_for_cluster(mut spec: Spec, state: &State) -> Spec {
 /// The actions and the outages that the manifests in `spec` would cause if they became the target.
 pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     let id = plan_id(spec, state);
-    let mut state = state.clone();
-    state.preview_target_change(spec);
+    let state = state.before_target(spec);
     let builder = PlanViewBuilder { spec, state: &state, stalled_updates: plan::predict_stalled_updates(spec, &state) };
     let plan::Prediction { actions, mut outages } = plan::predict_with_outages(spec, &state);
     outages.retain(|outage| !builder.is_covered_by_other_instances(outage, &actions));
@@ -86,10 +85,7 @@ fn lost_node_warnings(spec: &Spec, state: &State) -> Vec<String> {
 /// The plan that would follow if these commands were committed at `at_ms`.
 pub fn predict(current_state: &State, commands: Vec<Command>, at_ms: u64) -> Result<PlanView, Refusal> {
     let mut state = current_state.clone();
-    let (results, _) = state.apply(hafen_model::LogIndex(current_state.index.0 + 1), &Entry { at_ms, commands });
-    for result in results {
-        result?;
-    }
+    state.suppose().commit(commands, at_ms)?;
     // If the commands changed the target (a rollback), plan from the state before them, in the same way as for a push.
     let base_state = if state.target == current_state.target { &state } else { current_state };
     Ok(state.spec().map(|spec| plan_view(spec, base_state)).unwrap_or_default())

@@ -121,27 +121,32 @@ impl State {
         }
         self.check_preconditions(&current_assignment.after)?;
 
-        let dependencies = current_assignment.after.iter().map(|condition| condition.instance.clone()).collect();
+        self.grant_migration(ctx, key, &destination_key);
+        let text = format!("{} may now move live from {} to {destination_node}", key.instance, key.node);
+        ctx.emit_claim_event(EventKind::Claimed, &destination_key, text);
+        ctx.attach_details_to_last_event(format!("claim granted, epoch {}", self.last_epoch));
+        Ok(())
+    }
+
+    /// Gives the destination its claim and makes the source send, without any check.
+    pub(crate) fn grant_migration(&mut self, ctx: &ApplyContext<'_>, source: &ClaimKey, destination: &ClaimKey) {
+        let Some(assignment) = self.assignment.get(&source.instance) else { return };
+        let Some(destination_node) = self.nodes.get(&destination.node) else { return };
+        let Some(source_claim) = self.claims.get_mut(source) else { return };
         let destination_claim = Claim {
-            incarnation: destination_incarnation,
+            incarnation: destination_node.incarnation.clone(),
             phase: Phase::MigratingFrom,
             granted_at: ctx.index,
             changed_at: ctx.index,
             since_ms: ctx.at_ms,
-            after: dependencies,
+            after: assignment.to.after.iter().map(|condition| condition.instance.clone()).collect(),
             found_by_probe: false,
             ..source_claim.clone()
         };
+        source_claim.phase = Phase::MigratingTo;
+        source_claim.changed_at = ctx.index;
         let epoch = self.next_epoch();
-        self.claims.insert(destination_key.clone(), Claim { epoch, ..destination_claim });
-        if let Some(source_claim) = self.claims.get_mut(key) {
-            source_claim.phase = Phase::MigratingTo;
-            source_claim.changed_at = ctx.index;
-        }
-        let text = format!("{} may now move live from {} to {destination_node}", key.instance, key.node);
-        ctx.emit_claim_event(EventKind::Claimed, &destination_key, text);
-        ctx.attach_details_to_last_event(format!("claim granted, epoch {epoch}"));
-        Ok(())
+        self.claims.insert(destination.clone(), Claim { epoch, ..destination_claim });
     }
 
     /// Refuses a live migration that the resource's definition or one of the two nodes does not allow.
@@ -176,8 +181,9 @@ impl State {
     /// The claims on `key.instance` that nodes other than `key.node` hold.
     fn claims_on_other_nodes_mut(&mut self, key: &ClaimKey) -> impl Iterator<Item = &mut Claim> {
         self.claims
-            .iter_mut()
-            .filter(move |(other_key, _)| other_key.instance == key.instance && other_key.node != key.node)
+            .range_mut(ClaimKey { instance: key.instance.clone(), node: NodeId::default() }..)
+            .take_while(move |(other_key, _)| other_key.instance == key.instance)
+            .filter(move |(other_key, _)| other_key.node != key.node)
             .map(|(_, claim)| claim)
     }
 
