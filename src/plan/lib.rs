@@ -42,6 +42,7 @@ pub use explain::obstacles::{
 };
 pub use explain::predict::{
     PredictedAction, PredictedKind, Prediction, predict, predict_stalled_updates, predict_with_outages,
+    predict_without_operator,
 };
 pub use explain::situation::situation;
 pub use explain::suggestions::{SearchCoverage, SuggestedChange, changes_to_run_on};

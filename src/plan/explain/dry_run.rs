@@ -6,16 +6,27 @@
 use crate::assign;
 use crate::explain::timeline::{TimeEstimate, Timeline, step_duration};
 use crate::order::graph::{Graph, Step, StepKind};
-use crate::order::order_without_notifications;
+use crate::order::{order_awaiting_probes, order_without_notifications};
 use crate::place::fencing::FenceDecision;
 use hafen_model::{CloneSpec, NodeId, ResourceId, Spec};
-use hafen_state::State;
 use hafen_state::query::definition_with_clone;
+use hafen_state::{Membership, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The limit of rounds per resource. A plan needs far fewer: one round per step of the longest chain of orders, stops
 /// and starts. The limit ends a prediction that would alternate forever.
 const MAX_ROUNDS_PER_RESOURCE: usize = 8;
+
+/// What a dry run assumes about the nodes that must be proven off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LostNodes {
+    /// Each fencing attempt that the planner asks for succeeds, and no stop waits for a lost node. This shows all that a
+    /// change may do, however late, so the checks of a change use it.
+    HoldNothingUp,
+    /// A node whose fencing has failed stays as it is, with all that waits for it. Leases and watchdogs expire when
+    /// nothing else is left to do. This shows what happens without an operator.
+    AsKnown,
+}
 
 /// A copy of the state in which steps count as done without a cluster. Shows what a plan leads to.
 pub struct DryRun<'a> {
@@ -26,6 +37,7 @@ pub struct DryRun<'a> {
     pub done: Vec<Step>,
     /// The estimated times of the steps. None: the caller does not need times.
     pub(super) timeline: Option<Timeline>,
+    pub(super) lost_nodes: LostNodes,
 }
 
 /// The result of one planning round of a dry run: the steps and fencings that can be done next.
@@ -47,7 +59,14 @@ impl<'a> DryRun<'a> {
     pub fn new(spec: &'a Spec, state: &State) -> Self {
         let mut state = state.clone();
         state.suppose().deploy(spec);
-        Self { spec, clones: spec.clones_by_resource(), state, done: Vec::new(), timeline: None }
+        Self {
+            spec,
+            clones: spec.clones_by_resource(),
+            state,
+            done: Vec::new(),
+            timeline: None,
+            lost_nodes: LostNodes::HoldNothingUp,
+        }
     }
 
     /// Computes and commits the assignment, then treats every ready step as done. Returns false if nothing was left to
@@ -58,11 +77,20 @@ impl<'a> DryRun<'a> {
 
     /// Plans once, then treats up to `max_waves` waves of steps as done. Returns false if nothing was left to do.
     fn plan_and_simulate_waves(&mut self, max_waves: usize) -> bool {
-        let DryRunRound { assignment_changed, waves, fence_decisions, nodes_to_prove_off: _, graph } = self.decide();
+        let round = self.decide();
+        let mut fence_steps = self.successful_fencings(&round);
+        let is_idle = round.waves.is_empty() && fence_steps.is_empty() && !round.assignment_changed;
+        if is_idle && self.lost_nodes == LostNodes::AsKnown && !self.state.without_quorum {
+            if self.expire_leases() {
+                return true;
+            }
+            fence_steps = self.watchdog_resets(&round);
+        }
+        let DryRunRound { assignment_changed, waves, graph, .. } = round;
         // Fencing a node changes the rest of the plan, so run only one wave and then plan again.
-        let max_waves = if fence_decisions.is_empty() { max_waves } else { 1 };
+        let max_waves = if fence_steps.is_empty() { max_waves } else { 1 };
         let mut steps: Vec<Step> = waves.into_iter().take(max_waves).flatten().collect();
-        steps.extend(fence_decisions.iter().map(|decision| Step::fence(&decision.node)));
+        steps.extend(fence_steps);
         let is_timed = self.timeline.is_some();
         let mut durations: Vec<TimeEstimate> = Vec::new();
         for step in &steps {
@@ -79,6 +107,29 @@ impl<'a> DryRun<'a> {
         has_acted || assignment_changed
     }
 
+    fn successful_fencings(&self, round: &DryRunRound) -> Vec<Step> {
+        let mut nodes = BTreeSet::from_iter(round.fence_decisions.iter().map(|decision| &decision.node));
+        if self.lost_nodes == LostNodes::AsKnown {
+            nodes.extend(round.nodes_to_prove_off.iter().filter(|node| self.state.open_fence_attempt(node).is_some()));
+            nodes.retain(|node| !self.state.is_fencing_expected_to_fail(node));
+        }
+        nodes.into_iter().map(Step::fence).collect()
+    }
+
+    /// Returns false if no lost node has a lease that anything depends on.
+    fn expire_leases(&mut self) -> bool {
+        let mut has_expired = false;
+        for node in self.spec.nodes.keys() {
+            has_expired |= self.state.suppose().expire_lease(self.spec, node);
+        }
+        has_expired
+    }
+
+    fn watchdog_resets(&self, round: &DryRunRound) -> Vec<Step> {
+        let nodes = round.nodes_to_prove_off.iter();
+        nodes.filter(|node| self.state.watchdog_lease_expiry_wait(node).is_ok()).map(Step::fence).collect()
+    }
+
     /// Repeats planning and simulating until nothing is left to do. Returns false if it gave up at the limit of rounds,
     /// which a normal plan never reaches.
     pub fn finish(&mut self) -> bool {
@@ -91,8 +142,13 @@ impl<'a> DryRun<'a> {
         self.state.suppose().end_entry();
         let assignment = assign(self.spec, &self.state);
         let assignment_changed = assignment.commit(&mut self.state);
-        // A prediction does not show the `notify` operations of clones, so do not plan them.
-        let graph = order_without_notifications(self.spec, &self.state);
+        // A prediction does not show the `notify` operations of clones, and probes of online nodes take no time.
+        let has_lost_node = self.state.nodes.values().any(|node| node.membership == Membership::Suspect);
+        let graph = if has_lost_node && self.lost_nodes == LostNodes::AsKnown {
+            order_awaiting_probes(self.spec, &self.state)
+        } else {
+            order_without_notifications(self.spec, &self.state)
+        };
         let mut waves = graph.waves();
         waves.truncate(count_waves_before_replanning(&waves));
         DryRunRound {

@@ -7,7 +7,7 @@
 //! It carries out a [`DryRun`]. Two things cannot be known and are left out: what a probe will find, and promotion
 //! scores that agents set only once they run.
 
-use crate::explain::dry_run::DryRun;
+use crate::explain::dry_run::{DryRun, LostNodes};
 use crate::explain::timeline::{PredictedOutage, StepId, TimeEstimate, Timeline, step_duration};
 use crate::order::graph::{Step, StepKind};
 use hafen_model::{InstanceId, NodeId, Reason, ResourceId, Spec, UpdateObstacle};
@@ -64,9 +64,19 @@ pub fn predict(spec: &Spec, state: &State) -> Vec<PredictedAction> {
     predict_with_outages(spec, state).actions
 }
 
-/// The prediction that `hafen plan` shows: the actions that this spec would cause, and the outages.
+/// The actions that this spec would cause, and the outages, even if they must first wait for a lost node.
 pub fn predict_with_outages(spec: &Spec, state: &State) -> Prediction {
+    predict_assuming(spec, state, LostNodes::HoldNothingUp)
+}
+
+/// The prediction that `hafen plan` shows. It leaves out what waits for a lost node that cannot be proven off.
+pub fn predict_without_operator(spec: &Spec, state: &State) -> Prediction {
+    predict_assuming(spec, state, LostNodes::AsKnown)
+}
+
+fn predict_assuming(spec: &Spec, state: &State, lost_nodes: LostNodes) -> Prediction {
     let mut dry_run = DryRun::new(spec, state);
+    dry_run.lost_nodes = lost_nodes;
     dry_run.timeline = Some(Timeline::default());
     dry_run.finish();
     let timeline = dry_run.timeline.take().unwrap_or_default();

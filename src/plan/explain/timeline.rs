@@ -221,6 +221,11 @@ pub fn step_duration(spec: &Spec, state: &State, step: &Step) -> TimeEstimate {
     let action = match &step.kind {
         StepKind::Probe | StepKind::Notify { .. } => return TimeEstimate::default(),
         StepKind::Fence { node } => {
+            if (state.has_only_watchdog_fencing(node) || state.is_fencing_expected_to_fail(node))
+                && let Ok(wait) = state.watchdog_lease_expiry_wait(node)
+            {
+                return measured_duration_or_timeout(None, wait);
+            }
             let measured_duration = state.longest_fence_duration(node);
             return measured_duration_or_timeout(measured_duration, spec.cluster.fencing.timeout);
         }

@@ -49,6 +49,11 @@ pub fn order_without_notifications(spec: &Spec, state: &State) -> Graph {
     build_graph(&PlanContext::new(spec, state), Coordination::Omitted)
 }
 
+/// Like [`order_without_notifications`], but stops wait for probes as in [`order`]. A lost node makes that wait long.
+pub fn order_awaiting_probes(spec: &Spec, state: &State) -> Graph {
+    build_graph(&PlanContext::new(spec, state), Coordination::OnlyProbes)
+}
+
 /// Like [`order_without_notifications`], but takes a [`PlanContext`] that the caller has already built.
 pub fn order_steps_with_context(ctx: &PlanContext<'_>) -> Graph {
     build_graph(ctx, Coordination::Omitted)
@@ -58,6 +63,7 @@ pub fn order_steps_with_context(ctx: &PlanContext<'_>) -> Graph {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Coordination {
     ThroughLog,
+    OnlyProbes,
     Omitted,
 }
 
@@ -94,10 +100,14 @@ fn build_graph(ctx: &PlanContext<'_>, coordination: Coordination) -> Graph {
         builder.collect_serialize_edges(ordering, &mut soft_edges);
     }
     builder.add_soft_edges(&soft_edges);
-    if coordination == Coordination::ThroughLog {
-        let steps_awaiting_probes = builder.delay_planned_stops_until_probed();
-        builder.delay_unapproved_switchovers(&orderings, &steps_awaiting_probes);
-        builder.add_clone_notification_edges();
+    match coordination {
+        Coordination::ThroughLog => {
+            let steps_awaiting_probes = builder.delay_planned_stops_until_probed();
+            builder.delay_unapproved_switchovers(&orderings, &steps_awaiting_probes);
+            builder.add_clone_notification_edges();
+        }
+        Coordination::OnlyProbes => _ = builder.delay_planned_stops_until_probed(),
+        Coordination::Omitted => {}
     }
     builder.graph.step_graph.dedup_edges();
     builder.set_verdicts();

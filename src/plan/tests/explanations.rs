@@ -194,6 +194,52 @@ fn an_outage_after_a_node_loss_includes_fencing_and_the_start() {
     assert_eq!(outages(&cluster, &cluster.spec), ["a@n1 2000 Measured"]);
 }
 
+fn predicted_actions(cluster: &TestCluster) -> String {
+    let actions = crate::predict_without_operator(&cluster.spec, &cluster.state).actions;
+    Vec::from_iter(actions.iter().map(|action| format!("{:?} {}", action.kind, action.node))).join(", ")
+}
+
+#[test]
+fn a_prediction_counts_on_fencing_until_it_has_failed() {
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["a"]).add_running(&["a@n1"]).suspect("n1");
+    let now_ms = cluster.state.now_ms;
+    cluster.add_fence_attempt("n1", 0, "n2");
+    assert_eq!(predicted_actions(&cluster), "Fence n1, Move n2", "the first attempt is under way");
+
+    let attempt = cluster.state.attempts.values_mut().next().unwrap();
+    attempt.outcome = Some(FenceOutcome::Failed("no route".into()));
+    attempt.ended_ms = now_ms - hafen_state::FENCING_RETRY_PAUSE_MS;
+    assert_eq!(cluster.assign().fence.len(), 1, "the leader tries again");
+    assert_eq!(predicted_actions(&cluster), "");
+
+    cluster.add_override(OverrideScope::Node("n1".into()), OverrideKind::Fence);
+    assert_eq!(predicted_actions(&cluster), "", "the request is older than the failure");
+    cluster.state.overrides.values_mut().next().unwrap().since_ms = now_ms;
+    assert_eq!(predicted_actions(&cluster), "Fence n1, Move n2");
+}
+
+#[test]
+fn a_restart_that_waits_for_a_lost_node_is_left_out_of_the_plan_but_not_of_its_checks() {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    cluster.add_resources(&["a"]).add_running(&["a@n1"]).suspect("n3");
+    cluster.resource_mut("a").params.insert("x".into(), "1".into());
+    assert_eq!(predicted_actions(&cluster), "Fence n3, Restart n1");
+    cluster.add_fence_attempt("n3", 0, "n2").outcome = Some(FenceOutcome::Failed("no route".into()));
+    assert_eq!(predicted_actions(&cluster), "");
+    let actions = crate::predict(&cluster.spec, &cluster.state);
+    assert!(actions.iter().any(|action| action.kind == crate::PredictedKind::Restart));
+}
+
+#[test]
+fn a_prediction_starts_a_stateless_service_without_fencing() {
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["a", "b"]).add_running(&["a@n1", "b@n1"]).set_fencing_levels("n1", 0).suspect("n1");
+    assert_eq!(predicted_actions(&cluster), "");
+    cluster.spec.stateless.insert("a".into());
+    assert_eq!(predicted_actions(&cluster), "Start n2");
+}
+
 #[test]
 fn a_move_names_the_resource_that_it_follows() {
     let mut cluster = two_nodes();

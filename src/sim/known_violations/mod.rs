@@ -42,7 +42,7 @@ pub enum KnownViolation {
     CommitIsBlamedForDependency,
     /// A change window prevents the rollback of a commit that was pushed outside of it.
     WindowPreventsRollback,
-    /// The plan of a request assumes that a lost node can be fenced.
+    /// A drain, move or ban is accepted, although it waits for a lost node.
     PlanIgnoresLostNode,
     /// A move or a drain is refused for a failure whose cause is gone.
     OldFailureRefusesMove,
@@ -71,7 +71,7 @@ impl KnownViolation {
         (Self::CommitIsBlamedForLostNode, "five nodes; n2 dies with its devices; change web"),
         (Self::CommitIsBlamedForDependency, "five nodes; what the clone uses is away; change the clone"),
         (Self::WindowPreventsRollback, "five nodes; no fault; mistype web outside a change window"),
-        (Self::PlanIgnoresLostNode, "three nodes; n2 dies with its devices; change web"),
+        (Self::PlanIgnoresLostNode, "three nodes; n3 dies with its devices; cleanup; drain n1"),
         (Self::OldFailureRefusesMove, "three nodes; web has failed everywhere for a while; move web"),
     ];
 
@@ -165,9 +165,8 @@ impl Sim {
                 Some(KnownViolation::CommitIsBlamedForDependency)
             }
             Finding::GoodCommitRolledBack => has_lost_node.then_some(KnownViolation::CommitIsBlamedForLostNode),
-            Finding::Unannounced { .. } | Finding::NotCarriedOut { .. } | Finding::GoalMissed { .. } => {
-                has_lost_node.then_some(KnownViolation::PlanIgnoresLostNode)
-            }
+            Finding::GoalMissed { .. } => has_lost_node.then_some(KnownViolation::PlanIgnoresLostNode),
+            Finding::Unannounced { .. } | Finding::NotCarriedOut { .. } => None,
         }
     }
 

@@ -12,6 +12,8 @@
 mod files;
 mod nodes;
 mod steps;
+#[cfg(test)]
+mod tests;
 
 use crate::apply::ApplyContext;
 use crate::{AssignmentChange, Command, Entry, Event, Override, Refusal, State, StateOrigin};
@@ -51,6 +53,7 @@ impl State {
         let mut hypothesis = self.suppose();
         let (state, mut ctx) = hypothesis.with_context();
         state.prepare_for_target(&mut ctx, next_spec);
+        hypothesis.pass_checks();
     }
 }
 

@@ -51,6 +51,16 @@ impl State {
         failures.first().map(|(_, error)| error.as_str())
     }
 
+    /// Whether the fencing of a node has failed, and no operator has asked for it since. An operator who asks may have
+    /// repaired the device, and must be shown what a success would do.
+    pub fn is_fencing_expected_to_fail(&self, node: &NodeId) -> bool {
+        if self.fencing_error(node).is_none() {
+            return false;
+        }
+        let Some(request) = self.node_overrides(node).find(|override_| override_.kind.is_fence()) else { return true };
+        self.attempts.values().any(|attempt| attempt.node == *node && attempt.ended_ms > request.since_ms)
+    }
+
     pub(crate) fn apply_fence_start(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) -> Result<(), Refusal> {
         let Command::FenceStart {
             leader,

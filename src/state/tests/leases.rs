@@ -6,7 +6,7 @@ const TTL_MS: u64 = 4_500;
 
 impl StateFixture {
     /// `n3` runs `db` and `web`. Only `web` is stateless.
-    pub(super) fn with_stateless_web() -> Self {
+    pub(crate) fn with_stateless_web() -> Self {
         let mut fixture = Self::with_feature_level_5();
         fixture.set_stateless(&["web"], "2");
         fixture.run("db@n3");
@@ -47,7 +47,7 @@ impl StateFixture {
         self.state_after_expiry().awaits_probe(&resource.into(), &"n3".into())
     }
 
-    pub(super) fn expire_command(&self, waited_ms: u64) -> Command {
+    pub(crate) fn expire_command(&self, waited_ms: u64) -> Command {
         let node = &self.state.nodes["n3"];
         let (boot, suspicion) = (node.incarnation.boot.clone(), node.last_suspicion);
         Command::Lease(LeaseCommand::Expire { leader: self.leader(), node: "n3".into(), boot, suspicion, waited_ms })

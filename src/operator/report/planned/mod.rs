@@ -40,7 +40,7 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     let id = plan_id(spec, state);
     let state = state.before_target(spec);
     let builder = PlanViewBuilder { spec, state: &state, stalled_updates: plan::predict_stalled_updates(spec, &state) };
-    let plan::Prediction { actions, mut outages } = plan::predict_with_outages(spec, &state);
+    let plan::Prediction { actions, mut outages } = plan::predict_without_operator(spec, &state);
     outages.retain(|outage| !builder.is_covered_by_other_instances(outage, &actions));
     let rendered_file_changes = file_changes::file_changes(spec, &state);
     let mut view = PlanView {

@@ -12,7 +12,7 @@ use hafen_model::{ActionKind, BootId, ExecStatus, FileSet, FileStatus, LogIndex,
 use hafen_plan as plan;
 use hafen_plan::InstanceVerdict::{Blocked, Keep, Wait};
 use hafen_state::testing::{TestCluster, claim_key};
-use hafen_state::{FenceOutcome, Membership, OverrideKind, OverrideScope, Phase};
+use hafen_state::{Command, FenceOutcome, Membership, OverrideKind, OverrideScope, Phase};
 
 #[test]
 fn a_failure_line_has_the_agent_message_and_the_waiting_services() {
@@ -233,7 +233,9 @@ fn a_confirmation_does_not_promise_a_start_that_has_failed_before() {
     cluster.add_fence_attempt("n2", 0, "n1").outcome = Some(FenceOutcome::Failed("no route".into()));
     cluster.add_history("db@n1", 1).start_failed = true;
     let status = planned_status(&cluster, DEFAULT_CONTEXT);
-    let steps = overview(&state_with_target(&cluster), &status, &|_| Some(Vec::new())).steps;
+    let boot = cluster.state.nodes["n2"].incarnation.boot.clone();
+    let confirmation = Command::ConfirmOff { node: "n2".into(), boot, by: "ann".into(), reason: "unplugged".into() };
+    let steps = overview(&state_with_target(&cluster), &status, &|_| Some(vec![confirmation.clone()])).steps;
     expect!["Use this only if you are sure that the node is powered off. db can then only try n1, where its last start failed; `hafen why db` shows the cause"].assert_eq(&steps[0].result);
 }
 

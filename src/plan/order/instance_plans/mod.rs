@@ -155,7 +155,7 @@ pub fn plan_instances<'a>(
 ) -> InstancePlans<'a> {
     let mut instance_plans = initial_instance_plans(ctx);
     decide_claim_dispositions(ctx, orderings, &mut instance_plans);
-    if coordination == Coordination::ThroughLog {
+    if coordination != Coordination::Omitted {
         queue_restarts_behind_lost_nodes(ctx, &mut instance_plans);
     }
     mark_renamed_resources_as_probed(ctx, orderings, &mut instance_plans);
