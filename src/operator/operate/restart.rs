@@ -103,7 +103,8 @@ fn lost_node_obstacle(state: &State, members: &[&ResourceId], stopped_state: &St
         if let Some(node) = state.nodes.keys().find(|node| !state.is_online(node) && state.awaits_probe(resource, node))
         {
             let has_fencing = state.nodes[node].document.as_ref().is_some_and(|stored| !stored.node.fencing.is_empty());
-            let hint = if has_fencing { format!("`hafen fence {node}`") } else { confirm_off_hint(node.as_str()) };
+            let can_be_fenced = has_fencing && state.fencing_error(node).is_none();
+            let hint = if can_be_fenced { format!("`hafen fence {node}`") } else { confirm_off_hint(node.as_str()) };
             return Some(format!(
                 "{resource} would not start again: {node} is lost, and may be running it. Next: {hint}"
             ));
@@ -130,7 +131,7 @@ mod tests {
     use expect_test::expect;
     use hafen_model::{Strength, TargetRole};
     use hafen_state::testing::TestCluster;
-    use hafen_state::{HostFault, HostReport};
+    use hafen_state::{FenceOutcome, HostFault, HostReport};
 
     fn obstacle_for(cluster: &TestCluster, name: &str) -> Option<String> {
         let stop = prepare_operation(cluster, Operation::Stop { resource: name.into() }).expect("it can be stopped");
@@ -149,7 +150,10 @@ mod tests {
             .assert_eq(&obstacle_for(&cluster, "a").unwrap());
         assert_eq!(obstacle_for(&cluster, "disk"), obstacle_for(&cluster, "a"));
         assert_eq!(obstacle_for(&cluster, "other"), None);
+        let mut failed_cluster = cluster.clone();
+        failed_cluster.add_fence_attempt("n3", 0, "n1").outcome = Some(FenceOutcome::Failed("no route".into()));
         cluster.set_fencing_levels("n3", 0);
+        assert_eq!(obstacle_for(&failed_cluster, "a"), obstacle_for(&cluster, "a"));
         expect!["a would not start again: n3 is lost, and may be running it. Next: make sure that n3 is powered off, then run `hafen fence confirm n3 --reason 'unplugged it'`"]
             .assert_eq(&obstacle_for(&cluster, "a").unwrap());
     }
