@@ -37,8 +37,7 @@ pub fn resource_name(service: Service, definition: Definition) -> String {
     }
 }
 
-/// Everything but PostgreSQL, whose files `hafen new service` writes. No two commits have the same `number`, because a
-/// cluster refuses manifests that it has rolled back.
+/// Everything but PostgreSQL, whose files `hafen new service` writes. `number` makes each commit differ.
 pub fn text(setup: &Setup, definitions: &Definitions, number: u64) -> String {
     let mut text = cluster_documents(setup, number);
     for (service, definition) in definitions {

@@ -54,6 +54,8 @@ pub struct Model {
     previous_definitions: Option<Definitions>,
     /// A commit on the git server that the cluster has refused.
     pub refused_definitions: Option<Definitions>,
+    /// The cluster refuses these from now on.
+    rolled_back_definitions: Vec<Definitions>,
     commit_count: u64,
     pub stopped: Option<Service>,
     pub in_maintenance: Option<Service>,
@@ -82,6 +84,7 @@ impl Model {
             definitions,
             previous_definitions: None,
             refused_definitions: None,
+            rolled_back_definitions: Vec::new(),
             commit_count: 0,
             stopped: None,
             in_maintenance: None,
@@ -232,7 +235,11 @@ impl Model {
             Event::Repair => self.fault.is_some(),
             Event::Command(Command::ConfirmOff(node)) => self.unfenceable_node() == Some(node),
             _ if !self.has_quorum() => false,
-            Event::Commit(edit) => self.refused_definitions.is_none() && self.can_commit(edit),
+            Event::Commit(edit) => {
+                self.refused_definitions.is_none()
+                    && self.can_commit(edit)
+                    && !self.rolled_back_definitions.contains(&self.definitions_after(edit))
+            }
             Event::Command(command) => self.can_run(command, locations),
             Event::Reboot(node) => self.fault.is_none() && is_healthy(node) && self.can_spare(node),
             Event::RestartDaemon(node) | Event::KillDaemon(node) => is_healthy(node),
@@ -351,6 +358,11 @@ impl Model {
             self.definitions.get(service).is_some_and(|it| it.has_second_address != next.has_second_address)
         };
         self.unfenceable_node().is_some() && definitions.iter().any(has_new_address)
+    }
+
+    pub fn roll_back(&mut self, definitions: Definitions) {
+        self.rolled_back_definitions.push(self.definitions.clone());
+        self.deploy(definitions);
     }
 
     pub fn deploy(&mut self, definitions: Definitions) {

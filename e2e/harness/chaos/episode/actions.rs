@@ -65,10 +65,11 @@ impl<'c> Episode<'c> {
 
     fn commit(&mut self, edit: Edit, locations: &Locations) -> ActionResult {
         let (node, definitions) = (self.login_node(), self.model.definitions_after(edit));
-        let plan = self.operator.plan_commit(node, &definitions);
-        let may_refuse = self.model.may_refuse(&definitions);
-        let (outcome, finding) =
-            send_twice(may_refuse, || self.operator.commit(node, &definitions, Patience::UntilDone));
+        let mut plan = Plan::default();
+        let (outcome, finding) = send_twice(self.model.may_refuse(&definitions), || {
+            plan = self.operator.plan_commit(node, &definitions);
+            self.operator.commit(node, &definitions, Patience::UntilDone)
+        });
         if outcome == WriteOutcome::Refused {
             self.model.refused_definitions = self.model.setup.has(Extra::Source).then_some(definitions);
             return ActionResult { plan: None, finding };
@@ -80,20 +81,22 @@ impl<'c> Episode<'c> {
 
     fn run_command(&mut self, command: Command, locations: &Locations) -> ActionResult {
         let (node, definitions) = (self.login_node(), self.model.definitions.clone());
-        let plan = self.operator.plan_command(node, command, &definitions);
         let has_lost_node = self.model.unfenceable_node().is_some();
         // Its success would mean that nothing of the service runs, which nobody knows of the lost node.
         let cannot_finish = has_lost_node && matches!(command, Command::Stop(service) if service.is_clone());
         let patience = if cannot_finish { Patience::UntilAccepted } else { Patience::UntilDone };
         let may_refuse = command == Command::Rollback && self.may_refuse_rollback(node);
-        let (outcome, finding) =
-            send_twice(may_refuse, || self.operator.command(node, command, &definitions, patience));
+        let mut plan = Plan::default();
+        let (outcome, finding) = send_twice(may_refuse, || {
+            plan = self.operator.plan_command(node, command, &definitions);
+            self.operator.command(node, command, &definitions, patience)
+        });
         if outcome == WriteOutcome::Refused {
             return ActionResult { plan: None, finding };
         }
         if command == Command::Rollback {
             let definitions = self.deployed_definitions(node).unwrap_or(definitions);
-            self.model.deploy(definitions);
+            self.model.roll_back(definitions);
         }
         self.model.apply(Event::Command(command), locations);
         ActionResult { plan: Some(plan), finding }

@@ -167,7 +167,7 @@ impl Episode<'_> {
         if definitions == self.model.definitions || self.status(node)["rollout"]["tip"].is_null() {
             return None;
         }
-        self.model.deploy(definitions);
+        self.model.roll_back(definitions);
         self.served.clear();
         Some(Finding::GoodCommitRolledBack)
     }
