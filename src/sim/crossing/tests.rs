@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::KnownViolation;
-use crate::operator::Request;
+use crate::operator::{ManifestEdit, Request};
 use hafen_operator::types::Operation;
 use std::collections::BTreeSet;
 
@@ -27,6 +27,64 @@ fn every_command_is_crossed() {
     let variants = schema["oneOf"].as_array().unwrap().iter();
     let names = BTreeSet::from_iter(variants.map(|variant| variant["properties"]["operation"]["const"].to_string()));
     assert_eq!(crossed_names, names, "add the command to `crossing::steps`");
+}
+
+/// Asserts that each of the `crossed` variants is among the values. The `exempt` ones need not be. A variant that is in
+/// neither list does not compile.
+macro_rules! assert_crossed {
+    ($values:expr, $type:ident, crossed: [$($crossed:ident),*], exempt: [$($exempt:ident),*]) => {
+        let mut names = BTreeSet::new();
+        for value in $values {
+            match value {
+                $($type::$crossed { .. } => _ = names.insert(stringify!($crossed)),)*
+                $($type::$exempt { .. } => {})*
+            }
+        }
+        assert_eq!(names, BTreeSet::from([$(stringify!($crossed)),*]), "add it to `crossing::steps`");
+    };
+}
+
+#[test]
+fn every_kind_of_commit_is_crossed() {
+    let mut edits = Vec::new();
+    for part in Shape::all().into_iter().flat_map(Shape::actions).flat_map(|step| step.parts) {
+        if let Fault::Request(Request::Push(edit)) = part {
+            edits.push(edit);
+        }
+    }
+    assert_crossed!(edits, ManifestEdit,
+        crossed: [
+            ChangeParameter, MistypeParameter, AddChangeWindow, ChangeTemplate, AddService, RemoveService,
+            ReplaceService, Rename, AddAddress, PreferNode, Revert
+        ],
+        exempt: []
+    );
+}
+
+#[test]
+fn every_lasting_fault_is_crossed() {
+    let faults = Shape::all().into_iter().flat_map(Shape::lasting_faults).flat_map(|step| step.parts);
+    assert_crossed!(faults, Fault,
+        crossed: [
+            NodeDies, PowerCutWithDevices, DaemonKilled, DaemonStalled, MachinePaused, DiskStalls, SlowDisks, Isolated,
+            InboundBlocked, TcpBlocked, LinkCut, CablePulled, AgentsUnavailable, BrokenAgent, ReplicasLag,
+            DependencyAway
+        ],
+        exempt: [
+            // These happen in one moment.
+            DaemonRestart, LeaderStepsDown, LostReplies, ClockJumps, ServiceDies, AgentMisbehaves, CrashWhileWriting,
+            SharedDiskWiped,
+            // An operator does these.
+            Request, Commit, Revert, Rollback, AcceptLoss, TemplateChange, ParameterChangePushed,
+            StatelessChangePushed, HigherCloneMaxPushed, CloneConversionPushed, PairChanged, WitnessAdded, Override,
+            Move, Cleanup, RollingRestart, FenceRequested, LeaveRequested, OffConfirmed, Upgrade, StartedByHand,
+            MovedByHand, Recover,
+            // The manual states no recovery time for these.
+            PacketLoss, DiskFull, BecomesLearner, RouterLost, SharedDiskMisbehaves, OldDisk, SnapshotRestored, Guest,
+            // These are forms of a crossed fault, or part of every case.
+            PowerCut, PrimaryPowerCut, AllPowerCut, Partition, DeviceMisbehaves, SlowLinks, SlowDevices
+        ]
+    );
 }
 
 #[test]
