@@ -87,8 +87,7 @@ impl Refused {
 impl From<ApiError> for Refused {
     fn from(error: ApiError) -> Self {
         let text = [vec![error.message], error.hints].concat().join("; ");
-        let is_policy = text.contains("no change window is open");
-        Self { text, can_be_forced: error.code == ErrorCode::Unsafe, is_policy }
+        Self { text, can_be_forced: error.code == ErrorCode::Unsafe, is_policy: false }
     }
 }
 
@@ -133,7 +132,8 @@ impl Sim {
             force: force == Force::Yes,
             only_own: false,
         };
-        let prepared = operate::prepare(self.newest_state(), &request, OPERATOR_NAME)?;
+        let prepared = operate::prepare(self.newest_state(), &request, OPERATOR_NAME)
+            .map_err(|error| Refused { is_policy: self.is_refused_by_policy(operation), ..error.into() })?;
         if let [Command::ConfirmOff { node, .. }] = prepared.commands.as_slice() {
             let host = self.host_index(node);
             if self.hosts[host].is_up {
@@ -146,6 +146,12 @@ impl Sim {
             self.hosts[host].is_powered = false;
         }
         self.submit_prepared(prepared.commands, prepared.wait_for)
+    }
+
+    /// Of all commands, only a rollback passes the checks of a push.
+    fn is_refused_by_policy(&self, operation: &Operation) -> bool {
+        let Some(spec) = self.newest_state().last_good_spec() else { return false };
+        *operation == Operation::Rollback && self.check_push(spec, Force::No).is_err_and(|refused| refused.is_policy)
     }
 
     /// The node that answers may not know yet that the host has rebooted.
