@@ -172,7 +172,7 @@ conformance-random: ## plan random clusters beside crm_simulate: SEEDS=500 FROM=
 	./target/debug/examples/conformance_random $(or $(SEEDS),500) $(or $(FROM),1) $(or $(KIND),all)
 
 sim: deps-build ## simulate clusters under faults: SEEDS=1000 new ones, or FROM=1; prints the faults that the first broken promise needs
-	$(CARGO) run --locked --profile sim --package hafen-sim -- run --seeds $(or $(SEEDS),1000) --from $(or $(FROM),$(shell shuf -i 1-800000000000 -n 1))
+	$(CARGO) run --locked --profile sim --package hafen-sim -- run --seeds $(or $(SEEDS),1000) --from $(or $(FROM),$(shell shuf -i 1-1000000000000 -n 1))
 
 crossing: deps-build ## try each action of an operator beside each lasting fault, and PAIRS=1000 of the sequences of two (SEED=1; PAIRS=all takes hours)
 	$(CARGO) run --locked --profile sim --package hafen-sim -- cross --pairs $(subst all,1000000000,$(or $(PAIRS),1000)) --seed $(or $(SEED),1)

@@ -3,6 +3,8 @@
 //! This file and `main.rs` are the only ones of this crate that use threads, clocks and files.
 
 use crate::crossing::{self, Case, CaseRunner};
+use crate::schedule::SEEDS_PER_CLUSTER;
+use crate::schedule::traits::Traits;
 use crate::{KnownViolation, RunResult, RunStats, Schedule, TraceLevel, TraceLine, Violation};
 #[cfg(feature = "mutants")]
 use hafen_model::planted::Planted;
@@ -39,7 +41,7 @@ pub struct SimArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum SimCommand {
-    /// Run one seed and print what happens; if it violates an invariant, also print the faults that reproduce it
+    /// Run one seed and print its cluster and events; after a violation, also print the faults that reproduce it
     Replay {
         seed: u64,
         /// Use only these faults of the schedule, counted from 0
@@ -128,6 +130,7 @@ fn replay(
     let header_line =
         format!("seed {seed}: {} nodes, {} faults\n", full_schedule.spec.nodes.len(), full_schedule.faults.len());
     text.push_str(&header_line);
+    text.push_str(&format!("  {:?}\n", Traits::of_seed(seed)));
     for (index, planned_fault) in full_schedule.faults.iter().enumerate() {
         let left_out_suffix = if selected_fault_indexes.is_some_and(|fault_indexes| !fault_indexes.contains(&index)) {
             "  (left out)"
@@ -259,7 +262,7 @@ fn run_seeds(
 ) -> Result<SimOutcome, CommandError> {
     let thread_count = thread_count_or_default(thread_count);
     let end_seed = first_seed.saturating_add(seed_count);
-    let next_seed = AtomicU64::new(first_seed);
+    let next_seed = AtomicU64::new(first_seed - first_seed % SEEDS_PER_CLUSTER);
     let passed_count = AtomicU64::new(0);
     let failing_seed = AtomicU64::new(u64::MAX);
     let fault_count = AtomicU64::new(0);
@@ -271,19 +274,23 @@ fn run_seeds(
         for _ in 0..thread_count {
             scope.spawn(|| {
                 while failing_seed.load(Ordering::Relaxed) == u64::MAX {
-                    let seed = next_seed.fetch_add(1, Ordering::Relaxed);
-                    if seed >= end_seed {
+                    // A thread takes all seeds of a cluster, because it starts that only once.
+                    let batch_start = next_seed.fetch_add(SEEDS_PER_CLUSTER, Ordering::Relaxed);
+                    if batch_start >= end_seed {
                         return;
                     }
-                    match run_seed(seed) {
-                        Ok(stats) => {
-                            fault_count.fetch_add(stats.fault_count, Ordering::Relaxed);
-                            log_entry_count.fetch_add(stats.log_entry_count, Ordering::Relaxed);
-                            fence_attempt_count.fetch_add(stats.fence_attempt_count, Ordering::Relaxed);
-                            affected_count.fetch_add(u64::from(!stats.known_violations.is_empty()), Ordering::Relaxed);
-                            passed_count.fetch_add(1, Ordering::Relaxed);
+                    for seed in batch_start.max(first_seed)..end_seed.min(batch_start + SEEDS_PER_CLUSTER) {
+                        match run_seed(seed) {
+                            Ok(stats) => {
+                                fault_count.fetch_add(stats.fault_count, Ordering::Relaxed);
+                                log_entry_count.fetch_add(stats.log_entry_count, Ordering::Relaxed);
+                                fence_attempt_count.fetch_add(stats.fence_attempt_count, Ordering::Relaxed);
+                                affected_count
+                                    .fetch_add(u64::from(!stats.known_violations.is_empty()), Ordering::Relaxed);
+                                passed_count.fetch_add(1, Ordering::Relaxed);
+                            }
+                            Err(_) => _ = failing_seed.fetch_min(seed, Ordering::Relaxed),
                         }
-                        Err(_) => _ = failing_seed.fetch_min(seed, Ordering::Relaxed),
                     }
                 }
             });

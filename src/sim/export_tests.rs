@@ -1,12 +1,13 @@
 //! Checks that a state and its export give the same plan, for the states that simulated clusters pass through.
 
-use crate::schedule::Schedule;
+use crate::schedule::{SEEDS_PER_CLUSTER, Schedule};
 use crate::world::Sim;
 use hafen_model::{InstanceDefinition, ManifestListing, ResourceId, Spec};
 use hafen_state::{State, StateDocument};
 
-/// `tests` runs the seeds below these.
-const SEEDS: std::ops::RangeInclusive<u64> = 61..=120;
+/// `tests` runs seeds below this one.
+const FIRST_SEED: u64 = 1_000;
+const CLUSTER_COUNT: usize = 60;
 /// Neighbouring states differ little, and an export takes longer than a step of the simulation.
 const STATES_PER_SEED: usize = 12;
 
@@ -14,7 +15,7 @@ const STATES_PER_SEED: usize = 12;
 fn a_state_and_its_export_give_the_same_plan() {
     let mut step_count = 0;
     let mut exports_with_sections = 0;
-    for seed in SEEDS {
+    for seed in (FIRST_SEED..).step_by(SEEDS_PER_CLUSTER as usize).take(CLUSTER_COUNT) {
         let schedule = Schedule::from_seed(seed);
         let mut sim = Sim::new(&schedule);
         sim.schedule_faults(&schedule);

@@ -7,15 +7,15 @@
 //! see that. After the faults, the cluster must reach the state that its plan wants, and then do nothing.
 //!
 //! Modules:
-//! - `schedule` creates a cluster and its faults from a seed. `build` creates small specs.
+//! - `schedule` draws a cluster and its faults from a seed.
 //! - `world` has the queue of events, and the machines, network, log, agents and devices.
 //! - `faults` injects faults, and ends them later.
-//! - `commits`, `files` and `guests` add clusters with changing manifests, rendered files and virtual machines.
+//! - `commits`, `files` and `guests` add changing manifests, rendered files and virtual machines.
 //! - `pair` adds clusters of two nodes, of which one may continue alone.
 //! - `stateless` adds services that fail over without fencing.
 //! - `check` has one file per invariant. `mutants` lists deliberate errors, and the checkers that must find them.
 //! - `operator` sends commands and pushes through their real checks.
-//! - `clients` checks what clients see. `availability` has clusters with the default timeouts, and faults that last.
+//! - `clients` checks what clients see. `availability` has faults that last, and clusters for them.
 //! - `crossing` tries each action of an operator beside each of those faults.
 //! - `known_violations` lists what these find, and hafen still has to fix.
 //! - `shrink` finds fewer faults that cause the same violation.
@@ -63,7 +63,6 @@ pub use shrink::shrink;
 pub use world::{RunStats, TraceLevel, TraceLine};
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use world::Sim;
 
 /// The simulated time in ms by which a new cluster runs all its services. The first fault comes after it.
@@ -73,9 +72,8 @@ const CLUSTER_STARTUP_MS: u64 = schedule::FIRST_FAULT_MS - 200;
 pub type RunResult = Result<RunStats, Violation>;
 
 thread_local! {
-    /// Simulations that have completed their startup phase, by cluster id. Cloning one of them halves the time of a
-    /// run.
-    static STARTED_CLUSTER_CACHE: RefCell<BTreeMap<u64, Sim>> = const { RefCell::new(BTreeMap::new()) };
+    /// The cluster of the previous run after its startup phase, with its id. The next seed mostly has the same one.
+    static STARTED_CLUSTER_CACHE: RefCell<Option<(u64, Sim)>> = const { RefCell::new(None) };
 }
 
 /// Runs a schedule until its end.
@@ -85,16 +83,16 @@ pub fn run(schedule: &Schedule) -> RunResult {
         sim.schedule_faults(schedule);
         return sim.run();
     }
-    let cached_sim = STARTED_CLUSTER_CACHE.with_borrow(|clusters| clusters.get(&schedule.cluster_id).cloned());
-    let mut sim = match cached_sim {
-        Some(sim) => sim,
-        None => {
+    let started_sim = match STARTED_CLUSTER_CACHE.take() {
+        Some((cluster_id, sim)) if cluster_id == schedule.cluster_id => sim,
+        Some(_) | None => {
             let mut sim = Sim::new(schedule);
             sim.run_until(CLUSTER_STARTUP_MS)?;
-            STARTED_CLUSTER_CACHE.with_borrow_mut(|clusters| _ = clusters.insert(schedule.cluster_id, sim.clone()));
             sim
         }
     };
+    let mut sim = started_sim.clone();
+    STARTED_CLUSTER_CACHE.set(Some((schedule.cluster_id, started_sim)));
     sim.schedule_faults(schedule);
     sim.run()
 }
@@ -103,7 +101,7 @@ pub fn run(schedule: &Schedule) -> RunResult {
 /// differ.
 #[cfg(feature = "mutants")]
 fn clear_started_cluster_cache() {
-    STARTED_CLUSTER_CACHE.with_borrow_mut(BTreeMap::clear);
+    STARTED_CLUSTER_CACHE.set(None);
 }
 
 /// Like [`run`], but also returns the trace, which lists what happened during the run.

@@ -5,6 +5,7 @@
 //! injected bug.
 
 use super::{Invariant, Schedule, run};
+use crate::schedule::traits::{Layout, ServiceKind, Timeouts, Traits};
 use Invariant as I;
 use hafen_model::planted::{Planted, plant};
 
@@ -97,7 +98,7 @@ const EXPECTED_VIOLATIONS_BY_PAIR_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::WatchdogNodeIgnoresFenceRequest, &[I::Convergence]),
 ];
 
-/// The same for the bugs that show only while a fault lasts.
+/// The same for the bugs that need the default timeouts.
 const EXPECTED_VIOLATIONS_BY_AVAILABILITY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::LostLinksAreIgnored, &[I::TimelyRecovery]),
     (Planted::HiccupsAreFailures, &[I::HealthyServicesKeepRunning]),
@@ -122,6 +123,20 @@ pub fn all_mutants() -> Vec<(Planted, &'static [Invariant])> {
     .concat()
 }
 
+/// Whether a bug can show in a cluster. The seeds of other clusters are skipped.
+fn can_show(traits: &Traits, fault: Planted) -> bool {
+    let is_in = |list: &[(Planted, &[Invariant])]| list.iter().any(|(other, _)| *other == fault);
+    if is_in(EXPECTED_VIOLATIONS_BY_PAIR_MUTANT) {
+        traits.layout == Layout::Pair
+    } else if is_in(EXPECTED_VIOLATIONS_BY_AVAILABILITY_MUTANT) {
+        traits.timeouts == Timeouts::Default
+    } else if is_in(EXPECTED_VIOLATIONS_BY_STATELESS_MUTANT) {
+        traits.has(ServiceKind::Stateless)
+    } else {
+        true
+    }
+}
+
 /// The first violation that the checkers reported for an injected bug.
 #[derive(Debug, Clone)]
 pub struct MutantDetection {
@@ -136,17 +151,8 @@ pub struct MutantDetection {
 pub fn detect_mutant(fault: Planted, expected_invariants: &[Invariant], seed_count: u64) -> Option<MutantDetection> {
     super::clear_started_cluster_cache();
     plant(Some(fault));
-    let needs_pair = EXPECTED_VIOLATIONS_BY_PAIR_MUTANT.iter().any(|(pair_fault, _)| *pair_fault == fault);
-    let first_seed = if needs_pair {
-        crate::schedule::FIRST_SEED_OF_PAIRS_ONLY
-    } else if EXPECTED_VIOLATIONS_BY_AVAILABILITY_MUTANT.iter().any(|(other, _)| *other == fault) {
-        crate::schedule::FIRST_SEED_OF_LASTING_FAULTS_ONLY
-    } else if EXPECTED_VIOLATIONS_BY_STATELESS_MUTANT.iter().any(|(other, _)| *other == fault) {
-        crate::schedule::FIRST_SEED_OF_STATELESS_ONLY
-    } else {
-        1
-    };
-    let detection = (first_seed..first_seed + seed_count).find_map(|seed| {
+    let seeds = (1..).filter(|seed| can_show(&Traits::of_seed(*seed), fault));
+    let detection = seeds.take(seed_count as usize).find_map(|seed| {
         let violation = run(&Schedule::from_seed(seed)).err()?;
         let is_expected = expected_invariants.contains(&violation.invariant);
         Some(MutantDetection { seed, invariant: violation.invariant, message: violation.message, is_expected })

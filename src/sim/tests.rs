@@ -1,6 +1,7 @@
 //! Runs random schedules and the scripts in `cases`. Also tests the simulator itself.
 
 use super::*;
+use crate::schedule::SEEDS_PER_CLUSTER;
 use expect_test::{expect, expect_file};
 
 /// A debug build is slow. `.ci/run` continues with an optimised one, and `make sim` searches new seeds.
@@ -10,7 +11,7 @@ const SEED_COUNT: u64 = 60;
 fn clusters_stay_safe_under_faults_and_recover_when_they_end() {
     let mut notified_clone_op_count = 0;
     let mut reload_count = 0;
-    for seed in 1..=SEED_COUNT {
+    for seed in (1..).step_by(SEEDS_PER_CLUSTER as usize).take(SEED_COUNT as usize) {
         let stats = match run(&Schedule::from_seed(seed)) {
             Ok(stats) => stats,
             Err(violation) => panic!("seed {seed}: {violation}\nagain: hafen sim replay {seed}"),

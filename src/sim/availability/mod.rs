@@ -1,7 +1,7 @@
 //! Clusters with the default timeouts and slow devices, and faults that last. `clients` checks what they promise.
 
-mod schedule;
+mod clusters;
 #[cfg(test)]
 mod tests;
 
-pub use schedule::{ClusterKind, DEVICE_LATENCY_MS, lasting_fault_schedule};
+pub use clusters::{ClusterKind, DEVICE_LATENCY_MS, lasting_faults_of};

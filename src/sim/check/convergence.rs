@@ -109,7 +109,7 @@ impl Sim {
     }
 
     /// False for a host that is excluded or permanently lost, or that git does not list.
-    fn must_be_member(&self, host: &SimHost) -> bool {
+    pub fn must_be_member(&self, host: &SimHost) -> bool {
         !host.stays_off && host.exclusion.is_none() && self.spec.nodes.contains_key(&host.name)
     }
 

@@ -30,7 +30,7 @@ pub enum Excuse {
 
 /// Which constraints tie resources together.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ties {
+pub enum Ties {
     SameNode,
     All,
 }
@@ -72,7 +72,8 @@ impl Sim {
                 continue;
             }
             let host = self.host_index(&key.node);
-            if claim.failure.as_ref().is_some_and(|it| it.blocked || (it.fence && !self.can_be_fenced(spec, host))) {
+            let may_be_fenced = || self.can_be_fenced(spec, host) && !self.is_needed_for_quorum(host);
+            if claim.failure.as_ref().is_some_and(|it| it.blocked || (it.fence && !may_be_fenced())) {
                 return Some(Excuse::StopFailed);
             }
             if self.is_lost_for_long(spec, host) && self.needs_fencing_to_move(spec, name, key, claim) {
@@ -106,7 +107,7 @@ impl Sim {
         let state = self.newest_state();
         let resource = &spec.resources[name];
         let is_stopped_by_failure = state.history.iter().any(|(key, it)| key.instance.resource == *name && it.stopped);
-        let has_bad_files = spec.files.of_resource(name).is_some() && crate::files::has_bad_template(spec);
+        let has_bad_files = crate::files::uses_shared_template(name) && crate::files::has_bad_template(spec);
         let is_past_deadline = match state.rollout.trial {
             Trial::On { until_ms, .. } => until_ms <= state.now_ms,
             Trial::Failed { .. } => true,
@@ -161,6 +162,13 @@ impl Sim {
         })
     }
 
+    /// Promise 18 forbids fencing such a host for a failed operation. A node of a pair can continue alone.
+    fn is_needed_for_quorum(&self, host: usize) -> bool {
+        let is_online = |voter: &usize| self.newest_state().is_online(&self.hosts[*voter].name);
+        let other_voters = self.voters().filter(|voter| *voter != host).filter(is_online);
+        self.pair.is_none() && !self.is_majority(other_voters.count())
+    }
+
     /// Another replica may run beside a lost one, and a stateless service beside its lost copy.
     fn needs_fencing_to_move(&self, spec: &Spec, name: &ResourceId, key: &ClaimKey, claim: &Claim) -> bool {
         if spec.stateless.contains(name) {
@@ -199,7 +207,7 @@ impl Sim {
             nodes = &nodes & &spec.nodes_without_ban(other);
         }
         nodes.retain(|node| together.iter().all(|other| self.can_run(spec, other, self.host_index(node))));
-        if nodes.is_empty() {
+        if nodes.is_empty() || together.iter().any(|other| self.lacks_node_for_new_disk(spec, other)) {
             return Some(Excuse::NoHealthyNode);
         }
         nodes.retain(|node| !state.overrides.values().any(|override_| bans(spec, override_, &together, node)));
@@ -216,6 +224,13 @@ impl Sim {
             nodes.retain(|node| state.disks.get(disk).is_none_or(|disk| disk.unusable_reason(node).is_none()));
         }
         nodes.is_empty().then_some(Excuse::OtherCopyMayBeNewer)
+    }
+
+    /// The first start creates a DRBD disk on both of its nodes.
+    fn lacks_node_for_new_disk(&self, spec: &Spec, name: &ResourceId) -> bool {
+        let is_away = |host: usize| self.has_disk_replica(host) && !self.is_host_healthy(host);
+        let is_created = |disk| self.newest_state().disks.get(disk).is_some_and(|record| record.created);
+        spec.disks_of(name).any(|(disk, _)| !is_created(disk)) && (0..self.hosts.len()).any(is_away)
     }
 
     fn can_run(&self, spec: &Spec, name: &ResourceId, host: usize) -> bool {
@@ -254,7 +269,7 @@ fn bans(spec: &Spec, override_: &Override, resources: &BTreeSet<ResourceId>, nod
 }
 
 /// A resource, and all that constraints tie to it, directly or through others.
-pub(super) fn tied_resources(spec: &Spec, name: &ResourceId, ties: Ties) -> BTreeSet<ResourceId> {
+pub fn tied_resources(spec: &Spec, name: &ResourceId, ties: Ties) -> BTreeSet<ResourceId> {
     let mut sets = Vec::from_iter(spec.groups.keys().map(|group| spec.primitives_of(group)));
     for colocation in spec.colocations.values().filter(|colocation| colocation.strength == Strength::Required) {
         sets.push(

@@ -33,7 +33,6 @@ enum Reach<'a> {
 }
 
 impl Fault {
-    /// A new fault with a stated time also belongs in `crossing::steps`.
     fn reach(&self) -> Reach<'_> {
         match self {
             Self::DaemonKilled { host, duration_ms }
@@ -78,8 +77,6 @@ impl Fault {
             | Self::TemplateChange(_)
             | Self::ParameterChangePushed { .. }
             | Self::StatelessChangePushed { .. }
-            | Self::ResourceRemovalPushed { .. }
-            | Self::ResourceRenamePushed
             | Self::HigherCloneMaxPushed
             | Self::CloneConversionPushed { .. }
             | Self::PairChanged { .. }
@@ -174,7 +171,9 @@ impl Sim {
         };
         self.past_faults().any(has_fault)
             || hosts.iter().any(|host| self.was_troubled(*host))
-            || related.iter().any(|other| may_move_to_better_node(spec, other))
+            || related
+                .iter()
+                .any(|other| may_move_to_better_node(spec, other) || self.does_agent_prefer_other_primary(other))
     }
 }
 

@@ -7,7 +7,7 @@
 mod excuses;
 mod faults;
 
-pub use excuses::knows_service;
+pub use excuses::{Ties, knows_service, tied_resources};
 pub use faults::HICCUP_MS;
 
 use crate::known_violations::Finding;
@@ -167,7 +167,7 @@ impl Sim {
         let id = instance_service_id(&request.instance, &request.definition);
         let Some(spec) = self.newest_state().spec().cloned() else { return };
         let Some(service) = self.clients.services.get_mut(&id) else { return };
-        if service.is_answering && service.host == Some(host) {
+        if service.is_answering && !service.is_stopping && service.host == Some(host) {
             service.is_stopping = true;
             self.check_may_interrupt(&spec, &request.instance.resource, host);
         }

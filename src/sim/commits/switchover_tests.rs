@@ -3,10 +3,11 @@
 use super::tests::{WITHOUT_ROLLBACK, converged_sim, is_in_sync, primary_host};
 use super::*;
 use crate::faults::FOREVER_MS;
+use crate::schedule::Schedule;
 use crate::testing::{for_each_seed, run_for, run_in_small_steps, run_until_condition};
 use crate::world::agents::SimulatedBehavior;
 use hafen_model::found_by;
-use hafen_state::Command;
+use hafen_state::{Command, OverrideKind, OverrideScope};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Request {

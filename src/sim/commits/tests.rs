@@ -1,12 +1,13 @@
 //! Tests replicas, renames and rollbacks on simulated clusters, and that a commit does what its plan says.
 
 use super::*;
+use crate::schedule::Schedule;
 use crate::testing::{run_for, run_until_condition};
 use crate::world::agents::SimulatedBehavior;
 use expect_test::expect;
 use hafen_plan::{PredictedKind, predict};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{ClaimKey, Command, State};
+use hafen_state::{ClaimKey, Command, OverrideKind, OverrideScope, State};
 
 /// The number of a cluster variant with three nodes and no automatic rollback.
 pub(super) const WITHOUT_ROLLBACK: u64 = 2;

@@ -4,7 +4,7 @@
 //! The clients watch throughout, and `requests` checks what each request has printed.
 
 mod requests;
-mod steps;
+pub mod steps;
 #[cfg(test)]
 mod tests;
 
@@ -19,8 +19,7 @@ use crate::world::{Sim, TraceLine};
 use hafen_state::deploy::rollout::Trial;
 use std::fmt;
 use std::sync::Arc;
-pub use steps::Shape;
-use steps::Step;
+use steps::{Shape, Step};
 
 /// The cluster is at rest when no claim has changed for this long. A lost node is suspect sooner.
 const REST_MS: u64 = 5_000;

@@ -100,7 +100,7 @@ impl Sim {
         if refused.can_be_forced && !refused.is_policy && !self.is_accepted_soon(request) {
             let is_needless = self.is_harmless(request, Force::Yes) || self.is_harmless_after_cleanup(request);
             if is_needless {
-                return Some(Finding::NeedlessRefusal { text: refused.text });
+                return Some(Finding::NeedlessRefusal { request: request.clone(), text: refused.text });
             }
         }
         let advice = self.advised_requests(&refused.text);

@@ -1,6 +1,6 @@
 //! What is crossed: the shapes of clusters, the lasting faults, and what an operator does.
 
-use crate::availability::ClusterKind;
+use crate::availability::{ClusterKind, lasting_faults_of};
 use crate::faults::{FOREVER_MS, Fault};
 use crate::operator::{ManifestEdit, Request};
 use hafen_model::{CommitConfirmation, ConfirmedBy, Spec, Strength, UpdatePolicy};
@@ -97,7 +97,7 @@ impl Shape {
         let last_host = kind.nodes().len() - 1;
         for host in [if last_host == 1 { 0 } else { 1 }, last_host] {
             let node = kind.nodes()[host];
-            for (name, fault) in kind.lasting_faults_of(host, duration_ms) {
+            for (name, fault) in lasting_faults_of(&kind.spec(), host, duration_ms) {
                 steps.push(step(format!("{node} {name}"), [fault]));
             }
         }
@@ -127,7 +127,7 @@ fn stop_and_start(resource: &str) -> [Fault; 2] {
     [command(Operation::Stop { resource: resource.into() }), command(Operation::Start { resource: resource.into() })]
 }
 
-fn node_actions(last_host: usize) -> Vec<Step> {
+pub fn node_actions(last_host: usize) -> Vec<Step> {
     let drain = command(Operation::Drain { node: "n1".into() });
     let confirm_off = |host: usize| command(Operation::ConfirmOff { node: format!("n{}", host + 1), boot: None });
     vec![
@@ -145,7 +145,7 @@ fn node_actions(last_host: usize) -> Vec<Step> {
     ]
 }
 
-fn service_actions() -> Vec<Step> {
+pub fn service_actions() -> Vec<Step> {
     let move_to = |resource: &str, to: &str| command(Operation::Move { resource: resource.into(), to: to.into() });
     let restart = |resource: &str| command(Operation::Restart { resource: resource.into() });
     let ban = command(Operation::Ban { resource: "web".into(), node: "n1".into() });
@@ -170,7 +170,7 @@ fn service_actions() -> Vec<Step> {
     ]
 }
 
-fn commits() -> Vec<Step> {
+pub fn commits() -> Vec<Step> {
     let edits = [
         ("change web", ManifestEdit::ChangeParameter("web")),
         ("mistype web", ManifestEdit::MistypeParameter("web", "db")),
@@ -192,7 +192,7 @@ fn commits() -> Vec<Step> {
     steps
 }
 
-fn guest_actions() -> Vec<Step> {
+pub fn guest_actions() -> Vec<Step> {
     let (resource, disk) = (|| "vm".to_owned(), || "vm-root".to_owned());
     let switch = Operation::SwitchDisk {
         resource: resource(),

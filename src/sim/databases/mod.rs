@@ -2,11 +2,8 @@
 //!
 //! The checkers compare those histories with what clients were told. They do not rely on the log's record of replicas.
 
-mod schedule;
 #[cfg(test)]
 mod tests;
-
-pub use schedule::database_schedule;
 
 use crate::check::Invariant;
 use crate::world::agents::{ServiceId, instance_service_id};
@@ -14,6 +11,10 @@ use crate::world::{Sim, SimEvent};
 use hafen_model::{ActionKind, AgentRequest, FileSet, NodeId, ReplicaLags, Replication, ResourceId};
 use hafen_reconcile::NodeEvent;
 use std::collections::{BTreeMap, BTreeSet};
+
+pub fn synchronous(min_in_sync: usize) -> Replication {
+    Replication { sync: Some(vec!["sync".into()]), position: Some(vec!["position".into()]), min_in_sync }
+}
 
 /// The numbers of the writes that a replica has, in their order.
 type History = Vec<u32>;

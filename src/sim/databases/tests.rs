@@ -1,6 +1,5 @@
 //! Properties of `sync` and `position`. The checkers also watch each of these runs.
 
-use super::schedule::synchronous;
 use super::*;
 use crate::commits::{ManifestChange, cluster_spec, with_replication};
 use crate::faults::{FOREVER_MS, Fault};

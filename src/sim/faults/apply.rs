@@ -5,7 +5,7 @@ use super::recovery::FaultRecoveryStep;
 use crate::operator::Request;
 use crate::world::agents::{ServiceId, SimulatedBehavior, resource_service_id};
 use crate::world::{Sim, SimEvent};
-use hafen_model::{ActionKind, CloneSpec, Resource, ResourceId, Spec};
+use hafen_model::{ActionKind, CloneSpec, ResourceId, Spec};
 use hafen_operator::types::{FenceKind, Operation};
 use hafen_reconcile::NodeEvent;
 use hafen_state::{FEATURE_LEVEL, Feature, OverrideKind, OverrideScope};
@@ -153,24 +153,6 @@ impl Sim {
                     self.spec.stateless.insert(resource);
                 }
                 self.push();
-            }
-            Fault::ResourceRemovalPushed { duration_ms } => {
-                if let Some(removed_resource) = self.remove_web_resource() {
-                    self.enqueue(
-                        duration_ms,
-                        SimEvent::ApplyRecovery(FaultRecoveryStep::AddResource(
-                            "web".into(),
-                            Box::new(removed_resource),
-                        )),
-                    );
-                    self.push();
-                }
-            }
-            Fault::ResourceRenamePushed => {
-                if let Some(removed_resource) = self.remove_web_resource() {
-                    self.spec.resources.insert("site".into(), removed_resource);
-                    self.push();
-                }
             }
             // Skip this fault while the cluster lacks `Feature::SettingsApplyWithoutRestart`. Such older
             // versions keep the replica limit from the time of each claim, so the additional replica would never start.
@@ -320,13 +302,5 @@ impl Sim {
     /// The [`ServiceId`] of a resource in `self.spec`, which is the spec that the next push sends.
     pub fn spec_service_id(&self, name: &ResourceId) -> Option<ServiceId> {
         self.spec.resources.get(name).map(|resource| resource_service_id(name, resource))
-    }
-
-    fn remove_web_resource(&mut self) -> Option<Resource> {
-        let removed_resource = self.spec.resources.remove("web")?;
-        self.spec.orders.remove("db-web");
-        self.spec.colocations.remove("web-with-db");
-        self.spec.clones.remove("webs");
-        Some(removed_resource)
     }
 }

@@ -148,8 +148,6 @@ impl fmt::Display for Fault {
             }
             Self::ParameterChangePushed { resource } => write!(f, "git changes a parameter of {resource}"),
             Self::StatelessChangePushed { resource } => write!(f, "git changes `stateless` of {resource}"),
-            Self::ResourceRemovalPushed { duration_ms } => write!(f, "git removes web, for {duration_ms} ms"),
-            Self::ResourceRenamePushed => write!(f, "git renames web"),
             Self::HigherCloneMaxPushed => write!(f, "git allows one more copy of each clone"),
             Self::CloneConversionPushed { duration_ms } => write!(f, "git makes a clone of web, for {duration_ms} ms"),
             Self::Override { scope, kind, duration_ms } => {

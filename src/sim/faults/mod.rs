@@ -196,12 +196,6 @@ pub enum Fault {
     StatelessChangePushed {
         resource: ResourceId,
     },
-    /// A commit removes the resource `web`, and another one adds it again after `duration_ms`.
-    ResourceRemovalPushed {
-        duration_ms: u64,
-    },
-    /// A commit renames the resource `web`.
-    ResourceRenamePushed,
     /// A commit allows one more replica of each clone.
     HigherCloneMaxPushed,
     /// A commit turns the resource `web` into a clone, and another one reverts that after `duration_ms`.
@@ -317,7 +311,6 @@ impl Fault {
             | Self::DaemonKilled { duration_ms, .. }
             | Self::OldDisk { duration_ms, .. }
             | Self::Recover { duration_ms, .. }
-            | Self::ResourceRemovalPushed { duration_ms }
             | Self::CloneConversionPushed { duration_ms } => *duration_ms,
             Self::MachinePaused { duration_ms, .. }
             | Self::DaemonStalled { duration_ms, .. }
@@ -352,7 +345,6 @@ impl Fault {
             | Self::MovedByHand { .. }
             | Self::ParameterChangePushed { .. }
             | Self::StatelessChangePushed { .. }
-            | Self::ResourceRenamePushed
             | Self::HigherCloneMaxPushed
             | Self::Move { .. }
             | Self::Cleanup

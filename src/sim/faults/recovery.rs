@@ -3,7 +3,6 @@
 use crate::world::agents::{ServiceId, SimulatedBehavior};
 use crate::world::excluded_hosts::MachineSnapshot;
 use crate::world::{Sim, SimEvent};
-use hafen_model::*;
 use hafen_state::{Command, OverrideKind, OverrideScope};
 
 /// In one of this many runs, a machine is lost permanently when the faults end. The other nodes must continue without
@@ -26,7 +25,6 @@ pub enum FaultRecoveryStep {
     ClearOverride(OverrideScope, OverrideKind),
     /// An operator removes all overrides that the cluster does not end by itself.
     ClearAllOverrides,
-    AddResource(ResourceId, Box<Resource>),
     /// A commit turns the clone of `web` back into a single resource.
     RemoveClone,
     /// An operator clears failures, and resolves everything else that needs manual action.
@@ -81,14 +79,6 @@ impl Sim {
                 _ = self.clear_overrides(|_, kind| {
                     !matches!(kind, OverrideKind::Move { .. } | OverrideKind::Fence | OverrideKind::Shutdown)
                 });
-            }
-            FaultRecoveryStep::AddResource(name, resource) => {
-                self.trace_fault(|| format!("git has {name} again"));
-                self.spec.resources.insert(name, *resource);
-                let mut spec = self.spec.clone();
-                spec.add_order("db", "web");
-                self.spec = spec;
-                self.push();
             }
             FaultRecoveryStep::RemoveClone => {
                 if self.spec.clones.remove("webs").is_some() {
@@ -179,7 +169,7 @@ impl Sim {
             return false;
         }
         if !self.has_watchdogs {
-            return self.spec.stateless.is_empty() || !self.spec.devices.is_empty();
+            return !self.spec.devices.is_empty();
         }
         node.is_some_and(|node| node.incarnation.boot == self.boot_id(host) && node.watchdog.is_some())
             && !self.is_command_in_flight(|command| matches!(command, Command::Watchdog { node, .. } if node == name))

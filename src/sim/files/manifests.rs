@@ -1,14 +1,11 @@
-//! Adds services with rendered configuration files to a simulated cluster, and generates faults that affect those
-//! files.
+//! Adds services with rendered configuration files to a simulated cluster.
 //!
 //! There are three file sets. `dir` belongs to a promotable clone with two replicas. `site` belongs to a single service
 //! that reloads on changes. `hosts` is installed on every node, and contains the name of the node with the primary of
 //! `dir`.
 
 use super::file_set_dir;
-use crate::faults::Fault;
-use crate::rng::Rng;
-use crate::schedule::{PlannedFault, shorten_timeouts};
+use crate::schedule::shorten_timeouts;
 use hafen_files::memory::{MARKER_THAT_FAILS_CHECK, MARKER_THAT_FAILS_SERVICE};
 use hafen_files::{analyze_file_sets, template_nodes_and_services};
 use hafen_model::*;
@@ -23,11 +20,13 @@ const TEMPLATES: [(&str, &str); 3] = [
 ];
 /// The name of the template that all file sets use. Simulated commits change its text.
 const SHARED_TEMPLATE: &str = "edition";
-/// In one of this many schedules with file sets, two primaries fail shortly after each other.
-const TWO_FAILOVERS_ONE_IN: u64 = 5;
 
 pub fn file_set_ids() -> [FileSetId; 3] {
     [FileSetId::Resource("dir".into()), FileSetId::Resource("site".into()), FileSetId::Files("hosts".into())]
+}
+
+pub fn uses_shared_template(resource: &ResourceId) -> bool {
+    file_set_ids().contains(&resource.into())
 }
 
 pub fn add_services_with_config_files(mut spec: Spec) -> Spec {
@@ -49,18 +48,11 @@ pub fn add_services_with_config_files(mut spec: Spec) -> Spec {
 
 /// Rebuilds the file sets of `spec` with a new text for the shared template. This changes one file in every file set.
 pub fn set_shared_template_text(spec: &mut Spec, shared_text: &str) {
-    let mut file_sets = template_nodes_and_services(spec, &BTreeMap::new());
-    file_sets.templates = TEMPLATES
-        .iter()
-        .chain([&(SHARED_TEMPLATE, shared_text)])
-        .map(|(name, text)| ((*name).into(), format!("{text}\n")))
-        .collect();
+    let file_sets = Arc::make_mut(&mut spec.files);
+    for (name, text) in TEMPLATES.iter().chain([&(SHARED_TEMPLATE, shared_text)]) {
+        file_sets.templates.insert((*name).into(), format!("{text}\n"));
+    }
     for id in file_set_ids() {
-        let eligible_nodes = match id.resource() {
-            Some(resource) => file_sets.services.get(resource).map(|service| service.eligible_nodes.clone()),
-            None => Some(spec.nodes.keys().cloned().collect()),
-        };
-        let Some(eligible_nodes) = eligible_nodes else { continue };
         let dir = file_set_dir(&id);
         let files =
             [(format!("{dir}1"), file_source(SHARED_TEMPLATE)), (format!("{dir}2"), file_source(id.name()))].into();
@@ -73,13 +65,11 @@ pub fn set_shared_template_text(spec: &mut Spec, shared_text: &str) {
             promote_if: role_command.clone(),
             rejoin: role_command,
             on_change: if is_promotable { OnChange::Restart } else { OnChange::Command(command) },
-            eligible_nodes: eligible_nodes.into_iter().map(|node| (node, Vec::new())).collect(),
             ..FileSet::default()
         };
         file_sets.sets.insert(id, file_set);
     }
-    assert!(analyze_file_sets(&mut file_sets).values().all(Result::is_ok), "the templates are right");
-    spec.files = Arc::new(file_sets);
+    refresh_file_sets(spec);
 }
 
 fn file_source(template: &str) -> FileSource {
@@ -88,9 +78,23 @@ fn file_source(template: &str) -> FileSource {
 
 /// Rebuilds the file sets after other parts of the spec have changed, such as its nodes or resources.
 pub fn refresh_file_sets(spec: &mut Spec) {
-    if let Some(shared_text) = spec.files.templates.get(SHARED_TEMPLATE).cloned() {
-        set_shared_template_text(spec, shared_text.trim_end());
+    if spec.files.is_empty() {
+        spec.files = Arc::default();
+        return;
     }
+    let mut file_sets = template_nodes_and_services(spec, &BTreeMap::new());
+    file_sets.templates.clone_from(&spec.files.templates);
+    for (id, file_set) in &spec.files.sets {
+        let nodes = match id.resource().or(file_set.service.as_ref()) {
+            Some(resource) => file_sets.services.get(resource).map(|service| service.eligible_nodes.clone()),
+            None => Some(spec.nodes.keys().cloned().collect()),
+        };
+        let Some(nodes) = nodes else { continue };
+        let eligible_nodes = nodes.into_iter().map(|node| (node, Vec::new())).collect();
+        file_sets.sets.insert(id.clone(), FileSet { eligible_nodes, ..file_set.clone() });
+    }
+    assert!(analyze_file_sets(&mut file_sets).values().all(Result::is_ok), "the templates are right");
+    spec.files = Arc::new(file_sets);
 }
 
 /// Gives the shared template another good text. None if the spec has no templates.
@@ -125,41 +129,4 @@ pub fn expected_content(spec: &Spec, state: &State, id: &FileSetId, node: &NodeI
         _ => primary_node.as_ref()?.as_str(),
     };
     Some(format!("{}{node_specific_line}\n", spec.files.templates[SHARED_TEMPLATE]))
-}
-
-/// Picks random faults that affect file sets, at times between `earliest_ms` and `latest_ms`.
-pub fn random_file_faults(host_count: usize, (earliest_ms, latest_ms): (u64, u64), rng: &mut Rng) -> Vec<PlannedFault> {
-    let mut faults = Vec::new();
-    for fault_number in 0..rng.range(1, 7) {
-        let host = rng.index_below(host_count);
-        let at_ms = rng.range(earliest_ms, latest_ms);
-        let fault = match rng.range(0, 10) {
-            0 => Fault::TemplateChange(format!("{MARKER_THAT_FAILS_CHECK} {fault_number}")),
-            1 => Fault::TemplateChange(format!("{MARKER_THAT_FAILS_SERVICE} {fault_number}")),
-            2 => Fault::TemplateChange("first".into()),
-            3 => Fault::DiskFull { host, duration_ms: rng.range(500, 9_000) },
-            4 => Fault::Move { resource: rng.pick(&["dir", "site"]).to_string().into(), host },
-            5 => Fault::PowerCut { host, duration_ms: rng.range(200, 4_000) },
-            _ => {
-                let crash_fault = Fault::CrashWhileWriting {
-                    host,
-                    file_operation_count: rng.range(1, 40) as u32,
-                    cuts_power: rng.one_in(3),
-                };
-                faults.push(PlannedFault { at_ms, fault: crash_fault });
-                Fault::TemplateChange(format!("good {fault_number}"))
-            }
-        };
-        faults.push(PlannedFault { at_ms, fault });
-    }
-    if rng.one_in(TWO_FAILOVERS_ONE_IN) {
-        // Cut the power of the primary twice in quick succession, so that the new primary is lost before the old one
-        // has caught up as its replica.
-        let first_at_ms = rng.range(earliest_ms, latest_ms);
-        let second_at_ms = first_at_ms + rng.range(1_500, 5_000);
-        for at_ms in [first_at_ms, second_at_ms] {
-            faults.push(PlannedFault { at_ms, fault: Fault::PrimaryPowerCut { duration_ms: rng.range(2_000, 9_000) } });
-        }
-    }
-    faults
 }

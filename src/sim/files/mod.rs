@@ -5,8 +5,8 @@ mod manifests;
 mod tests;
 
 pub use manifests::{
-    add_services_with_config_files, change_shared_template, has_bad_template, random_file_faults, refresh_file_sets,
-    set_shared_template_text,
+    add_services_with_config_files, change_shared_template, has_bad_template, refresh_file_sets,
+    set_shared_template_text, uses_shared_template,
 };
 
 use super::check::Invariant;
@@ -159,7 +159,7 @@ impl Sim {
         {
             return Some(files.to_string());
         }
-        for host in self.hosts.iter().filter(|host| host.is_up && host.exclusion.is_none()) {
+        for host in self.hosts.iter().filter(|host| host.is_up && self.must_be_member(host)) {
             for file_set_id in manifests::file_set_ids() {
                 let disk = &host.disk;
                 let Some(expected_content) = manifests::expected_content(spec, state, &file_set_id, &host.name) else {

@@ -1,14 +1,14 @@
 //! A guest in the simulated world. The real `guest::Work` runs on simulated hosts.
 //!
 //! The module `tasks` runs that code step by step, and `hosts` answers its calls. `libvirt` and `drbd` imitate the
-//! observed behaviour of the real programs. `schedule` generates the cluster and its faults. This file has the state of
+//! observed behaviour of the real programs. `setup` adds the guest and has its faults. This file has the state of
 //! a host, and the checks.
 
 mod backups;
 mod drbd;
 mod hosts;
 mod libvirt;
-mod schedule;
+mod setup;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -16,8 +16,9 @@ mod tests;
 mod volume_tests;
 mod volumes;
 
-pub use schedule::{GuestFault, add_guest, guest_schedule};
+pub use setup::{GuestFault, add_guest};
 pub use tasks::GuestTask;
+pub use volumes::with_volume;
 
 use super::check::Invariant;
 use super::world::Sim;
@@ -28,7 +29,7 @@ use hafen_model::{DiskId, LogIndex, ResourceId};
 use hafen_state::Phase;
 use std::collections::BTreeMap;
 
-const GUEST_NAME: &str = "vm";
+pub const GUEST_NAME: &str = "vm";
 const DISK_NAME: &str = "vm-root";
 
 fn guest_id() -> ResourceId {

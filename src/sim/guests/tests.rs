@@ -1,8 +1,9 @@
 //! Tests the migrations and the disk of a guest on simulated clusters.
 
-use super::schedule::guest_cluster;
+use super::setup::guest_cluster;
 use super::*;
 use crate::faults::Fault;
+use crate::schedule::traits::Traits;
 use crate::{Schedule, run};
 use hafen_model::Spec;
 use hafen_model::spec::guest::SizeMib;
@@ -50,9 +51,7 @@ pub(super) fn bring_back(sim: &mut Sim, host: usize) {
 
 #[test]
 fn guests_keep_their_promises_under_faults() {
-    // With seed 652473007, the DRBD primary loses its disk, and then its link to the other replica. With seed 32948755,
-    // its reports arrive in a burst after a long cut.
-    for seed in (7..).step_by(12).take(40).chain([652_473_007, 32_948_755]) {
+    for seed in (1..).step_by(3).filter(|seed| Traits::of_seed(*seed).has_disk()).take(40) {
         assert_eq!(run(&Schedule::from_seed(seed)).err(), None, "seed {seed}");
     }
 }

@@ -1,7 +1,7 @@
 //! Tests the creation, the growth and the identity of a volume on simulated clusters.
 
 use super::drbd::SimVolume;
-use super::schedule::guest_cluster;
+use super::setup::guest_cluster;
 use super::tests::{bring_back, guest_host, power_off_for_good, run_until_condition};
 use super::volumes::{COPY_SOURCE, SERVICE_NAME, SimFileSystem, with_volume};
 use super::*;

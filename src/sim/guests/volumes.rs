@@ -7,7 +7,6 @@ use super::{DISK_NAME, GUEST_NAME, SimHostError, guest_id};
 use crate::check::Invariant;
 use crate::schedule::shorten_timeouts;
 use crate::world::Sim;
-use crate::world::agents::ServiceId;
 use hafen_guest::{FileSystemHost, GuestResult, GuestVolume, Signature, StopSignal, WriteTestResult};
 use hafen_model::spec::guest::{DiskLocation, GuestDisk, SizeMib};
 use hafen_model::spec::storage::{FileSystemId, InitialContent, VOLUME_AGENT, Volume, VolumeMount};
@@ -27,7 +26,7 @@ pub(super) struct SimFileSystem {
 }
 
 /// Turns the guest of a cluster into the volume of a service. Its disk is on DRBD, or else on Ceph.
-pub(super) fn with_volume(mut spec: Spec) -> Spec {
+pub fn with_volume(mut spec: Spec) -> Spec {
     let (_, id, disk) = spec.disks().next().expect("the guest has a disk");
     let location = if disk.location.is_drbd_pair() { disk.location.clone() } else { DiskLocation::Rbd("pool".into()) };
     let disk = Some((id.clone(), GuestDisk { location, size: disk.size, image: None }));
@@ -66,7 +65,8 @@ impl Sim {
     }
 
     fn check_service_is_stopped(&mut self, host: usize, action: &str) {
-        if self.hosts[host].services.contains_key(&ServiceId::from(SERVICE_NAME)) {
+        let service = self.spec_service_id(&SERVICE_NAME.into()).and_then(|id| self.hosts[host].services.get(&id));
+        if service.is_some_and(|service| !service.is_outside_cluster_control()) {
             self.report_violation(
                 Invariant::Guests,
                 format!("n{} {action} the volume while its service runs", host + 1),

@@ -1,6 +1,7 @@
 //! What the clients and the checks of a request can find.
 
 use crate::check::Invariant;
+use crate::operator::Request;
 use hafen_model::ResourceId;
 use std::fmt;
 
@@ -29,6 +30,7 @@ pub enum Finding {
     GoodCommitRolledBack,
     /// With its option or after a cleanup, the request does what it should, and harms nothing.
     NeedlessRefusal {
+        request: Request,
         text: String,
     },
     AdviceDoesNotHelp {
@@ -59,7 +61,7 @@ impl fmt::Display for Finding {
             Self::NotCarriedOut { instance } => write!(f, "the plan interrupts {instance}, which has not happened"),
             Self::GoalMissed { goal } => write!(f, "the command waits in vain for {goal}"),
             Self::GoodCommitRolledBack => write!(f, "a good commit was rolled back"),
-            Self::NeedlessRefusal { text } => write!(f, "nothing is harmed if this refusal is overridden: {text}"),
+            Self::NeedlessRefusal { text, .. } => write!(f, "nothing is harmed if this refusal is overridden: {text}"),
             Self::AdviceDoesNotHelp { text } => write!(f, "this refusal outlasts its advice: {text}"),
         }
     }

@@ -3,14 +3,18 @@
 //! No checker knows of them. A finding is compared with the list only after it was made, and then counts as known
 //! instead of failing the run. A test runs the example of each entry, so whoever fixes a fault must delete its entry.
 
+mod examples;
 mod findings;
 
 pub use findings::Finding;
 
-use crate::clients::knows_service;
+use crate::clients::{Ties, knows_service, tied_resources};
 use crate::faults::Fault;
+use crate::operator::Request;
 use crate::world::Sim;
-use hafen_model::{NodeId, Reason, ResourceId};
+use crate::world::agents::{is_claim_for_service, resource_service_id};
+use hafen_model::{LeaseTiming, NodeId, Reason, ResourceId};
+use hafen_operator::types::Operation;
 use hafen_plan::InstanceVerdict;
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{Membership, ProbeKey};
@@ -46,6 +50,14 @@ pub enum KnownViolation {
     PlanIgnoresLostNode,
     /// A move or a drain is refused for a failure whose cause is gone.
     OldFailureRefusesMove,
+    /// With a short watchdog lease, a leader that has lost its link to one node keeps the lead. The services of that
+    /// node stay down.
+    ShortLeaseKeepsLeaderThatMissesNode,
+    /// A node reboots, and then sends heartbeats but receives none. If another voter has rebooted too, the earlier boot
+    /// is never suspected, and keeps its claims.
+    DeafBootKeepsEarlierClaims,
+    /// The stop of a renamed service fails under its old name. It is not repeated, and its node is not fenced.
+    FailedStopOfOldNameIsLeftAlone,
     /// A fetched commit that was refused for a lost node stays refused after its return.
     FetchedCommitStaysRefused,
     /// A fencing attempt goes on after the node was confirmed off, and hits its next boot.
@@ -87,6 +99,11 @@ impl KnownViolation {
         ),
         (Self::NodeJudgesByOwnLinks, "three nodes; n2 loses its links to n3"),
     ];
+
+    fn has_example(self) -> bool {
+        Self::EXAMPLES.iter().any(|(listed, _)| *listed == self)
+            || examples::SCHEDULE_EXAMPLES.iter().any(|(listed, _)| *listed == self)
+    }
 }
 
 impl Sim {
@@ -101,10 +118,7 @@ impl Sim {
         };
         match self.recognize(&finding, cause) {
             Some(known) => {
-                assert!(
-                    KnownViolation::EXAMPLES.iter().any(|(listed, _)| *listed == known),
-                    "{known:?} needs an example"
-                );
+                assert!(known.has_example(), "{known:?} needs an example");
                 self.trace_notable(|| format!("known violation {known:?}: {message}"));
                 self.stats.known_violations.insert(known);
             }
@@ -138,11 +152,23 @@ impl Sim {
         let has_lost_node = state.nodes.values().any(|node| node.membership == Membership::Suspect);
         match finding {
             Finding::Interrupted { resource, host } => self.recognize_interruption(resource, *host),
-            Finding::NeedlessRefusal { text } if text.contains("an earlier start") => {
+            Finding::NeedlessRefusal {
+                request: Request::Command(Operation::Move { .. } | Operation::Drain { .. } | Operation::Ban { .. }),
+                ..
+            } if state.history.values().any(|history| history.start_failed) => {
                 Some(KnownViolation::OldFailureRefusesMove)
             }
             Finding::NeedlessRefusal { .. } | Finding::AdviceDoesNotHelp { .. } => None,
             _ if self.has_disabled_node() => Some(KnownViolation::DisabledNodeHoldsOthersUp),
+            Finding::StaysDown { .. } if self.has_unnoticed_deaf_boot() => {
+                Some(KnownViolation::DeafBootKeepsEarlierClaims)
+            }
+            Finding::StaysDown { resource, .. } if self.has_failed_stop_under_old_name(resource) => {
+                Some(KnownViolation::FailedStopOfOldNameIsLeftAlone)
+            }
+            Finding::StaysDown { .. } if self.has_short_lease() && self.does_leader_miss_member() => {
+                Some(KnownViolation::ShortLeaseKeepsLeaderThatMissesNode)
+            }
             Finding::StaysDown { .. }
                 if !state.spec()?.cluster.change_windows.is_empty()
                     && matches!(state.rollout.trial, Trial::Failed { .. }) =>
@@ -170,13 +196,45 @@ impl Sim {
         }
     }
 
+    fn has_unnoticed_deaf_boot(&self) -> bool {
+        let Some(leader) = self.log.leader else { return false };
+        (0..self.hosts.len()).any(|host| {
+            let Some(node) = self.newest_state().nodes.get(&self.hosts[host].name) else { return false };
+            let is_deaf = self.heartbeats_reach(host, leader) && !self.heartbeats_reach(leader, host);
+            is_deaf && node.membership == Membership::Online && node.incarnation.boot != self.boot_id(host)
+        })
+    }
+
+    fn has_failed_stop_under_old_name(&self, resource: &ResourceId) -> bool {
+        let state = self.newest_state();
+        let Some(spec) = state.spec() else { return false };
+        let related = tied_resources(spec, resource, Ties::All);
+        let ids = Vec::from_iter(related.iter().map(|name| resource_service_id(name, &spec.resources[name])));
+        state.claims.iter().any(|(key, claim)| {
+            !spec.resources.contains_key(&key.instance.resource)
+                && claim.failure.as_ref().is_some_and(|failure| failure.fence)
+                && ids.iter().any(|id| is_claim_for_service(state, &key.instance, claim, id))
+        })
+    }
+
+    fn has_short_lease(&self) -> bool {
+        self.newest_state().shortest_watchdog_lease().is_some_and(|lease| lease < LeaseTiming::DEFAULT.self_stop_after)
+    }
+
+    /// Whether a host reaches a majority, but not the leader.
+    fn does_leader_miss_member(&self) -> bool {
+        let Some(leader) = self.log.leader else { return false };
+        (0..self.hosts.len()).any(|host| self.has_majority(host) && self.cut_links.contains_key(&(host, leader)))
+    }
+
     fn has_disabled_node(&self) -> bool {
         self.hosts.iter().enumerate().any(|(index, host)| {
             let has_closed_port =
                 self.tcp_cut_links.iter().filter(|(from, _)| *from == index).count() + 1 == self.hosts.len();
             let is_disabled =
                 has_closed_port || host.disk_stalled_until_ms.max(host.agent_exec_fails_until_ms) > self.now_ms;
-            is_disabled && host.is_up
+            let is_being_fenced = self.newest_state().open_fence_attempt(&host.name).is_some();
+            is_disabled && (host.is_up || is_being_fenced)
         })
     }
 

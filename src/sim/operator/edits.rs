@@ -82,6 +82,7 @@ fn current_name(spec: &Spec, first_name: &str) -> Option<ResourceId> {
 fn remove(spec: &mut Spec, name: &ResourceId) {
     spec.resources.remove(name);
     spec.stateless.remove(name);
+    spec.clones.retain(|_, clone| clone.resource != *name);
     spec.locations.retain(|_, location| location.resource != *name);
     spec.orders.retain(|_, order| order.first.resource != *name && order.then.resource != *name);
     spec.colocations.retain(|_, rule| rule.resource.resource != *name && rule.with.resource != *name);
@@ -95,6 +96,7 @@ fn rename(spec: &mut Spec, old_name: &ResourceId, new_name: &ResourceId) {
         spec.stateless.insert(new_name.clone());
     }
     let mut references = Vec::from_iter(spec.locations.values_mut().map(|location| &mut location.resource));
+    references.extend(spec.clones.values_mut().map(|clone| &mut clone.resource));
     for order in spec.orders.values_mut() {
         references.extend([&mut order.first.resource, &mut order.then.resource]);
     }

@@ -10,7 +10,7 @@ pub use requests::{Accepted, Force, Refused, Request};
 use crate::schedule::shorten_timeouts;
 use crate::world::agents::MISTYPED_PARAMETER;
 use crate::world::{Sim, SimEvent};
-use hafen_model::{Revision, Spec};
+use hafen_model::{ResourceId, Revision, Spec};
 use hafen_operator::report::remedies::operation_that_ends_override;
 use hafen_operator::types::{FenceKind, Operation};
 use hafen_reconcile::{NodeEvent, PairEvent};
@@ -164,6 +164,28 @@ impl Sim {
         let mut nodes = self.newest_state().nodes.values();
         self.spec.resources.contains_key("drbd")
             && nodes.all(|node| !node.permanent_attributes.contains_key(PROMOTION_SCORE))
+    }
+
+    /// The agent of a node that has joined after the last push reports its score too. Scripts set their own scores.
+    pub fn report_missing_promotion_scores(&mut self) {
+        let mut nodes = self.newest_state().nodes.values();
+        if self.clients.is_watching
+            && self.spec.resources.contains_key("drbd")
+            && nodes.any(|node| !node.permanent_attributes.contains_key(PROMOTION_SCORE))
+            && !self.is_command_in_flight(|command| matches!(command, Command::SetAttribute { .. }))
+        {
+            _ = self.submit_as_operator(self.promotion_score_commands());
+        }
+    }
+
+    /// Whether the agent asks for its primary on another node than the one that has it. Later nodes have higher scores.
+    pub fn does_agent_prefer_other_primary(&self, resource: &ResourceId) -> bool {
+        if resource.as_str() != "drbd" {
+            return false;
+        }
+        let state = self.newest_state();
+        let best_node = self.spec.resource_nodes().filter(|node| state.is_online(node)).last();
+        state.claims_of(resource).any(|(key, claim)| claim.may_be_promoted() && Some(&key.node) != best_node)
     }
 
     /// The promotion scores that the agents of promotable resources report for each node.

@@ -1,12 +1,16 @@
 //! Checks what a pair promises: at most one node continues alone, it has every committed entry, the right node wins,
 //! and a primary without a leader stops.
 
+use super::DiskBehavior;
 use crate::check::Invariant;
 use crate::faults::Fault;
+use crate::schedule::PlannedFault;
 use crate::world::Sim;
 use hafen_model::QuorumLoss;
 use hafen_state::{OverrideKind, OverrideScope};
 
+/// The time by which both daemons have stopped listening after their start, in ms.
+pub const SETTLED_BY_MS: u64 = 13_000;
 /// The time within which a node continues alone after its peer has lost power, in ms. It allows for the last turn.
 const TAKEOVER_DEADLINE_MS: u64 = 16_000;
 /// The time that a primary and the services after it get to stop, in ms.
@@ -41,10 +45,10 @@ impl Sim {
 
     /// A schedule with one fault has one right outcome.
     fn check_only_fault_has_its_outcome(&mut self) {
-        let Some(planned_fault) = super::schedule::decisive_fault(&self.faults) else { return };
+        let Some(planned_fault) = decisive_fault(&self.faults) else { return };
         let (at_ms, fault) = (planned_fault.at_ms, planned_fault.fault.clone());
         let state = self.newest_state();
-        if at_ms < super::schedule::SETTLED_BY_MS || self.have_faults_ended {
+        if at_ms < SETTLED_BY_MS || self.have_faults_ended {
             return;
         }
         if self.now_ms < at_ms {
@@ -155,4 +159,25 @@ impl Sim {
             && !machine.is_ignored_by_checkers()
             && !self.checker.services_with_stop_faults.iter().any(|(other, _)| *other == host)
     }
+}
+
+/// The only fault of a schedule. An outage of the shared disk that lasts equally long for both hosts does not count:
+/// it must not change which host wins.
+fn decisive_fault(faults: &[PlannedFault]) -> Option<&PlannedFault> {
+    match faults {
+        [fault] => Some(fault),
+        [fault, first, second] if is_link_cut_with_disk_outage(fault, first, second) => Some(fault),
+        _ => None,
+    }
+}
+
+fn is_link_cut_with_disk_outage(cut: &PlannedFault, first: &PlannedFault, second: &PlannedFault) -> bool {
+    let (Fault::LinkCut { .. }, Fault::SharedDiskMisbehaves { host: 0, behavior, duration_ms }) =
+        (&cut.fault, &first.fault)
+    else {
+        return false;
+    };
+    matches!(behavior, DiskBehavior::Fails | DiskBehavior::Hangs)
+        && second.fault == Fault::SharedDiskMisbehaves { host: 1, behavior: *behavior, duration_ms: *duration_ms }
+        && [first.at_ms, second.at_ms] == [cut.at_ms; 2]
 }

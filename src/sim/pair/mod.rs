@@ -1,15 +1,14 @@
 //! Pairs in the simulated world: the effects of the tie-breaker, and the log's changes of the voters.
 //!
-//! `schedule` generates pairs and their faults, `disk` has the shared disk, and `checks` has the invariants of a pair.
+//! `disk` has the shared disk, and `checks` has the invariants of a pair.
 
 mod checks;
 mod disk;
-mod schedule;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use checks::SETTLED_BY_MS;
 pub(crate) use disk::{DiskBehavior, DiskStep};
-pub(crate) use schedule::{into_pair_schedule, pair_schedule};
 
 use crate::world::log::{LogEntryRecord, VoterChange};
 use crate::world::{Sim, SimEvent};
@@ -22,8 +21,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Some pairs have this third machine. It has joined, but git lists it only while it replaces `pair`.
-const WITNESS_NAME: &str = "n3";
-const WITNESS_HOST: usize = 2;
+pub const WITNESS_NAME: &str = "n3";
+pub const WITNESS_HOST: usize = 2;
 
 /// What the simulation knows about a cluster that began as a pair.
 #[derive(Debug, Clone)]

@@ -1,6 +1,6 @@
 //! What clients see of stateless services in a cluster without fencing. The checkers watch all of it.
 
-use super::schedule::{add_stateless_services, remove_fencing};
+use super::{add_stateless_services, remove_fencing};
 use crate::faults::{FOREVER_MS, Fault};
 use crate::testing::{for_each_seed, run_for, run_until_condition, settled_sim};
 use crate::world::Sim;
@@ -12,14 +12,14 @@ const SEED_COUNT: u64 = 6;
 /// The time of docs/safety.md.
 const RECOVERY_MS: u64 = 10_000;
 
-/// Two nodes and a witness. `db` has data, and runs beside the stateless `site`.
+/// Two nodes and a witness. `db` has data, and runs beside the stateless `page`.
 fn cluster() -> Sim {
     let mut spec = Spec::with_voters(&["n1", "n2"]);
     spec.add_node("n3", NodeRole::Witness);
     spec.cluster.detection = FailureDetection::DEFAULT;
     add_stateless_services(&mut spec);
     spec.add_resource("db");
-    spec.add_colocation("db", "site", Strength::Preferred, 100);
+    spec.add_colocation("db", "page", Strength::Preferred, 100);
     remove_fencing(&mut spec);
     settled_sim(spec, |_| {})
 }
@@ -28,13 +28,13 @@ fn hosts(sim: &Sim, resource: &str) -> Vec<usize> {
     sim.hosts_running(&sim.spec_service_id(&resource.into()).unwrap())
 }
 
-/// Gives the scenario the host of `site`, which is the leader in some of the runs.
+/// Gives the scenario the host of `page`, which is the leader in some of the runs.
 fn for_each_leader(scenario: impl Fn(&mut Sim, usize)) {
     for_each_seed(&cluster(), SEED_COUNT, |sim, _| {
         sim.inject_fault(Fault::LeaderStepsDown);
         run_for(sim, 8_000);
-        let host = hosts(sim, "site")[0];
-        assert_eq!([hosts(sim, "vip"), hosts(sim, "db")], [[host], [host]]);
+        let host = hosts(sim, "page")[0];
+        assert_eq!([hosts(sim, "page-ip"), hosts(sim, "db")], [[host], [host]]);
         scenario(sim, host);
     });
 }
@@ -62,10 +62,10 @@ fn only_stateless_services_leave_a_lost_node_and_its_return_stops_nothing_elsewh
             let other_host = 1 - host;
             sim.inject_fault(fault(host, 2 * RECOVERY_MS));
             run_for(sim, RECOVERY_MS);
-            assert_eq!([hosts(sim, "vip"), hosts(sim, "front")], [[other_host], [other_host]]);
+            assert_eq!([hosts(sim, "page-ip"), hosts(sim, "front")], [[other_host], [other_host]]);
             assert!(!hosts(sim, "db").contains(&other_host));
-            assert_stays(sim, &["site", "vip", "front", "proxy"], other_host, 3 * RECOVERY_MS);
-            assert_eq!(hosts(sim, "site"), [other_host]);
+            assert_stays(sim, &["page", "page-ip", "front", "proxy"], other_host, 3 * RECOVERY_MS);
+            assert_eq!(hosts(sim, "page"), [other_host]);
             assert_eq!(sim.convergence_problem(), None);
         });
     }
@@ -86,8 +86,8 @@ fn a_cut_between_the_two_nodes_moves_nothing() {
             cuts_both_directions: true,
             duration_ms: FOREVER_MS,
         });
-        assert_stays(sim, &["site"], host, RECOVERY_MS);
-        assert_stays(sim, &["site", "vip"], host, 3 * RECOVERY_MS);
+        assert_stays(sim, &["page"], host, RECOVERY_MS);
+        assert_stays(sim, &["page", "page-ip"], host, 3 * RECOVERY_MS);
     });
 }
 
@@ -97,20 +97,20 @@ fn an_address_outlasts_repeated_cuts_to_the_leader_and_late_renewals_restart_not
         for round in 0..4 {
             let other_host = [1 - host, 2][round % 2];
             sim.inject_fault(Fault::LinkCut { host, other_host, cuts_both_directions: true, duration_ms: 7_000 });
-            assert_stays(sim, &["site"], host, 5_000);
-            assert_stays(sim, &["site", "vip"], host, 5_000);
+            assert_stays(sim, &["page"], host, 5_000);
+            assert_stays(sim, &["page", "page-ip"], host, 5_000);
         }
         for _ in 0..8 {
             sim.inject_fault(Fault::DaemonStalled { host, duration_ms: 3_100 });
-            assert_stays(sim, &["site"], host, 7_000);
+            assert_stays(sim, &["page"], host, 7_000);
         }
     });
 }
 
-/// Cuts a link of every voter of five, so that none reaches all others. Returns the host of `site`, which a majority
+/// Cuts a link of every voter of five, so that none reaches all others. Returns the host of `page`, which a majority
 /// still hears, but no longer the leader. The leader also loses the node that is next in line.
 fn cut_host_from_leader_and_break_other_links(sim: &mut Sim) -> usize {
-    let host = hosts(sim, "site")[0];
+    let host = hosts(sim, "page")[0];
     while sim.log.leader == Some(host) {
         sim.inject_fault(Fault::LeaderStepsDown);
         run_for(sim, 8_000);
@@ -137,9 +137,9 @@ fn an_address_moves_if_no_voter_can_take_the_lead_and_renew_it() {
     for_each_seed(&settled_sim(spec, |_| {}), SEED_COUNT, |sim, _| {
         let host = cut_host_from_leader_and_break_other_links(sim);
         run_for(sim, RECOVERY_MS + 5_000);
-        let [new_host] = hosts(sim, "vip")[..] else { panic!("the address is on {:?}", hosts(sim, "vip")) };
+        let [new_host] = hosts(sim, "page-ip")[..] else { panic!("the address is on {:?}", hosts(sim, "page-ip")) };
         assert_ne!(new_host, host);
-        assert_stays(sim, &["site", "vip"], new_host, 2 * RECOVERY_MS);
+        assert_stays(sim, &["page", "page-ip"], new_host, 2 * RECOVERY_MS);
     });
 }
 
@@ -147,7 +147,7 @@ fn an_address_moves_if_no_voter_can_take_the_lead_and_renew_it() {
 fn a_lost_address_fences_no_service_with_data() {
     let mut spec = five_voters();
     spec.add_resource("db");
-    spec.add_colocation("db", "site", Strength::Preferred, 100);
+    spec.add_colocation("db", "page", Strength::Preferred, 100);
     for_each_seed(&settled_sim(spec, |_| {}), 2, |sim, _| {
         let host = cut_host_from_leader_and_break_other_links(sim);
         assert_stays(sim, &["db"], host, 3 * RECOVERY_MS);
@@ -158,7 +158,7 @@ fn a_lost_address_fences_no_service_with_data() {
 fn an_address_outlasts_the_restart_of_its_daemon() {
     for_each_leader(|sim, host| {
         sim.inject_fault(Fault::DaemonRestart { host });
-        assert_stays(sim, &["site", "vip"], host, RECOVERY_MS);
+        assert_stays(sim, &["page", "page-ip"], host, RECOVERY_MS);
         assert!(!sim.newest_state().can_shorten_lease(&sim.hosts[host].name));
     });
 }
@@ -171,8 +171,8 @@ fn an_address_stays_without_its_daemon_in_a_maintenance() {
         run_for(sim, 2_000);
         sim.inject_fault(Fault::DaemonStalled { host, duration_ms: 3 * RECOVERY_MS });
         // The node does not learn that the maintenance is over.
-        assert_stays(sim, &["site", "vip"], host, 2 * RECOVERY_MS);
-        assert_eq!(hosts(sim, "vip"), [host]);
+        assert_stays(sim, &["page", "page-ip"], host, 2 * RECOVERY_MS);
+        assert_eq!(hosts(sim, "page-ip"), [host]);
         run_until_condition(sim, |sim| {
             sim.newest_state().leases.get(&sim.hosts[host].name).is_some_and(|lease| !lease.claims.is_empty())
         });
@@ -191,21 +191,21 @@ fn a_cold_start_does_not_wait_for_a_missing_node() {
         sim.power_off_permanently(host);
         sim.inject_fault(Fault::AllPowerCut { duration_ms: 1_000 });
         run_for(sim, 3 * RECOVERY_MS);
-        assert_eq!([hosts(sim, "vip"), hosts(sim, "site")], [[1 - host], [1 - host]]);
+        assert_eq!([hosts(sim, "page-ip"), hosts(sim, "page")], [[1 - host], [1 - host]]);
     });
 }
 
 const NEW_ADDRESS: [u8; 4] = [192, 0, 2, 90];
 
-/// Changes the address `vip`, or gives `site` another one. Simulated services are told apart by `state`.
+/// Changes the address `page-ip`, or gives `page` another one. Simulated services are told apart by `state`.
 fn push_new_address(sim: &mut Sim, name: &str) {
-    let mut resource = sim.spec.resources["vip"].clone();
+    let mut resource = sim.spec.resources["page-ip"].clone();
     resource.params.insert("ip".into(), IpAddr::from(NEW_ADDRESS).to_string());
     resource.params.insert("state".into(), "/run/new".into());
     if sim.spec.resources.insert(name.into(), resource).is_none() {
         sim.spec.stateless.insert(name.into());
-        sim.spec.add_order(name, "site");
-        sim.spec.add_colocation(name, "site", Strength::Required, 1);
+        sim.spec.add_order(name, "page");
+        sim.spec.add_colocation(name, "page", Strength::Required, 1);
     }
     sim.push();
 }
@@ -217,7 +217,7 @@ fn is_new_address_claimed(sim: &Sim) -> bool {
 
 #[test]
 fn a_new_address_waits_for_a_lost_node_and_nothing_stops_meanwhile() {
-    for name in ["vip", "second-vip"] {
+    for name in ["page-ip", "second-vip"] {
         for_each_leader(|sim, host| {
             sim.inject_fault(Fault::Isolated { host: 1 - host, duration_ms: 3 * RECOVERY_MS });
             run_for(sim, RECOVERY_MS);

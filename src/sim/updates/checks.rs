@@ -57,7 +57,7 @@ impl Sim {
     pub fn is_update_stalled_by_lost_host(&self) -> bool {
         let state = self.newest_state();
         let Some(spec) = state.spec() else { return false };
-        let online_count = spec.nodes.keys().filter(|node| state.is_online(node)).count();
+        let online_count = spec.resource_nodes().filter(|node| state.is_online(node)).count();
         spec.updates
             .iter()
             .any(|(clone, policy)| policy.at_least as usize >= online_count && state.is_updating(spec, clone))

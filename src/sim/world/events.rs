@@ -198,6 +198,7 @@ impl Sim {
                 self.send_heartbeats();
                 self.tick_guests();
                 self.write_to_databases();
+                self.report_missing_promotion_scores();
             }
             SimEvent::GuestTaskStep { task_id, .. } => self.step_guest_task(task_id),
             SimEvent::PollDaemons => self.poll_daemons(),

@@ -138,7 +138,9 @@ impl Sim {
         let node = self.hosts[host].name.clone();
         let by = "ann".into();
         let reason = "the others are gone".into();
-        _ = self.submit_as_operator(vec![Command::Recover { node, generation, nodes_off: off_nodes, by, reason }]);
+        if !self.is_command_in_flight(|command| matches!(command, Command::Recover { .. })) {
+            _ = self.submit_as_operator(vec![Command::Recover { node, generation, nodes_off: off_nodes, by, reason }]);
+        }
         self.enqueue(1_000, SimEvent::ApplyRecovery(FaultRecoveryStep::ConfirmOthersOff(host, generation)));
     }
 
@@ -173,17 +175,20 @@ impl Sim {
 
     /// Describes an excluded host that is still active. `None` if there is no such host.
     pub(crate) fn describe_active_excluded_host(&self) -> Option<String> {
-        let host = self.hosts.iter().find(|host| is_active_although_excluded(host))?;
-        Some(format!("{} is no longer a member of the cluster, and goes on", host.name))
+        let host = (0..self.hosts.len()).find(|host| self.is_active_although_excluded(*host))?;
+        Some(format!("{} is no longer a member of the cluster, and goes on", self.hosts[host].name))
     }
-}
 
-fn is_active_although_excluded(host: &SimHost) -> bool {
-    match host.exclusion {
-        Some(RetirementReason::DiskRestored) => host.is_up,
-        Some(RetirementReason::LeftBehind) => {
-            host.daemon.is_some() || host.services.values().any(|service| !service.is_outside_cluster_control())
+    fn is_active_although_excluded(&self, host: usize) -> bool {
+        let machine = &self.hosts[host];
+        let node = self.newest_state().nodes.get(&machine.name);
+        let has_joined = node.is_some_and(|node| node.incarnation.boot == self.boot_id(host));
+        let runs_service = machine.services.values().any(|service| !service.is_outside_cluster_control());
+        match machine.exclusion {
+            // The log cannot fence a boot that has never joined, and has let it start nothing.
+            Some(RetirementReason::DiskRestored) => machine.is_up && (has_joined || runs_service),
+            Some(RetirementReason::LeftBehind) => machine.daemon.is_some() || runs_service,
+            None => false,
         }
-        None => false,
     }
 }

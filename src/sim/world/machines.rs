@@ -215,9 +215,11 @@ impl SimHost {
     /// Makes the checkers ignore services that an admin moved here by hand shortly before `lost_at_ms`. The cluster
     /// could not have noticed such a move, because only the next monitor on the previous host would show it.
     pub fn ignore_recent_manual_moves(&mut self, lost_at_ms: u64) {
+        // The report and the probe that follows it each need a round trip.
+        let detection_ms = MANUAL_MOVE_DETECTION_MS + 4 * self.extra_delay_ms;
         for service in self.services.values_mut() {
             service.is_ignored_by_checkers |=
-                service.moved_by_hand_at_ms.is_some_and(|at| lost_at_ms < at + MANUAL_MOVE_DETECTION_MS);
+                service.moved_by_hand_at_ms.is_some_and(|at| lost_at_ms < at + detection_ms);
         }
     }
 

@@ -3,7 +3,7 @@
 mod databases;
 mod scenarios;
 
-use super::schedule::{ClusterKind, DEVICE_LATENCY_MS, SERVICES};
+use super::clusters::{ClusterKind, DEVICE_LATENCY_MS, SERVICES};
 use crate::clients::HICCUP_MS;
 use crate::faults::Fault;
 use crate::testing::{for_each_seed, run_for, settled_sim};

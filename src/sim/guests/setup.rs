@@ -1,23 +1,13 @@
-//! Generates clusters with a guest, and the faults for them. Most faults happen while the guest migrates.
+//! Adds a guest to a cluster, and carries out the faults of its hosts.
 
-use super::volumes::with_volume;
 use super::{GUEST_NAME, SimHostError, disk_id, guest_id};
-use crate::faults::Fault;
-use crate::rng::Rng;
-use crate::schedule::{
-    DISTINCT_CLUSTER_COUNT, FIRST_FAULT_MS, PlannedFault, Schedule, make_migratable, shorten_timeouts,
-};
+use crate::schedule::{make_migratable, shorten_timeouts};
 use crate::world::Sim;
 use hafen_guest::MigrationProgress;
 use hafen_model::spec::guest::{DiskImage, DiskLocation, GUEST_AGENT, Guest, GuestDisk, SizeMib};
 use hafen_model::{Location, MultipleActive, NodeId, NodeSelector, QuorumLoss, Spec};
-use hafen_state::{OverrideKind, OverrideScope};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// In one of this many schedules, a volume takes the place of the guest.
-const VOLUME_SCHEDULE_ONE_IN: u64 = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GuestFault {
@@ -45,14 +35,12 @@ pub enum GuestFault {
 
 /// Builds a cluster of two or three hosts with one guest. If `is_replicated`, its disk is a DRBD pair on the first two hosts;
 /// otherwise it is a file in a shared directory.
+#[cfg(test)]
 pub(super) fn guest_cluster(host_count: usize, is_replicated: bool, freezes_on_quorum_loss: bool) -> Spec {
     let mut spec = Spec::with_voters(&["n1", "n2", "n3"][..host_count]);
     add_guest(&mut spec, is_replicated, freezes_on_quorum_loss);
-    spec.cluster.fencing.timeout = Duration::from_secs(5);
+    crate::schedule::shorten_fencing(&mut spec);
     spec.cluster.fencing.max_fences = 20;
-    for device in spec.devices.values_mut() {
-        device.check_interval = Duration::from_secs(5);
-    }
     spec
 }
 
@@ -77,70 +65,6 @@ pub fn add_guest(spec: &mut Spec, is_replicated: bool, freezes_on_quorum_loss: b
     let disks = [(disk_id(), GuestDisk { location: disk_location, size: Some(SizeMib(8)), image })].into();
     let guest_spec = Guest { uuid: "1".into(), disks, shutdown_timeout: Duration::from_secs(2), ..Guest::default() };
     spec.guests.all.insert(guest_id(), Arc::new(guest_spec));
-}
-
-pub fn guest_schedule(seed: u64, host_count: usize) -> Schedule {
-    let mut rng = Rng::new(!seed);
-    let is_replicated = !rng.one_in(3);
-    let freezes_on_quorum_loss = !rng.one_in(3);
-    // In some schedules, the faults begin while the guest's disk is still being created.
-    let mut fault_at_ms = if rng.one_in(5) { FIRST_FAULT_MS } else { FIRST_FAULT_MS + 7_000 };
-    let mut faults = Vec::new();
-    for round in 0..rng.range(1, 5) {
-        let destination_host = if is_replicated { (round as usize + 1) % 2 } else { rng.index_below(host_count) };
-        faults.push(PlannedFault {
-            at_ms: fault_at_ms,
-            fault: Fault::Move { resource: guest_id(), host: destination_host },
-        });
-        for _ in 0..rng.range(0, 3) {
-            faults.push(PlannedFault {
-                at_ms: fault_at_ms + rng.range(0, 1_800),
-                fault: random_guest_fault(host_count, is_replicated, &mut rng),
-            });
-        }
-        // Cut the DRBD link so that only one host stores writes, and then cut the power of the guest's host.
-        if is_replicated && rng.one_in(6) {
-            fault_at_ms += 3_000;
-            faults.push(PlannedFault {
-                at_ms: fault_at_ms,
-                fault: Fault::LinkCut { host: 0, other_host: 1, cuts_both_directions: true, duration_ms: 9_000 },
-            });
-            faults.push(PlannedFault {
-                at_ms: fault_at_ms + rng.range(1_000, 7_000),
-                fault: Fault::PowerCut { host: destination_host, duration_ms: 9_000 },
-            });
-        }
-        fault_at_ms += rng.range(1_500, 12_000);
-    }
-    let mut cluster_id = 2 * DISTINCT_CLUSTER_COUNT + u64::from(is_replicated) + 2 * u64::from(freezes_on_quorum_loss);
-    let mut spec = guest_cluster(host_count, is_replicated, freezes_on_quorum_loss);
-    if seed % VOLUME_SCHEDULE_ONE_IN == 4 {
-        cluster_id += 4;
-        spec = with_volume(spec);
-    }
-    Schedule { seed, cluster_id, has_faults_during_startup: false, spec, feature_levels: BTreeMap::new(), faults }
-}
-
-fn random_guest_fault(host_count: usize, is_replicated: bool, rng: &mut Rng) -> Fault {
-    let host = rng.index_below(if is_replicated { 2 } else { host_count });
-    let duration_ms = rng.range(300, 9_000);
-    match rng.range(0, 20) {
-        0..=2 => Fault::PowerCut { host, duration_ms },
-        3 => Fault::AllPowerCut { duration_ms },
-        4 | 5 => Fault::DaemonKilled { host, duration_ms: duration_ms / 4 },
-        6 => Fault::Isolated { host, duration_ms },
-        7 | 8 => Fault::LinkCut { host: 0, other_host: 1, cuts_both_directions: true, duration_ms },
-        9 => Fault::MachinePaused { host, duration_ms },
-        10 => Fault::LostReplies { count: rng.range(1, 6) as u32 },
-        11 => Fault::Override { scope: OverrideScope::Cluster, kind: OverrideKind::Maintenance, duration_ms },
-        12 | 13 => Fault::Guest(GuestFault::LibvirtHangs { host, duration_ms }),
-        14 | 15 => Fault::Guest(GuestFault::MigrationAckLost),
-        16 => Fault::Guest(GuestFault::VirshKilled),
-        17 => Fault::Guest(GuestFault::QemuCrashes),
-        18 if is_replicated => Fault::Guest(GuestFault::DiskReplicaBreaks { host }),
-        18 => Fault::Guest(GuestFault::SharedDirUnmounted { host, duration_ms: 30_000 }),
-        _ => Fault::Guest(GuestFault::DiskGrows),
-    }
 }
 
 impl Sim {
