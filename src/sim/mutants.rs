@@ -137,7 +137,7 @@ fn can_show(traits: &Traits, fault: Planted) -> bool {
     }
 }
 
-/// The first violation that the checkers reported for an injected bug.
+/// A violation that the checkers reported for an injected bug.
 #[derive(Debug, Clone)]
 pub struct MutantDetection {
     pub seed: u64,
@@ -147,16 +147,22 @@ pub struct MutantDetection {
     pub is_expected: bool,
 }
 
-/// Injects a bug, and runs up to `seed_count` seeds until a checker reports a violation. Returns `None` if none does.
+/// Injects a bug, and runs up to `seed_count` seeds until an expected checker reports a violation. In some seeds
+/// another checker is faster. Returns `None` if no checker reports one.
 pub fn detect_mutant(fault: Planted, expected_invariants: &[Invariant], seed_count: u64) -> Option<MutantDetection> {
     super::clear_started_cluster_cache();
     plant(Some(fault));
     let seeds = (1..).filter(|seed| can_show(&Traits::of_seed(*seed), fault));
-    let detection = seeds.take(seed_count as usize).find_map(|seed| {
-        let violation = run(&Schedule::from_seed(seed)).err()?;
+    let mut detection = None;
+    for seed in seeds.take(seed_count as usize) {
+        let Err(violation) = run(&Schedule::from_seed(seed)) else { continue };
         let is_expected = expected_invariants.contains(&violation.invariant);
-        Some(MutantDetection { seed, invariant: violation.invariant, message: violation.message, is_expected })
-    });
+        detection =
+            Some(MutantDetection { seed, invariant: violation.invariant, message: violation.message, is_expected });
+        if is_expected {
+            break;
+        }
+    }
     plant(None);
     super::clear_started_cluster_cache();
     detection
