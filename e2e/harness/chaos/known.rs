@@ -21,7 +21,8 @@ pub fn recognize(finding: &Finding, event: Event, model: &Model, had_election: b
         (Finding::GoodCommitRolledBack, _) => cannot_fence.then_some(KnownViolation::CommitIsBlamedForLostNode),
         (Finding::Interrupted(_), Event::RestartDaemon(node) | Event::KillDaemon(node)) => {
             let has_earlier_boot = model.rebooted_nodes.contains(&node);
-            (model.has_lost_node() && has_earlier_boot).then_some(KnownViolation::DaemonRestartCostsQuorum)
+            ((model.has_lost_node() || has_cut_link) && has_earlier_boot)
+                .then_some(KnownViolation::DaemonRestartCostsQuorum)
         }
         (Finding::Interrupted(Service::Front), Event::Fault(fault)) => {
             let lacks_leader = had_election || has_cut_link || matches!(fault, LastingFault::SlowDisk(_));

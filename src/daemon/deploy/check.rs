@@ -128,10 +128,7 @@ pub(crate) async fn check_pushed_revision(daemon: &Daemon, request: &PushRequest
     let state = daemon.log().state();
     let target_at_check = target_revision(&state);
     let dir = manifest_dir_for_push(&state, &options)?;
-    let repo = match &request.quarantine {
-        Some(path) => daemon.repo().with_quarantine(Path::new(path)),
-        None => daemon.repo().clone(),
-    };
+    let repo = repo_with_pushed_objects(daemon, request);
     let content = match read_revision(&repo, revision.clone(), dir, target_at_check.clone()).await {
         Ok(content) => content,
         Err(GitError::Source(SourceError::Unusable { problems, .. })) => {
@@ -170,6 +167,13 @@ pub(crate) async fn check_pushed_revision(daemon: &Daemon, request: &PushRequest
         manifests.refusal = Some(refusal);
     }
     Ok(CheckedRevision { manifests, revision, options, target_at_check })
+}
+
+pub(super) fn repo_with_pushed_objects(daemon: &Daemon, request: &PushRequest) -> Repo {
+    match &request.quarantine {
+        Some(path) => daemon.repo().with_quarantine(Path::new(path)),
+        None => daemon.repo().clone(),
+    }
 }
 
 /// Checks the commit signatures of a push. Returns the refusal, or `None` if the signature rules accept the push.

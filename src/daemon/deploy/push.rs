@@ -4,7 +4,9 @@
 //! objects. If the outcome of the proposal is unknown, the daemon waits briefly for the commit to become the target
 //! before it tells the user that the outcome is unknown.
 
-use super::check::{CheckedRevision, check_pushed_revision, silent_node_refusal, target_revision};
+use super::check::{
+    CheckedRevision, check_pushed_revision, repo_with_pushed_objects, silent_node_refusal, target_revision,
+};
 use super::git::{GitError, run_git};
 use super::node_checks::check_on_nodes;
 use super::refusal::PushRefusal;
@@ -83,18 +85,38 @@ pub(crate) async fn push_revision(
     caller: Caller,
 ) -> Result<PushReport, ApiError> {
     let push_guard = daemon.push_lock().lock().await;
-    let checked_revision = check_pushed_revision(daemon, &request).await?;
+    let mut report = check_and_propose(daemon, &request, &caller).await?;
+    // The `main` or the log of this node may have lagged behind a push that the user already had.
+    if matches!(report.outcome, PushOutcome::Refused(PushRefusal::TargetMoved { .. }))
+        && let Some(tip) = daemon.log().state().git_tip().cloned()
+        && builds_on(daemon, &request, tip.clone()).await
+    {
+        let request = PushRequest { parent: Some(tip.to_string()), ..request };
+        report = check_and_propose(daemon, &request, &caller).await?;
+    }
+    drop(push_guard);
+    if matches!(report.outcome, PushOutcome::Accepted) {
+        report.warnings.extend(sole_voter_warning(daemon));
+        advance_main_branch(daemon, report.revision.clone()).await;
+    }
+    Ok(report)
+}
+
+async fn check_and_propose(daemon: &Daemon, request: &PushRequest, caller: &Caller) -> Result<PushReport, ApiError> {
+    let checked_revision = check_pushed_revision(daemon, request).await?;
     let revision = checked_revision.revision.clone();
     let check = checked_revision.manifests.view();
     let expected_tip = request.parent.as_deref().map(Revision::from);
     let mut warnings = Vec::new();
     let outcome = propose_checked_revision(daemon, checked_revision, expected_tip, &caller.name, &mut warnings).await?;
-    drop(push_guard);
-    if matches!(outcome, PushOutcome::Accepted) {
-        warnings.extend(sole_voter_warning(daemon));
-        advance_main_branch(daemon, revision.clone()).await;
-    }
     Ok(PushReport { outcome, revision, check, warnings })
+}
+
+/// False also if the repository lacks that commit, which the pushed one would have brought.
+async fn builds_on(daemon: &Daemon, request: &PushRequest, ancestor: Revision) -> bool {
+    let revision = Revision::from(request.revision.as_str());
+    let repo = repo_with_pushed_objects(daemon, request);
+    run_git(&repo, move |repo| repo.is_ancestor(&ancestor, &revision)).await.unwrap_or(false)
 }
 
 /// Says that only one disk is certain to have an accepted commit, if a node of a pair is alone.

@@ -275,3 +275,15 @@ fn a_full_disk_refuses_a_push_and_works_again_with_space() {
     cluster.push("n2", &large_manifests, "").ok();
     assert_eq!(cluster.wait_for_common_target(), head_of(&cluster, "n2"));
 }
+
+#[test]
+fn a_node_whose_branch_lags_accepts_a_push_that_builds_on_the_deployed_commit() {
+    let cluster = Cluster::with(3, &base_manifests());
+    cluster.push("n1", &base_manifests(), "").ok();
+    cluster.wait_for_common_target();
+    let node = cluster.lab.node("n2");
+    cluster.commit(node, &base_manifests());
+    let set_back = "git -C /var/lib/hafen/repo.git update-ref refs/heads/main main~";
+    node.sh(&format!("{set_back} && git -C /root/manifests push /var/lib/hafen/repo.git main")).ok();
+    assert_eq!(cluster.wait_for_common_target(), node.sh("git -C /root/manifests rev-parse HEAD").ok());
+}
