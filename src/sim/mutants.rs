@@ -5,7 +5,7 @@
 //! injected bug.
 
 use super::{Invariant, Schedule, run};
-use crate::schedule::traits::{Layout, ServiceKind, Timeouts, Traits};
+use crate::schedule::traits::{Fencing, Layout, ServiceKind, Timeouts, Traits};
 use Invariant as I;
 use hafen_model::planted::{Planted, plant};
 
@@ -126,7 +126,10 @@ pub fn all_mutants() -> Vec<(Planted, &'static [Invariant])> {
 /// Whether a bug can show in a cluster. The seeds of other clusters are skipped.
 fn can_show(traits: &Traits, fault: Planted) -> bool {
     let is_in = |list: &[(Planted, &[Invariant])]| list.iter().any(|(other, _)| *other == fault);
-    if is_in(EXPECTED_VIOLATIONS_BY_PAIR_MUTANT) {
+    if fault == Planted::PairPrimaryStopsForStandby {
+        let is_fenced_pair = traits.layout == Layout::Pair && traits.fencing == Fencing::Devices;
+        is_fenced_pair && traits.timeouts == Timeouts::Default && traits.has_database()
+    } else if is_in(EXPECTED_VIOLATIONS_BY_PAIR_MUTANT) {
         traits.layout == Layout::Pair
     } else if is_in(EXPECTED_VIOLATIONS_BY_AVAILABILITY_MUTANT) {
         traits.timeouts == Timeouts::Default

@@ -17,6 +17,10 @@ impl Sim {
         }
         let Some(target_services) = state.spec().map(|spec| service_ids_of(spec)) else { return };
         for kind in [OverrideKind::Maintenance, OverrideKind::Stop] {
+            // The stop of a restart may end with a rename, which restarts the service itself.
+            if kind == OverrideKind::Stop && !state_before.restarts.is_empty() {
+                continue;
+            }
             let services_still_overridden = services_under_override(state, &kind);
             if let Some(service_id) = services_under_override(state_before, &kind).iter().find(|candidate| {
                 target_services.contains(*candidate) && !services_still_overridden.contains(*candidate)

@@ -16,7 +16,7 @@ use crate::world::{HEARTBEAT_INTERVAL_MS, Sim};
 use excuses::Excuse;
 use hafen_model::{ActionKind, AgentRequest, ResourceId, Spec};
 use hafen_reconcile::{LostLinks, NodeEvent};
-use hafen_state::{ClientLink, State};
+use hafen_state::{ClientLink, FENCING_RETRY_PAUSE_MS, FenceOutcome, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -255,6 +255,11 @@ impl Sim {
         }
         if self.newest_state().history.values().any(|history| history.start_failed || history.fail_count > 1) {
             limit_ms += MAX_RETRY_PAUSE_MS;
+        }
+        // An attempt loses its result only to a second fault, and the times are those for one.
+        let mut attempts = self.newest_state().attempts.values();
+        if attempts.any(|attempt| matches!(attempt.outcome, Some(FenceOutcome::Unknown(_)))) {
+            limit_ms += FENCING_RETRY_PAUSE_MS;
         }
         limit_ms
     }

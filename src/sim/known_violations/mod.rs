@@ -30,7 +30,7 @@ pub enum KnownViolation {
     ChangedServiceAwaitsLostNode,
     /// A commit makes a service that ran wait for something new, which a lost node has not probed.
     NewServiceReplacesWorkingOne,
-    /// A healthy replica gets the number of a lost one, and waits for its claim.
+    /// A healthy replica waits for a lost one, whose number it gets or whose turn comes first.
     ReplicaAwaitsLostReplica,
     /// A stateless service that was in maintenance when its node was lost waits for fencing.
     StatelessServiceAwaitsFencing,
@@ -46,7 +46,7 @@ pub enum KnownViolation {
     CommitIsBlamedForDependency,
     /// A change window prevents the rollback of a commit that was pushed outside of it.
     WindowPreventsRollback,
-    /// A drain, move or ban is accepted, although it waits for a lost node.
+    /// A drain, move or ban is accepted, or a plan is printed before fencing has failed, although it waits for a lost node.
     PlanIgnoresLostNode,
     /// A move or a drain is refused for a failure whose cause is gone.
     OldFailureRefusesMove,

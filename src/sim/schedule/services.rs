@@ -222,6 +222,18 @@ pub(super) fn silence(d: &mut Draw<'_>) {
     d.at_ms += d.ms(0, 4_000);
 }
 
+/// The node is heard again while it has not yet learned that its lease has expired.
+pub(super) fn heartbeats_return_before_log(d: &mut Draw<'_>) {
+    let (host, duration_ms) = (d.host, d.ms(4_500, 8_000));
+    let lag_ms = d.ms(500, 6_000);
+    d.add_one_of(&[Fault::Isolated { host, duration_ms }, Fault::MachinePaused { host, duration_ms }]);
+    let lag = [
+        Fault::TcpBlocked { host, duration_ms: duration_ms + lag_ms },
+        Fault::DiskStalls { host, duration_ms: duration_ms + lag_ms },
+    ];
+    d.add_one_of(&lag);
+}
+
 pub(super) fn stateless_change(d: &mut Draw<'_>) {
     let resource = ResourceId::new(*d.rng.pick(&["page", "page-ip", "proxy", "front"]));
     d.add(Fault::StatelessChangePushed { resource });

@@ -187,6 +187,7 @@ pub(super) const ROWS: &[Row] = {
     row(Updates, 2, &[UPDATES], services::maintenance),
 
     row(Leases, 12, &[STATELESS], services::silence),
+    row(Leases, 3, &[STATELESS], services::heartbeats_return_before_log),
     row(Leases, 2, &[STATELESS], services::stateless_change),
     row(Leases, 2, &[STATELESS], |d| d.add(DaemonRestart { host: d.host })),
 
