@@ -38,6 +38,7 @@ QUICK_TEST_PACKAGES="
 python3-psycopg2:/usr/lib/python3/dist-packages/psycopg2
 iputils-ping:/usr/bin/ping
 kmod:/sbin/modprobe
+e2fsprogs:/sbin/mkfs.ext4
 psmisc:/usr/bin/fuser
 faketime:/usr/bin/faketime
 age:/usr/bin/age
