@@ -17,6 +17,7 @@ mod history;
 mod outcome;
 mod past;
 #[path = "../../src/sim/rng.rs"]
+#[allow(dead_code, reason = "the simulator uses more of it")]
 mod rng;
 mod shrink;
 
