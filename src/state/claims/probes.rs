@@ -56,7 +56,7 @@ impl State {
 
     /// Stores the result of a probe. Changed parameters are probed between the stop and the start of a restart. That
     /// probe keeps the record of the stop, from which the planner knows that the service sticks to this node.
-    pub(crate) fn store_probe(&mut self, key: ProbeKey, mut probe: Probe) {
+    pub fn store_probe(&mut self, key: ProbeKey, mut probe: Probe) {
         let assignment = self.assignment.get(&InstanceId::plain(key.resource.clone()));
         if self.has(Feature::StickyRestarts)
             && probe.reading == MonitorResult::Stopped

@@ -118,7 +118,7 @@ impl State {
     }
 
     /// For predictions, in which a start takes no time.
-    pub(crate) fn assume_volume_created(&mut self, spec: &Spec, name: &ResourceId) {
+    pub fn assume_volume_created(&mut self, spec: &Spec, name: &ResourceId) {
         if let Some((id, disk)) = spec.volumes.get(name).and_then(|volume| volume.disk.as_ref()) {
             self.disks.entry(id.clone()).or_insert_with(|| DiskRecord::new(name, &disk.location, 0)).created = true;
         }

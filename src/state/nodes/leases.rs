@@ -245,7 +245,7 @@ impl State {
 
     /// Changes a simulated state as the expiry of a suspect node's lease would under `spec`. Returns false if that
     /// concerns no service, or has already happened.
-    pub(crate) fn assume_lease_expired(&mut self, spec: &Spec, name: &NodeId) -> bool {
+    pub fn assume_lease_expired(&mut self, spec: &Spec, name: &NodeId) -> bool {
         let runs_resources = spec.nodes.get(name).is_some_and(|node| node.role.runs_resources());
         if spec.stateless.is_empty() || !runs_resources || !self.may_lease_expire(name) {
             return false;
