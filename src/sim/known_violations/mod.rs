@@ -26,7 +26,7 @@ const LEASE_MS: u64 = 10_000;
 pub enum KnownViolation {
     /// A cleanup, the end of a maintenance or a failure deletes what a lost node has probed.
     ProbeOfLostNodeIsDeleted,
-    /// After a new parameter or name, a service that crashes waits for the probe of a lost node.
+    /// After a new parameter or name, a service waits for a lost node to probe it, or to stop its old name.
     ChangedServiceAwaitsLostNode,
     /// A commit makes a service that ran wait for something new, which a lost node has not probed.
     NewServiceReplacesWorkingOne,
@@ -183,6 +183,10 @@ impl Sim {
                     | Reason::NotProvenOff { node, .. }
                     | Reason::NotProbed { node },
                 ) => self.recognize_wait_for_node(&resource, &node),
+                (_, Reason::SameAs { old }) => {
+                    let is_on_lost_node = state.claims_of(&old).any(|(key, _)| !state.is_online(&key.node));
+                    is_on_lost_node.then_some(KnownViolation::ChangedServiceAwaitsLostNode)
+                }
                 _ => None,
             },
             Finding::GoodCommitRolledBack
