@@ -177,6 +177,8 @@ pub(super) const ROWS: &[Row] = {
     row(Disks, 1, &[Service(ServiceKind::Guest)], |d| act(d, &steps::guest_actions())),
 
     row(Files, 10, &[FILES], services::crash_while_writing),
+    // A later change or restart would repair what such a crash has left.
+    row(Files, 30, &[FILES, NoOtherFault], services::crash_while_writing),
     row(Files, 6, &[FILES], services::template_change),
     row(Files, 2, &[FILES], |d| d.add_for(500, 9_000, |host, duration_ms| DiskFull { host, duration_ms })),
     row(Files, 2, &[FILES], services::move_with_files),
