@@ -17,7 +17,6 @@ mod history;
 mod outcome;
 mod past;
 #[path = "../../src/sim/rng.rs"]
-#[allow(dead_code, reason = "the simulator uses more of it")]
 mod rng;
 mod shrink;
 

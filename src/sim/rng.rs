@@ -34,17 +34,6 @@ impl Rng {
     pub fn chance_percent(&mut self, probability: u64) -> bool {
         self.range(0, 100) < probability
     }
-    /// Picks an item with a probability that is proportional to its weight.
-    pub fn pick_weighted<T: Copy>(&mut self, list: &[(u64, T)]) -> T {
-        let mut rest = self.range(0, list.iter().map(|(weight, _)| weight).sum());
-        for (weight, item) in list {
-            if rest < *weight {
-                return *item;
-            }
-            rest -= weight;
-        }
-        unreachable!("the list has an item with a weight")
-    }
     pub fn pick<'a, T>(&mut self, list: &'a [T]) -> &'a T {
         &list[self.index_below(list.len())]
     }

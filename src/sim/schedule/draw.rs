@@ -221,3 +221,18 @@ fn has_agent(resource: &Resource) -> bool {
 fn is_migratable_by_agent(resource: &Resource) -> bool {
     resource.migratable && has_agent(resource)
 }
+
+// Not in `rng`, because `bench/random` compiles that file too, and has no use for this.
+impl Rng {
+    /// Picks an item with a probability that is proportional to its weight.
+    pub fn pick_weighted<T: Copy>(&mut self, list: &[(u64, T)]) -> T {
+        let mut rest = self.range(0, list.iter().map(|(weight, _)| weight).sum());
+        for (weight, item) in list {
+            if rest < *weight {
+                return *item;
+            }
+            rest -= weight;
+        }
+        unreachable!("the list has an item with a weight")
+    }
+}
