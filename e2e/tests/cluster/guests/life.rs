@@ -103,7 +103,9 @@ fn boots_again_after_a_crash_and_a_power_cut(hosts: &Hosts) {
     hosts.cluster.lab.node(&host).off();
     let third_boot = hosts.wait_for_boot_id("shop");
     assert!(first_boot != second_boot && second_boot != third_boot && hosts.wait_for_host("shop") != host);
-    hosts.cluster.lab.wait_until(WAIT_TIMEOUT, "the host is back", || hosts.cluster.online_nodes(&host).len() == 3);
+    // The host itself begins with its stored state, in which it has never been away.
+    let survivor = hosts.cluster.other_running_node(&host);
+    hosts.cluster.lab.wait_until(WAIT_TIMEOUT, "the host is back", || hosts.cluster.online_nodes(&survivor).len() == 3);
 }
 
 fn has_its_disk_until_that_is_destroyed(hosts: &mut Hosts) {
