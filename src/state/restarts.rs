@@ -16,7 +16,7 @@ const MOVE_BACK_TTL_MS: u64 = 60_000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restart {
     /// The stop, and later the move. The restart ends with it.
-    override_id: OverrideId,
+    pub override_id: OverrideId,
     /// Where the service ran, or where it was promoted. None if that was on several nodes.
     node: Option<NodeId>,
 }

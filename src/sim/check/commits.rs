@@ -17,10 +17,6 @@ impl Sim {
         }
         let Some(target_services) = state.spec().map(|spec| service_ids_of(spec)) else { return };
         for kind in [OverrideKind::Maintenance, OverrideKind::Stop] {
-            // The stop of a restart may end with a rename, which restarts the service itself.
-            if kind == OverrideKind::Stop && !state_before.restarts.is_empty() {
-                continue;
-            }
             let services_still_overridden = services_under_override(state, &kind);
             if let Some(service_id) = services_under_override(state_before, &kind).iter().find(|candidate| {
                 target_services.contains(*candidate) && !services_still_overridden.contains(*candidate)
@@ -115,7 +111,11 @@ fn service_ids_of(spec: &Spec) -> BTreeSet<ServiceId> {
 fn services_under_override(state: &State, kind: &OverrideKind) -> BTreeSet<ServiceId> {
     let mut service_ids = BTreeSet::new();
     let Some(spec) = state.spec() else { return service_ids };
-    for entry in state.overrides.values().filter(|entry| entry.kind == *kind) {
+    for (id, entry) in state.overrides.iter().filter(|(_, entry)| entry.kind == *kind) {
+        // The stop of a restart may end with a rename, which restarts the service itself.
+        if state.restarts.iter().any(|restart| restart.override_id == *id) {
+            continue;
+        }
         let OverrideScope::Resource(name) = &entry.scope else { continue };
         for member in spec.primitives_of(name) {
             service_ids.extend(spec.resources.get(member).map(|resource| resource_service_id(member, resource)));
