@@ -44,7 +44,7 @@ mod pair;
 mod properties;
 #[cfg(test)]
 mod races;
-mod rng;
+pub mod rng;
 mod schedule;
 pub mod script;
 mod shrink;

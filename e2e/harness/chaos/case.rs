@@ -2,7 +2,7 @@
 //! `three nodes with PostgreSQL; n3 dies with its devices; change web; repair`.
 
 use super::event::{Event, Service};
-use super::rng::Rng;
+use hafen_sim::rng::Rng;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -80,7 +80,7 @@ impl Setup {
     pub fn random(shape: Shape, rng: &mut Rng) -> Self {
         let mut extras = BTreeSet::new();
         for (extra, _, percent) in Extra::ALL {
-            if rng.below(100) < percent {
+            if rng.index_below(100) < percent {
                 extras.insert(extra);
             }
         }

@@ -1,8 +1,8 @@
 //! What can happen in the life of a cluster, and how often. Nodes are numbered from 0.
 
-use super::rng::Rng;
 use super::schedule::DeviceFault;
 use crate::lab::MAX_NODES;
+use hafen_sim::rng::Rng;
 use std::fmt;
 use std::str::FromStr;
 
@@ -120,15 +120,15 @@ pub enum Event {
 impl Event {
     /// A random one of the events that pass the test.
     pub fn random(rng: &mut Rng, is_possible: impl Fn(Self) -> bool) -> Self {
-        let mut kinds = kinds(rng.next() % 1_000_000);
+        let mut kinds = kinds(rng.next_u64() % 1_000_000);
         for (_, events) in &mut kinds {
             events.retain(|event| is_possible(*event));
         }
         kinds.retain(|(_, events)| !events.is_empty());
-        let mut position = rng.below(kinds.iter().map(|(weight, _)| weight).sum());
+        let mut position = rng.index_below(kinds.iter().map(|(weight, _)| weight).sum());
         for (weight, events) in kinds {
             if position < weight {
-                return rng.pick(&events);
+                return *rng.pick(&events);
             }
             position -= weight;
         }

@@ -24,7 +24,6 @@ mod model;
 mod operator;
 mod records;
 mod report;
-mod rng;
 mod schedule;
 mod status;
 #[cfg(test)]
@@ -39,7 +38,7 @@ pub use machines::install;
 pub use report::{Report, summary};
 pub use violation::{Check, Violation};
 
-use rng::Rng;
+use hafen_sim::rng::Rng;
 use std::time::{Duration, Instant};
 
 /// Plays random events in a new cluster until the time is over, and then a storm.
@@ -80,5 +79,5 @@ pub fn run(case: &Case) -> Result<Report, String> {
 /// A seed from the current time, so that each run is different.
 pub fn fresh_seed() -> u64 {
     let since_1970 = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    Rng::new(since_1970.as_nanos() as u64).next() % 1_000_000
+    Rng::new(since_1970.as_nanos() as u64).next_u64() % 1_000_000
 }

@@ -1,7 +1,7 @@
 //! The faults that the lab can cause, and which of them happen when in a storm: a pure function of a seed.
 
 use super::event::Service;
-use super::rng::Rng;
+use hafen_sim::rng::Rng;
 use std::time::Duration;
 
 const STORM_LENGTH: Duration = Duration::from_secs(45);
@@ -158,18 +158,19 @@ pub fn storm(rng: &mut Rng, nodes: usize, services: &[Service]) -> Vec<PlannedFa
     let mut planned = Vec::new();
     let mut starts_after = Duration::ZERO;
     while starts_after < STORM_LENGTH {
-        let duration = Duration::from_millis(rng.within(FAULT_DURATION_MS)).min(STORM_LENGTH - starts_after);
+        let duration = Duration::from_millis(rng.range(FAULT_DURATION_MS.start, FAULT_DURATION_MS.end))
+            .min(STORM_LENGTH - starts_after);
         planned.push(PlannedFault { starts_after, duration, fault: random_fault(rng, nodes, services) });
-        starts_after += Duration::from_millis(rng.within(FAULT_INTERVAL_MS));
+        starts_after += Duration::from_millis(rng.range(FAULT_INTERVAL_MS.start, FAULT_INTERVAL_MS.end));
     }
     planned
 }
 
 fn random_fault(rng: &mut Rng, nodes: usize, services: &[Service]) -> Fault {
-    let node = rng.below(nodes);
-    let other_node = (node + 1 + rng.below(nodes - 1)) % nodes;
-    let service = rng.pick(services);
-    match rng.below(120) {
+    let node = rng.index_below(nodes);
+    let other_node = (node + 1 + rng.index_below(nodes - 1)) % nodes;
+    let service = *rng.pick(services);
+    match rng.index_below(120) {
         0..=9 => Fault::KillDaemon { node },
         10..=12 => Fault::TerminateDaemon { node },
         13..=19 => Fault::PauseDaemon { node },
@@ -180,14 +181,14 @@ fn random_fault(rng: &mut Rng, nodes: usize, services: &[Service]) -> Fault {
         42..=44 => Fault::ClosePort { node },
         45..=49 => Fault::CutPair { a: node, b: other_node },
         50..=54 => Fault::OneWay { from: node, to: other_node },
-        55..=57 => Fault::LoseNetwork { link: rng.below(2) },
-        58..=62 => Fault::PacketLoss { node, percent: rng.pick(&[5, 20, 50, 80]) },
-        63..=66 => Fault::Rate { node, kbit: rng.pick(&[64, 256, 2_000]) },
-        67..=71 => Fault::Delay { node, ms: rng.pick(&[20, 100, 400]), jitter_ms: rng.pick(&[10, 100, 500]) },
-        72..=76 => Fault::Clock { node, seconds: rng.pick(&[-86_400, -3_600, -5, 5, 3_600, 86_400, 40_000_000]) },
+        55..=57 => Fault::LoseNetwork { link: rng.index_below(2) },
+        58..=62 => Fault::PacketLoss { node, percent: *rng.pick(&[5, 20, 50, 80]) },
+        63..=66 => Fault::Rate { node, kbit: *rng.pick(&[64, 256, 2_000]) },
+        67..=71 => Fault::Delay { node, ms: *rng.pick(&[20, 100, 400]), jitter_ms: *rng.pick(&[10, 100, 500]) },
+        72..=76 => Fault::Clock { node, seconds: *rng.pick(&[-86_400, -3_600, -5, 5, 3_600, 86_400, 40_000_000]) },
         77..=84 => Fault::Devices {
-            devices: rng.pick(&[Devices::First, Devices::Second, Devices::Both]),
-            behaviour: rng.pick(&[DeviceFault::Fails, DeviceFault::Hangs, DeviceFault::Sticks, DeviceFault::Late]),
+            devices: *rng.pick(&[Devices::First, Devices::Second, Devices::Both]),
+            behaviour: *rng.pick(&[DeviceFault::Fails, DeviceFault::Hangs, DeviceFault::Sticks, DeviceFault::Late]),
         },
         85..=88 => Fault::KillService { service },
         89..=91 => Fault::NoAgents { node },
@@ -195,11 +196,11 @@ fn random_fault(rng: &mut Rng, nodes: usize, services: &[Service]) -> Fault {
         98..=101 => Fault::RemoveAddress { service },
         102..=106 => Fault::SlowDisk { node },
         107..=109 => Fault::DrainDaemon { node },
-        110..=111 => Fault::AllClocks { seconds: rng.pick(&[-21_600, 21_600]) },
+        110..=111 => Fault::AllClocks { seconds: *rng.pick(&[-21_600, 21_600]) },
         _ => Fault::Agent {
             service,
-            action: rng.pick(&[AgentAction::Start, AgentAction::Stop, AgentAction::Monitor, AgentAction::Promote]),
-            behaviour: rng.pick(&[AgentFault::Fails, AgentFault::Hangs, AgentFault::Slow]),
+            action: *rng.pick(&[AgentAction::Start, AgentAction::Stop, AgentAction::Monitor, AgentAction::Promote]),
+            behaviour: *rng.pick(&[AgentFault::Fails, AgentFault::Hangs, AgentFault::Slow]),
         },
     }
 }

@@ -3,7 +3,7 @@
 use super::case::{Case, Setup, Shape};
 use super::event::{Event, Service};
 use super::model::{Expectation, Locations, Model};
-use super::rng::Rng;
+use hafen_sim::rng::Rng;
 use std::collections::BTreeSet;
 
 /// `web` and the database are on n1, and the other services on n2.

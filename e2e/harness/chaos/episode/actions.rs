@@ -7,12 +7,12 @@ use crate::chaos::machines;
 use crate::chaos::manifests;
 use crate::chaos::model::{Definitions, Locations};
 use crate::chaos::operator::{Patience, Plan, Reply};
-use crate::chaos::rng::Rng;
 use crate::chaos::schedule::{AgentAction, AgentFault, Fault, storm};
 use crate::chaos::status;
 use crate::chaos::violation::Finding;
 use crate::chaos::writes::WriteOutcome;
 use crate::lab::Node;
+use hafen_sim::rng::Rng;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -235,9 +235,9 @@ impl<'c> Episode<'c> {
         std::thread::scope(|scope| {
             let fault_thread = scope.spawn(|| faults.run(&planned_faults));
             while !fault_thread.is_finished() {
-                let (node, service) = (rng.pick(&lab.nodes()), rng.pick(&services));
-                let other_node = rng.below(lab.nodes().len());
-                let command = match rng.below(20) {
+                let (node, service) = (*rng.pick(&lab.nodes()), *rng.pick(&services));
+                let other_node = rng.index_below(lab.nodes().len());
+                let command = match rng.index_below(20) {
                     0..=6 => None,
                     7..=9 => Some(Command::Drain(other_node)),
                     10..=13 => Some(Command::Undrain(other_node)),
