@@ -72,6 +72,7 @@ libxml2-utils:/usr/bin/xmllint
 qemu-system-x86:/usr/bin/qemu-system-x86_64
 qemu-utils:/usr/bin/qemu-img
 xorriso:/usr/bin/xorrisofs
+spin:/usr/bin/spin
 "
 DATABASE_PACKAGES="
 bc:/usr/bin/bc

@@ -5,6 +5,7 @@ mod bmc;
 mod ci;
 mod entry_points;
 mod manual;
+mod models;
 mod new_cluster;
 mod playground;
 mod portable;
