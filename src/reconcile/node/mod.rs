@@ -30,6 +30,7 @@ use crate::pair::{TieBreaker, TieBreakerInputs};
 use crate::probes::ProbeTracker;
 use crate::probes::reprobes::Reprobes;
 use crate::proposals::ProposalTag;
+use crate::replication::outlived_replicas::OutlivedReplicas;
 use crate::replication::positions::PositionCommands;
 use crate::replication::sync::SyncCommands;
 use crate::retired::Retirement;
@@ -65,6 +66,7 @@ pub struct Node {
     sync_commands: SyncCommands,
     position_commands: PositionCommands,
     late_replicas: LateReplicas,
+    outlived_replicas: OutlivedReplicas,
     guests: GuestScheduler,
     observations: ObservationReporter,
 
@@ -112,6 +114,7 @@ impl Node {
             sync_commands: SyncCommands::default(),
             position_commands: PositionCommands::default(),
             late_replicas: LateReplicas::new(log_current_until),
+            outlived_replicas: OutlivedReplicas::default(),
             guests: GuestScheduler::default(),
             observations: ObservationReporter::default(),
             fence_executor: FenceExecutor::default(),
@@ -216,6 +219,7 @@ impl Node {
         self.address_lifetimes.run(&self.cx, self.lease.renewed_at(), &mut self.out);
         self.run_tie_breaker();
         self.outdate_late_replicas();
+        self.outlived_replicas.run(&self.cx, &mut self.out);
 
         if self.cx.is_boot_fenced() {
             self.fenced_boot.log_fencing_once(&mut self.out);

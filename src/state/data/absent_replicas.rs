@@ -34,7 +34,8 @@ impl State {
     }
 
     /// Called for a node that has rebooted unnoticed. If a quorum had remained, it would have become suspect within
-    /// seconds. So either it was away only briefly, or its primaries have lost their power or their quorum too.
+    /// seconds. So either it was away only briefly, or its primaries have lost their power or their quorum too. A
+    /// node that has heard the primary outlive the replica says so with `OutdateReplica`.
     pub(crate) fn review_replicas_after_reboot(&mut self, ctx: &mut ApplyContext<'_>, node: &NodeId) {
         if !self.has(Feature::RebootedReplicasStayInSync) {
             return;

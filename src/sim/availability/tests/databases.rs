@@ -59,3 +59,31 @@ fn after_a_cold_start_the_replica_replaces_a_missing_primary_that_cannot_have_co
         });
     }
 }
+
+/// The witness has heard the primary after the replica's last heartbeat, so the replica lacks writes.
+#[test]
+fn a_replica_that_lost_its_power_before_its_primary_is_not_promoted() {
+    let settled = settled_sim(ClusterKind::Witness.spec_with_database(), |_| {});
+    let host = primary(&settled).unwrap();
+    for_each_seed(&settled, 12, |sim, rng| {
+        // A device that reads "off" would make the node suspect at once.
+        break_devices(sim, 1 - host, 20_000);
+        sim.inject_fault(Fault::PowerCut { host: 1 - host, duration_ms: *rng.pick(&[1_500, 3_000, 20_000]) });
+        run_for(sim, 1_200);
+        sim.power_off_permanently(host);
+        run_for(sim, 60_000);
+        assert_eq!(primary(sim), None);
+    });
+}
+
+#[test]
+fn a_replica_that_lost_its_power_together_with_its_primary_is_promoted() {
+    let settled = settled_sim(ClusterKind::Witness.spec_with_database(), |_| {});
+    let host = primary(&settled).unwrap();
+    for_each_seed(&settled, 12, |sim, rng| {
+        sim.inject_fault(Fault::PowerCut { host: 1 - host, duration_ms: *rng.pick(&[1_500, 3_000, 20_000]) });
+        sim.power_off_permanently(host);
+        run_for(sim, 60_000);
+        assert_eq!(primary(sim), Some(1 - host));
+    });
+}
