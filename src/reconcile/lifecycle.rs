@@ -8,8 +8,11 @@ use crate::output::Output;
 use crate::problems::LocalProblem;
 use crate::proposals::ProposalTag;
 use hafen_model::BootId;
-use hafen_plan::StepKind;
-use hafen_state::{Command, Membership, OverrideKind, OverrideScope, Phase, Refusal, STOPPED_DAEMON_ACTOR};
+use hafen_plan::{Graph, InstanceVerdict, StepKind};
+use hafen_state::{
+    Claim, ClaimKey, Command, Membership, OverrideKind, OverrideScope, Phase, Refusal, STOPPED_DAEMON_ACTOR,
+};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long the log may refuse this daemon's `Join` command before that is shown as a problem. A short refusal is
@@ -20,7 +23,7 @@ const PROPOSED_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that is leaving without a quorum exits after this time, although its claims cannot be released.
 const LEAVE_TIMEOUT_WITHOUT_QUORUM: Duration = Duration::from_secs(30);
 /// A node that is leaving with a quorum exits anyway when its drain has stood still for this long. Its remaining claims
-/// are stuck then, for example because a stop failed. A host that shuts down cannot wait for an operator.
+/// are stuck then, for a reason that the plan does not show. A host that shuts down cannot wait for an operator.
 const STUCK_LEAVE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a leader that is shutting down may stay after it has released all its claims. It waits until its services
 /// run elsewhere, because an election would delay their start.
@@ -211,7 +214,9 @@ impl Lifecycle {
         {
             return true;
         }
-        cx.elapsed(self.last_busy_at.max(leaving_since)) > STUCK_LEAVE_TIMEOUT
+        let is_drain_over = !cx.does_host_stay_up && !cx.is_isolated() && has_only_services_that_stay(cx);
+        let timeout = if is_drain_over { BLOCKED_DRAIN_TIMEOUT } else { STUCK_LEAVE_TIMEOUT };
+        cx.elapsed(self.last_busy_at.max(leaving_since)) > timeout
     }
 
     pub fn request_restart(&mut self, now: Duration) {
@@ -284,10 +289,35 @@ fn has_immovable_services(cx: &Context) -> bool {
     if !cx.state.awaited_monitors.is_empty() {
         return false;
     }
-    cx.local_claims().any(|(key, claim)| {
-        cx.state.is_unmanaged_on(&key.instance.resource, cx.node())
-            || claim.failure.as_ref().is_some_and(|failure| failure.blocked)
-    })
+    cx.local_claims().any(|(key, claim)| is_immovable(cx, key, claim))
+}
+
+fn is_immovable(cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
+    cx.state.is_unmanaged_on(&key.instance.resource, cx.node())
+        || claim.failure.as_ref().is_some_and(|failure| failure.blocked)
+}
+
+/// Whether only immovable services are left on this node, and those whose stops they block.
+fn has_only_services_that_stay(cx: &Context) -> bool {
+    has_immovable_services(cx)
+        && cx.local_claims().all(|(key, claim)| is_immovable(cx, key, claim) || is_stop_blocked(&cx.graph, key))
+}
+
+/// Whether only an operator can unblock the stop of this claim, or a step before it.
+fn is_stop_blocked(graph: &Graph, key: &ClaimKey) -> bool {
+    let mut unvisited = Vec::from_iter(
+        graph.steps().filter(|step| step.key == *key && step.kind.counts_as_stop_or_demote(&StepKind::Stop)),
+    );
+    let mut visited = BTreeSet::new();
+    while let Some(step) = unvisited.pop() {
+        if matches!(graph.blocked(step), Some(InstanceVerdict::Blocked(_))) {
+            return true;
+        }
+        if visited.insert((&step.kind, &step.key)) {
+            unvisited.extend(graph.predecessors_of(step));
+        }
+    }
+    false
 }
 
 fn is_another_node_stopping(cx: &Context) -> bool {

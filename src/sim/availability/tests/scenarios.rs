@@ -246,6 +246,37 @@ fn a_cold_start_does_not_wait_for_a_node_that_reads_off() {
 }
 
 #[test]
+fn a_shutdown_does_not_wait_for_what_a_maintenance_keeps_on_the_node() {
+    let mut spec = ClusterKind::ThreeNodes.spec();
+    for resource in ["batch", "spool"] {
+        spec.add_resource(resource);
+        spec.add_location(resource, NODES[0], Strength::Preferred, 1_000);
+    }
+    spec.add_order("spool", "batch");
+    let settled = settled_cluster(spec, |_| {});
+    let host = settled.answering_host(&settled.spec, &"batch".into()).unwrap();
+    for scope in [
+        OverrideScope::Resource("spool".into()),
+        OverrideScope::Resource("batch".into()),
+        OverrideScope::Node(NODES[host].into()),
+        OverrideScope::Cluster,
+    ] {
+        let mut sim = settled.clone();
+        let kind = OverrideKind::Maintenance;
+        sim.inject_fault(Fault::Override { scope: scope.clone(), kind, duration_ms: FOREVER_MS });
+        run_for(&mut sim, 3_000);
+        sim.inject_fault(Fault::LeaveRequested { host });
+        let deadline_ms = sim.now_ms + 20_000;
+        while sim.hosts[host].daemon.is_some() {
+            assert!(sim.now_ms < deadline_ms, "the shutdown waits for {scope}");
+            run_for(&mut sim, 100);
+        }
+        let has_kept_service = sim.newest_state().claim_on(&SERVICES[host].into(), &NODES[host].into()).is_some();
+        assert_eq!(has_kept_service, !matches!(scope, OverrideScope::Resource(_)), "{scope}");
+    }
+}
+
+#[test]
 fn a_refused_switch_on_is_repeated() {
     for_each_node(ClusterKind::ThreeNodes.spec(), |clients, host| {
         clients.sim.hosts[host].refuses_on_until_ms = clients.sim.now_ms + 20_000;
