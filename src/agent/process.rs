@@ -109,6 +109,11 @@ enum SpawnError {
 
 /// Runs a program until it ends or its time is up.
 pub async fn run(program: Program) -> ProgramResult {
+    run_until(program, std::future::pending()).await
+}
+
+/// Like [`run`], but the program's time is also up when `cancelled` completes.
+pub(crate) async fn run_until(program: Program, cancelled: impl Future<Output = ()>) -> ProgramResult {
     let timeout = program.timeout;
     let mut captured = CapturedOutput::new(program.capture);
     let stdin_text = program.stdin.clone();
@@ -126,7 +131,11 @@ pub async fn run(program: Program) -> ProgramResult {
     if let Some(stdin_text) = stdin_text {
         feed_stdin(&mut child, stdin_text);
     }
-    if wait_for_exit(&pidfd, &mut pipe, &mut captured, timeout).await == WaitOutcome::TimedOut {
+    let outcome = tokio::select! {
+        outcome = wait_for_exit(&pidfd, &mut pipe, &mut captured, timeout) => outcome,
+        () = cancelled => WaitOutcome::TimedOut,
+    };
+    if outcome == WaitOutcome::TimedOut {
         // List the descendants before the program is killed. While the program lives, it adopts their orphans
         // (PR_SET_CHILD_SUBREAPER). Once it is dead, they get another parent, and nothing shows where they came from.
         let descendants = child.id().map(|pid| descendants_of(&[pid as i32])).unwrap_or_default();

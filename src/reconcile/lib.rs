@@ -249,6 +249,7 @@ pub enum Effect {
         instance: InstanceId,
     },
     /// Fence the node `target`: switch it off with all these devices, then read the power state from each device.
+    /// Give that up as soon as the log has ended the attempt.
     Fence {
         attempt: AttemptId,
         target: NodeId,

@@ -33,9 +33,6 @@ pub fn recognize(finding: &Finding, event: Event, model: &Model, had_election: b
             Event::Command(Command::Move(..) | Command::Drain(_)),
         ) => text.contains("an earlier start").then_some(KnownViolation::OldFailureRefusesMove),
         (Finding::StaysRefused, _) => Some(KnownViolation::FetchedCommitStaysRefused),
-        (Finding::SwitchedOff { node }, Event::Repair) => {
-            model.is_confirmed_off(*node).then_some(KnownViolation::FencingOutlivesEvidence)
-        }
         (Finding::TimedOut { .. }, Event::Command(_)) => has_cut_link.then_some(KnownViolation::NodeJudgesByOwnLinks),
         (Finding::HealthyBesideFault { node }, _) => {
             let is_cut_elsewhere = matches!(model.fault, Some(LastingFault::LinkCut(a, b)) if a != *node && b != *node);

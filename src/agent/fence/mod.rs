@@ -28,6 +28,7 @@ use session::FenceAgentSession;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
 
 /// A request to one fencing device to switch one node off or on, or to read its power state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,16 +89,18 @@ pub struct FenceReport {
 }
 
 /// Carries out a fencing request. This may run the fence agent several times, to retry and to verify the power state.
+/// A request that is cancelled ends as if it had timed out.
 pub(super) async fn run(
     request: FenceAgentRequest,
     catalogue: &Catalogue,
     journal: &Arc<OperationJournal>,
     key_file: &Path,
     off_readings: &OffReadings,
+    cancellation: &CancellationToken,
 ) -> FenceReport {
     let started_at = Instant::now();
     if request.device.agent == redfish::AGENT_NAME {
-        return run_redfish(request, started_at, key_file).await;
+        return run_redfish(request, started_at, key_file, cancellation).await;
     }
     let mut session = match FenceAgentSession::prepare(&request, catalogue, journal.clone(), key_file).await {
         Ok(session) => session,
@@ -108,8 +111,9 @@ pub(super) async fn run(
         }
     };
     if request.action == FenceAgentAction::Off {
-        tokio::time::sleep(request.device.delay).await;
+        cancellation.run_until_cancelled(tokio::time::sleep(request.device.delay)).await;
     }
+    session.cancellation = cancellation.clone();
     session.deadline = Instant::now() + request.timeout;
     let reading = match request.action {
         FenceAgentAction::Off => session.power_off(off_readings.has_recent_reading(&request, Instant::now())).await,
@@ -124,14 +128,22 @@ pub(super) async fn run(
 
 /// Carries out a request with the built-in Redfish client. Unlike an agent's process, an HTTP request cannot outlive
 /// the daemon, so it needs no entry in the operation journal.
-async fn run_redfish(request: FenceAgentRequest, started_at: Instant, key_file: &Path) -> FenceReport {
+async fn run_redfish(
+    request: FenceAgentRequest,
+    started_at: Instant,
+    key_file: &Path,
+    cancellation: &CancellationToken,
+) -> FenceReport {
     let (reading, output) = match secrets::decrypt_all(&request.device.secrets, key_file) {
         Err(error) => (FenceError::Secret(error).into(), String::new()),
         Ok(secrets) => {
-            if request.action == FenceAgentAction::Off {
-                tokio::time::sleep(request.device.delay).await;
-            }
-            redfish::run(&request, &secrets).await
+            let exchange = async {
+                if request.action == FenceAgentAction::Off {
+                    tokio::time::sleep(request.device.delay).await;
+                }
+                redfish::run(&request, &secrets).await
+            };
+            cancellation.run_until_cancelled(exchange).await.unwrap_or((FenceDeviceResult::TimedOut, String::new()))
         }
     };
     log_result(&request, &reading, started_at);

@@ -15,6 +15,7 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
 /// Pause between a failed run of a fence agent and its retry. Some BMCs allow one session at a time and need this long
@@ -44,6 +45,8 @@ pub(super) struct FenceAgentSession<'a> {
     /// The secrets to remove from the output.
     redacted_values: Vec<Zeroizing<String>>,
     pub deadline: Instant,
+    /// Ends the request as its deadline does.
+    pub cancellation: CancellationToken,
     pub output: String,
     /// The output of the fence agent's most recent run, with secrets redacted.
     last_output: String,
@@ -82,6 +85,7 @@ impl<'a> FenceAgentSession<'a> {
             stdin_parameters,
             redacted_values,
             deadline,
+            cancellation: CancellationToken::new(),
             output: String::new(),
             last_output: String::new(),
         })
@@ -144,6 +148,8 @@ impl<'a> FenceAgentSession<'a> {
                 );
             }
         }
+        // The machine may have resumed its services, so it must be switched off even if the request is cancelled.
+        self.cancellation = CancellationToken::new();
         let verify_deadline = Instant::now() + POWER_CHANGE_TIMEOUT;
         while self.read_power().await != FenceDeviceResult::PoweredOn {
             if Instant::now() >= verify_deadline.min(self.deadline) {
@@ -212,7 +218,7 @@ impl<'a> FenceAgentSession<'a> {
     /// Runs the agent with one action, without a retry, and appends its output to `self.output`.
     async fn run_agent_once(&mut self, action: FenceAgentAction) -> ExecStatus {
         let time_left = self.deadline.saturating_duration_since(Instant::now());
-        if time_left.is_zero() {
+        if time_left.is_zero() || self.cancellation.is_cancelled() {
             return ExecStatus::TimedOut;
         }
         let operation = JournalledOperation::Fence {
@@ -231,7 +237,7 @@ impl<'a> FenceAgentSession<'a> {
                 return ExecStatus::NotRun;
             }
         };
-        let ProgramResult { status, output, unkillable_child, .. } = process::run(Program {
+        let program = Program {
             path: self.agent_path.clone(),
             args: Vec::new(),
             env: environment(self.request),
@@ -241,8 +247,9 @@ impl<'a> FenceAgentSession<'a> {
             cgroup: None,
             mount_namespace: None,
             journal_file,
-        })
-        .await;
+        };
+        let ProgramResult { status, output, unkillable_child, .. } =
+            process::run_until(program, self.cancellation.cancelled()).await;
         if let Some(journal_entry) = journal_entry {
             journal_entry.remove_after_process_exit(unkillable_child);
         }

@@ -74,9 +74,18 @@ fn request_for_n2(action: FenceAgentAction) -> FenceAgentRequest {
 }
 
 async fn run_request(dir: &Path, request: FenceAgentRequest, off_readings: &OffReadings) -> FenceReport {
+    run_cancellable(dir, request, off_readings, &CancellationToken::new()).await
+}
+
+async fn run_cancellable(
+    dir: &Path,
+    request: FenceAgentRequest,
+    off_readings: &OffReadings,
+    cancellation: &CancellationToken,
+) -> FenceReport {
     let catalogue = Catalogue::new("/usr/lib/ocf".into(), vec![dir.into(), "/usr/sbin".into()]);
     let journal = Arc::new(OperationJournal::open(dir.join("journal")).unwrap());
-    run(request, &catalogue, &journal, Path::new("/nowhere/age.key"), off_readings).await
+    run(request, &catalogue, &journal, Path::new("/nowhere/age.key"), off_readings, cancellation).await
 }
 
 /// A run of the agent that has exited with 1, and has printed `message` as its error.
@@ -338,4 +347,40 @@ fn an_agent_drops_its_own_timeouts_unless_the_manifest_sets_one() {
     assert_eq!(*build_stdin(&request, Some(&metadata), &DecryptedSecrets::new()).unwrap(), "login_timeout=9\n");
     request.device.params = [("port".into(), "7".into())].into();
     assert_eq!(*build_stdin(&request, None, &DecryptedSecrets::new()).unwrap(), "nodename=n2\nport=7\n");
+}
+
+/// Sends `off` to an agent that hangs until the file `cancelled` exists, and cancels the request meanwhile.
+async fn cancel_hanging_off(dir: &Path, off_script: &str) -> FenceDeviceResult {
+    write_agent(
+        dir,
+        &format!("touch $D/hangs; until [ -e $D/cancelled ]; do sleep 0.05; done; {off_script}"),
+        ALL_ACTIONS,
+    );
+    let request = FenceAgentRequest { timeout: Duration::from_secs(3600), ..request_for_n2(FenceAgentAction::Off) };
+    let cancellation = CancellationToken::new();
+    let cancel = async {
+        while !dir.join("hangs").exists() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        cancellation.cancel();
+        fs::write(dir.join("cancelled"), "").unwrap();
+    };
+    let off_readings = OffReadings::default();
+    let (report, ()) = tokio::join!(run_cancellable(dir, request, &off_readings, &cancellation), cancel);
+    report.reading
+}
+
+#[tokio::test]
+async fn a_cancelled_request_ends_its_agent_and_repeats_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(cancel_hanging_off(dir.path(), "sleep 60; touch $D/isoff").await, FenceDeviceResult::TimedOut);
+    assert!(!dir.path().join("isoff").exists());
+    assert_eq!(fs::read_to_string(dir.path().join("log")).unwrap(), "status n2\noff n2\n");
+}
+
+#[tokio::test]
+async fn a_cancelled_request_still_switches_off_a_machine_that_it_has_woken_up() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("isoff"), "").unwrap();
+    assert_eq!(cancel_hanging_off(dir.path(), "touch $D/isoff").await, FenceDeviceResult::PoweredOff);
 }

@@ -6,6 +6,7 @@
 //! that an intended end is never reported as a death.
 //!
 //! Invariants: an action that has begun runs to its end or its time-out, even if the caller stops waiting for it.
+//! Only the `off` of a fencing device does not.
 
 mod action_secrets;
 mod config;
@@ -206,10 +207,22 @@ impl AgentRunner {
     }
 
     /// Sends a request to a fencing device. Like [`Self::run`], it goes on if the caller stops waiting.
+    ///
+    /// Dropping the future ends an `off`, which could otherwise hit a later boot of the node.
     pub async fn fence(&self, request: FenceAgentRequest) -> FenceReport {
         let inner = self.inner.clone();
+        let cancellation = tokio_util::sync::CancellationToken::new();
+        let _guard = (request.action == fence::FenceAgentAction::Off).then(|| cancellation.clone().drop_guard());
         let task = tokio::spawn(async move {
-            fence::run(request, &inner.catalogue, &inner.journal, &inner.config.key_file, &inner.off_readings).await
+            fence::run(
+                request,
+                &inner.catalogue,
+                &inner.journal,
+                &inner.config.key_file,
+                &inner.off_readings,
+                &cancellation,
+            )
+            .await
         });
         task.await.unwrap_or_else(|error| FenceReport {
             reading: fence::FenceDeviceResult::Failed(format!("internal error while running the agent: {error}")),

@@ -117,7 +117,14 @@ impl EffectExecutor {
                 tracing::warn!(attempt = attempt.0, node = %target, "fencing");
                 let executor = self.clone();
                 self.spawn_for_event(async move {
-                    let outcome = executor.switch_off(&target, &devices, timeout).await;
+                    let mut states = executor.log.watch_state();
+                    let outcome = tokio::select! {
+                        biased;
+                        Ok(_) = states.wait_for(|state| !state.is_fence_attempt_open(attempt)) => {
+                            FenceOutcome::Unknown("the attempt was cancelled".to_owned())
+                        }
+                        outcome = executor.switch_off(&target, &devices, timeout) => outcome,
+                    };
                     tracing::warn!(attempt = attempt.0, node = %target, ?outcome, "fencing finished");
                     NodeEvent::FenceFinished { attempt, outcome }
                 });

@@ -60,8 +60,6 @@ pub enum KnownViolation {
     FailedStopOfOldNameIsLeftAlone,
     /// A fetched commit that was refused for a lost node stays refused after its return.
     FetchedCommitStaysRefused,
-    /// A fencing attempt goes on after the node was confirmed off, and hits its next boot.
-    FencingOutlivesEvidence,
     /// Beside a cut link, one node calls the cluster healthy, and the commands of another wait for services that run.
     NodeJudgesByOwnLinks,
 }
@@ -92,10 +90,6 @@ impl KnownViolation {
         (
             Self::FetchedCommitStaysRefused,
             "three nodes with a source; n3 dies with its devices; change the address of web; repair",
-        ),
-        (
-            Self::FencingOutlivesEvidence,
-            "three nodes with power-off; n3 dies, and its devices hang; confirm n3; repair",
         ),
         (Self::NodeJudgesByOwnLinks, "three nodes; n2 loses its links to n3"),
     ];

@@ -26,6 +26,12 @@ const FENCE_EXECUTOR_LOST_REASON: &str = "the node that ran the fence agent was 
 const FENCE_DEADLINE_PASSED_REASON: &str = "the attempt timed out";
 
 impl State {
+    /// Whether a node may still be switched off for this attempt. Once the attempt has ended, the node may be back with
+    /// another boot, and nobody would switch it on again.
+    pub fn is_fence_attempt_open(&self, attempt_id: AttemptId) -> bool {
+        self.attempts.get(&attempt_id).is_some_and(|attempt| attempt.outcome.is_none())
+    }
+
     /// The error with which the fencing of a lost node has failed. It stays the answer while hafen tries a level again,
     /// but not while hafen tries a level for the first time.
     pub fn fencing_error(&self, node: &NodeId) -> Option<&str> {

@@ -20,6 +20,17 @@ fn every_known_violation_of_real_daemons_still_occurs() {
 }
 
 #[track_caller]
+fn assert_no_violation(case: &str) {
+    let report = chaos::run(&case.parse().unwrap()).unwrap();
+    assert!(report.violations.iter().all(|violation| violation.known.is_some()), "{report}");
+}
+
+#[test]
+fn a_fencing_attempt_ends_when_its_node_is_confirmed_off() {
+    assert_no_violation("three nodes with power-off; n3 dies, and its devices hang; confirm n3; repair");
+}
+
+#[track_caller]
 fn assert_fires(episode: &mut Episode<'_>, event: &str, expected: &[Check]) {
     let violations = episode.play(event.parse().unwrap());
     for check in expected {
