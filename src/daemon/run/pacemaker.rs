@@ -1,14 +1,15 @@
 //! Keeps each resource in maintenance while a Pacemaker manages it, because both would start it.
 //!
-//! Invariant: such a maintenance ends only when every node that is not fenced has answered that its Pacemaker does not.
+//! Invariant: such a maintenance ends only when every online node has answered that its Pacemaker does not. Any other
+//! node cannot answer, and begins the maintenance again when it returns.
 
 use crate::peer::{self, PeerCall, PeerMethod};
 use crate::shared::Daemon;
 use crate::tasks::sleep_until_next_poll;
-use hafen_model::{OverrideId, ResourceId};
+use hafen_model::{NodeId, OverrideId, ResourceId, Spec};
 use hafen_pacemaker::ManagedServices;
 use hafen_state::port::Log;
-use hafen_state::{Command, Membership, OverrideKind, OverrideScope, PACEMAKER_ACTOR, State};
+use hafen_state::{Command, OverrideKind, OverrideScope, PACEMAKER_ACTOR, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,12 +50,16 @@ pub(crate) async fn watch(daemon: Arc<Daemon>) {
         {
             tracing::debug!(why = error.to_string(), "failed to change the maintenance for Pacemaker's resources");
         }
-        // A commit or the end of a maintenance can hand a resource to hafen.
         tokio::select! {
             () = sleep_until_next_poll(CHECK_INTERVAL) => {}
-            Ok(_) = states.wait_for(|next| next.target != state.target || next.overrides != state.overrides) => {}
+            Ok(_) = states.wait_for(|next| needs_new_check(&state, next, &daemon.node_config().name)) => {}
         }
     }
+}
+
+/// A commit or the end of a maintenance can hand a resource to hafen, and so can the absence of this node.
+fn needs_new_check(state: &State, next: &State, node: &NodeId) -> bool {
+    next.target != state.target || next.overrides != state.overrides || next.is_online(node) != state.is_online(node)
 }
 
 async fn commands_to_begin_maintenance(daemon: &Daemon, state: &State) -> Vec<Command> {
@@ -92,14 +97,35 @@ async fn commands_to_end_maintenance(daemon: &Daemon, state: &State) -> Vec<Comm
     maintenances.into_iter().map(|(id, _)| Command::ClearOverride { id, by: PACEMAKER_ACTOR.into() }).collect()
 }
 
-/// The resources that any node's Pacemaker manages. None if that is unknown.
+/// The resources that any online node's Pacemaker manages. None if that is unknown.
 async fn find_on_all_nodes(daemon: &Daemon, state: &State) -> Option<BTreeSet<ResourceId>> {
     let spec = state.spec()?;
     let mut managed = BTreeSet::new();
-    for name in spec.resource_nodes() {
-        if state.nodes.get(name).is_none_or(|node| node.membership != Membership::Fenced) {
-            managed.extend(peer::ask::<ListPacemakerServices>(daemon, name, &()).await.ok()?.ok()?.find_in(spec));
-        }
+    for name in nodes_to_ask(spec, state) {
+        managed.extend(peer::ask::<ListPacemakerServices>(daemon, name, &()).await.ok()?.ok()?.find_in(spec));
     }
     Some(managed)
+}
+
+fn nodes_to_ask<'a>(spec: &'a Spec, state: &State) -> Vec<&'a NodeId> {
+    spec.resource_nodes().filter(|name| state.is_online(name)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hafen_state::Membership;
+    use hafen_state::testing::TestCluster;
+
+    #[test]
+    fn a_node_that_is_away_is_not_asked_and_checks_for_itself_when_it_returns() {
+        let cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        for membership in [Membership::Left, Membership::Suspect, Membership::Fenced] {
+            let mut state = cluster.state.clone();
+            state.nodes.get_mut("n3").unwrap().membership = membership;
+            assert_eq!(nodes_to_ask(&cluster.spec, &state), [&NodeId::new("n1"), &NodeId::new("n2")]);
+            assert!(needs_new_check(&state, &cluster.state, &"n3".into()));
+            assert!(!needs_new_check(&state, &cluster.state, &"n1".into()));
+        }
+    }
 }

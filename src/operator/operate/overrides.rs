@@ -149,7 +149,7 @@ impl OverrideRequest<'_> {
         if self.state.overrides_of(&scope).any(|(_, other)| other.by == PACEMAKER_ACTOR) {
             return Err(ApiError::refused(format!("Pacemaker manages {scope} too"))
                 .hint("the maintenance ends by itself after `crm_attribute --name maintenance-mode --update true`")
-                .hint("that needs an answer from every node; without one, replace it by `hafen maintenance on --resource`, and end that"));
+                .hint("that needs an answer from every online node; without one, replace it by `hafen maintenance on --resource`, and end that"));
         }
         let result = self.prepare_clearing_overrides(format!("{scope} is not in maintenance"), |other_scope, kind| {
             *other_scope == scope && *kind == OverrideKind::Maintenance
