@@ -11,13 +11,14 @@
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
 use crate::pacemaker::quirks::{Quirk, Quirks};
 use crate::pacemaker::remote::RemoteNodeAccess;
-use crate::place::context::PlanContext;
+use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::reasons::override_reason;
 use crate::place::score::has_other_eligible_node;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{FenceWhen, NodeDefinition, NodeId, NodeRole, QuorumLoss, Reason, ResourceId, Spec};
 use hafen_state::{
-    ClaimFailure, Membership, NodeState, Override, OverrideKind, OverrideScope, State, StateOrigin, is_watchdog,
+    ClaimFailure, ClaimKey, Membership, NodeState, Override, OverrideKind, OverrideScope, State, StateOrigin,
+    is_watchdog,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -483,7 +484,36 @@ fn failures_needing_fencing(ctx: &PlanContext<'_>) -> BTreeMap<NodeIdx, String> 
             }
         }
     }
+    for live_claim in &ctx.orphan_claims {
+        let ClaimKey { instance, node } = live_claim.key;
+        if let Some(failure) = &live_claim.claim.failure
+            && failure.fence
+            && !failure.blocked
+            && !ctx.state.is_unmanaged_in_spec(ctx.spec, &instance.resource, node)
+            && has_successor_for_other_node(ctx, live_claim)
+        {
+            failures.entry(live_claim.node).or_insert_with(|| format!("{instance}: {}", failure.text));
+        }
+    }
     failures
+}
+
+/// Whether a resource that another node may run waits for the end of this claim of a removed resource. It is the same
+/// service under a new name, or its replacement.
+fn has_successor_for_other_node(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> bool {
+    let old_name = &live_claim.key.instance.resource;
+    let Some(definition) = ctx.state.definitions.get(&live_claim.claim.definition) else { return false };
+    for (resource, resource_info) in ctx.resources.iter_enumerated() {
+        let mut replacements = ctx.state.replacements.iter();
+        let is_successor = ctx.spec.is_same_service(&definition.resource, resource_info.spec)
+            || replacements.any(|replacement| {
+                replacement.removed.contains(old_name) && replacement.added.contains(resource_info.id)
+            });
+        if is_successor && ctx.justifies_fencing(resource) && has_other_eligible_node(ctx, resource, live_claim.node) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Applies `onFail: Standby`: the node gets no instances until the failure is cleaned up or expires.

@@ -7,7 +7,7 @@
 mod excuses;
 mod faults;
 
-pub use excuses::{Ties, knows_service, tied_resources};
+pub use excuses::knows_service;
 pub use faults::HICCUP_MS;
 
 use crate::known_violations::Finding;

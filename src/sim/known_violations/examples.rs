@@ -1,10 +1,9 @@
 //! The examples of known violations that need a cluster which the crossing does not have.
 
 use super::KnownViolation;
-use crate::commits::{ManifestChange, with_replication};
 use crate::faults::Fault;
 use crate::schedule::{FIRST_FAULT_MS, PlannedFault, Schedule};
-use hafen_model::{Replication, Spec, Strength};
+use hafen_model::{Spec, Strength};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -13,7 +12,6 @@ type Example = (KnownViolation, fn() -> Schedule);
 pub const SCHEDULE_EXAMPLES: &[Example] = &[
     (KnownViolation::ShortLeaseKeepsLeaderThatMissesNode, cut_links_with_short_leases),
     (KnownViolation::DeafBootKeepsEarlierClaims, reboot_into_deafness),
-    (KnownViolation::FailedStopOfOldNameIsLeftAlone, rename_with_failing_stop),
 ];
 
 /// Three nodes that have only watchdogs, and a service each.
@@ -36,20 +34,6 @@ fn reboot_into_deafness() -> Schedule {
         Fault::InboundBlocked { host: 2, duration_ms: 60_000 },
     ] {
         schedule.faults.push(PlannedFault::new(15_000, fault));
-    }
-    schedule
-}
-
-fn rename_with_failing_stop() -> Schedule {
-    let spec = with_replication(&Spec::with_voters(&NODES), Replication::default());
-    let mut schedule = Schedule::without_faults(0, spec);
-    for fault in [
-        Fault::BrokenAgent { resource: "cron".into(), fails_all_actions: true, duration_ms: 1_000 },
-        Fault::Commit(vec![ManifestChange::RenameStandaloneService]),
-        // The operator cleans up only when all faults have ended.
-        Fault::ReplicasLag { duration_ms: 30_000, does_sync_check_hang: false },
-    ] {
-        schedule.faults.push(PlannedFault::new(10_000, fault));
     }
     schedule
 }

@@ -8,11 +8,10 @@ mod findings;
 
 pub use findings::Finding;
 
-use crate::clients::{Ties, knows_service, tied_resources};
+use crate::clients::knows_service;
 use crate::faults::Fault;
 use crate::operator::Request;
 use crate::world::Sim;
-use crate::world::agents::{is_claim_for_service, resource_service_id};
 use hafen_model::{LeaseTiming, NodeId, Reason, ResourceId};
 use hafen_operator::types::Operation;
 use hafen_plan::InstanceVerdict;
@@ -56,8 +55,6 @@ pub enum KnownViolation {
     /// A node reboots, and then sends heartbeats but receives none. If another voter has rebooted too, the earlier boot
     /// is never suspected, and keeps its claims.
     DeafBootKeepsEarlierClaims,
-    /// The stop of a renamed service fails under its old name. It is not repeated, and its node is not fenced.
-    FailedStopOfOldNameIsLeftAlone,
     /// A fetched commit that was refused for a lost node stays refused after its return.
     FetchedCommitStaysRefused,
     /// Beside a cut link, one node calls the cluster healthy, and the commands of another wait for services that run.
@@ -157,9 +154,6 @@ impl Sim {
             Finding::StaysDown { .. } if self.has_unnoticed_deaf_boot() => {
                 Some(KnownViolation::DeafBootKeepsEarlierClaims)
             }
-            Finding::StaysDown { resource, .. } if self.has_failed_stop_under_old_name(resource) => {
-                Some(KnownViolation::FailedStopOfOldNameIsLeftAlone)
-            }
             Finding::StaysDown { .. } if self.has_short_lease() && self.does_leader_miss_member() => {
                 Some(KnownViolation::ShortLeaseKeepsLeaderThatMissesNode)
             }
@@ -200,18 +194,6 @@ impl Sim {
             let Some(node) = self.newest_state().nodes.get(&self.hosts[host].name) else { return false };
             let is_deaf = self.heartbeats_reach(host, leader) && !self.heartbeats_reach(leader, host);
             is_deaf && node.membership == Membership::Online && node.incarnation.boot != self.boot_id(host)
-        })
-    }
-
-    fn has_failed_stop_under_old_name(&self, resource: &ResourceId) -> bool {
-        let state = self.newest_state();
-        let Some(spec) = state.spec() else { return false };
-        let related = tied_resources(spec, resource, Ties::All);
-        let ids = Vec::from_iter(related.iter().map(|name| resource_service_id(name, &spec.resources[name])));
-        state.claims.iter().any(|(key, claim)| {
-            !spec.resources.contains_key(&key.instance.resource)
-                && claim.failure.as_ref().is_some_and(|failure| failure.fence)
-                && ids.iter().any(|id| is_claim_for_service(state, &key.instance, claim, id))
         })
     }
 

@@ -1,10 +1,13 @@
 //! One test for each kind of lasting fault.
 
 use super::*;
+use crate::commits::{ManifestChange, with_replication};
 use crate::faults::FOREVER_MS;
+use crate::schedule::{PlannedFault, Schedule};
 use crate::world::SimEvent;
 use ActionKind::{Monitor, Probe, Start, Stop};
 use SimulatedBehavior::{Fails, Hangs};
+use hafen_model::Replication;
 use hafen_state::{OverrideKind, OverrideScope};
 use std::time::Duration;
 
@@ -284,6 +287,22 @@ fn a_refused_switch_on_is_repeated() {
         clients.expect_recovery(&[host], 25);
         assert!(clients.sim.newest_state().is_online(&NODES[host].into()));
     });
+}
+
+#[test]
+fn a_failed_stop_under_the_old_name_of_a_service_fences_its_node() {
+    let spec = with_replication(&Spec::with_voters(&NODES), Replication::default());
+    let mut schedule = Schedule::without_faults(0, spec);
+    for fault in [
+        Fault::BrokenAgent { resource: "cron".into(), fails_all_actions: true, duration_ms: 1_000 },
+        Fault::Commit(vec![ManifestChange::RenameStandaloneService]),
+        // The operator cleans up only when all faults have ended.
+        Fault::ReplicasLag { duration_ms: 30_000, does_sync_check_hang: false },
+    ] {
+        schedule.faults.push(PlannedFault::new(10_000, fault));
+    }
+    let stats = crate::run_with_trace(&schedule).1.unwrap();
+    assert_eq!((stats.fence_attempt_count, stats.known_violations.len()), (1, 0));
 }
 
 #[test]
