@@ -28,10 +28,6 @@ pub fn recognize(finding: &Finding, event: Event, model: &Model, had_election: b
             let lacks_leader = had_election || has_cut_link || matches!(fault, LastingFault::SlowDisk(_));
             lacks_leader.then_some(KnownViolation::LeaseNeedsLeader)
         }
-        (
-            Finding::Refused { text } | Finding::WorkedAtSecondTry { text },
-            Event::Command(Command::Move(..) | Command::Drain(_)),
-        ) => text.contains("an earlier start").then_some(KnownViolation::OldFailureRefusesMove),
         (Finding::StaysRefused, _) => Some(KnownViolation::FetchedCommitStaysRefused),
         (Finding::TimedOut { .. }, Event::Command(_)) => has_cut_link.then_some(KnownViolation::NodeJudgesByOwnLinks),
         (Finding::HealthyBesideFault { node }, _) => {

@@ -16,6 +16,7 @@ mod guests;
 pub mod last_backend;
 mod names;
 mod overrides;
+mod past_failures;
 pub(crate) mod preflight;
 pub(crate) mod replicas;
 pub mod restart;
@@ -34,7 +35,7 @@ use hafen_model::ResourceId;
 use hafen_state::{Command, DataLocationSwitch, OperatorDiskDecision, State};
 use names::{member_resources, resolve_override_scope};
 use overrides::OverrideRequest;
-use preflight::preflight;
+use past_failures::preflight_with_cleanups;
 use replicas::ReplicasOnNode;
 use std::path::{Path, PathBuf};
 
@@ -71,7 +72,7 @@ pub fn prepare(state: &State, request: &OperateRequest, operator: &str) -> Resul
         return prepare(state, &OperateRequest { operation, ..request.clone() }, operator);
     }
     let mut prepared_operation = build_commands(state, request, operator)?;
-    let prediction = preflight(state, &request.operation, &prepared_operation.commands, request.force)?;
+    let prediction = preflight_with_cleanups(state, request, &mut prepared_operation.commands, operator)?;
     match &mut prepared_operation.wait_for {
         // For a clone, only one replica moves to the node, so wait only for that replica.
         WaitFor::RunsOn { instances, .. } | WaitFor::PromotedOn { instances, .. }

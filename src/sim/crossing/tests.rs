@@ -16,6 +16,13 @@ fn every_known_violation_still_occurs() {
 }
 
 #[test]
+fn a_failure_whose_cause_is_gone_refuses_no_move() {
+    let case = "three nodes; web has failed everywhere for a while; move web";
+    let stats = CaseRunner::default().run(&case.parse().unwrap()).unwrap_or_else(|violation| panic!("{violation}"));
+    assert!(stats.known_violations.is_empty(), "{:?}", stats.known_violations);
+}
+
+#[test]
 fn every_command_is_crossed() {
     let mut crossed_names = BTreeSet::new();
     for part in Shape::all().into_iter().flat_map(Shape::actions).flat_map(|step| step.parts) {

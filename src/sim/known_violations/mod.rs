@@ -10,10 +10,8 @@ pub use findings::Finding;
 
 use crate::clients::knows_service;
 use crate::faults::Fault;
-use crate::operator::Request;
 use crate::world::Sim;
 use hafen_model::{LeaseTiming, NodeId, Reason, ResourceId};
-use hafen_operator::types::Operation;
 use hafen_plan::InstanceVerdict;
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{Membership, ProbeKey};
@@ -47,8 +45,6 @@ pub enum KnownViolation {
     WindowPreventsRollback,
     /// A drain, move or ban is accepted, or a plan is printed before fencing has failed, although it waits for a lost node.
     PlanIgnoresLostNode,
-    /// A move or a drain is refused for a failure whose cause is gone.
-    OldFailureRefusesMove,
     /// With a short watchdog lease, a leader that has lost its link to one node keeps the lead. The services of that
     /// node stay down.
     ShortLeaseKeepsLeaderThatMissesNode,
@@ -79,7 +75,6 @@ impl KnownViolation {
         (Self::CommitIsBlamedForDependency, "five nodes; what the clone uses is away; change the clone"),
         (Self::WindowPreventsRollback, "five nodes; no fault; mistype web outside a change window"),
         (Self::PlanIgnoresLostNode, "three nodes; n3 dies with its devices; cleanup; drain n1"),
-        (Self::OldFailureRefusesMove, "three nodes; web has failed everywhere for a while; move web"),
     ];
 
     /// The entries that need real daemons, each with a case of `make chaos` that shows it.
@@ -143,12 +138,6 @@ impl Sim {
         let has_lost_node = state.nodes.values().any(|node| node.membership == Membership::Suspect);
         match finding {
             Finding::Interrupted { resource, host } => self.recognize_interruption(resource, *host),
-            Finding::NeedlessRefusal {
-                request: Request::Command(Operation::Move { .. } | Operation::Drain { .. } | Operation::Ban { .. }),
-                ..
-            } if state.history.values().any(|history| history.start_failed) => {
-                Some(KnownViolation::OldFailureRefusesMove)
-            }
             Finding::NeedlessRefusal { .. } | Finding::AdviceDoesNotHelp { .. } => None,
             _ if self.has_disabled_node() => Some(KnownViolation::DisabledNodeHoldsOthersUp),
             Finding::StaysDown { .. } if self.has_unnoticed_deaf_boot() => {

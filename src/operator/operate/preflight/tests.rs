@@ -9,8 +9,8 @@ use crate::testing::{
 use crate::types::{OperateRequest, Operation, WaitFor};
 use expect_test::expect;
 use hafen_model::{FileSet, FileStatus, MonitorResult, Strength};
-use hafen_state::testing::TestCluster;
-use hafen_state::{LinkFault, LinkFaultKind, Membership, OverrideKind, OverrideScope};
+use hafen_state::testing::{TestCluster, claim_key};
+use hafen_state::{Command, LinkFault, LinkFaultKind, Membership, OverrideKind, OverrideScope};
 
 fn move_to(cluster: &TestCluster, resource: &str, to: &str) -> Result<PreparedOperation, ApiError> {
     prepare_operation(cluster, Operation::Move { resource: resource.into(), to: to.into() })
@@ -45,6 +45,23 @@ fn a_move_to_a_node_that_cannot_use_the_files_is_refused() {
     .assert_eq(&refusal_text(move_to(&cluster, "g", "n3")));
     report_files(&mut cluster, "db", "n3", FileStatus::Refused("it crashed".into()));
     assert!(move_to(&cluster, "g", "n3").is_ok());
+}
+
+#[test]
+fn a_move_clears_the_failures_on_its_destination_if_the_service_has_overcome_them_elsewhere() {
+    let mut cluster = group_on_n1();
+    for key in ["db@n2", "db@n3"] {
+        cluster.add_history(key, 1).start_failed = true;
+    }
+    cluster.state.claims.get_mut(&claim_key("db@n1")).unwrap().since_ms = cluster.state.now_ms + 1;
+    assert!(move_to(&cluster, "g", "n2").is_err(), "db has never failed on n1");
+
+    cluster.add_history("db@n1", 1);
+    let commands = move_to(&cluster, "g", "n2").unwrap().commands;
+    assert!(
+        matches!(&commands[..], [Command::ClearFailures { node: Some(node), .. }, _] if node.as_str() == "n2"),
+        "{commands:?}"
+    );
 }
 
 #[test]
