@@ -29,11 +29,6 @@ pub fn recognize(finding: &Finding, event: Event, model: &Model, had_election: b
             lacks_leader.then_some(KnownViolation::LeaseNeedsLeader)
         }
         (Finding::StaysRefused, _) => Some(KnownViolation::FetchedCommitStaysRefused),
-        (Finding::TimedOut { .. }, Event::Command(_)) => has_cut_link.then_some(KnownViolation::NodeJudgesByOwnLinks),
-        (Finding::HealthyBesideFault { node }, _) => {
-            let is_cut_elsewhere = matches!(model.fault, Some(LastingFault::LinkCut(a, b)) if a != *node && b != *node);
-            is_cut_elsewhere.then_some(KnownViolation::NodeJudgesByOwnLinks)
-        }
         _ => None,
     }
 }

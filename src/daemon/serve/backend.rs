@@ -134,7 +134,12 @@ impl Daemon {
         let stale_for_ms = reconciler_status
             .state_stale_since
             .map(|since| net::clock::time_since_boot().saturating_sub(since).as_millis() as u64);
+        let contacts = self.parts.heartbeats.contacts();
+        let detection =
+            self.log().state().spec().map_or(hafen_model::FailureDetection::DEFAULT, |spec| spec.cluster.detection);
         UnreplicatedLocalState {
+            heard_by_peers: contacts.nodes_heard_by_peers(),
+            cuts_between_peers: contacts.cuts_between_peers(detection.suspect_after),
             log_stalled_since_ms: stale_for_ms.map(|elapsed_ms| self.wall_ms().saturating_sub(elapsed_ms)),
             uncommitted: reconciler_status.uncommitted_phases.clone(),
             lags: reconciler_status.lagging_nodes.iter().map(node_lag).collect(),

@@ -20,6 +20,7 @@ use hafen_model::{BootId, Incarnation, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+mod peer_reports;
 #[cfg(test)]
 mod tests;
 

@@ -46,6 +46,24 @@ fn a_peer_is_late_only_just_after_it_has_fallen_silent() {
 }
 
 #[test]
+fn the_reports_of_peers_show_cut_links_but_not_dead_nodes() {
+    let mut table = new_table();
+    let report_of_n2 =
+        |seq, age_ms| Heartbeat { heard: vec![last_heard_entry("n3", "c", 1, age_ms)], ..heartbeat("n2", "b", seq, 0) };
+    deliver(&mut table, 1000, &heartbeat("n3", "c", 1, 0)).unwrap();
+    deliver(&mut table, 1500, &report_of_n2(1, 50)).unwrap();
+    assert_eq!(table.contacts().nodes_heard_by_peers(), ["n3".into()].into(), "only this node misses n3");
+
+    deliver(&mut table, 2400, &report_of_n2(2, 950)).unwrap();
+    assert!(table.contacts().nodes_heard_by_peers().is_empty());
+    assert!(table.contacts().cuts_between_peers(ms(900)).is_empty(), "n3 may be dead");
+
+    let report_of_n3 = Heartbeat { heard: vec![last_heard_entry("n2", "b", 1, 950)], ..heartbeat("n3", "c", 2, 0) };
+    deliver(&mut table, 2450, &report_of_n3).unwrap();
+    assert_eq!(table.contacts().cuts_between_peers(ms(900)), [("n2".into(), "n3".into())].into());
+}
+
+#[test]
 fn a_heartbeat_counts_once_on_each_link_and_never_after_a_later_one() {
     let mut table = new_table();
     assert_eq!(deliver(&mut table, 1010, &heartbeat("n2", "b", 5, 0)), Ok(()));

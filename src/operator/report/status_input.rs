@@ -6,7 +6,7 @@ use hafen_state::node_local::{DeviceCheckResult, UncommittedInstancePhase};
 use hafen_state::pair::TieObstacle;
 use hafen_state::port::Leadership;
 use hafen_state::{ClaimKey, Membership, State};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What the local node knows that is not in the Raft log. The log receives no entries while there is no quorum.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,6 +25,10 @@ pub struct UnreplicatedLocalState {
     pub refusing_peer: Option<NodeId>,
     /// Why this node of a pair does not continue without its lost peer.
     pub tie_obstacle: Option<TieObstacle>,
+    /// The nodes that another peer hears.
+    pub heard_by_peers: BTreeSet<NodeId>,
+    /// The pairs of peers that do not hear each other. This node hears both.
+    pub cuts_between_peers: BTreeSet<(NodeId, NodeId)>,
 }
 
 /// The data from which the status of the cluster is built.

@@ -53,8 +53,6 @@ pub enum KnownViolation {
     DeafBootKeepsEarlierClaims,
     /// A fetched commit that was refused for a lost node stays refused after its return.
     FetchedCommitStaysRefused,
-    /// Beside a cut link, one node calls the cluster healthy, and the commands of another wait for services that run.
-    NodeJudgesByOwnLinks,
 }
 
 impl KnownViolation {
@@ -78,13 +76,10 @@ impl KnownViolation {
     ];
 
     /// The entries that need real daemons, each with a case of `make chaos` that shows it.
-    pub const CHAOS_EXAMPLES: &[(Self, &str)] = &[
-        (
-            Self::FetchedCommitStaysRefused,
-            "three nodes with a source; n3 dies with its devices; change the address of web; repair",
-        ),
-        (Self::NodeJudgesByOwnLinks, "three nodes; n2 loses its links to n3"),
-    ];
+    pub const CHAOS_EXAMPLES: &[(Self, &str)] = &[(
+        Self::FetchedCommitStaysRefused,
+        "three nodes with a source; n3 dies with its devices; change the address of web; repair",
+    )];
 
     fn has_example(self) -> bool {
         Self::EXAMPLES.iter().any(|(listed, _)| *listed == self)

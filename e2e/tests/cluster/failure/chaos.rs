@@ -30,6 +30,11 @@ fn a_fencing_attempt_ends_when_its_node_is_confirmed_off() {
     assert_no_violation("three nodes with power-off; n3 dies, and its devices hang; confirm n3; repair");
 }
 
+#[test]
+fn every_node_shows_a_cut_between_two_of_them() {
+    assert_no_violation("three nodes; n2 loses its links to n3");
+}
+
 #[track_caller]
 fn assert_fires(episode: &mut Episode<'_>, event: &str, expected: &[Check]) {
     let violations = episode.play(event.parse().unwrap());

@@ -267,11 +267,12 @@ impl WaitCondition {
     }
 }
 
-/// Describes a node that should be online, but whose heartbeats do not reach the node that reports the status. The
-/// silent node may be dead, and its services with it.
+/// Describes a node that should be online, but whose heartbeats reach neither the node that reports the status nor its
+/// peers. The silent node may be dead, and its services with it.
 fn describe_node_without_heartbeats(status: &StatusView) -> Option<String> {
     let node = status.nodes.iter().find(|node| {
-        matches!(node.membership, MembershipView::Joining | MembershipView::Online) && !node.is_heard(&status.node)
+        let is_silent = !node.is_heard(&status.node) && node.last_known_ms.is_some();
+        is_silent && matches!(node.membership, MembershipView::Joining | MembershipView::Online)
     })?;
     let instances: Vec<&str> =
         status.resources.iter().filter(|row| row.is_active_on(&node.name)).map(|row| row.instance.as_str()).collect();
@@ -355,6 +356,7 @@ mod tests {
     #[test]
     fn nothing_is_synced_while_a_node_that_should_be_there_is_not_heard() {
         let mut status = healthy_status();
+        status.nodes[1].last_known_ms = Some(1);
         for link in &mut status.nodes[1].links {
             // Just after the daemon that reports the status has started, a link counts as up although no heartbeat has
             // arrived on it.

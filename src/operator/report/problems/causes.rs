@@ -98,7 +98,7 @@ fn is_promoted(state: &State, resource: &ResourceId) -> bool {
 pub fn is_lost(node: &NodeView) -> bool {
     match node.membership {
         MembershipView::Suspect | MembershipView::Fenced => true,
-        MembershipView::Online => are_all_links_down(node),
+        MembershipView::Online => node.left_behind || (are_all_links_down(node) && node.last_known_ms.is_some()),
         // A node that has not joined yet is not a failure.
         MembershipView::Absent | MembershipView::Joining | MembershipView::Left | MembershipView::Other => false,
     }

@@ -209,6 +209,13 @@ impl ProblemDetector<'_> {
                 problems.push(ProblemKind::LinksDown { node: node.name.clone(), links });
             }
         }
+        let state = self.input.state;
+        for (node, other_node) in &self.input.unreplicated_state.cuts_between_peers {
+            if state.is_online(node) && state.is_online(other_node) {
+                let message = format!("the network links between {node} and {other_node} are down");
+                problems.push(ProblemKind::Condition { message });
+            }
+        }
         problems
     }
 

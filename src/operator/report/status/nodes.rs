@@ -56,13 +56,18 @@ fn may_be_running_services(membership: MembershipView) -> bool {
     }
 }
 
-/// When the local node last received a heartbeat from `node`. None if heartbeats are arriving, or if `node` is known to
-/// be down. If no heartbeat ever arrived, this is the time of the last change of membership.
+/// When the local node last received a heartbeat from `node`. None if heartbeats are arriving, here or at a peer, or if
+/// `node` is known to be down. If no heartbeat ever arrived, this is the time of the last change of membership.
 fn last_known_ms(input: &StatusInput<'_>, node: &NodeView) -> Option<u64> {
     if input.has_rebooted(&node.name) {
         return node.since_ms;
     }
     if !may_be_running_services(node.membership) || node.is_heard(input.node.as_str()) {
+        return None;
+    }
+    // An online node reports to the leader, so the log is current even if its links to this node are cut.
+    let is_heard_by_peer = input.unreplicated_state.heard_by_peers.contains(node.name.as_str());
+    if is_heard_by_peer && node.membership == MembershipView::Online && input.has_leader() {
         return None;
     }
     match node.links.iter().filter_map(|link| link.last_heard_ms).min() {

@@ -21,7 +21,7 @@ use hafen_state::{
     Alarm, ClaimFailure, FailureKind, FenceOutcome, FencingLevelVerificationKey, Membership, Phase,
     PowerOnAfterFenceState,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(crate) const NOW_MS: u64 = 100 * 3600 * 1000;
@@ -60,6 +60,8 @@ pub(crate) const DEFAULT_CONTEXT: StatusContext = StatusContext {
         uncommitted: BTreeMap::new(),
         lags: Vec::new(),
         is_excluded: false,
+        heard_by_peers: BTreeSet::new(),
+        cuts_between_peers: BTreeSet::new(),
     },
     wall_ms: 0,
 };
@@ -113,6 +115,22 @@ fn a_cluster_with_everything_running_is_healthy() {
     let status = status_of(&healthy_state(), DEFAULT_CONTEXT);
     assert_eq!((status.health, status.problems.len()), (Health::Healthy, 0), "{:?}", status.problems);
     expect!["healthy: 2 nodes online, 1 resource running"].assert_eq(&status.summary);
+}
+
+#[test]
+fn a_node_that_a_peer_hears_is_not_lost_and_a_cut_between_peers_is_a_problem() {
+    let mut state = healthy_state();
+    state.nodes.insert("n3".into(), state.nodes["n2"].clone());
+    let unreplicated_state = UnreplicatedLocalState { heard_by_peers: ["n2".into()].into(), ..Default::default() };
+    let links = vec![link_to_n2(0, false, Some(9_000))];
+    let status = status_of(&state, StatusContext { links, unreplicated_state, ..DEFAULT_CONTEXT });
+    assert_eq!(status.problems, ["network link 0 to n2 is down"]);
+    assert_eq!(status.nodes[1].last_known_ms, None);
+
+    let cuts_between_peers = [("n2".into(), "n3".into())].into();
+    let unreplicated_state = UnreplicatedLocalState { cuts_between_peers, ..Default::default() };
+    let status = status_of(&state, StatusContext { unreplicated_state, ..DEFAULT_CONTEXT });
+    assert_eq!(status.problems, ["the network links between n2 and n3 are down"]);
 }
 
 #[test]
