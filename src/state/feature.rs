@@ -175,6 +175,8 @@ pub enum Feature {
     /// A copy of a disk that hafen could not watch is compared first, and only an operator discards one. A volume is
     /// monitored after a maintenance, before its service starts.
     WatchedDisks,
+    /// The claim of a failed stateless service ends if its stop fails too, and its node has no fencing.
+    StatelessStopsGiveUp,
     /// A commit can change the nodes of a volume's disk.
     DiskMoves,
     /// A start or promotion that began before a cleanup, or before a commit that changes it, bans no node.
@@ -266,6 +268,7 @@ impl Feature {
             | Self::DrbdPeers
             | Self::DataLocations
             | Self::WatchedDisks
+            | Self::StatelessStopsGiveUp
             | Self::DiskMoves
             | Self::ExcusedOperations => 6,
         }

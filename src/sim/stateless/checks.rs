@@ -1,10 +1,11 @@
 //! The one exception to "nothing runs twice": a stateless service may outlive its claim on a node whose lease has
-//! expired. Its address may not, unless the whole machine is paused.
+//! expired, or that has failed to stop it. Its address may not, unless the whole machine is paused.
 
 use crate::check::Invariant;
 use crate::world::Sim;
 use crate::world::agents::{ServiceId, instance_service_id};
-use hafen_state::{Command, LeaseCommand, State};
+use hafen_model::ActionKind;
+use hafen_state::{Command, LeaseCommand, OperationReport, State};
 
 impl Sim {
     /// Records which services may outlive their claims. It asks the manifests, and not the leases in the state.
@@ -12,6 +13,7 @@ impl Sim {
         let (node, is_expiry) = match command {
             Command::Lease(LeaseCommand::Expire { node, .. }) => (node, true),
             Command::Release { key, .. } => (&key.node, false),
+            Command::Report(report) => return self.track_failed_stop(state_before, report),
             _ => return,
         };
         let host = self.host_index(node);
@@ -32,6 +34,24 @@ impl Sim {
             } else if matches!(command, Command::Release { key: released, .. } if released == key) {
                 self.checker.services_with_expired_lease.remove(&(host, service_id));
             }
+        }
+    }
+
+    fn track_failed_stop(&mut self, state_before: &State, report: &OperationReport) {
+        let key = &report.key;
+        let Some(spec) = state_before.spec() else { return };
+        let Some(claim) = state_before.claims.get(key) else { return };
+        let Some(definition) = state_before.definitions.get(&claim.definition) else { return };
+        let host = self.host_index(&key.node);
+        let service_id = instance_service_id(&key.instance, definition);
+        if report.action == ActionKind::Stop
+            && claim.failure.is_some()
+            && spec.devices.is_empty()
+            && spec.stateless.contains(&key.instance.resource)
+            && definition.resource.floating_address().is_none()
+            && let Some(service) = self.hosts[host].services.get_mut(&service_id)
+        {
+            service.is_ignored_by_checkers = true;
         }
     }
 

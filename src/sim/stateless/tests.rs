@@ -4,7 +4,8 @@ use super::{add_stateless_services, remove_fencing};
 use crate::faults::{FOREVER_MS, Fault};
 use crate::testing::{for_each_seed, run_for, run_until_condition, settled_sim};
 use crate::world::Sim;
-use hafen_model::{FailureDetection, NodeRole, Spec, Strength};
+use crate::world::agents::SimulatedBehavior;
+use hafen_model::{ActionKind, FailureDetection, NodeRole, Spec, Strength};
 use hafen_state::{OverrideKind, OverrideScope};
 use std::net::IpAddr;
 
@@ -76,6 +77,22 @@ hafen_model::found_by!(
     ExpiredServicesKeepRunning,
     only_stateless_services_leave_a_lost_node_and_its_return_stops_nothing_elsewhere
 );
+
+#[test]
+fn a_hung_service_whose_stop_fails_moves_with_its_address() {
+    for_each_leader(|sim, host| {
+        let service_id = sim.spec_service_id(&"page".into()).unwrap();
+        for action in [ActionKind::Monitor, ActionKind::Probe, ActionKind::Stop] {
+            sim.hosts[host].permanent_action_faults.insert((service_id.clone(), action), SimulatedBehavior::Fails);
+        }
+        run_for(sim, 20_000);
+        assert_eq!(hosts(sim, "page-ip"), [1 - host]);
+        assert_eq!(sim.newest_state().alarms.len(), 1);
+        // The next daemon finds the process again.
+        sim.inject_fault(Fault::DaemonKilled { host, duration_ms: 500 });
+        assert_stays(sim, &["page", "page-ip"], 1 - host, 20_000);
+    });
+}
 
 #[test]
 fn a_cut_between_the_two_nodes_moves_nothing() {

@@ -20,6 +20,7 @@ pub(crate) mod notices;
 mod probes;
 pub(crate) mod reload;
 pub(crate) mod reports;
+mod stateless_stops;
 pub(crate) mod types;
 
 use super::apply::ApplyContext;

@@ -64,6 +64,9 @@ impl State {
             self.record_role_change(&spec, key, report.action);
         }
         self.update_migration(ctx, report, &previous_claim, failure_kind);
+        if report.action == ActionKind::Stop && failure_kind.is_some() {
+            self.give_up_stateless_instance(ctx, key, &previous_claim);
+        }
         Ok(())
     }
 
