@@ -36,7 +36,7 @@ pub use episode::Episode;
 pub use event::{Event, Service};
 pub use machines::install;
 pub use report::{Report, summary};
-pub use violation::{Check, Violation};
+pub use violation::{Check, Finding, Violation};
 
 use hafen_sim::rng::Rng;
 use std::time::{Duration, Instant};

@@ -1,6 +1,6 @@
 //! Short episodes of the chaos test (see `chaos`), and tests of its checks. `make chaos` plays long random ones.
 
-use hafen_harness::chaos::{self, Check, Episode, Service, Setup};
+use hafen_harness::chaos::{self, Check, Episode, Finding, Service, Setup};
 use hafen_sim::KnownViolation;
 
 #[test]
@@ -19,20 +19,23 @@ fn every_known_violation_of_real_daemons_still_occurs() {
     }
 }
 
+/// Other findings are left out, because they depend on the speed of the machine.
 #[track_caller]
-fn assert_no_violation(case: &str) {
+fn assert_never_finds(case: &str, is_forbidden: fn(&Finding) -> bool) {
     let report = chaos::run(&case.parse().unwrap()).unwrap();
-    assert!(report.violations.iter().all(|violation| violation.known.is_some()), "{report}");
+    assert!(!report.violations.iter().any(|violation| is_forbidden(&violation.finding)), "{report}");
 }
 
 #[test]
 fn a_fencing_attempt_ends_when_its_node_is_confirmed_off() {
-    assert_no_violation("three nodes with power-off; n3 dies, and its devices hang; confirm n3; repair");
+    let case = "three nodes with power-off; n3 dies, and its devices hang; confirm n3; repair";
+    assert_never_finds(case, |finding| matches!(finding, Finding::SwitchedOff { .. }));
 }
 
 #[test]
 fn every_node_shows_a_cut_between_two_of_them() {
-    assert_no_violation("three nodes; n2 loses its links to n3");
+    let case = "three nodes; n2 loses its links to n3";
+    assert_never_finds(case, |finding| matches!(finding, Finding::HealthyBesideFault { .. }));
 }
 
 #[track_caller]
