@@ -28,15 +28,15 @@ pub struct ContactSnapshot {
 /// What this node knows about one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerContact {
-    /// The peer's boot from which the latest heartbeat came.
+    /// The peer's boot that has echoed the newest heartbeat of this node.
     pub boot: BootId,
-    /// How long ago the peer's latest heartbeat arrived, by this node's monotonic clock.
+    /// How long ago the latest heartbeat of that boot arrived, by this node's monotonic clock.
     pub age: Duration,
     /// The newest heartbeat of this node that the peer's boot has confirmed, by repeating (echoing) its sequence
     /// number.
     pub echoed_seq: Option<u64>,
-    /// Other boots of this peer that were heard, and how long ago. This may be the boot before a reboot, or a clone of
-    /// the machine.
+    /// Other boots of this peer that were heard, and how long ago. This may be the boot before a reboot, a new boot that
+    /// has echoed nothing yet, or a clone of the machine.
     pub other_boots: BTreeMap<BootId, Duration>,
     /// What the peer last reported about other nodes: which boot it hears (None: it never heard one), and how long ago
     /// it heard that boot.
@@ -110,7 +110,8 @@ impl ContactSnapshot {
 
     /// Whether this peer was heard within `max_silence`, with any boot.
     pub fn hears(&self, peer: &NodeId, max_silence: Duration) -> bool {
-        self.peers.get(peer).is_some_and(|contact| contact.age <= max_silence)
+        let Some(contact) = self.peers.get(peer) else { return false };
+        contact.age <= max_silence || contact.other_boots.values().any(|age| *age <= max_silence)
     }
 
     /// Counts the `voters` that a peer has not heard for longer than `max_silence`, according to its last report. If
@@ -153,6 +154,19 @@ impl ContactSnapshot {
             // The voter's daemon has never heard the peer, and `age` says how long it has listened.
             None => (*age > max_silence).then_some(false),
         }
+    }
+
+    /// Whether `voter` has a recent report about `peer`, which names another boot than this one.
+    pub(crate) fn voter_reports_other_boot(
+        &self,
+        voter: &NodeId,
+        peer: &NodeId,
+        boot: &BootId,
+        max_silence: Duration,
+    ) -> bool {
+        let Some(contact) = self.peers.get(voter) else { return false };
+        let Some((Some(heard_boot), _)) = contact.reports.get(peer) else { return false };
+        contact.age <= max_silence && heard_boot != boot
     }
 
     /// Whether this boot of `peer` was late at `voter` when that voter sent its last heartbeat. The time since then is
@@ -265,6 +279,23 @@ mod tests {
         assert_eq!(does_n2_hear_boot_b(Some("c"), 1501), Some(false), "the other boot is silent too");
         assert_eq!(does_n2_hear_boot_b(None, 1500), None, "the voter has only just begun to listen");
         assert_eq!(does_n2_hear_boot_b(None, 1501), Some(false));
+    }
+
+    #[test]
+    fn a_peer_is_heard_if_any_of_its_boots_is() {
+        let is_heard = |new_boot_age_ms| {
+            let contact = PeerContact {
+                boot: "old".into(),
+                age: Duration::from_secs(60),
+                echoed_seq: Some(1),
+                other_boots: [("new".into(), Duration::from_millis(new_boot_age_ms))].into(),
+                reports: BTreeMap::new(),
+            };
+            let contacts = ContactSnapshot { last_sent_seq: 1, peers: [("n2".into(), contact)].into() };
+            contacts.hears(&"n2".into(), Duration::from_millis(1500))
+        };
+        assert!(is_heard(1500));
+        assert!(!is_heard(1501));
     }
 
     #[test]

@@ -19,11 +19,6 @@ pub fn recognize(finding: &Finding, event: Event, model: &Model, had_election: b
             (cannot_fence && model.has_changed_since_loss(*service)).then_some(KnownViolation::PlanIgnoresLostNode)
         }
         (Finding::GoodCommitRolledBack, _) => cannot_fence.then_some(KnownViolation::CommitIsBlamedForLostNode),
-        (Finding::Interrupted(_), Event::RestartDaemon(node) | Event::KillDaemon(node)) => {
-            let has_earlier_boot = model.rebooted_nodes.contains(&node);
-            ((model.has_lost_node() || has_cut_link) && has_earlier_boot)
-                .then_some(KnownViolation::DaemonRestartCostsQuorum)
-        }
         (Finding::Interrupted(Service::Front), Event::Fault(fault)) => {
             let lacks_leader = had_election || has_cut_link || matches!(fault, LastingFault::SlowDisk(_));
             lacks_leader.then_some(KnownViolation::LeaseNeedsLeader)

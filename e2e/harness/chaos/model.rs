@@ -68,8 +68,6 @@ pub struct Model {
     awaiting_fencing: BTreeSet<Service>,
     /// The only copy of the database that is known to be current may be on the faulty node.
     lacks_replica: bool,
-    /// The nodes that may have had more than one boot.
-    pub rebooted_nodes: BTreeSet<usize>,
     /// The failures since the last cleanup.
     pub failure_counts: BTreeMap<Service, usize>,
 }
@@ -94,7 +92,6 @@ impl Model {
             changed_since_loss: BTreeSet::new(),
             awaiting_fencing: BTreeSet::new(),
             lacks_replica: false,
-            rebooted_nodes: BTreeSet::new(),
             failure_counts: BTreeMap::new(),
         }
     }
@@ -390,8 +387,6 @@ impl Model {
             Event::Crash(service) => *self.failure_counts.entry(service).or_default() += 1,
             Event::DependencyAway(service) => *self.failure_counts.entry(service).or_default() += 2,
             Event::Fault(fault) => self.begin_fault(fault, locations),
-            Event::Reboot(node) => _ = self.rebooted_nodes.insert(node),
-            Event::Storm(_) => self.rebooted_nodes.extend(0..self.setup.shape.node_count()),
             Event::Repair | Event::Replace(_) => {
                 if let Some(definitions) = self.refused_definitions.take() {
                     self.deploy(definitions);
@@ -401,6 +396,8 @@ impl Model {
             }
             Event::Commit(_)
             | Event::Command(Command::Move(..) | Command::Restart(_) | Command::ConfirmOff(_) | Command::Rollback)
+            | Event::Reboot(_)
+            | Event::Storm(_)
             | Event::RestartDaemon(_)
             | Event::KillDaemon(_)
             | Event::Pause(_)
@@ -413,11 +410,6 @@ impl Model {
         self.fault = Some(fault);
         self.events_since_fault.clear();
         self.changed_since_loss.clear();
-        for node in 0..self.setup.shape.node_count() {
-            if self.may_lose_power(node) {
-                self.rebooted_nodes.insert(node);
-            }
-        }
         self.awaiting_fencing = self.services_on(locations, |node| self.is_faulty(node));
         // The address of a stateless service has a lifetime, except in a maintenance.
         if self.in_maintenance != Some(Service::Front) {

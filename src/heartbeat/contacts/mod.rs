@@ -84,8 +84,8 @@ pub struct PeerBootHeartbeats {
     pub last_heard: Duration,
     /// The highest sequence number received from this start of the peer's daemon.
     pub seq: u64,
-    /// The highest sequence number of *this node's* heartbeats that the peer has reported as received (echoed). It
-    /// proves that the peer was alive after that heartbeat was sent.
+    /// The highest sequence number of *this node's* heartbeats that any daemon of this boot has reported as received
+    /// (echoed). It proves that the boot was alive after that heartbeat was sent.
     pub echoed_seq: Option<u64>,
     /// The log progress in the peer's newest heartbeat, and when that heartbeat arrived.
     pub log_progress: Option<(ReportedLogProgress, Duration)>,
@@ -503,12 +503,13 @@ impl HeartbeatContact {
         };
         let mut boot = match index.map(|index| self.boots.remove(index)) {
             Some(known_boot) if freshness != HeartbeatFreshness::NewIncarnation => known_boot,
-            Some(_) | None => PeerBootHeartbeats {
+            earlier_daemon => PeerBootHeartbeats {
                 incarnation: heartbeat.incarnation.clone(),
                 first_heard: now,
                 last_heard: now,
                 seq: heartbeat.seq,
-                echoed_seq: None,
+                // An echo is proof about the boot. Without it, a boot that has ended long ago would be the current one.
+                echoed_seq: earlier_daemon.and_then(|boot| boot.echoed_seq),
                 log_progress: None,
                 seq_by_link: BTreeMap::new(),
             },

@@ -182,6 +182,21 @@ fn only_an_echo_of_a_number_that_was_sent_proves_a_boot_alive() {
 }
 
 #[test]
+fn a_boot_stays_the_current_one_when_its_daemon_restarts() {
+    let mut table = new_table();
+    for (at_ms, boot) in [(1100, "old"), (1200, "new")] {
+        let echo = last_heard_entry("me", "mine", table.next_seq(ms(at_ms)), 0);
+        deliver(&mut table, at_ms, &Heartbeat { heard: vec![echo], ..heartbeat("n2", boot, 1, 0) }).unwrap();
+    }
+    let restarted_daemon = incarnation("new", 2);
+    let first_heartbeat = Heartbeat { incarnation: restarted_daemon.clone(), ..heartbeat("n2", "new", 1, 0) };
+    deliver(&mut table, 1300, &first_heartbeat).unwrap();
+    assert_eq!(table.contacts().newest_heartbeats()["n2"], (restarted_daemon, 1));
+    assert!(table.contacts().has_echoed(&"n2".into(), &"new".into(), 2));
+    assert!(!table.contacts().has_echoed(&"n2".into(), &"new".into(), 3));
+}
+
+#[test]
 fn a_lease_runs_from_when_the_acknowledged_heartbeat_was_sent() {
     let mut table = new_table();
     let first_seq = table.next_seq(ms(1000));

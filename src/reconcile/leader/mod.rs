@@ -115,7 +115,7 @@ impl LeaderDuties {
     fn start_term(&mut self, cx: &Context, out: &mut Output) {
         self.last_plan_inputs = None;
         self.clock = ClusterClock::default();
-        self.failure_detector.forget_quorum_loss_reports();
+        self.failure_detector.forget_reports();
         out.proposals.propose_as_leader(Command::LeaderStart {
             node: cx.node().clone(),
             incarnation: cx.incarnation().clone(),

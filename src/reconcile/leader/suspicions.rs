@@ -19,6 +19,8 @@ pub(super) struct FailureDetector {
     proven_off_boots: BTreeMap<NodeId, ProvenOffBoot>,
     /// For each node whose heartbeats say that it hears too few voters for a quorum: since when they say so.
     without_quorum_since: BTreeMap<NodeId, Duration>,
+    /// For each node whose boot the leader misses, while most voters miss it too or report another boot: since when.
+    boot_missing_since: BTreeMap<NodeId, Duration>,
 }
 
 #[derive(Debug, Clone)]
@@ -55,19 +57,21 @@ impl FailureDetector {
         }
     }
 
-    /// Forgets which nodes say that they hear too few voters.
-    pub fn forget_quorum_loss_reports(&mut self) {
+    /// Forgets for how long the reports of the peers have lasted.
+    pub fn forget_reports(&mut self) {
         self.without_quorum_since.clear();
+        self.boot_missing_since.clear();
     }
 
     /// Returns the commands that mark nodes as suspect, clear suspicions, or report that a fenced boot is alive.
     pub fn commands(&mut self, cx: &Context, observations: &PeerObservations<'_>) -> Vec<Command> {
         let mut commands = Vec::new();
         if cx.has_recently_stalled() {
-            self.forget_quorum_loss_reports();
+            self.forget_reports();
             return commands;
         }
         self.track_quorum_loss_reports(cx);
+        self.track_missing_boots(cx, observations);
         for (name, node) in &cx.state.nodes {
             // Do not suspect a boot that a reboot has already ended.
             let is_own_earlier_boot = name == cx.node() && node.incarnation.boot != cx.incarnation().boot;
@@ -111,7 +115,8 @@ impl FailureDetector {
         let allowed_silence = observed_node.allowed_silence();
         let lacks_quorum = self.lacks_quorum(observed_node);
         let is_off = observed_node.is_reported_powered_off() && observed_node.is_late_at_majority();
-        let is_lost = observed_node.is_silent() && observed_node.is_silent_to_majority(allowed_silence);
+        let is_lost = observed_node.is_silent()
+            && (observed_node.is_silent_to_majority(allowed_silence) || self.is_reboot_overdue(observed_node));
         if !lacks_quorum && !is_off && !is_lost {
             return None;
         }
@@ -121,6 +126,13 @@ impl FailureDetector {
             Some(silence) if is_off => SuspicionCause::PowerReadsOff { silence },
             Some(silence) => SuspicionCause::NotHeard { silence },
         })
+    }
+
+    /// Whether voters have reported another boot for so long that it should have proven the reboot. A boot that receives
+    /// no heartbeats never does, and the claims of the earlier one would stay for ever.
+    fn is_reboot_overdue(&self, observed_node: &ObservedNode<'_>) -> bool {
+        let Some(since) = self.boot_missing_since.get(observed_node.name) else { return false };
+        observed_node.cx.elapsed(*since) > observed_node.cx.suspect_after()
     }
 
     /// Whether a node has reported for some time that it hears too few voters. That is enough to suspect it: it has
@@ -176,6 +188,17 @@ impl FailureDetector {
         Some(Command::FencedBootAlive { leader: cx.incarnation().clone(), node: name.clone(), boot: boot.clone() })
     }
 
+    fn track_missing_boots(&mut self, cx: &Context, observations: &PeerObservations<'_>) {
+        let previously_missing_since = std::mem::take(&mut self.boot_missing_since);
+        for (name, node) in &cx.state.nodes {
+            let observed_node = ObservedNode { cx, observations, name, node };
+            if observed_node.is_silent() && observed_node.is_silent_or_replaced_at_majority() {
+                let since = previously_missing_since.get(name).copied().unwrap_or(cx.now);
+                self.boot_missing_since.insert(name.clone(), since);
+            }
+        }
+    }
+
     /// Records which nodes are heard but say that they hear too few voters.
     fn track_quorum_loss_reports(&mut self, cx: &Context) {
         let max_silence = cx.suspect_after();
@@ -188,7 +211,8 @@ impl FailureDetector {
         for (name, node) in &cx.state.nodes {
             let unheard_voter_count =
                 cx.contacts.count_voters_unheard_by(name, &node.incarnation.boot, &established_voters, max_silence);
-            if !cx.contacts.hears(name, max_silence) || unheard_voter_count * 2 < voters.len().max(1) {
+            let is_heard = cx.contacts.hears_boot(name, &node.incarnation.boot, max_silence);
+            if !is_heard || unheard_voter_count * 2 < voters.len().max(1) {
                 continue;
             }
             // This node says that it hears too few voters. Record that as a reason to suspect it only if the remaining
@@ -326,6 +350,16 @@ impl ObservedNode<'_> {
     fn is_silent_to_majority(&self, max_silence: Duration) -> bool {
         self.does_majority_agree(|voter| {
             self.cx.contacts.voter_reports_hearing_boot(voter, self.name, self.boot(), max_silence) == Some(false)
+        })
+    }
+
+    /// Like [`Self::is_silent_to_majority`], but a voter that reports another boot agrees too.
+    fn is_silent_or_replaced_at_majority(&self) -> bool {
+        let contacts = &self.cx.contacts;
+        let max_silence = self.allowed_silence();
+        self.does_majority_agree(|voter| {
+            contacts.voter_reports_hearing_boot(voter, self.name, self.boot(), max_silence) == Some(false)
+                || contacts.voter_reports_other_boot(voter, self.name, self.boot(), max_silence)
         })
     }
 

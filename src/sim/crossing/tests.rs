@@ -23,6 +23,13 @@ fn a_failure_whose_cause_is_gone_refuses_no_move() {
 }
 
 #[test]
+fn a_restarted_daemon_of_a_rebooted_node_costs_no_quorum() {
+    let case = "three nodes; reboot n2; n3 dies; restart the daemon of n2";
+    let stats = CaseRunner::default().run(&case.parse().unwrap()).unwrap_or_else(|violation| panic!("{violation}"));
+    assert_eq!(stats.known_violations, BTreeSet::new());
+}
+
+#[test]
 fn every_command_is_crossed() {
     let mut crossed_names = BTreeSet::new();
     for part in Shape::all().into_iter().flat_map(Shape::actions).flat_map(|step| step.parts) {

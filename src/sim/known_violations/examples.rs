@@ -9,10 +9,8 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 type Example = (KnownViolation, fn() -> Schedule);
 
-pub const SCHEDULE_EXAMPLES: &[Example] = &[
-    (KnownViolation::ShortLeaseKeepsLeaderThatMissesNode, cut_links_with_short_leases),
-    (KnownViolation::DeafBootKeepsEarlierClaims, reboot_into_deafness),
-];
+pub const SCHEDULE_EXAMPLES: &[Example] =
+    &[(KnownViolation::ShortLeaseKeepsLeaderThatMissesNode, cut_links_with_short_leases)];
 
 /// Three nodes that have only watchdogs, and a service each.
 fn cluster() -> Schedule {
@@ -23,19 +21,6 @@ fn cluster() -> Schedule {
         spec.use_watchdog(node);
     }
     Schedule::without_faults(0, spec)
-}
-
-/// The first node reboots too, so that it cannot report the earlier boot of the last one as silent.
-fn reboot_into_deafness() -> Schedule {
-    let mut schedule = cluster();
-    for fault in [
-        Fault::PowerCut { host: 0, duration_ms: 1_000 },
-        Fault::PowerCut { host: 2, duration_ms: 1_800 },
-        Fault::InboundBlocked { host: 2, duration_ms: 60_000 },
-    ] {
-        schedule.faults.push(PlannedFault::new(15_000, fault));
-    }
-    schedule
 }
 
 /// Each link is cut in turn, because any node may lead.

@@ -35,8 +35,6 @@ pub enum KnownViolation {
     DisabledNodeHoldsOthersUp,
     /// A stateless address leaves a healthy node while the cluster has no leader.
     LeaseNeedsLeader,
-    /// A restarted daemon costs another node its quorum, if its machine has had an earlier boot.
-    DaemonRestartCostsQuorum,
     /// A good commit that waits for a lost node is rolled back.
     CommitIsBlamedForLostNode,
     /// A good commit is rolled back, although the previous version fails its checks too.
@@ -48,9 +46,6 @@ pub enum KnownViolation {
     /// With a short watchdog lease, a leader that has lost its link to one node keeps the lead. The services of that
     /// node stay down.
     ShortLeaseKeepsLeaderThatMissesNode,
-    /// A node reboots, and then sends heartbeats but receives none. If another voter has rebooted too, the earlier boot
-    /// is never suspected, and keeps its claims.
-    DeafBootKeepsEarlierClaims,
     /// A fetched commit that was refused for a lost node stays refused after its return.
     FetchedCommitStaysRefused,
 }
@@ -68,7 +63,6 @@ impl KnownViolation {
         ),
         (Self::DisabledNodeHoldsOthersUp, "three nodes; n2 cannot run agents"),
         (Self::LeaseNeedsLeader, "three nodes; n2 loses one link"),
-        (Self::DaemonRestartCostsQuorum, "three nodes; reboot n2; n3 dies; restart the daemon of n2"),
         (Self::CommitIsBlamedForLostNode, "five nodes; n2 dies with its devices; change web"),
         (Self::CommitIsBlamedForDependency, "five nodes; what the clone uses is away; change the clone"),
         (Self::WindowPreventsRollback, "five nodes; no fault; mistype web outside a change window"),
@@ -132,12 +126,9 @@ impl Sim {
         let state = self.newest_state();
         let has_lost_node = state.nodes.values().any(|node| node.membership == Membership::Suspect);
         match finding {
-            Finding::Interrupted { resource, host } => self.recognize_interruption(resource, *host),
+            Finding::Interrupted { resource, .. } => self.recognize_interruption(resource),
             Finding::NeedlessRefusal { .. } | Finding::AdviceDoesNotHelp { .. } => None,
             _ if self.has_disabled_node() => Some(KnownViolation::DisabledNodeHoldsOthersUp),
-            Finding::StaysDown { .. } if self.has_unnoticed_deaf_boot() => {
-                Some(KnownViolation::DeafBootKeepsEarlierClaims)
-            }
             Finding::StaysDown { .. } if self.has_short_lease() && self.does_leader_miss_member() => {
                 Some(KnownViolation::ShortLeaseKeepsLeaderThatMissesNode)
             }
@@ -172,15 +163,6 @@ impl Sim {
         }
     }
 
-    fn has_unnoticed_deaf_boot(&self) -> bool {
-        let Some(leader) = self.log.leader else { return false };
-        (0..self.hosts.len()).any(|host| {
-            let Some(node) = self.newest_state().nodes.get(&self.hosts[host].name) else { return false };
-            let is_deaf = self.heartbeats_reach(host, leader) && !self.heartbeats_reach(leader, host);
-            is_deaf && node.membership == Membership::Online && node.incarnation.boot != self.boot_id(host)
-        })
-    }
-
     fn has_short_lease(&self) -> bool {
         self.newest_state().shortest_watchdog_lease().is_some_and(|lease| lease < LeaseTiming::DEFAULT.self_stop_after)
     }
@@ -202,14 +184,12 @@ impl Sim {
         })
     }
 
-    fn recognize_interruption(&self, resource: &ResourceId, host: usize) -> Option<KnownViolation> {
+    fn recognize_interruption(&self, resource: &ResourceId) -> Option<KnownViolation> {
         let has_had_election = self.log.leader.is_none() || self.now_ms < self.log.next_election_at_ms + LEASE_MS;
         if has_had_election && self.newest_state().spec()?.stateless.contains(resource) {
             return Some(KnownViolation::LeaseNeedsLeader);
         }
-        let is_isolated = self.hosts[host].daemon.as_ref().is_some_and(|daemon| daemon.node.is_isolated());
-        let has_restarted_peer = self.hosts.iter().any(|host| host.boot_count > 1 && host.daemon_start_count > 1);
-        (is_isolated && has_restarted_peer).then_some(KnownViolation::DaemonRestartCostsQuorum)
+        None
     }
 
     fn recognize_wait_for_node(&self, resource: &ResourceId, node: &NodeId) -> Option<KnownViolation> {

@@ -83,6 +83,35 @@ fn a_boot_is_over_when_another_one_answers_and_nobody_hears_the_old_one() {
     assert_eq!(count_reboots(new_boot_contact(None, Some(5)), n3_contact_hearing_new_boot()), 0, "{explanation}");
 }
 
+/// When the leader first suspects n2, whose old boot it misses, and whose new boot echoes nothing.
+fn time_until_suspicion(n3_contact: &PeerContact) -> Option<Duration> {
+    let mut leader = start_node("n1", "a", three_node_state());
+    let n2_contact = new_boot_contact(Some(Duration::from_secs(5)), None);
+    let peers = BTreeMap::from([(NodeId::new("n2"), n2_contact), (NodeId::new("n3"), n3_contact.clone())]);
+    let mut now = START;
+    for last_sent_seq in 1..100 {
+        let mut events = Vec::new();
+        for id in (1..100).map(ProposalId) {
+            let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
+            events.push(NodeEvent::ProposalAnswered { id, result });
+        }
+        events.push(NodeEvent::Contacts(ContactSnapshot { last_sent_seq, peers: peers.clone() }));
+        let commands = proposed_commands(&leader.step_all(now, 0, events));
+        if commands.iter().any(|command| matches!(command, Command::Suspect { node, .. } if node.as_str() == "n2")) {
+            return Some(now - START);
+        }
+        now += Duration::from_millis(100);
+    }
+    None
+}
+
+#[test]
+fn a_new_boot_that_does_not_prove_the_reboot_delays_the_suspicion_only_for_a_while() {
+    let delay = time_until_suspicion(&n3_contact_hearing_new_boot()).expect("n2 is suspected");
+    assert!(delay > hafen_model::FailureDetection::DEFAULT.suspect_after, "{delay:?}");
+    assert_eq!(time_until_suspicion(&n3_contact_hearing("b", Duration::ZERO)), None, "n3 hears the old boot");
+}
+
 #[test]
 fn two_live_machines_with_one_identity_are_reported() {
     let mut leader = start_node("n1", "a", three_node_state());

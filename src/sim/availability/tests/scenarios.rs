@@ -40,6 +40,17 @@ fn a_lost_node_costs_only_its_own_service_a_short_time() {
     }
 }
 
+/// The other node that reboots never hears the earlier boot, so it cannot report that one as silent.
+#[test]
+fn a_node_that_reboots_and_then_receives_nothing_loses_its_service() {
+    for_each_node(ClusterKind::Watchdogs.spec(), |clients, host| {
+        clients.sim.inject_fault(Fault::PowerCut { host: next_host(host), duration_ms: 1_000 });
+        clients.sim.inject_fault(Fault::PowerCut { host, duration_ms: 1_800 });
+        clients.sim.inject_fault(Fault::InboundBlocked { host, duration_ms: FOREVER_MS });
+        clients.expect_recovery(&ALL, 50);
+    });
+}
+
 #[test]
 fn a_pause_a_network_gap_and_a_restarted_daemon_disturb_nothing() {
     for spec in [ClusterKind::ThreeNodes.spec(), ClusterKind::Watchdogs.spec()] {
