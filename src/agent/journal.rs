@@ -4,8 +4,7 @@
 //! Each action except monitors and probes has a file `DATA_DIR/journal/…` while it runs. The file has two lines: a line
 //! of JSON that describes the operation, written before the program starts, and the program's own `/proc` line (process
 //! id, start time). The child writes the second line itself before it executes the program.
-//! [`OperationJournal::terminate_interrupted_operations`] ends the operations of earlier runs of the daemon, waits for
-//! their end, and returns their entries.
+//! [`OperationJournal::interrupted_operations`] returns the entries of earlier runs of the daemon.
 //!
 //! Invariants: no program runs whose process id is not in its file (a child whose daemon dies before that line is
 //! complete dies with it). hafen ends a process only if its id *and* its start time match the file, on the same boot.
@@ -45,6 +44,8 @@ pub enum JournalledOperation {
         kind: ActionKind,
         epoch: Option<Epoch>,
         unit: String,
+        /// None in the entries of earlier releases.
+        timeout: Option<Duration>,
     },
     Fence {
         device: DeviceId,
@@ -61,7 +62,8 @@ pub enum JournalledOperation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InterruptedOperation {
     pub operation: JournalledOperation,
-    pub outcome: InterruptedOperationOutcome,
+    process: Option<ProcessInfo>,
+    path: PathBuf,
 }
 
 /// What happened to an operation that was running when the daemon died. Except for `NeverRan`, it is unknown whether
@@ -181,9 +183,8 @@ impl OperationJournal {
         }
     }
 
-    /// Ends all operations of earlier runs of the daemon in parallel and waits for their end. Call it before the first
-    /// [`Self::begin`]. Processes that an operation on an instance left behind are noted in `leftovers`.
-    pub async fn terminate_interrupted_operations(&self, leftovers: &LeftoverProcesses) -> Vec<InterruptedOperation> {
+    /// The operations that earlier runs of the daemon have begun in this boot. Call it before the first [`Self::begin`].
+    pub fn interrupted_operations(&self) -> Vec<InterruptedOperation> {
         let mut paths = Vec::new();
         for dir in self.fallback_dir.iter().chain([&self.dir]) {
             match fs::read_dir(dir) {
@@ -194,51 +195,58 @@ impl OperationJournal {
             }
         }
         paths.sort();
-        let interrupted_operations =
-            futures_util::future::join_all(paths.iter().map(|path| self.terminate_operation_of_entry(path, leftovers)))
-                .await;
-        interrupted_operations.into_iter().flatten().collect()
+        paths.into_iter().filter_map(|path| self.read_entry(path)).collect()
     }
 
-    async fn terminate_operation_of_entry(
-        &self,
-        path: &Path,
-        leftovers: &LeftoverProcesses,
-    ) -> Option<InterruptedOperation> {
-        let text = fs::read_to_string(path).unwrap_or_default();
+    fn read_entry(&self, path: PathBuf) -> Option<InterruptedOperation> {
+        let text = fs::read_to_string(&path).unwrap_or_default();
         let mut lines = text.lines();
         let header: Option<JournalHeader> = lines.next().and_then(|line| serde_json::from_str(line).ok());
         let Some(header) = header.filter(|header| header.boot_id == self.boot_id) else {
             // The entry is from another boot, or a crash of the machine cut it off. Its program cannot be running.
-            remove_entry_file(path);
+            remove_entry_file(&path);
             return None;
         };
-        let outcome = match lines.next().and_then(ProcessInfo::parse) {
+        Some(InterruptedOperation {
+            operation: header.operation,
+            process: lines.next().and_then(ProcessInfo::parse),
+            path,
+        })
+    }
+}
+
+impl InterruptedOperation {
+    /// Ends the program of this operation, and waits for its end. Processes that an operation on an instance left behind
+    /// are noted in `leftovers`. The entry is removed unless the program is stuck.
+    pub async fn terminate(self, leftovers: &LeftoverProcesses) -> InterruptedOperationOutcome {
+        let outcome = match self.process {
             Some(process) => {
                 // List the descendants before the process is killed. While the process lives, it adopts their orphans
                 // (PR_SET_CHILD_SUBREAPER). Once it is dead, they get another parent, and nothing shows where they came
                 // from.
                 let descendants = if process.is_alive() { descendants_of(&[process.pid]) } else { Vec::new() };
                 let outcome = terminate_group(process).await;
-                if let JournalledOperation::Action { instance, kind, .. } = &header.operation
+                if let JournalledOperation::Action { instance, kind, .. } = &self.operation
                     && *kind != ActionKind::Notify
                 {
                     leftovers.record(instance, &descendants);
                 }
                 outcome
             }
-            None => match header.operation {
-                JournalledOperation::Unit { .. } => InterruptedOperationOutcome::AlreadyExited,
-                JournalledOperation::Action { .. }
-                | JournalledOperation::Fence { .. }
-                | JournalledOperation::Reaction { .. } => InterruptedOperationOutcome::NeverRan,
-            },
+            None => InterruptedOperationOutcome::NeverRan,
         };
-        tracing::warn!(op = ?header.operation, ?outcome, "checked an operation interrupted by a daemon restart");
-        if outcome != InterruptedOperationOutcome::Stuck {
-            remove_entry_file(path);
+        if outcome == InterruptedOperationOutcome::Stuck {
+            tracing::error!(op = ?self.operation, "cannot kill an operation interrupted by a daemon restart");
+        } else {
+            tracing::warn!(op = ?self.operation, ?outcome, "ended an operation interrupted by a daemon restart");
+            self.finish();
         }
-        Some(InterruptedOperation { operation: header.operation, outcome })
+        outcome
+    }
+
+    /// Removes the entry: the operation has ended.
+    pub fn finish(self) {
+        remove_entry_file(&self.path);
     }
 }
 
@@ -305,6 +313,24 @@ mod tests {
         }
     }
 
+    async fn terminate_all(
+        journal: &OperationJournal,
+        leftovers: &LeftoverProcesses,
+    ) -> Vec<InterruptedOperationOutcome> {
+        let mut outcomes = Vec::new();
+        for interrupted in journal.interrupted_operations() {
+            assert_eq!(interrupted.operation, start_operation());
+            outcomes.push(interrupted.terminate(leftovers).await);
+        }
+        outcomes
+    }
+
+    #[test]
+    fn the_entry_of_a_unit_by_an_earlier_release_is_read() {
+        let entry = r#"{"Unit":{"instance":"web","kind":"Start","epoch":7,"unit":"web.service"}}"#;
+        assert!(matches!(serde_json::from_str(entry).unwrap(), JournalledOperation::Unit { timeout: None, .. }));
+    }
+
     fn program(script: &str, journal_file: File) -> Program {
         Program {
             path: "/bin/sh".into(),
@@ -334,12 +360,9 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let next_journal = OperationJournal::open(dir.path().into()).unwrap();
-        assert_eq!(
-            next_journal.terminate_interrupted_operations(&leftovers).await,
-            [InterruptedOperation { operation: start_operation(), outcome: InterruptedOperationOutcome::Killed }]
-        );
+        assert_eq!(terminate_all(&next_journal, &leftovers).await, [InterruptedOperationOutcome::Killed]);
         assert_eq!(orphaned_run.await.unwrap().status, hafen_model::ExecStatus::Failed);
-        assert_eq!(next_journal.terminate_interrupted_operations(&leftovers).await, []);
+        assert_eq!(terminate_all(&next_journal, &leftovers).await, []);
     }
 
     #[tokio::test]
@@ -355,13 +378,7 @@ mod tests {
         let process = ProcessInfo::parse(&stat).unwrap();
         let (_, mut file) = journal.begin(start_operation()).unwrap();
         file.write_all(stat.replace(&format!(" {} ", process.start_time_ticks), " 1 ").as_bytes()).unwrap();
-        assert_eq!(
-            journal.terminate_interrupted_operations(&leftovers).await,
-            [InterruptedOperation {
-                operation: start_operation(),
-                outcome: InterruptedOperationOutcome::AlreadyExited
-            }]
-        );
+        assert_eq!(terminate_all(&journal, &leftovers).await, [InterruptedOperationOutcome::AlreadyExited]);
         assert!(unrelated_process.try_wait().unwrap().is_none(), "it still runs");
         unrelated_process.kill().unwrap();
         unrelated_process.wait().unwrap();
@@ -375,14 +392,11 @@ mod tests {
             LeftoverProcesses::open(leftovers_dir.path().into(), "b1".into(), leftovers_dir.path()).unwrap();
         let journal = OperationJournal::open(dir.path().into()).unwrap();
         let (_, _) = journal.begin(start_operation()).unwrap();
-        assert_eq!(
-            journal.terminate_interrupted_operations(&leftovers).await,
-            [InterruptedOperation { operation: start_operation(), outcome: InterruptedOperationOutcome::NeverRan }]
-        );
+        assert_eq!(terminate_all(&journal, &leftovers).await, [InterruptedOperationOutcome::NeverRan]);
         let (entry, _) = journal.begin(start_operation()).unwrap();
         let text = fs::read_to_string(&entry.path).unwrap().replace(&journal.boot_id, "another");
         fs::write(&entry.path, text).unwrap();
-        assert_eq!(journal.terminate_interrupted_operations(&leftovers).await, []);
+        assert_eq!(terminate_all(&journal, &leftovers).await, []);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

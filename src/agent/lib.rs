@@ -66,7 +66,6 @@ pub use fence::{FenceAgentAction, FenceAgentRequest, FenceDeviceResult, FenceRep
 pub use files::FILE_SET_STORE_DIR as FILE_SET_DIRECTORY;
 pub use haproxy::proxy_report;
 pub use health::{HealthCheckResult, MAX_PARALLEL_HEALTH_CHECKS, run as run_health_check};
-pub use journal::{InterruptedOperation, InterruptedOperationOutcome, JournalledOperation};
 pub use runner::{AgentRunner, FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, RunnerConfig};
 pub use shim::{ShimRequest, ShimResponse, install_shims};
 pub use systemd::{UnitLogEntry, UnitLogError, UnusableUnit};

@@ -4,9 +4,9 @@
 //! The daemon makes no decisions. It performs the side effects that the reconciler requests, and passes the results
 //! back as events.
 //!
-//! Invariants: the log's lock allows only one daemon per data directory. No agent runs until the operations that an
-//! earlier daemon left unfinished are cleaned up. If no listener can be opened, or a port is taken, the start fails
-//! with the reason.
+//! Invariants: the log's lock allows only one daemon per data directory. No agent runs, and the daemon does not join,
+//! until the programs that an earlier daemon left running are ended. If no listener can be opened, or a port is taken,
+//! the start fails with the reason.
 //!
 //! Modules: `run` starts the daemon and drives the reconciler, `serve` answers requests, `deploy` turns a commit into
 //! the target, and `membership` creates, joins and recovers a cluster. `shared` has the state that all of them use,

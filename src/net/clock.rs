@@ -2,12 +2,13 @@
 //!
 //! An incarnation identifies one run of the daemon: it is the boot id plus a counter of daemon starts.
 //! [`next_incarnation`] writes it to disk before returning it, so no two daemons in one boot get the same one.
+//! The counter is in the data directory and not in `/run`, because an earlier release continues it after a downgrade.
 
 use super::NetError;
 use hafen_fs::FileMode;
 use hafen_model::{BootId, Incarnation};
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -52,21 +53,31 @@ fn read_boot_id(path: &Path) -> Result<BootId, NetError> {
 pub fn next_incarnation(data_dir: &Path, boot: BootId) -> Result<Incarnation, NetError> {
     let path = data_dir.join(INCARNATION_FILE);
     let file_error = |source| NetError::File { path: path.clone(), source };
-    let counter = match fs::read_to_string(&path) {
-        Ok(text) => {
-            let boot_and_count =
-                text.trim().split_once(' ').and_then(|(boot, count)| Some((boot, count.parse::<u64>().ok()?)));
-            let Some((last_boot, count)) = boot_and_count else {
-                let reason = "expected `BOOT COUNTER` (after a reboot the file may be removed)".into();
-                return Err(NetError::Damaged { path, reason });
-            };
-            if last_boot == boot.as_str() { count.saturating_add(1) } else { 1 }
+    let text = match fs::read_to_string(&path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            hafen_fs::replace(&path, format!("{boot} 1\n").as_bytes(), FileMode::PRIVATE).map_err(file_error)?;
+            return Ok(Incarnation { boot, counter: 1 });
         }
-        Err(error) if error.kind() == ErrorKind::NotFound => 1,
         Err(error) => return Err(file_error(error)),
     };
-    hafen_fs::replace(&path, format!("{boot} {counter}\n").as_bytes(), FileMode::PRIVATE).map_err(file_error)?;
+    let boot_and_count = text.trim().split_once(' ').and_then(|(boot, count)| Some((boot, count.parse::<u64>().ok()?)));
+    let Some((last_boot, count)) = boot_and_count else {
+        let reason = "expected `BOOT COUNTER` (after a reboot the file may be removed)".into();
+        return Err(NetError::Damaged { path, reason });
+    };
+    let counter = if last_boot == boot.as_str() { count.saturating_add(1) } else { 1 };
+    overwrite_line(&path, &format!("{boot} {counter}"), text.len()).map_err(file_error)?;
     Ok(Incarnation { boot, counter })
+}
+
+/// Writes into the block that the file already has, which works on a full disk. The line is within one sector, so it
+/// cannot be torn. Spaces cover the rest of a longer line, because a truncation would be a second step.
+fn overwrite_line(path: &Path, line: &str, previous_length: usize) -> std::io::Result<()> {
+    let width = previous_length.saturating_sub(1);
+    let mut file = fs::File::options().write(true).open(path)?;
+    file.write_all(format!("{line:width$}\n").as_bytes())?;
+    file.sync_data()
 }
 
 #[cfg(test)]
@@ -81,6 +92,19 @@ mod tests {
             [next_counter("a"), next_counter("a"), next_counter("b"), next_counter("b"), next_counter("a")],
             [1, 2, 1, 2, 1]
         );
+    }
+
+    #[test]
+    fn the_counter_is_written_in_place_and_in_the_form_of_earlier_releases() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(INCARNATION_FILE);
+        fs::write(&path, "a 9\n").unwrap();
+        let same_file = dir.path().join("link");
+        fs::hard_link(&path, &same_file).unwrap();
+        for (boot, expected) in [("a", "a 10\n"), ("b", "b 1 \n"), ("b", "b 2 \n")] {
+            next_incarnation(dir.path(), BootId::new(boot)).unwrap();
+            assert_eq!(fs::read_to_string(&same_file).unwrap(), expected);
+        }
     }
 
     #[test]

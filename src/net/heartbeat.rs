@@ -259,10 +259,13 @@ impl HeartbeatWorker {
             // The interval may just have become shorter.
             next_send_time = next_send_time.min(now + interval);
             if now >= next_send_time {
-                if !self.send_deadline.has_passed() {
+                if self.send_deadline.has_passed() {
+                    // The lease of a restarted daemon waits for its first heartbeat.
+                    next_send_time = now + MIN_HEARTBEAT_INTERVAL;
+                } else {
                     self.send();
+                    next_send_time = (next_send_time + interval).max(now);
                 }
-                next_send_time = (next_send_time + interval).max(now);
             }
             let is_any_peer_late = self.shared.lock().table.contacts().is_any_peer_late();
             if change_count != *self.changes.borrow() || (is_any_peer_late && !was_any_peer_late) {

@@ -11,6 +11,10 @@ use std::path::Path;
 /// pushed commit as the cluster's new target.
 pub(super) const HOOKS: [&str; 2] = ["pre-receive", "proc-receive"];
 
+pub(super) fn are_installed(git_dir: &Path) -> bool {
+    HOOKS.iter().all(|name| git_dir.join("hooks").join(name).exists())
+}
+
 /// Writes the hooks whose content or mode is wrong, each one atomically.
 pub(super) fn install_hooks(git_dir: &Path, hafen_binary: &Path, socket: &Path) -> Result<(), SourceError> {
     let directory = git_dir.join("hooks");

@@ -67,7 +67,8 @@ impl Repo {
     pub fn open_or_init(path: &Path, hafen_binary: &Path, socket: &Path) -> Result<Self, SourceError> {
         let repo = Self::from_path(path)?;
         let path = repo.path.as_path();
-        if Repository::open_bare(path).is_err() {
+        let is_new = Repository::open_bare(path).is_err();
+        if is_new {
             let mut options = git2::RepositoryInitOptions::new();
             options.bare(true).external_template(false).initial_head("main").mkpath(true);
             Repository::init_opts(path, &options).map_err(|error| repo.git_error("creating the repository", error))?;
@@ -76,8 +77,12 @@ impl Repo {
         repo.check_git_version()?;
         repo.remove_stale_temp_files();
         repo.configure()?;
+        // The hooks are written last, so they show that the creation was finished. On a slow disk, syncing at every
+        // start would keep a restarted daemon silent for too long.
+        if is_new || !hooks::are_installed(path) {
+            repo.fsync_repo_structure()?;
+        }
         hooks::install_hooks(path, hafen_binary, socket)?;
-        repo.fsync_repo_structure()?;
         Ok(repo)
     }
 
@@ -374,16 +379,20 @@ impl Repo {
             .config()
             .and_then(|all_levels| all_levels.open_level(git2::ConfigLevel::Local))
             .map_err(to_source_error)?;
+        let mut has_changed = false;
         for (name, value) in git_settings() {
             if config.get_string(name).ok().as_deref() != Some(value.as_str()) {
                 config.set_multivar(name, ".*", &value).map_err(to_source_error)?;
+                has_changed = true;
             }
+        }
+        if has_changed {
+            self.fsync_paths(&["config", "."])?;
         }
         Ok(())
     }
 
-    /// Makes the repository survive a power loss. Runs at every start, because an earlier creation may have been
-    /// interrupted.
+    /// Makes the repository survive a power loss.
     fn fsync_repo_structure(&self) -> Result<(), SourceError> {
         self.fsync_paths(&["config", "HEAD", "objects/pack", "objects", "refs/heads", "refs", ".", ".."])
     }

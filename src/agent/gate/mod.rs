@@ -92,10 +92,13 @@ impl GateRules {
         self.remove_table(&self.table_name(instance)).await
     }
 
-    /// Removes the rules that a previous daemon has left.
-    pub async fn remove_all(&self) {
+    /// Removes the rules that a previous daemon has left, except those of these instances.
+    pub async fn remove_all_except(&self, instances: &[InstanceId]) {
         for entry in fs::read_dir(&self.record_dir).into_iter().flatten().flatten() {
             let table = entry.file_name().to_string_lossy().into_owned();
+            if instances.iter().any(|instance| self.table_name(instance) == table) {
+                continue;
+            }
             if let Err(error) = self.remove_table(&table).await {
                 tracing::error!(table, %error, "cannot remove the rules of a gate");
             }

@@ -33,6 +33,7 @@ impl AgentRunner {
     }
 
     pub async fn run_file_job(&self, job: Job) -> FileJobResult {
+        self.wait_for_interrupted_programs().await;
         let file_set = job.set.clone();
         let result = self
             .inner

@@ -124,6 +124,7 @@ impl RunnerInner {
         work: impl FnOnce(Work<'_>) -> T + Send + 'static,
     ) -> Result<T, GuestRunError> {
         let cluster = self.guests.cluster.get().ok_or(GuestRunError::ClusterViewNotSet)?;
+        self.wait_for_interrupted_programs().await;
         let guard = if request.is_none_or(Work::needs_lock) { Some(self.guests.locks.lock(guest).await) } else { None };
         let host = self.local_guest_host(cluster, guest);
         if request.is_some_and(|request| request.kind == ActionKind::MigrateTo) {

@@ -14,6 +14,7 @@ mod file_sets;
 mod gates;
 mod guests;
 mod health;
+mod interrupted;
 mod leases;
 mod libraries;
 mod locks;
@@ -29,9 +30,7 @@ use super::cgroup::Cgroups;
 use super::command;
 use super::fence::{self, FenceAgentRequest, FenceReport, OffReadings};
 use super::files::{FileSetStore, LocalFileHost};
-use super::journal::{
-    InterruptedOperation, InterruptedOperationOutcome, JournalPolicy, JournalledOperation, OperationJournal,
-};
+use super::journal::{JournalPolicy, JournalledOperation, OperationJournal};
 use super::leftovers::LeftoverProcesses;
 use super::ocf::{self, OcfNodeContext};
 use super::presence::AgentRunTracker;
@@ -55,7 +54,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use zeroize::Zeroizing;
 
 pub use config::{FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, RunnerConfig};
@@ -70,6 +69,7 @@ struct RunnerInner {
     config: RunnerConfig,
     cgroups: Cgroups,
     journal: Arc<OperationJournal>,
+    pending_cleanup: watch::Sender<interrupted::PendingCleanup>,
     exit_watchers: ExitWatchers,
     systemd: Arc<Systemd>,
     catalogue: Catalogue,
@@ -161,35 +161,13 @@ impl AgentRunner {
             agent_run_tracker,
             cgroups: Cgroups::new(config.cgroup_dir.clone(), &config.data_dir),
             journal,
+            pending_cleanup: Default::default(),
             exit_watchers: ExitWatchers::new(death_sender),
             systemd,
             catalogue: Catalogue::new(config.ocf_root.clone(), config.fence_dirs.clone()),
             config,
         };
         Ok(Self { inner: Arc::new(inner) })
-    }
-
-    /// Ends the operations that an earlier run of the daemon left running, and waits for their end. Call it before
-    /// anything else runs.
-    pub async fn clean_up_interrupted_operations(&self) -> Vec<InterruptedOperation> {
-        let interrupted_operations = self.inner.journal.terminate_interrupted_operations(&self.inner.leftovers).await;
-        let pending_job_waits = interrupted_operations.iter().filter_map(|interrupted| match &interrupted.operation {
-            JournalledOperation::Unit { unit, .. } => Some(self.inner.systemd.wait_for_pending_job(unit)),
-            JournalledOperation::Action { .. }
-            | JournalledOperation::Fence { .. }
-            | JournalledOperation::Reaction { .. } => None,
-        });
-        futures_util::future::join_all(pending_job_waits).await;
-        self.inner.gates.rules.remove_all().await;
-        if let Some(stuck_operation) =
-            interrupted_operations.iter().find(|interrupted| interrupted.outcome == InterruptedOperationOutcome::Stuck)
-        {
-            tracing::error!(
-                op = ?stuck_operation.operation,
-                "cannot kill an operation interrupted by a daemon restart"
-            );
-        }
-        interrupted_operations
     }
 
     /// Runs one action, and returns when it has ended or timed out. The action goes on if the caller drops the future.
@@ -214,6 +192,7 @@ impl AgentRunner {
         let cancellation = tokio_util::sync::CancellationToken::new();
         let _guard = (request.action == fence::FenceAgentAction::Off).then(|| cancellation.clone().drop_guard());
         let task = tokio::spawn(async move {
+            inner.wait_for_interrupted_programs().await;
             fence::run(
                 request,
                 &inner.catalogue,
@@ -459,6 +438,7 @@ impl RunnerInner {
             kind: request.kind,
             epoch: request.epoch,
             unit: unit.to_owned(),
+            timeout: Some(request.timeout),
         };
         let journal_entry =
             match self.journal.begin_entry_if_required(JournalPolicy::for_action(request.kind), operation) {

@@ -18,6 +18,7 @@ impl AgentRunner {
         timeout: Duration,
     ) -> Option<ReplicaLags> {
         command.extend(replicas.iter().map(ToString::to_string));
+        self.wait_for_interrupted_programs().await;
         // The next daemon must end this run, or it could undo a later one.
         let (entry, file) = match self.inner.journal.begin(JournalledOperation::Reaction { set: resource.into() }) {
             Ok(entry_and_file) => entry_and_file,

@@ -11,8 +11,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl RunnerInner {
     pub(super) async fn run_and_unblock_volumes(self: &Arc<Self>, request: &AgentRequest) -> AgentOutcome {
+        let action = async {
+            // The stop of an earlier daemon may wait for the same writes.
+            self.wait_for_interrupted_operations_on(&request.instance.resource).await;
+            self.run_behind_gate(request).await
+        };
         tokio::select! {
-            outcome = self.run_behind_gate(request) => outcome,
+            outcome = action => outcome,
             never = self.keep_unblocking_volumes(request), if request.kind == ActionKind::Stop => match never {},
         }
     }

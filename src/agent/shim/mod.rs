@@ -270,6 +270,10 @@ fn tool_script(escaped_binary_path: &str, tool: &str) -> String {
 
 fn write_script(shim_dir: &Path, name: &str, text: &str) -> Result<(), AgentError> {
     let path = shim_dir.join(name);
+    // The directory may be on a full disk.
+    if fs::read(&path).is_ok_and(|existing_text| existing_text == text.as_bytes()) {
+        return Ok(());
+    }
     // An agent may be running the old file, so it is not overwritten in place.
     hafen_fs::replace_unsynced(&path, text.as_bytes(), FileMode::EXECUTABLE)
         .map_err(|source| AgentError::Write { path, source })

@@ -59,9 +59,8 @@ const MAX_STOP_TIMEOUT: Duration = Duration::from_secs(3600);
 const RECONNECT_PAUSE: Duration = Duration::from_secs(2);
 /// Time-out for reading a property of a unit.
 const PROPERTY_READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long hafen waits for a systemd job that was queued before the daemon restarted. It also limits queries and
-/// `daemon-reload`.
-const JOB_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Limits queries and `daemon-reload`.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The connection to this node's systemd, opened at its first use.
 pub struct Systemd {
@@ -250,7 +249,7 @@ impl Systemd {
 
     /// Waits until systemd has no job (a queued start or stop) for the unit. This is needed if a daemon died while it
     /// started or stopped the unit.
-    pub async fn wait_for_pending_job(&self, unit: &str) {
+    pub async fn wait_for_pending_job(&self, unit: &str, timeout: Duration) {
         let unit = full_unit_name(unit);
         let work = async {
             let bus = self.bus().await?;
@@ -261,7 +260,7 @@ impl Systemd {
             }
             Ok::<(), SystemdError>(())
         };
-        match tokio::time::timeout(JOB_WAIT_TIMEOUT, work).await {
+        match tokio::time::timeout(timeout, work).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(unit, why = error.to_string(), "cannot wait for a systemd job"),
             Err(_) => tracing::warn!(unit, "a systemd job from before the daemon restart is still running"),
@@ -483,7 +482,7 @@ impl Systemd {
 async fn query_systemd_or_default<T: Default>(
     work: impl Future<Output = Result<T, SystemdError>>,
 ) -> Result<T, SystemdError> {
-    match tokio::time::timeout(JOB_WAIT_TIMEOUT, work).await {
+    match tokio::time::timeout(QUERY_TIMEOUT, work).await {
         Ok(Err(SystemdError::NotRunning)) => Ok(T::default()),
         Ok(result) => result,
         Err(_) => Err(SystemdError::TimedOut),

@@ -162,7 +162,28 @@ async fn a_missing_agent_is_not_installed_and_a_hanging_one_times_out() {
     hanging_stop.timeout = Duration::from_millis(300);
     let outcome = fixture.runner.run(hanging_stop).await;
     assert_eq!((outcome.status, outcome.output.as_str()), (ExecStatus::TimedOut, "started with ********"));
-    assert_eq!(fixture.runner.clean_up_interrupted_operations().await, [], "nothing is left in the journal");
+    assert_eq!(fs::read_dir(fixture.dir.path().join("data/journal")).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn an_action_waits_until_the_program_of_an_earlier_daemon_has_ended() {
+    let fixture = RunnerFixture::new();
+    // The start holds a lock for as long as it lives, and ignores SIGTERM.
+    let script = "exec 9>$D/lock; flock -n 9 || exit 1; [ $1 = start ] || exit 7; trap '' TERM; echo yes >$D/began; \
+                  exec sleep 60";
+    fixture.write_agent("stubborn", script);
+    let action = |kind| request(kind, InstanceId::plain("x"), resource("ocf:test:stubborn", &[]), None);
+    let start = fixture.runner.run(action(ActionKind::Start));
+    let restart = async {
+        while fixture.read_file("began").is_empty() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        let next_runner = AgentRunner::new(RunnerFixture::config(fixture.dir.path()), mpsc::channel(1).0).unwrap();
+        tokio::spawn(next_runner.clean_up_interrupted_operations());
+        next_runner.run(action(ActionKind::Probe)).await
+    };
+    let (_, probe) = tokio::join!(start, restart);
+    assert_eq!(probe.status, ExecStatus::Exited(7));
 }
 
 /// A service with a main process (`master`) and a worker.

@@ -51,7 +51,12 @@ impl EffectExecutor {
                 tracing::debug!(id = id.0, commands = commands.len(), first = ?commands.first(), "propose");
                 let log = self.log.clone();
                 let events = self.events.clone();
+                let runner = self.runner.clone();
                 self.spawn(async move {
+                    // A join tells the cluster that the previous daemon's agents and fencing attempts have ended.
+                    if commands.iter().any(|command| matches!(command, Command::Join { .. })) {
+                        runner.wait_for_interrupted_programs().await;
+                    }
                     let result = match term {
                         None => log.propose(commands).await,
                         Some(term) => log.propose_as_leader(term, commands).await,

@@ -127,6 +127,7 @@ pub(crate) async fn run(
     let mut idle_poll_timer = Timer::default();
     let mut next_idle_poll_at = tokio::time::Instant::now();
     let mut is_idle_polling_enough = false;
+    let mut has_finished_step = false;
     let mut was_fenced = false;
     let mut logged_target_revision = None;
     let mut finished_device_check_count = 0;
@@ -134,10 +135,6 @@ pub(crate) async fn run(
     let mut published_log_progress = None;
     let mut log_clock_sample = (log.state().now_ms, clock::time_since_boot());
     loop {
-        if inputs.send_deadline.has_passed() {
-            tracing::error!("the event loop was stuck for over a minute, so this node has sent no heartbeats");
-        }
-        inputs.send_deadline.set(Some(clock::time_since_boot() + STUCK_LOOP_TIMEOUT));
         let time_until_wake = node.next_wake().map(|wake_at| wake_at.saturating_sub(clock::time_since_boot()));
         let first_event = tokio::select! {
             () = shutdown.cancelled() => return LoopExit::ServicesMayRun,
@@ -260,6 +257,11 @@ pub(crate) async fn run(
             status.action_graph = Arc::new(node.graph().clone());
             reconciler_status.send_replace(status);
         }
+        if has_finished_step && inputs.send_deadline.has_passed() {
+            tracing::error!("the event loop was stuck for over a minute, so this node has sent no heartbeats");
+        }
+        has_finished_step = true;
+        inputs.send_deadline.set(Some(clock::time_since_boot() + STUCK_LOOP_TIMEOUT));
     }
 }
 

@@ -1,4 +1,8 @@
 //! Starts the daemon, runs its event loop and background tasks, and shuts it down.
+//!
+//! The node sends neither heartbeats nor requests of the log before the first step of its event loop. So it cannot lead
+//! without renewing leases, and a daemon that fails at every start is as silent as one that never starts. The other
+//! nodes count that silence, so nothing before the event loop may wait for a service, or need room on the disk.
 
 pub(crate) mod deleted_libraries;
 pub(crate) mod disk;
@@ -71,11 +75,11 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let boot = net::boot::effective_boot_id(&data_dir)?.with_machine_number(node_config.machine);
     std::fs::create_dir_all(&run_dir).map_err(DaemonError::file(&run_dir))?;
     let watchdog = Arc::new(Watchdog::resume(&run_dir, &boot));
+    let send_deadline = net::SendDeadline::passed();
     // Starting the log takes the lock that allows one daemon per data directory. Do this before anything else is
     // changed.
-    let transport = PeerTransport::new(peers.clone(), node_config.machine);
+    let transport = PeerTransport::new(peers.clone(), node_config.machine, send_deadline.clone());
     let exclusion_notice = transport.exclusion_notice.clone();
-    let send_deadline = transport.send_deadline.clone();
     let log = start_log(&data_dir, &identity, &node_config, transport).await?;
     let incarnation = clock::next_incarnation(&data_dir, boot.clone())?;
     let tasks = Tasks::default();
@@ -84,9 +88,6 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     tracing::info!(node = %node_config.name, %incarnation, version = options.version, "starting");
 
     let listeners = addresses::listen(&node_config)?;
-
-    // Start the heartbeats before cleaning up the previous daemon's interrupted operations. The cleanup may take so
-    // long that the other nodes would suspect this one.
     let heartbeats =
         Arc::new(start_heartbeats(&identity, &node_config, &log, incarnation.clone(), send_deadline.clone())?);
 
@@ -107,13 +108,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     }
     let (exit_sender, process_exits) = mpsc::channel(MAX_QUEUED_PROCESS_EXITS);
     let runner = AgentRunner::new(agent_config, exit_sender)?;
-    for interrupted in runner.clean_up_interrupted_operations().await {
-        tracing::warn!(
-            op = ?interrupted.operation,
-            outcome = ?interrupted.outcome,
-            "found an operation interrupted by a daemon restart"
-        );
-    }
+    tasks.spawn_vital("interrupted operations", runner.clean_up_interrupted_operations());
     let repo = Repo::open_or_init(&data_dir.join(crate::REPOSITORY_DIR), &executable_path, &socket)?;
     permissions::restrict_permissions(&data_dir)?;
     if let Err(error) = permissions::let_group_push(&repo) {

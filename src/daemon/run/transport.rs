@@ -27,18 +27,14 @@ pub(crate) struct PeerTransport {
     /// Publishes a peer's response that `hafen recover` has excluded this node. It holds the response with the highest
     /// generation.
     pub exclusion_notice: watch::Sender<Option<RecoveryExclusionNotice>>,
-    /// A node that has fallen silent must not stay the leader, because only the leader has lost nodes fenced.
-    pub send_deadline: SendDeadline,
+    /// A node whose event loop does not run must not become or stay the leader, because only the leader renews leases
+    /// and has lost nodes fenced.
+    send_deadline: SendDeadline,
 }
 
 impl PeerTransport {
-    pub fn new(peers: PeerClients, machine_number: u64) -> Self {
-        Self {
-            peers,
-            machine_number,
-            exclusion_notice: watch::Sender::new(None),
-            send_deadline: SendDeadline::default(),
-        }
+    pub fn new(peers: PeerClients, machine_number: u64, send_deadline: SendDeadline) -> Self {
+        Self { peers, machine_number, exclusion_notice: watch::Sender::new(None), send_deadline }
     }
 
     fn record_exclusion_by_recovery(&self, generation: u64) {
@@ -92,7 +88,7 @@ impl Transport for PeerTransport {
         timeout: Duration,
     ) -> Result<Bytes, TransportError> {
         if self.send_deadline.has_passed() {
-            return Err(TransportError::NotSent("the event loop of this node is stuck".into()));
+            return Err(TransportError::NotSent("the event loop of this node is stuck or has not started".into()));
         }
         // Raft's own requests are idempotent, so they may be retried. A forwarded proposal must not be retried, because
         // it could create two log entries.
@@ -120,8 +116,7 @@ mod tests {
     async fn the_log_sends_nothing_while_the_event_loop_is_stuck() {
         let dir = tempfile::tempdir().unwrap();
         let identity = NodeIdentity::init(dir.path(), "test", &"n1".into(), 0).unwrap();
-        let transport = PeerTransport::new(PeerClients::new(&identity, Vec::new()).unwrap(), 0);
-        transport.send_deadline.set(Some(Duration::ZERO));
+        let transport = PeerTransport::new(PeerClients::new(&identity, Vec::new()).unwrap(), 0, SendDeadline::passed());
         let result = transport.send(&"n2".into(), RpcKind::Append, Bytes::new(), Duration::from_secs(1)).await;
         assert!(matches!(&result, Err(TransportError::NotSent(why)) if why.contains("stuck")), "{result:?}");
     }
@@ -130,7 +125,8 @@ mod tests {
     fn the_answer_of_an_excluded_peer_does_not_exclude_this_node() {
         let dir = tempfile::tempdir().unwrap();
         let identity = NodeIdentity::init(dir.path(), "test", &"n1".into(), 0).unwrap();
-        let transport = PeerTransport::new(PeerClients::new(&identity, Vec::new()).unwrap(), 0);
+        let transport =
+            PeerTransport::new(PeerClients::new(&identity, Vec::new()).unwrap(), 0, SendDeadline::default());
         let is_excluded_after = |code: StatusCode, body: String| {
             let error = transport.classify_error(NetError::Status { code: code.as_u16(), body: body.into_bytes() });
             assert!(matches!(error, TransportError::LeftBehind { generation: 1 }), "{error}");

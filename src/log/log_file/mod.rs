@@ -8,7 +8,8 @@
 //! Everything that is read at the start is durable, because the file is copied to other disk blocks before it is
 //! opened. The reason: after a failed fsync the kernel shows the unwritten data as if it were written, even to the next
 //! process, and the next fsync reports success. A daemon that restarts after such an error would rely on data that is
-//! not on the disk.
+//! not on the disk. If there is no room for a copy, the file is dropped from the page cache instead, and so read from
+//! the disk as after a power cut.
 //!
 //! One kind of damage is not detected: a crash leaves the file without a clean shutdown and also damages the last
 //! committed transaction. redb cannot tell that from an unfinished write, and returns to the previous transaction.
@@ -21,6 +22,7 @@ use crate::error::LogError;
 use crate::floors::{AckedLogPositions, AckedPositionTracker};
 use crate::raft::LogIdentity;
 use crate::types::{LogId, RaftEntry, Vote};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use openraft::RaftLogId as _;
 use record::{decode_record, encode_record};
 use redb::{Database, Durability, ReadableDatabase as _, TableDefinition};
@@ -71,6 +73,7 @@ pub(super) struct LogFile {
     /// The minimum that each voter must have on its disk. Changes are written with the next transaction.
     floors: AckedPositionTracker,
     latencies: LatencyTracker,
+    /// This comes after `db`, so that it is dropped when the file is closed.
     reserve: DiskReserve,
     /// Makes the disk slow.
     #[cfg(test)]
@@ -158,12 +161,12 @@ impl LogFile {
     fn from_database(db: Database, path: PathBuf, lock: File) -> Result<Self, LogError> {
         let mut log_file = Self {
             db,
-            path,
+            path: path.clone(),
             committed: None,
             is_commit_index_unsaved: false,
             floors: AckedPositionTracker::default(),
             latencies: LatencyTracker::default(),
-            reserve: DiskReserve::default(),
+            reserve: DiskReserve::new(path),
             #[cfg(test)]
             write_delay: Duration::ZERO,
             _lock: lock,
@@ -406,7 +409,7 @@ impl LogFile {
         std::thread::sleep(self.write_delay);
         commit_durably(&self.db, change, &pending_meta).map_err(|error| self.redb_error(error))?;
         self.latencies.record_write(started_at);
-        self.reserve.renew(&self.path);
+        self.reserve.renew();
         self.is_commit_index_unsaved = false;
         if let Some(floors) = floors {
             self.floors.mark_saved(&floors);
@@ -494,16 +497,28 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), LogError> {
 }
 
 /// Replaces the log file by a copy of its readable content, and fsyncs the copy. Overwrites an unfinished copy from an
-/// earlier start.
+/// earlier start. The reserve is not given up for the copy, because the program that fills the disk would take it.
 fn rewrite_log_file(dir: &Path) -> Result<(), LogError> {
     let copy_path = dir.join(TEMP_LOG_COPY_FILE);
-    reserve::release(&dir.join(LOG_FILE));
-    if let Err(error) = replace_with_copy(&dir.join(LOG_FILE), &copy_path) {
+    let path = dir.join(LOG_FILE);
+    if let Err(error) = replace_with_copy(&path, &copy_path) {
         // The unfinished copy would only occupy space on a full disk. An error here does not matter.
         let _ = std::fs::remove_file(&copy_path);
-        return Err(LogError::from_io(&copy_path, &error));
+        match LogError::from_io(&copy_path, &error) {
+            LogError::DiskFull { .. } => {
+                drop_from_page_cache(&path).map_err(|error| LogError::from_io(&path, &error))?
+            }
+            error => return Err(error),
+        }
     }
     sync_dir(dir)
+}
+
+/// The kernel drops only clean pages, so the file is synced first. Pages whose write has failed count as clean.
+fn drop_from_page_cache(path: &Path) -> std::io::Result<()> {
+    let file = File::open(path)?;
+    file.sync_all()?;
+    Ok(posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?)
 }
 
 /// Copies a file to `copy_path`, fsyncs the copy, and renames it over the original.

@@ -6,43 +6,53 @@
 use nix::fcntl::{FallocateFlags, fallocate};
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::PathBuf;
 
 /// Twice the size at which the log is replaced by a snapshot.
-const RESERVED_BYTES: u64 = 16 << 20;
+const RESERVED_MIB: u64 = 16;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct DiskReserve {
+    path: PathBuf,
     /// The length of the file when blocks were last reserved. A file that shrinks loses them.
     file_length: Option<u64>,
 }
 
 impl DiskReserve {
+    pub(super) fn new(path: PathBuf) -> Self {
+        Self { path, file_length: None }
+    }
+
     /// Call this after each write.
-    pub(super) fn renew(&mut self, path: &Path) {
-        if let Err(error) = self.allocate_if_resized(path) {
+    pub(super) fn renew(&mut self) {
+        if let Err(error) = self.allocate_if_resized() {
             tracing::debug!(%error, "failed to reserve disk space for the log");
         }
     }
 
-    fn allocate_if_resized(&mut self, path: &Path) -> io::Result<()> {
-        let length = path.metadata()?.len();
+    fn allocate_if_resized(&mut self) -> io::Result<()> {
+        let length = self.path.metadata()?.len();
         if self.file_length.replace(length) == Some(length) {
             return Ok(());
         }
-        allocate(&File::options().write(true).open(path)?, length + RESERVED_BYTES)
+        let file = File::options().write(true).open(&self.path)?;
+        // Some file systems allocate all or nothing, and a part of the reserve is better than none.
+        for mib in 1..=RESERVED_MIB {
+            allocate(&file, length + (mib << 20))?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for DiskReserve {
+    /// redb shrinks the file when it closes it, and the next daemon needs the reserve.
+    fn drop(&mut self) {
+        self.file_length = None;
+        self.renew();
     }
 }
 
 /// Allocates the first blocks of a file, without changing its length.
 pub(crate) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     Ok(fallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, bytes.try_into().map_err(io::Error::other)?)?)
-}
-
-/// Frees the reserve of a log file that is not open, to make room for its copy.
-pub(super) fn release(path: &Path) {
-    let file = File::options().write(true).open(path);
-    if let Err(error) = file.and_then(|file| file.set_len(file.metadata()?.len())) {
-        tracing::debug!(%error, "failed to free the disk space that the log has reserved");
-    }
 }

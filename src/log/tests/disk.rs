@@ -88,6 +88,17 @@ async fn every_start_rewrites_and_syncs_the_log_file() {
 }
 
 #[tokio::test]
+async fn a_log_is_opened_in_place_if_its_copy_finds_no_room() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    fill_log(dir.path(), 3).await;
+    let inode = || std::fs::metadata(dir.path().join(LOG_FILE)).expect("exists").ino();
+    let inode_before = inode();
+    std::os::unix::fs::symlink("/dev/full", dir.path().join(TEMP_LOG_COPY_FILE)).expect("creates");
+    assert_eq!(LogFile::read_identity(dir.path()), Ok(Some(identity("n1"))));
+    assert_eq!(inode(), inode_before);
+}
+
+#[tokio::test]
 async fn a_log_that_cannot_be_rewritten_is_not_opened_and_stays_unchanged() {
     let dir = tempfile::tempdir().expect("temp dir");
     fill_log(dir.path(), 3).await;

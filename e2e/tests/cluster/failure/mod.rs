@@ -7,4 +7,5 @@ mod failover;
 mod links;
 mod quorum;
 mod recover;
+mod restarts;
 mod stateless;

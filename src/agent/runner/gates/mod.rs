@@ -55,7 +55,7 @@ impl Gates {
         result.ok()
     }
 
-    async fn remove_rules(&self, instance: &InstanceId) {
+    pub async fn remove_rules(&self, instance: &InstanceId) {
         self.check(instance, self.rules.remove(instance).await);
     }
 }
