@@ -53,7 +53,7 @@ book: deps-book ## build the manual in target/book; `make test` checks its links
 	mdbook build docs
 
 test: ## the quick tests and a few on real clusters, or all whose names contain ONLY=WORD; those with real clusters need root
-	@$(if $(ONLY),:,echo "On two cores the first run builds for about 8 minutes, and the tests take about 7." >&2)
+	@$(if $(ONLY),:,echo "On two cores the first run builds for about 8 minutes, and the tests take about 5." >&2)
 	@./e2e/deps.sh $(if $(ONLY),test,quick-test)
 	@./e2e/test.sh $(or $(ONLY),--quick)
 
@@ -138,10 +138,10 @@ storage-test: deps-storage build-release ## volumes, NFS, OCFS2, Ceph and Xen in
 vm-test: deb ## the package on three Debian machines with systemd, DRBD and MariaDB (as root, minutes; apt installs qemu)
 	@./e2e/vm/systemd.sh
 
-watchdog-test: build-release ## takeover from a virtual machine whose only fencing is its watchdog (as root, minutes; apt installs qemu)
-	@./e2e/vm/watchdog.sh
-	@WATCHDOG=softdog ./e2e/vm/watchdog.sh frozen
-	@PAIR=1 ./e2e/vm/watchdog.sh link cut frozen fenced hangs
+watchdog-test: build-release ## takeover from a virtual machine whose only fencing is its watchdog (CASES=frozen; as root, a quarter of an hour; apt installs qemu)
+	@./e2e/vm/watchdog.sh $(CASE_LIST)
+	@$(if $(CASES),:,WATCHDOG=softdog ./e2e/vm/watchdog.sh frozen)
+	@$(if $(CASES),:,PAIR=1 ./e2e/vm/watchdog.sh link cut frozen fenced hangs)
 
 fuzz: ## feed the parsers what nobody would write: SECONDS=180 for each target (needs nightly; rustup installs it; not part of test)
 	@./fuzz/run.sh $(or $(SECONDS),180)
@@ -174,14 +174,15 @@ conformance-random: ## plan random clusters beside crm_simulate: SEEDS=500 FROM=
 sim: deps-build ## simulate clusters under faults: SEEDS=1000 new ones, or FROM=1; prints the faults that the first broken promise needs
 	$(CARGO) run --locked --profile sim --package hafen-sim -- run --seeds $(or $(SEEDS),1000) --from $(or $(FROM),$(shell shuf -i 1-1000000000000 -n 1))
 
-crossing: deps-build ## try each action of an operator beside each lasting fault, and PAIRS=1000 of the sequences of two (SEED=1; PAIRS=all takes hours)
-	$(CARGO) run --locked --profile sim --package hafen-sim -- cross --pairs $(subst all,1000000000,$(or $(PAIRS),1000)) --seed $(or $(SEED),1)
+crossing: deps-build ## try each action of an operator beside each lasting fault, and PAIRS=1000 of the sequences of two (SEED=1, CASE=; PAIRS=all takes an hour)
+	$(CARGO) run --locked --profile sim --package hafen-sim -- cross \
+	  $(if $(CASE),--case '$(CASE)',--pairs $(subst all,1000000000,$(or $(PAIRS),1000)) --seed $(or $(SEED),1))
 
-mutants: deps-build ## plant every known fault in the code, and check that the simulator or a test finds it
+mutants: deps-build ## plant every known fault in the code, and check that the simulator or a test finds it within SEEDS=10000
 	$(CARGO) test --locked --lib --features hafen-sim/mutants --target-dir target/mutants \
 	  --package hafen-log --package hafen-manifest --package hafen-plan --package hafen-reconcile --package hafen-sim \
 	  --package hafen-state planted_
-	$(CARGO) run --locked --profile sim --package hafen-sim --features mutants --target-dir target/mutants -- mutants
+	$(CARGO) run --locked --profile sim --package hafen-sim --features mutants --target-dir target/mutants -- mutants $(if $(SEEDS),--seeds $(SEEDS))
 
 clean: ## remove what was built
 	$(CARGO) clean

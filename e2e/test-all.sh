@@ -11,18 +11,18 @@ cd "$(dirname "$0")/.."
 # The quick ones come first. Each row has a target of the Makefile with its arguments, the arguments of its short form,
 # and a regular expression for the paths that it tests.
 SUITES=(
-    'pack-test ; ; src/source/|src/daemon/deploy/'
+    'pack-test ; ; src/source/|src/daemon/deploy/sync'
     'upgrade-test ; PREVIOUS_RELEASE=cf31b3a ; src/(state|log|net|heartbeat)/|src/daemon/membership/|previous_release'
     'recipe-test ; ONLY=redis ; manifests/|src/cli/author/new/|services/recipes'
     'distro-test ; ONLY=services::recipes::redis ; src/manifest/agents|e2e/distro'
-    'watchdog-test ; ; watchdog|src/reconcile/fencing/'
-    'mutants ; ; src/sim/|src/model/planted'
-    'db-test ; ONLY=faults::random_postgresql_with_three_nodes MINUTES=2 ; src/daemon/databases/|src/reconcile/replication/|cluster/databases/'
+    'watchdog-test ; CASES=frozen ; watchdog|e2e/vm/(image|power)|src/reconcile/fencing/'
+    'mutants ; SEEDS=4000 ; src/sim/|src/model/planted'
+    'db-test ; ONLY=faults::random_postgresql_with_three_nodes MINUTES=2 ; src/daemon/databases/|src/reconcile/replication/|e2e/.*/databases/|docs/databases'
     'db-agent-test ; DB=redis ROUNDS=1 ; src/agent/ocf|services/databases/'
     'db-vm-test ; DB=postgresql ROUNDS=1 ; src/daemon/databases/|e2e/vm/databases'
-    'chaos ; MINUTES=3 ; src/(state|plan|reconcile|log|agent)/|src/daemon/run/|chaos'
-    'sim SEEDS=100000 ; SEEDS=10000 ; src/(state|plan|reconcile|files|guest|heartbeat|sim)/'
-    'crossing PAIRS=all ; PAIRS=3000 SEED=2 ; src/(state|plan|reconcile|sim)/|src/operator/operate/'
+    'chaos ; MINUTES=3 ; src/(state|plan|reconcile|log|agent|heartbeat|net|operator|daemon)/|e2e/harness/|Cargo.lock|chaos'
+    'sim SEEDS=100000 ; SEEDS=10000 FROM=1 ; src/(model|state|plan|reconcile|files|guest|heartbeat|sim)/'
+    'crossing PAIRS=all ; PAIRS=3000 SEED=2 ; src/(model|state|plan|reconcile|sim|operator)/'
     'pair-test ; ONLY=data:: ; /pair'
     'cut-over-test ; ; pacemaker|cut.over'
     'balancer-test ; ONLY=planned::changes_with_two_backends ; balanc|/gates|docs/routes'
@@ -35,23 +35,32 @@ SUITES=(
 NAMES=("${SUITES[@]%% *}")
 
 # These would select a part of a suite or another program, and that must not count as a pass.
-unset MAKEFLAGS BAR BIN CASE CASES DB DEB FROM HAFEN KEEP MINUTES NODES ONLY PAIR PAIRS ROUNDS SEED WATCHDOG
+unset MAKEFLAGS BAR BIN CASE CASES DB DEB FROM HAFEN KEEP MINUTES NODES ONLY PAIR PAIRS ROUNDS SEED SEEDS WATCHDOG
 
-# Identifies the contents of all files that git does not ignore, committed or not. A page of the manual counts only if
-# a test on a cluster reads it.
+# Of the pages of the manual, only those count that a test on a cluster reads.
+is_source_file() { # PATH
+    [[ $1 != *.md ]] || git grep -qE "\b${1##*/}(\"|$)" -- e2e/tests/cluster e2e/vm
+}
+
+# Identifies the contents of all source files that git does not ignore, committed or not.
 source_tree() (
     export GIT_INDEX_FILE=$PWD/target/test-all/index.$$
     git add --all
     git ls-files '*.md' | while read -r page; do
-        git grep -qE "\b${page##*/}(\"|$)" -- e2e/tests/cluster e2e/vm || git rm -q --cached "$page"
+        is_source_file "$page" || git rm -q --cached "$page"
     done
     git write-tree
     rm "$GIT_INDEX_FILE"
 )
 
 changed_suites() { # COMMIT
-    local paths suite
+    local paths path suite
+    if ! git rev-parse --quiet --verify "$1^{commit}" >/dev/null; then
+        echo "error: there is no commit \`$1\`; name another one, as in \`make test-changed BASE=HEAD~1\`" >&2
+        return 64
+    fi
     paths=$(git diff --name-only --merge-base "$1" && git ls-files --others --exclude-standard) || return
+    paths=$(while read -r path; do if is_source_file "$path"; then echo "$path"; fi; done <<<"$paths")
     for suite in "${SUITES[@]}"; do
         if grep -qE "${suite##* ; }" <<<"$paths"; then echo "${suite%% *}"; fi
     done
@@ -90,6 +99,7 @@ if [ "${1:-}" = --list ]; then
 fi
 form=long
 case ${1:-} in
+--help) sed -n '2,/^set /s/^# \?//p' e2e/test-all.sh; exit ;;
 --short) form=short; shift ;;
 --changed)
     form=short

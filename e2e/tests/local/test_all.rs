@@ -41,7 +41,7 @@ fn write(dir: &Path, path: &str, text: &str) {
 fn a_change_selects_the_short_forms_of_its_suites() {
     let temp_dir = new_repository();
     let dir = temp_dir.path();
-    write(dir, "docs/operate.md", "");
+    write(dir, "docs/ansible.md", "");
     assert_eq!(run(dir, &["--changed", "HEAD"]).1, "");
     write(dir, "manifests/redis/redis.yaml", "");
     assert_eq!(run(dir, &["--changed", "HEAD"]).1, "recipe-testredis\n");

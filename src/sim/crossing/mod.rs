@@ -45,21 +45,29 @@ impl fmt::Display for Case {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the crossing has no `{0}`")]
-pub struct UnknownStep(String);
+#[error("the crossing has no `{name}`; choose from:\n  {}", choices.join("\n  "))]
+pub struct UnknownStep {
+    name: String,
+    choices: Vec<String>,
+}
 
 impl std::str::FromStr for Case {
     type Err = UnknownStep;
 
     fn from_str(text: &str) -> Result<Self, UnknownStep> {
-        let mut names = text.split(SEPARATOR);
+        let mut names = text.split(';').map(str::trim);
         let shape_name = names.next().unwrap_or_default();
-        let shape = Shape::all().into_iter().find(|shape| shape.name() == shape_name);
-        let shape = shape.ok_or_else(|| UnknownStep(shape_name.to_owned()))?;
+        let Some(shape) = Shape::all().into_iter().find(|shape| shape.name() == shape_name) else {
+            let choices = Shape::all().into_iter().map(|shape| shape.name().to_owned()).collect();
+            return Err(UnknownStep { name: shape_name.to_owned(), choices });
+        };
         let all_steps = [shape.lasting_faults(), shape.actions()].concat();
         let mut steps = Vec::new();
         for name in names {
-            let step = all_steps.iter().find(|step| step.name == name).ok_or_else(|| UnknownStep(name.to_owned()))?;
+            let Some(step) = all_steps.iter().find(|step| step.name == name) else {
+                let choices = all_steps.into_iter().map(|step| step.name).collect();
+                return Err(UnknownStep { name: name.to_owned(), choices });
+            };
             steps.push(Arc::new(step.clone()));
         }
         Ok(Self { shape, steps })
