@@ -188,6 +188,9 @@ pub fn commits() -> Vec<Step> {
     let push = |edit: ManifestEdit| Fault::Request(Request::Push(edit));
     let mut steps = Vec::from_iter(edits.into_iter().map(|(name, edit)| step(name, [push(edit)])));
     let urgent_mistake = Fault::Request(Request::ForcedPush(ManifestEdit::MistypeParameter("web", "db")));
+    let [begin_maintenance, end_maintenance] = maintenance(None, None);
+    let late_change = [begin_maintenance, push(ManifestEdit::ChangeTemplate), end_maintenance];
+    steps.push(step("change a template in a maintenance", late_change));
     steps.push(step("mistype web outside a change window", [push(ManifestEdit::AddChangeWindow), urgent_mistake]));
     steps
 }

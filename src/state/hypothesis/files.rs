@@ -21,8 +21,9 @@ impl Hypothesis<'_> {
             }
             let files_differ = match previous_spec.files.of_resource(resource) {
                 Some(previous_file_set) => {
-                    previous_file_set.sample_rendering_digest(node, role)
-                        != file_set.sample_rendering_digest(node, role)
+                    self.has_pending_files(&previous_spec, &key)
+                        || previous_file_set.sample_rendering_digest(node, role)
+                            != file_set.sample_rendering_digest(node, role)
                 }
                 None => file_set.files().next().is_some(),
             };
@@ -32,6 +33,15 @@ impl Hypothesis<'_> {
                 FileStatus::Ready
             };
             self.report_files(spec, &key, status);
+        }
+    }
+
+    /// Whether an instance may still have the files of an earlier commit. Its node renders none while it is unmanaged.
+    fn has_pending_files(&self, previous_spec: &Spec, key: &ClaimKey) -> bool {
+        let file_set = FileSetId::from(&key.instance.resource);
+        match self.state.last_file_status(previous_spec, &file_set, &key.node) {
+            Some(status) => *status == FileStatus::Outdated,
+            None => self.state.file_report_record(&file_set, &key.node).is_some(),
         }
     }
 
