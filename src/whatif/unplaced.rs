@@ -9,7 +9,7 @@
 
 use crate::blockers::PlacementBlockerFinder;
 use crate::connectivity::Connectivity;
-use hafen_model::{InstanceId, NodeId, Origin, Reason, ResourceId, Role, Spec};
+use hafen_model::{InstanceId, NodeId, Origin, Reason, ResourceId, Role, Spec, TargetRole};
 use hafen_plan::{self as plan, InstanceVerdict, ProposedAssignment};
 use hafen_state::{Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,6 +132,10 @@ impl RunningResources {
         let clones = spec.clones_by_resource();
         let mut shortfalls = BTreeMap::new();
         for (resource, previous_nodes) in previous.0.iter().filter(|(_, nodes)| !nodes.is_empty()) {
+            // The manifests may be newer than the state.
+            if spec.resources.get(resource).is_none_or(|resource| resource.target_role == TargetRole::Stopped) {
+                continue;
+            }
             let running_count = self.nodes_of(resource).len();
             let min_running = clones.get(resource).and_then(|clone| clone.min_running).unwrap_or(1);
             let needed_count = previous_nodes.len().min(min_running as usize);
@@ -166,4 +170,21 @@ pub(super) fn unplaced_resources(spec: &Spec, state: &State, connectivity: &Conn
     let shortfalls = names.into_iter().map(|resource| (resource, AvailabilityShortfall::NotRunning)).chain(unpromoted);
     let finder = PlacementBlockerFinder::new(spec, state, connectivity);
     shortfalls.map(|(resource, shortfall)| finder.explain_unplaced(resource, shortfall)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hafen_state::testing::TestCluster;
+
+    #[test]
+    fn a_service_that_the_manifests_remove_or_stop_is_not_missed() {
+        let mut cluster = TestCluster::new(&["n1"]);
+        cluster.add_resources(&["db", "mail", "web"]).add_running(&["db@n1", "mail@n1", "web@n1"]);
+        let previous = RunningResources::from_state(&cluster.state);
+        cluster.spec.resources.remove("mail");
+        cluster.resource_mut("web").target_role = TargetRole::Stopped;
+        let shortfalls = RunningResources::from_state(&State::default()).shortfalls_since(&cluster.spec, &previous);
+        assert_eq!(Vec::from_iter(shortfalls.keys().map(ResourceId::as_str)), ["db"]);
+    }
 }
