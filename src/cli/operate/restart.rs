@@ -61,7 +61,10 @@ pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliEr
     }
     if args.dry_run {
         let options = OperationOptions { reason: &args.reason, dry_run: true, ..Default::default() };
-        return run_operation(context, Operation::Stop { resource: args.resource.clone() }, options).await;
+        let resource = args.resource.clone();
+        let operation =
+            if prediction.accepts_restart { Operation::Restart { resource } } else { Operation::Stop { resource } };
+        return run_operation(context, operation, options).await;
     }
     tokio::select! {
         result = restart.run(&prediction) => result.map(|()| Exit::Ok),
