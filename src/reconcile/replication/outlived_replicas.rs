@@ -62,12 +62,15 @@ fn is_unreported(cx: &Context, resource: &ResourceId, replica: &NodeId, silent_b
 /// The boot that the log has for a node, if the node is not online or has rebooted since.
 fn lost_boot<'a>(cx: &'a Context, name: &NodeId) -> Option<&'a BootId> {
     let node = cx.state.nodes.get(name)?;
-    let heard_boot = if name == cx.node() {
-        Some(&cx.incarnation().boot)
-    } else {
-        cx.contacts.peers.get(name).map(|contact| &contact.boot)
-    };
-    let has_rebooted = heard_boot.is_some_and(|boot| *boot != node.incarnation.boot && !node.has_boot_ended(boot));
+    let mut heard_boots = Vec::new();
+    if name == cx.node() {
+        heard_boots.push(&cx.incarnation().boot);
+    } else if let Some(contact) = cx.contacts.peers.get(name) {
+        heard_boots.push(&contact.boot);
+        // A new boot may have joined before it has echoed a heartbeat.
+        heard_boots.extend(contact.other_boots.iter().filter(|(_, age)| **age < contact.age).map(|(boot, _)| boot));
+    }
+    let has_rebooted = heard_boots.into_iter().any(|boot| *boot != node.incarnation.boot && !node.has_boot_ended(boot));
     if has_rebooted || node.membership != Membership::Online { Some(&node.incarnation.boot) } else { None }
 }
 
