@@ -175,11 +175,20 @@ impl Sim {
         self.log.leader.is_some_and(|leader| self.can_reach(leader, host)) && !self.is_log_paused(host)
     }
 
+    /// An open connection may deliver a request whose answer is lost. A new boot has none, and cannot open one without
+    /// answers.
+    fn can_send_request(&self, host: usize, other: usize) -> bool {
+        let node = self.newest_state().nodes.get(&self.hosts[host].name);
+        let has_joined = node.is_some_and(|node| node.incarnation.boot == self.boot_id(host));
+        self.can_reach(host, other) && (has_joined || self.can_reach(other, host))
+    }
+
     /// Sends a daemon's proposal to the leader. The proposal and its answer may be delayed or get lost.
     pub fn propose(&mut self, host: usize, daemon_id: u64, id: ProposalId, commands: Vec<Command>, term: Option<u64>) {
         let receiving_host = self.log.known_leader_by_host[host].map(|known_leader| known_leader.leader);
-        let reachable_leader = receiving_host
-            .filter(|receiving_host| self.can_reach(host, *receiving_host) && self.is_log_participant(*receiving_host));
+        let reachable_leader = receiving_host.filter(|receiving_host| {
+            self.can_send_request(host, *receiving_host) && self.is_log_participant(*receiving_host)
+        });
         let delay_ms = self.message_delay_ms(host, receiving_host.unwrap_or(host));
         let Some(receiving_host) = reachable_leader else {
             let result = Err(if self.rng.one_in(2) { ProposeError::NoLeader } else { lost_proposal_reply_error() });
