@@ -298,6 +298,8 @@ LeaseRenewedBeforeExpiryIsKnown,
 LeaseExpiresInMaintenance,
 /// A node that returns does not stop the services whose claims have expired.
 ExpiredServicesKeepRunning,
+/// A lost node counts as having probed an address that a commit has just added.
+NewAddressCountsAsProbed,
     /// A start waits for the prerequisites with which its claim was granted, although a commit has removed one.
     StartKeepsOldOrders,
     /// A start does not wait for a restart that its node has begun without a quorum.

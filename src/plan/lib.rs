@@ -35,7 +35,7 @@ mod voters;
 
 pub use diagnosis::{Diagnosis, Remedy, Setting, diagnose, failed_replicas, instances_in_progress};
 pub use explain::dry_run::{DryRun, DryRunRound};
-pub use explain::lost_probes::{AwaitedProbe, probes_awaited_from_lost_nodes};
+pub use explain::lost_nodes::{serving_resources, starts_awaiting_lost_nodes};
 pub use explain::obstacles::{
     MissingAgent, ObstacleCause, ObstacleFinder, ObstacleHint, PlacementObstacle, can_fail_over, missing_agents,
     obstacles_on_node, resources_node_could_take_over, resources_that_can_fail_over,

@@ -8,12 +8,9 @@
 //! Deliberately absent: what needs git or other nodes (ancestors, signatures, the check of files). The target of a
 //! rollback passed those checks when it was first pushed.
 
-use crate::explain::predict::PredictedKind;
-use crate::{AwaitedProbe, assign, predict, probes_awaited_from_lost_nodes};
-use hafen_model::{
-    ChangeWindow, NoChangeWindowOpen, NodeId, NodeRole, Resource, ResourceId, Revision, Spec, TargetRole,
-};
-use hafen_state::{ClaimKey, Feature, Membership, OverrideKind, Refusal, State};
+use crate::{assign, predict, serving_resources, starts_awaiting_lost_nodes};
+use hafen_model::{ChangeWindow, NoChangeWindowOpen, NodeId, NodeRole, ResourceId, Revision, Spec, TargetRole};
+use hafen_state::{ClaimKey, Feature, OverrideKind, Refusal, State};
 use jiff::{Timestamp, Zoned};
 use std::collections::BTreeSet;
 
@@ -23,9 +20,12 @@ const MAX_NAMES_SHOWN: usize = 5;
 /// The checks to skip for a new target. A field that is true skips its check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WaivedChecks {
-    /// Allow the target to stop many resources or a service that ran before hafen managed it, or to leave a replicated
-    /// resource without a primary.
+    /// Allow the target to stop many resources, or a service that ran before hafen managed it.
     pub removals: bool,
+    /// Allow the target to stop a service whose next start, or whose successor, waits for a lost node.
+    pub outage: bool,
+    /// Allow the target to leave a replicated resource without a primary.
+    pub no_primary: bool,
     /// Allow the target to remove an unmanaged resource that still runs.
     pub unmanaged_removals: bool,
     /// Allow manifests that equal those of a commit from which the cluster has rolled back.
@@ -35,7 +35,14 @@ pub struct WaivedChecks {
 }
 
 impl WaivedChecks {
-    pub const ALL: Self = Self { removals: true, unmanaged_removals: true, held_revision: true, outside_window: true };
+    pub const ALL: Self = Self {
+        removals: true,
+        outage: true,
+        no_primary: true,
+        unmanaged_removals: true,
+        held_revision: true,
+        outside_window: true,
+    };
 }
 
 /// A spec that is to become the target.
@@ -92,18 +99,20 @@ pub enum TargetRefusal {
     #[error("the commit allows {0} only on nodes that may lack recent writes, so no replica could be promoted")]
     LeavesNoPrimary(ResourceId),
     #[error(
-        "the commit stops {resource}, and nothing could start in its place while {node} is lost in maintenance; \
-         bring {node} back, or run `hafen fence {node}`"
+        "not yet: the commit would leave {resource} {}, because {waiting} cannot start while the lost node {node} may be \
+         running it; bring {node} back, or {}",
+        if *is_stopped { "down" } else { "unable to restart" },
+        fencing_advice(node, *can_be_fenced)
     )]
-    NeedsProbeOfLostNode { resource: ResourceId, node: NodeId },
-    #[error(
-        "the commit stops the running {resource}, but the new {successor} cannot start, because it may run on the lost \
-         node {node}; bring {node} back, or make sure that it is off and run \
-         `hafen fence confirm {node} --reason 'unplugged it'`",
-        successor = awaited.resource,
-        node = awaited.node
-    )]
-    SuccessorCannotStart { resource: ResourceId, awaited: AwaitedProbe },
+    AwaitsLostNode {
+        /// It runs now.
+        resource: ResourceId,
+        is_stopped: bool,
+        /// The same service, or its successor.
+        waiting: ResourceId,
+        node: NodeId,
+        can_be_fenced: bool,
+    },
     #[error(
         "the commit removes the `promoteIf` of {resource} while the replica on {node} has diverged; \
          first run `hafen rejoin {resource} --on {node}`"
@@ -126,6 +135,11 @@ pub enum TargetRefusal {
 }
 
 impl TargetRefusal {
+    /// Whether the same commit may be accepted later, when a node has returned or was fenced.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::NoQuorum { .. } | Self::AwaitsLostNode { .. })
+    }
+
     /// Whether [`WaivedChecks::ALL`] waives this refusal.
     pub fn can_be_waived(&self) -> bool {
         match self {
@@ -134,8 +148,7 @@ impl TargetRefusal {
             | Self::StopsTooManyResources(_)
             | Self::StopsPreexistingServices(_)
             | Self::LeavesNoPrimary(_)
-            | Self::NeedsProbeOfLostNode { .. }
-            | Self::SuccessorCannotStart { .. }
+            | Self::AwaitsLostNode { .. }
             | Self::RemovesUnmanaged(_) => true,
             Self::Suspended(_)
             | Self::FileSetsNeedUpgradedNodes(_)
@@ -176,6 +189,8 @@ pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), T
         }
         if !waived.removals {
             check_unintended_stops(current_spec, spec, state)?;
+        }
+        if !waived.outage {
             check_against_lost_nodes(spec, state)?;
         }
         if !waived.unmanaged_removals {
@@ -231,7 +246,7 @@ fn check_replicated_data_safety(
                 current_spec.clone_of(resource).map_or(resource, |(clone, _)| clone).clone(),
             ));
         }
-        if !waived.removals
+        if !waived.no_primary
             && state.healthy_primary(resource).is_some()
             && !file_set.eligible_nodes.keys().any(|node| primary.is_current(node))
         {
@@ -262,14 +277,9 @@ fn check_change_window(current_spec: &Spec, next_spec: &Spec, state: &State, now
 
 /// The instances that the plan interrupts, and the nodes that it fences, in the order of the plan.
 fn interrupted_instances_and_nodes(spec: &Spec, state: &State) -> Vec<String> {
-    use PredictedKind::{Demote, Fence, Migrate, Move, Promote, Reload, Restart, Start, Stop};
     let mut names = Vec::new();
     let mut seen_names = BTreeSet::new();
-    for action in predict(spec, state) {
-        match action.kind {
-            Stop | Restart | Move | Demote | Fence => {}
-            Start | Reload | Migrate | Promote => continue,
-        }
+    for action in predict(spec, state).into_iter().filter(|action| action.kind.is_interruption()) {
         let name = action.instance.map_or_else(|| action.node.to_string(), |instance| instance.to_string());
         if seen_names.insert(name.clone()) {
             names.push(name);
@@ -305,65 +315,57 @@ fn check_unintended_stops(current_spec: &Spec, next_spec: &Spec, state: &State) 
     Ok(())
 }
 
-/// The part of [`check_target`] that refuses to stop a service whose successor would wait for a suspect node.
+/// The part of [`check_target`] that lets a commit wait as a whole, if a running service would come to wait for a lost
+/// node. A new service may wait, because nobody depends on it yet.
 pub fn check_against_lost_nodes(next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
     let Some(current_spec) = state.spec() else { return Ok(()) };
-    if state.nodes.values().all(|node| node.membership != Membership::Suspect) {
+    if state.suspect_nodes().is_empty() {
         return Ok(());
     }
-    check_successors_can_be_probed(current_spec, next_spec, state)?;
-    check_replacements_can_start(current_spec, next_spec, state)
-}
-
-/// A resource with a new name or new parameters starts only when every node has probed it or is off. hafen cannot bring
-/// that about for a node that is lost in maintenance.
-fn check_successors_can_be_probed(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
-    let is_suspect = |name: &NodeId| state.nodes.get(name).is_some_and(|node| node.membership == Membership::Suspect);
-    let Some(node) = next_spec.resource_nodes().find(|node| is_suspect(node) && state.needs_operator_to_fence(node))
-    else {
+    let next_state = state.before_target(next_spec);
+    let waiting_next = starts_awaiting_lost_nodes(next_spec, &next_state);
+    if waiting_next.is_empty() {
         return Ok(());
-    };
-    let adds_resources = next_spec.resources.keys().any(|name| !current_spec.resources.contains_key(name));
-    for (key, claim) in &state.claims {
-        let name = &key.instance.resource;
-        let Some(resource) = current_spec.resources.get(name) else { continue };
-        let has_successor = match next_spec.resources.get(name) {
-            Some(next_resource) => next_resource.identity_digest() != resource.identity_digest(),
-            None => adds_resources,
+    }
+    let waiting_now = starts_awaiting_lost_nodes(current_spec, state);
+    let stopped_resources =
+        &interrupted_resources(next_spec, &next_state) - &interrupted_resources(current_spec, state);
+    // hafen cannot tell which new resource takes the place of a removed one.
+    let successor = waiting_next.iter().find(|(name, _)| !current_spec.resources.contains_key(*name));
+    for resource in serving_resources(state) {
+        let is_stopped = stopped_resources.contains(&resource);
+        let awaited = if next_spec.resources.contains_key(&resource) {
+            waiting_next.get_key_value(&resource)
+        } else if let Some(new_name) = state.renamed_to(next_spec, &resource) {
+            waiting_next.get_key_value(new_name)
+        } else {
+            successor
         };
-        if has_successor && claim.is_running() && !state.is_unmanaged_on(name, &key.node) {
-            return Err(TargetRefusal::NeedsProbeOfLostNode { resource: name.clone(), node: node.clone() });
-        }
-    }
-    Ok(())
-}
-
-/// The planner delays a restart or a rename while the service could not start again. That does not help a service that
-/// is replaced by another one, or those that already use the new value of an address.
-fn check_replacements_can_start(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
-    let probes = probes_awaited_from_lost_nodes(next_spec, &state.before_target(next_spec));
-    let awaited_address = probes.iter().find(|probe| next_spec.floating_address_of(&probe.resource).is_some());
-    let awaited_new_resource = probes.iter().find(|probe| !current_spec.resources.contains_key(&probe.resource));
-    for (key, claim) in &state.claims {
-        let name = &key.instance.resource;
-        let Some(resource) = current_spec.resources.get(name) else { continue };
-        let address = resource.floating_address();
-        // An address that still has the value of an earlier commit has nothing more to lose.
-        if !claim.is_running() || state.is_unmanaged_on(name, &key.node) || state.floating_address_of(claim) != address
+        if let Some((waiting, node)) = awaited
+            && (is_stopped || !waiting_now.contains_key(&resource))
         {
-            continue;
-        }
-        let next_resource = next_spec.resources.get(state.renamed_to(next_spec, name).unwrap_or(name));
-        let awaited = match address {
-            Some(_) if next_resource.and_then(Resource::floating_address) != address => awaited_address,
-            None if next_resource.is_none() => awaited_new_resource,
-            Some(_) | None => None,
-        };
-        if let Some(awaited) = awaited {
-            return Err(TargetRefusal::SuccessorCannotStart { resource: name.clone(), awaited: awaited.clone() });
+            return Err(TargetRefusal::AwaitsLostNode {
+                resource,
+                is_stopped,
+                waiting: waiting.clone(),
+                node: node.clone(),
+                can_be_fenced: state.is_fencing_worth_trying(node),
+            });
         }
     }
     Ok(())
+}
+
+fn interrupted_resources(spec: &Spec, state: &State) -> BTreeSet<ResourceId> {
+    let actions = predict(spec, state).into_iter().filter(|action| action.kind.is_interruption());
+    actions.filter_map(|action| Some(action.instance?.resource)).collect()
+}
+
+fn fencing_advice(node: &NodeId, can_be_fenced: bool) -> String {
+    if can_be_fenced {
+        return format!("run `hafen fence {node}`");
+    }
+    format!("make sure that it is off and run `hafen fence confirm {node} --reason 'unplugged it'`")
 }
 
 /// A copy of `next_spec` in which resources with `targetRole: Stopped` keep their current target role. Such a stop is

@@ -181,6 +181,12 @@ pub enum Feature {
     DiskMoves,
     /// A start or promotion that began before a cleanup, or before a commit that changes it, bans no node.
     ExcusedOperations,
+    /// What a lost node has probed stays true through cleanups, later maintenances and commits.
+    EarlierProbes,
+    /// The claim of a stateless service without an address ends with the lease, without a report of its node.
+    LeasesWithoutReport,
+    /// A restart or a rolling update does not wait for a lost replica.
+    LostReplicasHoldNothingUp,
 }
 
 impl Feature {
@@ -270,7 +276,10 @@ impl Feature {
             | Self::WatchedDisks
             | Self::StatelessStopsGiveUp
             | Self::DiskMoves
-            | Self::ExcusedOperations => 6,
+            | Self::ExcusedOperations
+            | Self::EarlierProbes
+            | Self::LeasesWithoutReport
+            | Self::LostReplicasHoldNothingUp => 6,
         }
     }
 }

@@ -109,6 +109,7 @@ pub use feature::Feature;
 pub use hypothesis::Hypothesis;
 pub use nodes::admission::{AdmittedNode, StoredToken, StoredTokenRole};
 pub use nodes::devices::MAX_REASON_CHARS as MAX_DEVICE_ERROR_CHARS;
+pub use nodes::earlier_probes::EarlierProbe;
 pub use nodes::feature_level::needs_finished_upgrade;
 pub use nodes::fencing::FENCING_RETRY_PAUSE_MS;
 pub use nodes::leases::{LeaseCommand, LeaseExpiry, NodeLease, RESTART_GRACE};
@@ -324,6 +325,9 @@ pub struct State {
     /// The claims whose start or promotion was under way when their failures were cleared. Stored since format 6.
     #[serde(skip)]
     pub excused_claims: BTreeSet<Epoch>,
+    /// The probes that were discarded or outdated, and that count while their nodes are lost. Stored since format 6.
+    #[serde(skip)]
+    pub earlier_probes: BTreeMap<ResourceId, Vec<EarlierProbe>>,
     /// The claims of stateless services that depend on the lease of each node. Stored since format 5.
     #[serde(skip)]
     pub leases: BTreeMap<NodeId, NodeLease>,

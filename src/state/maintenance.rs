@@ -1,8 +1,9 @@
 //! Which resources hafen does not manage, and what happens when it manages them again.
 //!
-//! Invariant: a resource that leaves maintenance is probed on all nodes before it starts anywhere. People may have
-//! started, stopped or moved it by hand. They may also have changed roles, so a promotable resource stays unmanaged
-//! until each of its replicas was monitored again. So does a resource that has failed during the maintenance.
+//! Invariant: a resource that leaves maintenance is probed before it starts anywhere, on all nodes that were not
+//! lost before. People may have started, stopped or moved it by hand. They may also have changed roles, so a
+//! promotable resource stays unmanaged until each of its replicas was monitored again. So does a resource that has
+//! failed during the maintenance.
 
 use super::{Claim, ClaimKey, Membership, OperationReport, Override, OverrideKind, OverrideScope, Phase, State};
 use crate::Feature;
@@ -82,6 +83,9 @@ impl State {
         // Discard the probe results of all nodes, even if only one node was in maintenance. People may have moved a
         // service from that node to any other.
         self.probes.retain(|key, _| !scope_covers_resource(&spec, scope, &key.resource));
+        if let OverrideScope::Node(name) = scope {
+            self.forget_earlier_probes(|_, _, node| node == name);
+        }
         self.invalidate_running_probes(spec.resources.keys().filter(|name| scope_covers_resource(&spec, scope, name)));
         self.clear_maintenance_failures(&spec, maintenance);
         self.require_monitors_after_maintenance(|key| scope_covers(&spec, scope, &key.instance.resource, &key.node));
@@ -198,7 +202,7 @@ pub(super) fn scope_covers(spec: &Spec, scope: &OverrideScope, resource: &Resour
 }
 
 /// Whether an override with this scope applies to a resource on at least one node.
-fn scope_covers_resource(spec: &Spec, scope: &OverrideScope, resource: &ResourceId) -> bool {
+pub(super) fn scope_covers_resource(spec: &Spec, scope: &OverrideScope, resource: &ResourceId) -> bool {
     match scope {
         OverrideScope::Cluster | OverrideScope::Node(_) => true,
         OverrideScope::Resource(name) => spec.primitives_of(name).contains(&resource),

@@ -120,6 +120,9 @@ impl State {
                 node.watchdog = None;
             }
         }
+        if *kind == OverrideKind::Maintenance {
+            self.keep_probes_through_maintenance(scope);
+        }
         // The new override replaces one of the same kind for the same scope.
         self.overrides.retain(|_, old_override| {
             old_override.scope != *scope || discriminant(&old_override.kind) != discriminant(kind)

@@ -11,6 +11,7 @@ use hafen_model::{
     AttemptId, CloneMeta, Digest, InstanceDefinition, InstanceId, LogIndex, NodeId, NodeRole, OverrideId, ResourceId,
     Spec,
 };
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The definition of a resource in this spec. None: the spec has no such primitive.
@@ -136,20 +137,18 @@ impl State {
     /// before that.
     ///
     /// Only nodes that may run resources have to report, and only if they have joined and are neither `Left` nor proven
-    /// off. A live claim on a node counts as a report, because the limits include it. For a stateless resource, so does
-    /// an expired lease.
+    /// off. A live claim on a node counts as a report, because the limits include it. For a lost node, see also
+    /// [`Self::is_probe_replaced`].
     pub fn first_unprobed_node(&self, resource: &ResourceId) -> Option<&NodeId> {
         self.nodes.keys().find(|node| self.awaits_probe(resource, node))
     }
 
     /// The rule of [`Self::first_unprobed_node`] for one node.
     pub fn awaits_probe(&self, resource: &ResourceId, name: &NodeId) -> bool {
-        let has_lost_resource = self.lease_expiry(name).is_some()
-            && self.spec().is_some_and(|spec| self.does_expiry_replace_probe(spec, resource, name));
         self.must_report_probes(name)
-            && !has_lost_resource
             && !self.is_probed(resource, name)
             && self.claim_on(resource, name).is_none()
+            && !self.spec().is_some_and(|spec| self.is_probe_replaced(spec, resource, name))
     }
 
     pub(crate) fn must_report_probes(&self, name: &NodeId) -> bool {
@@ -162,6 +161,14 @@ impl State {
 
     pub fn is_online(&self, node: &NodeId) -> bool {
         self.nodes.get(node).is_some_and(|node| node.membership == Membership::Online)
+    }
+
+    pub fn is_suspect(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|node| node.membership == Membership::Suspect)
+    }
+
+    pub fn suspect_nodes(&self) -> BTreeSet<NodeId> {
+        self.nodes.keys().filter(|node| self.is_suspect(node)).cloned().collect()
     }
 
     /// The nodes that have joined the cluster and whose `Node` manifest gives them a vote.

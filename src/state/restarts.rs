@@ -45,6 +45,21 @@ impl State {
         self.spec().is_some_and(|spec| spec.primitives_of(service).into_iter().any(|member| self.has_claims(member)))
     }
 
+    /// A lost replica cannot stop, and the others can start beside it.
+    fn has_stopped_for_restart(&self, service: &ResourceId) -> bool {
+        let Some(spec) = self.spec() else { return true };
+        for member in spec.primitives_of(service) {
+            for (key, claim) in self.claims_of(member) {
+                let is_lost_replica =
+                    key.instance.number.is_some() && !claim.may_be_promoted() && self.is_suspect(&key.node);
+                if !is_lost_replica || !self.has(Feature::LostReplicasHoldNothingUp) {
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
     /// Of a clone, only promoted replicas count.
     fn only_node_serving(&self, service: &ResourceId) -> Option<NodeId> {
         let mut nodes = BTreeSet::new();
@@ -64,7 +79,7 @@ impl State {
             let Some(current) = self.overrides.get(&restart.override_id).cloned() else { continue };
             let OverrideScope::Resource(service) = &current.scope else { continue };
             let is_stopping = current.kind == OverrideKind::Stop;
-            if is_stopping && !self.is_service_active(service) {
+            if is_stopping && self.has_stopped_for_restart(service) {
                 self.overrides.remove(&restart.override_id);
                 self.finish_override(ctx, &current, format!("{service} has stopped for its restart"));
                 self.move_back(restart, current);
@@ -95,8 +110,8 @@ mod tests {
     use crate::tests::StateFixture;
     use crate::{Command, FEATURE_LEVEL};
 
-    fn stop(fixture: &mut StateFixture) {
-        let scope = OverrideScope::Resource("web".into());
+    fn stop_service(fixture: &mut StateFixture, service: &str) {
+        let scope = OverrideScope::Resource(service.into());
         fixture.apply_ok(Command::SetOverride {
             scope,
             kind: OverrideKind::Stop,
@@ -110,7 +125,7 @@ mod tests {
         let mut fixture = StateFixture::new();
         fixture.state.feature_level = FEATURE_LEVEL;
         fixture.run("web@n2");
-        stop(&mut fixture);
+        stop_service(&mut fixture, "web");
         fixture.apply_ok(Command::Restart { resource: "web".into() });
         fixture
     }
@@ -130,9 +145,27 @@ mod tests {
     }
 
     #[test]
+    fn a_restart_waits_for_a_lost_service_but_not_for_a_lost_replica() {
+        let mut fixture = restarting_cluster();
+        fixture.suspect("n2");
+        assert_eq!(overrides(&fixture), [OverrideKind::Stop]);
+
+        let mut fixture = StateFixture::new();
+        fixture.state.feature_level = FEATURE_LEVEL;
+        fixture.run("drbd:0@n1");
+        fixture.run("drbd:1@n2");
+        fixture.suspect("n2");
+        stop_service(&mut fixture, "ms");
+        fixture.apply_ok(Command::Restart { resource: "ms".into() });
+        assert_eq!(overrides(&fixture), [OverrideKind::Stop]);
+        fixture.stop("drbd:0@n1");
+        assert_eq!(overrides(&fixture), []);
+    }
+
+    #[test]
     fn a_stop_during_a_restart_lasts() {
         let mut fixture = restarting_cluster();
-        stop(&mut fixture);
+        stop_service(&mut fixture, "web");
         fixture.stop("web@n2");
         assert_eq!(overrides(&fixture), [OverrideKind::Stop]);
     }

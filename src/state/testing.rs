@@ -262,7 +262,8 @@ impl TestCluster {
         let node_state = self.state.nodes.get_mut(node).unwrap();
         node_state.membership = Membership::Suspect;
         let boot = node_state.incarnation.boot.clone();
-        node_state.suspicion = Some(Suspicion { number: 1, boot, since_ms: 0, reason: "silent".into() });
+        node_state.suspicion =
+            Some(Suspicion { number: 1, boot, since_ms: self.state.now_ms, reason: "silent".into() });
         self
     }
 

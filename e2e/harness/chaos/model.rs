@@ -62,8 +62,8 @@ pub struct Model {
     pub drained: Option<usize>,
     pub fault: Option<LastingFault>,
     pub events_since_fault: Vec<Event>,
-    /// A commit may restart these only when the lost node is known to be off.
-    changed_since_loss: BTreeSet<Service>,
+    /// What the refused commit has changed, when the lost node was back or confirmed off.
+    late_changes: BTreeSet<Service>,
     /// They ran on the lost node, or it has never probed them.
     awaiting_fencing: BTreeSet<Service>,
     /// The only copy of the database that is known to be current may be on the faulty node.
@@ -89,7 +89,7 @@ impl Model {
             drained: None,
             fault: None,
             events_since_fault: Vec::new(),
-            changed_since_loss: BTreeSet::new(),
+            late_changes: BTreeSet::new(),
             awaiting_fencing: BTreeSet::new(),
             lacks_replica: false,
             failure_counts: BTreeMap::new(),
@@ -115,11 +115,6 @@ impl Model {
     pub fn may_lose_power(&self, node: usize) -> bool {
         self.is_faulty(node)
             && !matches!(self.fault, Some(LastingFault::CablePulled(_) | LastingFault::DaemonStopped(_)))
-    }
-
-    /// Whether a commit has changed a service or its dependency beside a node that cannot be fenced.
-    pub fn has_changed_since_loss(&self, service: Service) -> bool {
-        self.changed_since_loss.iter().any(|other| *other == service || service.dependency() == Some(*other))
     }
 
     /// How many processes of `Holder` a service must have on the healthy nodes. None if that is open.
@@ -365,12 +360,16 @@ impl Model {
     pub fn deploy(&mut self, definitions: Definitions) {
         let new_services = definitions.keys().filter(|service| !self.definitions.contains_key(service));
         self.awaiting_fencing.extend(new_services);
-        if self.unfenceable_node().is_some() {
-            let is_changed = |service: &Service| definitions.get(service) != self.definitions.get(service);
-            self.changed_since_loss.extend(Service::ALL.into_iter().filter(is_changed));
-        }
         self.commit_count += 1;
         self.previous_definitions = Some(std::mem::replace(&mut self.definitions, definitions));
+    }
+
+    fn deploy_refused_commit(&mut self) {
+        self.late_changes.clear();
+        let Some(definitions) = self.refused_definitions.take() else { return };
+        let is_changed = |service: &Service| definitions.get(service) != self.definitions.get(service);
+        self.late_changes = Service::ALL.into_iter().filter(is_changed).collect();
+        self.deploy(definitions);
     }
 
     /// Takes note of an event that has happened, apart from what it has deployed.
@@ -388,14 +387,13 @@ impl Model {
             Event::DependencyAway(service) => *self.failure_counts.entry(service).or_default() += 2,
             Event::Fault(fault) => self.begin_fault(fault, locations),
             Event::Repair | Event::Replace(_) => {
-                if let Some(definitions) = self.refused_definitions.take() {
-                    self.deploy(definitions);
-                }
+                self.deploy_refused_commit();
                 self.fault = None;
                 self.lacks_replica = false;
             }
+            Event::Command(Command::ConfirmOff(_)) => self.deploy_refused_commit(),
             Event::Commit(_)
-            | Event::Command(Command::Move(..) | Command::Restart(_) | Command::ConfirmOff(_) | Command::Rollback)
+            | Event::Command(Command::Move(..) | Command::Restart(_) | Command::Rollback)
             | Event::Reboot(_)
             | Event::Storm(_)
             | Event::RestartDaemon(_)
@@ -409,7 +407,7 @@ impl Model {
         let had_replica = self.has_replica();
         self.fault = Some(fault);
         self.events_since_fault.clear();
-        self.changed_since_loss.clear();
+        self.late_changes.clear();
         self.awaiting_fencing = self.services_on(locations, |node| self.is_faulty(node));
         // The address of a stateless service has a lifetime, except in a maintenance.
         if self.in_maintenance != Some(Service::Front) {
@@ -443,7 +441,7 @@ impl Model {
             }
             Event::Storm(_) => services.extend(Service::ALL),
             Event::Command(Command::ConfirmOff(_)) | Event::Repair | Event::Replace(_) => {
-                services.extend(&self.changed_since_loss);
+                services.extend(&self.late_changes);
             }
             Event::Commit(_) | Event::Command(_) | Event::RestartDaemon(_) | Event::KillDaemon(_) => {}
         }

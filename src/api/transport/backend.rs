@@ -229,11 +229,19 @@ pub enum PushCheckWaiver {
     AbandonUnmanagedServices,
     AllowRolledBackCommit,
     OutsideWindow,
+    AllowOutage,
+    AllowNoPrimary,
 }
 
 impl PushCheckWaiver {
-    pub const ALL: [Self; 4] =
-        [Self::AllowRemovals, Self::AbandonUnmanagedServices, Self::AllowRolledBackCommit, Self::OutsideWindow];
+    pub const ALL: [Self; 6] = [
+        Self::AllowRemovals,
+        Self::AbandonUnmanagedServices,
+        Self::AllowRolledBackCommit,
+        Self::OutsideWindow,
+        Self::AllowOutage,
+        Self::AllowNoPrimary,
+    ];
 
     /// The argument of `git push -o`.
     pub fn option_name(self) -> &'static str {
@@ -242,6 +250,8 @@ impl PushCheckWaiver {
             Self::AbandonUnmanagedServices => "abandon",
             Self::AllowRolledBackCommit => "allow-held",
             Self::OutsideWindow => "outside-window",
+            Self::AllowOutage => "allow-outage",
+            Self::AllowNoPrimary => "allow-no-primary",
         }
     }
 }

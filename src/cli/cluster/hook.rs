@@ -153,11 +153,23 @@ async fn check_pushed_commit(
 
 /// The names of the push options that are set, as git passes them with `-o`.
 fn push_option_names(options: &PushOptions) -> Vec<String> {
-    let PushOptions { allow_rewind, allow_removals, abandon, allow_held, outside_window, dry_run, plan, path } =
-        options.clone();
+    let PushOptions {
+        allow_rewind,
+        allow_removals,
+        allow_outage,
+        allow_no_primary,
+        abandon,
+        allow_held,
+        outside_window,
+        dry_run,
+        plan,
+        path,
+    } = options.clone();
     let flags = [
         ("allow-rewind", allow_rewind),
         ("allow-removals", allow_removals),
+        ("allow-outage", allow_outage),
+        ("allow-no-primary", allow_no_primary),
         ("abandon", abandon),
         ("allow-held", allow_held),
         ("outside-window", outside_window),

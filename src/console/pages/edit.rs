@@ -324,6 +324,8 @@ fn skip_check_checkbox_label(waiver: PushCheckWaiver) -> &'static str {
         PushCheckWaiver::AbandonUnmanagedServices => "Remove unmanaged services without stopping them",
         PushCheckWaiver::AllowRolledBackCommit => "Also apply the changes that were rolled back",
         PushCheckWaiver::OutsideWindow => "Apply outside the change window",
+        PushCheckWaiver::AllowOutage => "Allow an outage until the lost node is back or confirmed off",
+        PushCheckWaiver::AllowNoPrimary => "Allow leaving this service without a primary",
     }
 }
 

@@ -217,7 +217,7 @@ pub(crate) fn target_revision(state: &State) -> Option<Revision> {
 
 /// A node that was lost just before a push is not suspect yet, but has been silent throughout the checks on the nodes.
 pub(super) fn silent_node_refusal(daemon: &Daemon, spec: &Spec, options: &PushOptions) -> Option<PushRefusal> {
-    if options.allow_removals {
+    if options.allow_outage || options.allow_removals {
         return None;
     }
     let contacts = daemon.parts.heartbeats.contacts();

@@ -119,7 +119,7 @@ impl PushRefusal {
                 ProposeError::NoLeader | ProposeError::Unknown(_) => true,
                 ProposeError::TooLarge { .. } | ProposeError::Unreadable(_) => false,
             },
-            Self::Target(refusal) => matches!(refusal, TargetRefusal::NoQuorum { .. }),
+            Self::Target(refusal) => refusal.is_transient(),
             Self::Planned(refusal) => refusal.is_transient,
             Self::Command(refusal) => matches!(refusal, Refusal::IncompleteSpec { .. }),
             Self::InvalidManifests
@@ -149,11 +149,11 @@ fn push_option_overriding(refusal: &TargetRefusal) -> Option<PushCheckWaiver> {
     match refusal {
         TargetRefusal::Held { .. } => Some(PushCheckWaiver::AllowRolledBackCommit),
         TargetRefusal::OutsideWindow { .. } => Some(PushCheckWaiver::OutsideWindow),
-        TargetRefusal::StopsTooManyResources(_)
-        | TargetRefusal::StopsPreexistingServices(_)
-        | TargetRefusal::NeedsProbeOfLostNode { .. }
-        | TargetRefusal::SuccessorCannotStart { .. }
-        | TargetRefusal::LeavesNoPrimary(_) => Some(PushCheckWaiver::AllowRemovals),
+        TargetRefusal::StopsTooManyResources(_) | TargetRefusal::StopsPreexistingServices(_) => {
+            Some(PushCheckWaiver::AllowRemovals)
+        }
+        TargetRefusal::AwaitsLostNode { .. } => Some(PushCheckWaiver::AllowOutage),
+        TargetRefusal::LeavesNoPrimary(_) => Some(PushCheckWaiver::AllowNoPrimary),
         TargetRefusal::RemovesUnmanaged(_) => Some(PushCheckWaiver::AbandonUnmanagedServices),
         TargetRefusal::Suspended(_)
         | TargetRefusal::FileSetsNeedUpgradedNodes(_)
@@ -176,6 +176,8 @@ fn push_option_advice(waiver: PushCheckWaiver) -> &'static str {
         }
         PushCheckWaiver::OutsideWindow => "; if it cannot wait: git push -o outside-window",
         PushCheckWaiver::AllowRemovals => "; if that is intended: git push -o allow-removals",
+        PushCheckWaiver::AllowOutage => "; if that is intended: git push -o allow-outage",
+        PushCheckWaiver::AllowNoPrimary => "; if that is intended: git push -o allow-no-primary",
         PushCheckWaiver::AbandonUnmanagedServices => "; to stop managing it without stopping it: git push -o abandon",
     }
 }

@@ -229,7 +229,8 @@ impl FencingPolicy {
 /// Which lost nodes are fenced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum FenceWhen {
-    /// Fence a lost node only if a service cannot continue until that node is confirmed off.
+    /// Fence a lost node at once if a service cannot continue until that node is confirmed off, and an idle one after a
+    /// minute, so that it does not hold up later commits.
     #[default]
     Needed,
     /// Fence every lost node.

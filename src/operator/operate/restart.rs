@@ -83,9 +83,10 @@ pub fn restart_obstacle(state: &State, resource: &ResourceId, stop_commands: &[C
     Some(format!("{instance} would not start again: {}. Next: {next_step}", view.reason))
 }
 
-/// Finds a service that the restart stops, and that a lost node has not probed. The dry run that has led to
+/// Finds a service that the restart stops, and whose start would wait for a lost node. The dry run that has led to
 /// `stopped_state` does not show this obstacle, because it assumes that fencing works.
 fn lost_node_obstacle(state: &State, members: &[&ResourceId], stopped_state: &State) -> Option<String> {
+    let awaited_nodes = plan::starts_awaiting_lost_nodes(state.spec()?, state);
     let mut stopped_resources = members.to_vec();
     for key in state.claims.keys().filter(|key| state.assignment.contains_key(&key.instance)) {
         if stopped_state.claims_of(&key.instance.resource).next().is_none() {
@@ -100,10 +101,8 @@ fn lost_node_obstacle(state: &State, members: &[&ResourceId], stopped_state: &St
         }
     }
     for resource in stopped_resources {
-        if let Some(node) = state.nodes.keys().find(|node| !state.is_online(node) && state.awaits_probe(resource, node))
-        {
-            let has_fencing = state.nodes[node].document.as_ref().is_some_and(|stored| !stored.node.fencing.is_empty());
-            let can_be_fenced = has_fencing && state.fencing_error(node).is_none();
+        if let Some(node) = awaited_nodes.get(resource) {
+            let can_be_fenced = state.is_fencing_worth_trying(node);
             let hint = if can_be_fenced { format!("`hafen fence {node}`") } else { confirm_off_hint(node.as_str()) };
             return Some(format!(
                 "{resource} would not start again: {node} is lost, and may be running it. Next: {hint}"

@@ -34,9 +34,7 @@ impl WaitFor {
                 progress_from_remaining(remaining_rows, &[], &format!("still leaving {node}"))
             }
             Self::Stopped { resources } => {
-                let remaining_rows =
-                    rows.filter(|row| row.phase.is_some() && resources.iter().any(|name| name == row.resource()));
-                progress_from_remaining(remaining_rows.collect(), &[], "not stopped yet")
+                progress_from_remaining(active_rows(status, resources), &[], "not stopped yet")
             }
             Self::StoppedForRestart { service, resources } => restart_progress(status, service, resources),
             Self::Started { instances } => start_progress(status, instances),
@@ -106,7 +104,24 @@ fn restart_progress(status: &StatusView, service: &str, resources: &[String]) ->
     if !status.overrides.iter().any(|stop| stop.has_scope(&scope) && stop.has_kind(&OverrideKind::Stop)) {
         return Progress::Reached;
     }
-    WaitFor::Stopped { resources: resources.to_vec() }.progress(status)
+    let mut remaining_rows = active_rows(status, resources);
+    if remaining_rows.iter().any(|row| !is_lost_replica(status, row)) {
+        remaining_rows.retain(|row| !is_lost_replica(status, row));
+    }
+    progress_from_remaining(remaining_rows, &[], "not stopped yet")
+}
+
+fn active_rows<'a>(status: &'a StatusView, resources: &[String]) -> Vec<&'a ResourceView> {
+    let rows = status.resources.iter();
+    rows.filter(|row| row.phase.is_some() && resources.iter().any(|name| name == row.resource())).collect()
+}
+
+/// A restart does not wait for such a replica.
+fn is_lost_replica(status: &StatusView, row: &ResourceView) -> bool {
+    let mut lost_nodes = status.nodes.iter().filter(|node| node.membership == MembershipView::Suspect);
+    row.instance != row.resource()
+        && row.role != Some(Role::Promoted)
+        && lost_nodes.any(|node| row.is_active_on(&node.name))
 }
 
 fn update_progress(status: &StatusView, clone: &str) -> Progress {

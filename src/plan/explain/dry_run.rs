@@ -9,8 +9,8 @@ use crate::order::graph::{Graph, Step, StepKind};
 use crate::order::{order_awaiting_probes, order_without_notifications};
 use crate::place::fencing::FenceDecision;
 use hafen_model::{CloneSpec, NodeId, ResourceId, Spec};
+use hafen_state::State;
 use hafen_state::query::definition_with_clone;
-use hafen_state::{Membership, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The limit of rounds per resource. A plan needs far fewer: one round per step of the longest chain of orders, stops
@@ -26,6 +26,8 @@ pub(super) enum LostNodes {
     /// A node whose fencing has failed stays as it is, with all that waits for it. Leases and watchdogs expire when
     /// nothing else is left to do. This shows what happens without an operator.
     AsKnown,
+    /// No fencing succeeds, and no watchdog expires. Only leases do.
+    NeverProvenOff,
 }
 
 /// A copy of the state in which steps count as done without a cluster. Shows what a plan leads to.
@@ -80,11 +82,13 @@ impl<'a> DryRun<'a> {
         let round = self.decide();
         let mut fence_steps = self.successful_fencings(&round);
         let is_idle = round.waves.is_empty() && fence_steps.is_empty() && !round.assignment_changed;
-        if is_idle && self.lost_nodes == LostNodes::AsKnown && !self.state.without_quorum {
+        if is_idle && self.lost_nodes != LostNodes::HoldNothingUp && !self.state.without_quorum {
             if self.expire_leases() {
                 return true;
             }
-            fence_steps = self.watchdog_resets(&round);
+            if self.lost_nodes == LostNodes::AsKnown {
+                fence_steps = self.watchdog_resets(&round);
+            }
         }
         let DryRunRound { assignment_changed, waves, graph, .. } = round;
         // Fencing a node changes the rest of the plan, so run only one wave and then plan again.
@@ -109,9 +113,14 @@ impl<'a> DryRun<'a> {
 
     fn successful_fencings(&self, round: &DryRunRound) -> Vec<Step> {
         let mut nodes = BTreeSet::from_iter(round.fence_decisions.iter().map(|decision| &decision.node));
-        if self.lost_nodes == LostNodes::AsKnown {
-            nodes.extend(round.nodes_to_prove_off.iter().filter(|node| self.state.open_fence_attempt(node).is_some()));
-            nodes.retain(|node| !self.state.is_fencing_expected_to_fail(node));
+        match self.lost_nodes {
+            LostNodes::HoldNothingUp => {}
+            LostNodes::AsKnown => {
+                let awaited_nodes = round.nodes_to_prove_off.iter();
+                nodes.extend(awaited_nodes.filter(|node| self.state.open_fence_attempt(node).is_some()));
+                nodes.retain(|node| !self.state.is_fencing_expected_to_fail(node));
+            }
+            LostNodes::NeverProvenOff => nodes.clear(),
         }
         nodes.into_iter().map(Step::fence).collect()
     }
@@ -143,7 +152,7 @@ impl<'a> DryRun<'a> {
         let assignment = assign(self.spec, &self.state);
         let assignment_changed = assignment.commit(&mut self.state);
         // A prediction does not show the `notify` operations of clones, and probes of online nodes take no time.
-        let has_lost_node = self.state.nodes.values().any(|node| node.membership == Membership::Suspect);
+        let has_lost_node = !self.state.suspect_nodes().is_empty();
         let graph = if has_lost_node && self.lost_nodes == LostNodes::AsKnown {
             order_awaiting_probes(self.spec, &self.state)
         } else {

@@ -7,7 +7,7 @@
 //! It runs the same code that decides, and records how that code got its scores. Nothing is decided a second time here.
 
 pub mod dry_run;
-pub mod lost_probes;
+pub mod lost_nodes;
 pub mod obstacles;
 pub mod predict;
 pub mod situation;

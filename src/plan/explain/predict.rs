@@ -59,6 +59,16 @@ pub enum PredictedKind {
     Demote,
 }
 
+impl PredictedKind {
+    /// Whether clients lose what the instance or the node has served.
+    pub(crate) fn is_interruption(self) -> bool {
+        match self {
+            Self::Stop | Self::Restart | Self::Move | Self::Demote | Self::Fence => true,
+            Self::Start | Self::Reload | Self::Migrate | Self::Promote => false,
+        }
+    }
+}
+
 /// The actions that this spec would cause.
 pub fn predict(spec: &Spec, state: &State) -> Vec<PredictedAction> {
     predict_with_outages(spec, state).actions

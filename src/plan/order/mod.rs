@@ -61,7 +61,7 @@ pub fn order_steps_with_context(ctx: &PlanContext<'_>) -> Graph {
 
 /// Whether steps wait for other nodes: for notifications, for the checks of a switchover, and for probes before a stop.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Coordination {
+enum Coordination {
     ThroughLog,
     OnlyProbes,
     Omitted,
@@ -69,7 +69,7 @@ pub enum Coordination {
 
 fn build_graph(ctx: &PlanContext<'_>, coordination: Coordination) -> Graph {
     let orderings = order_edges(ctx);
-    let instance_plans = plan_instances(ctx, &orderings, coordination);
+    let instance_plans = plan_instances(ctx, &orderings);
     let mut builder = StepGraphBuilder {
         ctx,
         instance_plans: &instance_plans,

@@ -2,7 +2,8 @@
 //!
 //! Rules: instances take their turns in the order of their nodes, and a primary is last. A turn begins only if fewer
 //! than `atOnce` instances are down or updating, `atLeast` others run, and the update has not halted. An instance
-//! counts as down for any reason, also while the leader has yet to assign it.
+//! counts as down for any reason, also while the leader has yet to assign it. Only one on a lost node that cannot be
+//! fenced does not count.
 //!
 //! Deliberately absent: recoveries, moves and stops. None of them waits for a turn.
 
@@ -253,6 +254,9 @@ fn clone_instances(
             }
         }
     }
+    positions.retain(|(number, _)| {
+        !clone_info.members.iter().any(|member| ctx.state.is_left_out_of_updates(&ctx.instance_id(*member, *number)))
+    });
     let watched_nodes = ctx.state.turns_in_verification(ctx.spec, clone_info.id);
     let mut instances = Vec::new();
     for (number, node) in positions {

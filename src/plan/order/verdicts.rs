@@ -6,7 +6,7 @@ use crate::order::StepGraphBuilder;
 use crate::order::instance_plans::{ClaimDisposition, InstancePlan};
 use crate::place::fencing::lost_resource_verdict;
 use crate::place::nodes::NodeAvailability;
-use hafen_model::{InstanceId, Reason, UpdateObstacle};
+use hafen_model::{InstanceId, Reason};
 use std::collections::BTreeMap;
 
 impl StepGraphBuilder<'_, '_> {
@@ -27,7 +27,7 @@ impl StepGraphBuilder<'_, '_> {
             let idle_verdict = match instance_plan.assigned {
                 Some((node, _)) if awaits_start => self.verdict_without_steps(instance_plan, node),
                 Some(_) | None => match instance_plan.update_obstacle.clone() {
-                    Some(obstacle) => self.verdict_of_queued_update(instance_plan, obstacle),
+                    Some(obstacle) => InstanceVerdict::Wait(Reason::UpdateQueued { obstacle }),
                     None => InstanceVerdict::Keep,
                 },
             };
@@ -49,13 +49,6 @@ impl StepGraphBuilder<'_, '_> {
             }
         }
         self.graph.verdicts = verdicts;
-    }
-
-    fn verdict_of_queued_update(&self, instance_plan: &InstancePlan<'_>, obstacle: UpdateObstacle) -> InstanceVerdict {
-        match instance_plan.resource.and_then(|resource| self.ctx.lost_node_without_probe(resource)) {
-            Some(lost_node) => lost_resource_verdict(self.ctx, &instance_plan.id.resource, lost_node),
-            None => InstanceVerdict::Wait(Reason::UpdateQueued { obstacle }),
-        }
     }
 
     /// The verdict for an instance that is assigned but has neither a claim nor a step. Unless it is unmanaged, its

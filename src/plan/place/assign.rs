@@ -170,15 +170,18 @@ fn collect_verdicts(
                 let claims = ctx.claims_of(member, instance.number);
                 let verdict = match placements.get(&id).and_then(Option::as_ref) {
                     _ if instance.is_immovable => immovable_verdict(instance),
-                    // No node has capacity for the instance. If the instance may still run on a lost node, report that
-                    // it waits for that node, because the planner frees capacity for it only after the lost node is
+                    // Nothing can stop an instance on a lost node, and its capacity is freed only when that node is
                     // proven off.
-                    None if placer.capacity_shortages.contains_key(&unit) => {
+                    None => {
                         let lost_node_verdict =
                             claims.iter().find_map(|live_claim| lost_claim_verdict(ctx, live_claim));
-                        lost_node_verdict.unwrap_or_else(|| unplaced_verdict(&instance.reason, claims))
+                        let verdict = unplaced_verdict(&instance.reason, claims);
+                        if verdict == InstanceVerdict::Act || placer.capacity_shortages.contains_key(&unit) {
+                            lost_node_verdict.unwrap_or(verdict)
+                        } else {
+                            verdict
+                        }
                     }
-                    None => unplaced_verdict(&instance.reason, claims),
                     Some(assigned) => placed_verdict(ctx, assigned, claims),
                 };
                 verdicts.insert(id, verdict);

@@ -3,7 +3,7 @@
 //! The decision depends on the [`PlanContext`] and the placements. At most one fencing attempt starts per node.
 //!
 //! Rules:
-//! - Fence only nodes on which a claim or a waiting start depends.
+//! - Fence a node at once if a claim or a waiting start depends on it, and an idle one after a minute.
 //! - Start no second attempt while one is open.
 //! - After a failed attempt try the next level. Pause once all levels were tried.
 //! - The executor is another Online node, if possible not the one that last failed with the same level.
@@ -17,10 +17,9 @@
 use super::context::LiveClaim;
 use crate::InstanceVerdict;
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
-use crate::order::Coordination;
 use crate::order::instance_plans::plan_instances;
 use crate::place::context::PlanContext;
-use crate::place::nodes::{FenceMethod, NodeAvailability, NodeInfo};
+use crate::place::nodes::{FenceMethod, NodeAvailability, NodeInfo, has_successor_for_other_node};
 use crate::place::order_edges::order_edges;
 use crate::place::score::has_other_eligible_node;
 use hafen_model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason, ResourceId};
@@ -167,6 +166,9 @@ impl<'a> NodeDependants<'a> {
         }
         for live_claim in &ctx.orphan_claims {
             node_dependants.claim_counts[live_claim.node] += 1;
+            if ctx.nodes[live_claim.node].is_unclean() && has_successor_for_other_node(ctx, live_claim) {
+                node_dependants.awaited_claim[live_claim.node].get_or_insert(live_claim.key);
+            }
         }
         for resource in resources_waiting_to_start(ctx, placements) {
             for node in &ctx.resources[resource].unprobed_nodes {
@@ -209,11 +211,15 @@ fn fencing_reason(ctx: &PlanContext<'_>, node_dependants: &NodeDependants<'_>, n
     if let Some(key) = node_dependants.awaited_claim[node] {
         return Some(format!("{}; it may still run services, such as {}", suspicion_reason, key.instance));
     }
-    let resource = node_dependants.resource_awaiting_probe[node]?;
-    Some(format!(
-        "{}; {} cannot start until it is known to be stopped there",
-        suspicion_reason, ctx.resources[resource].id
-    ))
+    if let Some(resource) = node_dependants.resource_awaiting_probe[node] {
+        let resource = ctx.resources[resource].id;
+        return Some(format!("{suspicion_reason}; {resource} cannot start until it is known to be stopped there"));
+    }
+    let is_idle = node_info.can_run_resources && node_dependants.claim_counts[node] == 0;
+    // In a maintenance, people may have moved a service there.
+    let is_due = ctx.state.idle_fencing_time_ms(node_info.id).is_some_and(|at_ms| at_ms <= ctx.state.now_ms)
+        && !ctx.resources.iter().any(|resource_info| resource_info.is_in_maintenance);
+    (is_idle && is_due).then(|| format!("{suspicion_reason}; no new service can start while it is lost"))
 }
 
 /// Resources with an instance that should start or restart.
@@ -232,7 +238,7 @@ fn resources_waiting_to_start(
         }
     }
     if ctx.resources.indexes().any(|resource| ctx.lost_node_without_probe(resource).is_some()) {
-        for instance_plan in &plan_instances(ctx, &order_edges(ctx), Coordination::Omitted).instances {
+        for instance_plan in &plan_instances(ctx, &order_edges(ctx)).instances {
             if instance_plan.is_stopping() && placements.get(instance_plan.id).is_some_and(Option::is_some) {
                 resources_to_start.extend(instance_plan.resource);
             }
@@ -506,6 +512,29 @@ mod tests {
     fn distrust_devices(cluster: &mut TestCluster, devices: &[&str]) {
         let distrusted_devices = devices.iter().map(|name| (DeviceId::new(*name), "it reads off".to_owned()));
         cluster.state.distrusted_devices.insert("n3".into(), distrusted_devices.collect());
+    }
+
+    #[test]
+    fn an_idle_lost_node_is_fenced_after_a_minute_unless_anything_is_in_maintenance() {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["db"]).add_running(&["db@n1"]).suspect("n2");
+        let is_fenced = |cluster: &TestCluster| !assign(&cluster.spec, &cluster.state).fence.is_empty();
+        assert!(!is_fenced(&cluster));
+        cluster.state.now_ms += 60_000;
+        assert!(is_fenced(&cluster));
+        cluster.add_override(OverrideScope::Resource("db".into()), OverrideKind::Maintenance);
+        assert!(!is_fenced(&cluster));
+    }
+
+    #[test]
+    fn a_lost_node_is_fenced_for_a_removed_service_whose_successor_it_has_probed() {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["new", "old"]).add_running(&["old@n2"]).suspect("n2");
+        cluster.spec.resources.remove("old");
+        assert_eq!(assign(&cluster.spec, &cluster.state).fence, []);
+        let (removed, added) = (["old".into()].into(), ["new".into()].into());
+        cluster.state.replacements.push(hafen_state::Replacement { removed, added });
+        assert_eq!(assign(&cluster.spec, &cluster.state).fence.len(), 1);
     }
 
     #[test]

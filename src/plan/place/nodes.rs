@@ -500,7 +500,7 @@ fn failures_needing_fencing(ctx: &PlanContext<'_>) -> BTreeMap<NodeIdx, String> 
 
 /// Whether a resource that another node may run waits for the end of this claim of a removed resource. It is the same
 /// service under a new name, or its replacement.
-fn has_successor_for_other_node(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> bool {
+pub(super) fn has_successor_for_other_node(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> bool {
     let old_name = &live_claim.key.instance.resource;
     let Some(definition) = ctx.state.definitions.get(&live_claim.claim.definition) else { return false };
     for (resource, resource_info) in ctx.resources.iter_enumerated() {

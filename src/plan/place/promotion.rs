@@ -57,7 +57,7 @@ impl<'a> Placer<'_, 'a> {
             }
             candidates.push(PromotionCandidate {
                 is_being_promoted: Reverse(is_being_promoted(self.ctx, clone, node)),
-                is_start_blocked: is_start_blocked(self.ctx, clone, node),
+                is_start_blocked: is_start_blocked(self.ctx, clone, instance.number, node),
                 lag: position_lag(self.ctx, clone, node),
                 score: Reverse(score),
                 is_promoted_now: Reverse(is_currently_promoted(self.ctx, clone, instance)),
@@ -346,10 +346,12 @@ fn position_lag(ctx: &PlanContext<'_>, clone: CloneIdx, node: NodeIdx) -> u64 {
 
 /// Whether a replica must start first, and a lost node that cannot be fenced prevents that. The replicas that are in sync
 /// then rank higher. An agent's own scores are not overruled, because a lower one may mean missing writes.
-fn is_start_blocked(ctx: &PlanContext<'_>, clone: CloneIdx, node: NodeIdx) -> bool {
+fn is_start_blocked(ctx: &PlanContext<'_>, clone: CloneIdx, number: Option<u32>, node: NodeIdx) -> bool {
     for &member in &ctx.clones[clone].members {
         let resource_info = &ctx.resources[member];
-        if let Some(lost_node) = ctx.lost_node_without_probe(member)
+        let mut claimed_nodes = ctx.claims_of(member, number).iter().map(|live_claim| live_claim.node);
+        let lost_holder = claimed_nodes.find(|claimed_node| ctx.nodes[*claimed_node].is_unclean());
+        if let Some(lost_node) = lost_holder.or_else(|| ctx.lost_node_without_probe(member))
             && ctx.spec.files.hafen_chooses_primary(resource_info.id)
             && resource_info.claim_on(node).is_none_or(|live_claim| live_claim.is_ending())
             && matches!(unclean_node_verdict(ctx, lost_node), InstanceVerdict::Blocked(_))

@@ -86,7 +86,7 @@ fn a_lost_node_is_fenced_before_its_resource_starts_elsewhere() {
 }
 
 #[test]
-fn a_lost_node_with_nothing_on_it_is_left_alone() {
+fn a_lost_node_with_nothing_on_it_is_not_fenced_at_once() {
     let mut cluster = two_nodes();
     cluster.add_resources(&["a"]).add_running(&["a@n2"]).suspect("n1");
     assert!(cluster.assign().fence.is_empty());
@@ -162,7 +162,7 @@ fn a_failed_fencing_shows_in_the_verdict() {
     assert_eq!(cluster.state.next_expiry_ms(), Some(now_ms + 10_000), "the next round needs the time to advance");
     cluster.state.now_ms += 10_000;
     assert_eq!(cluster.assign().fence.len(), 1);
-    assert_eq!(cluster.state.next_expiry_ms(), None);
+    assert_eq!(cluster.state.next_expiry_ms(), cluster.state.idle_fencing_time_ms(&"n1".into()));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::{TargetProposal, TargetRefusal, WaivedChecks, check_target};
+use hafen_state::FEATURE_LEVEL;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -87,55 +88,65 @@ fn nodes_that_a_recovery_has_excluded_do_not_count_as_voters() {
     assert_eq!(check_as_target(&cluster, WaivedChecks::default()), Ok(()));
 }
 
-#[test]
-fn no_service_is_stopped_for_a_change_that_a_node_lost_in_maintenance_must_probe() {
-    let mut cluster = running_cluster();
-    cluster.suspect("n2").resource_mut("a").params.insert("port".into(), "81".into());
-    assert_eq!(check_as_target(&cluster, WaivedChecks::default()), Ok(()));
-    cluster.add_override(OverrideScope::Node("n2".into()), OverrideKind::Maintenance);
-    let refusal = TargetRefusal::NeedsProbeOfLostNode { resource: "a".into(), node: "n2".into() };
-    assert_eq!(check_as_target(&cluster, WaivedChecks::default()), Err(refusal));
-}
-
 fn set_address(cluster: &mut TestCluster, name: &str, address: &str) {
     let resource = cluster.spec.add_resource(name);
     resource.agent = "ocf:heartbeat:IPaddr2".parse().unwrap();
     resource.params.insert("ip".into(), address.into());
 }
 
+/// The running resource for whose sake a commit must wait, while the idle n2 is lost.
+fn resource_awaiting_lost_node(feature_level: u32, change: impl FnOnce(&mut TestCluster)) -> Option<String> {
+    let mut cluster = running_cluster();
+    cluster.state.feature_level = feature_level;
+    set_address(&mut cluster, "ip", "192.0.2.80");
+    cluster.store_definitions().probe_all().add_running(&["ip@n1"]).suspect("n2");
+    cluster.state.specs.insert(cluster.state.target.as_ref().unwrap().spec, cluster.spec.clone().into());
+    change(&mut cluster);
+    assert_eq!(check_as_target(&cluster, WaivedChecks { outage: true, ..WaivedChecks::default() }), Ok(()));
+    match check_as_target(&cluster, WaivedChecks::default()) {
+        Ok(()) => None,
+        Err(TargetRefusal::AwaitsLostNode { resource, .. }) => Some(resource.to_string()),
+        Err(refusal) => panic!("{refusal}"),
+    }
+}
+
+fn add_new_service(cluster: &mut TestCluster) {
+    cluster.spec.add_resource("d").agent = "ocf:heartbeat:nginx".parse().unwrap();
+}
+
 #[test]
-fn nothing_is_replaced_by_what_waits_for_a_lost_node_without_fencing() {
-    let add_service = |cluster: &mut TestCluster| {
-        cluster.spec.add_resource("d").agent = "ocf:heartbeat:nginx".parse().unwrap();
-    };
-    let refused_resource = |change: &dyn Fn(&mut TestCluster), fencing_levels: usize| {
-        let mut cluster = running_cluster();
-        set_address(&mut cluster, "ip", "192.0.2.80");
-        cluster.probe_all().add_running(&["ip@n1"]).set_fencing_levels("n2", fencing_levels).suspect("n2");
-        cluster.state.specs.insert(cluster.state.target.as_ref().unwrap().spec, cluster.spec.clone().into());
-        change(&mut cluster);
-        assert_eq!(check_as_target(&cluster, WaivedChecks::ALL), Ok(()));
-        match check_as_target(&cluster, WaivedChecks::default()) {
-            Ok(()) => None,
-            Err(TargetRefusal::SuccessorCannotStart { resource, .. }) => Some(resource.to_string()),
-            Err(refusal) => panic!("{refusal}"),
-        }
-    };
+fn no_running_service_comes_to_wait_for_a_lost_node() {
     let change_address = |cluster: &mut TestCluster| set_address(cluster, "ip", "192.0.2.81");
-    assert_eq!(refused_resource(&change_address, 0).as_deref(), Some("ip"));
-    assert_eq!(refused_resource(&change_address, 1), None);
+    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, change_address).as_deref(), Some("ip"));
     let hand_address_over = |cluster: &mut TestCluster| {
         change_address(cluster);
         set_address(cluster, "previous-ip", "192.0.2.80");
         cluster.resource_mut("previous-ip").params.insert("nic".into(), "eth1".into());
     };
-    assert_eq!(refused_resource(&hand_address_over, 0).as_deref(), Some("ip"));
+    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, hand_address_over).as_deref(), Some("ip"));
     let replace_service = |cluster: &mut TestCluster| {
         cluster.spec.resources.remove("a");
-        add_service(cluster);
+        add_new_service(cluster);
     };
-    assert_eq!(refused_resource(&replace_service, 0).as_deref(), Some("a"));
-    assert_eq!(refused_resource(&add_service, 0), None);
-    assert_eq!(refused_resource(&|cluster| set_address(cluster, "second-ip", "192.0.2.81"), 0), None);
-    assert_eq!(refused_resource(&|cluster| _ = cluster.spec.resources.remove("ip"), 0), None);
+    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, replace_service).as_deref(), Some("a"));
+    let add_address_to_service = |cluster: &mut TestCluster| {
+        set_address(cluster, "second-ip", "192.0.2.81");
+        cluster.add_order("second-ip", "b");
+    };
+    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, add_address_to_service).as_deref(), Some("b"));
+}
+
+#[test]
+fn a_commit_is_accepted_beside_a_lost_node_if_only_new_services_wait() {
+    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, add_new_service), None);
+    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, |it| set_address(it, "second-ip", "192.0.2.81")), None);
+    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, |it| _ = it.spec.resources.remove("ip")), None);
+}
+
+#[test]
+fn a_changed_parameter_waits_for_a_lost_node_only_until_the_upgrade_is_finished() {
+    let change_port =
+        |cluster: &mut TestCluster| _ = cluster.resource_mut("a").params.insert("port".into(), "81".into());
+    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, change_port), None);
+    assert_eq!(resource_awaiting_lost_node(5, change_port).as_deref(), Some("a"));
 }

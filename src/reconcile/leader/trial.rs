@@ -154,10 +154,11 @@ impl TrialTracker {
             TargetProposal { spec, waived: WaivedChecks::default(), proposer: Some(cx.node()), now_ms: state.now_ms };
         match plan::check_target(proposal, state) {
             Ok(()) => Some(Command::TrialOverdue { leader, revision, reason }),
-            Err(refusal) if state.has(Feature::RollbackChecks) => {
+            Err(refusal) if state.has(Feature::RollbackChecks) && !refusal.is_transient() => {
                 Some(Command::RollbackRefused { leader, revision, reason, refusal: refusal.to_string() })
             }
-            // Below that feature level, the log has no command for a refused rollback. So the trial continues.
+            // Below that feature level, the log has no command for a refused rollback. The trial continues, and the
+            // next state is checked again.
             Err(_) => {
                 self.rollback_refused_at = Some(state.index);
                 None

@@ -16,6 +16,7 @@ fn was_removed_while_unmanaged(state_before: &State, state_after: &State, resour
 
 impl Sim {
     pub(super) fn check_ended_claims_not_running(&mut self, state_before: &State, state: &State) {
+        self.track_services_after_expiry(state_before, state);
         for (key, claim) in &state_before.claims {
             if state.claims.get(key).is_some_and(|new_claim| new_claim.epoch == claim.epoch) {
                 continue;

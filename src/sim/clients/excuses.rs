@@ -3,10 +3,12 @@
 use super::is_promotable;
 use crate::operator::has_mistyped_parameter;
 use crate::world::Sim;
-use crate::world::agents::{MISTYPED_PARAMETER, SimulatedBehavior, is_claim_for_service, resource_service_id};
-use hafen_model::{NodeId, ResourceId, Spec, Strength, TargetRole};
+use crate::world::agents::{
+    MISTYPED_PARAMETER, ServiceId, SimulatedBehavior, is_claim_for_service, resource_service_id,
+};
+use hafen_model::{NodeId, OpName, ResourceId, Spec, Strength, TargetRole};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{Claim, ClaimKey, Membership, Override, OverrideKind, OverrideScope, State};
+use hafen_state::{Claim, ClaimKey, Feature, Membership, Override, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +28,8 @@ pub enum Excuse {
     // What promise 25 assumes.
     NoHealthyNode,
     FaultWithoutLimit,
+    /// The promises hold in full only at the newest feature level.
+    UnfinishedUpgrade,
 }
 
 /// Which constraints tie resources together.
@@ -79,15 +83,65 @@ impl Sim {
             if self.is_lost_for_long(spec, host) && self.needs_fencing_to_move(spec, name, key, claim) {
                 return Some(Excuse::LostNodeCannotBeFenced);
             }
-            if self.is_within_join_grace(spec, host) {
+        }
+        for (host, machine) in self.hosts.iter().enumerate() {
+            let mut claims = state.claims_on(&machine.name);
+            let may_run = state.awaits_probe(name, &machine.name)
+                || claims.any(|(key, claim)| {
+                    key.instance.resource == *name || is_claim_for_service(state, &key.instance, claim, &id)
+                });
+            if self.is_within_join_grace(spec, host) && may_run {
                 return Some(Excuse::NodeMayStillBoot);
             }
+        }
+        // Such an operator pushes with `allow-outage`.
+        if self.operator.forces && self.is_unprobed_by_lost_host(spec, name) {
+            return Some(Excuse::Operator);
+        }
+        if self.waits_for_lost_host_until_upgrade(spec, name) {
+            return Some(Excuse::UnfinishedUpgrade);
         }
         let is_successor = self.watched(spec, name).is_some_and(|watched| watched.is_successor);
         if has_served && !is_successor && self.is_unprobed_by_lost_host(spec, name) {
             return Some(Excuse::LostNodeCannotBeFenced);
         }
         self.excuse_of_nodes(spec, name)
+    }
+
+    fn waits_for_lost_host_until_upgrade(&self, spec: &Spec, name: &ResourceId) -> bool {
+        let state = self.newest_state();
+        let may_run = |node: &NodeId| {
+            state.awaits_probe(name, node) || (spec.stateless.contains(name) && state.claim_on(name, node).is_some())
+        };
+        !state.has(Feature::EarlierProbes)
+            && (0..self.hosts.len()).any(|host| self.is_lost_for_long(spec, host) && may_run(&self.hosts[host].name))
+    }
+
+    /// What promises 8 and 23 make the cluster look for on a host that is away: the services of a maintenance, and those
+    /// that can migrate and are missed.
+    pub(super) fn services_movable_by_hand_to(&self, host: usize) -> Vec<ServiceId> {
+        let state = self.newest_state();
+        let Some(spec) = state.spec() else { return Vec::new() };
+        let node = &self.hosts[host].name;
+        let lost_for_ms = state.nodes.get(node).and_then(|node| node.suspicion.as_ref());
+        let lost_for_ms = lost_for_ms.map(|suspicion| state.now_ms.saturating_sub(suspicion.since_ms));
+        let is_own_maintenance = |override_: &Override| {
+            override_.kind == OverrideKind::Maintenance && override_.scope == OverrideScope::Node(node.clone())
+        };
+        let has_own_maintenance = state.overrides.values().any(is_own_maintenance);
+        let mut ids = Vec::new();
+        for (name, resource) in &spec.resources {
+            let is_in_maintenance = (lost_for_ms.is_none() || state.claim_on(name, node).is_some())
+                && spec.nodes.keys().any(|other| state.is_unmanaged_on(name, other));
+            let monitor = &resource.operations[&OpName::Monitor];
+            let is_missed = resource.migratable
+                && lost_for_ms.is_none_or(|ms| u128::from(ms) <= (monitor.interval + monitor.timeout).as_millis())
+                && self.answering_host(spec, name).is_none();
+            if has_own_maintenance || is_in_maintenance || is_missed {
+                ids.push(resource_service_id(name, resource));
+            }
+        }
+        ids
     }
 
     fn keeps_down(&self, spec: &Spec, override_: &Override, name: &ResourceId) -> bool {
@@ -174,7 +228,11 @@ impl Sim {
         if spec.stateless.contains(name) {
             let id = resource_service_id(name, &spec.resources[name]);
             let host = self.clients.hosts.get(&self.host_index(&key.node));
-            return host.is_some_and(|host| host.permanent_addresses.contains(&id));
+            // The log cannot know whether a maintenance has reached the node, and has made its address permanent.
+            let is_address = spec.floating_address_of(name).is_some();
+            return host.is_some_and(|host| {
+                host.permanent_addresses.contains(&id) || (is_address && host.possible_services.contains(&id))
+            });
         }
         match spec.clone_of(name) {
             Some(_) if is_promotable(spec, name) => claim.may_be_promoted(),
@@ -185,12 +243,14 @@ impl Sim {
 
     /// Whether a lost node may run a service without a claim, because it had not probed it when it was lost.
     fn is_unprobed_by_lost_host(&self, spec: &Spec, name: &ResourceId) -> bool {
+        let id = resource_service_id(name, &spec.resources[name]);
         for (host, watched) in &self.clients.hosts {
             let node = &self.hosts[*host].name;
             if let Some(index) = watched.state_when_lost
                 && self.is_lost_for_long(spec, *host)
                 && spec.resource_nodes().any(|other| other == node)
-                && !knows_service(&self.states[index], node, spec, name)
+                && (!knows_service(&self.states[index], node, spec, name)
+                    || (watched.possible_services.contains(&id) && self.newest_state().awaits_probe(name, node)))
             {
                 return true;
             }
@@ -247,7 +307,7 @@ impl Sim {
 }
 
 /// Whether the log knew of a node whether it runs this service, under any name and with any parameters.
-pub fn knows_service(state: &State, node: &NodeId, spec: &Spec, name: &ResourceId) -> bool {
+fn knows_service(state: &State, node: &NodeId, spec: &Spec, name: &ResourceId) -> bool {
     let id = resource_service_id(name, &spec.resources[name]);
     let mut resources = state.spec().into_iter().flat_map(|spec| &spec.resources);
     let Some((old_name, _)) = resources.find(|(name, resource)| resource_service_id(name, resource) == id) else {

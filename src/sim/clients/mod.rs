@@ -7,7 +7,6 @@
 mod excuses;
 mod faults;
 
-pub use excuses::knows_service;
 pub use faults::HICCUP_MS;
 
 use crate::known_violations::Finding;
@@ -16,8 +15,8 @@ use crate::world::{HEARTBEAT_INTERVAL_MS, Sim};
 use excuses::Excuse;
 use hafen_model::{ActionKind, AgentRequest, ResourceId, Spec};
 use hafen_reconcile::{LostLinks, NodeEvent};
-use hafen_state::{ClientLink, FENCING_RETRY_PAUSE_MS, FenceOutcome, State};
-use std::collections::BTreeMap;
+use hafen_state::{ClientLink, FENCING_RETRY_PAUSE_MS, FenceOutcome};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 // The times of docs/safety.md.
@@ -60,6 +59,8 @@ struct WatchedHost {
     healthy_at_ms: u64,
     /// The index in `Sim::states` of the state at the first request after that time.
     state_when_lost: Option<usize>,
+    /// The services that people may have started there by hand, before the log knew of its loss.
+    possible_services: BTreeSet<ServiceId>,
     /// When it had last been away for longer than a hiccup.
     troubled_at_ms: Option<u64>,
     /// Its addresses without a lifetime, when it was last up.
@@ -102,7 +103,9 @@ impl Sim {
         if self.is_host_healthy(host) {
             watched.healthy_at_ms = self.now_ms;
             watched.state_when_lost = None;
+            watched.possible_services.clear();
         } else {
+            watched.possible_services.extend(self.services_movable_by_hand_to(host));
             watched.state_when_lost.get_or_insert(self.states.len() - 1);
             if !self.hosts[host].is_up || self.now_ms > watched.healthy_at_ms + HICCUP_MS + HEARTBEAT_INTERVAL_MS {
                 watched.troubled_at_ms = Some(self.now_ms);
@@ -219,11 +222,6 @@ impl Sim {
         // The instances of a globally unique clone have a number after the id.
         let mut instances = self.hosts[host].services.iter().filter(|(other, _)| other.split('#').next() == Some(&*id));
         instances.any(|(_, service)| service.is_promoted == is_promotable(spec, resource))
-    }
-
-    /// The state in which this host was lost. None if it is healthy.
-    pub fn state_when_lost(&self, host: usize) -> Option<&State> {
-        Some(&self.states[self.clients.hosts.get(&host)?.state_when_lost?])
     }
 
     fn lacks_cable(&self, host: usize, resource: &ResourceId) -> bool {

@@ -90,8 +90,8 @@ fn every_planned_move_arrives_if_replication_works() {
     }
 }
 
-/// Two services run after the primary. One of them has a new parameter, which the lost node n3 has not probed.
-fn sim_with_unprobed_dependant() -> Sim {
+/// Two services run after the primary. n3 was lost in a maintenance of `unprobed_resources`, so it has not probed those.
+fn sim_with_lost_node(unprobed_resources: &[&str]) -> Sim {
     let mut sim = converged_sim(WITHOUT_ROLLBACK);
     for name in ["address", "client"] {
         add_resource(&mut sim.spec, name, &format!("/run/{name}"));
@@ -102,11 +102,13 @@ fn sim_with_unprobed_dependant() -> Sim {
     sim.push();
     run_for(&mut sim, 5_000);
     sim.inject_fault(Fault::DeviceMisbehaves { host: 2, behavior: SimulatedBehavior::Fails, duration_ms: FOREVER_MS });
+    for resource in unprobed_resources {
+        let scope = OverrideScope::Resource((*resource).into());
+        sim.inject_fault(Fault::Override { scope, kind: OverrideKind::Maintenance, duration_ms: 5_000 });
+    }
+    run_for(&mut sim, 500);
     sim.power_off_permanently(2);
-    run_for(&mut sim, 5_000);
-    sim.spec.resources.get_mut("address").unwrap().params.insert("netmask".into(), "24".into());
-    sim.push();
-    run_for(&mut sim, 2_000);
+    run_for(&mut sim, 8_000);
     sim
 }
 
@@ -127,7 +129,7 @@ fn confirm_that_n3_is_off(sim: &mut Sim) {
 
 #[test]
 fn a_switchover_waits_for_a_lost_node_and_then_checks_the_replicas_again() {
-    let prepared = sim_with_unprobed_dependant();
+    let prepared = sim_with_lost_node(&["address"]);
     for request in [Request::Move, Request::Ban, Request::Drain, Request::Commit] {
         for does_replication_break in [false, true] {
             for_each_seed(&prepared, 2, |sim, _| {
@@ -153,7 +155,7 @@ fn a_switchover_waits_for_a_lost_node_and_then_checks_the_replicas_again() {
 
 #[test]
 fn a_replica_that_restarts_during_a_switchover_is_promoted() {
-    let mut prepared = sim_with_unprobed_dependant();
+    let mut prepared = sim_with_lost_node(&["address", "pgs"]);
     prepared.spec.resources.get_mut("pg").unwrap().params.insert("port".into(), "5433".into());
     prepared.push();
     run_for(&mut prepared, 2_000);
@@ -171,7 +173,7 @@ fn a_replica_that_restarts_during_a_switchover_is_promoted() {
 
 #[test]
 fn a_waiting_switchover_is_cancelled_if_replication_breaks() {
-    let prepared = sim_with_unprobed_dependant();
+    let prepared = sim_with_lost_node(&["address"]);
     for request in [Request::Move, Request::Ban, Request::Drain] {
         for_each_seed(&prepared, 1, |sim, _| {
             submit(sim, request);

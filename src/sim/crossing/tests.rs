@@ -30,6 +30,35 @@ fn a_restarted_daemon_of_a_rebooted_node_costs_no_quorum() {
 }
 
 #[test]
+fn routine_work_beside_a_dead_node_takes_nothing_down() {
+    let cases = [
+        "three nodes; n3 dies with its devices; cleanup",
+        "three nodes; n3 dies with its devices; maintenance of n1 on and off",
+        "three nodes; n3 dies with its devices; cleanup; drain n1",
+        "three nodes; n2 dies with its devices; change web",
+        "three nodes; n2 dies with its devices; rename web",
+        "three nodes; n2 dies with its devices; give shop an address",
+        "three nodes; n2 dies with its devices; stop and start the database",
+        "three nodes; n2 dies with its devices; restart the database",
+        "three nodes; n2 dies with its devices; restart the clone",
+        "five nodes; n2 dies with its devices; change web",
+        "five nodes; n2 dies with its devices; change the clone",
+        "witness; maintenance of front on; n2 dies with its devices; maintenance of front off",
+    ];
+    let mut runner = CaseRunner::default();
+    for case in cases {
+        let stats = runner.run(&case.parse().unwrap()).unwrap_or_else(|violation| panic!("{case}: {violation}"));
+        assert!(stats.known_violations.iter().all(|known| *known == KnownViolation::LeaseNeedsLeader), "{case}");
+    }
+}
+
+#[test]
+fn the_end_of_a_maintenance_announces_the_restart_for_a_template_that_has_changed() {
+    let case = "three nodes; no fault; change a template in a maintenance".parse().unwrap();
+    CaseRunner::default().run(&case).unwrap_or_else(|violation| panic!("{violation}"));
+}
+
+#[test]
 fn every_command_is_crossed() {
     let mut crossed_names = BTreeSet::new();
     for part in Shape::all().into_iter().flat_map(Shape::actions).flat_map(|step| step.parts) {

@@ -55,6 +55,22 @@ impl Sim {
         }
     }
 
+    /// A lease that has expired earlier also covers what a commit or the end of a maintenance has just made stateless.
+    pub fn track_services_after_expiry(&mut self, state_before: &State, state: &State) {
+        let Some(spec) = state.spec() else { return };
+        for (key, claim) in state_before.claims.iter().filter(|(key, _)| state.lease_expiry(&key.node).is_some()) {
+            let Some(definition) = state_before.definitions.get(&claim.definition) else { continue };
+            let resource = &key.instance.resource;
+            if spec.stateless.contains(resource) && !state.is_unmanaged_on(resource, &key.node) {
+                let (host, service_id) = (self.host_index(&key.node), instance_service_id(&key.instance, definition));
+                if definition.resource.floating_address().is_none() && !self.has_lost_lease_of(host, &service_id) {
+                    self.checker.record_service_death(host, &service_id);
+                    self.checker.services_with_expired_lease.insert((host, service_id));
+                }
+            }
+        }
+    }
+
     /// Whether a host may still act on a service under a claim that has expired.
     pub fn has_lost_lease_of(&self, host: usize, service_id: &ServiceId) -> bool {
         self.checker.services_with_expired_lease.contains(&(host, service_id.clone()))

@@ -16,8 +16,12 @@ const MAX_PATH_BYTES: usize = 4096;
 pub struct PushOptions {
     /// Allow `main` to move to a commit that does not descend from the current one. This also needs `git push --force`.
     pub allow_rewind: bool,
-    /// Allow the push to stop more than `maxRemovals` resources, or all of them.
+    /// Allow the push to stop more than `maxRemovals` resources, or all of them. This includes the next two options.
     pub allow_removals: bool,
+    /// Allow the push to stop a service whose next start, or whose successor, waits for a lost node.
+    pub allow_outage: bool,
+    /// Allow the push to leave a replicated resource without a primary.
+    pub allow_no_primary: bool,
     /// Forget unmanaged resources that were removed from git, without stopping them.
     pub abandon: bool,
     /// Accept manifests that failed their trial earlier and were rolled back.
@@ -35,8 +39,18 @@ pub struct PushOptions {
 
 impl PushOptions {
     /// The names of the options, as written after `git push -o`.
-    pub const NAMES: [&str; 8] =
-        ["allow-rewind", "allow-removals", "abandon", "allow-held", "outside-window", "dry-run", "plan", "path"];
+    pub const NAMES: [&str; 10] = [
+        "allow-rewind",
+        "allow-removals",
+        "allow-outage",
+        "allow-no-primary",
+        "abandon",
+        "allow-held",
+        "outside-window",
+        "dry-run",
+        "plan",
+        "path",
+    ];
 
     /// Parses options in the form in which git passes them. Refuses unknown options, so that a typing error cannot
     /// change what a push does.
@@ -49,6 +63,8 @@ impl PushOptions {
             match option {
                 "allow-rewind" => parsed_options.allow_rewind = true,
                 "allow-removals" => parsed_options.allow_removals = true,
+                "allow-outage" => parsed_options.allow_outage = true,
+                "allow-no-primary" => parsed_options.allow_no_primary = true,
                 "abandon" => parsed_options.abandon = true,
                 "allow-held" => parsed_options.allow_held = true,
                 "outside-window" => parsed_options.outside_window = true,

@@ -1,10 +1,8 @@
 //! The assignment: on which node and in which role the leader wants each instance to run.
 
 use crate::apply::ApplyContext;
-use crate::{
-    AssignedPlacement, Assignment, AssignmentChange, ClaimKey, EventKind, Feature, Membership, Refusal, State,
-};
-use hafen_model::{Incarnation, InstanceId, LogIndex, NodeId, Reason, ResourceId, Role};
+use crate::{AssignedPlacement, Assignment, AssignmentChange, ClaimKey, EventKind, Feature, Refusal, State};
+use hafen_model::{Incarnation, InstanceId, LogIndex, Reason, ResourceId, Role};
 
 impl State {
     /// Refuses a plan that was made before a node joined: the plan does not know what runs on that node.
@@ -132,10 +130,6 @@ impl State {
                 claim.failure.as_ref().map(|_| format!("the primary on {} has failed", key.node))
             }
         })
-    }
-
-    fn is_suspect(&self, node: &NodeId) -> bool {
-        self.nodes.get(node).is_some_and(|node| node.membership == Membership::Suspect)
     }
 
     /// Whether `key.instance` is assigned to `key.node`.

@@ -55,6 +55,7 @@ impl State {
             scope.covers(&file_set.name().into(), node)
         });
         // Probe again: the operator may have repaired the service.
+        self.keep_probes(|resource, node| scope.covers(resource, node));
         self.probes.retain(|key, _| !scope.covers(&key.resource, &key.node));
         let subject = resource.map_or("all services", ResourceId::as_str);
         let node_suffix = node.map(|node| format!(" on {node}")).unwrap_or_default();

@@ -102,6 +102,7 @@ impl State {
             failure: None,
         };
         self.claims.insert(key.clone(), claim);
+        self.forget_earlier_probe(&key.instance.resource, &key.node);
         epoch
     }
 

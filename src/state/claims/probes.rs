@@ -67,12 +67,14 @@ impl State {
         {
             probe.text.clone_from(&previous_probe.text);
         }
+        self.forget_earlier_probe(&key.resource, &key.node);
         self.probes.insert(key, probe);
     }
 
     /// Discards all probe results of a node, so that it must probe every resource again.
     pub(crate) fn forget_probes_on(&mut self, node: &NodeId) {
         self.probes.retain(|key, _| key.node != *node);
+        self.forget_earlier_probes(|_, _, other| other == node);
     }
 
     /// Whether the probed service has a claim on that node, under its own name or under a previous one.

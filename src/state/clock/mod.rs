@@ -111,6 +111,7 @@ impl State {
         for (name, node) in &self.nodes {
             if node.membership == Membership::Suspect {
                 expiry_times_ms.extend(self.fencing_pause_end_ms(name));
+                expiry_times_ms.extend(self.idle_fencing_time_ms(name).filter(|at_ms| *at_ms > self.now_ms));
             }
         }
         expiry_times_ms.extend(self.fenced_for_stop_until_ms.values());

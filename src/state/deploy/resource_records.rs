@@ -55,6 +55,7 @@ impl State {
             restarts: _,
             leases: _,
             probed_addresses: _,
+            earlier_probes: _,
             // These are not about single resources.
             target: _,
             last_good: _,

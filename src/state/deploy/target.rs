@@ -107,6 +107,7 @@ impl State {
 
     /// The first half of a change of the target, which compares the next spec with the previous one.
     pub(crate) fn prepare_for_target(&mut self, ctx: &mut ApplyContext<'_>, next_spec: &Spec) {
+        self.carry_probes_over(next_spec);
         self.reprobe_newly_managed(next_spec);
         let renames = self.apply_renames(next_spec);
         self.forget_primaries_of_reused_data(next_spec);

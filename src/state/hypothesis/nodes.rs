@@ -12,6 +12,7 @@ impl Hypothesis<'_> {
             return false;
         }
         node.mark_suspect(&node.incarnation.boot.clone(), self.state.now_ms, reason);
+        self.state.forget_probes_of_removed_services(name, self.state.now_ms);
         true
     }
 
@@ -61,6 +62,7 @@ impl Hypothesis<'_> {
             Membership::Online => {}
             Membership::Suspect | Membership::Joining => {
                 node.clear_suspicion(ctx.at_ms);
+                state.forget_earlier_probes(|_, _, node| node == name);
                 state.end_lease_expiry_unless_suspect(&mut ctx, name);
             }
             Membership::Fenced | Membership::Left => self.boot(name),

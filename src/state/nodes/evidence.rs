@@ -58,6 +58,7 @@ impl State {
             Membership::Fenced | Membership::Left => return Err(Refusal::NotOnline { node: node_name.clone() }),
         }
         node.mark_suspect(boot, ctx.at_ms, reason);
+        self.forget_probes_of_removed_services(node_name, ctx.at_ms);
         let text = format!("{node_name} is suspected to have failed: {}", describe_suspicion(reason));
         ctx.emit_event(EventKind::Suspected, Some(node_name), None, text);
         ctx.attach_details_to_last_event(format!("boot {boot}"));
@@ -87,6 +88,7 @@ impl State {
             return Err(Refusal::NothingToDo);
         }
         node.clear_suspicion(ctx.at_ms);
+        self.forget_earlier_probes(|_, _, node| node == node_name);
         ctx.emit_event(EventKind::Cleared, Some(node_name), None, format!("{node_name} is responding again"));
         Ok(())
     }
@@ -354,7 +356,9 @@ impl State {
             // Somebody may have migrated the service by hand just before the node was lost, so all nodes must probe it
             // again.
             if self.has(Feature::MigrationRecovery) && self.is_manually_migratable(&claim) {
-                self.require_reprobe(&key.instance.resource);
+                let suspicion = self.nodes.get(&key.node).and_then(|node| node.suspicion.as_ref());
+                let lost_at_ms = suspicion.map_or(self.now_ms, |suspicion| suspicion.since_ms);
+                self.look_for_moved_instance(&key.instance.resource, lost_at_ms);
             }
             ended_claims.push((key.clone(), Claim { failure: None, ..claim }));
         }

@@ -25,6 +25,9 @@ const MAX_FENCE_ATTEMPT_MS: u64 = 30 * 60_000;
 const FENCE_EXECUTOR_LOST_REASON: &str = "the node that ran the fence agent was lost";
 const FENCE_DEADLINE_PASSED_REASON: &str = "the attempt timed out";
 
+/// An idle node may return by itself in this time, for example after a switch has restarted.
+const IDLE_FENCING_DELAY_MS: u64 = 60_000;
+
 impl State {
     /// Whether a node may still be switched off for this attempt. Once the attempt has ended, the node may be back with
     /// another boot, and nobody would switch it on again.
@@ -65,6 +68,18 @@ impl State {
         }
         let Some(request) = self.node_overrides(node).find(|override_| override_.kind.is_fence()) else { return true };
         self.attempts.values().any(|attempt| attempt.node == *node && attempt.ended_ms > request.since_ms)
+    }
+
+    /// Whether this node has fencing devices, and they have not just failed.
+    pub fn is_fencing_worth_trying(&self, name: &NodeId) -> bool {
+        let document = self.nodes.get(name).and_then(|node| node.document.as_ref());
+        document.is_some_and(|stored| !stored.node.fencing.is_empty()) && self.fencing_error(name).is_none()
+    }
+
+    /// When a lost node is fenced although nothing waits for it. A later commit then need not wait, or is known to.
+    pub fn idle_fencing_time_ms(&self, name: &NodeId) -> Option<u64> {
+        let suspicion = self.nodes.get(name)?.suspicion.as_ref()?;
+        Some(suspicion.since_ms.saturating_add(IDLE_FENCING_DELAY_MS))
     }
 
     pub(crate) fn apply_fence_start(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) -> Result<(), Refusal> {

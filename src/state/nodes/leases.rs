@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - a claim is leased only if its node has limited the lifetime of its address. The node knows that from the grant, or
-//!   has reported it since;
+//!   has reported it since. A claim without an address needs neither;
 //! - no claim is leased while hafen does not manage it;
 //! - a stored `ttl` is never shorter than the one that the node uses. The log raises it, and only the node lowers it;
 //! - a suspicion ends only by a command that was decided after the expiry.
@@ -240,7 +240,11 @@ impl State {
         // These probes are older than the claims, and would let a service start that is no longer stateless.
         let resources = BTreeSet::from_iter(keys.iter().map(|key| &key.instance.resource));
         self.probes.retain(|key, _| key.node != *name || !resources.contains(&key.resource));
-        self.leases.entry(name.clone()).or_default().expiry = Some(LeaseExpiry { index, claims });
+        for (_, claim) in &claims {
+            self.forget_probes_of_claimed_service(claim, name);
+        }
+        let lease = self.leases.entry(name.clone()).or_default();
+        lease.expiry.get_or_insert(LeaseExpiry { index, claims: Vec::new() }).claims.extend(claims);
     }
 
     /// Changes a simulated state as the expiry of a suspect node's lease would under `spec`. Returns false if that
@@ -268,13 +272,15 @@ impl State {
         }
         for name in Vec::from_iter(self.leases.keys().cloned()) {
             self.end_lease_expiry_unless_suspect(ctx, &name);
+            self.add_claims_to_expiry(ctx, &name);
         }
         let mut epochs_by_node: BTreeMap<NodeId, BTreeSet<Epoch>> = BTreeMap::new();
         for (key, claim) in &self.claims {
             let is_leased = if self.is_claim_leased(key, claim) {
                 self.stays_leased(key)
             } else {
-                claim.granted_at == ctx.index && !claim.found_by_probe && self.may_be_leased(key, claim)
+                let is_granted_now = claim.granted_at == ctx.index && !claim.found_by_probe;
+                self.may_be_leased(key, claim) && (is_granted_now || self.needs_no_lease_report(claim))
             };
             if is_leased {
                 epochs_by_node.entry(key.node.clone()).or_default().insert(claim.epoch);
@@ -293,6 +299,29 @@ impl State {
             }
         }
         self.leases = leases;
+    }
+
+    fn needs_no_lease_report(&self, claim: &Claim) -> bool {
+        self.has(Feature::LeasesWithoutReport) && self.floating_address_of(claim).is_none()
+    }
+
+    /// Ends the claims that have become leased after the expiry, for example at the end of a maintenance.
+    fn add_claims_to_expiry(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) {
+        if self.lease_expiry(name).is_none() {
+            return;
+        }
+        let mut keys = Vec::new();
+        for (key, claim) in self.claims_on(name) {
+            if self.may_be_leased(key, claim) && self.needs_no_lease_report(claim) {
+                keys.push(key.clone());
+            }
+        }
+        if keys.is_empty() {
+            return;
+        }
+        self.expire_claims(name, &keys, ctx.index);
+        let text = format!("the stateless services of {name} can now be recovered, because its lease has expired");
+        ctx.emit_event(EventKind::Evidence, Some(name), None, text);
     }
 
     pub fn floating_address_of(&self, claim: &Claim) -> Option<IpAddr> {

@@ -3,6 +3,7 @@
 pub(crate) mod admission;
 pub(crate) mod attributes;
 pub(crate) mod devices;
+pub(crate) mod earlier_probes;
 mod evidence;
 pub(crate) mod failure_fencing;
 pub(crate) mod feature_level;

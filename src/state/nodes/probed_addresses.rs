@@ -4,7 +4,7 @@
 //! resource that was abandoned, or by hand in a maintenance. So the log records what each node is known not to have.
 //! Unlike a probe, that record outlasts a rename, a change of parameters and a revert.
 
-use crate::{Membership, State};
+use crate::{Feature, Membership, OverrideKind, State};
 use hafen_model::{NodeId, ResourceId, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -73,7 +73,9 @@ impl State {
         addresses.extend(claimed_addresses.leased.get(name).into_iter().flatten());
         for (resource, address) in stateless_addresses {
             if self.is_unmanaged_on(resource, name) {
-                addresses.remove(address);
+                if !self.has_missed_maintenance(name) {
+                    addresses.remove(address);
+                }
             } else if claimed_addresses.served.contains(address) || self.is_probed(resource, name) {
                 addresses.insert(*address);
             }
@@ -82,6 +84,13 @@ impl State {
             addresses.remove(address);
         }
         addresses
+    }
+
+    /// Whether a maintenance that begins now leaves this node as it is. It is lost, and nobody works on it.
+    fn has_missed_maintenance(&self, name: &NodeId) -> bool {
+        self.has(Feature::EarlierProbes)
+            && self.is_suspect(name)
+            && !self.node_overrides(name).any(|override_| override_.kind == OverrideKind::Maintenance)
     }
 
     /// Addresses that have left git are kept for a revert, as long as the node may be unable to probe them again.

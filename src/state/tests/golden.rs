@@ -441,6 +441,8 @@ fn format6_sample() -> (Entry, State) {
         ServiceDataRecord { definition: None, paths: [("/srv".into(), path)].into(), local_node: Some("n1".into()) };
     state.data_locations.insert("shop".into(), data_record);
     state.excused_claims.insert(hafen_model::Epoch(7));
+    let probe = r#"{"agent":"ocf:heartbeat:IPaddr2","params":{"ip":"192.0.2.80"},"nodes":["n3"]}"#;
+    state.earlier_probes.insert("web".into(), vec![serde_json::from_str(probe).unwrap()]);
     let reports = [
         DiskReport::Compared { is_peer_current: false },
         DiskReport::DrbdNodeId(1),

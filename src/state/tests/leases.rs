@@ -298,3 +298,27 @@ fn an_expired_lease_replaces_no_probe_of_an_address_that_was_abandoned_on_its_no
         assert!(fixture.awaits_probe_after_expiry(next_name), "{was_stateless} {next_name}");
     }
 }
+
+#[test]
+fn a_service_whose_node_was_lost_in_its_maintenance_waits_only_if_it_has_an_address() {
+    for (mut fixture, has_address) in
+        [(StateFixture::with_stateless_web(), false), (StateFixture::with_stateless_address("web@n3"), true)]
+    {
+        fixture.state.feature_level = FEATURE_LEVEL;
+        let (scope, kind) = (OverrideScope::Resource("web".into()), OverrideKind::Maintenance);
+        fixture.apply_ok(Command::SetOverride {
+            scope,
+            kind,
+            by: "ann".into(),
+            reason: String::new(),
+            expires_ms: None,
+        });
+        fixture.suspect("n3");
+        fixture.apply_ok(fixture.expire_command(TTL_MS));
+        assert!(fixture.state.has_claims(&"web".into()));
+        fixture.apply_ok(Command::ClearOverride { id: fixture.state.last_override, by: "ann".into() });
+        assert_eq!(fixture.state.has_claims(&"web".into()), has_address);
+        fixture.apply_ok(fixture.clear_suspicion_of_n3());
+        assert_eq!(fixture.claim_at("web@n3").phase == Phase::Running, has_address);
+    }
+}

@@ -1,7 +1,6 @@
 //! Short episodes of the chaos test (see `chaos`), and tests of its checks. `make chaos` plays long random ones.
 
 use hafen_harness::chaos::{self, Check, Episode, Finding, Service, Setup};
-use hafen_sim::KnownViolation;
 
 #[test]
 fn a_storm_of_faults_and_requests_runs_nothing_twice_and_loses_no_acknowledged_write() {
@@ -11,12 +10,12 @@ fn a_storm_of_faults_and_requests_runs_nothing_twice_and_loses_no_acknowledged_w
 }
 
 #[test]
-fn every_known_violation_of_real_daemons_still_occurs() {
-    for (known, example) in KnownViolation::CHAOS_EXAMPLES {
-        let report = chaos::run(&example.parse().unwrap()).unwrap();
-        let occurs = report.violations.iter().any(|violation| violation.known == Some(*known));
-        assert!(occurs, "{known:?} is fixed, so delete it: {example}\n{report}");
-    }
+fn routine_work_goes_on_beside_a_node_that_cannot_be_fenced_and_a_fetched_commit_waits_for_it() {
+    let case = "three nodes with a source; n3 dies with its devices; clean web up; change web; restart dir; \
+                change the address of web; repair";
+    assert_never_finds(case, |finding| {
+        matches!(finding, Finding::AwaitsOperator(_) | Finding::StaysRefused | Finding::Refused { .. })
+    });
 }
 
 /// Other findings are left out, because they depend on the speed of the machine.

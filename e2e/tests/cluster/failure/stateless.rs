@@ -108,6 +108,6 @@ fn an_address_of_keepalived_is_adopted_and_does_not_change_while_a_node_is_lost(
     edit(&mut manifests, "web.yaml", VIP, "10.77.0.101");
     let push = cluster.push("n3", &manifests, "");
     assert!(!push.success());
-    assert_contains(&push.stdout, "cannot start, because it may run on the lost node n2");
+    assert_contains(&push.stdout, "cannot start while the lost node n2 may be running it");
     wait_until_serving(&cluster, standby_node);
 }

@@ -95,6 +95,8 @@ fn planner_refusal(
 ) -> Option<PushRefusal> {
     let waived_checks = WaivedChecks {
         removals: options.allow_removals,
+        outage: options.allow_outage || options.allow_removals,
+        no_primary: options.allow_no_primary || options.allow_removals,
         unmanaged_removals: options.abandon,
         held_revision: options.allow_held,
         outside_window: options.outside_window,

@@ -10,7 +10,7 @@
 //! A move is refused if the resource would not arrive on the named node, or if the manifests would move it back at
 //! once. A ban or a drain is refused if a resource would stay on the node (maintenance, a failed stop), or would run
 //! nowhere although the manifests allow other nodes, or if a clone would fall below its `atLeast`. A stop is refused
-//! if the resource would keep running.
+//! if the resource would keep running on a node that is not lost.
 //!
 //! An operation only gets a warning if it stops a resource that may run only on the vacated node, a resource that is
 //! colocated with such a resource, or a resource that depends on a stopped one. This module does no I/O.
@@ -268,7 +268,7 @@ impl OperationPredictor<'_> {
         let mut remaining_placements = next_assignment
             .placements
             .iter()
-            .filter(|(id, placement)| members.contains(&&id.resource) && placement.is_some());
+            .filter(|(id, placement)| members.contains(&&id.resource) && placement.is_some() && !self.is_lost(id));
         if !self.force
             && let Some((id, _)) = remaining_placements.next()
         {
@@ -306,7 +306,7 @@ impl OperationPredictor<'_> {
         let mut instances = BTreeSet::new();
         for (id, placement) in &next_assignment.placements {
             let was_placed = current_assignment.placements.get(id).is_some_and(Option::is_some);
-            if placement.is_some() && !was_placed {
+            if placement.is_some() && !was_placed && !self.is_lost_replica(id) {
                 instances.insert(id.to_string());
             }
         }
@@ -329,10 +329,27 @@ impl OperationPredictor<'_> {
                 // reason.
                 instances.insert(member.to_string());
             } else {
-                instances.extend(placed_instances(&next_assignment, member).map(|(id, _)| id));
+                let placements = next_assignment.placements.iter().filter(|(id, _)| id.resource == *member);
+                let mut ids = Vec::from_iter(placements.filter(|(_, placement)| placement.is_some()).map(|(id, _)| id));
+                if ids.iter().any(|id| !self.is_lost_replica(id)) {
+                    ids.retain(|id| !self.is_lost_replica(id));
+                }
+                instances.extend(ids.into_iter().map(ToString::to_string));
             }
         }
         PredictedOperationEffects { instances: instances.into_iter().collect(), stopped_service_warnings }
+    }
+
+    /// Whether an instance has a claim on a lost node. Nothing can stop or start it until that is confirmed off.
+    fn is_lost(&self, id: &InstanceId) -> bool {
+        let state = self.current_state;
+        state.claims_of(&id.resource).any(|(key, _)| key.instance == *id && state.is_suspect(&key.node))
+    }
+
+    /// The other replicas serve the clients without this one.
+    fn is_lost_replica(&self, id: &InstanceId) -> bool {
+        let mut claims = self.current_state.claims_of(&id.resource).filter(|(key, _)| key.instance == *id);
+        id.number.is_some() && self.is_lost(id) && claims.all(|(_, claim)| !claim.may_be_promoted())
     }
 
     fn predict_drain(&self, node: &NodeId) -> Result<PredictedOperationEffects, ApiError> {

@@ -61,18 +61,25 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     for (clone, obstacle) in &builder.stalled_updates {
         view.warnings.push(format!("the update of {clone} will not finish: {obstacle}"));
     }
-    view.warnings.extend(lost_node_warnings(spec, &state));
+    view.warnings.extend(lost_node_warnings(spec, &state, &actions));
     view.warnings.extend(super::protections::missing_protections_of_plan(&state, spec, &actions));
     client_outages::add_to_plan(spec, &state, &mut view);
     view
 }
 
 /// The actions of a plan leave out every start that waits for an operator.
-fn lost_node_warnings(spec: &Spec, state: &State) -> Vec<String> {
-    let probes = plan::probes_awaited_from_lost_nodes(spec, state);
+fn lost_node_warnings(spec: &Spec, state: &State, actions: &[PredictedAction]) -> Vec<String> {
+    let Some(current_spec) = state.spec().filter(|current_spec| current_spec.resources != spec.resources) else {
+        return Vec::new();
+    };
+    let awaited_nodes = plan::starts_awaiting_lost_nodes(spec, state);
     let mut resources_by_node: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for probe in &probes {
-        resources_by_node.entry(probe.node.as_str()).or_default().push(probe.resource.as_str());
+    for (name, node) in &awaited_nodes {
+        let identity_in = |spec: &Spec| spec.resources.get(name).map(Resource::identity_digest);
+        let is_fenced = actions.iter().any(|action| action.kind == PredictedKind::Fence && action.node == *node);
+        if identity_in(spec) != identity_in(current_spec) && !is_fenced {
+            resources_by_node.entry(node.as_str()).or_default().push(name.as_str());
+        }
     }
     let mut warnings = Vec::new();
     for (node, resources) in resources_by_node {

@@ -53,6 +53,7 @@ pub fn redacted_state(original: &State) -> State {
         excused_claims: _,
         leases: _,
         probed_addresses: _,
+        earlier_probes: _,
         fenced_for_stop_until_ms: _,
         clock_set_back_ms: _,
         last_attempt: _,

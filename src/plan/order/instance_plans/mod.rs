@@ -16,7 +16,6 @@ pub mod predecessors;
 mod propagation;
 
 use crate::index::{IndexVec, InstanceIdx, NodeIdx, ResourceIdx};
-use crate::order::Coordination;
 use crate::order::instance_plans::dispositions::decide_claim_dispositions;
 use crate::order::instance_plans::propagation::propagate_stops;
 use crate::pacemaker::quirks::Quirk;
@@ -148,39 +147,13 @@ impl InstancePlan<'_> {
 }
 
 /// Decides what is to happen to every instance that has a claim or an assignment.
-pub fn plan_instances<'a>(
-    ctx: &PlanContext<'a>,
-    orderings: &[OrderEdge],
-    coordination: Coordination,
-) -> InstancePlans<'a> {
+pub fn plan_instances<'a>(ctx: &PlanContext<'a>, orderings: &[OrderEdge]) -> InstancePlans<'a> {
     let mut instance_plans = initial_instance_plans(ctx);
     decide_claim_dispositions(ctx, orderings, &mut instance_plans);
-    if coordination != Coordination::Omitted {
-        queue_restarts_behind_lost_nodes(ctx, &mut instance_plans);
-    }
     mark_renamed_resources_as_probed(ctx, orderings, &mut instance_plans);
     mark_replacements_as_probed(ctx, orderings, &mut instance_plans);
     propagate_stops(ctx, orderings, &mut instance_plans);
     instance_plans
-}
-
-/// Lets an instance keep its previous parameters and files while it could not start again. Unlike one whose stop is
-/// only delayed, it can be promoted meanwhile, and its dependants can be recovered.
-fn queue_restarts_behind_lost_nodes(ctx: &PlanContext<'_>, instance_plans: &mut InstancePlans<'_>) {
-    for instance_plan in &mut instance_plans.instances {
-        if let Some(resource) = instance_plan.resource
-            && let Some(lost_node) = ctx.lost_node_without_probe(resource)
-            && let [(live_claim, disposition)] = instance_plan.claims.as_mut_slice()
-            && matches!(disposition, ClaimDisposition::Stop(reason) if reason.is_update())
-            && instance_plan.assigned.is_some_and(|(node, _)| node == live_claim.node)
-            && live_claim.claim.is_running()
-            && ctx.has_current_clone_mode(resource, live_claim.claim)
-            && ctx.rejoin_reason(resource, live_claim).is_none()
-        {
-            *disposition = ClaimDisposition::Stay;
-            instance_plan.update_obstacle = Some(UpdateObstacle::Busy { node: ctx.nodes[lost_node].id.clone() });
-        }
-    }
 }
 
 /// Treats a renamed resource as probed. Usually, dependants keep running until the probes of a required resource are

@@ -5,7 +5,7 @@
 //! As in Pacemaker Explained, "Clones": a replica stays on its node if that node is among the best. If there are fewer
 //! replicas than nodes, healthy replicas are kept before others. New replicas go to the best nodes, spread evenly. A
 //! replica keeps its number as long as it has a claim, whatever `max` becomes; new replicas get the smallest free
-//! numbers.
+//! numbers. The number of a lost replica is used again last, because its start waits until the node is confirmed off.
 //!
 //! A replica of a group goes only to a node where every member may run.
 
@@ -158,7 +158,10 @@ impl Placer<'_, '_> {
         let ctx = self.ctx;
         let clone_info = &ctx.clones[clone];
         let unit = ctx.placement_unit_of[clone_info.members[0]];
-        if clone_info.max_instances < slots.eligible_node_count() && !ctx.quirks.has(Quirk::ReplicasScoredSeparately) {
+        let lost_count = self.lost_replica_numbers(clone).len();
+        if clone_info.max_instances < slots.eligible_node_count() + lost_count
+            && !ctx.quirks.has(Quirk::ReplicasScoredSeparately)
+        {
             self.add_promotion_scores(clone, &mut scores.with_colocations);
         }
         for node in instances.iter().filter_map(|instance| instance.node) {
@@ -230,7 +233,41 @@ impl Placer<'_, '_> {
         better_node_count < slots.placeable_replica_count()
     }
 
-    /// Finds nodes for the replicas that do not stay, and then for new replicas, which get the smallest free numbers.
+    /// The numbers of the interchangeable replicas that have a claim on a node that must be proven off.
+    fn lost_replica_numbers(&self, clone: CloneIdx) -> BTreeSet<u32> {
+        let ctx = self.ctx;
+        let clone_info = &ctx.clones[clone];
+        if clone_info.spec.globally_unique || ctx.quirks.has(Quirk::AssumesPendingActionsSucceed) {
+            return BTreeSet::new();
+        }
+        let claims = clone_info.members.iter().flat_map(|member| &ctx.resources[*member].claims);
+        let lost_claims = claims.filter(|live_claim| ctx.nodes[live_claim.node].is_unclean());
+        lost_claims.filter_map(|live_claim| live_claim.key.instance.number).collect()
+    }
+
+    /// The numbers of the replicas that still need a node, in the order in which they choose one.
+    fn remaining_replica_numbers(
+        &self,
+        clone: CloneIdx,
+        slots: &CloneSlots,
+        displaced_instances: &[&ExistingInstance],
+        instances: &[PlacedInstance],
+    ) -> Vec<u32> {
+        let lost_numbers = self.lost_replica_numbers(clone);
+        let displaced_numbers = Vec::from_iter(displaced_instances.iter().map(|instance| instance.number));
+        let mut used_numbers: BTreeSet<u32> = instances.iter().filter_map(|instance| instance.number).collect();
+        used_numbers.extend(&displaced_numbers);
+        let new_count = self.ctx.clones[clone].max_instances.saturating_sub(used_numbers.len());
+        let free_numbers = (0..=u32::MAX).filter(|number| !used_numbers.contains(number));
+
+        let mut numbers = Vec::new();
+        numbers.extend(displaced_numbers.iter().filter(|number| !lost_numbers.contains(number)));
+        numbers.extend(free_numbers.take(new_count.min(slots.placeable_replica_count())));
+        numbers.extend(displaced_numbers.iter().filter(|number| lost_numbers.contains(number)));
+        numbers
+    }
+
+    /// Finds nodes for the replicas that do not stay, and for new replicas.
     fn place_remaining_instances(
         &mut self,
         clone: CloneIdx,
@@ -242,13 +279,7 @@ impl Placer<'_, '_> {
         let ctx = self.ctx;
         let previous_nodes: BTreeMap<u32, NodeIdx> =
             displaced_instances.iter().map(|instance| (instance.number, instance.node)).collect();
-        let mut replica_numbers: Vec<u32> = displaced_instances.iter().map(|instance| instance.number).collect();
-        let mut used_numbers: BTreeSet<u32> = instances.iter().filter_map(|instance| instance.number).collect();
-        used_numbers.extend(&replica_numbers);
-        replica_numbers.extend(
-            (0..=u32::MAX).filter(|number| !used_numbers.contains(number)).take(slots.placeable_replica_count()),
-        );
-        for number in replica_numbers {
+        for number in self.remaining_replica_numbers(clone, slots, displaced_instances, instances) {
             let current_node = previous_nodes.get(&number).copied();
             let mut instance_scores = self.scores_for_next_instance(clone, scores, slots);
             if let Some(current_node) = current_node {

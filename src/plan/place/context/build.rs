@@ -183,6 +183,7 @@ impl<'a> PlanContext<'a> {
         let current_boots: IndexVec<NodeIdx, _> =
             self.nodes.iter().map(|node| node.state.map(|state| &state.incarnation.boot)).collect();
         let node_ids: IndexVec<NodeIdx, &NodeId> = self.nodes.iter().map(|node| node.id).collect();
+        let lost_nodes = Vec::from_iter(node_ids.indexes().filter(|node| self.state.is_suspect(node_ids[*node])));
         let mut probes = self.state.probes.iter().peekable();
         let mut has_reported = IndexVec::filled(false, node_ids.len());
         for resource_info in &mut self.resources {
@@ -205,11 +206,8 @@ impl<'a> PlanContext<'a> {
             for live_claim in &resource_info.claims {
                 has_reported[live_claim.node] = true;
             }
-            if self.spec.stateless.contains(resource_info.id) {
-                for (node, id) in node_ids.iter_enumerated() {
-                    has_reported[node] |= self.state.lease_expiry(id).is_some()
-                        && self.state.does_expiry_replace_probe(self.spec, resource_info.id, id);
-                }
+            for &node in &lost_nodes {
+                has_reported[node] |= self.state.is_probe_replaced(self.spec, resource_info.id, node_ids[node]);
             }
             // A running cluster does not probe resources that hafen cannot start, so nothing may wait for these probes.
             if !resource_info.is_runnable && !self.quirks.has(Quirk::RunsUnsupportedResources) {

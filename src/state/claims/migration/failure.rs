@@ -22,7 +22,8 @@ use crate::{
 };
 use hafen_model::compat::FailureText;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, ExecStatus, InstanceId, NodeId, ResourceId, Spec};
+use hafen_model::{ActionKind, ExecStatus, InstanceId, NodeId, OpName, ResourceId, Spec};
+use std::collections::BTreeSet;
 
 impl Claim {
     /// Whether a migration to or from the claim's node has failed, so that the remains of the instance there must be
@@ -88,7 +89,7 @@ impl State {
                     ) => previous_claim.failure.is_none(),
                 };
                 if may_be_missing && self.is_manually_migratable(previous_claim) {
-                    self.require_reprobe(&key.instance.resource);
+                    self.look_for_moved_instance(&key.instance.resource, ctx.at_ms);
                 }
             }
             (_, _) => {}
@@ -125,6 +126,31 @@ impl State {
 
     /// Discards all probe results of a resource, so that it starts nowhere until every node has probed it again.
     pub(crate) fn require_reprobe(&mut self, resource: &ResourceId) {
+        self.require_reprobe_except_on(resource, &BTreeSet::new());
+    }
+
+    /// Somebody may have moved an instance by hand after its last monitor before `missed_at_ms`, but not to a node that
+    /// was lost by then.
+    pub(crate) fn look_for_moved_instance(&mut self, resource: &ResourceId, missed_at_ms: u64) {
+        let definition = self.current_definition(resource).map(|(_, definition)| definition);
+        let monitor = definition.and_then(|definition| definition.resource.operations.get(&OpName::Monitor));
+        let mut lost_nodes = BTreeSet::new();
+        if let Some(monitor) = monitor
+            && !monitor.interval.is_zero()
+        {
+            let last_seen_ms = missed_at_ms.saturating_sub((monitor.interval + monitor.timeout).as_millis() as u64);
+            for (name, node) in &self.nodes {
+                if node.suspicion.as_ref().is_some_and(|suspicion| suspicion.since_ms < last_seen_ms) {
+                    lost_nodes.insert(name.clone());
+                }
+            }
+        }
+        self.require_reprobe_except_on(resource, &lost_nodes);
+    }
+
+    fn require_reprobe_except_on(&mut self, resource: &ResourceId, lost_nodes: &BTreeSet<NodeId>) {
+        self.forget_earlier_probes(|name, _, node| name == resource && !lost_nodes.contains(node));
+        self.keep_probes(|name, node| lost_nodes.contains(node) && name == resource);
         self.probes.retain(|probe, _| probe.resource != *resource);
         self.reprobe_since.insert(resource.clone(), self.index);
     }

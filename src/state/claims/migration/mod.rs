@@ -267,8 +267,10 @@ impl State {
         let mut involved_nodes: Vec<NodeId> = other_claims.map(|(other_key, _)| other_key.node.clone()).collect();
         let are_both_ends_known = phase == Phase::MigratingFrom || !involved_nodes.is_empty();
         involved_nodes.push(key.node.clone());
-        self.probes.retain(|probe, _| {
-            probe.resource != *resource || (are_both_ends_known && !involved_nodes.contains(&probe.node))
-        });
+        let is_wrong = |name: &ResourceId, node: &NodeId| {
+            name == resource && (!are_both_ends_known || involved_nodes.contains(node))
+        };
+        self.probes.retain(|probe, _| !is_wrong(&probe.resource, &probe.node));
+        self.forget_earlier_probes(|name, _, node| is_wrong(name, node));
     }
 }

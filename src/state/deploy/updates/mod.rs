@@ -10,8 +10,8 @@ pub use halts::{UpdateHalt, UpdateHaltCause};
 pub use turns::UpdateTurn;
 
 use crate::apply::ApplyContext;
-use crate::{Claim, ClaimKey, EventKind, Phase, ProbeKey, Refusal, State};
-use hafen_model::{ActionKind, FileStatus, HealthCheck, LogIndex, MonitorResult, NodeId, ResourceId, Spec};
+use crate::{Claim, ClaimKey, EventKind, Feature, Phase, ProbeKey, Refusal, State};
+use hafen_model::{ActionKind, FileStatus, HealthCheck, InstanceId, LogIndex, MonitorResult, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -109,7 +109,14 @@ impl State {
 
     fn has_outdated_instance(&self, spec: &Spec, clone: &ResourceId) -> bool {
         let mut claims = spec.primitives_of(clone).into_iter().flat_map(|member| self.claims_of(member));
-        claims.any(|(key, claim)| self.is_outdated(spec, key, claim))
+        claims.any(|(key, claim)| self.is_outdated(spec, key, claim) && !self.is_left_out_of_updates(&key.instance))
+    }
+
+    /// Whether an instance is on a lost node that only an operator can confirm off. Waiting would not bring it back.
+    pub fn is_left_out_of_updates(&self, instance: &InstanceId) -> bool {
+        let mut claims = self.claims_of(&instance.resource).filter(|(key, _)| key.instance == *instance);
+        self.has(Feature::LostReplicasHoldNothingUp)
+            && claims.any(|(key, _)| self.is_suspect(&key.node) && !self.is_fencing_worth_trying(&key.node))
     }
 
     /// The nodes on which a resource takes requests. An instance that reloads does not, because its gate is closed.
@@ -163,7 +170,9 @@ impl State {
     fn are_all_turns_over(&self, spec: &Spec, clone: &ResourceId) -> bool {
         let members = spec.primitives_of(clone);
         for (instance, assignment) in self.assignment.iter().filter(|(id, _)| members.contains(&&id.resource)) {
-            if self.is_unmanaged_in_spec(spec, &instance.resource, &assignment.to.node) {
+            if self.is_unmanaged_in_spec(spec, &instance.resource, &assignment.to.node)
+                || self.is_left_out_of_updates(instance)
+            {
                 continue;
             }
             let file_status = self.file_status(spec, &(&instance.resource).into(), &assignment.to.node);

@@ -1,0 +1,224 @@
+//! Keeps what a node has reported about a service, when a cleanup, a maintenance or a commit asks it to probe again.
+//!
+//! A lost node cannot answer, but it has started nothing since. So its earlier probe counts while it is suspect, and
+//! follows the service through renames, changed parameters and reverts. The probes of all nodes are kept, because the
+//! log learns of a loss only seconds later.
+//!
+//! Invariants:
+//! - an earlier probe ends with the node's next probe or claim of that resource, and whenever the service may have got
+//!   there in another way: by a migration, by hand in a maintenance, or while no daemon ran;
+//! - it never covers an address or a device that the node has not probed.
+
+#[cfg(test)]
+mod tests;
+
+use crate::maintenance::{is_unmanaged, scope_covers_resource};
+use crate::{Claim, Feature, OverrideScope, State};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::spec::exclusive::ExclusiveObject;
+use hafen_model::{AgentRef, Digest, NodeId, Resource, ResourceId, Spec};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A node that becomes suspect later than this after a commit was still running at that commit.
+const MAX_DETECTION_MS: u64 = 60_000;
+
+/// A service, and the nodes that have found it stopped.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierProbe {
+    agent: AgentRef,
+    params: BTreeMap<String, String>,
+    nodes: BTreeSet<NodeId>,
+}
+
+impl EarlierProbe {
+    fn is_for(&self, resource: &Resource) -> bool {
+        self.agent == resource.agent && self.params == resource.params
+    }
+
+    fn to_resource(&self) -> Resource {
+        Resource { params: self.params.clone(), ..Resource::new(self.agent.clone()) }
+    }
+}
+
+/// The nodes that have probed what a commit changes or removes, by all that can identify a service.
+#[derive(Default)]
+struct Predecessors {
+    by_identity: BTreeMap<Digest, BTreeSet<NodeId>>,
+    by_name_and_agent: BTreeMap<(ResourceId, AgentRef), BTreeSet<NodeId>>,
+    /// An object that no node has probed has an empty set.
+    by_object: BTreeMap<ExclusiveObject, BTreeSet<NodeId>>,
+}
+
+impl Predecessors {
+    fn add(&mut self, spec: &Spec, name: &ResourceId, resource: &Resource, nodes: &BTreeSet<NodeId>) {
+        self.by_identity.entry(resource.identity_digest()).or_default().extend(nodes.iter().cloned());
+        self.by_name_and_agent.entry((name.clone(), resource.agent.clone())).or_default().extend(nodes.iter().cloned());
+        for object in spec.exclusive_objects(resource) {
+            self.by_object.entry(object).or_default().extend(nodes.iter().cloned());
+        }
+    }
+
+    fn nodes_that_probed(&self, spec: &Spec, name: &ResourceId, resource: &Resource) -> BTreeSet<NodeId> {
+        let objects = spec.exclusive_objects(resource);
+        let mut candidates = vec![
+            self.by_identity.get(&resource.identity_digest()),
+            self.by_name_and_agent.get(&(name.clone(), resource.agent.clone())),
+        ];
+        candidates.extend(objects.iter().map(|object| self.by_object.get(object)));
+        let mut nodes = BTreeSet::from_iter(candidates.into_iter().flatten().flatten().cloned());
+        for object in &objects {
+            match self.by_object.get(object) {
+                Some(probed_nodes) => nodes.retain(|node| probed_nodes.contains(node)),
+                None if object.is_per_node() || planted(Planted::NewAddressCountsAsProbed) => {}
+                None => nodes.clear(),
+            }
+        }
+        nodes
+    }
+}
+
+impl State {
+    /// Whether a lost node is known not to run a resource of this spec, although it has no current probe of it.
+    pub fn is_probe_replaced(&self, spec: &Spec, name: &ResourceId, node: &NodeId) -> bool {
+        if !self.is_suspect(node) {
+            return false;
+        }
+        if self.lease_expiry(node).is_some() && self.does_expiry_replace_probe(spec, name, node) {
+            return true;
+        }
+        let (Some(probes), Some(resource)) = (self.earlier_probes.get(name), spec.resources.get(name)) else {
+            return false;
+        };
+        probes.iter().any(|probe| probe.nodes.contains(node) && probe.is_for(resource))
+    }
+
+    /// Keeps these probes, which are about to be discarded or outdated.
+    pub(crate) fn keep_probes(&mut self, is_kept: impl Fn(&ResourceId, &NodeId) -> bool) {
+        let Some(spec) = self.spec_if_has(Feature::EarlierProbes).cloned() else { return };
+        for (name, resource) in &spec.resources {
+            let mut nodes = BTreeSet::new();
+            for node in self.nodes.keys() {
+                if is_kept(name, node) && self.does_probe_stay_true(&spec, name, node) {
+                    nodes.insert(node.clone());
+                }
+            }
+            self.add_earlier_probe(name, resource, nodes);
+        }
+    }
+
+    /// During a maintenance, people may move a service to any node. The end of a node's own maintenance forgets all its
+    /// probes anyway.
+    fn does_probe_stay_true(&self, spec: &Spec, name: &ResourceId, node: &NodeId) -> bool {
+        let own_scope = OverrideScope::Node(node.clone());
+        let mut scopes = self.maintenance_overrides().map(|maintenance| &maintenance.scope);
+        let is_in_maintenance = is_unmanaged(spec, name)
+            || scopes.any(|scope| *scope != own_scope && scope_covers_resource(spec, scope, name));
+        !is_in_maintenance && self.claim_on(name, node).is_none() && self.is_probed(name, node)
+    }
+
+    fn add_earlier_probe(&mut self, name: &ResourceId, resource: &Resource, nodes: BTreeSet<NodeId>) {
+        if nodes.is_empty() {
+            return;
+        }
+        let probes = self.earlier_probes.entry(name.clone()).or_default();
+        match probes.iter_mut().find(|probe| probe.is_for(resource)) {
+            Some(probe) => probe.nodes.extend(nodes),
+            None => probes.push(EarlierProbe { agent: resource.agent.clone(), params: resource.params.clone(), nodes }),
+        }
+    }
+
+    /// Call this before a maintenance begins. Only the nodes that are lost already stay out of it.
+    pub(crate) fn keep_probes_through_maintenance(&mut self, scope: &OverrideScope) {
+        let Some(spec) = self.spec().cloned() else { return };
+        let is_covered = |name: &ResourceId| scope_covers_resource(&spec, scope, name);
+        let lost_nodes = self.suspect_nodes();
+        self.forget_earlier_probes(|name, _, node| is_covered(name) && !lost_nodes.contains(node));
+        self.keep_probes(|name, node| lost_nodes.contains(node) && is_covered(name));
+    }
+
+    /// Lets the probes follow their services into the next spec. Call it while the previous spec is still the target.
+    pub(crate) fn carry_probes_over(&mut self, next_spec: &Spec) {
+        let Some(spec) = self.spec_if_has(Feature::EarlierProbes).cloned() else { return };
+        let lost_nodes = self.suspect_nodes();
+        self.forget_earlier_probes(|name, probe, node| !is_in_spec(&spec, name, probe) && !lost_nodes.contains(node));
+        let changed_names = changed_resources(&spec, next_spec);
+        self.keep_probes(|name, _| changed_names.contains(name) || is_unmanaged(next_spec, name));
+
+        let mut predecessors = Predecessors::default();
+        for name in &changed_names {
+            predecessors.add(next_spec, name, &spec.resources[*name], &BTreeSet::new());
+        }
+        for (name, probes) in &self.earlier_probes {
+            for probe in probes.iter().filter(|probe| !is_in_spec(next_spec, name, probe)) {
+                predecessors.add(next_spec, name, &probe.to_resource(), &probe.nodes);
+            }
+        }
+        for name in changed_resources(next_spec, &spec) {
+            let resource = &next_spec.resources[name];
+            self.add_earlier_probe(name, resource, predecessors.nodes_that_probed(next_spec, name, resource));
+        }
+        self.forget_earlier_probes(|name, _, node| is_unmanaged(next_spec, name) && !lost_nodes.contains(node));
+    }
+
+    /// Call this when a node becomes suspect. People may have started by hand what had left git long before.
+    pub(crate) fn forget_probes_of_removed_services(&mut self, lost_node: &NodeId, at_ms: u64) {
+        let (Some(target), Some(spec)) = (&self.target, self.spec().cloned()) else { return };
+        if at_ms > target.accepted_ms.saturating_add(MAX_DETECTION_MS) {
+            self.forget_earlier_probes(|name, probe, node| node == lost_node && !is_in_spec(&spec, name, probe));
+        }
+    }
+
+    /// The service of a claim that has ended without its node may still run there, under any of its names.
+    pub(crate) fn forget_probes_of_claimed_service(&mut self, claim: &Claim, claimed_node: &NodeId) {
+        let (Some(spec), Some(definition)) = (self.spec().cloned(), self.definitions.get(&claim.definition).cloned())
+        else {
+            return;
+        };
+        self.forget_earlier_probes(|name, probe, node| {
+            node == claimed_node
+                && !is_in_spec(&spec, name, probe)
+                && spec.is_same_service(&probe.to_resource(), &definition.resource)
+        });
+    }
+
+    /// Unlike [`Self::forget_earlier_probes`], this does not read all of them.
+    pub(crate) fn forget_earlier_probe(&mut self, name: &ResourceId, node: &NodeId) {
+        let Some(probes) = self.earlier_probes.get_mut(name) else { return };
+        for probe in probes.iter_mut() {
+            probe.nodes.remove(node);
+        }
+        probes.retain(|probe| !probe.nodes.is_empty());
+        if probes.is_empty() {
+            self.earlier_probes.remove(name);
+        }
+    }
+
+    pub(crate) fn forget_earlier_probes(&mut self, is_forgotten: impl Fn(&ResourceId, &EarlierProbe, &NodeId) -> bool) {
+        for (name, probes) in &mut self.earlier_probes {
+            for probe in probes.iter_mut() {
+                let mut nodes = std::mem::take(&mut probe.nodes);
+                nodes.retain(|node| !is_forgotten(name, probe, node));
+                probe.nodes = nodes;
+            }
+            probes.retain(|probe| !probe.nodes.is_empty());
+        }
+        self.earlier_probes.retain(|_, probes| !probes.is_empty());
+    }
+}
+
+fn is_in_spec(spec: &Spec, name: &ResourceId, probe: &EarlierProbe) -> bool {
+    spec.resources.get(name).is_some_and(|resource| probe.is_for(resource))
+}
+
+/// The resources of `spec` that the other spec lacks, or has with another agent or other parameters.
+fn changed_resources<'a>(spec: &'a Spec, other_spec: &Spec) -> BTreeSet<&'a ResourceId> {
+    let mut names = BTreeSet::new();
+    for (name, resource) in &spec.resources {
+        let other = other_spec.resources.get(name);
+        if other.is_none_or(|other| other.agent != resource.agent || other.params != resource.params) {
+            names.insert(name);
+        }
+    }
+    names
+}
