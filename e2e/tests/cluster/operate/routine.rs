@@ -148,7 +148,8 @@ fn a_copied_machine_is_not_let_in_while_the_original_lives() {
     let has_boot_ended =
         cluster.all_events("n1").iter().any(|event| event["kind"] == "Evidence" && event["node"] == "n3");
     assert!(!has_boot_ended, "{}", cluster.events("n1"));
-    copy.kill_daemon();
+    // Its daemon has exited already if n3 stored an entry after the copy was made.
+    copy.off();
     lab.wait_until(WAIT_TIMEOUT, "it is over", || {
         !problems(&cluster, "n1").iter().any(|problem| problem.contains("two machines"))
     });
