@@ -202,6 +202,11 @@ fn await_fetch(node: Node<'_>, revision: &str, patience: Patience) -> Reply {
             let text = refusal["message"].as_str().unwrap_or_default().to_owned();
             return Reply { outcome: WriteOutcome::Refused, has_timed_out: false, text };
         }
+        // Only a problem of the status names a commit that will be tried again.
+        let text = format!("commit {} from {} was refused", &revision[..10], manifests::SOURCE_URL);
+        if json.contains(&text) {
+            return Reply { outcome: WriteOutcome::Refused, has_timed_out: false, text };
+        }
         std::thread::sleep(Duration::from_millis(300));
     }
     Reply {
