@@ -9,10 +9,12 @@
 //! rollback passed those checks when it was first pushed.
 
 use crate::{assign, predict, serving_resources, starts_awaiting_lost_nodes};
-use hafen_model::{ChangeWindow, NoChangeWindowOpen, NodeId, NodeRole, ResourceId, Revision, Spec, TargetRole};
+use hafen_model::{
+    ChangeWindow, Dependencies, NoChangeWindowOpen, NodeId, NodeRole, ResourceId, Revision, Spec, TargetRole,
+};
 use hafen_state::{ClaimKey, Feature, OverrideKind, Refusal, State};
 use jiff::{Timestamp, Zoned};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of names in the message of a refusal.
 const MAX_NAMES_SHOWN: usize = 5;
@@ -108,7 +110,7 @@ pub enum TargetRefusal {
         /// It runs now.
         resource: ResourceId,
         is_stopped: bool,
-        /// The same service, or its successor.
+        /// The same service, its successor, or what it needs.
         waiting: ResourceId,
         node: NodeId,
         can_be_fenced: bool,
@@ -347,13 +349,29 @@ pub fn check_against_lost_nodes(next_spec: &Spec, state: &State) -> Result<(), T
             return Err(TargetRefusal::AwaitsLostNode {
                 resource,
                 is_stopped,
-                waiting: waiting.clone(),
+                waiting: first_waiting_prerequisite(next_spec, waiting, &waiting_next).clone(),
                 node: node.clone(),
                 can_be_fenced: state.is_fencing_worth_trying(node),
             });
         }
     }
     Ok(())
+}
+
+/// The resource that waits for a lost node itself, if `name` only waits for that resource.
+fn first_waiting_prerequisite<'a>(
+    spec: &'a Spec,
+    name: &'a ResourceId,
+    awaited_nodes: &BTreeMap<ResourceId, NodeId>,
+) -> &'a ResourceId {
+    let dependencies = Dependencies::of(spec);
+    for prerequisite in dependencies.prerequisites_of(name) {
+        let earlier_ones = dependencies.prerequisites_of(prerequisite);
+        if awaited_nodes.contains_key(prerequisite) && !earlier_ones.iter().any(|it| awaited_nodes.contains_key(*it)) {
+            return prerequisite;
+        }
+    }
+    name
 }
 
 fn interrupted_resources(spec: &Spec, state: &State) -> BTreeSet<ResourceId> {

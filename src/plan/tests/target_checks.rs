@@ -94,7 +94,7 @@ fn set_address(cluster: &mut TestCluster, name: &str, address: &str) {
     resource.params.insert("ip".into(), address.into());
 }
 
-/// The running resource for whose sake a commit must wait, while the idle n2 is lost.
+/// The running resource for whose sake a commit must wait, while the idle n2 is lost, and what cannot start.
 fn resource_awaiting_lost_node(feature_level: u32, change: impl FnOnce(&mut TestCluster)) -> Option<String> {
     let mut cluster = running_cluster();
     cluster.state.feature_level = feature_level;
@@ -105,7 +105,7 @@ fn resource_awaiting_lost_node(feature_level: u32, change: impl FnOnce(&mut Test
     assert_eq!(check_as_target(&cluster, WaivedChecks { outage: true, ..WaivedChecks::default() }), Ok(()));
     match check_as_target(&cluster, WaivedChecks::default()) {
         Ok(()) => None,
-        Err(TargetRefusal::AwaitsLostNode { resource, .. }) => Some(resource.to_string()),
+        Err(TargetRefusal::AwaitsLostNode { resource, waiting, .. }) => Some(format!("{resource} for {waiting}")),
         Err(refusal) => panic!("{refusal}"),
     }
 }
@@ -117,23 +117,23 @@ fn add_new_service(cluster: &mut TestCluster) {
 #[test]
 fn no_running_service_comes_to_wait_for_a_lost_node() {
     let change_address = |cluster: &mut TestCluster| set_address(cluster, "ip", "192.0.2.81");
-    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, change_address).as_deref(), Some("ip"));
+    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, change_address).as_deref(), Some("ip for ip"));
     let hand_address_over = |cluster: &mut TestCluster| {
         change_address(cluster);
         set_address(cluster, "previous-ip", "192.0.2.80");
         cluster.resource_mut("previous-ip").params.insert("nic".into(), "eth1".into());
     };
-    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, hand_address_over).as_deref(), Some("ip"));
+    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, hand_address_over).as_deref(), Some("ip for ip"));
     let replace_service = |cluster: &mut TestCluster| {
         cluster.spec.resources.remove("a");
         add_new_service(cluster);
     };
-    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, replace_service).as_deref(), Some("a"));
+    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, replace_service).as_deref(), Some("a for d"));
     let add_address_to_service = |cluster: &mut TestCluster| {
         set_address(cluster, "second-ip", "192.0.2.81");
         cluster.add_order("second-ip", "b");
     };
-    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, add_address_to_service).as_deref(), Some("b"));
+    assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, add_address_to_service).as_deref(), Some("b for second-ip"));
 }
 
 #[test]
@@ -148,5 +148,5 @@ fn a_changed_parameter_waits_for_a_lost_node_only_until_the_upgrade_is_finished(
     let change_port =
         |cluster: &mut TestCluster| _ = cluster.resource_mut("a").params.insert("port".into(), "81".into());
     assert_eq!(resource_awaiting_lost_node(FEATURE_LEVEL, change_port), None);
-    assert_eq!(resource_awaiting_lost_node(5, change_port).as_deref(), Some("a"));
+    assert_eq!(resource_awaiting_lost_node(5, change_port).as_deref(), Some("a for a"));
 }
