@@ -145,7 +145,7 @@ pub fn may_retry_despite(
 }
 
 /// Failures without a timeout last until a cleanup, so their resource is meant to wait for an operator.
-fn retries_beyond_threshold(ctx: &PlanContext<'_>, resource: ResourceIdx) -> bool {
+pub fn retries_beyond_threshold(ctx: &PlanContext<'_>, resource: ResourceIdx) -> bool {
     let resource_info = &ctx.resources[resource];
     !resource_info.spec.failure.timeout.is_zero()
         && resource_info.contained_resources.is_empty()

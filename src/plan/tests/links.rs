@@ -55,6 +55,19 @@ fn a_lost_link_outweighs_an_avoided_node_but_not_one_where_the_start_has_failed(
 }
 
 #[test]
+fn a_service_that_has_failed_too_often_is_retried_instead_of_moved_to_a_node_without_a_link() {
+    let mut cluster = two_nodes();
+    add_service(&mut cluster, "a", "a-ip");
+    cluster.state.claims.retain(|key, _| key.instance.resource.as_str() != "a");
+    cluster.add_history("a@n1", 3);
+    assert_eq!(cluster.placement_text(), "a@n2 a-ip@n2");
+    lose_link(&mut cluster, "n2", &["a-ip"]);
+    assert!(!cluster.placement_text().contains("@n2"), "{}", cluster.placement_text());
+    cluster.state.now_ms += 30_000;
+    assert_eq!(cluster.placement_text(), "a@n1 a-ip@n1");
+}
+
+#[test]
 fn a_router_that_nobody_reaches_keeps_no_address_on_a_pulled_cable() {
     let mut cluster = two_nodes();
     add_service(&mut cluster, "a", "a-ip");

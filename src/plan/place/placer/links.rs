@@ -6,7 +6,7 @@
 use super::Placer;
 use crate::index::{NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::place::context::PlanContext;
-use crate::place::score::{ScoreSource, add_scores};
+use crate::place::score::{ScoreSource, add_scores, retries_beyond_threshold};
 use hafen_model::Score;
 use hafen_state::{ClientLink, LinkFaultKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +23,7 @@ pub fn place_avoiding_lost_links<'ctx, 'a>(
     let mut bans = link_bans(ctx);
     while !bans.is_empty() {
         let with_bans = place(&bans);
-        let mut units = with_bans.units_with_less_than(&without_bans);
+        let mut units = &with_bans.units_with_less_than(&without_bans) - &with_bans.units_to_retry_with_link();
         if units.is_empty() {
             return with_bans;
         }
@@ -139,6 +139,24 @@ impl Placer<'_, '_> {
         nodes.any(|node| self.unit_base_scores(unit)[node].is_never())
     }
 
+    /// The units that have stopped after failures on a node with a link, and those that follow them. A retry
+    /// there may serve clients, and a start on a node without a link cannot.
+    fn units_to_retry_with_link(&self) -> BTreeSet<PlacementUnitIdx> {
+        let mut units = BTreeSet::new();
+        for (&resource, banned_nodes) in &self.link_bans {
+            let resource_info = &self.ctx.resources[resource];
+            let has_failed_with_link = resource_info.history.iter().any(|(node, record)| {
+                record.fail_count > 0 && self.ctx.nodes[*node].is_available() && !banned_nodes.contains(node)
+            });
+            let runs_without_link = banned_nodes.iter().any(|node| resource_info.claim_on(*node).is_some());
+            if has_failed_with_link && !runs_without_link && retries_beyond_threshold(self.ctx, resource) {
+                units.insert(self.ctx.placement_unit_of[resource]);
+            }
+        }
+        while self.add_dependent_units(&mut units) {}
+        units
+    }
+
     /// The placement units that have fewer running or fewer promoted instances than in the other placement.
     fn units_with_less_than(&self, other: &Self) -> BTreeSet<PlacementUnitIdx> {
         let mut units = BTreeSet::new();
@@ -157,6 +175,17 @@ impl Placer<'_, '_> {
         let instances = self.placements[unit].iter().flatten().filter(|instance| instance.node.is_some());
         let running = instances.clone().map(|instance| instance.running_member_count).sum();
         (running, instances.filter(|instance| instance.is_promoted).count())
+    }
+
+    /// Adds the units that are colocated with one of `units`. Returns whether any was new.
+    fn add_dependent_units(&self, units: &mut BTreeSet<PlacementUnitIdx>) -> bool {
+        let previous_count = units.len();
+        for colocation in &self.colocations {
+            if units.contains(&colocation.colocated_with) && colocation.score.is_infinite() {
+                units.insert(colocation.dependant);
+            }
+        }
+        units.len() > previous_count
     }
 
     /// Adds the units that share a colocation with one of `units`. Returns whether any was new.
