@@ -187,6 +187,14 @@ pub enum Feature {
     LeasesWithoutReport,
     /// A restart or a rolling update does not wait for a lost replica.
     LostReplicasHoldNothingUp,
+    /// A quorum of the voters renews the lease of a node, and the leader no longer does.
+    LeasesFromVoters,
+    /// A node that has a power switch may take part in a live migration although it has a watchdog too.
+    MigrationBesideWatchdog,
+    /// A jump of the cluster's time does not shorten a maintenance.
+    MaintenanceOutlastsClockJump,
+    /// A daemon that may have been stopped in a maintenance without a quorum counts as stopped.
+    UnannouncedDaemonStops,
 }
 
 impl Feature {
@@ -278,7 +286,11 @@ impl Feature {
             | Self::DiskMoves
             | Self::ExcusedOperations
             | Self::EarlierProbes
+            | Self::LeasesFromVoters
             | Self::LeasesWithoutReport
+            | Self::MaintenanceOutlastsClockJump
+            | Self::MigrationBesideWatchdog
+            | Self::UnannouncedDaemonStops
             | Self::LostReplicasHoldNothingUp => 6,
         }
     }

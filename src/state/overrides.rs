@@ -172,6 +172,30 @@ impl State {
         self.extend_trial_after_override(removed_override);
     }
 
+    /// Called when a daemon returns. If the stopped daemons have taken the quorum with them, the others could not announce
+    /// a stop. So they count as stopped too, and each that runs takes that back.
+    pub(crate) fn assume_other_daemons_stopped(&mut self, returned_node: &NodeId) {
+        let Some(announced_stop) = self.daemon_stop_of(returned_node).cloned() else { return };
+        let voters = self.voters();
+        let running_voter_count = voters.iter().filter(|voter| self.daemon_stop_of(voter).is_none()).count();
+        if running_voter_count > voters.len() / 2 || self.pair().is_some() || !self.has(Feature::UnannouncedDaemonStops)
+        {
+            return;
+        }
+        for name in Vec::from_iter(self.nodes.keys().cloned()) {
+            let is_shutting_down = self.node_overrides(&name).any(|override_| override_.kind == OverrideKind::Shutdown);
+            if self.is_node_in_maintenance(&name) && !is_shutting_down && self.claims_on(&name).next().is_some() {
+                self.last_override.0 += 1;
+                let assumed_stop = Override { scope: OverrideScope::Node(name), ..announced_stop.clone() };
+                self.overrides.insert(self.last_override, assumed_stop);
+            }
+        }
+    }
+
+    fn daemon_stop_of(&self, node: &NodeId) -> Option<&Override> {
+        self.node_overrides(node).find(|it| it.kind == OverrideKind::Shutdown && it.by == STOPPED_DAEMON_ACTOR)
+    }
+
     /// A node whose daemon was stopped during a maintenance would be fenced at its end, although its services run.
     fn keep_stopped_daemons_in_maintenance(&mut self, ctx: &mut ApplyContext<'_>) {
         if !self.has(Feature::MaintenanceRefusesFencing) {

@@ -1,10 +1,11 @@
 //! Moves the agreed time after the nodes' clocks were corrected, together with the times that are compared with it.
 //! A correction therefore neither ends nor prolongs a maintenance, a token or a trial.
 
+use super::MAX_CLOCK_ADVANCE_MS;
 use crate::apply::{ApplyContext, MAX_CLOCK_SKEW_MS};
 use crate::deploy::rollout::Trial;
 use crate::event::format_elapsed;
-use crate::{EventKind, Refusal, State};
+use crate::{EventKind, Feature, OverrideKind, Refusal, State};
 use hafen_model::Incarnation;
 
 /// A hardware clock in the wrong time zone is off by less than this.
@@ -46,7 +47,20 @@ impl State {
         if self.clock_set_back_ms > 0 && wall_ms.saturating_add(MAX_CLOCK_SKEW_MS) >= uncorrected_ms {
             self.correct_clock(uncorrected_ms.min(wall_ms).max(self.now_ms));
         }
+        if wall_ms > self.now_ms.saturating_add(MAX_CLOCK_ADVANCE_MS) && self.has(Feature::MaintenanceOutlastsClockJump)
+        {
+            self.postpone_ends_of_maintenances(ClockCorrection { from_ms: self.now_ms, to_ms: wall_ms });
+        }
         self.now_ms = self.now_ms.max(wall_ms);
+    }
+
+    /// A long jump may come from a wrong time server, and somebody may be restoring a service that hafen would start.
+    fn postpone_ends_of_maintenances(&mut self, jump: ClockCorrection) {
+        for override_ in self.overrides.values_mut() {
+            if let (OverrideKind::Maintenance, Some(expires_ms)) = (&override_.kind, &mut override_.expires_ms) {
+                jump.shift(expires_ms);
+            }
+        }
     }
 
     pub(crate) fn apply_clock_correction(

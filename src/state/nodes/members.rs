@@ -92,6 +92,7 @@ impl State {
             }
         }
         self.forget_probes_on(node_name);
+        self.assume_other_daemons_stopped(node_name);
         self.clear_shutdown_override(node_name);
         self.require_comparison_of_unwatched_disks(|state, user, node| {
             node == node_name && state.is_unmanaged_on(user, node)
