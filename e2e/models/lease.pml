@@ -1,8 +1,8 @@
 /*
  * A lease that the voters grant, so that it depends neither on a leader nor on a disk. lease.sh checks this model.
  *
- * THE DAEMON DOES NOT USE THESE RULES YET. It has only the renewal by the leader (src/reconcile/leader/peer_leases.rs),
- * which the model includes as the time before `hafen upgrade --finish`.
+ * src/reconcile/lease_grants.rs and leader/last_grants.rs follow these rules, and say where they are stricter. The model
+ * includes the renewal by the leader (leader/peer_leases.rs) as the time before `hafen upgrade --finish`.
  *
  * Properties
  *
@@ -13,7 +13,7 @@
  *
  * Protocol
  *
- * Each rule has a name, and -DWITHOUT=NAME removes it. Rules marked * are in the daemon already. "State" and "voters"
+ * Each rule has a name, and -DWITHOUT=NAME removes it. Rules marked * are from feature level 5. "State" and "voters"
  * are those that a node has *applied*. A quorum is a majority of the voters. Expiry means `LeaseCommand::Expire` or
  * `WatchdogElapsed`. No command and no stored field changes.
  *

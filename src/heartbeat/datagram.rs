@@ -4,8 +4,9 @@
 //! reason why it is refused.
 //!
 //! Format: version (1 byte), payload (postcard: header, from version 3 on the sender's [`ReportedLogProgress`], then as
-//! many [`LastHeardEntry`] as fit), HMAC-SHA256 of both (32 bytes). A node reads versions 2 and 3. It writes version 3
-//! only if it was given a log progress to send, which happens as soon as every member can read version 3.
+//! many [`LastHeardEntry`] as fit), HMAC-SHA256 of both (32 bytes). A node reads versions 2 to 4. It writes version 3
+//! only if it was given a log progress to send, which happens as soon as every member can read version 3. Version 4 has
+//! the same fields, and differs in its [`LeaseRenewal`].
 //!
 //! Invariants: a datagram is never longer than [`MAX_DATAGRAM_BYTES`], so it is never fragmented; no part of a payload
 //! is decoded before its HMAC is verified. [`super::contacts`] detects replays, because it knows the earlier
@@ -23,6 +24,7 @@ pub const MAX_DATAGRAM_BYTES: usize = 1400;
 /// The datagram version that has no log progress. The previous release can read only this version.
 const VERSION_WITHOUT_LOG_PROGRESS: u8 = 2;
 const VERSION_WITH_LOG_PROGRESS: u8 = 3;
+const VERSION_WITH_GRANTS: u8 = 4;
 const MAC_BYTES: usize = 32;
 /// The datagram of a cluster of up to five nodes fits into this many bytes.
 const USUAL_DATAGRAM_BYTES: usize = 384;
@@ -41,6 +43,16 @@ pub struct Heartbeat {
     pub log_progress: Option<ReportedLogProgress>,
     /// For each other node, the last heartbeat that the sender has received from it.
     pub heard: Vec<LastHeardEntry>,
+    pub renewal: LeaseRenewal,
+}
+
+/// What [`LastHeardEntry::acknowledged`] means in a heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaseRenewal {
+    /// Up to feature level 5: the leader acknowledges with the backing of a majority, which renews the lease.
+    ByLeader,
+    /// It is the grant of one voter, and a quorum of grants renews the lease. Such a heartbeat has a log progress.
+    ByVoters,
 }
 
 /// How well a node keeps up with the cluster, as the node itself reports it. Heartbeats alone do not show this: they
@@ -75,8 +87,7 @@ pub struct LastHeardEntry {
     /// How long ago the sender received the last heartbeat from `node`. If it has received none: how long it has been
     /// listening.
     pub age_ms: u32,
-    /// The highest [`Heartbeat::seq`] of `node` that the leader acknowledges with the backing of a majority. It renews
-    /// the node's watchdog lease. Only a leader sets it.
+    /// The highest [`Heartbeat::seq`] of `node` from which its lease may count; see [`LeaseRenewal`].
     pub acknowledged: Option<u64>,
 }
 
@@ -148,8 +159,11 @@ impl HeartbeatCodec {
             seq: heartbeat.seq,
             link: heartbeat.link,
         };
-        let version =
-            if heartbeat.log_progress.is_some() { VERSION_WITH_LOG_PROGRESS } else { VERSION_WITHOUT_LOG_PROGRESS };
+        let version = match (heartbeat.renewal, heartbeat.log_progress) {
+            (LeaseRenewal::ByLeader, None) => VERSION_WITHOUT_LOG_PROGRESS,
+            (LeaseRenewal::ByLeader, Some(_)) => VERSION_WITH_LOG_PROGRESS,
+            (LeaseRenewal::ByVoters, _) => VERSION_WITH_GRANTS,
+        };
         let mut bytes = Vec::with_capacity(USUAL_DATAGRAM_BYTES);
         bytes.push(version);
         append_encoded(&mut bytes, &header);
@@ -195,9 +209,10 @@ impl HeartbeatCodec {
     pub fn decode(&mut self, datagram: &[u8]) -> Result<Heartbeat, HeartbeatRefusal> {
         let (signed_bytes, signature) = datagram.split_last_chunk::<MAC_BYTES>().ok_or(HeartbeatRefusal::TooShort)?;
         let (version, payload) = signed_bytes.split_first().ok_or(HeartbeatRefusal::TooShort)?;
-        let has_progress = match *version {
-            VERSION_WITHOUT_LOG_PROGRESS => false,
-            VERSION_WITH_LOG_PROGRESS => true,
+        let (has_progress, renewal) = match *version {
+            VERSION_WITHOUT_LOG_PROGRESS => (false, LeaseRenewal::ByLeader),
+            VERSION_WITH_LOG_PROGRESS => (true, LeaseRenewal::ByLeader),
+            VERSION_WITH_GRANTS => (true, LeaseRenewal::ByVoters),
             _ => return Err(HeartbeatRefusal::UnknownVersion),
         };
         let mut keys = std::iter::once(&self.signing_key).chain(&self.other_keys);
@@ -220,7 +235,7 @@ impl HeartbeatCodec {
         }
         let from = self.ids.decode_node(header.from);
         let incarnation = self.ids.decode_incarnation(&header.incarnation);
-        Ok(Heartbeat { from, incarnation, seq: header.seq, link: header.link, log_progress, heard })
+        Ok(Heartbeat { from, incarnation, seq: header.seq, link: header.link, log_progress, heard, renewal })
     }
 }
 
@@ -262,7 +277,15 @@ mod tests {
             },
             LastHeardEntry { node: "n3".into(), incarnation: None, seq: 0, age_ms: 5_000, acknowledged: None },
         ];
-        Heartbeat { from: "n1".into(), incarnation: incarnation("a boot"), seq: 9, link: 1, log_progress: None, heard }
+        Heartbeat {
+            from: "n1".into(),
+            incarnation: incarnation("a boot"),
+            seq: 9,
+            link: 1,
+            log_progress: None,
+            heard,
+            renewal: LeaseRenewal::ByLeader,
+        }
     }
 
     fn heartbeat_with_progress() -> Heartbeat {
@@ -279,7 +302,8 @@ mod tests {
     #[test]
     fn a_heartbeat_round_trips_through_a_datagram() {
         let mut codec = HeartbeatCodec::new("c", &[1; 32]);
-        for heartbeat in [sample_heartbeat(), heartbeat_with_progress()] {
+        let with_grants = Heartbeat { renewal: LeaseRenewal::ByVoters, ..heartbeat_with_progress() };
+        for heartbeat in [sample_heartbeat(), heartbeat_with_progress(), with_grants] {
             let (bytes, entries_written) = codec.encode(&heartbeat);
             assert_eq!(entries_written, 2);
             assert_eq!(codec.decode(&bytes), Ok(heartbeat));
@@ -301,7 +325,7 @@ mod tests {
             assert!(codec.decode(&bytes[..length]).is_err(), "{length} bytes");
         }
         let mut datagram_of_future_version = bytes;
-        datagram_of_future_version[0] = 4;
+        datagram_of_future_version[0] = VERSION_WITH_GRANTS + 1;
         assert_eq!(codec.decode(&datagram_of_future_version), Err(HeartbeatRefusal::UnknownVersion));
     }
 

@@ -22,6 +22,7 @@ use hafen_model::planted::{Planted, planted};
 use hafen_model::{LogIndex, NodeId};
 use hafen_state::State;
 use hafen_state::port::{Committed, Leadership};
+use hafen_state::voters::AppliedVoters;
 use openraft::SnapshotPolicy;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -232,6 +233,17 @@ impl<T: Transport> RaftLog<T> {
         }
         self.inner.store.close().await;
         self.inner.halt.set(&LogError::Closed);
+    }
+
+    /// The voters of the newest applied state. They are at least as new as any state that was read before.
+    pub fn applied_voters(&self) -> AppliedVoters {
+        let stored = self.inner.publisher.applied().membership;
+        let membership = stored.membership();
+        let mut sets = Vec::new();
+        for ids in membership.get_joint_config() {
+            sets.push(ids.iter().filter_map(|id| Some(membership.get_node(id)?.name.clone())).collect());
+        }
+        AppliedVoters { sets, changed_at: LogIndex(stored.log_id().map_or(0, |id| id.index)) }
     }
 
     /// The newest applied state, and every later one.

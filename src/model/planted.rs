@@ -36,6 +36,10 @@ planted_faults! {
     ReleasedWithoutProbe,
     /// A lease runs from the time when the acknowledgement arrived, not from when the heartbeat was sent.
     LeaseFromReceipt,
+    /// A voter renews the lease of a suspect node.
+    SuspectNodeIsGranted,
+    /// The leader counts a lease from the earliest report, without a quorum of them.
+    LeaseExpiresByOneReport,
     /// A boot that was proven off may join again.
     FencedBootRejoins,
     /// A command that only the leader may propose is accepted from a daemon that is not the current leader.

@@ -84,8 +84,8 @@ impl WatchdogTimeouts {
 }
 
 impl LeaseTiming {
-    /// The default times. The lease outlasts a network gap of 2.5 s and the election after it, and the watchdog outlasts
-    /// a pause of that length.
+    /// The default times for the default `suspectAfter`. The lease outlasts a network gap of 2.5 s, at feature level 5
+    /// also the election after it, and the watchdog outlasts a pause of that length.
     pub const DEFAULT: Self = Self {
         lease_ttl: Duration::from_secs(19),
         self_stop_after: Duration::from_millis(6500),
@@ -103,6 +103,13 @@ impl LeaseTiming {
         margin: Duration::from_secs(1),
         drift_ppm: 1_000,
     };
+
+    /// The shortest `lease_ttl` in whole seconds that fits the other times.
+    pub fn min_lease_ttl(&self) -> Duration {
+        let needed_us = self.inequality(self.timeout_in_whole_seconds()).needed.as_micros();
+        let us_per_second = 1_000_000u128.saturating_sub(self.drift_ppm.into()).max(1);
+        Duration::from_secs(u64::try_from(needed_us.div_ceil(us_per_second)).unwrap_or(u64::MAX))
+    }
 
     /// The time-out to ask a driver for: rounded up to whole seconds, at least one.
     pub fn timeout_in_whole_seconds(&self) -> Duration {

@@ -14,10 +14,10 @@
 //!
 //! [`crate::contacts`] records which node was heard when, and [`crate::datagram`] defines the wire format.
 
-use super::contacts::{HeartbeatContacts, HeartbeatTable, LocalLogProgress};
-use super::datagram::{Heartbeat, HeartbeatCodec, MAX_DATAGRAM_BYTES};
+use super::contacts::{HeartbeatContacts, HeartbeatTable, LeaseGrants, LeaseSnapshot, LocalLogProgress};
+use super::datagram::{HeartbeatCodec, MAX_DATAGRAM_BYTES};
 use super::{NetError, NodeIdentity, PeerAddr, SendDeadline, clock};
-use hafen_model::{Incarnation, NodeId};
+use hafen_model::{Incarnation, LogIndex, NodeId};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
 use nix::sys::time::{TimeSpec, TimeValLike};
 use nix::time::{ClockId, clock_gettime};
@@ -49,6 +49,8 @@ const SLEEP_WHILE_PEER_IS_LATE: Duration = Duration::from_millis(10);
 /// The maximum number of network links of a node. A link's number is sent in one byte, and no cluster needs more
 /// networks than this.
 const MAX_LINKS: usize = 8;
+/// A larger change of the wall clock between two readings makes the kernel's timestamps useless.
+const MAX_CLOCK_STEP_MS: u64 = 20;
 
 /// The settings of the heartbeat thread.
 pub struct HeartbeatConfig {
@@ -103,8 +105,7 @@ impl HeartbeatService {
         let sockets = links.iter().map(|address| bind_socket(*address)).collect::<Result<Vec<_>, _>>()?;
         let interval = interval.max(MIN_HEARTBEAT_INTERVAL);
         let now = clock::time_since_boot();
-        let table =
-            HeartbeatTable::new(identity.node.clone(), incarnation.clone(), interval, thread_stall_threshold, now);
+        let table = HeartbeatTable::new(identity.node.clone(), incarnation, interval, thread_stall_threshold, now);
         let codec = identity.heartbeat_codec();
         let state = Mutex::new(HeartbeatState {
             table,
@@ -119,13 +120,12 @@ impl HeartbeatService {
         let (change_sender, changes) = watch::channel(0);
         let (contact_update_time_sender, contact_update_times) = watch::channel(now);
         let worker = HeartbeatWorker {
-            local_node: identity.node.clone(),
-            incarnation,
             sockets,
             send_deadline,
             shared: shared.clone(),
             changes: change_sender,
             contact_update_times: contact_update_time_sender,
+            boot_time_ms: boot_time_ms(),
         };
         let thread = std::thread::Builder::new().name("heartbeat".into()).spawn(move || worker.run());
         Ok(Self { shared, changes, contact_update_times, thread: Some(thread.map_err(NetError::Thread)?) })
@@ -158,6 +158,20 @@ impl HeartbeatService {
     /// sequence number for each node. Only the leader calls this.
     pub fn acknowledge(&self, acks: BTreeMap<NodeId, (Incarnation, u64)>) {
         self.shared.lock().table.acknowledge(acks);
+    }
+
+    /// See [`HeartbeatTable::set_grants`].
+    pub fn set_grants(&self, grants: LeaseGrants) {
+        self.shared.lock().table.set_grants(grants);
+    }
+
+    pub fn lease_snapshot(&self) -> LeaseSnapshot {
+        self.shared.lock().table.lease_snapshot()
+    }
+
+    /// See [`HeartbeatTable::applied_indexes`].
+    pub fn applied_indexes(&self) -> BTreeMap<NodeId, LogIndex> {
+        self.shared.lock().table.applied_indexes()
     }
 
     /// Replaces the nodes with which this node exchanges heartbeats, from the next heartbeat on.
@@ -235,14 +249,14 @@ impl HeartbeatThreadShared {
 }
 
 struct HeartbeatWorker {
-    local_node: NodeId,
-    incarnation: Incarnation,
     sockets: Vec<UdpSocket>,
     send_deadline: SendDeadline,
     shared: Arc<HeartbeatThreadShared>,
     /// Publishes [`HeartbeatTable::change_count`].
     changes: watch::Sender<u64>,
     contact_update_times: watch::Sender<Duration>,
+    /// The [`boot_time_ms`] when the last reading of the sockets began.
+    boot_time_ms: u64,
 }
 
 impl HeartbeatWorker {
@@ -295,7 +309,8 @@ impl HeartbeatWorker {
 
     /// Processes all datagrams that have arrived, then publishes the time at which the heartbeat contacts were updated.
     /// Returns the heartbeat interval and the change count of the table.
-    fn receive_pending_heartbeats(&self, buffer: &mut [u8], control_buffer: &mut [u8]) -> (Duration, u64) {
+    fn receive_pending_heartbeats(&mut self, buffer: &mut [u8], control_buffer: &mut [u8]) -> (Duration, u64) {
+        let previous_boot_time_ms = std::mem::replace(&mut self.boot_time_ms, boot_time_ms());
         let previous_read_time = {
             let mut state = self.shared.lock();
             state.table.begin_receive_batch(clock::time_since_boot());
@@ -308,10 +323,11 @@ impl HeartbeatWorker {
                 let Ok((length, age)) = receive(socket, buffer, control_buffer) else { break };
                 let mut state = self.shared.lock();
                 let heartbeat = state.codec.decode(&buffer[..length]);
-                // `age` comes from the wall clock, and is wrong if that clock was set meanwhile. The heartbeat cannot
-                // have arrived before the previous read, so use that as the lower bound.
+                // `age` comes from the wall clock, and is wrong if that clock was set meanwhile. A time that is too early
+                // would let the leader end a lease too soon.
+                let was_clock_set = boot_time_ms().abs_diff(previous_boot_time_ms) > MAX_CLOCK_STEP_MS;
                 let now = clock::time_since_boot();
-                let arrived_at = now.saturating_sub(age).max(previous_read_time);
+                let arrived_at = if was_clock_set { now } else { now.saturating_sub(age).max(previous_read_time) };
                 if let Err(reason) = heartbeat.and_then(|heartbeat| state.table.accept(&heartbeat, arrived_at)) {
                     state.table.count_refused_datagram(reason);
                 }
@@ -325,19 +341,9 @@ impl HeartbeatWorker {
     }
 
     fn send(&self) {
-        let (seq, log_progress, heard, destinations) = {
+        let (mut heartbeat, destinations) = {
             let mut state = self.shared.lock();
-            let now = clock::time_since_boot();
-            let log_progress = state.table.log_progress_at(now, clock::wall_ms());
-            (state.table.next_seq(now), log_progress, state.table.last_heard_entries(), state.destinations.clone())
-        };
-        let mut heartbeat = Heartbeat {
-            from: self.local_node.clone(),
-            incarnation: self.incarnation.clone(),
-            seq,
-            link: 0,
-            log_progress,
-            heard,
+            (state.table.next_heartbeat(clock::time_since_boot(), clock::wall_ms()), state.destinations.clone())
         };
         let mut entries_written = 0;
         for (link, socket) in (0u8..).zip(&self.sockets) {
@@ -353,6 +359,11 @@ impl HeartbeatWorker {
         }
         self.shared.lock().table.advance_peer_list_rotation(entries_written);
     }
+}
+
+/// When this machine booted, by the wall clock. It changes only when that clock is set.
+fn boot_time_ms() -> u64 {
+    clock::wall_ms().wrapping_sub(clock::time_since_boot().as_millis() as u64)
 }
 
 fn socket_addresses(links: &[IpAddr], port: u16) -> Vec<SocketAddr> {

@@ -4,7 +4,7 @@ use crate::ApiError;
 use crate::operate::{PreparedOperation, prepare};
 use crate::types::{OperateRequest, Operation};
 use hafen_heartbeat::contacts::{HeartbeatContacts, HeartbeatTable};
-use hafen_heartbeat::datagram::{Heartbeat, LastHeardEntry};
+use hafen_heartbeat::datagram::{Heartbeat, LastHeardEntry, LeaseRenewal};
 use hafen_model::{
     BootId, Digest, Epoch, FileSet, FileSetId, FileStatus, Incarnation, LogIndex, NodeId, OverrideId, Revision, Role,
 };
@@ -174,6 +174,7 @@ pub fn contacts_of_n1(received_heartbeats: &[ReceivedHeartbeat]) -> HeartbeatCon
             link: 0,
             log_progress: None,
             heard: report_about_n2.into_iter().collect(),
+            renewal: LeaseRenewal::ByLeader,
         };
         table.accept(&heartbeat, Duration::from_millis(*arrival_ms)).unwrap();
     }

@@ -4,10 +4,12 @@ use crate::detection::DetectionChange;
 use crate::joins::JoinTracker;
 use crate::pair::quorum_loss::QuorumLossScope;
 use crate::{ContactSnapshot, OutageTimes, ProgressSnapshot, ReconcilerConfig, idle_poll_interval};
+use hafen_heartbeat::contacts::LeaseSnapshot;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Epoch, FailureDetection, Incarnation, NodeId, ResourceId};
 use hafen_plan::Graph;
 use hafen_state::port::Leadership;
+use hafen_state::voters::AppliedVoters;
 use hafen_state::{Claim, ClaimKey, Command, Feature, Membership, NodeState, Phase, State};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +30,9 @@ pub(crate) struct Context {
     /// The planned steps that are left to do in `state`, with their dependencies.
     pub graph: Arc<Graph>,
     pub leadership: Leadership,
+    pub applied_voters: Option<AppliedVoters>,
     pub contacts: ContactSnapshot,
+    pub leases: LeaseSnapshot,
     pub joins: JoinTracker,
     /// The monotonic time of the current step.
     pub now: Duration,
@@ -67,7 +71,9 @@ impl Context {
             state: Arc::default(),
             graph: Arc::default(),
             leadership: Leadership::default(),
+            applied_voters: None,
             contacts: ContactSnapshot::default(),
+            leases: LeaseSnapshot::default(),
             joins: JoinTracker::default(),
             now,
             wall_ms: 0,
@@ -234,6 +240,11 @@ impl Context {
     pub fn has_started_leading(&self) -> bool {
         let Some(leader) = &self.state.leader else { return false };
         leader.incarnation == *self.incarnation() && leader.term == self.leadership.term
+    }
+
+    /// The voters that renew the leases. None while the leader does that.
+    pub fn lease_voters(&self) -> Option<&AppliedVoters> {
+        self.applied_voters.as_ref().filter(|_| self.state.has(Feature::LeasesFromVoters))
     }
 
     /// Whether a node is this one, or was heard within `suspectAfter`.

@@ -23,6 +23,7 @@
 //! - `file_sets`: rendered configuration files. `sync_checks`: whether a replica may be promoted. `guests`: guests and
 //!   their disks.
 //! - `observations`: lost links and failing health checks. `address_lifetimes`: the addresses of stateless services.
+//! - `lease_grants`: whose leases this node renews, and who renews its own.
 //! - `leader`: what only the leader proposes. `fencing`: fencing attempts, device checks and the watchdog.
 //! - `pair`: how one of two nodes continues without the other.
 //! - `isolation`: a node without a quorum. `retired`: a node that is no longer a part of the cluster. `local_stops`:
@@ -40,6 +41,7 @@ mod guests;
 mod isolation;
 mod joins;
 mod leader;
+mod lease_grants;
 mod lifecycle;
 mod local_stops;
 mod log_progress;
@@ -71,6 +73,7 @@ pub use previous_names::*;
 pub use retired::RetirementReason;
 
 use hafen_files::{FileJobResult, Job};
+use hafen_heartbeat::contacts::{LeaseGrants, LeaseSnapshot};
 use hafen_model::spec::stateless::AddressLifetime;
 use hafen_model::{
     AgentOutcome, AgentRef, AgentRequest, AttemptId, BootId, CommandLine, CommitStatus, DeviceId, FencingDevice,
@@ -78,6 +81,7 @@ use hafen_model::{
 };
 use hafen_plan::Graph;
 use hafen_state::port::{Applied, Leadership, ProposeError};
+use hafen_state::voters::AppliedVoters;
 use hafen_state::{ClaimKey, Command, FenceOutcome, NodeJoinInfo, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -144,6 +148,11 @@ pub enum NodeEvent {
     Contacts(ContactSnapshot),
     /// What the heartbeats say about the progress of each node in the log, and about its clock.
     LogProgress(ProgressSnapshot),
+    /// The voters of the last `Committed` state or of a later one, in the same step as each state that changes them. If
+    /// no node ever gets this event, the leader renews the leases at every feature level.
+    Voters(AppliedVoters),
+    /// What the heartbeats say about leases. It is needed only while [`State::needs_leases`].
+    Leases(LeaseSnapshot),
     /// The leader acknowledged the heartbeat that this node sent at this time.
     LeaseRenewed { sent_at: Duration },
     /// A majority of the voters has confirmed that this node is the leader in `term`. The leader asked them at
@@ -273,6 +282,9 @@ pub enum Effect {
     AcknowledgeHeartbeats {
         acks: BTreeMap<NodeId, (Incarnation, u64)>,
     },
+    /// Grant these heartbeats from now on. This must take effect, and be kept for [`Node::inherit_grants`], before any
+    /// heartbeat has the [`Node::own_log_progress`] of this step.
+    GrantLeases(LeaseGrants),
     /// Open the watchdog, set its time-out as close to `timeout` as the device allows, and pet it as
     /// [`Effect::PetWatchdog`] says.
     ArmWatchdog {

@@ -24,6 +24,8 @@ const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::ReleasedByMonitor, &[I::Evidence, I::InstanceLimits, I::Claims]),
     (Planted::ReleasedWithoutProbe, &[I::Evidence, I::InstanceLimits, I::Claims]),
     (Planted::LeaseFromReceipt, &[I::Evidence, I::InstanceLimits]),
+    (Planted::SuspectNodeIsGranted, &[I::Evidence, I::InstanceLimits]),
+    (Planted::LeaseExpiresByOneReport, &[I::Evidence, I::InstanceLimits]),
     (Planted::FencedBootRejoins, &[I::FencedBoots]),
     (Planted::OtherTermAccepted, &[I::LeaderOnlyCommands, I::AgreedTime]),
     (Planted::SuspicionClearedDuringFencing, &[I::Claims]),

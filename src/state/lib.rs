@@ -59,6 +59,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod tokens;
+pub mod voters;
 
 pub use alarms::{Alarm, AlarmCause, AlarmEndReason};
 pub use claims::history::OperationHistory;

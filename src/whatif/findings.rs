@@ -172,7 +172,9 @@ fn with_previous_default_timeouts(spec: &Spec) -> Spec {
     if cluster.detection.suspect_after == FailureDetection::DEFAULT.suspect_after {
         cluster.detection.suspect_after = Duration::from_millis(1500);
     }
-    if cluster.watchdog.lease_ttl == LeaseTiming::DEFAULT.lease_ttl {
+    let follows_suspect_after = cluster.detection.suspect_after > FailureDetection::DEFAULT.suspect_after
+        && cluster.watchdog.lease_ttl == cluster.watchdog.min_lease_ttl();
+    if cluster.watchdog.lease_ttl == LeaseTiming::DEFAULT.lease_ttl || follows_suspect_after {
         cluster.watchdog.lease_ttl = LeaseTiming::SHORT.lease_ttl;
     }
     spec

@@ -22,7 +22,7 @@ use super::catalogue::Catalogue;
 use super::journal::OperationJournal;
 use super::{redfish, secrets};
 use error::FenceError;
-use hafen_model::{DeviceId, FencingDevice, NodeId};
+use hafen_model::{BootId, DeviceId, FencingDevice, NodeId};
 pub(crate) use off_readings::OffReadings;
 use session::FenceAgentSession;
 use std::path::Path;
@@ -42,6 +42,8 @@ pub struct FenceAgentRequest {
     pub timeout: Duration,
     /// Whether the manifests say that the node never resumes from saved memory.
     pub is_saved_memory_ruled_out: bool,
+    /// The boot that [`FenceAgentAction::Off`] must end, if that is known.
+    pub boot: Option<BootId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,14 +104,15 @@ pub(super) async fn run(
     if request.device.agent == redfish::AGENT_NAME {
         return run_redfish(request, started_at, key_file, cancellation).await;
     }
-    let mut session = match FenceAgentSession::prepare(&request, catalogue, journal.clone(), key_file).await {
-        Ok(session) => session,
-        Err(error) => {
-            let reading = FenceDeviceResult::from(error);
-            log_result(&request, &reading, started_at);
-            return FenceReport { reading, output: String::new(), duration: started_at.elapsed() };
-        }
-    };
+    let mut session =
+        match FenceAgentSession::prepare(&request, catalogue, journal.clone(), key_file, off_readings).await {
+            Ok(session) => session,
+            Err(error) => {
+                let reading = FenceDeviceResult::from(error);
+                log_result(&request, &reading, started_at);
+                return FenceReport { reading, output: String::new(), duration: started_at.elapsed() };
+            }
+        };
     if request.action == FenceAgentAction::Off {
         cancellation.run_until_cancelled(tokio::time::sleep(request.device.delay)).await;
     }

@@ -1,7 +1,7 @@
 //! Runs a fence agent for one request, as often as it takes to retry an action and to verify the power state.
 
 use super::error::{AgentFailure, FenceError};
-use super::{FenceAgentAction, FenceAgentRequest, FenceDeviceResult};
+use super::{FenceAgentAction, FenceAgentRequest, FenceDeviceResult, OffReadings};
 use crate::catalogue::Catalogue;
 use crate::journal::{JournalPolicy, JournalledOperation, OperationJournal};
 use crate::ocf::{SEARCH_PATH, inherited_env_variables};
@@ -36,6 +36,7 @@ const AGENT_TIMEOUT_PARAMS: [&str; 4] = ["power_timeout", "shell_timeout", "logi
 /// The state that all runs of a fence agent for one request share.
 pub(super) struct FenceAgentSession<'a> {
     request: &'a FenceAgentRequest,
+    off_readings: &'a OffReadings,
     journal: Arc<OperationJournal>,
     agent_path: PathBuf,
     /// The agent's metadata. None if it prints none: it is then assumed to support all actions and parameters.
@@ -59,6 +60,7 @@ impl<'a> FenceAgentSession<'a> {
         catalogue: &Catalogue,
         journal: Arc<OperationJournal>,
         key_file: &Path,
+        off_readings: &'a OffReadings,
     ) -> Result<Self, FenceError> {
         let agent = &request.device.agent;
         let parameter_names = request.device.params.keys().chain(request.device.secrets.keys());
@@ -79,6 +81,7 @@ impl<'a> FenceAgentSession<'a> {
         let deadline = Instant::now();
         Ok(Self {
             request,
+            off_readings,
             journal,
             agent_path,
             metadata,
@@ -115,13 +118,18 @@ impl<'a> FenceAgentSession<'a> {
             ExecStatus::Exited(0) if self.may_be_hibernated() && self.agent_reported_already_off() => {
                 FenceError::WentOffBeforeOffCommand.into()
             }
-            ExecStatus::Exited(0) => self.verify_off().await,
+            ExecStatus::Exited(0) => {
+                self.off_readings.record_switched_off(self.request);
+                self.verify_off().await
+            }
             status => self.fence_result_for_failure(FenceAgentAction::Off, status),
         }
     }
 
     fn may_be_hibernated(&self) -> bool {
-        self.request.device.may_preserve_ram_when_off() && !self.request.is_saved_memory_ruled_out
+        self.request.device.may_preserve_ram_when_off()
+            && !self.request.is_saved_memory_ruled_out
+            && !self.off_readings.was_boot_switched_off(self.request)
     }
 
     /// Whether the last run reported that the machine was off already. All agents of ClusterLabs use this text.
@@ -178,7 +186,10 @@ impl<'a> FenceAgentSession<'a> {
 
     pub(super) async fn read_power(&mut self) -> FenceDeviceResult {
         match self.run_agent_once(FenceAgentAction::Status).await {
-            ExecStatus::Exited(0) => FenceDeviceResult::PoweredOn,
+            ExecStatus::Exited(0) => {
+                self.off_readings.forget_switched_off(self.request);
+                FenceDeviceResult::PoweredOn
+            }
             ExecStatus::Exited(2) => FenceDeviceResult::PoweredOff,
             status => self.fence_result_for_failure(FenceAgentAction::Status, status),
         }

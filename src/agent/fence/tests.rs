@@ -69,6 +69,7 @@ fn request_for_n2(action: FenceAgentAction) -> FenceAgentRequest {
         target: "n2".into(),
         action,
         is_saved_memory_ruled_out: false,
+        boot: None,
         timeout: Duration::from_secs(20),
     }
 }
@@ -139,6 +140,20 @@ async fn a_possibly_hibernated_machine_is_powered_on_before_it_is_fenced() {
         FenceDeviceResult::PoweredOff
     );
     assert_eq!(logged_calls(dir.path()), ["status n2", "on n2", "status n2", "off n2", "status n2"]);
+}
+
+#[tokio::test]
+async fn a_boot_that_was_switched_off_is_not_powered_on_again_by_the_next_attempt() {
+    let dir = tempfile::tempdir().unwrap();
+    write_agent(dir.path(), "touch $D/isoff", ALL_ACTIONS);
+    fs::write(dir.path().join("isoff"), "").unwrap();
+    let off_readings = OffReadings::default();
+    for (boot, is_powered_on) in [("first", true), ("first", false), ("second", true)] {
+        fs::write(dir.path().join("log"), "").unwrap();
+        let request = FenceAgentRequest { boot: Some(boot.into()), ..request_for_n2(FenceAgentAction::Off) };
+        assert_eq!(run_request(dir.path(), request, &off_readings).await.reading, FenceDeviceResult::PoweredOff);
+        assert_eq!(logged_calls(dir.path()).contains(&"on n2".to_owned()), is_powered_on, "{boot}");
+    }
 }
 
 #[tokio::test]
@@ -336,6 +351,7 @@ fn an_agent_drops_its_own_timeouts_unless_the_manifest_sets_one() {
     let target = "n2".into();
     let mut request = FenceAgentRequest {
         is_saved_memory_ruled_out: false,
+        boot: None,
         device_id: "bmc".into(),
         device,
         target,

@@ -123,6 +123,7 @@ fn request(action: FenceAgentAction, timeout_ms: u64, params: &[(&str, &str)]) -
         target: "n2".into(),
         action,
         is_saved_memory_ruled_out: false,
+        boot: None,
         timeout: Duration::from_millis(timeout_ms),
     }
 }

@@ -15,6 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
+/// After the first failure, the other instances have not said yet whether their checks fail too.
+const MIN_FAILURES_OF_CLONE: u32 = 2;
+
 /// The instances whose last health check did not pass.
 #[derive(Default)]
 pub(super) struct HealthRecords {
@@ -163,7 +166,8 @@ impl RunnerInner {
         let HealthCheckResult::Failed(reason) = result else { return None };
         let times = if failures <= 1 { String::new() } else { format!(" {failures} times in a row") };
         let failure = format!("the health check {} failed{times}: {reason}", check.method);
-        if failures < check.failures {
+        let min_failures = if request.definition.clone.is_some() { MIN_FAILURES_OF_CLONE } else { 1 };
+        if failures < check.failures.max(min_failures) {
             let why = self.redact_output(request, failure, Vec::new());
             tracing::warn!(resource = %request.instance, why, "unhealthy, but not restarted yet");
             return None;

@@ -5,14 +5,13 @@
 //! current state alone.
 
 use super::addresses::{RenumberedAddresses, addresses_in_git};
-use crate::run::transport::PeerTransport;
 use crate::shared::{Daemon, DaemonParts};
-use hafen_log::{RaftLog, RaftNode};
+use hafen_log::{MembershipError, RaftNode};
 use hafen_model::NodeId;
 use hafen_net::PeerAddr;
-use hafen_state::port::Log;
-use hafen_state::{Command, Membership, State, StoredToken};
-use std::collections::BTreeMap;
+use hafen_state::port::{Leadership, Log};
+use hafen_state::{Command, Feature, Membership, State, StoredToken};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use std::time::Duration;
@@ -125,7 +124,7 @@ pub(crate) async fn reconcile_members(daemon: &Daemon) {
         let mut should_repeat = false;
         if log_view.leadership.is_self {
             should_repeat =
-                match apply_next_membership_change(log, &state, &log_view.members, &log_view.leadership.voters).await {
+                match apply_next_membership_change(daemon, &state, &log_view.members, &log_view.leadership).await {
                     Ok(changed) => changed,
                     Err(error) => {
                         tracing::info!(%error, "cannot change the Raft membership yet");
@@ -141,14 +140,29 @@ pub(crate) async fn reconcile_members(daemon: &Daemon) {
     }
 }
 
+/// Fails until a quorum has applied the previous change of the voters. Leases rely on that.
+fn check_voters_may_change(daemon: &Daemon, state: &State, leadership: &Leadership) -> Result<(), MembershipError> {
+    if !state.has(Feature::ProgressInHeartbeats) {
+        return Ok(());
+    }
+    let voters = daemon.log().applied_voters();
+    let has_applied_earlier_terms = state.leader.as_ref().is_some_and(|leader| leader.term == leadership.term);
+    let is_newest = voters.sets == [BTreeSet::from_iter(leadership.voters.iter().cloned())];
+    if has_applied_earlier_terms && is_newest && voters.is_change_complete(&daemon.parts.heartbeats.applied_indexes()) {
+        return Ok(());
+    }
+    Err(MembershipError::InProgress)
+}
+
 /// Makes the next necessary change to the members of the Raft log: adds a learner, changes the voters, or removes a
 /// member. Returns whether it made a change.
 async fn apply_next_membership_change(
-    log: &RaftLog<PeerTransport>,
+    daemon: &Daemon,
     state: &State,
     members: &BTreeMap<NodeId, RaftNode>,
-    voters: &[NodeId],
-) -> Result<bool, hafen_log::MembershipError> {
+    leadership: &Leadership,
+) -> Result<bool, MembershipError> {
+    let log = daemon.log();
     for (name, admitted_node) in &state.admitted {
         let node_document = state.spec().and_then(|spec| spec.nodes.get(name));
         let addresses = node_document.map_or(&admitted_node.addresses, |node| &node.addresses).clone();
@@ -159,7 +173,8 @@ async fn apply_next_membership_change(
             return Ok(true);
         }
     }
-    if let Some(next_voters) = hafen_plan::next_voters(state, voters) {
+    if let Some(next_voters) = hafen_plan::next_voters(state, &leadership.voters) {
+        check_voters_may_change(daemon, state, leadership)?;
         tracing::info!(voters = ?next_voters, "changing the voters");
         log.set_voters(next_voters).await?;
         return Ok(true);
@@ -169,6 +184,9 @@ async fn apply_next_membership_change(
     if !state.admitted.is_empty()
         && let Some(name) = members.keys().find(|name| !state.admitted.contains_key(*name))
     {
+        if leadership.voters.contains(name) {
+            check_voters_may_change(daemon, state, leadership)?;
+        }
         tracing::info!(node = %name, "removing a Raft member");
         log.remove(name).await?;
         return Ok(true);

@@ -2,6 +2,7 @@
 //! which send their results back as events.
 
 use super::fencing;
+use super::grants_file::GrantsFile;
 use super::pair::LogRequest;
 use super::transport::PeerTransport;
 use crate::deploy::{commit_status, device_names};
@@ -32,6 +33,7 @@ pub(crate) struct EffectExecutor {
     pub events: mpsc::UnboundedSender<NodeEvent>,
     pub agent_outputs: AgentOutputs,
     pub heartbeats: Arc<HeartbeatService>,
+    pub grants_file: GrantsFile,
     pub watchdog: Arc<Watchdog>,
 }
 
@@ -159,6 +161,10 @@ impl EffectExecutor {
                 });
             }
             Effect::AcknowledgeHeartbeats { acks } => self.heartbeats.acknowledge(acks),
+            Effect::GrantLeases(grants) => {
+                self.grants_file.write(&grants);
+                self.heartbeats.set_grants(grants);
+            }
             Effect::ArmWatchdog { path, timeout } => {
                 let events = self.events.clone();
                 let lease_timing = self.log.state().lease_timing();
@@ -229,8 +235,8 @@ impl EffectExecutor {
         timeout: Duration,
     ) -> FenceOutcome {
         let state = self.log.state();
-        let driver = fencing::ConfiguredDriver { runner: &self.runner, spec: state.spec().map(Arc::as_ref) };
-        let shared_devices = device_names::shared_devices(driver.spec).await;
+        let driver = fencing::ConfiguredDriver { runner: &self.runner, state: &state };
+        let shared_devices = device_names::shared_devices(state.spec().map(Arc::as_ref)).await;
         match devices.iter().find_map(|(name, _)| shared_devices.get_key_value(name)) {
             Some((name, reason)) => FenceOutcome::Failed(format!("device {name} was not used: {reason}")),
             None => fencing::switch_off(&driver, target, devices, timeout).await,

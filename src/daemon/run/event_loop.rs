@@ -113,6 +113,9 @@ pub(crate) async fn run(
 ) -> LoopExit {
     let mut node = Node::new(config, clock::time_since_boot());
     node.inherit_outage(*inputs.outage_times.borrow());
+    if let Some(grants) = executor.grants_file.take_previous() {
+        node.inherit_grants(grants);
+    }
     if let Some(state) = inputs.state_before_fencing.borrow().clone() {
         node.inherit_state_before_fencing(state);
     }
@@ -175,6 +178,9 @@ pub(crate) async fn run(
         if has_contacts_event {
             let quorum_ack_age = raft_status.borrow().quorum_ack_age;
             events.push(NodeEvent::LogProgress(ProgressSnapshot::from_table(&contacts, quorum_ack_age)));
+            if log.state().needs_leases() {
+                events.push(NodeEvent::Leases(inputs.heartbeats.lease_snapshot()));
+            }
         }
         if let Some(sent_at) = contacts.watchdog_lease_start
             && watchdog_lease_start != Some(sent_at)
@@ -187,6 +193,7 @@ pub(crate) async fn run(
         }
         let has_new_state = events.iter().any(|event| matches!(event, NodeEvent::Committed(_)));
         if has_new_state {
+            events.push(NodeEvent::Voters(log.applied_voters()));
             let state = log.state();
             if state.now_ms != log_clock_sample.0 {
                 log_clock_sample = (state.now_ms, clock::time_since_boot());
@@ -223,11 +230,6 @@ pub(crate) async fn run(
             next_idle_poll_at = tokio::time::Instant::now();
             is_idle_polling_enough = false;
         }
-        let own_progress = node.own_log_progress();
-        if published_log_progress != own_progress {
-            published_log_progress = own_progress;
-            inputs.heartbeats.set_log_progress(own_progress);
-        }
         if *inputs.outage_times.borrow() != node.outage_times() {
             inputs.outage_times.send_replace(node.outage_times());
         }
@@ -240,6 +242,12 @@ pub(crate) async fn run(
                 return if is_clean { LoopExit::ServicesStopped } else { LoopExit::ServicesMayRun };
             }
             executor.execute(effect);
+        }
+        // The progress is a promise about the grants of this step, so it follows the effects.
+        let own_progress = node.own_log_progress();
+        if published_log_progress != own_progress {
+            published_log_progress = own_progress;
+            inputs.heartbeats.set_log_progress(own_progress);
         }
         let is_fenced = node.is_boot_fenced();
         if is_fenced != was_fenced {

@@ -6,9 +6,9 @@
 //! failure.
 
 use hafen_agent::{AgentRunner, FenceAgentAction, FenceAgentRequest, FenceDeviceResult, FenceReport};
-use hafen_model::{DeviceId, FencingDevice, NodeId, Spec, duration};
+use hafen_model::{DeviceId, FencingDevice, NodeId, duration};
 use hafen_reconcile::PowerReading;
-use hafen_state::FenceOutcome;
+use hafen_state::{FenceOutcome, State};
 use std::future::Future;
 use std::time::Duration;
 
@@ -28,15 +28,19 @@ impl FenceDriver for AgentRunner {
 }
 
 /// Adds `savedMemory` from the target to each request. The stored copy of a device lacks that field.
+/// It also adds the boot of the node.
 pub(crate) struct ConfiguredDriver<'a> {
     pub runner: &'a AgentRunner,
-    pub spec: Option<&'a Spec>,
+    pub state: &'a State,
 }
 
 impl FenceDriver for ConfiguredDriver<'_> {
     async fn fence(&self, mut request: FenceAgentRequest) -> FenceReport {
-        request.is_saved_memory_ruled_out =
-            self.spec.is_some_and(|spec| spec.cluster.devices_without_saved_memory.contains(&request.device_id));
+        request.is_saved_memory_ruled_out = self
+            .state
+            .spec()
+            .is_some_and(|spec| spec.cluster.devices_without_saved_memory.contains(&request.device_id));
+        request.boot = self.state.nodes.get(&request.target).map(|node| node.incarnation.boot.clone());
         self.runner.fence(request).await
     }
 }
@@ -189,6 +193,7 @@ pub(crate) async fn check_device(
         target,
         action: FenceAgentAction::Status,
         is_saved_memory_ruled_out: false,
+        boot: None,
         timeout,
     };
     let mut last_error = String::new();
@@ -220,6 +225,7 @@ async fn send_to_all_devices(
             target: target.clone(),
             action,
             is_saved_memory_ruled_out: false,
+            boot: None,
             timeout: device.timeout.min(timeout),
         };
         async move { (device_id.clone(), driver.fence(request).await.reading) }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// From here on, an election can outlast a watchdog lease.
+/// From here on, an election and the entries of a failover take many seconds.
 const SLOW_WRITE: Duration = Duration::from_millis(300);
 /// A connection needs two round trips, and has a second for them.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(400);

@@ -1,4 +1,6 @@
-//! Lets the leader confirm at regular intervals that a majority still follows it. A node that is fenced by its watchdog
+//! The renewal of leases up to feature level 5. From level 6 on, the voters renew them (`reconcile::lease_grants`).
+//!
+//! The leader confirms at regular intervals that a majority still follows it. A node that is fenced by its watchdog
 //! may run services only while it holds a lease, which its heartbeats extend. A heartbeat extends the lease only if the
 //! leadership is confirmed after the heartbeat arrived.
 //!
@@ -11,6 +13,7 @@ use crate::tasks::sleep_until_next_poll;
 use hafen_log::RaftLog;
 use hafen_net::{HeartbeatService, clock};
 use hafen_reconcile::NodeEvent;
+use hafen_state::Feature;
 use hafen_state::port::Log;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +32,7 @@ pub(crate) async fn confirm_leadership_periodically(
 ) {
     let mut states = log.watch_state();
     loop {
-        if states.wait_for(|state| state.needs_leases()).await.is_err() {
+        if states.wait_for(|state| state.needs_leases() && !state.has(Feature::LeasesFromVoters)).await.is_err() {
             return;
         }
         sleep_until_next_poll(LEADERSHIP_CONFIRMATION_INTERVAL).await;

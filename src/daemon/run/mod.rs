@@ -10,6 +10,7 @@ pub(crate) mod effects;
 pub(crate) mod event_loop;
 mod fenced_state_file;
 pub(crate) mod fencing;
+mod grants_file;
 mod guests;
 mod latency;
 pub(crate) mod lease_rounds;
@@ -84,6 +85,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let incarnation = clock::next_incarnation(&data_dir, boot.clone())?;
     let tasks = Tasks::default();
     let outage_times = outage_file::open(&tasks, &run_dir, &incarnation);
+    let grants_file = grants_file::GrantsFile::new(&run_dir, &incarnation);
     let state_before_fencing = fenced_state_file::open(&tasks, &run_dir, &incarnation.boot);
     tracing::info!(node = %node_config.name, %incarnation, version = options.version, "starting");
 
@@ -130,6 +132,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
         events: event_sender.clone(),
         agent_outputs: agent_outputs.clone(),
         heartbeats: heartbeats.clone(),
+        grants_file,
         watchdog: watchdog.clone(),
     };
     let (reconciler_status_sender, reconciler_status) = watch::channel(ReconcilerStatus::default());

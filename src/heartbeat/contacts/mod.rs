@@ -2,7 +2,7 @@
 //!
 //! The module receives verified heartbeats with their arrival times. From them it builds [`HeartbeatContacts`], on
 //! which the daemon bases its decisions, and the list that this node sends to the others
-//! ([`HeartbeatTable::last_heard_entries`]). The module has no clock: every time is an argument, read from the boot
+//! ([`HeartbeatTable::next_heartbeat`]). The module has no clock: every time is an argument, read from the boot
 //! clock.
 //!
 //! Invariants: a heartbeat counts once per link, and never after a later one from the same start of the peer's daemon
@@ -14,15 +14,18 @@
 //! node's own last stall: while this node was suspended, it could not hear anybody. This module only reports which node
 //! misses the heartbeats of which other node. The crate `state` and the leader decide whether a node becomes suspect.
 
-use super::datagram::{Heartbeat, HeartbeatRefusal, LastHeardEntry, ReportedLogProgress};
+use super::datagram::{Heartbeat, HeartbeatRefusal, LastHeardEntry, LeaseRenewal, ReportedLogProgress};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{BootId, Incarnation, NodeId};
+use hafen_model::{BootId, Incarnation, LogIndex, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+mod leases;
 mod peer_reports;
 #[cfg(test)]
 mod tests;
+
+pub use leases::{LeaseGrants, LeaseReport, LeaseSnapshot};
 
 /// A link is down after this many missed heartbeats in a row, plus [`SCHEDULING_TOLERANCE`].
 const MAX_MISSED_HEARTBEATS: u32 = 3;
@@ -74,6 +77,8 @@ pub struct HeartbeatContact {
     pub links: Vec<PeerLinkStatus>,
     /// The peer's last report about each other node, including this one.
     pub reports: BTreeMap<NodeId, PeerHeartbeatReport>,
+    /// When this node sent the newest heartbeat that the peer has granted.
+    granted_at: Option<Duration>,
 }
 
 /// The heartbeats that this node has received from one boot of a peer.
@@ -116,6 +121,8 @@ pub struct PeerHeartbeatReport {
     /// network delay of the report, and never too early.
     pub heard_at: Duration,
     pub reported_at: Duration,
+    /// The peer's progress in the log, from the same datagram.
+    applied_index: LogIndex,
 }
 
 impl HeartbeatContact {
@@ -244,6 +251,8 @@ pub struct HeartbeatTable {
     /// For each node, the heartbeat that this node acknowledges, which renews the watchdog lease of that node. Only a
     /// leader has entries here.
     acks: BTreeMap<NodeId, (Incarnation, u64)>,
+    /// They replace `acks` from feature level 6 on.
+    grants: Option<LeaseGrants>,
     /// The log progress that this node's next heartbeats report. With None they use the format of the previous release,
     /// which has no such field.
     log_progress: Option<LocalLogProgress>,
@@ -276,6 +285,7 @@ impl HeartbeatTable {
             change_count: 0,
             send_times: VecDeque::new(),
             acks: BTreeMap::new(),
+            grants: None,
             log_progress: None,
         }
     }
@@ -339,6 +349,7 @@ impl HeartbeatTable {
         let freshness = contact.record_received_heartbeat(heartbeat, now)?;
         let boot = &mut contact.boots[0];
         let had_echoed = boot.echoed_seq.is_some();
+        let mut lease_start = None;
         // The peer echoes the sequence number of the last heartbeat that it received from this node. Ignore a number
         // that this node has not sent yet: it would later count as proof that the peer is alive.
         if let Some(echo) = heartbeat.heard.iter().find(|last_heard_entry| last_heard_entry.node == *local_node)
@@ -346,23 +357,26 @@ impl HeartbeatTable {
             && echo.seq <= *last_sent_seq
         {
             boot.echoed_seq = boot.echoed_seq.max(Some(echo.seq));
-            // The watchdog lease starts when the acknowledged heartbeat was sent, however long the acknowledgement took
-            // to arrive.
+            // A lease starts when the acknowledged heartbeat was sent, however long the acknowledgement took to arrive.
             if let Some(acknowledged_seq) = echo.acknowledged
-                && let Some((_, sent_at)) = self.send_times.iter().find(|(seq, _)| *seq == acknowledged_seq)
+                && let Some((_, sent_at)) = self.send_times.iter().rfind(|(seq, _)| *seq == acknowledged_seq)
             {
-                let new_lease_start = if planted(Planted::LeaseFromReceipt) { now } else { *sent_at };
-                *watchdog_lease_start = Option::max(*watchdog_lease_start, Some(new_lease_start));
+                lease_start = Some(if planted(Planted::LeaseFromReceipt) { now } else { *sent_at });
             }
         }
         let is_first_echo = !had_echoed && boot.echoed_seq.is_some();
+        match heartbeat.renewal {
+            LeaseRenewal::ByLeader => *watchdog_lease_start = Option::max(*watchdog_lease_start, lease_start),
+            LeaseRenewal::ByVoters => contact.granted_at = contact.granted_at.max(lease_start),
+        }
         if freshness == HeartbeatFreshness::NewIncarnation || is_first_echo {
             self.change_count += 1;
         }
         let is_current_boot =
             contact.current_boot().is_some_and(|current_boot| current_boot.incarnation == heartbeat.incarnation);
         if is_current_boot && freshness != HeartbeatFreshness::AlreadySuperseded {
-            contact.record_peer_reports(&peer_reports, now);
+            let applied_index = LogIndex(heartbeat.log_progress.map_or(0, |progress| progress.applied_index));
+            contact.record_peer_reports(&peer_reports, applied_index, now);
         }
         Ok(())
     }
@@ -397,9 +411,22 @@ impl HeartbeatTable {
         }
     }
 
+    /// The heartbeat that this node sends at `now`, for link 0.
+    pub fn next_heartbeat(&mut self, now: Duration, wall_ms: u64) -> Heartbeat {
+        Heartbeat {
+            from: self.contacts.local_node.clone(),
+            incarnation: self.contacts.incarnation.clone(),
+            seq: self.next_seq(now),
+            link: 0,
+            log_progress: self.log_progress_at(now, wall_ms),
+            heard: self.last_heard_entries(),
+            renewal: self.lease_renewal(),
+        }
+    }
+
     /// Returns the sequence number for the next heartbeat. If a peer later reports that it has received this number,
     /// the peer was alive after this call.
-    pub fn next_seq(&mut self, now: Duration) -> u64 {
+    fn next_seq(&mut self, now: Duration) -> u64 {
         self.contacts.last_sent_seq += 1;
         if self.send_times.len() >= MAX_STORED_SEND_TIMES {
             self.send_times.pop_front();
@@ -420,13 +447,13 @@ impl HeartbeatTable {
     }
 
     /// The log progress that a heartbeat sent at `now` reports.
-    pub fn log_progress_at(&self, now: Duration, wall_ms: u64) -> Option<ReportedLogProgress> {
+    fn log_progress_at(&self, now: Duration, wall_ms: u64) -> Option<ReportedLogProgress> {
         Some(self.log_progress?.to_report(now, wall_ms))
     }
 
     /// What the next heartbeat reports about each peer. Silent peers come first, because they matter most. The order
     /// rotates, so that all peers are reported even if the list is truncated.
-    pub fn last_heard_entries(&self) -> Vec<LastHeardEntry> {
+    fn last_heard_entries(&self) -> Vec<LastHeardEntry> {
         let contacts = &self.contacts;
         let all_entries = contacts.peers.iter().map(|(node, contact)| self.last_heard_entry(node, contact));
         let silent_after_ms = (contacts.interval * 2).as_millis();
@@ -446,10 +473,7 @@ impl HeartbeatTable {
             let age_ms = saturating_ms(self.contacts.silence_since(contact.listening_since));
             return LastHeardEntry { node, incarnation: None, seq: 0, age_ms, acknowledged: None };
         };
-        let acknowledged = match self.acks.get(&node) {
-            Some((incarnation, seq)) if *incarnation == boot.incarnation => Some(*seq),
-            Some(_) | None => None,
-        };
+        let acknowledged = self.acknowledged_seq(&node, boot);
         let age_ms = saturating_ms(self.contacts.silence_since(boot.last_heard));
         LastHeardEntry { node, incarnation: Some(boot.incarnation.clone()), seq: boot.seq, age_ms, acknowledged }
     }
@@ -535,11 +559,15 @@ impl HeartbeatContact {
         Ok(freshness)
     }
 
-    fn record_peer_reports(&mut self, peer_reports: &[&LastHeardEntry], now: Duration) {
+    fn record_peer_reports(&mut self, peer_reports: &[&LastHeardEntry], applied_index: LogIndex, now: Duration) {
         for last_heard_entry in peer_reports {
             let heard_at = now.saturating_sub(Duration::from_millis(u64::from(last_heard_entry.age_ms)));
-            let report =
-                PeerHeartbeatReport { incarnation: last_heard_entry.incarnation.clone(), heard_at, reported_at: now };
+            let report = PeerHeartbeatReport {
+                incarnation: last_heard_entry.incarnation.clone(),
+                heard_at,
+                reported_at: now,
+                applied_index,
+            };
             self.reports.insert(last_heard_entry.node.clone(), report);
         }
     }

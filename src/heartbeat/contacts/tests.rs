@@ -21,7 +21,15 @@ fn new_table() -> HeartbeatTable {
 }
 
 fn heartbeat(from: &str, boot: &str, seq: u64, link: u8) -> Heartbeat {
-    Heartbeat { from: from.into(), incarnation: incarnation(boot, 1), seq, link, log_progress: None, heard: Vec::new() }
+    Heartbeat {
+        from: from.into(),
+        incarnation: incarnation(boot, 1),
+        seq,
+        link,
+        log_progress: None,
+        heard: Vec::new(),
+        renewal: LeaseRenewal::ByLeader,
+    }
 }
 
 fn last_heard_entry(node: &str, boot: &str, seq: u64, age_ms: u32) -> LastHeardEntry {
@@ -344,4 +352,48 @@ fn a_node_reports_how_long_it_has_had_no_leader() {
             ..ReportedLogProgress::default()
         })
     );
+}
+
+fn progress(applied_index: u64) -> Option<ReportedLogProgress> {
+    Some(ReportedLogProgress { applied_index, ..ReportedLogProgress::default() })
+}
+
+#[test]
+fn a_listed_boot_is_granted_if_it_knows_the_voters() {
+    let mut table = new_table();
+    table.acknowledge([("n3".into(), (incarnation("c", 1), 1))].into());
+    table.set_grants(LeaseGrants { boots: [("n2".into(), "b".into())].into(), min_applied_index: LogIndex(7) });
+    deliver(&mut table, 1000, &Heartbeat { log_progress: progress(9), ..heartbeat("n3", "c", 1, 0) }).unwrap();
+    let grants_after = |table: &mut HeartbeatTable, boot, seq, applied_index| {
+        let heartbeat = Heartbeat { log_progress: progress(applied_index), ..heartbeat("n2", boot, seq, 0) };
+        deliver(table, 1000 + seq, &heartbeat).unwrap();
+        let next = table.next_heartbeat(ms(1000 + seq), 0);
+        (next.renewal, Vec::from_iter(next.heard.iter().filter_map(|entry| entry.acknowledged)))
+    };
+    assert_eq!(grants_after(&mut table, "b", 1, 7), (LeaseRenewal::ByLeader, vec![]), "version 2 has no grants");
+    table.set_log_progress(Some(LocalLogProgress::default()));
+    assert_eq!(grants_after(&mut table, "b", 2, 6), (LeaseRenewal::ByVoters, vec![]));
+    assert_eq!(grants_after(&mut table, "b", 3, 7), (LeaseRenewal::ByVoters, vec![3]));
+    assert_eq!(grants_after(&mut table, "other", 4, 7), (LeaseRenewal::ByVoters, vec![]));
+}
+
+#[test]
+fn one_grant_renews_no_lease_and_a_report_has_the_progress_of_its_datagram() {
+    let mut table = new_table();
+    let seq = table.next_seq(ms(1000));
+    let heard = vec![
+        LastHeardEntry { acknowledged: Some(seq), ..last_heard_entry("me", "mine", seq, 0) },
+        last_heard_entry("n3", "c", 1, 200),
+    ];
+    let grant =
+        Heartbeat { heard, log_progress: progress(4), renewal: LeaseRenewal::ByVoters, ..heartbeat("n2", "b", 1, 0) };
+    deliver(&mut table, 1300, &grant).unwrap();
+    deliver(&mut table, 1400, &Heartbeat { log_progress: progress(5), ..heartbeat("n2", "b", 2, 0) }).unwrap();
+    assert_eq!(table.contacts().watchdog_lease_start, None);
+    let snapshot = table.lease_snapshot();
+    assert_eq!(snapshot.granted_at, [("n2".into(), ms(1000))].into());
+    let is_about_n3 = |report: &&LeaseReport| report.reporter.as_str() == "n2" && report.node.as_str() == "n3";
+    let report = snapshot.reports.iter().find(is_about_n3).unwrap();
+    assert_eq!(report.applied_index, LogIndex(4));
+    assert_eq!([report.granted_until(&"c".into()), report.granted_until(&"earlier".into())], [ms(1100), ms(1300)]);
 }

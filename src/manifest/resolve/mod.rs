@@ -13,7 +13,7 @@ use super::SourceFile;
 use super::document::{DocumentTree, ManifestDoc};
 use super::schema::raw::{
     Profile, RawBundle, RawChangeWindow, RawClone, RawCluster, RawDuration, RawFencingDevice, RawLocation, RawMount,
-    RawName, RawNode, RawPromotable, RawQuantity, RawResource, RawSelector, RawString, RawTicket,
+    RawName, RawNode, RawPromotable, RawQuantity, RawResource, RawSelector, RawString, RawTicket, RawWatchdog,
 };
 use super::schema::source::{RawReport, RawSecretFile};
 use super::yaml::tree::{SourceSpan, YamlNode};
@@ -152,19 +152,9 @@ fn document_origins(tree: &DocumentTree, files: &[&SourceFile]) -> BTreeMap<Docu
 
 fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
     let defaults = Cluster::new(name);
-    let detection = match &raw.detection {
-        None => FailureDetection::DEFAULT,
-        Some(raw) => match raw.profile {
-            Some(Profile::Fast) => FailureDetection::FAST,
-            Some(Profile::Default) | None => FailureDetection {
-                heartbeat: duration_or_default(raw.heartbeat, FailureDetection::DEFAULT.heartbeat),
-                suspect_after: duration_or_default(raw.suspect_after, FailureDetection::DEFAULT.suspect_after),
-            },
-        },
-    };
     let fencing = raw.fencing.as_ref();
     Cluster {
-        detection,
+        detection: failure_detection(raw),
         fencing: FencingPolicy {
             enabled: fencing.and_then(|raw| raw.enabled).unwrap_or(defaults.fencing.enabled),
             timeout: duration_or_default(fencing.and_then(|raw| raw.timeout), defaults.fencing.timeout),
@@ -260,10 +250,39 @@ fn resolve_forge_report_settings(cluster_name: &str, raw: &RawReport) -> ForgeSt
     }
 }
 
-/// The Cluster's `watchdog` settings (the lease duration and related timeouts), with defaults filled in.
+fn failure_detection(cluster: &RawCluster) -> FailureDetection {
+    let Some(raw) = &cluster.detection else { return FailureDetection::DEFAULT };
+    match raw.profile {
+        Some(Profile::Fast) => FailureDetection::FAST,
+        Some(Profile::Default) | None => FailureDetection {
+            heartbeat: duration_or_default(raw.heartbeat, FailureDetection::DEFAULT.heartbeat),
+            suspect_after: duration_or_default(raw.suspect_after, FailureDetection::DEFAULT.suspect_after),
+        },
+    }
+}
+
+/// The Cluster's `watchdog` settings (the lease duration and related timeouts), with defaults filled in. They grow with
+/// `suspectAfter`, so that a gap or a pause which makes no node suspect stops no service either.
 pub fn lease_timing(cluster: &RawCluster) -> LeaseTiming {
-    let Some(raw) = &cluster.watchdog else { return LeaseTiming::DEFAULT };
-    let defaults = if raw.lease_ttl.is_some() { LeaseTiming::SHORT } else { LeaseTiming::DEFAULT };
+    let no_settings = RawWatchdog::default();
+    let raw = cluster.watchdog.as_ref().unwrap_or(&no_settings);
+    if raw.lease_ttl.is_some() {
+        return lease_timing_with_defaults(raw, LeaseTiming::SHORT);
+    }
+    let extra_time = failure_detection(cluster).suspect_after.saturating_sub(FailureDetection::DEFAULT.suspect_after);
+    let defaults = LeaseTiming {
+        self_stop_after: LeaseTiming::DEFAULT.self_stop_after.saturating_add(extra_time),
+        timeout: LeaseTiming::DEFAULT.timeout.saturating_add(extra_time),
+        ..LeaseTiming::DEFAULT
+    };
+    let mut timing = lease_timing_with_defaults(raw, defaults);
+    if !extra_time.is_zero() {
+        timing.lease_ttl = timing.lease_ttl.max(timing.min_lease_ttl());
+    }
+    timing
+}
+
+fn lease_timing_with_defaults(raw: &RawWatchdog, defaults: LeaseTiming) -> LeaseTiming {
     LeaseTiming {
         lease_ttl: duration_or_default(raw.lease_ttl, defaults.lease_ttl),
         self_stop_after: duration_or_default(raw.self_stop_after, defaults.self_stop_after),

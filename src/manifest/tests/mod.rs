@@ -26,6 +26,21 @@ fn load_text(text: &str) -> LoadedManifests {
     load(&[file("a.yaml", text)], &AgentCatalogue::default())
 }
 
+#[test]
+fn the_times_of_a_watchdog_grow_with_suspect_after_unless_they_are_written() {
+    let times_ms = |settings: &str| {
+        let timing = resolve::lease_timing(&serde_json::from_str(settings).unwrap());
+        assert!(timing.inequality(timing.timeout_in_whole_seconds()).holds(), "{settings}");
+        [timing.self_stop_after, timing.timeout, timing.lease_ttl].map(|time| time.as_millis())
+    };
+    assert_eq!(times_ms("{}"), [6_500, 4_000, 19_000]);
+    assert_eq!(times_ms(r#"{"detection": {"profile": "Fast"}}"#), [6_500, 4_000, 19_000]);
+    let slow = r#""detection": {"suspectAfter": "15s"}"#;
+    assert_eq!(times_ms(&format!("{{{slow}}}")), [18_000, 15_500, 55_000]);
+    assert_eq!(times_ms(&format!(r#"{{{slow}, "watchdog": {{"timeout": "4s"}}}}"#)), [18_000, 4_000, 31_000]);
+    assert_eq!(times_ms(&format!(r#"{{{slow}, "watchdog": {{"leaseTtl": "12s"}}}}"#)), [1_500, 3_000, 12_000]);
+}
+
 /// The manifests of a valid cluster of three voters with fencing. Test cases include them, and add only the documents
 /// that they are about.
 const BASE: &str = include_str!("../cases/base.yaml");

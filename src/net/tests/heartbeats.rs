@@ -153,6 +153,7 @@ async fn forged_and_replayed_datagrams_are_ignored() {
         link: 0,
         log_progress: None,
         heard: Vec::new(),
+        renewal: datagram::LeaseRenewal::ByLeader,
     };
     let sender = std::net::UdpSocket::bind((Ipv4Addr::new(127, 0, 9, 32), 0)).unwrap();
     let valid_datagram = datagram::HeartbeatCodec::new(&n1.cluster_id, &n1.heartbeat_key).encode(&heartbeat).0;

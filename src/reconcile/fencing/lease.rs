@@ -1,8 +1,8 @@
-//! The watchdog lease of this node. A node that only its own watchdog can fence may run services only while the leader
-//! renews its lease. The leader's side is in `leader::peer_leases`. In a pair, the shared disk renews the lease too
+//! The watchdog lease of this node. A node that only its own watchdog can fence may run services only while its lease is
+//! renewed (`lease_grants`). The leader's side is in `leader::peer_leases`. In a pair, the shared disk renews the lease too
 //! (`pair::disk`).
 //!
-//! A lease begins when the node *sent* a heartbeat that the leader later acknowledged, so the time that the
+//! A lease begins when the node *sent* a heartbeat that was later acknowledged, so the time that the
 //! acknowledgement takes does not matter. While the lease is fresh, the node pets its watchdog. Every
 //! [`Effect::PetWatchdog`] has an end time, so petting ends if the daemon's main loop stalls. When the lease is older
 //! than `selfStopAfter`, the node acts as without a quorum and stops everything, in order. If a probe has not seen
@@ -23,6 +23,7 @@
 
 use crate::context::Context;
 use crate::isolation::QuorumLossHandler;
+use crate::log_progress::LogProgressTracker;
 use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::probes::ProbeTracker;
@@ -105,6 +106,7 @@ enum ResetCause {
     BootFenced,
     QuorumLost,
     FenceRequested,
+    LeftBehind,
 }
 
 impl fmt::Display for ResetCause {
@@ -113,6 +115,7 @@ impl fmt::Display for ResetCause {
             Self::BootFenced => "the cluster considers this node fenced",
             Self::QuorumLost => "quorum is lost, and `quorumLoss` is `Fence`",
             Self::FenceRequested => "this node must be fenced, and has only watchdog fencing",
+            Self::LeftBehind => "this node does not follow the cluster log, and its lease has expired",
         })
     }
 }
@@ -157,7 +160,7 @@ impl Lease {
         self.renewed_at
     }
 
-    /// Renews the lease, because the leader has acknowledged the heartbeat that this node sent at `sent_at`.
+    /// Renews the lease, because the heartbeat that this node sent at `sent_at` was acknowledged.
     pub fn renew(&mut self, sent_at: Duration, now: Duration) {
         self.renewed_at = self.renewed_at.max(Some(sent_at.min(now)));
     }
@@ -205,7 +208,13 @@ impl Lease {
     }
 
     /// Arms, reports and pets the watchdog, or closes it.
-    pub fn reconcile_watchdog(&mut self, cx: &Context, services: &LocalServices<'_>, out: &mut Output) {
+    pub fn reconcile_watchdog(
+        &mut self,
+        cx: &Context,
+        services: &LocalServices<'_>,
+        log_progress: &LogProgressTracker,
+        out: &mut Output,
+    ) {
         let wanted_device = wanted_watchdog(cx);
         self.disarm_if_unused(cx, wanted_device.as_ref(), out);
         if let Some(device) = &wanted_device {
@@ -218,7 +227,7 @@ impl Lease {
             return;
         }
         if !self.must_reset
-            && let Some(cause) = reset_cause(cx, services)
+            && let Some(cause) = reset_cause(cx, services).or_else(|| self.left_behind(cx, log_progress))
         {
             self.must_reset = true;
             out.log(format!("{cause}: the watchdog is no longer fed and will reset this node"));
@@ -227,6 +236,13 @@ impl Lease {
         if self.petted_until != Some(petting_deadline) {
             self.pet(petting_deadline, out);
         }
+    }
+
+    /// A node that is heard but gets no entries never learns that it was proven off. If it stayed up, the leader would
+    /// conclude that its watchdog does not work, and would trust none of its probes.
+    fn left_behind(&self, cx: &Context, log_progress: &LogProgressTracker) -> Option<ResetCause> {
+        let has_expired = self.age_if_expiring(cx)? > self.timing?.lease_ttl;
+        (has_expired && log_progress.is_too_far_behind()).then_some(ResetCause::LeftBehind)
     }
 
     pub fn problem(&self, cx: &Context) -> Option<LocalProblem> {

@@ -5,6 +5,7 @@ mod clock;
 mod commit_status;
 mod completed_moves;
 mod health;
+mod last_grants;
 mod membership;
 mod peer_leases;
 mod suspicions;

@@ -1,11 +1,13 @@
 //! The leader's side of leases. This module decides when a node with a watchdog must be off, and when any node must have
 //! lost the addresses of its stateless services. The node's own side is in `fencing::lease` and `address_lifetimes`.
 //!
-//! The leader acknowledges a heartbeat only after a majority of the voters has confirmed its leadership, in a
-//! confirmation round that began after the heartbeat had arrived. It never acknowledges a suspect node. The lease of a
-//! silent node counts from the later of two times: the start of the first round that acknowledged the node's last
-//! heartbeat, and the time when the leader applied its own `LeaderStart`. When the lease has expired, the leader
-//! proposes [`Command::WatchdogElapsed`] or [`LeaseCommand::Expire`].
+//! The lease of a suspect node counts from when the voters last granted it (`last_grants`), but not from before the
+//! leader applied its own `LeaderStart`. When it has expired, the leader proposes [`Command::WatchdogElapsed`] or
+//! [`LeaseCommand::Expire`].
+//!
+//! Up to feature level 5 the leader renews the leases itself. It acknowledges a heartbeat only after a majority of the
+//! voters has confirmed its leadership, in a confirmation round that began after the heartbeat had arrived. It never
+//! acknowledges a suspect node. The lease counts from the start of the first round that acknowledged the last heartbeat.
 //!
 //! This is safe across elections. An older leader acknowledged a heartbeat only after a majority had confirmed that
 //! leader. At least one voter of that majority later voted for the new leader. So the heartbeat was sent before the new
@@ -14,8 +16,10 @@
 //! The shared disk of a pair renews a lease without the leader, for as long as the node has its vote. So that lease
 //! counts only from when the leader is the only voter.
 
+use super::last_grants::LastGrants;
 use crate::Effect;
 use crate::context::Context;
+use crate::lease_grants::may_renew_lease;
 use crate::output::Output;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, NodeId};
@@ -32,6 +36,7 @@ pub(super) struct PeerLeases {
     term_start: Option<TermStart>,
     /// The newest acknowledged heartbeat of each node, with the time from which its lease counts.
     last_acknowledged_heartbeats: BTreeMap<NodeId, AcknowledgedHeartbeat>,
+    last_grants: LastGrants,
     /// For each node that still sends heartbeats although its lease has expired: when this leader first noticed that.
     heard_after_expiry_since: BTreeMap<NodeId, Duration>,
     /// The silent nodes that must be proven off before the last plan can continue.
@@ -86,7 +91,9 @@ impl PeerLeases {
         mut heartbeats: BTreeMap<NodeId, (Incarnation, u64)>,
         out: &mut Output,
     ) {
-        heartbeats.retain(|name, (incarnation, _)| may_acknowledge(cx, name, incarnation));
+        heartbeats.retain(|name, (incarnation, _)| {
+            cx.state.nodes.get(name).is_some_and(|node| may_renew_lease(node, &incarnation.boot))
+        });
         for (name, (incarnation, seq)) in &heartbeats {
             let last_ack = self.last_acknowledged_heartbeats.get(name);
             if last_ack.is_none_or(|last_ack| last_ack.incarnation != *incarnation || last_ack.seq < *seq) {
@@ -113,6 +120,7 @@ impl PeerLeases {
             self.last_acknowledged_heartbeats.clear();
             self.nodes_awaiting_off_proof.clear();
         }
+        self.last_grants.update(cx);
         let can_disk_renew = can_disk_renew_lease_of_peer(cx);
         if can_disk_renew || self.could_disk_renew {
             self.disk_renewals_ended_at = cx.now;
@@ -167,7 +175,7 @@ impl PeerLeases {
         if node.membership != Membership::Suspect || node.fenced_boots.contains(&node.incarnation.boot) {
             return None;
         }
-        self.countdown(name, node, cx.state.watchdog_lease_expiry_wait(name).ok()?)
+        self.countdown(cx, name, node, cx.state.watchdog_lease_expiry_wait(name).ok()?)
     }
 
     /// The commands for the suspect nodes whose stateless services may now start elsewhere.
@@ -190,38 +198,34 @@ impl PeerLeases {
         commands
     }
 
-    /// Whether a node's lease has gone without renewal for so long that no other voter will take the lead and renew it.
-    pub fn is_renewal_overdue(&self, cx: &Context, name: &NodeId, node: &NodeState) -> bool {
-        let countdown = self.countdown(name, node, cx.state.lease_ttl_of(name).saturating_mul(OVERDUE_LEASE_COUNT));
-        countdown.is_some_and(|countdown| countdown.expires_at <= cx.now)
+    /// Whether this leader has missed a node for so long that no other voter will take the lead and reach it.
+    pub fn is_takeover_overdue(&self, cx: &Context, name: &NodeId, node: &NodeState) -> bool {
+        let Some(term_start) = self.term_start else { return false };
+        let max_silence = cx.state.lease_ttl_of(name).saturating_mul(OVERDUE_LEASE_COUNT);
+        cx.elapsed(term_start.applied_at.max(self.disk_renewals_ended_at)) >= max_silence
+            && !cx.contacts.hears_boot(name, &node.incarnation.boot, max_silence)
     }
 
-    /// A leader renews its own lease, also while it is suspect.
+    /// A suspect leader does not wait for its own lease, because it clears the suspicion.
     fn stateless_countdown(&self, cx: &Context, name: &NodeId) -> Option<LeaseCountdown> {
         if name == cx.node() {
             return None;
         }
-        self.countdown(name, cx.state.nodes.get(name)?, cx.state.lease_expiry_wait(name)?)
+        self.countdown(cx, name, cx.state.nodes.get(name)?, cx.state.lease_expiry_wait(name)?)
     }
 
-    fn countdown(&self, name: &NodeId, node: &NodeState, ttl: Duration) -> Option<LeaseCountdown> {
+    fn countdown(&self, cx: &Context, name: &NodeId, node: &NodeState, ttl: Duration) -> Option<LeaseCountdown> {
         let mut started_at = self.term_start?.applied_at.max(self.disk_renewals_ended_at);
         if let Some(last_ack) = self.last_acknowledged_heartbeats.get(name)
             && last_ack.incarnation.boot == node.incarnation.boot
         {
             started_at = started_at.max(last_ack.confirmation_round_started_at);
         }
+        if cx.lease_voters().is_some() {
+            started_at = started_at.max(self.last_grants.renewed_until(name)?);
+        }
         Some(LeaseCountdown { started_at, expires_at: started_at.saturating_add(ttl) })
     }
-}
-
-/// Whether the leader may acknowledge heartbeats of a node. It never acknowledges a suspect node, because that would
-/// renew the lease whose expiry the leader is waiting for.
-fn may_acknowledge(cx: &Context, name: &NodeId, incarnation: &Incarnation) -> bool {
-    let Some(node) = cx.state.nodes.get(name) else { return false };
-    let boot = &incarnation.boot;
-    let is_member = matches!(node.membership, Membership::Online | Membership::Joining);
-    is_member && node.incarnation.boot == *boot && !node.fenced_boots.contains(boot)
 }
 
 /// A peer that is online counts as a voter, because it may get its vote and lose it again between two steps.

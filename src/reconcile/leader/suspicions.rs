@@ -272,11 +272,11 @@ impl ObservedNode<'_> {
         self.node.document.as_ref().is_none_or(|document| !document.node.fencing.is_empty())
     }
 
-    /// Whether a node that other voters still hear must give up its stateless addresses, because no leader renews them.
+    /// Whether a node that other voters still hear must give up its stateless addresses, because no leader reaches it.
     /// A node is spared if the suspicion would fence it for another service, which still works.
     fn blocks_stateless_address(&self) -> bool {
         let Self { cx, observations, name, node } = *self;
-        if !self.is_silent() || !observations.peer_leases.is_renewal_overdue(cx, name, node) {
+        if !self.is_silent() || !observations.peer_leases.is_takeover_overdue(cx, name, node) {
             return false;
         }
         let mut has_address = self.is_assigned_stateless_address();

@@ -1,7 +1,7 @@
 //! Moves the lead to a voter that reaches every node, if the leader does not.
 //!
 //! A node that has lost only its link to the leader is not suspect, because the others hear it. But it gets no entries
-//! of the log, so it can neither start nor recover a service, and its watchdog lease ends.
+//! of the log, so it can neither start nor recover a service. Up to feature level 5, its lease ends too.
 //! If no voter can take the lead, `suspicions` makes an exception for a node that blocks a stateless address.
 
 use crate::Effect;

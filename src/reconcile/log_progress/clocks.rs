@@ -2,7 +2,7 @@
 //!
 //! The cluster's agreed time is the latest time that the clocks of a majority of the voters have reached.
 
-use super::{LogProgressTracker, format_rough_duration, highest_value_reached_by_majority};
+use super::{LogProgressTracker, format_rough_duration, highest_reached_by_majority};
 use crate::context::Context;
 use hafen_model::NodeId;
 use hafen_model::planted::{Planted, planted};
@@ -50,7 +50,7 @@ impl LogProgressTracker {
             return Some(cx.wall_ms);
         }
         let clocks = self.wall_clocks(cx);
-        highest_value_reached_by_majority(cx.leadership.voters.iter().map(|voter| clocks.get(voter).copied()))
+        highest_reached_by_majority(cx.leadership.voters.iter().map(|voter| clocks.get(voter).copied()))
     }
 
     /// The time on which the clocks of a majority of the voters agree, if it is far from `agreed_ms`.

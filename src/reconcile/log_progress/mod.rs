@@ -24,6 +24,7 @@ use hafen_heartbeat::datagram::ReportedLogProgress;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, LogIndex, NodeId};
 use hafen_state::port::{Applied, Leadership, ProposeError};
+use hafen_state::voters::highest_reached_by_majority;
 use hafen_state::{Feature, Membership};
 use stalls::StallRecovery;
 use std::collections::BTreeMap;
@@ -381,7 +382,7 @@ impl LogProgressTracker {
             return catch_up_goals;
         }
         let applied_indexes = cx.leadership.voters.iter().map(|voter| self.applied_index(cx, voter));
-        let Some(majority_index) = highest_value_reached_by_majority(applied_indexes) else { return catch_up_goals };
+        let Some(majority_index) = highest_reached_by_majority(applied_indexes) else { return catch_up_goals };
         for name in cx.state.nodes.keys().filter(|name| self.is_heard_or_self(cx, name)) {
             // If a node's heartbeats carry no log progress, assume that it has applied no entries.
             let applied_index = self.applied_index(cx, name).unwrap_or(0);
@@ -480,14 +481,6 @@ impl LogProgressTracker {
             peer_progress.progress.is_some_and(|progress| progress.is_leader) && self.is_heard_or_self(cx, name)
         })
     }
-}
-
-/// Takes one value per voter, and returns the highest value that a majority of them has reached. `None` is lower than
-/// any value.
-fn highest_value_reached_by_majority(values: impl Iterator<Item = Option<u64>>) -> Option<u64> {
-    let mut values: Vec<Option<u64>> = values.collect();
-    values.sort_unstable_by(|a, b| b.cmp(a));
-    values.get(values.len() / 2).copied().flatten()
 }
 
 fn port_of(cx: &Context, node: &NodeId) -> u16 {

@@ -352,15 +352,3 @@ fn every_node_reports_the_skewed_clock() {
     cluster.advance_seconds(1);
     assert_eq!(cluster.nodes[0].clock_skew_messages(), [] as [String; 0]);
 }
-
-#[test]
-fn majority_value_is_reached_by_more_than_half() {
-    let majority_value = |values: &[Option<u64>]| highest_value_reached_by_majority(values.iter().copied());
-    assert_eq!(majority_value(&[Some(9), Some(5), Some(7)]), Some(7));
-    assert_eq!(majority_value(&[Some(9), Some(5), None]), Some(5));
-    assert_eq!(majority_value(&[Some(9), None, None]), None);
-    assert_eq!(majority_value(&[Some(9), Some(5)]), Some(5));
-    assert_eq!(majority_value(&[Some(9), Some(8), Some(7), Some(1)]), Some(7));
-    assert_eq!(majority_value(&[Some(3)]), Some(3));
-    assert_eq!(majority_value(&[]), None);
-}

@@ -18,6 +18,7 @@ use crate::guests::GuestScheduler;
 use crate::isolation::{self, QuorumChange, QuorumLossHandler};
 use crate::leader::LeaderDuties;
 use crate::leader::takeover::LeadTakeover;
+use crate::lease_grants::LeaseGranter;
 use crate::lifecycle::Lifecycle;
 use crate::local_stops::LocalStops;
 use crate::log_progress::LogProgressTracker;
@@ -36,6 +37,7 @@ use crate::replication::sync::SyncCommands;
 use crate::retired::Retirement;
 use crate::sync_checks::SyncChecks;
 use crate::{ContactSnapshot, Effect, NodeEvent, OpId, OutageTimes, ProposalId, ReconcilerConfig};
+use hafen_heartbeat::contacts::LeaseGrants;
 use hafen_model::AgentOutcome;
 use hafen_model::planted::{Planted, planted};
 use hafen_plan::{self as plan, Graph};
@@ -56,6 +58,7 @@ pub struct Node {
     log_progress: LogProgressTracker,
     leader: LeaderDuties,
     lead_takeover: LeadTakeover,
+    lease_granter: LeaseGranter,
 
     // These components run the services on this node.
     ops: InstanceOperations,
@@ -106,6 +109,7 @@ impl Node {
             log_progress: LogProgressTracker::default(),
             leader: LeaderDuties::default(),
             lead_takeover: LeadTakeover::default(),
+            lease_granter: LeaseGranter::default(),
             ops: InstanceOperations::default(),
             probes: ProbeTracker::default(),
             reprobes: Reprobes::default(),
@@ -138,6 +142,11 @@ impl Node {
         }
     }
 
+    /// Takes over the last [`Effect::GrantLeases`] of the previous daemon of this boot. Call it before the first step.
+    pub fn inherit_grants(&mut self, grants: LeaseGrants) {
+        self.lease_granter.inherit(grants);
+    }
+
     /// Takes over the [`Node::state_before_fencing`] of an earlier daemon of this boot. Call it before the first step.
     pub fn inherit_state_before_fencing(&mut self, state: Arc<State>) {
         self.fenced_boot.inherit_state_before_fencing(state);
@@ -165,6 +174,10 @@ impl Node {
             self.out.proposals.expire_delays();
         }
         self.cx.finish_detection_change(self.log_progress.snapshot());
+        // This runs in every step, because the heartbeats report the progress of every step.
+        if let Some(sent_at) = self.lease_granter.run(&self.cx, &mut self.out) {
+            self.lease.renew(sent_at, self.cx.now);
+        }
         if !self.lifecycle.has_exited() {
             self.decide();
         }
@@ -215,7 +228,7 @@ impl Node {
         self.leader.track_leases(&self.cx);
         self.update_quorum();
         let local_services = LocalServices { ops: &self.ops, isolation: &self.isolation, probes: &self.probes };
-        self.lease.reconcile_watchdog(&self.cx, &local_services, &mut self.out);
+        self.lease.reconcile_watchdog(&self.cx, &local_services, &self.log_progress, &mut self.out);
         self.address_lifetimes.run(&self.cx, self.lease.renewed_at(), &mut self.out);
         self.run_tie_breaker();
         self.outdate_late_replicas();
@@ -342,6 +355,7 @@ impl Node {
     fn run_services(&mut self) {
         self.observations.set_failing_syncs(self.sync_commands.failing_resources(&self.cx));
         self.observations.run(&self.cx, &mut self.out);
+        self.observations.compare_single_failures(&self.cx, &mut self.ops);
         self.file_sets.update(&self.cx);
         // Services move here once they are probed, and could not be recovered if this node were lost.
         if !self.lease.is_watchdog_report_expected(&self.cx) {
@@ -399,7 +413,10 @@ impl Node {
             NodeEvent::ProcessDied { instance } => self.ops.monitor_now(&instance, now),
             NodeEvent::Contacts(contacts) => self.on_contacts(contacts),
             NodeEvent::LogProgress(snapshot) => self.log_progress.update_snapshot(snapshot, now),
+            NodeEvent::Voters(voters) => self.cx.applied_voters = Some(voters),
+            NodeEvent::Leases(leases) => self.cx.leases = leases,
             NodeEvent::LeaseRenewed { sent_at } => self.lease.renew(sent_at, now),
+            NodeEvent::LeadershipConfirmed { .. } if self.cx.lease_voters().is_some() => {}
             NodeEvent::LeadershipConfirmed { term, started_at, heartbeats } => {
                 let leadership = &self.cx.leadership;
                 // A new leader may not have applied an expiry that its predecessor has committed.

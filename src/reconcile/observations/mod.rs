@@ -1,16 +1,19 @@
 //! Reports lost links and failing health checks to the log. A link is reported with delays, so that neither a short gap
 //! nor a flapping link causes a series of moves.
 
+mod single_failures;
 pub(crate) mod symptoms;
 mod turns;
 
 use crate::context::Context;
+use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::ResourceId;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::text::excerpt;
 use hafen_state::{ClientLink, Command, Feature, LinkFault, LinkFaultKind, NodeObservations, Symptom};
+use single_failures::SingleFailures;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use turns::TurnTimers;
@@ -30,6 +33,7 @@ pub type LostLinks = BTreeMap<ClientLink, BTreeSet<ResourceId>>;
 pub(crate) struct ObservationReporter {
     unstable_links: BTreeMap<ClientLink, UnstableLink>,
     failing_checks: BTreeSet<ResourceId>,
+    single_failures: SingleFailures,
     symptoms: BTreeSet<Symptom>,
     full_disks: BTreeSet<ResourceId>,
     failing_syncs: BTreeSet<ResourceId>,
@@ -82,6 +86,10 @@ impl ObservationReporter {
 
     pub fn set_failing_checks(&mut self, resources: BTreeSet<ResourceId>) {
         self.failing_checks = resources;
+    }
+
+    pub fn compare_single_failures(&mut self, cx: &Context, ops: &mut InstanceOperations) {
+        self.single_failures.schedule_monitors(cx, &self.failing_checks, ops);
     }
 
     pub fn set_full_disks(&mut self, resources: BTreeSet<ResourceId>) {

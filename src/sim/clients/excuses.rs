@@ -6,10 +6,13 @@ use crate::world::Sim;
 use crate::world::agents::{
     MISTYPED_PARAMETER, ServiceId, SimulatedBehavior, is_claim_for_service, resource_service_id,
 };
-use hafen_model::{NodeId, OpName, ResourceId, Spec, Strength, TargetRole};
+use hafen_model::{LeaseTiming, NodeId, OpName, ResourceId, Spec, Strength, TargetRole};
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{Claim, ClaimKey, Feature, Membership, Override, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
+
+/// A lag begins with the next entry, which is at most 30 s away, and may then last for a minute.
+pub const MAX_UNNOTICED_LAG_MS: u64 = 90_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Excuse {
@@ -25,6 +28,8 @@ pub enum Excuse {
     Manifest,
     /// The manifest's `joinGrace`.
     NodeMayStillBoot,
+    /// A node that sends heartbeats has the time of promise 11 to follow the log.
+    NodeMayStillCatchUp,
     // What promise 25 assumes.
     NoHealthyNode,
     FaultWithoutLimit,
@@ -93,12 +98,16 @@ impl Sim {
             if self.is_within_join_grace(spec, host) && may_run {
                 return Some(Excuse::NodeMayStillBoot);
             }
+            let mut assignments = state.assignment.iter().filter(|(instance, _)| instance.resource == *name);
+            if self.may_still_catch_up(host) && (may_run || assignments.any(|(_, it)| it.to.node == machine.name)) {
+                return Some(Excuse::NodeMayStillCatchUp);
+            }
         }
         // Such an operator pushes with `allow-outage`.
         if self.operator.forces && self.is_unprobed_by_lost_host(spec, name) {
             return Some(Excuse::Operator);
         }
-        if self.waits_for_lost_host_until_upgrade(spec, name) {
+        if self.waits_for_lost_host_until_upgrade(spec, name) || self.keeps_leader_until_upgrade() {
             return Some(Excuse::UnfinishedUpgrade);
         }
         let is_successor = self.watched(spec, name).is_some_and(|watched| watched.is_successor);
@@ -115,6 +124,13 @@ impl Sim {
         };
         !state.has(Feature::EarlierProbes)
             && (0..self.hosts.len()).any(|host| self.is_lost_for_long(spec, host) && may_run(&self.hosts[host].name))
+    }
+
+    /// While an election can end a short watchdog lease, a leader that has lost its link to one node keeps the lead.
+    fn keeps_leader_until_upgrade(&self) -> bool {
+        let Some(leader) = self.log.leader else { return false };
+        self.newest_state().shortest_watchdog_lease().is_some_and(|lease| lease < LeaseTiming::DEFAULT.self_stop_after)
+            && (0..self.hosts.len()).any(|host| self.has_majority(host) && self.cut_links.contains_key(&(host, leader)))
     }
 
     /// What promises 8 and 23 make the cluster look for on a host that is away: the services of a maintenance, and those
@@ -195,6 +211,17 @@ impl Sim {
         let healthy_hosts = (0..self.hosts.len()).filter(|other| self.is_host_healthy(*other));
         let mut daemons = healthy_hosts.filter_map(|other| self.hosts[other].daemon.as_ref());
         daemons.all(|it| it.started_at_ms >= watched.healthy_at_ms && self.now_ms < it.started_at_ms + grace_ms)
+    }
+
+    /// Whether a host is heard, and has not followed the log for less than the longest time that is allowed.
+    fn may_still_catch_up(&self, host: usize) -> bool {
+        let Some(watched) = self.clients.hosts.get(&host) else { return false };
+        let is_lag_known = self.newest_state().has(Feature::ProgressInHeartbeats);
+        !self.is_host_healthy(host)
+            && self.is_daemon_responsive(host)
+            && self.is_heard_by_majority(host)
+            && self.newest_state().is_online(&self.hosts[host].name)
+            && (self.now_ms < watched.healthy_at_ms + MAX_UNNOTICED_LAG_MS || !is_lag_known)
     }
 
     fn can_be_fenced(&self, spec: &Spec, host: usize) -> bool {

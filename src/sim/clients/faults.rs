@@ -6,12 +6,15 @@ use crate::schedule::PlannedFault;
 use crate::world::Sim;
 use crate::world::agents::{SimulatedBehavior, resource_service_id};
 use hafen_model::{FailureDetection, ResourceId, Spec};
+use hafen_state::Feature;
 
 /// With the default timeouts, a pause or a gap of this length must disturb nothing.
 pub const HICCUP_MS: u64 = 2_500;
 /// The manual states recovery times for disks and links up to this slow.
 const MAX_WRITE_MS: u64 = 1_000;
 const MAX_EXTRA_DELAY_MS: u64 = 150;
+/// Up to feature level 5, a lease that an election has interrupted ends within this time.
+const LEASE_MS: u64 = 10_000;
 /// How long after its end a fault may still be the cause of a stop.
 const AFTERMATH_MS: u64 = 60_000;
 
@@ -146,10 +149,25 @@ impl Sim {
         troubled_at_ms.is_some_and(|at_ms| at_ms + AFTERMATH_MS >= self.now_ms)
     }
 
+    /// The lifetime of an address is shorter than a hiccup.
+    fn may_lose_stateless_addresses(&self, host: usize) -> bool {
+        let state = self.newest_state();
+        let is_recent =
+            |at_ms: u64| u128::from(self.now_ms.saturating_sub(at_ms)) <= state.configured_lease_ttl().as_millis();
+        if self.clients.hosts.get(&host).and_then(|host| host.unheard_at_ms).is_some_and(is_recent) {
+            return true;
+        }
+        let has_had_election = self.log.leader.is_none() || self.now_ms < self.log.next_election_at_ms + LEASE_MS;
+        has_had_election && !state.has(Feature::LeasesFromVoters)
+    }
+
     /// Whether a service that answers on this host has a reason to stop.
     pub(super) fn may_be_interrupted(&self, spec: &Spec, name: &ResourceId, host: usize) -> bool {
         // Short timeouts are there to let anything have consequences, even an election.
         if spec.cluster.detection != FailureDetection::DEFAULT {
+            return true;
+        }
+        if spec.stateless.contains(name) && self.may_lose_stateless_addresses(host) {
             return true;
         }
         let related = tied_resources(spec, name, Ties::All);

@@ -7,6 +7,7 @@
 mod excuses;
 mod faults;
 
+pub use excuses::MAX_UNNOTICED_LAG_MS;
 pub use faults::HICCUP_MS;
 
 use crate::known_violations::Finding;
@@ -63,6 +64,8 @@ struct WatchedHost {
     possible_services: BTreeSet<ServiceId>,
     /// When it had last been away for longer than a hiccup.
     troubled_at_ms: Option<u64>,
+    /// When a majority of the voters last missed its heartbeats.
+    unheard_at_ms: Option<u64>,
     /// Its addresses without a lifetime, when it was last up.
     permanent_addresses: Vec<ServiceId>,
 }
@@ -111,6 +114,9 @@ impl Sim {
                 watched.troubled_at_ms = Some(self.now_ms);
             }
         }
+        if !self.is_heard_by_majority(host) {
+            watched.unheard_at_ms = Some(self.now_ms);
+        }
         if self.hosts[host].is_up {
             watched.permanent_addresses.clear();
             for (id, service) in &self.hosts[host].services {
@@ -123,7 +129,10 @@ impl Sim {
     }
 
     fn is_host_healthy(&self, host: usize) -> bool {
-        self.has_majority(host) && self.hosts[host].disk_stalled_until_ms <= self.now_ms
+        let has_disk = |host: usize| self.hosts[host].disk_stalled_until_ms <= self.now_ms;
+        let can_commit = |voter| has_disk(voter) && self.can_exchange_raft_messages(host, voter);
+        // A node of a pair should continue alone.
+        self.has_majority(host) && has_disk(host) && (self.pair.is_some() || self.is_quorum_for(host, can_commit))
     }
 
     fn watch_service(&mut self, spec: &Spec, name: &ResourceId, mut service: WatchedService) -> WatchedService {

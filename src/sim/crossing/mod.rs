@@ -10,6 +10,7 @@ mod tests;
 
 use crate::availability::DEVICE_LATENCY_MS;
 use crate::check::Violation;
+use crate::clients::MAX_UNNOTICED_LAG_MS;
 use crate::faults::{FOREVER_MS, Fault};
 use crate::guests::GuestFault;
 use crate::rng::Rng;
@@ -25,7 +26,7 @@ use steps::{Shape, Step};
 const REST_MS: u64 = 5_000;
 /// A cluster that keeps trying something gets the next step after this time.
 const MAX_STEP_MS: u64 = 90_000;
-/// By then the cluster has noticed any lasting fault, and has done about it what it can.
+/// By then the cluster has noticed any lasting fault but a hung disk, and has done about it what it can.
 const DETECTION_MS: u64 = 80_000;
 const STARTUP_MS: u64 = 20_000;
 const POLL_MS: u64 = 400;
@@ -164,7 +165,8 @@ impl Sim {
                 fault => {
                     self.inject_fault(fault.clone());
                     if fault.duration_ms() == FOREVER_MS {
-                        self.run_until(self.now_ms + DETECTION_MS)?;
+                        let lag_ms = if matches!(fault, Fault::DiskStalls { .. }) { MAX_UNNOTICED_LAG_MS } else { 0 };
+                        self.run_until(self.now_ms + lag_ms + DETECTION_MS)?;
                     }
                     // An agent that is broken only shows with the crash that follows.
                     if !matches!(fault, Fault::BrokenAgent { .. }) {

@@ -48,7 +48,7 @@ fn routine_work_beside_a_dead_node_takes_nothing_down() {
     let mut runner = CaseRunner::default();
     for case in cases {
         let stats = runner.run(&case.parse().unwrap()).unwrap_or_else(|violation| panic!("{case}: {violation}"));
-        assert!(stats.known_violations.iter().all(|known| *known == KnownViolation::LeaseNeedsLeader), "{case}");
+        assert!(stats.known_violations.is_empty(), "{case}");
     }
 }
 

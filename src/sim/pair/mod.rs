@@ -187,7 +187,11 @@ impl Sim {
     }
 
     fn next_voter_mask(&self, leader: usize, mask: u64) -> Option<u64> {
-        let state = &self.states[self.hosts[leader].daemon.as_ref()?.state_index];
+        let daemon = self.hosts[leader].daemon.as_ref()?;
+        let state = &self.states[daemon.state_index];
+        if !self.applied_voters(self.log.entries.len()).is_change_complete(&daemon.heartbeat_table.applied_indexes()) {
+            return None;
+        }
         let next_voters: BTreeSet<NodeId> = hafen_plan::next_voters(state, &self.names_in(mask))?;
         Some(
             self.host_mask(|host| next_voters.contains(&self.hosts[host].name) && self.hosts[host].exclusion.is_none()),

@@ -105,7 +105,7 @@ fn add_services(spec: &mut Spec, kind: ServiceKind, traits: &Traits, rng: &mut R
         }
         ServiceKind::Guest | ServiceKind::Volume => {
             let is_replicated = !rng.one_in(3);
-            guests::add_guest(spec, is_replicated, !traits.has_watchdogs() && !rng.one_in(3));
+            guests::add_guest(spec, is_replicated, traits.fencing != Fencing::Watchdogs && !rng.one_in(3));
             if kind == ServiceKind::Volume {
                 *spec = guests::with_volume(spec.clone());
             }

@@ -11,8 +11,9 @@ use super::{Sim, SimEvent, TraceLevel};
 use hafen_model::LogIndex;
 use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
-use hafen_reconcile::ProposalId;
+use hafen_reconcile::{NodeEvent, ProposalId};
 use hafen_state::port::{Applied, Leadership, ProposeError};
+use hafen_state::voters::AppliedVoters;
 use hafen_state::{Command, Entry, Event, EventKind, State};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -141,12 +142,43 @@ impl Sim {
         self.is_log_participant(host) && self.is_quorum_for(host, |voter| self.can_exchange_raft_messages(host, voter))
     }
 
+    /// Whether a host exchanges heartbeats with a majority of the voters. A new boot counts once it has joined.
+    pub fn is_heard_by_majority(&self, host: usize) -> bool {
+        self.is_quorum_for(host, |voter| {
+            self.is_daemon_responsive(voter)
+                && self.has_boot_joined(voter)
+                && self.heartbeats_reach(host, voter)
+                && self.heartbeats_reach(voter, host)
+        })
+    }
+
     /// The sets of voters according to a log of this length.
     pub fn voter_masks(&self, log_len: usize) -> Cow<'_, [u64]> {
         match self.log.voter_changes.iter().rfind(|change| change.log_len <= log_len) {
             Some(change) => Cow::Borrowed(&change.masks),
             None => Cow::Owned(vec![self.host_mask(|host| self.hosts[host].is_voter)]),
         }
+    }
+
+    /// The voters of the state with this index.
+    pub fn applied_voters(&self, state_index: usize) -> AppliedVoters {
+        let sets =
+            self.voter_masks(state_index).iter().map(|mask| self.names_in(*mask).into_iter().collect()).collect();
+        let last_change = self.log.voter_changes.iter().rfind(|change| change.log_len <= state_index);
+        AppliedVoters { sets, changed_at: LogIndex(last_change.map_or(0, |change| change.log_len as u64)) }
+    }
+
+    /// The event that tells a daemon the voters of its state. None if it knows them.
+    pub fn voters_event(&mut self, host: usize) -> Option<NodeEvent> {
+        let daemon = self.hosts[host].daemon.as_ref()?;
+        let masks = self.voter_masks(daemon.state_index);
+        if *masks == *daemon.voter_masks {
+            return None;
+        }
+        let masks = masks.into_owned();
+        let voters = self.applied_voters(daemon.state_index);
+        self.hosts[host].daemon.as_mut()?.voter_masks = masks;
+        Some(NodeEvent::Voters(voters))
     }
 
     /// The sets of voters according to the newest membership that a host has, committed or not.
@@ -160,13 +192,13 @@ impl Sim {
     }
 
     /// Whether the selected hosts are a majority of each set of voters that `host` knows.
-    fn is_quorum_for(&self, host: usize, is_selected: impl Fn(usize) -> bool) -> bool {
+    pub fn is_quorum_for(&self, host: usize, is_selected: impl Fn(usize) -> bool) -> bool {
         let selected_mask = self.host_mask(is_selected);
         self.voter_masks_of(host).iter().all(|mask| (mask & selected_mask).count_ones() > mask.count_ones() / 2)
     }
 
     /// Whether `other` takes part in the log, and requests pass between it and `host` in both directions.
-    pub(super) fn can_exchange_raft_messages(&self, host: usize, other: usize) -> bool {
+    pub fn can_exchange_raft_messages(&self, host: usize, other: usize) -> bool {
         self.is_log_participant(other) && self.can_reach(host, other) && self.can_reach(other, host)
     }
 
@@ -178,9 +210,12 @@ impl Sim {
     /// An open connection may deliver a request whose answer is lost. A new boot has none, and cannot open one without
     /// answers.
     fn can_send_request(&self, host: usize, other: usize) -> bool {
+        self.can_reach(host, other) && (self.has_boot_joined(host) || self.can_reach(other, host))
+    }
+
+    fn has_boot_joined(&self, host: usize) -> bool {
         let node = self.newest_state().nodes.get(&self.hosts[host].name);
-        let has_joined = node.is_some_and(|node| node.incarnation.boot == self.boot_id(host));
-        self.can_reach(host, other) && (has_joined || self.can_reach(other, host))
+        node.is_some_and(|node| node.incarnation.boot == self.boot_id(host))
     }
 
     /// Sends a daemon's proposal to the leader. The proposal and its answer may be delayed or get lost.

@@ -10,7 +10,7 @@ use crate::check::{Invariant, RateCounter};
 use crate::files::SimDisk;
 use crate::guests::Hypervisor;
 use crate::rng::Rng;
-use hafen_heartbeat::contacts::HeartbeatTable;
+use hafen_heartbeat::contacts::{HeartbeatTable, LeaseGrants};
 use hafen_heartbeat::datagram::Heartbeat;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::*;
@@ -58,6 +58,7 @@ pub struct SimHost {
     /// What the previous daemon of this boot has left for the next one.
     pub outage_times: OutageTimes,
     state_before_fencing: Option<Arc<State>>,
+    lease_grants: Option<LeaseGrants>,
     /// How much longer than usual each call of this host's fencing devices takes, in ms.
     pub device_latency_ms: u64,
     /// How much longer than usual this host runs after a device has accepted "off", in ms.
@@ -140,6 +141,8 @@ pub struct SimDaemon {
     pub last_lease_start: Option<Duration>,
     /// The index in `Sim::states` of the newest state that this daemon has received.
     pub state_index: usize,
+    /// The voters that it was last told between two states. Except in pairs, they change without an entry.
+    pub voter_masks: Vec<u64>,
     /// The simulated time for which the daemon's next wake-up is scheduled.
     wake_at_ms: Option<u64>,
     pub started_at_ms: u64,
@@ -169,6 +172,7 @@ impl SimHost {
             daemon_start_count: 0,
             outage_times: OutageTimes::default(),
             state_before_fencing: None,
+            lease_grants: None,
             device_latency_ms: 0,
             power_off_ms: 0,
             refuses_off_until_ms: 0,
@@ -268,6 +272,7 @@ impl Sim {
         machine.daemon_start_count = 0;
         machine.outage_times = OutageTimes::default();
         machine.state_before_fencing = None;
+        machine.lease_grants = None;
         let boot_id = BootId::new(format!("{}-b{}", machine.name, machine.boot_count))
             .with_machine_number(machine.machine_number);
         machine.previous_boot_id = std::mem::replace(&mut machine.boot_id, boot_id);
@@ -369,6 +374,11 @@ impl Sim {
         if !self.hosts[host].is_up || self.hosts[host].boot_count != boot_count || self.hosts[host].daemon.is_some() {
             return;
         }
+        // A daemon first counts its start on the disk.
+        let stall_ms = self.hosts[host].disk_stalled_until_ms.saturating_sub(self.now_ms);
+        if stall_ms > 0 {
+            return self.enqueue(stall_ms, SimEvent::DaemonStart { host, boot_count });
+        }
         // First kill the agent actions that the previous daemon left running.
         if !planted(Planted::RestartLeavesOperationsRunning) {
             for (_, action) in std::mem::take(&mut self.hosts[host].running_actions) {
@@ -404,6 +414,9 @@ impl Sim {
         };
         let mut node = Node::new(config, machine.monotonic_clock(now_ms));
         node.inherit_outage(machine.outage_times);
+        if let Some(grants) = machine.lease_grants.take() {
+            node.inherit_grants(grants);
+        }
         if let Some(state) = &machine.state_before_fencing {
             node.inherit_state_before_fencing(Arc::clone(state));
         }
@@ -415,6 +428,7 @@ impl Sim {
             heartbeat_table,
             last_lease_start: None,
             state_index,
+            voter_masks: Vec::new(),
             wake_at_ms: None,
             started_at_ms: now_ms,
             watched_instances: BTreeSet::new(),
@@ -426,9 +440,10 @@ impl Sim {
         let state = Arc::clone(&self.states[state_index]);
         let graph = self.graph(state_index);
         let file_set_ids = self.hosts[host].disk.memory.records.keys().cloned().collect();
+        let voters = NodeEvent::Voters(self.applied_voters(state_index));
         self.step_daemon(
             host,
-            [NodeEvent::FileSetsFound(file_set_ids), NodeEvent::CommittedWithGraph { state, graph }],
+            [NodeEvent::FileSetsFound(file_set_ids), NodeEvent::CommittedWithGraph { state, graph }, voters],
         );
         if self.hosts[host].is_cable_pulled {
             self.set_cable_pulled(host, true);
@@ -463,7 +478,8 @@ impl Sim {
         self.hosts[host].applied_index = newest_index;
         let state = Arc::clone(&self.states[newest_index]);
         let graph = self.graph(newest_index);
-        self.step_daemon(host, [NodeEvent::CommittedWithGraph { state, graph }]);
+        let voters = NodeEvent::Voters(self.applied_voters(newest_index));
+        self.step_daemon(host, [NodeEvent::CommittedWithGraph { state, graph }, voters]);
     }
 
     pub fn wake_daemon(&mut self, host: usize, daemon_id: u64) {
@@ -551,6 +567,12 @@ impl Sim {
             Effect::AcknowledgeHeartbeats { acks } => {
                 if let Some(daemon) = self.daemon(host, daemon_id) {
                     daemon.heartbeat_table.acknowledge(acks);
+                }
+            }
+            Effect::GrantLeases(grants) => {
+                self.hosts[host].lease_grants = Some(grants.clone());
+                if let Some(daemon) = self.daemon(host, daemon_id) {
+                    daemon.heartbeat_table.set_grants(grants);
                 }
             }
             Effect::ArmWatchdog { timeout, .. } => self.arm_watchdog(host, daemon_id, timeout),

@@ -82,19 +82,10 @@ impl Sim {
             // about the other nodes.
             self.read_heartbeat_inbox(from);
             let monotonic_now = self.hosts[from].monotonic_clock(self.now_ms);
-            let name = self.hosts[from].name.clone();
             let wall_ms = self.wall_clock_ms(from);
             let Some(daemon) = &mut self.hosts[from].daemon else { continue };
             daemon.heartbeat_table.set_log_progress(daemon.node.own_log_progress());
-            let heartbeat = Heartbeat {
-                from: name,
-                incarnation: daemon.incarnation.clone(),
-                seq: daemon.heartbeat_table.next_seq(monotonic_now),
-                link: 0,
-                log_progress: daemon.heartbeat_table.log_progress_at(monotonic_now, wall_ms),
-                heard: daemon.heartbeat_table.last_heard_entries(),
-            };
-            let heartbeat = Arc::new(heartbeat);
+            let heartbeat = Arc::new(daemon.heartbeat_table.next_heartbeat(monotonic_now, wall_ms));
             for to in 0..self.hosts.len() {
                 if from != to
                     && self.heartbeats_reach(from, to)
@@ -144,8 +135,10 @@ impl Sim {
             ];
             if self.has_watchdogs || self.newest_state().has_stateless_services() {
                 events.extend(lease_renewal);
+                events.extend(self.lease_snapshot_event(host));
                 events.extend(self.leadership_confirmation(host));
             }
+            events.extend(self.voters_event(host));
             events.extend(self.symptoms_on(host).map(NodeEvent::Symptoms));
             self.step_daemon(host, events);
         }
@@ -153,6 +146,10 @@ impl Sim {
         self.check_pair();
         self.check_availability();
         self.check_blocked_node_becomes_suspect();
+    }
+
+    fn lease_snapshot_event(&self, host: usize) -> Option<NodeEvent> {
+        Some(NodeEvent::Leases(self.hosts[host].daemon.as_ref()?.heartbeat_table.lease_snapshot()))
     }
 
     /// The event that tells a daemon that its watchdog lease was renewed. `None` if the lease is unchanged.

@@ -1,6 +1,6 @@
 //! The claims of `stateless` services, which end when the lease of their node expires.
 //!
-//! The leader renews this lease together with that of a watchdog. Its expiry does not end the node's boot: the node
+//! This is the same lease as that of a watchdog, with another duration. Its expiry does not end the node's boot: the node
 //! stays suspect, and keeps its other claims. When it returns, it gets the expired claims back in the phase `Stopping`,
 //! so that it stops each service as it was started.
 //!
@@ -58,7 +58,7 @@ impl State {
             || self.spec().is_some_and(|spec| !spec.stateless.is_empty())
     }
 
-    /// Whether the leader must renew the leases of the nodes.
+    /// Whether anything depends on the leases of the nodes.
     pub fn needs_leases(&self) -> bool {
         self.has_stateless_services() || self.nodes.keys().any(|node| self.watchdog_device_of(node).is_some())
     }

@@ -1,4 +1,4 @@
-//! Watchdog fencing. A node holds a lease, which the leader renews by acknowledging its heartbeats. Once the lease has
+//! Watchdog fencing. A node holds a lease, which the voters renew by granting its heartbeats. Once the lease has
 //! expired, the node has stopped its services or was reset by its watchdog, so its boot counts as over.
 //!
 //! Each node reports its armed watchdog, and the leader states how long it has waited for a suspect node. From both,
@@ -13,14 +13,14 @@
 //! - an expired lease is no evidence during a maintenance, nor afterwards until the node has reported its watchdog
 //!   again.
 //!
-//! This module does not wait. The leader stops acknowledging the node's heartbeats and then measures the time
-//! (`reconcile::lease`).
+//! This module does not wait. The voters stop granting the node's heartbeats, and the leader measures the time
+//! (`reconcile::leader::peer_leases`).
 
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
 use crate::event::format_elapsed;
 use crate::{
-    EventKind, Feature, Membership, OverrideKind, OverrideScope, Phase, Refusal, State, StoredNodeManifest,
+    Claim, EventKind, Feature, Membership, OverrideKind, OverrideScope, Phase, Refusal, State, StoredNodeManifest,
     WatchdogReport,
 };
 use hafen_model::planted::{Planted, planted};
@@ -70,7 +70,7 @@ impl State {
         if self.is_watchdog_evidence_paused(name) {
             return Err(WatchdogEvidenceError::InMaintenance { node: name.clone() });
         }
-        if let Some((key, _)) = self.claims_on(name).find(|(_, claim)| claim.phase == Phase::MigratingFrom) {
+        if let Some((key, _)) = self.claims_on(name).find(|(_, claim)| self.may_have_arrived_unnoticed(claim)) {
             return Err(WatchdogEvidenceError::MigrationDestination {
                 node: name.clone(),
                 instance: key.instance.clone(),
@@ -90,20 +90,40 @@ impl State {
         Ok(report.timing.lease_ttl.max(self.lease_timing().lease_ttl))
     }
 
+    /// A node that is cut off may not know of such a claim, and would then neither stop the instance nor reset itself.
+    fn may_have_arrived_unnoticed(&self, claim: &Claim) -> bool {
+        claim.phase == Phase::MigratingFrom
+            || (claim.migration_never_arrived() && self.has(Feature::MigrationBesideWatchdog))
+    }
+
+    /// Whether no instance may move live to or from this node. A lease proves nothing about an instance that is
+    /// arriving, so the node needs another way to be fenced.
+    pub fn watchdog_forbids_migration(&self, name: &NodeId) -> bool {
+        let has_other_fencing =
+            self.has(Feature::MigrationBesideWatchdog) && self.node_document(name).is_some_and(has_power_device);
+        self.uses_watchdog_fencing(name) && !has_other_fencing
+    }
+
     /// The timing of watchdog leases that the target's manifests set.
     pub fn lease_timing(&self) -> LeaseTiming {
         self.spec().map_or(LeaseTiming::DEFAULT, |spec| spec.cluster.watchdog)
     }
 
-    /// After how long without a leader the first node stops its services or loses an address.
+    /// After how long without a leader the first node stops its services or loses an address. None if none does.
     pub fn shortest_lease(&self) -> Option<Duration> {
+        if self.has(Feature::LeasesFromVoters) {
+            return None;
+        }
         let address_lifetime = address_deadline(Duration::ZERO, self.configured_lease_ttl());
         let address_lifetime = self.has_stateless_services().then_some(address_lifetime);
         self.shortest_watchdog_lease().into_iter().chain(address_lifetime).min()
     }
 
-    /// After how long without a leader the first node with a watchdog stops its services.
+    /// After how long without a leader the first node with a watchdog stops its services. None if none does.
     pub fn shortest_watchdog_lease(&self) -> Option<Duration> {
+        if self.has(Feature::LeasesFromVoters) {
+            return None;
+        }
         let reports = self.nodes.values().filter_map(|node| node.watchdog.as_ref());
         reports.map(|report| report.timing.self_stop_after).min()
     }

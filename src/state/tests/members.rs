@@ -425,3 +425,19 @@ fn recover_ends_only_the_claims_of_the_nodes_stated_to_be_off() {
     fixture.apply_ok(StateFixture::join_command("n2", 2, 1));
     assert_eq!(fixture.membership("n2"), Membership::Online);
 }
+
+#[test]
+fn a_jump_of_all_clocks_does_not_end_a_maintenance() {
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    let expires_ms = Some(fixture.state.now_ms + 30_000);
+    let (scope, kind) = (OverrideScope::Cluster, OverrideKind::Maintenance);
+    fixture.apply_ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms });
+    fixture.apply_ok(Command::LeaderStart { node: "n2".into(), incarnation: incarnation("n2", 1, 1), term: 2 });
+    let wall_ms = fixture.state.now_ms + 24 * 3_600_000;
+    fixture.apply_ok(Command::Tick { leader: fixture.leader(), elapsed_ms: 0, wall_ms });
+    fixture.tick(29_999);
+    assert_eq!(fixture.state.overrides.len(), 1);
+    fixture.tick(1);
+    assert!(fixture.state.overrides.is_empty());
+}

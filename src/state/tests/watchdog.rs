@@ -276,3 +276,41 @@ fn below_feature_level_3_an_expired_lease_is_evidence_in_maintenance() {
     fixture.suspect("n3");
     fixture.apply_ok(fixture.watchdog_elapsed_command(12_000));
 }
+
+#[test]
+fn a_watchdog_as_a_later_level_allows_a_migration_and_proves_nothing_about_its_destination() {
+    let mut fixture = StateFixture::new();
+    fixture.manifests.resource_mut("db").migratable = true;
+    let power_switch = fixture.manifests.spec.nodes["n3"].fencing.clone();
+    fixture.manifests.spec.use_watchdog("n3");
+    fixture.push("2");
+    fixture.state.feature_level = FEATURE_LEVEL;
+    assert!(fixture.state.watchdog_forbids_migration(&"n3".into()));
+    fixture.manifests.spec.nodes.get_mut("n3").unwrap().fencing.splice(0..0, power_switch);
+    fixture.push("3");
+    fixture.probe_all();
+    fixture.run("db@n1");
+    fixture.apply_ok(StateFixture::watchdog_command(Some(watchdog_report())));
+    fixture.add_assignment("db@n3", Role::Started);
+    let migrate = Command::Migrate {
+        key: claim_key("db@n1"),
+        epoch: fixture.claim_at("db@n1").epoch,
+        incarnation: incarnation("n1", 1, 1),
+        to: "n3".into(),
+        assignment: fixture.state.index,
+    };
+    fixture.state.feature_level = 5;
+    let reason = expect!["live migration is not possible because n3 has only watchdog fencing"];
+    assert_not_allowed(fixture.try_apply(migrate.clone()), reason);
+    fixture.state.feature_level = FEATURE_LEVEL;
+    fixture.apply_ok(migrate);
+
+    fixture.suspect("n3");
+    let no_evidence =
+        Err(WatchdogEvidenceError::MigrationDestination { node: "n3".into(), instance: InstanceId::plain("db") });
+    assert_eq!(fixture.state.watchdog_lease_expiry_wait(&"n3".into()), no_evidence);
+    fixture.report("db@n1", ActionKind::MigrateTo, 1).unwrap();
+    fixture.apply_ok(fixture.report_command("db@n1", ActionKind::Probe, 0, Some(MonitorResult::Running)));
+    assert_eq!(fixture.claim_at("db@n3").phase, Phase::Stopping);
+    assert_eq!(fixture.state.watchdog_lease_expiry_wait(&"n3".into()), no_evidence, "n3 may not know of its claim");
+}

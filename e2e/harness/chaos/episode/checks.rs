@@ -323,6 +323,5 @@ impl Episode<'_> {
         for node in (0..self.model.setup.shape.node_count()).filter(|node| !self.model.may_lose_power(*node)) {
             self.boots.extend(self.node(node).pid().map(|pid| (node, pid)));
         }
-        self.term = self.status(self.login_node())["term"].as_u64();
     }
 }

@@ -44,8 +44,6 @@ pub struct Episode<'c> {
     judged_until: Instant,
     /// The services that answered then, each with its server.
     served: BTreeMap<Service, Option<String>>,
-    /// The term of the leader then.
-    term: Option<u64>,
     /// The services with a violation that lasts. They are not judged again before the next repair.
     reported: BTreeSet<Service>,
     has_wrong_status: bool,
@@ -71,7 +69,6 @@ impl<'c> Episode<'c> {
             boots: BTreeMap::new(),
             judged_until: Instant::now(),
             served: BTreeMap::new(),
-            term: None,
             reported: BTreeSet::new(),
             has_wrong_status: false,
             needs_repair: false,
@@ -147,12 +144,11 @@ impl<'c> Episode<'c> {
         for evidence in duplicates.into_iter().chain(self.records.forbidden_starts()) {
             findings.push(Finding::RunsTwice { evidence });
         }
-        let previous_term = self.term;
         self.begin_next_period();
-        self.add_violations(event, findings, self.term != previous_term)
+        self.add_violations(event, findings)
     }
 
-    fn add_violations(&mut self, event: Event, findings: Vec<Finding>, had_election: bool) -> &[Violation] {
+    fn add_violations(&mut self, event: Event, findings: Vec<Finding>) -> &[Violation] {
         let needs_repair = findings.iter().any(|finding| match finding {
             Finding::SwitchedOff { .. } | Finding::StaysDown(_) | Finding::NeverRests => true,
             Finding::NotCarriedOut(_) | Finding::Refused { .. } | Finding::Failed { .. } => self.model.fault.is_none(),
@@ -166,7 +162,7 @@ impl<'c> Episode<'c> {
         let first_new = self.violations.len();
         for finding in findings {
             self.is_beyond_repair |= finding.check().is_about_safety();
-            let known = known::recognize(&finding, event, &self.model, had_election);
+            let known = known::recognize(&finding, &self.model);
             let violation = Violation { event_number: self.events.len(), event, finding, known };
             self.lab.note(&violation.to_string());
             self.violations.push(violation);
@@ -198,7 +194,7 @@ impl<'c> Episode<'c> {
         if self.restore() {
             findings.extend(self.check_rows());
         }
-        self.add_violations(self.events.last().copied().unwrap_or(Event::Repair), findings, false);
+        self.add_violations(self.events.last().copied().unwrap_or(Event::Repair), findings);
         let row_count = self.clients.writer.as_ref().map_or(0, Writer::count);
         Report::new(self.lab, Case { setup: self.model.setup, events: self.events }, self.violations, row_count)
     }

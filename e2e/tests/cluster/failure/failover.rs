@@ -182,20 +182,30 @@ fn a_service_leaves_the_pulled_cable_of_its_clients() {
 
 #[test]
 fn a_check_that_fails_on_all_nodes_stops_no_instance() {
+    check_fails_on_all_nodes(3, "1s");
+}
+
+#[test]
+fn a_check_that_fails_on_all_nodes_stops_no_instance_even_if_one_failure_counts() {
+    check_fails_on_all_nodes(1, "3s");
+}
+
+fn check_fails_on_all_nodes(failures: u32, monitor_interval: &str) {
     let mut manifests = hafen_harness::manifests::base_manifests();
     let service = "apiVersion: hafen/v1alpha1
 kind: Resource
 metadata: { name: api }
 spec:
   agent: ocf:heartbeat:Dummy
-  health: { command: [test, '!', -e, /srv/shared/down, -a, '!', -e, /run/down] }
-  operations: { monitor: { interval: 1s } }
+  health: { command: [test, '!', -e, /srv/shared/down, -a, '!', -e, /run/down], failures: FAILURES }
+  operations: { monitor: { interval: INTERVAL } }
 ---
 apiVersion: hafen/v1alpha1
 kind: Clone
 metadata: { name: apis }
 spec: { resource: api }";
-    manifests.insert("api.yaml".into(), service.into());
+    let service = service.replace("FAILURES", &failures.to_string()).replace("INTERVAL", monitor_interval);
+    manifests.insert("api.yaml".into(), service);
     let cluster = Cluster::with(3, &manifests);
     let (lab, n1) = (&cluster.lab, cluster.lab.node("n1"));
     lab.wait_until(WAIT_TIMEOUT, "all instances run", || event_count(&cluster, "n1", "Started") == 3);

@@ -90,6 +90,30 @@ fn a_stateless_address_outlasts_commits_restarts_a_maintenance_and_a_cut_between
 }
 
 #[test]
+fn a_stateless_address_needs_no_leader_and_outlasts_a_restart_of_the_only_other_voter() {
+    let cluster = Cluster::with(3, &stateless_web());
+    cluster.settle();
+    let (_, standby_node) = active_and_standby(&cluster);
+    let report = cluster.probe_during(|_| {
+        for node in cluster.lab.nodes() {
+            node.sh("nft 'table ip wall { chain input { type filter hook input priority 0; tcp dport 7443 drop; }; }'")
+                .ok();
+        }
+        std::thread::sleep(2 * LEASE);
+        for node in cluster.lab.nodes() {
+            node.sh("nft delete table ip wall").ok();
+        }
+        cluster.hafen("n3", "wait --for healthy").ok();
+
+        standby_node.off();
+        let expiry = format!("the lease of {} has expired", standby_node.name());
+        cluster.lab.wait_until(WAIT_TIMEOUT, "the standby is lost", || cluster.events("n3").contains(&expiry));
+        cluster.restart_daemon_after("n3", "true");
+    });
+    assert!(report.is_undisturbed(), "{report}");
+}
+
+#[test]
 fn an_address_of_keepalived_is_adopted_and_does_not_change_while_a_node_is_lost() {
     let cluster = Cluster::new(3);
     cluster.lab.node("n2").sh(&format!("ip address add {VIP}/32 dev eth0")).ok();

@@ -47,6 +47,7 @@ impl Fencer {
             target: "n1".into(),
             action,
             is_saved_memory_ruled_out: false,
+            boot: None,
             timeout,
         };
         let report = tokio::time::timeout(timeout + KILL_TIMEOUT, self.runner.fence(request)).await;

@@ -280,7 +280,7 @@ fn check_watchdog_lease_timing(tree: &DocumentTree, watchdog_node: &ManifestDoc,
         let help = "increase `leaseTtl`, or reduce the other times in the sum".to_owned();
         report.add(Code::WatchdogLeaseTooShort, doc.file, doc.span(&["watchdog"]), message, Some(help));
     } else if cluster.watchdog.as_ref().is_some_and(|raw| raw.lease_ttl.is_some() && raw.self_stop_after.is_none()) {
-        let message = "with `leaseTtl` but no `selfStopAfter`, an election can stop all services".to_owned();
+        let message = "with `leaseTtl` but no `selfStopAfter`, a short network gap stops all services".to_owned();
         let help = "write `selfStopAfter: 6500ms`; the lease then needs 5s more than with the default".to_owned();
         report.add(Code::ShortSelfStop, doc.file, doc.span(&["watchdog", "leaseTtl"]), message, Some(help));
     }

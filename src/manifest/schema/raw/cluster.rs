@@ -160,15 +160,18 @@ documents! {
     }
 
     /// The timing of fencing by watchdog. These times bound how long an isolated node can keep running its resources.
+    #[derive(Default)]
     struct RawWatchdog {
-        /// How long after its last acknowledged heartbeat a node counts as off; default 19s.
+        /// How long after its last acknowledged heartbeat a node counts as off; default 19s, or what the other times
+        /// need if `suspectAfter` is longer than its default.
         lease_ttl: Option<RawDuration>,
-        /// A node whose heartbeats were not acknowledged for this long stops its resources; default 6500ms, or 1500ms
-        /// if `leaseTtl` is set.
+        /// A node whose heartbeats were not acknowledged for this long stops its resources; default `suspectAfter`
+        /// plus 3s and at least 6500ms, or 1500ms if `leaseTtl` is set.
         self_stop_after: Option<RawDuration>,
         /// How long an isolated node may take to stop its resources before it lets the watchdog reset it; default 2s.
         stop_budget: Option<RawDuration>,
-        /// The timeout of the watchdog, in whole seconds; default 4s, or 3s if `leaseTtl` is set.
+        /// The timeout of the watchdog, in whole seconds; default `suspectAfter` plus 500ms and at least 4s, or 3s if
+        /// `leaseTtl` is set.
         timeout: Option<RawDuration>,
         /// The time from the watchdog's expiry until the machine has really stopped; default 1s.
         reset_latency: Option<RawDuration>,

@@ -26,8 +26,8 @@ pub(super) fn may_migrate_live(ctx: &PlanContext<'_>, instance_plan: &InstancePl
     let origin_allows_migration = !live_claim.claim.found_by_probe || resource_info.can_migrate_live(ctx);
     // `State::apply` checks the same conditions before it grants a migration, so it would refuse any other.
     let is_allowed_by_state = ctx.state.has(Feature::LiveMigration)
-        && !ctx.state.uses_watchdog_fencing(target_id)
-        && !ctx.state.uses_watchdog_fencing(source_id)
+        && !ctx.state.watchdog_forbids_migration(target_id)
+        && !ctx.state.watchdog_forbids_migration(source_id)
         && origin_allows_migration;
     (is_allowed_by_state || ctx.quirks.has(Quirk::MigrationPlannedAsStopStart))
         && ctx.state.disks_allow_migration(resource_info.id, source_id, target_id)

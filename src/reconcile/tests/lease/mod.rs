@@ -1,5 +1,6 @@
 //! A cluster that is fenced by watchdogs, for the tests of leases in this directory.
 
+mod grants;
 mod leader;
 mod own_watchdog;
 

@@ -126,17 +126,31 @@ fn a_node_without_its_link_to_another_one_still_recovers_its_service() {
 
 #[test]
 fn a_distant_node_keeps_its_lease_without_its_link_to_the_leader() {
-    for_each_node(ClusterKind::Watchdogs.spec(), |clients, _| {
-        let leader = clients.sim.log.leader.unwrap();
-        let (host, duration_ms) = (next_host(leader), FOREVER_MS);
-        clients.sim.inject_fault(Fault::SlowLinks { host, extra_delay_ms: 150, duration_ms });
-        clients.expect_others_undisturbed(&[], 3_000);
-        clients.sim.inject_fault(Fault::LinkCut { host, other_host: leader, cuts_both_directions: true, duration_ms });
-        // The rest of the lease must suffice for a slow election and a slow renewal.
-        clients.expect_others_undisturbed(&[], 3_000);
-        assert_ne!(clients.sim.log.leader, Some(leader));
-        clients.expect_others_undisturbed(&[], 12_000);
-    });
+    // Up to feature level 5, the rest of the lease must suffice for a slow election and a slow renewal.
+    for (feature_level, takeover_ms) in [(5, 3_000), (hafen_state::FEATURE_LEVEL, 7_000)] {
+        let sim = settled_cluster(ClusterKind::Watchdogs.spec(), |sim| {
+            for host in &mut sim.hosts {
+                host.feature_level = feature_level;
+            }
+        });
+        assert_eq!(sim.newest_state().feature_level, feature_level);
+        for_each_seed(&sim, SEED_COUNT, |sim, _| {
+            let leader = sim.log.leader.unwrap();
+            let (host, duration_ms) = (next_host(leader), FOREVER_MS);
+            let mut clients = Clients { sim };
+            clients.sim.inject_fault(Fault::SlowLinks { host, extra_delay_ms: 150, duration_ms });
+            clients.expect_others_undisturbed(&[], 3_000);
+            clients.sim.inject_fault(Fault::LinkCut {
+                host,
+                other_host: leader,
+                cuts_both_directions: true,
+                duration_ms,
+            });
+            clients.expect_others_undisturbed(&[], takeover_ms);
+            assert_ne!(clients.sim.log.leader, Some(leader));
+            clients.expect_others_undisturbed(&[], 12_000);
+        });
+    }
 }
 hafen_model::found_by!(
     planted_late_takeover,
@@ -350,6 +364,31 @@ fn a_stopped_daemon_leaves_services_in_maintenance_running_and_is_not_fenced_at_
             assert_eq!(clients.hosts_running(0), [host]);
             assert_eq!((sim.stats.fence_attempt_count, sim.newest_state().overrides.len()), (0, 0));
         }
+    }
+}
+
+#[test]
+fn the_last_daemon_that_was_stopped_in_a_maintenance_is_not_fenced_at_its_end() {
+    for is_last_daemon_stopped in [true, false] {
+        let mut sim = settled_cluster(ClusterKind::ThreeNodes.spec(), |_| {});
+        sim.enable_trace();
+        let maintenance =
+            Fault::Override { scope: OverrideScope::Cluster, kind: OverrideKind::Maintenance, duration_ms: 80_000 };
+        sim.inject_fault(maintenance);
+        run_for(&mut sim, 3_000);
+        for host in if is_last_daemon_stopped { 0..3 } else { 0..2 } {
+            sim.step_daemon(host, [NodeEvent::StopDaemon]);
+            crate::testing::run_in_small_steps(&mut sim, |sim| sim.hosts[host].daemon.is_none());
+            sim.cancel_daemon_starts();
+        }
+        for host in 0..2 {
+            sim.enqueue(5_000, SimEvent::DaemonStart { host, boot_count: sim.hosts[host].boot_count });
+        }
+        run_for(&mut sim, 240_000);
+        let trace = Clients { sim: &mut sim }.trace();
+        assert_eq!(sim.stats.fence_attempt_count, 0, "{trace}");
+        assert_eq!(sim.newest_state().is_node_in_maintenance(&sim.hosts[2].name), is_last_daemon_stopped);
+        assert_eq!(sim.newest_state().overrides.len(), usize::from(is_last_daemon_stopped));
     }
 }
 

@@ -166,9 +166,7 @@ impl State {
             )));
         }
         let nodes = [&source.node, &destination.node];
-        // A node that relies on watchdog fencing stops all its services when it loses contact with the cluster. It
-        // could not stop an instance that is still arriving, because it does not see that instance yet.
-        if let Some(node) = nodes.iter().find(|node| self.uses_watchdog_fencing(node)) {
+        if let Some(node) = nodes.iter().find(|node| self.watchdog_forbids_migration(node)) {
             let reason = format!("live migration is not possible because {node} has only watchdog fencing");
             return Err(Refusal::NotAllowed { reason });
         }
