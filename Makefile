@@ -180,8 +180,8 @@ crossing: deps-build ## try each action of an operator beside each lasting fault
 
 mutants: deps-build ## plant every known fault in the code, and check that the simulator or a test finds it within SEEDS=10000
 	$(CARGO) test --locked --lib --features hafen-sim/mutants --target-dir target/mutants \
-	  --package hafen-log --package hafen-manifest --package hafen-plan --package hafen-reconcile --package hafen-sim \
-	  --package hafen-state planted_
+	  --package hafen-heartbeat --package hafen-log --package hafen-manifest --package hafen-plan \
+	  --package hafen-reconcile --package hafen-sim --package hafen-state planted_
 	$(CARGO) run --locked --profile sim --package hafen-sim --features mutants --target-dir target/mutants -- mutants $(if $(SEEDS),--seeds $(SEEDS))
 
 clean: ## remove what was built

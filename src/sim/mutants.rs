@@ -23,7 +23,6 @@ const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::UpdateIgnoresAtLeast, &[I::RollingUpdates]),
     (Planted::ReleasedByMonitor, &[I::Evidence, I::InstanceLimits, I::Claims]),
     (Planted::ReleasedWithoutProbe, &[I::Evidence, I::InstanceLimits, I::Claims]),
-    (Planted::LeaseFromReceipt, &[I::Evidence, I::InstanceLimits]),
     (Planted::SuspectNodeIsGranted, &[I::Evidence, I::InstanceLimits]),
     (Planted::LeaseExpiresByOneReport, &[I::Evidence, I::InstanceLimits]),
     (Planted::FencedBootRejoins, &[I::FencedBoots]),

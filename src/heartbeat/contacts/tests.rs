@@ -243,6 +243,12 @@ fn a_lease_runs_from_when_the_acknowledged_heartbeat_was_sent() {
     );
 }
 
+hafen_model::found_by!(
+    planted_lease_from_receipt,
+    LeaseFromReceipt,
+    a_lease_runs_from_when_the_acknowledged_heartbeat_was_sent
+);
+
 #[test]
 fn only_the_incarnation_that_was_heard_is_acknowledged() {
     let mut table = new_table();
