@@ -100,7 +100,7 @@ fn bench_cold_start() {
     let cluster = Cluster::quickstart();
     let mut times = Vec::new();
     for _ in 0..3 {
-        cluster.lab.nodes().iter().for_each(|node| node.off());
+        cluster.lab.all_off();
         let started_at = Instant::now();
         std::thread::scope(|scope| {
             for node in cluster.lab.nodes() {

@@ -122,7 +122,7 @@ fn interrupt_dependency(node: Node<'_>) -> Instant {
 fn start_without(lab: &Lab, missing_node: Node<'_>) -> Instant {
     // Fencing may switch it on.
     missing_node.set_daemon_command("true");
-    lab.nodes().iter().for_each(|node| node.off());
+    lab.all_off();
     for node in lab.nodes().into_iter().filter(|node| node.name() != missing_node.name()) {
         node.set_power(true);
     }

@@ -171,6 +171,15 @@ impl Lab {
         self.lab_state.machines.keys().map(|name| self.lab_state.node(name)).collect()
     }
 
+    /// Cuts the power of all nodes at once. One after the other, the last ones would have time to fence the first.
+    pub fn all_off(&self) {
+        std::thread::scope(|scope| {
+            for node in self.nodes() {
+                scope.spawn(move || node.off());
+            }
+        });
+    }
+
     /// The lab's folder on the host: `shared/`, `lab.log`, `nX/disk`, `nX/console.log`.
     pub fn dir(&self) -> &Path {
         &self.lab_state.dir

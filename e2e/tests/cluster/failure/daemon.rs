@@ -278,7 +278,7 @@ fn nodes_are_rebooted_one_by_one_and_all_at_once() {
 
     // A power cut of all nodes.
     let cut_power_and_boot = |names: &[&str]| {
-        lab.nodes().iter().for_each(|node| node.off());
+        lab.all_off();
         let started_at = Instant::now();
         std::thread::scope(|scope| {
             for name in names {

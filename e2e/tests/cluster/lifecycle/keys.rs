@@ -114,7 +114,7 @@ fn a_renewal_disturbs_nothing_and_outlasts_a_cold_start() {
     }
     assert_eq!(answers_of_n1(&cluster, "backup/node.key", "backup/node.pem"), "403 403");
 
-    lab.nodes().iter().for_each(|node| node.off());
+    lab.all_off();
     lab.nodes().iter().for_each(|node| node.on());
     lab.wait_until(WAIT_TIMEOUT, "the web server answers", || cluster.serving_node().is_some());
     cluster.settle();
