@@ -195,6 +195,8 @@ pub enum Feature {
     MaintenanceOutlastsClockJump,
     /// A daemon that may have been stopped in a maintenance without a quorum counts as stopped.
     UnannouncedDaemonStops,
+    /// A replica is not promoted while its agent cannot be run. Its monitor reports when that changes.
+    AgentsNotRun,
 }
 
 impl Feature {
@@ -285,6 +287,7 @@ impl Feature {
             | Self::StatelessStopsGiveUp
             | Self::DiskMoves
             | Self::ExcusedOperations
+            | Self::AgentsNotRun
             | Self::EarlierProbes
             | Self::LeasesFromVoters
             | Self::LeasesWithoutReport

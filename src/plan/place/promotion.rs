@@ -19,8 +19,10 @@ use crate::place::fencing::unclean_node_verdict;
 use crate::place::placer::preferences::{ColocatedPreferenceEffect, ColocationWalk};
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::score::{PromotionBan, ScoreSource, add_scores, score_delta};
-use hafen_model::{Location, NodeDefinition, QuorumLoss, ResourceId, Role, Score, ScoresOf, Strength, TargetRole};
-use hafen_state::{OverrideKind, Phase};
+use hafen_model::{
+    Location, NodeDefinition, OpName, QuorumLoss, ResourceId, Role, Score, ScoresOf, Strength, TargetRole,
+};
+use hafen_state::{Feature, OverrideKind, Phase};
 use std::cmp::Reverse;
 
 /// A replica that may be promoted. The better candidate sorts first.
@@ -227,6 +229,9 @@ impl<'a> Placer<'_, 'a> {
         if members.iter().any(|member| was_demoted_after_failure(ctx, *member, node)) {
             return Some(PromotionBan::DemotedAfterFailure);
         }
+        if members.iter().any(|member| cannot_run_promotion(ctx, *member, node)) {
+            return Some(PromotionBan::AgentNotRun);
+        }
         if ctx.state.without_quorum
             && members.first().is_some_and(|member| ctx.resources[*member].spec.quorum_loss == QuorumLoss::Demote)
         {
@@ -398,6 +403,18 @@ fn was_demoted_after_failure(ctx: &PlanContext<'_>, resource: ResourceIdx, node:
     records.any(|(record_node, record)| {
         *record_node == node && record.demoted && ctx.is_failure_unexpired(resource, record)
     })
+}
+
+/// A primary whose agent cannot be run keeps its role: it still serves, and could not be demoted either. Without a
+/// monitor, nothing would end the ban.
+fn cannot_run_promotion(ctx: &PlanContext<'_>, resource: ResourceIdx, node: NodeIdx) -> bool {
+    let resource_info = &ctx.resources[resource];
+    let monitor = resource_info.spec.operations.get(&OpName::Monitor);
+    if !ctx.state.has(Feature::AgentsNotRun) || monitor.is_none_or(|monitor| monitor.interval.is_zero()) {
+        return false;
+    }
+    let mut claims = resource_info.claims.iter().filter(|live_claim| live_claim.node == node);
+    claims.any(|live_claim| !live_claim.claim.may_be_promoted() && ctx.state.was_agent_not_run(live_claim.key))
 }
 
 /// Whether a part of a promotion score decides if the replica may be promoted. The other parts only rank the replicas.

@@ -66,6 +66,7 @@ pub enum ScoreSource<'a> {
 pub enum PromotionBan {
     TargetRole,
     DemotedAfterFailure,
+    AgentNotRun,
     NoQuorum,
     NoTicket,
     /// An operator has moved the promoted role to another node, where the replica is still starting.
@@ -80,6 +81,7 @@ impl fmt::Display for PromotionBan {
         f.write_str(match self {
             Self::TargetRole => "its `targetRole` is Unpromoted",
             Self::DemotedAfterFailure => "it failed on this node (onFail: Demote)",
+            Self::AgentNotRun => "its agent cannot be run on this node",
             Self::NoQuorum => "quorum is lost (quorumLoss: Demote)",
             Self::NoTicket => "this site does not hold its ticket",
             Self::PromotedRoleMovePending => "an operator moved the promoted role to a replica that is still starting",

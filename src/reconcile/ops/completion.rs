@@ -1,6 +1,7 @@
 //! Handles the end of an operation under a claim: it leads to a command for the log, to a further operation, or to
 //! nothing.
 
+use super::exec_retries::retry_period;
 use super::monitors::is_running_in_claimed_role;
 use super::{InstanceOperation, InstanceOperations, OpStage, release_command};
 use crate::OpId;
@@ -10,7 +11,7 @@ use crate::file_sets::FileSetScheduler;
 use crate::output::Output;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::text::excerpt;
-use hafen_model::{ActionKind, AgentOutcome, ExecStatus, MonitorResult};
+use hafen_model::{ActionKind, AgentOutcome, ExecStatus, MonitorResult, Role};
 use hafen_state::{Claim, ClaimKey, CloneNotificationResult, Command, FailureKind, Feature, OperationReport, Phase};
 
 /// The result of an operation that `Node` must pass on to `Reprobes` or `QuorumLossHandler`.
@@ -78,6 +79,7 @@ impl InstanceOperations {
                     self.run_action_without_commit(cx, key, claim, ActionKind::Start, out);
                 } else if !is_running_in_claimed_role(claim, outcome.monitor_result())
                     || finished_op.is_monitor_result_awaited(cx)
+                    || finished_op.changes_promotion_ban(cx)
                 {
                     self.queue_report(&finished_op, finished_op.report_command(cx));
                 }
@@ -127,12 +129,13 @@ impl InstanceOperations {
         if failing_since == cx.now {
             out.log_instance(key, format!("{} could not be run, retrying: {error}", op.kind));
         }
+        let is_lasting = cx.elapsed(failing_since) >= retry_period(op.kind, op.timeout);
         if op.kind == ActionKind::Monitor {
             self.monitors.postpone(key, self.exec_retries.next_due().unwrap_or(cx.now), cx.now);
             // The cluster needs the result of this monitor before it can decide about the clone's replicas. So report
             // at once that the monitor could not be run, instead of retrying silently: the primary may still be taking
             // writes.
-            if finished_op.is_monitor_result_awaited(cx) {
+            if finished_op.is_monitor_result_awaited(cx) || (is_lasting && finished_op.changes_promotion_ban(cx)) {
                 self.queue_report(finished_op, finished_op.report_command(cx));
             }
             return true;
@@ -151,7 +154,7 @@ impl InstanceOperations {
         if op.kind == ActionKind::Start && file_sets.has_unusable_files(&key.instance.resource) {
             return false;
         }
-        cx.elapsed(failing_since) < op.timeout
+        !is_lasting
     }
 
     /// Handles the end of a stop, or of the probe after it. A claim is released only after a probe has seen the
@@ -244,6 +247,13 @@ impl FinishedOp<'_> {
         let awaited_since =
             [cx.state.oldest_unconfirmed_sync_failure(&self.key), cx.state.pending_post_maintenance_monitor(&self.key)];
         awaited_since.into_iter().flatten().any(|since| since <= self.op.log_index_at_start)
+    }
+
+    /// Whether the log is wrong about whether the agent of this replica can be run.
+    fn changes_promotion_ban(&self, cx: &Context) -> bool {
+        self.claim.role == Role::Unpromoted
+            && cx.state.has(Feature::AgentsNotRun)
+            && cx.state.was_agent_not_run(&self.key) != (self.outcome.status == ExecStatus::NotRun)
     }
 
     fn has_failed_in_promoted_role(&self, cx: &Context) -> bool {

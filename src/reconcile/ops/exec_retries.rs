@@ -1,4 +1,5 @@
-//! Retries of operations whose agent could not be executed at all. They are retried until their time-out has passed.
+//! Retries of operations whose agent could not be executed at all. They are retried for
+//! [`retry_period`], and then reported.
 //!
 //! This module records each result with [`hafen_model::ExecStatus::NotRun`]. It tracks since when the agent could not
 //! be executed, and when the next try is due.
@@ -13,8 +14,8 @@ use std::time::Duration;
 /// The delay between two tries to execute an agent. A repair, such as mounting a missing file system, takes effect
 /// within this time.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// If an operation cannot be run for longer than this, the status shows it.
-const SHOW_PROBLEM_AFTER: Duration = Duration::from_secs(5);
+/// If an operation cannot be run for longer than this, the status shows it, and other nodes are preferred.
+const LASTING_FAILURE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct AgentExecRetries {
@@ -93,11 +94,11 @@ impl AgentExecRetries {
         failing_since
     }
 
-    /// One problem for each operation whose agent could not be executed for [`SHOW_PROBLEM_AFTER`] or longer.
+    /// One problem for each operation whose agent could not be executed for [`LASTING_FAILURE`] or longer.
     pub fn problems(&self, cx: &Context) -> Vec<LocalProblem> {
         let mut problems = Vec::new();
         for (key, retry) in &self.retries {
-            if cx.elapsed(retry.failing_since) >= SHOW_PROBLEM_AFTER {
+            if cx.elapsed(retry.failing_since) >= LASTING_FAILURE {
                 problems.push(LocalProblem::AgentNotRun {
                     key: key.clone(),
                     action: retry.kind,
@@ -107,6 +108,13 @@ impl AgentExecRetries {
         }
         problems
     }
+}
+
+/// Clients wait for a start or a promotion, which another node may be able to run. The monitor of a replica tells
+/// whether a promotion could be run.
+pub(super) fn retry_period(kind: ActionKind, timeout: Duration) -> Duration {
+    let is_urgent = matches!(kind, ActionKind::Start | ActionKind::Promote | ActionKind::Monitor);
+    if is_urgent { timeout.min(LASTING_FAILURE) } else { timeout }
 }
 
 fn has_claim(state: &State, key: &ClaimKey, epoch: Epoch) -> bool {

@@ -169,14 +169,14 @@ fn has_agent_problem(node: &Node) -> bool {
 }
 
 #[test]
-fn start_that_cannot_be_run_is_retried_until_its_timeout_and_needs_no_stop() {
+fn start_that_cannot_be_run_is_retried_for_five_seconds_and_needs_no_stop() {
     let mut fixture = NodeFixture::new(|_| {});
     fixture.add_assignment("db@n1");
     fixture.sync_state();
-    fixture.advance(Duration::from_secs(10), agent_cannot_run);
-    assert!(fixture.claim().is_some_and(|claim| claim.phase == Phase::Starting), "the start has not timed out yet");
+    fixture.advance(Duration::from_secs(4), agent_cannot_run);
+    assert!(fixture.claim().is_some_and(|claim| claim.phase == Phase::Starting), "the fault may be brief");
     let stop_count = std::cell::Cell::new(0);
-    fixture.advance(Duration::from_secs(12), |request| {
+    fixture.advance(Duration::from_secs(3), |request| {
         stop_count.set(stop_count.get() + u32::from(request.kind == ActionKind::Stop));
         ExecStatus::NotRun
     });

@@ -15,8 +15,8 @@ use hafen_state::deploy::rollout::Trial;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KnownViolation {
-    /// A node that cannot run agents is still given services and roles, and holds up commands.
-    NodeWithoutAgentsIsChosen,
+    /// A node that cannot run agents keeps the services that crash there, and holds up those that it must probe.
+    NodeWithoutAgentsHoldsServices,
     /// A pair commits nothing while the disk of one node hangs, and breaks no tie, because its nodes hear each other.
     PairWaitsForHungDisk,
     /// A good commit is rolled back, because its new service waits for a lost node.
@@ -30,7 +30,7 @@ pub enum KnownViolation {
 impl KnownViolation {
     /// The entries, each with a case of the crossing that shows it.
     pub const EXAMPLES: &[(Self, &str)] = &[
-        (Self::NodeWithoutAgentsIsChosen, "three nodes; n2 cannot run agents; drain n1"),
+        (Self::NodeWithoutAgentsHoldsServices, "three nodes; n2 cannot run agents"),
         (Self::PairWaitsForHungDisk, "pair; n1 has a hung disk; acknowledge"),
         (Self::CommitIsBlamedForLostNode, "five nodes; n2 dies with its devices; add a service"),
         (Self::CommitIsBlamedForDependency, "five nodes; what the clone uses is away; change the clone"),
@@ -88,7 +88,7 @@ impl Sim {
         match finding {
             Finding::Interrupted { .. } | Finding::NeedlessRefusal { .. } | Finding::AdviceDoesNotHelp { .. } => None,
             _ if self.hosts.iter().any(|host| host.agent_exec_fails_until_ms > self.now_ms) => {
-                Some(KnownViolation::NodeWithoutAgentsIsChosen)
+                Some(KnownViolation::NodeWithoutAgentsHoldsServices)
             }
             _ if self.pair.is_some() && self.hosts.iter().any(|host| host.disk_stalled_until_ms > self.now_ms) => {
                 Some(KnownViolation::PairWaitsForHungDisk)

@@ -1,7 +1,7 @@
 //! The history of an instance on a node: its last operation, its failures, and the bans that follow from them.
 
 use crate::OperationReport;
-use crate::{Feature, State};
+use crate::{ClaimKey, Feature, State};
 use hafen_model::{ActionKind, ExecStatus};
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +38,11 @@ pub struct OperationHistory {
 }
 
 impl State {
+    /// Whether the last reported operation of an instance could not be run.
+    pub fn was_agent_not_run(&self, key: &ClaimKey) -> bool {
+        self.history.get(key).is_some_and(|history| history.last_status == ExecStatus::NotRun)
+    }
+
     pub(super) fn max_start_retry_pause_ms(&self) -> u64 {
         if self.has(Feature::ShortStartBackoff) { MAX_LAST_RESORT_PAUSE_MS } else { MAX_START_RETRY_PAUSE_MS }
     }

@@ -178,7 +178,7 @@ impl State {
         }
     }
 
-    /// Records an operation that could not even be started before its timeout. That says nothing about the service, so
+    /// Records an operation that could not even be started, despite retries. That says nothing about the service, so
     /// the claim returns to its earlier phase. This node or another one tries again.
     fn record_unexecuted_operation(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) {
         let key = &report.key;

@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::faults::FOREVER_MS;
+use crate::operator::Request;
 use hafen_model::{QuorumLoss, found_by};
+use hafen_operator::types::Operation;
 
 fn primary(sim: &Sim) -> Option<usize> {
     sim.answering_host(&sim.spec, &"dir".into())
@@ -86,4 +88,22 @@ fn a_replica_that_lost_its_power_together_with_its_primary_is_promoted() {
         run_for(sim, 60_000);
         assert_eq!(primary(sim), Some(1 - host));
     });
+}
+
+#[test]
+fn a_drain_leaves_the_primary_in_place_while_the_agent_of_its_replica_cannot_be_run() {
+    let mut sim = settled_sim(ClusterKind::ThreeNodes.spec_with_database(), |_| {});
+    let host = primary(&sim).unwrap();
+    sim.operator.forces = false;
+    let drain = Fault::Request(Request::Command(Operation::Drain { node: NODES[host].into() }));
+    sim.inject_fault(Fault::AgentsUnavailable { host_mask: !(1 << host), duration_ms: 60_000 });
+    run_for(&mut sim, 30_000);
+    sim.inject_fault(drain.clone());
+    run_for(&mut sim, 20_000);
+    assert_eq!(primary(&sim), Some(host));
+
+    run_for(&mut sim, 20_000);
+    sim.inject_fault(drain);
+    run_for(&mut sim, 20_000);
+    assert!(primary(&sim).is_some_and(|primary| primary != host));
 }
