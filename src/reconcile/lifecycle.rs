@@ -7,7 +7,7 @@ use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::problems::LocalProblem;
 use crate::proposals::ProposalTag;
-use hafen_model::BootId;
+use hafen_model::{BootId, OverrideId};
 use hafen_plan::{Graph, InstanceVerdict, StepKind};
 use hafen_state::{
     Claim, ClaimKey, Command, Membership, OverrideKind, OverrideScope, Phase, Refusal, STOPPED_DAEMON_ACTOR,
@@ -20,6 +20,8 @@ use std::time::Duration;
 const SHOW_REFUSED_JOIN_AFTER: Duration = Duration::from_secs(10);
 /// How long a daemon that is asked to leave or restart waits for the `Join` command that it has already proposed.
 const PROPOSED_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a daemon that is asked to leave waits until the overrides of the previous daemon are cleared.
+const LEFTOVER_OVERRIDE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node that is leaving without a quorum exits after this time, although its claims cannot be released.
 const LEAVE_TIMEOUT_WITHOUT_QUORUM: Duration = Duration::from_secs(30);
 /// A node that is leaving with a quorum exits anyway when its drain has stood still for this long. Its remaining claims
@@ -43,6 +45,7 @@ const STOPPED_DAEMON_REASON: &str = "the daemon is stopped, and unmanaged or blo
 pub(crate) struct Lifecycle {
     has_proposed_join: bool,
     refused_join: Option<RefusedJoin>,
+    has_begun_leave: bool,
     /// When the drain last made progress. Only updated while the node is leaving the cluster.
     last_busy_at: Duration,
     /// When this node released its last claim while it was leaving the cluster.
@@ -136,20 +139,14 @@ impl Lifecycle {
 
     /// Drains this node and proposes `Leave`, if it was asked to leave.
     pub fn leave_if_requested(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
+        if let Some(id) = self.leftover_override(cx) {
+            out.propose_unless_pending(ProposalTag::Shutdown, Command::ClearOverride { id, by: cx.node().to_string() });
+            return;
+        }
+        let Some(leaving_since) = cx.leaving_since else { return };
+        self.has_begun_leave = true;
         let scope = OverrideScope::Node(cx.node().clone());
         let mut overrides = cx.state.overrides_of(&scope);
-        let Some(leaving_since) = cx.leaving_since else {
-            // The previous daemon's `Shutdown` override may have been committed only after this daemon had joined.
-            let leftover =
-                overrides.find(|(_, entry)| entry.kind == OverrideKind::Shutdown || entry.by == STOPPED_DAEMON_ACTOR);
-            if let Some((id, _)) = leftover {
-                out.propose_unless_pending(
-                    ProposalTag::Shutdown,
-                    Command::ClearOverride { id, by: cx.node().to_string() },
-                );
-            }
-            return;
-        };
         let keeps_services = cx.does_host_stay_up && has_immovable_services(cx);
         if keeps_services && cx.state.is_node_in_maintenance(cx.node()) {
             return self.exit_in_maintenance(cx, ops, out);
@@ -162,6 +159,20 @@ impl Lifecycle {
         } else if cx.local_claims().next().is_none() && ops.is_idle() {
             self.propose_leave(cx, out);
         }
+    }
+
+    /// An override with which the previous daemon has stopped. It may have been committed only after this one had joined.
+    /// A leave cannot rely on it, because this daemon may already have proposed to clear it.
+    fn leftover_override(&self, cx: &Context) -> Option<OverrideId> {
+        let cannot_wait = |leaving_since| cx.is_isolated() || cx.elapsed(leaving_since) > LEFTOVER_OVERRIDE_TIMEOUT;
+        if self.has_begun_leave || cx.leaving_since.is_some_and(cannot_wait) {
+            return None;
+        }
+        let scope = OverrideScope::Node(cx.node().clone());
+        let mut overrides = cx.state.overrides_of(&scope);
+        let (id, _) =
+            overrides.find(|(_, entry)| entry.kind == OverrideKind::Shutdown || entry.by == STOPPED_DAEMON_ACTOR)?;
+        Some(id)
     }
 
     /// Exits without `Leave` if that takes too long.

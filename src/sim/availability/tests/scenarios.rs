@@ -8,7 +8,7 @@ use crate::world::SimEvent;
 use ActionKind::{Monitor, Probe, Start, Stop};
 use SimulatedBehavior::{Fails, Hangs};
 use hafen_model::Replication;
-use hafen_state::{OverrideKind, OverrideScope};
+use hafen_state::{Membership, OverrideKind, OverrideScope};
 use std::time::Duration;
 
 const ALL: [usize; 3] = [0, 1, 2];
@@ -354,15 +354,48 @@ fn a_stopped_daemon_leaves_services_in_maintenance_running_and_is_not_fenced_at_
             let mut sim = settled.clone();
             sim.inject_fault(Fault::Override { scope, kind: OverrideKind::Maintenance, duration_ms: 25_000 });
             run_for(&mut sim, 3_000);
-            sim.step_daemon(host, [NodeEvent::StopDaemon]);
-            crate::testing::run_in_small_steps(&mut sim, |sim| sim.hosts[host].daemon.is_none());
-            sim.cancel_daemon_starts();
+            stop_daemon(&mut sim, host);
             sim.enqueue(40_000, SimEvent::DaemonStart { host, boot_count: sim.hosts[host].boot_count });
             let mut clients = Clients { sim: &mut sim };
             clients.expect_recovery(&[1, 2], 2);
             clients.expect_others_undisturbed(&[], 35_000);
             assert_eq!(clients.hosts_running(0), [host]);
             assert_eq!((sim.stats.fence_attempt_count, sim.newest_state().overrides.len()), (0, 0));
+        }
+    }
+}
+
+fn stop_daemon(sim: &mut Sim, host: usize) {
+    sim.step_daemon(host, [NodeEvent::StopDaemon]);
+    crate::testing::run_in_small_steps(sim, |sim| sim.hosts[host].daemon.is_none());
+    sim.cancel_daemon_starts();
+}
+
+#[test]
+fn a_daemon_that_is_stopped_right_after_its_return_from_a_maintenance_leaves() {
+    for kind in [ClusterKind::ThreeNodes, ClusterKind::Watchdogs, ClusterKind::Pair] {
+        let mut stopped = settled_sim(kind.spec(), |_| {});
+        let host = stopped.answering_host(&stopped.spec, &"web".into()).unwrap();
+        let node = stopped.hosts[host].name.clone();
+        let scope = OverrideScope::Cluster;
+        stopped.inject_fault(Fault::Override { scope, kind: OverrideKind::Maintenance, duration_ms: 25_000 });
+        run_for(&mut stopped, 3_000);
+        stop_daemon(&mut stopped, host);
+        run_for(&mut stopped, 30_000);
+        let first_joined_at = stopped.newest_state().nodes[&node].joined_at;
+        for delay_ms in [0, 10, 20, 40, 80] {
+            let mut sim = stopped.clone();
+            sim.enable_trace();
+            sim.enqueue(0, SimEvent::DaemonStart { host, boot_count: sim.hosts[host].boot_count });
+            while sim.newest_state().nodes[&node].joined_at == first_joined_at {
+                run_for(&mut sim, 1);
+            }
+            run_for(&mut sim, delay_ms);
+            stop_daemon(&mut sim, host);
+            run_for(&mut sim, 40_000);
+            let outcome = (sim.newest_state().nodes[&node].membership, sim.stats.fence_attempt_count);
+            assert_eq!(outcome, (Membership::Left, 0), "{}", Clients { sim: &mut sim }.trace());
+            assert!(sim.answering_host(&sim.spec, &"web".into()).is_some_and(|other| other != host));
         }
     }
 }
@@ -377,9 +410,7 @@ fn the_last_daemon_that_was_stopped_in_a_maintenance_is_not_fenced_at_its_end() 
         sim.inject_fault(maintenance);
         run_for(&mut sim, 3_000);
         for host in if is_last_daemon_stopped { 0..3 } else { 0..2 } {
-            sim.step_daemon(host, [NodeEvent::StopDaemon]);
-            crate::testing::run_in_small_steps(&mut sim, |sim| sim.hosts[host].daemon.is_none());
-            sim.cancel_daemon_starts();
+            stop_daemon(&mut sim, host);
         }
         for host in 0..2 {
             sim.enqueue(5_000, SimEvent::DaemonStart { host, boot_count: sim.hosts[host].boot_count });
