@@ -17,8 +17,6 @@ use hafen_state::deploy::rollout::Trial;
 pub enum KnownViolation {
     /// A node that cannot run agents keeps the services that crash there, and holds up those that it must probe.
     NodeWithoutAgentsHoldsServices,
-    /// A pair commits nothing while the disk of one node hangs, and breaks no tie, because its nodes hear each other.
-    PairWaitsForHungDisk,
     /// A good commit is rolled back, because its new service waits for a lost node.
     CommitIsBlamedForLostNode,
     /// A good commit is rolled back, although the previous version fails its checks too.
@@ -31,7 +29,6 @@ impl KnownViolation {
     /// The entries, each with a case of the crossing that shows it.
     pub const EXAMPLES: &[(Self, &str)] = &[
         (Self::NodeWithoutAgentsHoldsServices, "three nodes; n2 cannot run agents"),
-        (Self::PairWaitsForHungDisk, "pair; n1 has a hung disk; acknowledge"),
         (Self::CommitIsBlamedForLostNode, "five nodes; n2 dies with its devices; add a service"),
         (Self::CommitIsBlamedForDependency, "five nodes; what the clone uses is away; change the clone"),
         (Self::WindowPreventsRollback, "five nodes; no fault; mistype web outside a change window"),
@@ -89,9 +86,6 @@ impl Sim {
             Finding::Interrupted { .. } | Finding::NeedlessRefusal { .. } | Finding::AdviceDoesNotHelp { .. } => None,
             _ if self.hosts.iter().any(|host| host.agent_exec_fails_until_ms > self.now_ms) => {
                 Some(KnownViolation::NodeWithoutAgentsHoldsServices)
-            }
-            _ if self.pair.is_some() && self.hosts.iter().any(|host| host.disk_stalled_until_ms > self.now_ms) => {
-                Some(KnownViolation::PairWaitsForHungDisk)
             }
             Finding::StaysDown { .. }
                 if !state.spec()?.cluster.change_windows.is_empty()

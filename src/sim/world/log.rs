@@ -113,7 +113,7 @@ fn is_shown_in_script_trace(event: &Event) -> bool {
 
 /// The time without contact after which a host considers its leader gone, in ms.
 const LEADER_TIMEOUT_MS: u64 = 1_000;
-/// After this time, the others have replaced a leader whose write does not end.
+/// After this time, the others no longer wait for a host whose write does not end.
 const HUNG_DISK_TIMEOUT_MS: u64 = 10_000;
 
 pub(crate) fn lost_proposal_reply_error() -> ProposeError {
@@ -386,9 +386,7 @@ impl Sim {
     /// Holds elections, and updates which leader each host believes in. Called once per heartbeat interval.
     pub fn run_elections(&mut self) {
         self.change_voters_of_pair();
-        if let Some(leader) =
-            self.log.leader.filter(|leader| !self.has_majority(*leader) || self.is_replaced_for_hung_disk(*leader))
-        {
+        if let Some(leader) = self.log.leader.filter(|leader| !self.is_answered_by_majority(*leader)) {
             self.trace_step(|| format!("n{} leads no more", leader + 1));
             self.drop_leader();
         }
@@ -419,11 +417,12 @@ impl Sim {
         }
     }
 
-    fn is_replaced_for_hung_disk(&self, leader: usize) -> bool {
-        self.is_disk_hung(leader) && (0..self.hosts.len()).any(|host| self.would_win_election(host))
+    fn is_answered_by_majority(&self, leader: usize) -> bool {
+        let answers = |voter: usize| self.can_exchange_raft_messages(leader, voter) && !self.is_disk_hung(voter);
+        self.is_log_participant(leader) && !self.is_disk_hung(leader) && self.is_quorum_for(leader, answers)
     }
 
-    /// openraft sends nothing while it waits for a write.
+    /// openraft sends and answers nothing while it waits for a write.
     fn is_disk_hung(&self, host: usize) -> bool {
         let first_unsynced_entry = self.log.entries.get(self.log.synced_len[host]);
         self.hosts[host].disk_stalled_until_ms > self.now_ms
@@ -441,7 +440,8 @@ impl Sim {
             // A node of a pair that has handed its vote over votes for its peer, even if its own log is longer.
             let has_handed_over = self.pair.is_some() && *self.voter_masks_of(voter) == [1 << host];
             let is_up_to_date = self.log.synced_len[voter] <= self.log.synced_len[host] || has_handed_over;
-            is_up_to_date && !self.log.has_rolled_back_disk[voter] && self.can_exchange_raft_messages(host, voter)
+            let can_vote = !self.log.has_rolled_back_disk[voter] && !self.is_disk_hung(voter);
+            is_up_to_date && can_vote && self.can_exchange_raft_messages(host, voter)
         })
     }
 

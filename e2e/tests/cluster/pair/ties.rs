@@ -265,6 +265,26 @@ fn a_node_whose_disk_hangs_switches_nothing() {
 }
 
 #[test]
+#[ignore = "takes minutes; `make pair-test` runs it"]
+fn a_node_whose_disk_hangs_is_fenced_although_it_is_heard() {
+    let pair = Pair::start(&without_power_on(pair_manifests(SHORT_TURNS)));
+    let lab = pair.lab();
+    for is_leader in [true, false] {
+        wait_for_listen_time();
+        let leader = pair.cluster.leader("n1").expect("the pair has a leader");
+        let survivor = if is_leader { peer_of(&leader) } else { peer_of(peer_of(&leader)) };
+        let victim = peer_of(survivor);
+        lab.node(victim).sh("touch /run/local-disk-hangs").ok();
+        lab.wait_until(2 * WAIT_TIMEOUT, "the node with the hung disk is fenced", || !lab.node(victim).is_on());
+        pair.wait_until_alone(survivor);
+        pair.push_until_acknowledged(survivor);
+        lab.node(victim).on();
+        pair.wait_until_both_vote();
+    }
+    pair.finish();
+}
+
+#[test]
 #[ignore = "takes a minute; `make pair-test` runs it"]
 fn two_nodes_that_continue_on_false_readings_stop_when_they_meet() {
     let mut manifests = without_power_on(pair_manifests(SHORT_TURNS));
