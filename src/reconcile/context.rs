@@ -244,7 +244,10 @@ impl Context {
 
     /// The voters that renew the leases. None while the leader does that.
     pub fn lease_voters(&self) -> Option<&AppliedVoters> {
-        self.applied_voters.as_ref().filter(|_| self.state.has(Feature::LeasesFromVoters))
+        if !self.state.has(Feature::LeasesFromVoters) {
+            return None;
+        }
+        self.applied_voters.as_ref()
     }
 
     /// Whether a node is this one, or was heard within `suspectAfter`.

@@ -88,7 +88,7 @@ fn own_lease_start(cx: &Context, voters: &AppliedVoters, own_grants: &LeaseGrant
         if voter != cx.node() {
             return granted_at.get(voter).copied();
         }
-        last_sent_at.filter(|_| own_grants.includes(voter, boot, cx.state.index))
+        if own_grants.includes(voter, boot, cx.state.index) { *last_sent_at } else { None }
     };
     // A node of a pair may continue alone with a vote whose entry is not committed. So the voters at the end of this
     // node's log must agree too.

@@ -161,8 +161,8 @@ impl Lifecycle {
         }
     }
 
-    /// An override with which the previous daemon has stopped. It may have been committed only after this one had joined.
-    /// A leave cannot rely on it, because this daemon may already have proposed to clear it.
+    /// An override with which the previous daemon has stopped. It may have been committed only after this one had
+    /// joined. A leave cannot rely on it, because this daemon may already have proposed to clear it.
     fn leftover_override(&self, cx: &Context) -> Option<OverrideId> {
         let cannot_wait = |leaving_since| cx.is_isolated() || cx.elapsed(leaving_since) > LEFTOVER_OVERRIDE_TIMEOUT;
         if self.has_begun_leave || cx.leaving_since.is_some_and(cannot_wait) {

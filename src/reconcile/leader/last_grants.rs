@@ -54,9 +54,10 @@ impl LastGrants {
     fn track_suspicions(&mut self, cx: &Context) {
         let mut previous_suspicions = std::mem::take(&mut self.suspicions);
         for (name, node) in &cx.state.nodes {
-            let Some(suspicion) = node.suspicion.as_ref().filter(|_| node.membership == Membership::Suspect) else {
+            if node.membership != Membership::Suspect {
                 continue;
-            };
+            }
+            let Some(suspicion) = &node.suspicion else { continue };
             // The expiry for the stateless services raises the number by one. The watchdog's time runs on.
             let number = suspicion.number.saturating_sub(cx.state.lease_expiry(name).is_some().into());
             let reports = match previous_suspicions.remove(name) {
