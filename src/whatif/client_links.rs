@@ -1,33 +1,21 @@
 //! Finds the floating addresses and guests whose clients a failed link or a pulled cable cuts off.
 
 use crate::connectivity::FailedComponents;
-use hafen_model::{NodeId, Resource, ResourceId, Spec};
+use hafen_model::{NodeId, ResourceId, Spec};
 use hafen_state::{ClientLink, LinkFault, LinkFaultKind, State};
-use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The usual sizes of a subnet, for an address whose manifest has none.
-const DEFAULT_PREFIX_V4: u8 = 24;
-const DEFAULT_PREFIX_V6: u8 = 64;
 
 /// The floating addresses that are in the subnet of each link between the nodes.
 pub fn addresses_by_link(spec: &Spec) -> BTreeMap<usize, BTreeSet<ResourceId>> {
     let mut addresses: BTreeMap<usize, BTreeSet<ResourceId>> = BTreeMap::new();
     for (name, resource) in &spec.resources {
-        let Some(subnet) = subnet_of(resource) else { continue };
+        let Some(subnet) = resource.floating_subnet() else { continue };
         let mut node_addresses = spec.nodes.values().flat_map(|node| node.addresses.iter().enumerate());
         if let Some((link, _)) = node_addresses.find(|(_, address)| subnet.contains(*address)) {
             addresses.entry(link).or_default().insert(name.clone());
         }
     }
     addresses
-}
-
-fn subnet_of(resource: &Resource) -> Option<IpNet> {
-    let address = resource.floating_address()?;
-    let default_prefix = if address.is_ipv4() { DEFAULT_PREFIX_V4 } else { DEFAULT_PREFIX_V6 };
-    let prefix = resource.params.get("cidr_netmask").and_then(|prefix| prefix.parse().ok());
-    IpNet::new(address, prefix.unwrap_or(default_prefix)).ok()
 }
 
 /// Adds what each node would report about its links.

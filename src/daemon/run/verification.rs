@@ -117,7 +117,8 @@ async fn sample_backends(daemon: &Daemon, state: &State) -> Vec<BackendSample> {
         for (key, claim) in balancer.backend_resources().into_iter().flat_map(|resource| state.claims_of(resource)) {
             // A broken link says nothing about the version behind it.
             let is_reachable = key.node == daemon.node_config().name
-                || contacts.hears(&key.node, spec.cluster.detection.suspect_after);
+                || (contacts.hears(&key.node, spec.cluster.detection.suspect_after)
+                    && !state.is_backend_link_down(spec, &key.instance.resource, &key.node));
             if is_reachable
                 && claim.is_running_and_idle()
                 && let Some(statistics) = report.instance(&routes, &key.instance.resource, &key.node)

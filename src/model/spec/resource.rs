@@ -7,6 +7,11 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::Duration;
+use ipnet::IpNet;
+
+/// The usual sizes of a subnet, for an address whose manifest has none.
+const DEFAULT_PREFIX_V4: u8 = 24;
+const DEFAULT_PREFIX_V6: u8 = 64;
 
 /// One service, as its Resource document describes it. Settings that the document leaves out come from its Group, its
 /// Clone and the Cluster. Do not add fields: released versions store this struct in the log in a format without field
@@ -62,6 +67,14 @@ impl Resource {
             return None;
         }
         self.params.get("ip")?.parse().ok()
+    }
+
+    /// The subnet of its floating address.
+    pub fn floating_subnet(&self) -> Option<IpNet> {
+        let address = self.floating_address()?;
+        let default_prefix = if address.is_ipv4() { DEFAULT_PREFIX_V4 } else { DEFAULT_PREFIX_V6 };
+        let prefix = self.params.get("cidr_netmask").and_then(|prefix| prefix.parse().ok());
+        IpNet::new(address, prefix.unwrap_or(default_prefix)).ok()
     }
 
     /// The digest of the agent and its parameters. If it changes, the running instance counts as another service and

@@ -3,7 +3,7 @@
 //! Rules: instances take their turns in the order of their nodes, and a primary is last. A turn begins only if fewer
 //! than `atOnce` instances are down or updating, `atLeast` others run, and the update has not halted. An instance
 //! counts as down for any reason, also while the leader has yet to assign it. Only one on a lost node that cannot be
-//! fenced does not count.
+//! fenced does not count. One that its Balancer cannot reach is not among the `atLeast` others.
 //!
 //! Deliberately absent: recoveries, moves and stops. None of them waits for a turn.
 
@@ -39,6 +39,7 @@ struct CloneInstance {
     is_outdated: bool,
     is_primary: bool,
     is_managed: bool,
+    is_reachable: bool,
 }
 
 /// A group has the greatest value of its members.
@@ -125,7 +126,7 @@ fn plan_update(
             }
         } else if !instance.is_managed {
             update.queued.push(node);
-        } else if let Err(obstacle) = turns.take(&node, instance.availability) {
+        } else if let Err(obstacle) = turns.take(&node, &instance) {
             update.obstacle.get_or_insert(obstacle);
             update.queued.push(node);
             update.queued_numbers.insert(instance.number);
@@ -164,7 +165,7 @@ impl TurnBudget {
         for instance in instances {
             let node = ctx.nodes[instance.node].id.clone();
             match instance.availability {
-                Availability::Running => budget.running_count += 1,
+                Availability::Running => budget.running_count += u32::from(instance.is_reachable),
                 Availability::Unreported => budget.awaited_node = Some(node),
                 Availability::Leaving | Availability::OnTrial | Availability::Reloading | Availability::Down => {
                     budget.busy_nodes.push(node)
@@ -182,11 +183,11 @@ impl TurnBudget {
         budget
     }
 
-    fn take(&mut self, node: &NodeId, availability: Availability) -> Result<(), UpdateObstacle> {
+    fn take(&mut self, node: &NodeId, instance: &CloneInstance) -> Result<(), UpdateObstacle> {
         if let Some(node) = &self.halted_on {
             return Err(UpdateObstacle::Halted { node: node.clone() });
         }
-        match availability {
+        match instance.availability {
             Availability::Leaving | Availability::OnTrial => return Err(UpdateObstacle::Busy { node: node.clone() }),
             // The instance is counted already. This lets a group finish the turn in which its last member has stopped.
             Availability::Reloading | Availability::Down => return Ok(()),
@@ -200,13 +201,14 @@ impl TurnBudget {
         if let Some(node) = &self.awaited_node {
             return Err(UpdateObstacle::Busy { node: node.clone() });
         }
-        if self.running_count <= self.policy.at_least && !planted(Planted::UpdateIgnoresAtLeast) {
+        let other_count = self.running_count.saturating_sub(u32::from(instance.is_reachable));
+        if other_count < self.policy.at_least && !planted(Planted::UpdateIgnoresAtLeast) {
             return Err(match self.busy_nodes.first() {
                 Some(node) => UpdateObstacle::Busy { node: node.clone() },
                 None => UpdateObstacle::TooFewInstances { at_least: self.policy.at_least },
             });
         }
-        self.running_count -= 1;
+        self.running_count = other_count;
         self.busy_nodes.push(node.clone());
         Ok(())
     }
@@ -271,6 +273,7 @@ fn clone_instances(
             is_outdated: false,
             is_primary: false,
             is_managed: true,
+            is_reachable: true,
         };
         for &member in &clone_info.members {
             add_member(ctx, placements, member, &mut instance);
@@ -311,4 +314,5 @@ fn add_member(ctx: &PlanContext<'_>, placements: &FuturePlacements, member: Reso
     instance.is_outdated |= ctx.state.is_outdated(ctx.spec, key, claim);
     instance.is_primary |= ctx.assignment.get(&id).is_some_and(|assignment| assignment.to.role == Role::Promoted);
     instance.is_managed &= is_managed;
+    instance.is_reachable &= !ctx.state.is_backend_link_down(ctx.spec, &id.resource, &key.node);
 }

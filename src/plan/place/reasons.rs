@@ -246,7 +246,10 @@ pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: ResourceIdx, current_
     if node_info.is_unclean() {
         return Reason::NodeLost { node: node_info.id.clone() };
     }
-    if node_info.is_available() && ctx.state.is_link_down(ctx.resources[resource].id, node_info.id) {
+    let name = ctx.resources[resource].id;
+    if node_info.is_available()
+        && (ctx.state.is_link_down(name, node_info.id) || ctx.state.is_backend_link_down(ctx.spec, name, node_info.id))
+    {
         return Reason::LinkDown { node: node_info.id.clone() };
     }
     let mut reason = Reason::BetterNode { from: node_info.id.clone() };

@@ -96,3 +96,49 @@ fn an_added_address_restarts_nothing_but_another_prerequisite_does() {
         assert_eq!(cluster.run_plan(), expected);
     }
 }
+
+/// Two backends on n1 and n2, which may run on these nodes, and a Balancer whose address has this IP.
+fn balanced_cluster(nodes: &[&str], ip: &str) -> TestCluster {
+    let mut cluster = TestCluster::new(nodes);
+    for (index, node) in cluster.spec.nodes.values_mut().enumerate() {
+        node.addresses = vec![format!("192.0.2.{}", index + 1).parse().unwrap()];
+    }
+    cluster.add_resources(&["api", "ip", "web"]).add_clone("apis", "api").max = Some(2);
+    let address = cluster.resource_mut("ip");
+    address.agent = "ocf:heartbeat:IPaddr2".parse().unwrap();
+    address.params.insert("ip".into(), ip.into());
+    cluster.add_running(&["api:0@n1", "api:1@n2", "ip@n1", "web@n1"]);
+    let balancer = Balancer {
+        addresses: vec!["ip".into()],
+        port: 80,
+        backend: "api".into(),
+        backend_port: 8080,
+        check: HealthCheckMethod::Tcp("localhost:8080".into()),
+        backend_nodes: Vec::new(),
+        routing: None,
+    };
+    cluster.spec.balancing.balancers.insert("web".into(), balancer);
+    cluster.run_plan();
+    cluster
+}
+
+#[test]
+fn a_backend_leaves_a_node_where_its_balancer_cannot_reach_it() {
+    for (ip, steps) in [("192.0.2.100", "Stop api:1@n2, Start api:1@n3"), ("198.51.100.100", "")] {
+        let mut cluster = balanced_cluster(&["n1", "n2", "n3"], ip);
+        lose_link(&mut cluster, "n2", &["ip"]);
+        assert_eq!(cluster.run_plan(), steps, "{ip}");
+    }
+}
+
+#[test]
+fn an_update_keeps_the_only_backend_that_its_balancer_reaches() {
+    let mut cluster = balanced_cluster(&["n1", "n2"], "192.0.2.100");
+    lose_link(&mut cluster, "n2", &["ip"]);
+    assert_eq!(cluster.run_plan(), "");
+    cluster.spec.updates.insert("apis".into(), UpdatePolicy { at_once: 1, at_least: 1 });
+    cluster.resource_mut("api").params.insert("version".into(), "2".into());
+    assert_eq!(cluster.run_plan(), "Stop api:1@n2, Start api:1@n2");
+    cluster.state.observations.clear();
+    assert_eq!(cluster.run_plan(), "Stop api:0@n1, Start api:0@n1");
+}

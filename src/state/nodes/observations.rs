@@ -3,7 +3,7 @@
 
 use crate::apply::ApplyContext;
 use crate::{EventKind, Refusal, State};
-use hafen_model::{Incarnation, NodeId, ResourceId};
+use hafen_model::{Incarnation, NodeId, Resource, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -74,6 +74,27 @@ pub enum LinkFaultKind {
     Down,
 }
 
+impl LinkFault {
+    /// The backends that their Balancers would reach on this node through the same interface. HAProxy connects to a
+    /// node's first address, and needs no router for one in its own subnet.
+    pub fn backends<'a>(&self, spec: &'a Spec, node: &NodeId, link: &ClientLink) -> BTreeSet<&'a ResourceId> {
+        let mut backends = BTreeSet::new();
+        let Some(node_address) = spec.nodes.get(node).and_then(|node| node.addresses.first()) else { return backends };
+        if matches!(link, ClientLink::Router(_)) {
+            return backends;
+        }
+        for resource in &self.resources {
+            if let Some(balancer) = spec.balancing.balancer_of_address(resource)
+                && let Some(subnet) = spec.resources.get(resource).and_then(Resource::floating_subnet)
+                && subnet.contains(node_address)
+            {
+                backends.extend(spec.balancing.balancers[balancer].backend_resources());
+            }
+        }
+        backends
+    }
+}
+
 impl NodeObservations {
     /// The links that are down, with their resources.
     pub fn down_links(&self) -> impl Iterator<Item = (&ClientLink, &BTreeSet<ResourceId>)> {
@@ -107,6 +128,13 @@ impl State {
     pub fn is_link_down(&self, resource: &ResourceId, node: &NodeId) -> bool {
         let Some(observations) = self.observations.get(node) else { return false };
         observations.down_links().any(|(_, resources)| resources.contains(resource))
+    }
+
+    /// Whether a Balancer cannot reach its backend on this node.
+    pub fn is_backend_link_down(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
+        let Some(observations) = self.observations.get(node) else { return false };
+        let mut faults = observations.link_faults.iter().filter(|(_, fault)| fault.kind == LinkFaultKind::Down);
+        faults.any(|(link, fault)| fault.backends(spec, node, link).contains(resource))
     }
 
     /// The resources that run on several nodes, and fail their health check on all of them. The cause is then a

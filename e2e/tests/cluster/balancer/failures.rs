@@ -41,6 +41,23 @@ fn the_address_leaves_a_pulled_cable() {
 }
 
 #[test]
+fn an_update_waits_for_the_cable_of_the_only_other_backend() {
+    let mut manifests = shop_manifests(2);
+    let shop = Shop::new(&manifests);
+    let node = shop.backend_node();
+    let working_node = if node == "n1" { "n2" } else { "n1" };
+    shop.cluster.lab.node(node).set_cable(Link::Eth0, Cable::Pulled);
+    shop.wait_for_status("the link is down", |status| status.to_string().contains("has no link on eth0"));
+    edit(&mut manifests, MANIFEST, "param-1", "param-2");
+    shop.cluster.push("n1", &manifests, "").ok();
+    shop.wait_for_status("the update waits", |status| status.to_string().contains("too few other instances"));
+    assert_contains(&shop.backend_answer(working_node), "param-1");
+    shop.cluster.lab.node(node).set_cable(Link::Eth0, Cable::Plugged);
+    shop.wait_until_ready();
+    assert_contains(&shop.backend_answer(working_node), "param-2");
+}
+
+#[test]
 #[ignore = "takes minutes: make balancer-test"]
 fn the_console_folds_a_balancer_restarts_its_backends_and_shows_its_outage() {
     let shop = Shop::new(&shop_manifests(2));

@@ -1,4 +1,4 @@
-//! Keeps addresses and guests off the nodes where clients cannot reach them.
+//! Keeps addresses, guests and backends off the nodes where clients cannot reach them.
 //!
 //! A lost link bans its node, because a preference would be lost in the infinite score of a `Required` Location. But
 //! the ban holds only as far as nothing stops or loses its role for it, so it is tried against a placement without it.
@@ -49,8 +49,9 @@ fn link_bans(ctx: &PlanContext<'_>) -> LinkBans {
     let mut bans = LinkBans::new();
     for (node_name, observations) in &ctx.state.observations {
         let Some(&node) = ctx.node_indexes.get(node_name) else { continue };
-        for (_, fault) in observations.link_faults.iter().filter(|(link, _)| !is_dead_router(ctx, link)) {
-            for &resource in fault.resources.iter().filter_map(|name| ctx.resource_indexes.get(name)) {
+        for (link, fault) in observations.link_faults.iter().filter(|(link, _)| !is_dead_router(ctx, link)) {
+            let names = fault.resources.iter().chain(fault.backends(ctx.spec, node_name, link));
+            for &resource in names.filter_map(|name| ctx.resource_indexes.get(name)) {
                 if fault.kind == LinkFaultKind::Down || !is_placed_on(ctx, resource, node) {
                     bans.entry(resource).or_default().push(node);
                 }

@@ -119,8 +119,14 @@ impl State {
             && claims.any(|(key, _)| self.is_suspect(&key.node) && !self.is_fencing_worth_trying(&key.node))
     }
 
-    /// The nodes on which a resource takes requests. An instance that reloads does not, because its gate is closed.
+    /// The nodes on which a resource takes requests.
     pub fn serving_nodes<'a>(&'a self, resource: &'a ResourceId) -> impl Iterator<Item = &'a NodeId> {
+        self.nodes_with_open_gate(resource)
+            .filter(|node| !self.spec().is_some_and(|spec| self.is_backend_link_down(spec, resource, node)))
+    }
+
+    /// The online nodes that run a resource. An instance that reloads has closed its gate.
+    fn nodes_with_open_gate<'a>(&'a self, resource: &'a ResourceId) -> impl Iterator<Item = &'a NodeId> {
         let claims =
             self.claims_of(resource).filter(|(_, claim)| claim.is_running() && claim.phase != Phase::Reloading);
         claims.map(|(key, _)| &key.node).filter(|node| self.is_online(node))

@@ -89,7 +89,7 @@ impl State {
                     .health_check(member)
                     .is_some_and(|check| spec.files.health_check(member) != Some(check))
                 {
-                    nodes.extend(self.serving_nodes(member).cloned());
+                    nodes.extend(self.nodes_with_open_gate(member).cloned());
                 }
             }
             if !nodes.is_empty() && !self.min_healthy_time(next_spec, clone).is_zero() {
