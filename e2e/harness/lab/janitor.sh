@@ -10,13 +10,24 @@ set -u
 trap '' INT TERM HUP
 CGROUP=$(awk '{ for (i = 7; i <= NF; i++) if ($i == "-" && $(i + 1) == "cgroup2") { print $5; exit } }' /proc/self/mountinfo)
 
+any_exists() { # PID...
+    local pid
+    for pid; do [ ! -e "/proc/$pid" ] || return 0; done
+    return 1
+}
+
 remove() {
-    local lab=$1 name file pid group
+    local lab=$1 name file pid group killed=()
     name=${lab##*/}
     case $name in hafen-lab.[0-9]*) ;; *) echo "refused: $lab is not a lab" >&2; return 1 ;; esac
     for file in "$lab"/n*/pid; do
         pid=$(cat "$file" 2>/dev/null) || continue
-        grep -qsF "upperdir=$lab/" "/proc/$pid/mountinfo" && kill -9 "$pid" 2>/dev/null
+        grep -qsF "upperdir=$lab/" "/proc/$pid/mountinfo" && kill -9 "$pid" 2>/dev/null && killed+=("$pid")
+    done
+    # The parent of a node's PID 1 is in the node's cgroup. If it were killed first, it would leave a zombie to the host.
+    for _ in $(seq 200); do
+        any_exists "${killed[@]}" || break
+        sleep 0.01
     done
     if [ -n "$CGROUP" ]; then
         for group in "$CGROUP/$name".*; do
