@@ -53,7 +53,7 @@ book: deps-book ## build the manual in target/book; `make test` checks its links
 	mdbook build docs
 
 test: ## the quick tests and a few on real clusters, or all whose names contain ONLY=WORD; those with real clusters need root
-	@$(if $(ONLY),:,echo "On two cores the first run builds for about 8 minutes, and the tests take about 5." >&2)
+	@$(if $(ONLY),:,echo "On two cores the first run builds for about 10 minutes, or 4 after the demo, and the tests take about 5." >&2)
 	@./e2e/deps.sh $(if $(ONLY),test,quick-test)
 	@./e2e/test.sh $(or $(ONLY),--quick)
 
