@@ -30,7 +30,8 @@ pub(crate) fn gate_for_action(state: &State, key: &ClaimKey, kind: ActionKind) -
     // No connection can finish over a lost link, or be forwarded to it.
     let migration =
         state.active_migration(&key.instance).filter(|(source, _)| !state.is_link_down(resource, &source.node));
-    let is_unreachable = state.is_link_down(resource, &key.node) || state.is_backend_link_down(spec, resource, &key.node);
+    let is_unreachable =
+        state.is_link_down(resource, &key.node) || state.is_backend_link_down(spec, resource, &key.node);
     Some(ActionGate {
         gate: gate.clone(),
         is_urgent: has_failed || is_unreachable || is_uncommitted_stop || working_balancer != balancer,

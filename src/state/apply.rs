@@ -300,6 +300,9 @@ impl State {
                 self.apply_rollback_refused(ctx, leader, revision, reason, refusal)
             }
             Command::Restart { resource } => self.apply_restart(resource),
+            Command::ProbeNotRun { resource, node, incarnation } => {
+                self.apply_probe_not_run(ctx, resource, node, incarnation)
+            }
             Command::Lease(command) => self.apply_lease_command(ctx, command),
             Command::RollingRestart { resource, by, reason } => self.apply_rolling_restart(ctx, resource, by, reason),
             Command::GateFailed { key, reason } => {

@@ -195,7 +195,8 @@ pub enum Feature {
     MaintenanceOutlastsClockJump,
     /// A daemon that may have been stopped in a maintenance without a quorum counts as stopped.
     UnannouncedDaemonStops,
-    /// A replica is not promoted while its agent cannot be run. Its monitor reports when that changes.
+    /// A replica is not promoted while its agent cannot be run. Its monitor reports when that changes. An earlier
+    /// probe replaces one that cannot be run.
     AgentsNotRun,
 }
 

@@ -137,7 +137,7 @@ impl State {
     /// before that.
     ///
     /// Only nodes that may run resources have to report, and only if they have joined and are neither `Left` nor proven
-    /// off. A live claim on a node counts as a report, because the limits include it. For a lost node, see also
+    /// off. A live claim on a node counts as a report, because the limits include it. For a node that cannot probe, see also
     /// [`Self::is_probe_replaced`].
     pub fn first_unprobed_node(&self, resource: &ResourceId) -> Option<&NodeId> {
         self.nodes.keys().find(|node| self.awaits_probe(resource, node))

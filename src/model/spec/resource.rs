@@ -1,13 +1,13 @@
 //! Resources, groups and clones: what the cluster runs.
 
 use crate::{ActionKind, Digest, ParseError, ParseErrorKind, ResourceId, SecretRefs, secrets};
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::Duration;
-use ipnet::IpNet;
 
 /// The usual sizes of a subnet, for an address whose manifest has none.
 const DEFAULT_PREFIX_V4: u8 = 24;

@@ -329,6 +329,7 @@ pub fn origin_of_score_source<'a>(
         ScoreSource::Stickiness
         | ScoreSource::FailureThreshold(_)
         | ScoreSource::LinkFault
+        | ScoreSource::ProbeNotRun
         | ScoreSource::Capacity
         | ScoreSource::MovedAfterFailure
         | ScoreSource::StartFailed { .. } => spec.origin(Kind::Resource, resource.as_str()),

@@ -46,6 +46,7 @@ pub(super) fn describe_score_source(source: &ScoreSource<'_>, node: &NodeId, sco
         ScoreSource::DiskBusy(disk_busy_reason) => disk_busy_reason.to_string(),
         ScoreSource::DiskReplicaUnusable(disk, problem) => format!("the local copy of disk {disk} {problem}"),
         ScoreSource::PromotionScoreFromSyncStatus => "promotion score (from the replica's sync state)".into(),
+        ScoreSource::ProbeNotRun => "its probe cannot be run".into(),
         ScoreSource::LinkFault => "its network link is down or unstable".into(),
         ScoreSource::Capacity => "not enough free capacity".into(),
         ScoreSource::ColocatedWith(Some(name)) => format!("{effect} by Colocation {name}"),
@@ -124,6 +125,7 @@ pub(super) fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &S
         ScoreSource::DiskBusy(disk_busy_reason) => disk_busy_reason.to_string(),
         ScoreSource::RejoinAwaitsPrimary => format!("{resource} on {node} is not in sync, and no replica is promoted"),
         ScoreSource::DiskReplicaUnusable(disk, problem) => format!("the copy of disk {disk} on {node} {problem}"),
+        ScoreSource::ProbeNotRun => format!("{node} cannot run the probe of {resource}"),
         ScoreSource::LinkFault => format!("the network link for {resource} is down or unstable on {node}"),
         ScoreSource::Capacity => format!("{node} does not have enough free capacity for {resource}"),
         ScoreSource::ColocatedWith(Some(colocation)) | ScoreSource::Dependant(Some(colocation)) => {
@@ -163,6 +165,7 @@ pub(crate) fn obstacle_hint(
             Some(command) => format!("run `{command}` on {node}, then `hafen cleanup {resource}`"),
             None => format!("install the agent and its software on {node}, then `hafen cleanup {resource}`"),
         },
+        ScoreSource::ProbeNotRun => format!("`journalctl -u hafen` on {node} shows why"),
         ScoreSource::LinkFault => format!("`ip link` on {node} shows its interfaces"),
         ScoreSource::Diverged => format!("`hafen rejoin {resource} --on {node}` discards those writes"),
         ScoreSource::DiskBusy(DiskBusyReason::InUse { user, .. }) => {

@@ -150,6 +150,7 @@ impl Exclusion {
             ScoreSource::MovedAfterFailure => "failed with `onFail` set to Move on".to_owned(),
             ScoreSource::RejoinAwaitsPrimary => "`rejoin` needs a primary to sync the replica on".to_owned(),
             ScoreSource::Diverged => "waiting for `hafen rejoin`, because the replica has diverged on".to_owned(),
+            ScoreSource::ProbeNotRun => "its probe cannot be run on".to_owned(),
             ScoreSource::LinkFault => "its network link is down or unstable on".to_owned(),
             ScoreSource::Capacity => "not enough free capacity on".to_owned(),
             ScoreSource::ColocatedWith(Some(name)) | ScoreSource::Dependant(Some(name)) => {
@@ -275,6 +276,7 @@ pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: ResourceIdx, current_
             | ScoreSource::Location(_)
             | ScoreSource::Stickiness
             | ScoreSource::NotInstalled(_)
+            | ScoreSource::ProbeNotRun
             | ScoreSource::FilesInvalid(_)
             | ScoreSource::RejoinAwaitsPrimary
             | ScoreSource::Diverged

@@ -37,6 +37,7 @@ pub enum ScoreSource<'a> {
     LinkFault,
     /// A probe found that the resource's agent is not installed on the node. Holds the probe's message.
     NotInstalled(&'a str),
+    ProbeNotRun,
     /// The resource's files are invalid on the node. Holds the error that the node reported.
     FilesInvalid(&'a str),
     /// The replica must run `rejoin` first, but there is no primary to get the data from.
@@ -193,6 +194,11 @@ pub fn visit_score_parts<'a>(
         ctx.resources[resource].missing_agent_probes.iter().filter(|(node, _)| ctx.nodes[*node].is_available())
     {
         sink(*node, Score::NEVER, ScoreSource::NotInstalled(&probe.text));
+    }
+    for node in ctx.state.nodes_with_probe_not_run(ctx.spec, ctx.resources[resource].id) {
+        if let Some(&node) = ctx.node_indexes.get(node) {
+            sink(node, Score::NEVER, ScoreSource::ProbeNotRun);
+        }
     }
 }
 

@@ -506,7 +506,7 @@ impl Node {
     /// Passes the result of an agent to the component that started the agent.
     fn on_op_finished(&mut self, op: OpId, outcome: AgentOutcome) {
         let now = self.cx.now;
-        if self.probes.on_op_finished(op, &outcome, now)
+        if self.probes.on_op_finished(op, &outcome, now, &mut self.out)
             || self.reprobes.on_op_finished(op, &outcome, now)
             || self.local_stops.on_op_finished(op, &outcome, now, &mut self.out)
         {

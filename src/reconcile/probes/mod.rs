@@ -15,7 +15,9 @@ use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::text::excerpt;
-use hafen_model::{AgentOutcome, Digest, ExecStatus, InstanceDefinition, LogIndex, MonitorResult, ResourceId, compat};
+use hafen_model::{
+    AgentOutcome, Digest, ExecStatus, InstanceDefinition, InstanceId, LogIndex, MonitorResult, ResourceId, compat,
+};
 use hafen_plan::StepKind;
 use hafen_state::{ClaimKey, Command, ProbeReport};
 use std::cell::LazyCell;
@@ -25,6 +27,8 @@ use std::time::Duration;
 /// How often a probe is tried before an inconclusive result, such as a failure, is reported.
 const MAX_PROBE_TRIES: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// A probe that could not be run this often, which takes five seconds, is reported if an earlier one can replace it.
+const MAX_TRIES_NOT_RUN: u32 = 10;
 /// How many probes run at the same time per CPU core. Probes are short shell scripts. Running more at once would not
 /// finish them sooner, and would delay the first result, which a start waits for.
 const PROBES_PER_CORE: usize = 2;
@@ -42,6 +46,7 @@ pub(crate) struct ProbeTracker {
 struct PendingProbe {
     start_info: ProbeStartInfo,
     try_count: u32,
+    not_run_count: u32,
     stage: ProbeStage,
 }
 
@@ -49,7 +54,13 @@ struct PendingProbe {
 enum ProbeStage {
     Running(OpId),
     Waiting { until: Duration },
-    Reporting { result: ProbeResult, is_proposed: bool },
+    Reporting { report: PendingReport, is_proposed: bool },
+}
+
+#[derive(Debug, Clone)]
+enum PendingReport {
+    Finished(ProbeResult),
+    NotRun,
 }
 
 /// Which definition was probed, and when. The state machine uses this to reject outdated results.
@@ -94,12 +105,35 @@ impl ProbeResult {
     }
 }
 
+impl PendingReport {
+    /// Returns whether it was proposed.
+    fn propose(&self, cx: &Context, resource: &ResourceId, start_info: ProbeStartInfo, out: &mut Output) -> bool {
+        if let Self::Finished(result) = self {
+            return result.propose(cx, resource, start_info, out);
+        }
+        let (node, incarnation) = (cx.node().clone(), cx.incarnation().clone());
+        let command = Command::ProbeNotRun { resource: resource.clone(), node, incarnation };
+        out.propose_unless_pending(ProposalTag::Probe(resource.clone()), command)
+    }
+}
+
+impl PendingProbe {
+    /// A try that has failed may have seen the service, so the earlier probe must not count after it.
+    fn has_never_run(&self) -> bool {
+        matches!(self.stage, ProbeStage::Waiting { .. })
+            && self.try_count == 0
+            && self.not_run_count >= MAX_TRIES_NOT_RUN
+    }
+}
+
 impl ProbeTracker {
     /// Whether a probe has seen that the resource does not run here, and only its report is missing.
     pub fn has_unreported_stopped_result(&self, resource: &ResourceId) -> bool {
         self.pending_probes.get(resource).is_some_and(|probe| match &probe.stage {
-            ProbeStage::Reporting { result, .. } => result.reading.proves_stopped(),
-            ProbeStage::Running(_) | ProbeStage::Waiting { .. } => false,
+            ProbeStage::Reporting { report: PendingReport::Finished(result), .. } => result.reading.proves_stopped(),
+            ProbeStage::Reporting { report: PendingReport::NotRun, .. }
+            | ProbeStage::Running(_)
+            | ProbeStage::Waiting { .. } => false,
         })
     }
 
@@ -118,13 +152,20 @@ impl ProbeTracker {
     }
 
     /// Handles the result of a probe. Returns false if this module did not start the operation.
-    pub fn on_op_finished(&mut self, op: OpId, outcome: &AgentOutcome, now: Duration) -> bool {
-        let mut probes = self.pending_probes.values_mut();
-        let Some(probe) = probes.find(|probe| matches!(probe.stage, ProbeStage::Running(id) if id == op)) else {
+    pub fn on_op_finished(&mut self, op: OpId, outcome: &AgentOutcome, now: Duration, out: &mut Output) -> bool {
+        let mut probes = self.pending_probes.iter_mut();
+        let Some((resource, probe)) =
+            probes.find(|(_, probe)| matches!(probe.stage, ProbeStage::Running(id) if id == op))
+        else {
             return false;
         };
         // The probe could not be run, so it gives no answer and does not count as a try.
         if outcome.status == ExecStatus::NotRun && !planted(Planted::NotRunCountsAsFailure) {
+            probe.not_run_count = probe.not_run_count.saturating_add(1);
+            if probe.not_run_count == MAX_TRIES_NOT_RUN {
+                let error = excerpt::summarize(&outcome.output, hafen_state::claims::MAX_AGENT_OUTPUT_CHARS);
+                out.log(format!("the probe of {resource} could not be run, retrying: {error}"));
+            }
             probe.stage = ProbeStage::Waiting { until: now + RETRY_DELAY };
             return true;
         }
@@ -135,7 +176,7 @@ impl ProbeTracker {
         probe.stage = if is_inconclusive && probe.try_count < MAX_PROBE_TRIES {
             ProbeStage::Waiting { until: now + RETRY_DELAY }
         } else {
-            ProbeStage::Reporting { result, is_proposed: false }
+            ProbeStage::Reporting { report: PendingReport::Finished(result), is_proposed: false }
         };
         true
     }
@@ -157,21 +198,28 @@ impl ProbeTracker {
 
     /// Starts the probes that the plan asks for, and proposes the reports of finished probes.
     pub fn run(&mut self, cx: &Context, ops: &InstanceOperations, file_sets: &FileSetScheduler, out: &mut Output) {
-        let wanted_probes: Vec<&ClaimKey> =
+        let replaced_probes = replaced_probes(cx);
+        let mut wanted_probes: Vec<&ClaimKey> =
             cx.graph.ready(cx.node()).filter(|step| step.kind == StepKind::Probe).map(|step| &step.key).collect();
+        wanted_probes.extend(&replaced_probes);
         self.drop_unplanned_probes(&wanted_probes);
         let mut free_probe_slots = self.free_probe_slots(cx.config.cores);
         let may_report = !out.proposals.has_probe_reports_in_flight();
         for key in wanted_probes {
             let resource = &key.instance.resource;
-            let mut try_count = 0;
+            let (mut try_count, mut not_run_count) = (0, 0);
             if let Some(probe) = self.pending_probes.get_mut(resource) {
+                if probe.has_never_run() && cx.state.can_replace_probe(resource, cx.node()) {
+                    probe.stage = ProbeStage::Reporting { report: PendingReport::NotRun, is_proposed: false };
+                }
                 match &mut probe.stage {
-                    ProbeStage::Waiting { until } if *until <= cx.now => try_count = probe.try_count,
+                    ProbeStage::Waiting { until } if *until <= cx.now => {
+                        (try_count, not_run_count) = (probe.try_count, probe.not_run_count);
+                    }
                     ProbeStage::Waiting { .. } | ProbeStage::Running(_) => continue,
-                    ProbeStage::Reporting { result, is_proposed } => {
+                    ProbeStage::Reporting { report, is_proposed } => {
                         if may_report && !*is_proposed {
-                            *is_proposed = result.propose(cx, resource, probe.start_info, out);
+                            *is_proposed = report.propose(cx, resource, probe.start_info, out);
                         }
                         continue;
                     }
@@ -188,8 +236,10 @@ impl ProbeTracker {
             let Some((_, definition)) = cx.state.current_definition(resource) else { continue };
             let start_info = ProbeStartInfo::new(cx, definition);
             let op = AgentCall::probe(key, definition).run(cx, out);
-            self.pending_probes
-                .insert(resource.clone(), PendingProbe { start_info, try_count, stage: ProbeStage::Running(op) });
+            self.pending_probes.insert(
+                resource.clone(),
+                PendingProbe { start_info, try_count, not_run_count, stage: ProbeStage::Running(op) },
+            );
             free_probe_slots -= 1;
         }
     }
@@ -214,4 +264,19 @@ impl ProbeTracker {
         let max_concurrent_probes = (cores * PROBES_PER_CORE).clamp(MIN_CONCURRENT_PROBES, MAX_CONCURRENT_PROBES);
         max_concurrent_probes.saturating_sub(running_count)
     }
+}
+
+/// The probes that the plan no longer waits for, because this node could not run them.
+fn replaced_probes(cx: &Context) -> Vec<ClaimKey> {
+    let mut keys = Vec::new();
+    let Some(spec) = cx.state.spec() else { return keys };
+    for resource in cx.state.earlier_probes.keys() {
+        if !cx.state.nodes_with_probe_not_run(spec, resource).any(|node| node == cx.node()) {
+            continue;
+        }
+        let Some((_, definition)) = cx.state.current_definition(resource) else { continue };
+        let instance = InstanceId { resource: resource.clone(), number: definition.clone.is_some().then_some(0) };
+        keys.push(ClaimKey { instance, node: cx.node().clone() });
+    }
+    keys
 }

@@ -266,6 +266,21 @@ fn missing_agent_is_probed_again_automatically() {
 }
 
 #[test]
+fn probe_that_cannot_be_run_holds_nothing_up_and_is_made_up_for() {
+    let mut fixture = NodeFixture::new(|_| {});
+    fixture.sync_state();
+    fixture.advance(Duration::from_secs(2), agent_succeeds);
+    fixture.commit(Command::ClearFailures { resource: None, node: None, by: "ann".into() });
+    fixture.sync_state();
+    fixture.advance(Duration::from_secs(3), agent_cannot_run);
+    assert!(fixture.state.awaits_probe(&"db".into(), &"n1".into()), "the fault may be brief");
+    fixture.advance(Duration::from_secs(4), agent_cannot_run);
+    assert!(!fixture.state.awaits_probe(&"db".into(), &"n1".into()));
+    fixture.advance(Duration::from_secs(2), agent_succeeds);
+    assert_eq!(probe_reading_of_n1(&fixture), Some(MonitorResult::Stopped));
+}
+
+#[test]
 fn the_stored_failure_holds_the_cause_at_the_end_of_a_long_line() {
     const CAUSE: &str = "Permission denied";
     let mut fixture = NodeFixture::new(|_| {});

@@ -21,6 +21,7 @@ pub enum Excuse {
     NoReplicaInSync,
     OtherCopyMayBeNewer,
     StopFailed,
+    AgentCannotBeRun,
     /// Also for a node of a pair that cannot fence its peer.
     NoQuorum,
     // What somebody has asked for.
@@ -88,6 +89,13 @@ impl Sim {
             if self.is_lost_for_long(spec, host) && self.needs_fencing_to_move(spec, name, key, claim) {
                 return Some(Excuse::LostNodeCannotBeFenced);
             }
+            let is_exclusive = spec.stateless.contains(name) || self.needs_fencing_to_move(spec, name, key, claim);
+            if !self.can_run_agents(host) && is_exclusive {
+                return Some(Excuse::AgentCannotBeRun);
+            }
+        }
+        if self.is_unprobed_by_host_without_agents(spec, name) {
+            return Some(Excuse::AgentCannotBeRun);
         }
         for (host, machine) in self.hosts.iter().enumerate() {
             let mut claims = state.claims_on(&machine.name);
@@ -285,6 +293,26 @@ impl Sim {
         false
     }
 
+    /// Whether a node that cannot run agents may run a service without a claim.
+    pub fn is_unprobed_by_host_without_agents(&self, spec: &Spec, name: &ResourceId) -> bool {
+        let id = resource_service_id(name, &spec.resources[name]);
+        for (host, watched) in self.clients.hosts.iter().filter(|(host, _)| !self.can_run_agents(**host)) {
+            let Some(index) = watched.state_when_lost else { continue };
+            let (node, earlier_state, state) = (&self.hosts[*host].name, &self.states[index], self.newest_state());
+            let joined_at = |state: &State| state.nodes.get(node).map(|node| node.joined_at);
+            let was_removed = self.states[index..].iter().any(|state| deployed_name(state, &id).is_none());
+            let is_rollback = state.rollout.git_tip.is_some();
+            let is_known = knows_service(earlier_state, node, spec, name)
+                && (is_rollback || !was_removed)
+                && !watched.possible_services.contains(&id)
+                && joined_at(earlier_state) == joined_at(state);
+            if !is_known && state.awaits_probe(name, node) {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Whether any node is left for a resource and for all that must run with it.
     fn excuse_of_nodes(&self, spec: &Spec, name: &ResourceId) -> Option<Excuse> {
         let state = self.newest_state();
@@ -327,7 +355,7 @@ impl Sim {
             *other == id && *behavior != SimulatedBehavior::Works
         };
         self.is_host_healthy(host)
-            && machine.agent_exec_fails_until_ms <= self.now_ms
+            && self.can_run_agents(host)
             && !self.lacks_cable(host, name)
             && !machine.permanent_action_faults.iter().any(is_broken)
     }
@@ -336,11 +364,12 @@ impl Sim {
 /// Whether the log knew of a node whether it runs this service, under any name and with any parameters.
 fn knows_service(state: &State, node: &NodeId, spec: &Spec, name: &ResourceId) -> bool {
     let id = resource_service_id(name, &spec.resources[name]);
-    let mut resources = state.spec().into_iter().flat_map(|spec| &spec.resources);
-    let Some((old_name, _)) = resources.find(|(name, resource)| resource_service_id(name, resource) == id) else {
-        return false;
-    };
-    !state.awaits_probe(old_name, node)
+    deployed_name(state, &id).is_some_and(|old_name| !state.awaits_probe(old_name, node))
+}
+
+fn deployed_name<'a>(state: &'a State, id: &ServiceId) -> Option<&'a ResourceId> {
+    let mut resources = state.spec()?.resources.iter();
+    resources.find(|(name, resource)| resource_service_id(name, resource) == *id).map(|(name, _)| name)
 }
 
 fn bans(spec: &Spec, override_: &Override, resources: &BTreeSet<ResourceId>, node: &NodeId) -> bool {

@@ -58,7 +58,7 @@ struct WatchedService {
 #[derive(Debug, Clone, Default)]
 struct WatchedHost {
     healthy_at_ms: u64,
-    /// The index in `Sim::states` of the state at the first request after that time.
+    /// The index in `Sim::states` of the state at the first request since it was lost, or could run no agent.
     state_when_lost: Option<usize>,
     /// The services that people may have started there by hand, before the log knew of its loss.
     possible_services: BTreeSet<ServiceId>,
@@ -103,16 +103,18 @@ impl Sim {
             .hosts
             .remove(&host)
             .unwrap_or_else(|| WatchedHost { healthy_at_ms: self.now_ms, ..WatchedHost::default() });
-        if self.is_host_healthy(host) {
+        let is_healthy = self.is_host_healthy(host);
+        if is_healthy {
             watched.healthy_at_ms = self.now_ms;
+        } else if !self.hosts[host].is_up || self.now_ms > watched.healthy_at_ms + HICCUP_MS + HEARTBEAT_INTERVAL_MS {
+            watched.troubled_at_ms = Some(self.now_ms);
+        }
+        if is_healthy && self.can_run_agents(host) {
             watched.state_when_lost = None;
             watched.possible_services.clear();
         } else {
             watched.possible_services.extend(self.services_movable_by_hand_to(host));
             watched.state_when_lost.get_or_insert(self.states.len() - 1);
-            if !self.hosts[host].is_up || self.now_ms > watched.healthy_at_ms + HICCUP_MS + HEARTBEAT_INTERVAL_MS {
-                watched.troubled_at_ms = Some(self.now_ms);
-            }
         }
         if !self.is_heard_by_majority(host) {
             watched.unheard_at_ms = Some(self.now_ms);
@@ -126,6 +128,10 @@ impl Sim {
             }
         }
         self.clients.hosts.insert(host, watched);
+    }
+
+    pub fn can_run_agents(&self, host: usize) -> bool {
+        self.hosts[host].agent_exec_fails_until_ms <= self.now_ms
     }
 
     fn is_host_healthy(&self, host: usize) -> bool {

@@ -204,6 +204,7 @@ impl Sim {
                 .iter()
                 .any(|planned| (self.now_ms..deadline_ms).contains(&(planned.at_ms + planned.fault.duration_ms())));
             if state.claims != before.claims
+                || state.earlier_probes != before.earlier_probes
                 || matches!(state.rollout.trial, Trial::On { .. })
                 || has_short_fault
                 || self.are_clients_waiting()

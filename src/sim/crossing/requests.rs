@@ -10,7 +10,7 @@ use hafen_model::{NodeId, ResourceId, Role, Spec};
 use hafen_operator::report::planned::plan_view;
 use hafen_operator::report::text::resource_of;
 use hafen_operator::types::{FenceKind, Impact, Operation, PlanView, WaitFor};
-use hafen_state::{Claim, State};
+use hafen_state::{Claim, Phase, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -51,24 +51,39 @@ impl Sim {
         {
             return Vec::from_iter((!has_mistyped_parameter(&self.spec)).then_some(Finding::GoodCommitRolledBack));
         }
+        let planned = planned_interruptions(accepted.plan(before));
+        let is_excused = self.needs_node_without_agents(&accepted.wait_for, &planned, next_spec);
         let mut findings = Vec::new();
-        if !self.has_reached(&accepted.wait_for, next_spec) {
+        if !is_excused && !self.has_reached(&accepted.wait_for, next_spec) {
             findings.push(Finding::GoalMissed { goal: format!("{:?}", accepted.wait_for) });
         }
         if matches!(request, Request::Fencing { .. }) {
             return findings;
         }
-        let planned = planned_interruptions(accepted.plan(before));
         let performed = performed_interruptions(&self.states[first_index..]);
         let is_online = |(_, node): &&(ResourceId, NodeId)| before.is_online(node) && after.is_online(node);
         for (resource, node) in (&performed - &planned).iter().filter(is_online) {
             findings.push(Finding::Unannounced { instance: format!("{resource}@{node}") });
+        }
+        if is_excused {
+            return findings;
         }
         let added = &planned - &planned_interruptions(plan_view(spec, before));
         for (resource, node) in (&added - &performed).iter().filter(is_online) {
             findings.push(Finding::NotCarriedOut { instance: format!("{resource}@{node}") });
         }
         findings
+    }
+
+    /// Whether a request needs an operation that its node cannot run, as "Where safety wins" says.
+    fn needs_node_without_agents(&self, goal: &WaitFor, planned: &Interruptions, spec: &Spec) -> bool {
+        if let WaitFor::RunsOn { node, .. } | WaitFor::PromotedOn { node, .. } = goal
+            && !self.can_run_agents(self.host_index(&node.as_str().into()))
+        {
+            return true;
+        }
+        planned.iter().any(|(_, node)| !self.can_run_agents(self.host_index(node)))
+            || spec.resources.keys().any(|name| self.is_unprobed_by_host_without_agents(spec, name))
     }
 
     /// Judges by what truly runs.
@@ -198,6 +213,10 @@ fn performed_interruptions(states: &[Arc<State>]) -> Interruptions {
     let mut interruptions = Interruptions::new();
     for pair in states.windows(2) {
         for (key, claim) in pair[0].claims.iter().filter(|(_, claim)| claim.failure.is_none()) {
+            // Nothing has run under such a claim.
+            if claim.phase == Phase::Starting && pair[1].was_agent_not_run(key) {
+                continue;
+            }
             let is_demoted = |next: &Claim| claim.role == Role::Promoted && next.role != Role::Promoted;
             if pair[1].claims.get(key).is_none_or(is_demoted) {
                 interruptions.insert((key.instance.resource.clone(), key.node.clone()));

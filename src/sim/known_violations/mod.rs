@@ -15,9 +15,7 @@ use hafen_state::deploy::rollout::Trial;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KnownViolation {
-    /// A node that cannot run agents keeps the services that crash there, and holds up those that it must probe.
-    NodeWithoutAgentsHoldsServices,
-    /// A good commit is rolled back, because its new service waits for a lost node.
+    /// A good commit is rolled back, because it waits for a lost node, or for one that cannot run agents.
     CommitIsBlamedForLostNode,
     /// A good commit is rolled back, although the previous version fails its checks too.
     CommitIsBlamedForDependency,
@@ -28,7 +26,6 @@ pub enum KnownViolation {
 impl KnownViolation {
     /// The entries, each with a case of the crossing that shows it.
     pub const EXAMPLES: &[(Self, &str)] = &[
-        (Self::NodeWithoutAgentsHoldsServices, "three nodes; n2 cannot run agents"),
         (Self::CommitIsBlamedForLostNode, "five nodes; n2 dies with its devices; add a service"),
         (Self::CommitIsBlamedForDependency, "five nodes; what the clone uses is away; change the clone"),
         (Self::WindowPreventsRollback, "five nodes; no fault; mistype web outside a change window"),
@@ -84,9 +81,6 @@ impl Sim {
         let state = self.newest_state();
         match finding {
             Finding::Interrupted { .. } | Finding::NeedlessRefusal { .. } | Finding::AdviceDoesNotHelp { .. } => None,
-            _ if self.hosts.iter().any(|host| host.agent_exec_fails_until_ms > self.now_ms) => {
-                Some(KnownViolation::NodeWithoutAgentsHoldsServices)
-            }
             Finding::StaysDown { .. }
                 if !state.spec()?.cluster.change_windows.is_empty()
                     && matches!(state.rollout.trial, Trial::Failed { .. }) =>
@@ -99,7 +93,10 @@ impl Sim {
             {
                 Some(KnownViolation::CommitIsBlamedForDependency)
             }
-            Finding::GoodCommitRolledBack if !state.suspect_nodes().is_empty() => {
+            Finding::GoodCommitRolledBack
+                if !state.suspect_nodes().is_empty()
+                    || (0..self.hosts.len()).any(|host| !self.can_run_agents(host)) =>
+            {
                 Some(KnownViolation::CommitIsBlamedForLostNode)
             }
             Finding::GoodCommitRolledBack

@@ -134,7 +134,7 @@ impl State {
         };
         self.check_runnable(key, definition)?;
         self.check_no_claim_under_old_name(key, definition)?;
-        if let Some(node) = self.first_unprobed_node(resource)
+        if let Some(node) = self.first_unprobed_node_for(key)
             && !planted(Planted::ProbedOnlyOnStartingNode)
         {
             return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });

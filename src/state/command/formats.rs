@@ -86,6 +86,7 @@ impl Command {
             | Self::Restart { .. }
             | Self::Lease(_)
             | Self::CorrectClock { .. } => 5,
+            Self::ProbeNotRun { .. } => 6,
             Self::Advance { to, .. } => match to {
                 Phase::Reloading => 2,
                 Phase::Starting

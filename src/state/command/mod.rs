@@ -538,6 +538,12 @@ pub enum Command {
     },
     /// A node reports on the lease of its stateless services, or the leader ends it.
     Lease(crate::LeaseCommand),
+    /// This node cannot run the probe of a resource, so its earlier probe is to count until it can.
+    ProbeNotRun {
+        resource: ResourceId,
+        node: NodeId,
+        incarnation: Incarnation,
+    },
 }
 
 /// The verdict of a scheduled check of a fencing device.

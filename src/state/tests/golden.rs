@@ -441,7 +441,7 @@ fn format6_sample() -> (Entry, State) {
         ServiceDataRecord { definition: None, paths: [("/srv".into(), path)].into(), local_node: Some("n1".into()) };
     state.data_locations.insert("shop".into(), data_record);
     state.excused_claims.insert(hafen_model::Epoch(7));
-    let probe = r#"{"agent":"ocf:heartbeat:IPaddr2","params":{"ip":"192.0.2.80"},"nodes":["n3"]}"#;
+    let probe = r#"{"agent":"ocf:heartbeat:IPaddr2","params":{"ip":"192.0.2.80"},"nodes":["n3"],"not_run":["n3"]}"#;
     state.earlier_probes.insert("web".into(), vec![serde_json::from_str(probe).unwrap()]);
     let reports = [
         DiskReport::Compared { is_peer_current: false },
@@ -456,6 +456,8 @@ fn format6_sample() -> (Entry, State) {
     });
     let mut commands = commands.to_vec();
     commands.push(Command::Disk(DiskCommand::Switch { switch, by: "ann".into() }));
+    let incarnation = incarnation("n3", 1, 1);
+    commands.push(Command::ProbeNotRun { resource: "web".into(), node: "n3".into(), incarnation });
     (Entry { at_ms: 95, commands }, state)
 }
 

@@ -183,6 +183,7 @@ impl<'a> PlanContext<'a> {
         let current_boots: IndexVec<NodeIdx, _> =
             self.nodes.iter().map(|node| node.state.map(|state| &state.incarnation.boot)).collect();
         let node_ids: IndexVec<NodeIdx, &NodeId> = self.nodes.iter().map(|node| node.id).collect();
+        let all_nodes = Vec::from_iter(node_ids.indexes());
         let lost_nodes = Vec::from_iter(node_ids.indexes().filter(|node| self.state.is_suspect(node_ids[*node])));
         let mut probes = self.state.probes.iter().peekable();
         let mut has_reported = IndexVec::filled(false, node_ids.len());
@@ -206,7 +207,8 @@ impl<'a> PlanContext<'a> {
             for live_claim in &resource_info.claims {
                 has_reported[live_claim.node] = true;
             }
-            for &node in &lost_nodes {
+            let has_earlier_probes = self.state.earlier_probes.contains_key(resource_info.id);
+            for &node in if has_earlier_probes { &all_nodes } else { &lost_nodes } {
                 has_reported[node] |= self.state.is_probe_replaced(self.spec, resource_info.id, node_ids[node]);
             }
             // A running cluster does not probe resources that hafen cannot start, so nothing may wait for these probes.

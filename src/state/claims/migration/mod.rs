@@ -113,7 +113,7 @@ impl State {
         let destination_incarnation = self.known_node(destination_node)?.incarnation.clone();
         self.check_online(destination_node, &destination_incarnation)?;
         self.check_migratable(key, source_claim, &destination_key)?;
-        if let Some(node) = self.first_unprobed_node(resource) {
+        if let Some(node) = self.first_unprobed_node_for(&destination_key) {
             return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });
         }
         if self.claims_of(resource).count() > 1 {

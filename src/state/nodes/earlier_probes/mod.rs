@@ -2,7 +2,7 @@
 //!
 //! A lost node cannot answer, but it has started nothing since. So its earlier probe counts while it is suspect, and
 //! follows the service through renames, changed parameters and reverts. The probes of all nodes are kept, because the
-//! log learns of a loss only seconds later.
+//! log learns of a loss only seconds later. The same holds for a node that has reported that it cannot run the probe.
 //!
 //! Invariants:
 //! - an earlier probe ends with the node's next probe or claim of that resource, and whenever the service may have got
@@ -12,11 +12,12 @@
 #[cfg(test)]
 mod tests;
 
+use crate::apply::ApplyContext;
 use crate::maintenance::{is_unmanaged, scope_covers_resource};
-use crate::{Claim, Feature, OverrideScope, State};
+use crate::{Claim, ClaimKey, EventKind, Feature, OverrideScope, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::exclusive::ExclusiveObject;
-use hafen_model::{AgentRef, Digest, NodeId, Resource, ResourceId, Spec};
+use hafen_model::{AgentRef, Digest, Incarnation, NodeId, Resource, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +30,9 @@ pub struct EarlierProbe {
     agent: AgentRef,
     params: BTreeMap<String, String>,
     nodes: BTreeSet<NodeId>,
+    /// Those of `nodes` that cannot run the next probe.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    not_run: BTreeSet<NodeId>,
 }
 
 impl EarlierProbe {
@@ -79,18 +83,58 @@ impl Predecessors {
 }
 
 impl State {
-    /// Whether a lost node is known not to run a resource of this spec, although it has no current probe of it.
+    /// Whether a node that cannot probe a resource of this spec is known not to run it.
     pub fn is_probe_replaced(&self, spec: &Spec, name: &ResourceId, node: &NodeId) -> bool {
-        if !self.is_suspect(node) {
-            return false;
-        }
-        if self.lease_expiry(node).is_some() && self.does_expiry_replace_probe(spec, name, node) {
+        let is_lost = self.is_suspect(node);
+        if is_lost && self.lease_expiry(node).is_some() && self.does_expiry_replace_probe(spec, name, node) {
             return true;
         }
-        let (Some(probes), Some(resource)) = (self.earlier_probes.get(name), spec.resources.get(name)) else {
-            return false;
-        };
-        probes.iter().any(|probe| probe.nodes.contains(node) && probe.is_for(resource))
+        let Some(probe) = self.earlier_probe(spec, name) else { return false };
+        if is_lost { probe.nodes.contains(node) } else { probe.not_run.contains(node) }
+    }
+
+    fn earlier_probe(&self, spec: &Spec, name: &ResourceId) -> Option<&EarlierProbe> {
+        let (probes, resource) = (self.earlier_probes.get(name)?, spec.resources.get(name)?);
+        probes.iter().find(|probe| probe.is_for(resource))
+    }
+
+    /// Whether a [`crate::Command::ProbeNotRun`] would end the wait for this probe.
+    pub fn can_replace_probe(&self, name: &ResourceId, node: &NodeId) -> bool {
+        let probe = self.spec().and_then(|spec| self.earlier_probe(spec, name));
+        probe.is_some_and(|probe| probe.nodes.contains(node) && !probe.not_run.contains(node))
+    }
+
+    /// The nodes that have reported that they cannot run this probe. Nothing waits for them, and they keep trying.
+    pub fn nodes_with_probe_not_run(&self, spec: &Spec, name: &ResourceId) -> impl Iterator<Item = &NodeId> {
+        self.earlier_probe(spec, name).into_iter().flat_map(|probe| &probe.not_run)
+    }
+
+    /// A node whose probe is missing for a start or a migration to `key`. That node's own probe has no replacement.
+    pub(crate) fn first_unprobed_node_for(&self, key: &ClaimKey) -> Option<&NodeId> {
+        let name = &key.instance.resource;
+        let mut nodes = self.spec().into_iter().flat_map(|spec| self.nodes_with_probe_not_run(spec, name));
+        self.first_unprobed_node(name).or_else(|| nodes.find(|node| **node == key.node))
+    }
+
+    pub(crate) fn apply_probe_not_run(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        name: &ResourceId,
+        node: &NodeId,
+        incarnation: &Incarnation,
+    ) -> Result<(), Refusal> {
+        self.check_current_daemon_run(node, incarnation)?;
+        if !self.can_replace_probe(name, node) {
+            return Err(Refusal::StaleObservation);
+        }
+        for probe in self.earlier_probes.get_mut(name).into_iter().flatten() {
+            if probe.nodes.contains(node) {
+                probe.not_run.insert(node.clone());
+            }
+        }
+        let text = format!("{node} cannot run the probe of {name}, so its earlier probe counts");
+        ctx.emit_event(EventKind::Failed, Some(node), None, text);
+        Ok(())
     }
 
     /// Keeps these probes, which are about to be discarded or outdated.
@@ -124,7 +168,12 @@ impl State {
         let probes = self.earlier_probes.entry(name.clone()).or_default();
         match probes.iter_mut().find(|probe| probe.is_for(resource)) {
             Some(probe) => probe.nodes.extend(nodes),
-            None => probes.push(EarlierProbe { agent: resource.agent.clone(), params: resource.params.clone(), nodes }),
+            None => probes.push(EarlierProbe {
+                agent: resource.agent.clone(),
+                params: resource.params.clone(),
+                nodes,
+                not_run: BTreeSet::new(),
+            }),
         }
     }
 
@@ -141,7 +190,8 @@ impl State {
     pub(crate) fn carry_probes_over(&mut self, next_spec: &Spec) {
         let Some(spec) = self.spec_if_has(Feature::EarlierProbes).cloned() else { return };
         let lost_nodes = self.suspect_nodes();
-        self.forget_earlier_probes(|name, probe, node| !is_in_spec(&spec, name, probe) && !lost_nodes.contains(node));
+        let silent_nodes = &lost_nodes | &self.nodes_without_first_probe(&spec);
+        self.forget_earlier_probes(|name, probe, node| !is_in_spec(&spec, name, probe) && !silent_nodes.contains(node));
         let changed_names = changed_resources(&spec, next_spec);
         self.keep_probes(|name, _| changed_names.contains(name) || is_unmanaged(next_spec, name));
 
@@ -159,6 +209,19 @@ impl State {
             self.add_earlier_probe(name, resource, predecessors.nodes_that_probed(next_spec, name, resource));
         }
         self.forget_earlier_probes(|name, _, node| is_unmanaged(next_spec, name) && !lost_nodes.contains(node));
+    }
+
+    /// The nodes that have yet to probe something new. A rollback must not wait for them, as the commit has.
+    fn nodes_without_first_probe(&self, spec: &Spec) -> BTreeSet<NodeId> {
+        let mut nodes = BTreeSet::new();
+        // Most commits are spared the search.
+        if self.earlier_probes.is_empty() {
+            return nodes;
+        }
+        for name in spec.resources.keys().filter(|name| self.earlier_probe(spec, name).is_none()) {
+            nodes.extend(self.nodes.keys().filter(|node| self.awaits_probe(name, node)).cloned());
+        }
+        nodes
     }
 
     /// Call this when a node becomes suspect. People may have started by hand what had left git long before.
@@ -187,6 +250,7 @@ impl State {
         let Some(probes) = self.earlier_probes.get_mut(name) else { return };
         for probe in probes.iter_mut() {
             probe.nodes.remove(node);
+            probe.not_run.remove(node);
         }
         probes.retain(|probe| !probe.nodes.is_empty());
         if probes.is_empty() {
@@ -199,6 +263,7 @@ impl State {
             for probe in probes.iter_mut() {
                 let mut nodes = std::mem::take(&mut probe.nodes);
                 nodes.retain(|node| !is_forgotten(name, probe, node));
+                probe.not_run.retain(|node| nodes.contains(node));
                 probe.nodes = nodes;
             }
             probes.retain(|probe| !probe.nodes.is_empty());

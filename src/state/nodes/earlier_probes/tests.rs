@@ -1,5 +1,6 @@
 //! What a lost node has probed: what keeps it true, and what ends it.
 
+use crate::testing::claim_key;
 use crate::tests::StateFixture;
 use crate::{Command, FEATURE_LEVEL, OverrideKind, OverrideScope};
 use hafen_model::{MonitorResult, OpName, OperationSettings};
@@ -200,4 +201,44 @@ fn nothing_is_kept_once_all_nodes_have_answered() {
     fixture.set_size("db", "2");
     fixture.probe_all();
     assert_eq!(fixture.state.earlier_probes, Default::default());
+}
+
+#[test]
+fn a_probe_that_cannot_be_run_holds_up_only_what_is_new() {
+    let mut fixture = StateFixture::with_probed_services();
+    let incarnation = fixture.state.nodes[&"n3".into()].incarnation.clone();
+    let not_run = |name: &str| Command::ProbeNotRun {
+        resource: name.into(),
+        node: "n3".into(),
+        incarnation: incarnation.clone(),
+    };
+    fixture.set_size("db", "2");
+    fixture.set_address("web", "192.0.2.81");
+    assert!(fixture.try_apply(not_run("web")).is_err());
+    fixture.apply_ok(not_run("db"));
+    assert!(fixture.waits_for_n3("web") && !fixture.waits_for_n3("db"));
+    for node in ["n1", "n2"] {
+        fixture.apply_ok(fixture.probe_command("db", node, MonitorResult::Stopped));
+    }
+    assert_eq!(fixture.state.first_unprobed_node_for(&claim_key("db@n1")), None);
+    assert_eq!(fixture.state.first_unprobed_node_for(&claim_key("db@n3")), Some(&"n3".into()));
+
+    fixture.apply_ok(fixture.probe_command("db", "n3", MonitorResult::Stopped));
+    fixture.clean_up_everything();
+    assert!(fixture.waits_for_n3("db"), "a node that can probe again must answer");
+}
+
+#[test]
+fn a_revert_does_not_wait_for_a_node_that_has_never_probed_the_commit() {
+    for has_probed in [false, true] {
+        let mut fixture = StateFixture::with_probed_services();
+        fixture.manifests.spec.resources.remove(&"web".into());
+        fixture.set_address("shop", "192.0.2.81");
+        if has_probed {
+            fixture.probe_all();
+        }
+        fixture.manifests.spec.resources.remove(&"shop".into());
+        fixture.set_address("web", "192.0.2.80");
+        assert_eq!(fixture.state.can_replace_probe(&"web".into(), &"n3".into()), !has_probed);
+    }
 }
