@@ -58,7 +58,7 @@ pub use order::updates::{RollingUpdate, rolling_updates};
 pub use order::{order, order_without_notifications};
 pub use pacemaker::sequence::SequencedEntry;
 pub use pacemaker::transition::{NodeRoles, TransitionAction, TransitionOp, TransitionOutcome, transition};
-pub use place::assign::{ProposedAssignment, assign};
+pub use place::assign::{ProposedAssignment, assign, assign_avoiding_silent_nodes};
 pub use place::fencing::FenceDecision;
 pub use place::promotion::promotion_attribute_name;
 pub use place::runnable::mark_unsupported_resources;

@@ -68,6 +68,19 @@ fn a_service_that_has_failed_too_often_is_retried_instead_of_moved_to_a_node_wit
 }
 
 #[test]
+fn a_failed_start_is_retried_with_a_link_even_if_failures_never_expire() {
+    let mut cluster = two_nodes();
+    add_service(&mut cluster, "a", "a-ip");
+    cluster.resource_mut("a").failure.timeout = std::time::Duration::ZERO;
+    cluster.add_resources(&["later"]).add_order("a", "later");
+    cluster.state.claims.retain(|key, _| key.instance.resource.as_str() != "a");
+    let history = cluster.add_history("a@n1", 1);
+    (history.start_failed, history.retry_ms) = (true, u64::MAX);
+    lose_link(&mut cluster, "n2", &["a-ip"]);
+    assert!(!cluster.placement_text().contains("@n2"), "{}", cluster.placement_text());
+}
+
+#[test]
 fn a_router_that_nobody_reaches_keeps_no_address_on_a_pulled_cable() {
     let mut cluster = two_nodes();
     add_service(&mut cluster, "a", "a-ip");

@@ -26,7 +26,7 @@ use hafen_state::{Command, Feature, Membership, State};
 use health::ClusterHealth;
 use membership::BootsWithRestoredDisk;
 use peer_leases::PeerLeases;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use suspicions::{FailureDetector, PeerObservations};
 use trial::TrialTracker;
@@ -49,12 +49,13 @@ pub(crate) struct LeaderDuties {
 }
 
 /// The inputs of the planner. The leader plans again only if one of them has changed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct PlanInputs {
     term: u64,
     state_index: LogIndex,
     is_waiting_for_joins: bool,
     voter_count: usize,
+    silent_nodes: BTreeSet<NodeId>,
 }
 
 impl LeaderDuties {
@@ -133,12 +134,13 @@ impl LeaderDuties {
             state_index: cx.state.index,
             is_waiting_for_joins: is_waiting_for_joins(cx, spec),
             voter_count: cx.leadership.voters.len(),
+            silent_nodes: silent_online_nodes(cx, spec),
         };
-        if self.last_plan_inputs == Some(plan_inputs) {
+        if self.last_plan_inputs.as_ref() == Some(&plan_inputs) {
             return Vec::new();
         }
-        self.last_plan_inputs = Some(plan_inputs);
-        let mut plan = plan::assign(spec, &cx.state);
+        self.last_plan_inputs = Some(plan_inputs.clone());
+        let mut plan = plan::assign_avoiding_silent_nodes(spec, &cx.state, &plan_inputs.silent_nodes);
         let assignment_changes = if plan_inputs.is_waiting_for_joins { Vec::new() } else { plan.changes(&cx.state) };
         let mut commands: Vec<Command> = plan.awaited.iter().filter_map(|node| self_reset_command(cx, node)).collect();
         self.peer_leases.set_nodes_awaiting_off_proof(plan.awaited);
@@ -266,6 +268,22 @@ fn self_reset_command(cx: &Context, node: &NodeId) -> Option<Command> {
 /// services.
 fn is_waiting_for_joins(cx: &Context, spec: &Spec) -> bool {
     cx.elapsed(cx.started_at) < INITIAL_PLACEMENT_DELAY && spec.resource_nodes().any(|name| is_about_to_join(cx, name))
+}
+
+/// The online nodes whose boot this daemon has never heard, although it has listened for long enough.
+fn silent_online_nodes(cx: &Context, spec: &Spec) -> BTreeSet<NodeId> {
+    let mut nodes = BTreeSet::new();
+    if cx.elapsed(cx.started_at) < INITIAL_PLACEMENT_DELAY {
+        return nodes;
+    }
+    for name in spec.resource_nodes().filter(|name| *name != cx.node() && cx.state.is_online(name)) {
+        // A join may overtake the first heartbeat.
+        let is_new = cx.joins.time_since_join(name, cx.now) < INITIAL_PLACEMENT_DELAY;
+        if !is_new && cx.contacts.age(name, &cx.state.nodes[name].incarnation.boot).is_none() {
+            nodes.insert(name.clone());
+        }
+    }
+    nodes
 }
 
 /// Whether a node sends heartbeats from a boot that has not joined the cluster yet.

@@ -39,6 +39,7 @@ impl<'a> PlanContext<'a> {
             orphan_claims: Vec::new(),
             quirks: Quirks::for_cluster(spec, state),
             ticket_fence_reasons: BTreeMap::new(),
+            silent_nodes: Vec::new(),
             uses_capacity: spec.resources.values().any(|resource| !resource.utilization.is_empty()),
         };
         ctx.add_resources();

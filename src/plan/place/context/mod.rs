@@ -42,6 +42,8 @@ pub struct PlanContext<'a> {
     pub quirks: Quirks,
     /// At least one resource uses some of its node's capacity.
     pub uses_capacity: bool,
+    /// The online nodes that the leader does not hear. Only the leader knows them.
+    pub silent_nodes: Vec<NodeIdx>,
     /// Nodes that must be fenced because a ticket was lost, and the reason.
     pub ticket_fence_reasons: BTreeMap<NodeIdx, String>,
 }

@@ -1,4 +1,5 @@
-//! Keeps addresses, guests and backends off the nodes where clients cannot reach them.
+//! Keeps addresses, guests and backends off the nodes where clients cannot reach them, and all starts off those that
+//! the leader does not hear.
 //!
 //! A lost link bans its node, because a preference would be lost in the infinite score of a `Required` Location. But
 //! the ban holds only as far as nothing stops or loses its role for it, so it is tried against a placement without it.
@@ -6,6 +7,7 @@
 use super::Placer;
 use crate::index::{NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::place::context::PlanContext;
+use crate::place::order_edges::order_edges;
 use crate::place::score::{ScoreSource, add_scores, retries_beyond_threshold};
 use hafen_model::Score;
 use hafen_state::{ClientLink, LinkFaultKind};
@@ -56,6 +58,11 @@ fn link_bans(ctx: &PlanContext<'_>) -> LinkBans {
                     bans.entry(resource).or_default().push(node);
                 }
             }
+        }
+    }
+    for &node in &ctx.silent_nodes {
+        for resource in ctx.resources.indexes().filter(|resource| ctx.resources[*resource].claim_on(node).is_none()) {
+            bans.entry(resource).or_default().push(node);
         }
     }
     bans
@@ -146,15 +153,17 @@ impl Placer<'_, '_> {
         let mut units = BTreeSet::new();
         for (&resource, banned_nodes) in &self.link_bans {
             let resource_info = &self.ctx.resources[resource];
-            let has_failed_with_link = resource_info.history.iter().any(|(node, record)| {
-                record.fail_count > 0 && self.ctx.nodes[*node].is_available() && !banned_nodes.contains(node)
+            let is_retried_with_link = resource_info.history.iter().any(|(node, record)| {
+                let is_retried =
+                    record.start_failed || (record.fail_count > 0 && retries_beyond_threshold(self.ctx, resource));
+                is_retried && self.ctx.nodes[*node].is_available() && !banned_nodes.contains(node)
             });
             let runs_without_link = banned_nodes.iter().any(|node| resource_info.claim_on(*node).is_some());
-            if has_failed_with_link && !runs_without_link && retries_beyond_threshold(self.ctx, resource) {
+            if is_retried_with_link && !runs_without_link {
                 units.insert(self.ctx.placement_unit_of[resource]);
             }
         }
-        while self.add_dependent_units(&mut units) {}
+        while self.add_dependent_units(&mut units) || self.add_later_units(&mut units) {}
         units
     }
 
@@ -184,6 +193,20 @@ impl Placer<'_, '_> {
         for colocation in &self.colocations {
             if units.contains(&colocation.colocated_with) && colocation.score.is_infinite() {
                 units.insert(colocation.dependant);
+            }
+        }
+        units.len() > previous_count
+    }
+
+    /// Adds the units that an Order requires to start after one of `units`. Returns whether any was new.
+    fn add_later_units(&self, units: &mut BTreeSet<PlacementUnitIdx>) -> bool {
+        let previous_count = units.len();
+        if units.is_empty() {
+            return false;
+        }
+        for ordering in order_edges(self.ctx).iter().filter(|ordering| ordering.is_requirement()) {
+            if units.contains(&self.ctx.placement_unit_of[ordering.first]) {
+                units.insert(self.ctx.placement_unit_of[ordering.then]);
             }
         }
         units.len() > previous_count
