@@ -148,10 +148,12 @@ impl FailureDetector {
     fn clear_suspicion_command(&self, observed_node: &ObservedNode<'_>) -> Option<Command> {
         let ObservedNode { cx, observations, name, node } = *observed_node;
         let suspicion = node.suspicion.as_ref()?;
-        let has_recovered = observed_node.silence().is_some_and(|silence| silence <= observed_node.allowed_silence())
-            && !observed_node.is_reported_powered_off()
-            && !self.without_quorum_since.contains_key(name)
-            && observations.log_progress.lag_beyond_limit(cx, name).is_none();
+        // The last heartbeats of a node that has died no longer show its lag.
+        let has_recovered =
+            observed_node.silence().is_some_and(|silence| silence <= observed_node.allowed_silence() / 2)
+                && !observed_node.is_reported_powered_off()
+                && !self.without_quorum_since.contains_key(name)
+                && observations.log_progress.lag_beyond_limit(cx, name).is_none();
         if !has_recovered || node.fenced_boots.contains(observed_node.boot()) {
             return None;
         }

@@ -52,11 +52,24 @@ fn should_take_over(cx: &Context) -> bool {
     if cx.leadership.is_self || cx.is_leaving() || cx.has_recently_stalled() || !hears(cx, leader) {
         return false;
     }
-    if reaches_all_heard_nodes(cx, leader) || could_election_end_leases(cx) {
+    if could_election_end_leases(cx) || !hears_all_online_nodes(cx) {
         return false;
     }
-    let mut voters = cx.leadership.voters.iter().filter(|voter| cx.state.is_online(voter) && hears(cx, voter));
-    voters.find(|voter| reaches_all_heard_nodes(cx, voter)) == Some(cx.node()) && hears_all_online_nodes(cx)
+    let heard_nodes = || cx.state.nodes.keys().filter(|name| hears(cx, name));
+    let online_nodes = Vec::from_iter(heard_nodes().filter(|name| cx.state.is_online(name)));
+    // A node joins, or ends its suspicion, only through a leader that hears it. An election would delay its fencing.
+    let is_being_fenced = |name: &NodeId| cx.state.is_suspect(name) && cx.state.is_fencing_worth_trying(name);
+    let all_nodes = Vec::from_iter(heard_nodes().filter(|name| !is_being_fenced(name)));
+    for nodes in [&all_nodes, &online_nodes] {
+        if reaches_all(cx, leader, nodes) {
+            return false;
+        }
+        let mut voters = cx.leadership.voters.iter().filter(|voter| online_nodes.contains(voter));
+        if let Some(voter) = voters.find(|voter| reaches_all(cx, voter, nodes)) {
+            return voter == cx.node();
+        }
+    }
+    false
 }
 
 fn could_election_end_leases(cx: &Context) -> bool {
@@ -79,10 +92,9 @@ fn hears_all_online_nodes(cx: &Context) -> bool {
     cx.state.nodes.keys().all(|name| !cx.state.is_online(name) || hears(cx, name))
 }
 
-/// Whether heartbeats pass both ways between `node` and each online node that this node hears.
-fn reaches_all_heard_nodes(cx: &Context, node: &NodeId) -> bool {
-    let mut others =
-        cx.state.nodes.keys().filter(|other| *other != node && cx.state.is_online(other) && hears(cx, other));
+/// Whether heartbeats pass both ways between `node` and each of these nodes.
+fn reaches_all(cx: &Context, node: &NodeId, nodes: &[&NodeId]) -> bool {
+    let mut others = nodes.iter().filter(|other| **other != node);
     others.all(|other| !reports_silence(cx, node, other) && !reports_silence(cx, other, node))
 }
 

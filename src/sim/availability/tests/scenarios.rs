@@ -539,3 +539,49 @@ fn a_node_of_a_pair_that_has_lost_all_cables_lets_its_peer_win() {
         assert_eq!(sim.hosts[1 - host].services.len(), SERVICES.len());
     }
 }
+
+#[test]
+fn after_a_cold_start_nothing_is_assigned_to_a_node_that_stays_off() {
+    let mut spec = ClusterKind::ThreeNodes.spec();
+    spec.add_location(SERVICES[1], NODES[0], Strength::Preferred, 60);
+    let mut sim = settled_cluster(spec, |_| {});
+    sim.inject_fault(Fault::PowerCutWithDevices { host: 0, duration_ms: FOREVER_MS });
+    sim.inject_fault(Fault::AllPowerCut { duration_ms: 2_000 });
+    run_for(&mut sim, 15_000);
+    assert!(!sim.hosts[0].is_up);
+    assert!(Clients { sim: &mut sim }.is_answering(1));
+}
+
+#[test]
+fn a_fenced_node_that_only_the_leader_misses_joins_again() {
+    for_each_node(ClusterKind::ThreeNodes.spec(), |clients, host| {
+        clients.sim.inject_fault(Fault::Isolated { host, duration_ms: 6_000 });
+        for _ in 0..300 {
+            if clients.sim.newest_state().nodes[NODES[host]].membership != Membership::Fenced {
+                run_for(clients.sim, 100);
+            }
+        }
+        assert_eq!(clients.sim.newest_state().nodes[NODES[host]].membership, Membership::Fenced);
+        let other_host = clients.sim.log.leader.unwrap();
+        let duration_ms = FOREVER_MS;
+        clients.sim.inject_fault(Fault::LinkCut { host, other_host, cuts_both_directions: true, duration_ms });
+        run_for(clients.sim, 20_000);
+        assert!(clients.sim.newest_state().is_online(&NODES[host].into()), "{}", clients.trace());
+    });
+}
+
+#[test]
+fn a_suspect_node_that_only_the_leader_misses_gets_its_service_back() {
+    let mut spec = ClusterKind::ThreeNodes.spec();
+    for node in spec.nodes.values_mut() {
+        node.fencing.clear();
+    }
+    for_each_node(spec, |clients, host| {
+        clients.sim.inject_fault(Fault::Isolated { host, duration_ms: 15_000 });
+        run_for(clients.sim, 14_000);
+        let other_host = clients.sim.log.leader.unwrap();
+        let duration_ms = FOREVER_MS;
+        clients.sim.inject_fault(Fault::LinkCut { host, other_host, cuts_both_directions: true, duration_ms });
+        clients.expect_recovery(&[host], 15);
+    });
+}
