@@ -229,7 +229,7 @@ impl<'a> Placer<'_, 'a> {
         if members.iter().any(|member| was_demoted_after_failure(ctx, *member, node)) {
             return Some(PromotionBan::DemotedAfterFailure);
         }
-        if members.iter().any(|member| cannot_run_promotion(ctx, *member, node)) {
+        if members.iter().any(|member| cannot_run_promotion(ctx, *member, instance.number, node)) {
             return Some(PromotionBan::AgentNotRun);
         }
         if ctx.state.without_quorum
@@ -406,14 +406,17 @@ fn was_demoted_after_failure(ctx: &PlanContext<'_>, resource: ResourceIdx, node:
 }
 
 /// A primary whose agent cannot be run keeps its role: it still serves, and could not be demoted either. Without a
-/// monitor, nothing would end the ban.
-fn cannot_run_promotion(ctx: &PlanContext<'_>, resource: ResourceIdx, node: NodeIdx) -> bool {
+/// monitor, nothing would end the ban. A replica that is to move must first be stopped on its previous node.
+fn cannot_run_promotion(ctx: &PlanContext<'_>, resource: ResourceIdx, number: Option<u32>, node: NodeIdx) -> bool {
     let resource_info = &ctx.resources[resource];
     let monitor = resource_info.spec.operations.get(&OpName::Monitor);
     if !ctx.state.has(Feature::AgentsNotRun) || monitor.is_none_or(|monitor| monitor.interval.is_zero()) {
         return false;
     }
-    let mut claims = resource_info.claims.iter().filter(|live_claim| live_claim.node == node);
+    let mut claims = resource_info.claims.iter().filter(|live_claim| {
+        live_claim.node == node
+            || (live_claim.key.instance.number == number && !ctx.nodes[live_claim.node].is_unclean())
+    });
     claims.any(|live_claim| !live_claim.claim.may_be_promoted() && ctx.state.was_agent_not_run(live_claim.key))
 }
 

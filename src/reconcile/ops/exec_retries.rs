@@ -85,7 +85,7 @@ impl AgentExecRetries {
         now: Duration,
     ) -> Duration {
         let failing_since = match self.retries.get(key) {
-            Some(previous) if previous.kind == kind && previous.epoch == epoch => previous.failing_since,
+            Some(previous) if previous.epoch == epoch && is_same_attempt(previous.kind, kind) => previous.failing_since,
             Some(_) | None => now,
         };
         let retry =
@@ -110,10 +110,16 @@ impl AgentExecRetries {
     }
 }
 
-/// Clients wait for a start or a promotion, which another node may be able to run. The monitor of a replica tells
-/// whether a promotion could be run.
+/// Monitors run between the tries of a notification, and must not make its wait begin again.
+fn is_same_attempt(previous: ActionKind, next: ActionKind) -> bool {
+    let only_observes = |kind| matches!(kind, ActionKind::Monitor | ActionKind::Notify);
+    previous == next || (only_observes(previous) && only_observes(next))
+}
+
+/// Clients wait for a start or a promotion, which another node may be able to run, and for the notifications before
+/// them. The monitor of a replica tells whether a promotion could be run.
 pub(super) fn retry_period(kind: ActionKind, timeout: Duration) -> Duration {
-    let is_urgent = matches!(kind, ActionKind::Start | ActionKind::Promote | ActionKind::Monitor);
+    let is_urgent = matches!(kind, ActionKind::Start | ActionKind::Promote | ActionKind::Monitor | ActionKind::Notify);
     if is_urgent { timeout.min(LASTING_FAILURE) } else { timeout }
 }
 

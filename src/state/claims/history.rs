@@ -1,7 +1,7 @@
 //! The history of an instance on a node: its last operation, its failures, and the bans that follow from them.
 
 use crate::OperationReport;
-use crate::{ClaimKey, Feature, State};
+use crate::{ClaimKey, FailureKind, Feature, State};
 use hafen_model::{ActionKind, ExecStatus};
 use serde::{Deserialize, Serialize};
 
@@ -38,9 +38,12 @@ pub struct OperationHistory {
 }
 
 impl State {
-    /// Whether the last reported operation of an instance could not be run.
+    /// Whether the last reported operation of an instance could not be run. A commit or a cleanup may have cleared its
+    /// history, while its claim still waits for a stop.
     pub fn was_agent_not_run(&self, key: &ClaimKey) -> bool {
+        let failure = self.claims.get(key).and_then(|claim| claim.failure.as_ref());
         self.history.get(key).is_some_and(|history| history.last_status == ExecStatus::NotRun)
+            || failure.is_some_and(|failure| failure.kind == FailureKind::NotRun)
     }
 
     pub(super) fn max_start_retry_pause_ms(&self) -> u64 {

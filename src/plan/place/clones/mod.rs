@@ -22,7 +22,8 @@ use crate::place::placer::colocation_scores::ColocationFilter;
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::reasons::{reason_for_leaving, reason_for_node};
 use crate::place::score::{ScoreSource, add_scores};
-use hafen_model::Score;
+use hafen_model::{ExecStatus, Score};
+use hafen_state::OperationHistory;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -117,13 +118,19 @@ impl Placer<'_, '_> {
     }
 
     /// Whether the clone lacks replicas, and has recently failed on the nodes that are left too. The cause was then not
-    /// in the banned nodes, so they are retried even after the first replica has recovered.
+    /// in the banned nodes, so they are retried even after the first replica has recovered. So they are if
+    /// no other node has the data.
     fn has_failed_everywhere(&self, clone: CloneIdx, scores: &NodeScores) -> bool {
         let clone_info = &self.ctx.clones[clone];
         let [member] = clone_info.members[..] else { return false };
         let history = &self.ctx.resources[member].history;
-        let has_failed_on = |node| history.iter().any(|(other, record)| *other == node && record.fail_count > 0);
-        self.allowed_nodes(scores).all(has_failed_on)
+        let has_failed = |record: &OperationHistory| record.fail_count > 0 || record.last_status == ExecStatus::NotRun;
+        let has_failed_on = |node| history.iter().any(|(other, record)| *other == node && has_failed(record));
+        let (ctx, name) = (self.ctx, self.ctx.resources[member].id);
+        let lacks_writes = |node: NodeIdx| {
+            ctx.spec.files.tracks_replicas(name) && ctx.state.may_lack_writes(ctx.spec, name, ctx.nodes[node].id)
+        };
+        self.allowed_nodes(scores).all(|node| has_failed_on(node) || lacks_writes(node))
             && self.allowed_nodes(scores).count() < clone_info.max_instances
             && !self.ctx.quirks.has(Quirk::FailureThresholdIsFinal)
     }
@@ -233,7 +240,8 @@ impl Placer<'_, '_> {
         better_node_count < slots.placeable_replica_count()
     }
 
-    /// The numbers of the interchangeable replicas that have a claim on a node that must be proven off.
+    /// The numbers of the interchangeable replicas that have a claim on a node that must be proven off, or that cannot
+    /// run their agent.
     fn lost_replica_numbers(&self, clone: CloneIdx) -> BTreeSet<u32> {
         let ctx = self.ctx;
         let clone_info = &ctx.clones[clone];
@@ -241,7 +249,9 @@ impl Placer<'_, '_> {
             return BTreeSet::new();
         }
         let claims = clone_info.members.iter().flat_map(|member| &ctx.resources[*member].claims);
-        let lost_claims = claims.filter(|live_claim| ctx.nodes[live_claim.node].is_unclean());
+        let lost_claims = claims.filter(|live_claim| {
+            ctx.nodes[live_claim.node].is_unclean() || ctx.state.was_agent_not_run(live_claim.key)
+        });
         lost_claims.filter_map(|live_claim| live_claim.key.instance.number).collect()
     }
 

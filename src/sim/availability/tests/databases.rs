@@ -91,6 +91,25 @@ fn a_replica_that_lost_its_power_together_with_its_primary_is_promoted() {
 }
 
 #[test]
+fn a_primary_whose_start_has_failed_is_retried_if_its_replica_cannot_take_over() {
+    let original = settled_sim(ClusterKind::Witness.spec_with_database(), |_| {});
+    let (host, duration_ms) = (primary(&original).unwrap(), FOREVER_MS);
+    for fault in [
+        Fault::AgentsUnavailable { host_mask: !(1 << host), duration_ms },
+        Fault::ReplicasLag { duration_ms, does_sync_check_hang: false },
+    ] {
+        let mut sim = original.clone();
+        sim.inject_fault(fault.clone());
+        run_for(&mut sim, 30_000);
+        let key = (sim.spec_service_id(&"dir".into()).unwrap(), ActionKind::Start);
+        sim.hosts[host].next_action_faults.insert(key, SimulatedBehavior::Fails);
+        sim.inject_fault(Fault::ServiceDies { resource: "dir".into() });
+        run_for(&mut sim, 45_000);
+        assert_eq!(primary(&sim), Some(host), "{fault}");
+    }
+}
+
+#[test]
 fn a_drain_leaves_the_primary_in_place_while_the_agent_of_its_replica_cannot_be_run() {
     let mut sim = settled_sim(ClusterKind::ThreeNodes.spec_with_database(), |_| {});
     let host = primary(&sim).unwrap();
