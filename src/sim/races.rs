@@ -103,6 +103,11 @@ fn a_start_waits_for_a_restart_that_began_without_quorum() {
             assert_eq!(running_request(sim, 0, "web", ActionKind::Start), None);
             run_for(sim, 5);
         }
+        // The restart has timed out, so web must not rely on it.
+        let epoch_of_db = |sim: &Sim| sim.newest_state().claims_of(&"db".into()).next().map(|(_, claim)| claim.epoch);
+        let failed_epoch = epoch_of_db(sim);
+        run_in_small_steps(sim, |sim| !hosts_of(sim, "web").is_empty());
+        assert_ne!(epoch_of_db(sim), failed_epoch);
     });
 }
 found_by!(

@@ -298,8 +298,7 @@ impl QuorumLossHandler {
         if !start.succeeded && cx.is_isolated() {
             self.begin_stop(cx, &start.key, &start.claim, ops, out);
         } else {
-            // If the start failed and the quorum is back, this monitor reports the failure, and the leader decides what
-            // follows.
+            // If the start failed and the quorum is back, the log learns of it, at the latest from this monitor.
             ops.monitor_now(&start.key.instance, cx.now);
         }
     }

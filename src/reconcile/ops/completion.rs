@@ -68,9 +68,13 @@ impl InstanceOperations {
             ActionKind::Stop => return self.finish_stop(cx, &finished_op, out),
             ActionKind::Probe => return self.finish_probe(cx, &finished_op, out),
             ActionKind::Start if claim.phase == Phase::Running => {
-                return Some(OpResultToForward::StartWithoutQuorum(
-                    finished_op.to_op_without_quorum(outcome.succeeded(ActionKind::Start)),
-                ));
+                let has_succeeded = outcome.succeeded(ActionKind::Start);
+                // Until the log knows, it would let the dependents of this instance start. An address that cannot be
+                // added again is left to its monitor, because only a failure moves it.
+                if !has_succeeded && !cx.is_isolated() && !finished_op.is_for_address(cx) {
+                    self.queue_report(&finished_op, cx.advance_phase_command(key, op.epoch, Phase::Stopping));
+                }
+                return Some(OpResultToForward::StartWithoutQuorum(finished_op.to_op_without_quorum(has_succeeded)));
             }
             ActionKind::Monitor => {
                 self.monitors.on_finished(cx, key, claim, outcome.monitor_result());
@@ -247,6 +251,11 @@ impl FinishedOp<'_> {
         let awaited_since =
             [cx.state.oldest_unconfirmed_sync_failure(&self.key), cx.state.pending_post_maintenance_monitor(&self.key)];
         awaited_since.into_iter().flatten().any(|since| since <= self.op.log_index_at_start)
+    }
+
+    fn is_for_address(&self, cx: &Context) -> bool {
+        let definition = cx.state.definitions.get(&self.claim.definition);
+        definition.is_some_and(|definition| definition.resource.floating_address().is_some())
     }
 
     /// Whether the log is wrong about whether the agent of this replica can be run.
