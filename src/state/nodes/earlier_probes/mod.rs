@@ -190,8 +190,12 @@ impl State {
     pub(crate) fn carry_probes_over(&mut self, next_spec: &Spec) {
         let Some(spec) = self.spec_if_has(Feature::EarlierProbes).cloned() else { return };
         let lost_nodes = self.suspect_nodes();
-        let silent_nodes = &lost_nodes | &self.nodes_without_first_probe(&spec);
-        self.forget_earlier_probes(|name, probe, node| !is_in_spec(&spec, name, probe) && !silent_nodes.contains(node));
+        if !self.is_target_recent(self.now_ms) {
+            let silent_nodes = &lost_nodes | &self.nodes_without_first_probe(&spec);
+            self.forget_earlier_probes(|name, probe, node| {
+                !is_in_spec(&spec, name, probe) && !silent_nodes.contains(node)
+            });
+        }
         let changed_names = changed_resources(&spec, next_spec);
         self.keep_probes(|name, _| changed_names.contains(name) || is_unmanaged(next_spec, name));
 
@@ -226,10 +230,15 @@ impl State {
 
     /// Call this when a node becomes suspect. People may have started by hand what had left git long before.
     pub(crate) fn forget_probes_of_removed_services(&mut self, lost_node: &NodeId, at_ms: u64) {
-        let (Some(target), Some(spec)) = (&self.target, self.spec().cloned()) else { return };
-        if at_ms > target.accepted_ms.saturating_add(MAX_DETECTION_MS) {
+        let Some(spec) = self.spec().cloned() else { return };
+        if !self.is_target_recent(at_ms) {
             self.forget_earlier_probes(|name, probe, node| node == lost_node && !is_in_spec(&spec, name, probe));
         }
+    }
+
+    /// Whether a node may have been lost before the last commit, and not be suspect yet.
+    fn is_target_recent(&self, at_ms: u64) -> bool {
+        self.target.as_ref().is_some_and(|target| at_ms <= target.accepted_ms.saturating_add(MAX_DETECTION_MS))
     }
 
     /// The service of a claim that has ended without its node may still run there, under any of its names.

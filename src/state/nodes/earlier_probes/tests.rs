@@ -206,7 +206,7 @@ fn nothing_is_kept_once_all_nodes_have_answered() {
 #[test]
 fn a_probe_that_cannot_be_run_holds_up_only_what_is_new() {
     let mut fixture = StateFixture::with_probed_services();
-    let incarnation = fixture.state.nodes[&"n3".into()].incarnation.clone();
+    let incarnation = fixture.state.nodes["n3"].incarnation.clone();
     let not_run = |name: &str| Command::ProbeNotRun {
         resource: name.into(),
         node: "n3".into(),
@@ -229,16 +229,17 @@ fn a_probe_that_cannot_be_run_holds_up_only_what_is_new() {
 }
 
 #[test]
-fn a_revert_does_not_wait_for_a_node_that_has_never_probed_the_commit() {
-    for has_probed in [false, true] {
+fn a_revert_waits_only_for_a_node_that_has_had_time_to_start_the_service() {
+    for (has_probed, elapsed_ms, is_new) in [(false, 3_600_000, false), (true, 5_000, false), (true, 3_600_000, true)] {
         let mut fixture = StateFixture::with_probed_services();
-        fixture.manifests.spec.resources.remove(&"web".into());
+        fixture.manifests.spec.resources.remove("web");
         fixture.set_address("shop", "192.0.2.81");
         if has_probed {
-            fixture.probe_all();
+            fixture.apply_ok(fixture.probe_command("shop", "n3", MonitorResult::Stopped));
         }
-        fixture.manifests.spec.resources.remove(&"shop".into());
+        fixture.state.now_ms += elapsed_ms;
+        fixture.manifests.spec.resources.remove("shop");
         fixture.set_address("web", "192.0.2.80");
-        assert_eq!(fixture.state.can_replace_probe(&"web".into(), &"n3".into()), !has_probed);
+        assert_eq!(fixture.state.can_replace_probe(&"web".into(), &"n3".into()), !is_new);
     }
 }
