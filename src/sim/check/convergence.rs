@@ -168,7 +168,10 @@ impl Sim {
     fn device_works_for_all_hosts(&self, spec: &Spec, device: &DeviceId) -> bool {
         for host in &self.hosts {
             let Some(node) = spec.nodes.get(&host.name) else { continue };
-            if node.fencing.iter().any(|level| level.contains(device)) && !host.device_works(device) {
+            if node.fencing.iter().any(|level| level.contains(device))
+                // Only a node that runs can show that its device tells the truth.
+                && (!host.device_works(device) || host.exclusion.is_some())
+            {
                 return false;
             }
         }
@@ -203,7 +206,7 @@ impl Sim {
                     running_nodes.insert(&host.name, service.is_promoted);
                 }
             }
-            if assigned_nodes.is_empty() && has_online_node_with_data(state, resource) {
+            if assigned_nodes.is_empty() && has_online_node_with_data(spec, state, resource) {
                 return Some(format!("{resource} is assigned nowhere: {verdicts:?}"));
             }
             if assigned_nodes != running_nodes {
@@ -265,8 +268,10 @@ fn have_params_changed(state_before: &State, state_after: &State, resource: &Res
 
 /// Whether an online node has the data of a replicated resource. If no node has it, the resource is expected to stay
 /// stopped.
-fn has_online_node_with_data(state: &State, resource: &ResourceId) -> bool {
-    let Some(primary) = state.primaries.get(resource) else { return true };
+fn has_online_node_with_data(spec: &Spec, state: &State, resource: &ResourceId) -> bool {
+    let Some(primary) = state.primaries.get(resource) else {
+        return spec.nodes_without_ban(resource).iter().any(|node| state.is_online(node));
+    };
     primary.joined.iter().any(|node| state.nodes[node].membership == Membership::Online)
 }
 

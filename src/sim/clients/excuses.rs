@@ -107,7 +107,9 @@ impl Sim {
                 return Some(Excuse::NodeMayStillBoot);
             }
             let mut assignments = state.assignment.iter().filter(|(instance, _)| instance.resource == *name);
-            if self.may_still_catch_up(host) && (may_run || assignments.any(|(_, it)| it.to.node == machine.name)) {
+            // A pair commits nothing without both nodes.
+            let is_needed = may_run || self.pair.is_some() || assignments.any(|(_, it)| it.to.node == machine.name);
+            if self.may_still_catch_up(host) && is_needed {
                 return Some(Excuse::NodeMayStillCatchUp);
             }
         }
@@ -115,7 +117,9 @@ impl Sim {
         if self.operator.forces && self.is_unprobed_by_lost_host(spec, name) {
             return Some(Excuse::Operator);
         }
-        if self.waits_for_lost_host_until_upgrade(spec, name) || self.keeps_leader_until_upgrade() {
+        let has_long_backoff = !state.has(Feature::ShortStartBackoff)
+            && state.history.iter().any(|(key, history)| key.instance.resource == *name && history.start_failed);
+        if self.waits_for_lost_host_until_upgrade(spec, name) || self.keeps_leader_until_upgrade() || has_long_backoff {
             return Some(Excuse::UnfinishedUpgrade);
         }
         let is_successor = self.watched(spec, name).is_some_and(|watched| watched.is_successor);
@@ -155,8 +159,9 @@ impl Sim {
         let has_own_maintenance = state.overrides.values().any(is_own_maintenance);
         let mut ids = Vec::new();
         for (name, resource) in &spec.resources {
-            let is_in_maintenance = (lost_for_ms.is_none() || state.claim_on(name, node).is_some())
-                && spec.nodes.keys().any(|other| state.is_unmanaged_on(name, other));
+            let is_in_maintenance =
+                (lost_for_ms.is_none() || state.claim_on(name, node).is_some() || !self.can_run_agents(host))
+                    && spec.nodes.keys().any(|other| state.is_unmanaged_on(name, other));
             let monitor = &resource.operations[&OpName::Monitor];
             let is_missed = resource.migratable
                 && lost_for_ms.is_none_or(|ms| u128::from(ms) <= (monitor.interval + monitor.timeout).as_millis())
@@ -225,7 +230,8 @@ impl Sim {
     fn may_still_catch_up(&self, host: usize) -> bool {
         let Some(watched) = self.clients.hosts.get(&host) else { return false };
         let is_lag_known = self.newest_state().has(Feature::ProgressInHeartbeats);
-        !self.is_host_healthy(host)
+        let has_closed_port = |leader| self.heartbeats_reach(leader, host) && !self.can_reach(leader, host);
+        (!self.is_host_healthy(host) || self.log.leader.is_some_and(has_closed_port))
             && self.is_daemon_responsive(host)
             && self.is_heard_by_majority(host)
             && self.newest_state().is_online(&self.hosts[host].name)
@@ -301,7 +307,7 @@ impl Sim {
             let (node, earlier_state, state) = (&self.hosts[*host].name, &self.states[index], self.newest_state());
             let joined_at = |state: &State| state.nodes.get(node).map(|node| node.joined_at);
             let was_removed = self.states[index..].iter().any(|state| deployed_name(state, &id).is_none());
-            let is_rollback = state.rollout.git_tip.is_some();
+            let is_rollback = state.rollout.git_tip.is_some() && watched.possible_services.is_empty();
             let is_known = knows_service(earlier_state, node, spec, name)
                 && (is_rollback || !was_removed)
                 && !watched.possible_services.contains(&id)

@@ -157,8 +157,12 @@ impl Sim {
         if self.clients.hosts.get(&host).and_then(|host| host.unheard_at_ms).is_some_and(is_recent) {
             return true;
         }
+        self.may_election_end_leases()
+    }
+
+    fn may_election_end_leases(&self) -> bool {
         let has_had_election = self.log.leader.is_none() || self.now_ms < self.log.next_election_at_ms + LEASE_MS;
-        has_had_election && !state.has(Feature::LeasesFromVoters)
+        has_had_election && !self.newest_state().has(Feature::LeasesFromVoters)
     }
 
     /// Whether a service that answers on this host has a reason to stop.
@@ -168,6 +172,10 @@ impl Sim {
             return true;
         }
         if spec.stateless.contains(name) && self.may_lose_stateless_addresses(host) {
+            return true;
+        }
+        let has_stalled_disk = self.past_faults().any(|planned| matches!(planned.fault, Fault::DiskStalls { .. }));
+        if self.has_watchdogs && has_stalled_disk && self.may_election_end_leases() {
             return true;
         }
         let related = tied_resources(spec, name, Ties::All);

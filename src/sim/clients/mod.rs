@@ -12,11 +12,11 @@ pub use faults::HICCUP_MS;
 
 use crate::known_violations::Finding;
 use crate::world::agents::{MISTYPED_PARAMETER, ServiceId, instance_service_id, resource_service_id};
-use crate::world::{HEARTBEAT_INTERVAL_MS, Sim};
+use crate::world::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
 use excuses::Excuse;
 use hafen_model::{ActionKind, AgentRequest, ResourceId, Spec};
 use hafen_reconcile::{LostLinks, NodeEvent};
-use hafen_state::{ClientLink, FENCING_RETRY_PAUSE_MS, FenceOutcome};
+use hafen_state::{ClientLink, FENCING_RETRY_PAUSE_MS, FenceOutcome, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -58,6 +58,7 @@ struct WatchedService {
 #[derive(Debug, Clone, Default)]
 struct WatchedHost {
     healthy_at_ms: u64,
+    boot_count: u64,
     /// The index in `Sim::states` of the state at the first request since it was lost, or could run no agent.
     state_when_lost: Option<usize>,
     /// The services that people may have started there by hand, before the log knew of its loss.
@@ -108,6 +109,16 @@ impl Sim {
             watched.healthy_at_ms = self.now_ms;
         } else if !self.hosts[host].is_up || self.now_ms > watched.healthy_at_ms + HICCUP_MS + HEARTBEAT_INTERVAL_MS {
             watched.troubled_at_ms = Some(self.now_ms);
+        }
+        // A quick reboot falls between two requests.
+        let boot_count = self.hosts[host].boot_count;
+        if (1..boot_count).contains(&std::mem::replace(&mut watched.boot_count, boot_count)) {
+            watched.troubled_at_ms = Some(self.now_ms);
+        }
+        // A join that was under way is applied after the loss, and what the log knew no longer counts.
+        let joined_at = |state: &State| state.nodes.get(&self.hosts[host].name).map(|node| node.joined_at);
+        if !is_healthy {
+            watched.state_when_lost.take_if(|index| joined_at(&self.states[*index]) != joined_at(self.newest_state()));
         }
         if is_healthy && self.can_run_agents(host) {
             watched.state_when_lost = None;
@@ -252,6 +263,9 @@ impl Sim {
         }
         if self.is_daemon_responsive(host) {
             self.step_daemon(host, [NodeEvent::LostLinks(links)]);
+        } else if let Some(daemon_id) = self.hosts[host].daemon.as_ref().map(|daemon| daemon.id) {
+            // The daemon learns of it when it continues.
+            self.enqueue(0, SimEvent::DeliverEvent { host, daemon_id, event: Box::new(NodeEvent::LostLinks(links)) });
         }
     }
 
@@ -274,6 +288,10 @@ impl Sim {
         if attempts.any(|attempt| matches!(attempt.outcome, Some(FenceOutcome::Unknown(_)))) {
             limit_ms += FENCING_RETRY_PAUSE_MS;
         }
+        let abandoned = self.newest_state().attempts.values().filter(|attempt| {
+            attempt.outcome.is_none() && !self.is_daemon_responsive(self.host_index(&attempt.executor_node))
+        });
+        limit_ms += abandoned.map(|attempt| attempt.deadline_ms.saturating_sub(attempt.started_ms)).max().unwrap_or(0);
         limit_ms
     }
 }
