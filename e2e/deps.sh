@@ -39,6 +39,7 @@ python3-psycopg2:/usr/lib/python3/dist-packages/psycopg2
 iputils-ping:/usr/bin/ping
 kmod:/sbin/modprobe
 e2fsprogs:/sbin/mkfs.ext4
+xfsprogs:/sbin/mkfs.xfs
 psmisc:/usr/bin/fuser
 faketime:/usr/bin/faketime
 age:/usr/bin/age

@@ -67,6 +67,7 @@ skip_without /usr/lib/ocf/resource.d/heartbeat 'binary(cluster) | test(examples_
     (package(hafen-agent) & test(/the_real_|real_agents_are_listed|every_tool_that_an_agent_calls/))'
 large skip_without /usr/sbin/fence_ipmilan 'test(/real_agents_are_listed|a_real_agent_without|by_its_fence_agent|bmc_ipmi/)'
 skip_without /usr/bin/ssh-keygen 'test(/^tests::signing::|^push::signatures::|^operate::console::/)'
+skip_without /sbin/mkfs.xfs 'test(on_a_full_xfs)'
 skip_without /usr/bin/gpg-agent 'test(openpgp_signatures)'
 skip_without /lib/systemd/systemd 'test(/^services::(systemd|files|relocatable)::|^operate::advice::|^balancer::/) |
     test(/^lifecycle::(upgrade|packages)::|^failure::chaos::/) |
