@@ -69,6 +69,7 @@ mod ioctl {
     nix::ioctl_read!(keep_alive, b'W', 5, nix::libc::c_int);
     nix::ioctl_readwrite!(set_timeout, b'W', 6, nix::libc::c_int);
     nix::ioctl_read!(timeout, b'W', 7, nix::libc::c_int);
+    nix::ioctl_readwrite!(set_pretimeout, b'W', 8, nix::libc::c_int);
 }
 
 impl WatchdogDriver for LinuxWatchdogDriver {
@@ -92,6 +93,10 @@ impl WatchdogDriver for LinuxWatchdogDriver {
 
     fn set_timeout(&self, device: &File, seconds: Option<i32>) -> io::Result<i32> {
         if let Some(mut seconds) = seconds {
+            // `hpwdt` otherwise panics the kernel 9 s before the time-out. Most drivers lack this ioctl.
+            let mut no_pretimeout = 0;
+            // SAFETY: `device` keeps the descriptor open, and the ioctl takes a pointer to an int.
+            let _ = unsafe { ioctl::set_pretimeout(device.as_raw_fd(), &raw mut no_pretimeout) };
             // SAFETY: `device` keeps the descriptor open, and the ioctl takes a pointer to an int. An error is ignored:
             // a driver without this ioctl keeps its time-out, which is read next.
             let _ = unsafe { ioctl::set_timeout(device.as_raw_fd(), &raw mut seconds) };

@@ -180,7 +180,10 @@ impl Watchdog {
             state.pet_deadline = previous_deadline.min(deadline);
             return;
         }
-        self.shared.state_changed.notify_all();
+        // Otherwise the thread pets in time anyway, and a BMC takes long for each pet.
+        if previous_deadline <= time_since_boot() {
+            self.shared.state_changed.notify_all();
+        }
     }
 
     /// Like [`Watchdog::release`], but waits until the release is done. The daemon calls it when it shuts down.

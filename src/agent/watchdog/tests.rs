@@ -239,3 +239,18 @@ fn a_driver_without_magic_close_is_refused_unless_nowayout_or_ipmi() {
     arm_with(FakeWatchdogDriver { identity: "IPMI", ..without_magic_close(false) })
         .expect("it goes on after an unexpected close");
 }
+
+#[test]
+fn a_renewed_lease_causes_no_additional_pet() {
+    let dir = tempfile::tempdir().unwrap();
+    let driver = FakeWatchdogDriver { timeout_step_seconds: 4, ..FakeWatchdogDriver::new(false) };
+    let watchdog = driver.start_watchdog(dir.path());
+    let timeout = arm(&watchdog, &create_device_file(dir.path())).unwrap().timeout;
+    let began_at = time_since_boot();
+    for _ in 0..50 {
+        watchdog.pet_until(time_since_boot() + Duration::from_secs(3600));
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    let regular_pet_count = (time_since_boot() - began_at).div_duration_f64(timeout / PETS_PER_TIMEOUT);
+    assert!(f64::from(driver.pet_count()) <= regular_pet_count + 5.0, "{} pets", driver.pet_count());
+}
