@@ -6,7 +6,7 @@
 use super::{AgentRunner, RunnerInner};
 use crate::journal::{InterruptedOperation, JournalledOperation};
 use futures_util::future::join_all;
-use hafen_model::{InstanceId, ResourceId};
+use hafen_model::{ActionKind, InstanceId, ResourceId};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -23,6 +23,7 @@ pub(super) struct PendingCleanup {
 
 struct InterruptedUnitJob {
     instance: InstanceId,
+    kind: ActionKind,
     unit: String,
     timeout: Duration,
     journal_entry: InterruptedOperation,
@@ -36,9 +37,9 @@ impl AgentRunner {
         let mut jobs = Vec::new();
         for interrupted in self.inner.journal.interrupted_operations() {
             match interrupted.operation.clone() {
-                JournalledOperation::Unit { instance, unit, timeout, .. } => {
+                JournalledOperation::Unit { instance, kind, unit, timeout, .. } => {
                     let timeout = timeout.unwrap_or(DEFAULT_JOB_TIMEOUT);
-                    jobs.push(InterruptedUnitJob { instance, unit, timeout, journal_entry: interrupted });
+                    jobs.push(InterruptedUnitJob { instance, kind, unit, timeout, journal_entry: interrupted });
                 }
                 JournalledOperation::Action { .. }
                 | JournalledOperation::Fence { .. }
@@ -78,7 +79,7 @@ impl RunnerInner {
     /// The journal entry stays until the job has ended, because this daemon may be restarted too.
     async fn finish_unit_job(&self, job: InterruptedUnitJob) {
         tracing::warn!(op = ?job.journal_entry.operation, "waiting for an operation interrupted by a daemon restart");
-        self.systemd.wait_for_pending_job(&job.unit, job.timeout).await;
+        self.systemd.wait_for_pending_job(job.kind, &job.unit, job.timeout).await;
         self.gates.remove_rules(&job.instance).await;
         job.journal_entry.finish();
         self.pending_cleanup.send_modify(|pending| {

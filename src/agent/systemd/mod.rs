@@ -85,15 +85,18 @@ impl Systemd {
         Self { bus: Mutex::new(None), daemon_reload_lock: Mutex::default(), unit_dir: RUNTIME_UNIT_DIR.into() }
     }
 
+    /// The default time-out of a stop grows to that of its unit.
+    async fn effective_timeout(&self, kind: ActionKind, unit: &str, timeout: Duration) -> Duration {
+        if kind == ActionKind::Stop && timeout == OperationSettings::SYSTEMD_STOP_TIMEOUT {
+            return timeout.max(self.stop_timeout(unit).await);
+        }
+        timeout
+    }
+
     /// Runs an action on a unit, within the time-out.
     pub async fn run_action(&self, kind: ActionKind, unit: &str, timeout: Duration) -> UnitActionResult {
         let unit = full_unit_name(unit);
-        let timeout = match kind {
-            ActionKind::Stop if timeout == OperationSettings::SYSTEMD_STOP_TIMEOUT => {
-                timeout.max(self.stop_timeout(&unit).await)
-            }
-            _ => timeout,
-        };
+        let timeout = self.effective_timeout(kind, &unit, timeout).await;
         let began = SystemTime::now();
         let work = async {
             match kind {
@@ -249,8 +252,9 @@ impl Systemd {
 
     /// Waits until systemd has no job (a queued start or stop) for the unit. This is needed if a daemon died while it
     /// started or stopped the unit.
-    pub async fn wait_for_pending_job(&self, unit: &str, timeout: Duration) {
+    pub async fn wait_for_pending_job(&self, kind: ActionKind, unit: &str, timeout: Duration) {
         let unit = full_unit_name(unit);
+        let timeout = self.effective_timeout(kind, &unit, timeout).await;
         let work = async {
             let bus = self.bus().await?;
             let path = load_unit(&bus, &unit).await?;

@@ -75,7 +75,7 @@ async fn a_real_unit_that_hangs_times_out_and_one_that_is_enabled_bans_the_node(
     let systemd = Systemd::new();
     let timeout = Duration::from_secs(20);
     assert_eq!(systemd.run_action(ActionKind::Start, &unit, Duration::from_secs(1)).await.0, ExecStatus::TimedOut);
-    systemd.wait_for_pending_job(&unit, timeout).await;
+    systemd.wait_for_pending_job(ActionKind::Start, &unit, timeout).await;
     assert_eq!(systemd.run_action(ActionKind::Stop, &unit, timeout).await.0, ExecStatus::Exited(0));
     assert_eq!(systemd.run_action(ActionKind::Probe, &unit, timeout).await.0, ExecStatus::Exited(7));
     systemctl(&["--runtime", "enable"]);
