@@ -157,7 +157,7 @@ impl Work<'_> {
         if let Some(image) = &disk.image {
             self.host.write_image(volume, image, &|percent| {
                 // The percentage is only displayed, so a lost report does no harm.
-                self.report_disk(&volume.id, DiskReport::Creating { size, percent }).ok();
+                self.cluster.report_disk(&volume.id, DiskReport::Creating { size, percent }).ok();
             })?;
         }
         self.host.set_volume_creation_stage(volume, VolumeCreationStage::Ready)?;

@@ -55,6 +55,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause before a failed request to libvirt or DRBD is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a report without an answer is repeated.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a guest's process may take to exit, or DRBD to notice that the process has closed its disk.
 const GUEST_STATE_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -166,11 +168,22 @@ impl Work<'_> {
     }
 
     fn report_disk(&self, disk: &DiskId, report: DiskReport) -> GuestResult {
-        Ok(self.cluster.report_disk(disk, report)?)
+        self.propose_until_answered(|| self.cluster.report_disk(disk, report.clone()))
     }
 
     fn report_guest(&self, report: GuestReport) -> GuestResult {
-        Ok(self.cluster.report_guest(self.name, report)?)
+        self.propose_until_answered(|| self.cluster.report_guest(self.name, report.clone()))
+    }
+
+    /// An election must not fail a start or a backup. A node without a quorum gives up, because a stop may be waiting.
+    fn propose_until_answered(&self, propose: impl Fn() -> Result<(), DiskReportError>) -> GuestResult {
+        self.retry(REPORT_TIMEOUT, RETRY_INTERVAL, || match propose() {
+            Ok(()) => Ok(RetryLoopOutcome::Done(())),
+            Err(error @ DiskReportError::NoAnswer) if !self.cluster.is_isolated() => {
+                Ok(RetryLoopOutcome::Retry(error.into()))
+            }
+            Err(error) => Err(error.into()),
+        })
     }
 
     /// Puts the CD-ROMs of the target into the drives of the running guest. The caller has fetched them.

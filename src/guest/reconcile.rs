@@ -234,7 +234,7 @@ impl Work<'_> {
         let percent = self.host.resync_percent(volume);
         if percent != volume.record.resync_percent {
             // The figure is only displayed, and the next run repeats it.
-            self.report_disk(&volume.id, DiskReport::ResyncProgress(percent)).ok();
+            self.cluster.report_disk(&volume.id, DiskReport::ResyncProgress(percent)).ok();
         }
     }
 }

@@ -213,7 +213,7 @@ impl Work<'_> {
         let reported_usage = volume.record.volume.as_ref().and_then(|record| record.usage);
         if reported_usage.is_none_or(|reported| usage.differs_from(reported)) {
             // The figure is only displayed, and the next run repeats it.
-            self.report_disk(&volume.id, DiskReport::Volume(VolumeReport::Usage(usage))).ok();
+            self.cluster.report_disk(&volume.id, DiskReport::Volume(VolumeReport::Usage(usage))).ok();
         }
         if host.has_recorded_errors(&mount)? {
             return Err(VolumeError::Damaged.into());
