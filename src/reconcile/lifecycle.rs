@@ -145,13 +145,11 @@ impl Lifecycle {
         }
         let Some(leaving_since) = cx.leaving_since else { return };
         self.has_begun_leave = true;
-        let scope = OverrideScope::Node(cx.node().clone());
-        let mut overrides = cx.state.overrides_of(&scope);
         let keeps_services = cx.does_host_stay_up && has_immovable_services(cx);
         if keeps_services && cx.state.is_node_in_maintenance(cx.node()) {
             return self.exit_in_maintenance(cx, ops, out);
         }
-        if !overrides.any(|(_, entry)| entry.kind == OverrideKind::Shutdown) {
+        if !cx.state.is_shutting_down(cx.node()) {
             propose_own_override(cx, OverrideKind::Shutdown, cx.node().as_str(), "the daemon is stopping", out);
         } else if keeps_services && cx.elapsed(self.last_busy_at.max(leaving_since)) > BLOCKED_DRAIN_TIMEOUT {
             // A node with claims cannot leave. In maintenance it is not fenced, and closes its watchdog.
@@ -333,13 +331,7 @@ fn is_stop_blocked(graph: &Graph, key: &ClaimKey) -> bool {
 
 fn is_another_node_stopping(cx: &Context) -> bool {
     let mut nodes_with_claims = cx.state.nodes.keys().filter(|node| cx.state.claims_on(node).next().is_some());
-    nodes_with_claims.any(|node| {
-        cx.state.is_online(node)
-            && cx
-                .state
-                .overrides_of(&OverrideScope::Node(node.clone()))
-                .any(|(_, entry)| entry.kind == OverrideKind::Shutdown)
-    })
+    nodes_with_claims.any(|node| cx.state.is_online(node) && cx.state.is_shutting_down(node))
 }
 
 /// Whether other nodes do something for which the stops on this node may wait.

@@ -80,6 +80,7 @@ impl State {
         }
         let Some(spec) = self.spec().cloned() else { return };
         let scope = &maintenance.scope;
+        self.keep_probes_after_maintenance(&spec, scope);
         // Discard the probe results of all nodes, even if only one node was in maintenance. People may have moved a
         // service from that node to any other.
         self.probes.retain(|key, _| !scope_covers_resource(&spec, scope, &key.resource));

@@ -183,7 +183,7 @@ impl State {
             return;
         }
         for name in Vec::from_iter(self.nodes.keys().cloned()) {
-            let is_shutting_down = self.node_overrides(&name).any(|override_| override_.kind == OverrideKind::Shutdown);
+            let is_shutting_down = self.is_shutting_down(&name);
             if self.is_node_in_maintenance(&name) && !is_shutting_down && self.claims_on(&name).next().is_some() {
                 self.last_override.0 += 1;
                 let assumed_stop = Override { scope: OverrideScope::Node(name), ..announced_stop.clone() };

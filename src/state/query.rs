@@ -201,6 +201,10 @@ impl State {
             .find(|override_| matches!(override_.kind, OverrideKind::Drain | OverrideKind::Shutdown))
     }
 
+    pub fn is_shutting_down(&self, node: &NodeId) -> bool {
+        self.node_overrides(node).any(|override_| override_.kind == OverrideKind::Shutdown)
+    }
+
     /// The digest of one fencing level. It is the key of the record that this level was tested or vouched for, and it
     /// covers the agents, targets and non-secret parameters of its devices.
     pub fn fencing_level_digest(node: &NodeState, level: u32) -> Option<Digest> {

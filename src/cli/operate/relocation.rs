@@ -28,8 +28,10 @@ pub fn blocking_operator_task<'a>(condition: &WaitFor, status: &'a StatusView) -
         | WaitFor::RunsOn { instances, node }
         | WaitFor::PromotedOn { instances, node } => (node, instances.iter().collect()),
         WaitFor::Stopped { resources } | WaitFor::StoppedForRestart { resources, .. } => {
-            let mut rows = status.resources.iter().filter(|row| resources.iter().any(|name| name == row.resource()));
-            return rows.find_map(|row| task_for_lost_node_of(row, status));
+            let rows = status.resources.iter().filter(|row| resources.iter().any(|name| name == row.resource()));
+            let is_restart = matches!(condition, WaitFor::StoppedForRestart { .. });
+            let mut awaited_rows = rows.filter(|row| !(is_restart && status.is_lost_replica(row)));
+            return awaited_rows.find_map(|row| task_for_lost_node_of(row, status));
         }
         WaitFor::Nothing
         | WaitFor::Started { .. }
@@ -203,7 +205,7 @@ mod tests {
     use super::*;
     use crate::inspect::status::tests::healthy_status;
     use expect_test::expect;
-    use hafen_api::types::{ProblemView, VerdictView};
+    use hafen_api::types::{MembershipView, ProblemView, VerdictView};
 
     /// A status with one row for each instance, node, role and verdict. An instance without a role does not run.
     fn status_with(rows: &[(&str, &str, Option<Role>, Verdict)]) -> StatusView {
@@ -257,6 +259,20 @@ mod tests {
         ] {
             assert_eq!(blocking_operator_task(&condition, &status).is_some(), is_blocked, "{condition:?}");
         }
+    }
+
+    #[test]
+    fn a_lost_replica_ends_a_stop_but_not_a_restart() {
+        let mut status = status_with(&[
+            ("db:0", "n1", Some(Role::Promoted), Verdict::Act),
+            ("db:1", "n2", Some(Role::Unpromoted), Verdict::Blocked),
+        ]);
+        status.nodes.iter_mut().find(|node| node.name == "n2").unwrap().membership = MembershipView::Suspect;
+        status.needs_operator.push(task(Some("n2"), "db:1"));
+        let resources = vec!["db".to_owned()];
+        assert!(blocking_operator_task(&WaitFor::Stopped { resources: resources.clone() }, &status).is_some());
+        let restart = WaitFor::StoppedForRestart { service: "dbs".into(), resources };
+        assert_eq!(blocking_operator_task(&restart, &status), None);
     }
 
     #[test]

@@ -9,6 +9,10 @@ use std::time::Duration;
 
 /// Linux checks the lifetimes of addresses at most once a second, and usually removes one about 0.3 s late.
 pub const ADDRESS_EXPIRY_MARGIN: Duration = Duration::from_millis(1200);
+/// Up to this lifetime, the kernel's timer keeps within the margin, whatever its tick rate is.
+const MAX_PUNCTUAL_SECONDS: u32 = 13;
+/// The steps of the kernel's timer wheel grow with the delay, so a timer may be late by this fraction.
+const TIMER_LATENESS_DIVISOR: u32 = 8;
 /// How much longer than `suspectAfter` a lease lasts.
 const TTL_AFTER_SUSPICION: Duration = Duration::from_secs(1);
 /// An address must outlast an election, however fast failures are detected.
@@ -33,6 +37,9 @@ pub fn address_deadline(renewed_at: Duration, ttl: Duration) -> Duration {
 pub fn valid_seconds(deadline: Duration, now: Duration) -> Option<u32> {
     // To the kernel, the largest value means forever.
     let seconds = u32::try_from(deadline.saturating_sub(now).as_secs()).unwrap_or(u32::MAX).min(u32::MAX - 1);
+    if seconds > MAX_PUNCTUAL_SECONDS {
+        return Some((seconds - seconds.div_ceil(TIMER_LATENESS_DIVISOR)).max(MAX_PUNCTUAL_SECONDS));
+    }
     (seconds > 0).then_some(seconds)
 }
 
@@ -72,5 +79,21 @@ mod tests {
         let deadline = address_deadline(Duration::from_secs(10), lease_ttl(FailureDetection::DEFAULT));
         let seconds_at = |now_ms| valid_seconds(deadline, Duration::from_millis(now_ms));
         assert_eq!([10_200, 10_400, 12_200, 12_400, 20_000].map(seconds_at), [Some(3), Some(2), Some(1), None, None]);
+    }
+
+    #[test]
+    fn a_long_lifetime_allows_for_the_steps_of_the_timer_wheel() {
+        for ticks_per_second in [100, 250, 300, 1_000] {
+            for left_s in 1..600 {
+                let ticks = valid_seconds(Duration::from_secs(left_s), Duration::ZERO).unwrap() * ticks_per_second;
+                // Each level of the wheel has 63 steps, which are eight times as long as those of the previous one.
+                let step = (0..).map(|level| 8_u32.pow(level)).find(|step| ticks < 63 * step).unwrap();
+                let gone_at = Duration::from_secs((ticks + step).into()) / ticks_per_second;
+                assert!(
+                    gone_at <= Duration::from_secs(left_s) + ADDRESS_EXPIRY_MARGIN,
+                    "{left_s} s at {ticks_per_second} Hz"
+                );
+            }
+        }
     }
 }

@@ -105,8 +105,8 @@ fn restart_progress(status: &StatusView, service: &str, resources: &[String]) ->
         return Progress::Reached;
     }
     let mut remaining_rows = active_rows(status, resources);
-    if remaining_rows.iter().any(|row| !is_lost_replica(status, row)) {
-        remaining_rows.retain(|row| !is_lost_replica(status, row));
+    if remaining_rows.iter().any(|row| !status.is_lost_replica(row)) {
+        remaining_rows.retain(|row| !status.is_lost_replica(row));
     }
     progress_from_remaining(remaining_rows, &[], "not stopped yet")
 }
@@ -116,12 +116,14 @@ fn active_rows<'a>(status: &'a StatusView, resources: &[String]) -> Vec<&'a Reso
     rows.filter(|row| row.phase.is_some() && resources.iter().any(|name| name == row.resource())).collect()
 }
 
-/// A restart does not wait for such a replica.
-fn is_lost_replica(status: &StatusView, row: &ResourceView) -> bool {
-    let mut lost_nodes = status.nodes.iter().filter(|node| node.membership == MembershipView::Suspect);
-    row.instance != row.resource()
-        && row.role != Some(Role::Promoted)
-        && lost_nodes.any(|node| row.is_active_on(&node.name))
+impl StatusView {
+    /// A restart does not wait for such a replica.
+    pub fn is_lost_replica(&self, row: &ResourceView) -> bool {
+        let mut lost_nodes = self.nodes.iter().filter(|node| node.membership == MembershipView::Suspect);
+        row.instance != row.resource()
+            && row.role != Some(Role::Promoted)
+            && lost_nodes.any(|node| row.is_active_on(&node.name))
+    }
 }
 
 fn update_progress(status: &StatusView, clone: &str) -> Progress {

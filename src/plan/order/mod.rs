@@ -104,6 +104,7 @@ fn build_graph(ctx: &PlanContext<'_>, coordination: Coordination) -> Graph {
         Coordination::ThroughLog => {
             let steps_awaiting_probes = builder.delay_planned_stops_until_probed();
             builder.delay_unapproved_switchovers(&orderings, &steps_awaiting_probes);
+            builder.delay_stops_until_replanned();
             builder.add_clone_notification_edges();
         }
         Coordination::OnlyProbes => _ = builder.delay_planned_stops_until_probed(),

@@ -13,7 +13,7 @@ use crate::place::context::{CloneInfo, PlanContext};
 use crate::place::order_edges::order_edges;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{FileStatus, InstanceId, NodeId, ResourceId, Role, Spec, UpdateObstacle, UpdatePolicy};
-use hafen_state::{Phase, State};
+use hafen_state::{LinkFaultKind, Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The progress of the update of one clone.
@@ -39,7 +39,7 @@ struct CloneInstance {
     is_outdated: bool,
     is_primary: bool,
     is_managed: bool,
-    is_reachable: bool,
+    link_fault: Option<LinkFaultKind>,
 }
 
 /// A group has the greatest value of its members.
@@ -146,6 +146,8 @@ struct TurnBudget {
     /// One entry for each instance that is down or updating.
     busy_nodes: Vec<NodeId>,
     running_count: u32,
+    /// Its instance counts as running once the link is stable.
+    node_with_unstable_link: Option<NodeId>,
 }
 
 impl TurnBudget {
@@ -161,11 +163,16 @@ impl TurnBudget {
             awaited_node: node_with_pending_balancer_reload(ctx, clone_info),
             busy_nodes: Vec::new(),
             running_count: 0,
+            node_with_unstable_link: None,
         };
         for instance in instances {
             let node = ctx.nodes[instance.node].id.clone();
             match instance.availability {
-                Availability::Running => budget.running_count += u32::from(instance.is_reachable),
+                Availability::Running => match instance.link_fault {
+                    None => budget.running_count += 1,
+                    Some(LinkFaultKind::Unstable) => budget.node_with_unstable_link = Some(node),
+                    Some(LinkFaultKind::Down) => {}
+                },
                 Availability::Unreported => budget.awaited_node = Some(node),
                 Availability::Leaving | Availability::OnTrial | Availability::Reloading | Availability::Down => {
                     budget.busy_nodes.push(node)
@@ -201,9 +208,9 @@ impl TurnBudget {
         if let Some(node) = &self.awaited_node {
             return Err(UpdateObstacle::Busy { node: node.clone() });
         }
-        let other_count = self.running_count.saturating_sub(u32::from(instance.is_reachable));
+        let other_count = self.running_count.saturating_sub(u32::from(instance.link_fault.is_none()));
         if other_count < self.policy.at_least && !planted(Planted::UpdateIgnoresAtLeast) {
-            return Err(match self.busy_nodes.first() {
+            return Err(match self.busy_nodes.first().or(self.node_with_unstable_link.as_ref()) {
                 Some(node) => UpdateObstacle::Busy { node: node.clone() },
                 None => UpdateObstacle::TooFewInstances { at_least: self.policy.at_least },
             });
@@ -273,7 +280,7 @@ fn clone_instances(
             is_outdated: false,
             is_primary: false,
             is_managed: true,
-            is_reachable: true,
+            link_fault: None,
         };
         for &member in &clone_info.members {
             add_member(ctx, placements, member, &mut instance);
@@ -314,5 +321,5 @@ fn add_member(ctx: &PlanContext<'_>, placements: &FuturePlacements, member: Reso
     instance.is_outdated |= ctx.state.is_outdated(ctx.spec, key, claim);
     instance.is_primary |= ctx.assignment.get(&id).is_some_and(|assignment| assignment.to.role == Role::Promoted);
     instance.is_managed &= is_managed;
-    instance.is_reachable &= !ctx.state.is_backend_link_down(ctx.spec, &id.resource, &key.node);
+    instance.link_fault = instance.link_fault.max(ctx.state.backend_link_fault(ctx.spec, &id.resource, &key.node));
 }

@@ -10,10 +10,11 @@ use crate::order::graph::{Step, StepKind};
 use crate::order::instance_plans::ClaimDisposition;
 use crate::order::{InstanceStep, StepGraphBuilder};
 use crate::pacemaker::quirks::Quirk;
-use crate::place::context::LiveClaim;
+use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::nodes::{FenceMethod, NodeAvailability};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{FenceWhen, Reason, Requires};
+use hafen_model::{FenceWhen, NodeId, Reason, Requires, Role};
+use hafen_state::ClaimKey;
 
 impl StepGraphBuilder<'_, '_> {
     /// Makes the start or promotion of a replica wait for the stop or demotion of another replica, if the clone's
@@ -110,6 +111,22 @@ impl StepGraphBuilder<'_, '_> {
                 }
             }
             self.wait_for_conflicting_claims(resource, &starts);
+        }
+    }
+
+    /// Keeps healthy services running until the leader has planned without a node that has just become suspect. That
+    /// suspicion ends the waits for the node, so a primary would otherwise be demoted for a successor that is lost.
+    pub(super) fn delay_stops_until_replanned(&mut self) {
+        let Some(node) = lost_destination(self.ctx) else { return };
+        let mut stops = Vec::new();
+        for step in self.instance_steps.iter().filter(|step| step.kind.takes_service_away()) {
+            let key = &self.graph.step_graph[step.vertex].step.key;
+            if self.ctx.state.claims.get(key).is_some_and(|claim| claim.failure.is_none()) {
+                stops.push(step.vertex);
+            }
+        }
+        for stop in stops {
+            self.block_step(stop, InstanceVerdict::Wait(Reason::NodeLost { node: node.clone() }));
         }
     }
 
@@ -242,6 +259,21 @@ impl StepGraphBuilder<'_, '_> {
             }
         }
     }
+}
+
+/// A suspect node that is assigned an instance or a promotion which it has not begun.
+fn lost_destination<'a>(ctx: &PlanContext<'a>) -> Option<&'a NodeId> {
+    for (instance, assignment) in ctx.assignment {
+        let node = &assignment.to.node;
+        if !ctx.state.is_suspect(node) {
+            continue;
+        }
+        let claim = ctx.state.claims.get(&ClaimKey { instance: instance.clone(), node: node.clone() });
+        if claim.is_none_or(|claim| assignment.to.role == Role::Promoted && !claim.may_be_promoted()) {
+            return Some(node);
+        }
+    }
+    None
 }
 
 /// The steps on one node. `steps` must be sorted by node.

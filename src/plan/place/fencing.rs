@@ -3,7 +3,7 @@
 //! The decision depends on the [`PlanContext`] and the placements. At most one fencing attempt starts per node.
 //!
 //! Rules:
-//! - Fence a node at once if a claim or a waiting start depends on it, and an idle one after a minute.
+//! - Fence a node at once if a claim, a waiting start or a join depends on it, and an idle one after a minute.
 //! - Start no second attempt while one is open.
 //! - After a failed attempt try the next level. Pause once all levels were tried.
 //! - The executor is another Online node, if possible not the one that last failed with the same level.
@@ -25,8 +25,8 @@ use crate::place::score::has_other_eligible_node;
 use hafen_model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason, ResourceId};
 use hafen_state::event::describe_suspicion;
 use hafen_state::{
-    AssignedPlacement, ClaimKey, FENCING_RETRY_PAUSE_MS, FenceAttempt, FenceOutcome, OverrideKind, OverrideScope,
-    is_watchdog,
+    AssignedPlacement, ClaimKey, FENCING_RETRY_PAUSE_MS, FenceAttempt, FenceOutcome, Membership, OverrideKind,
+    OverrideScope, State, is_watchdog,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -215,11 +215,25 @@ fn fencing_reason(ctx: &PlanContext<'_>, node_dependants: &NodeDependants<'_>, n
         let resource = ctx.resources[resource].id;
         return Some(format!("{suspicion_reason}; {resource} cannot start until it is known to be stopped there"));
     }
+    if let Some(other_node) = node_awaiting_attempt_by(ctx.state, node_info.id) {
+        return Some(format!("{suspicion_reason}; {other_node} cannot join while this node may still switch it off"));
+    }
     let is_idle = node_info.can_run_resources && node_dependants.claim_counts[node] == 0;
     // In a maintenance, people may have moved a service there.
     let is_due = ctx.state.idle_fencing_time_ms(node_info.id).is_some_and(|at_ms| at_ms <= ctx.state.now_ms)
         && !ctx.resources.iter().any(|resource_info| resource_info.is_in_maintenance);
     (is_idle && is_due).then(|| format!("{suspicion_reason}; no new service can start while it is lost"))
+}
+
+/// A node that has rebooted, and whose join waits for the end of an attempt of this executor.
+fn node_awaiting_attempt_by<'a>(state: &'a State, executor: &NodeId) -> Option<&'a NodeId> {
+    for attempt in state.attempts.values() {
+        let is_joining = state.nodes.get(&attempt.node).is_some_and(|node| node.membership == Membership::Joining);
+        if attempt.outcome.is_none() && attempt.executor_node == *executor && is_joining {
+            return Some(&attempt.node);
+        }
+    }
+    None
 }
 
 /// Resources with an instance that should start or restart.
@@ -401,6 +415,12 @@ pub fn unclean_node_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> InstanceVer
     }
 }
 
+/// Whether an unclean node cannot be fenced. That stays so during a retry, or the plan would change with each one.
+pub fn is_fencing_failing(ctx: &PlanContext<'_>, node: NodeIdx) -> bool {
+    matches!(unclean_node_verdict(ctx, node), InstanceVerdict::Blocked(_))
+        || fence_attempts_against(ctx, node).any(|attempt| matches!(attempt.outcome, Some(FenceOutcome::Failed(_))))
+}
+
 /// The verdict for instances on a node that is to be fenced.
 fn fencing_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> InstanceVerdict {
     let node_info = &ctx.nodes[node];
@@ -524,6 +544,16 @@ mod tests {
         assert!(is_fenced(&cluster));
         cluster.add_override(OverrideScope::Resource("db".into()), OverrideKind::Maintenance);
         assert!(!is_fenced(&cluster));
+    }
+
+    #[test]
+    fn an_idle_lost_node_is_fenced_at_once_if_a_join_waits_for_its_attempt() {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.suspect("n3").add_fence_attempt("n1", 0, "n3");
+        assert_eq!(assign(&cluster.spec, &cluster.state).fence, []);
+        cluster.state.nodes.get_mut("n1").unwrap().membership = hafen_state::Membership::Joining;
+        let decisions = assign(&cluster.spec, &cluster.state).fence;
+        assert_eq!(Vec::from_iter(decisions.iter().map(|decision| decision.node.as_str())), ["n3"]);
     }
 
     #[test]

@@ -166,7 +166,9 @@ impl<'a> PlanContext<'a> {
         sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
     ) {
         let resource_info = &self.resources[resource];
-        if resource_info.file_set.is_none() && !self.spec.volumes.contains_key(resource_info.id) {
+        let may_have_disks =
+            self.spec.guests.all.contains_key(resource_info.id) || self.spec.volumes.contains_key(resource_info.id);
+        if resource_info.file_set.is_none() && !may_have_disks {
             return;
         }
         let disk_busy_reason =

@@ -7,15 +7,14 @@
 //! `master-RESOURCE`, −1 where there is none), plus locations and colocations for the role Promoted. A replica with a
 //! negative sum is never promoted, so without any score no replica is. The others are ranked by this sum plus the score
 //! of their node; then replicas that are promoted already come first, then lower numbers.
-//! Where hafen chooses the primary itself, a replica whose start waits for a lost node ranks below those in sync.
+//! A replica whose start waits for a lost node that cannot be fenced ranks last.
 //! The result of `position` outranks all scores.
 
-use crate::InstanceVerdict;
 use crate::index::{CloneIdx, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::bundles::location_selects_bundle_replica;
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{PlacementUnit, PlanContext};
-use crate::place::fencing::unclean_node_verdict;
+use crate::place::fencing::is_fencing_failing;
 use crate::place::placer::preferences::{ColocatedPreferenceEffect, ColocationWalk};
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::score::{PromotionBan, ScoreSource, add_scores, score_delta};
@@ -349,17 +348,21 @@ fn position_lag(ctx: &PlanContext<'_>, clone: CloneIdx, node: NodeIdx) -> u64 {
     records.map(|record| record.position_lag(ctx.nodes[node].id)).max().unwrap_or(0)
 }
 
-/// Whether a replica must start first, and a lost node that cannot be fenced prevents that. The replicas that are in sync
-/// then rank higher. An agent's own scores are not overruled, because a lower one may mean missing writes.
+/// Whether a replica must start first, and a lost node that cannot be fenced prevents that. The other replicas then rank
+/// higher. For a missing probe, an agent's own scores are not overruled, because a lower one may mean missing writes.
 fn is_start_blocked(ctx: &PlanContext<'_>, clone: CloneIdx, number: Option<u32>, node: NodeIdx) -> bool {
+    if ctx.quirks.has(Quirk::AssumesPendingActionsSucceed) {
+        return false;
+    }
     for &member in &ctx.clones[clone].members {
         let resource_info = &ctx.resources[member];
         let mut claimed_nodes = ctx.claims_of(member, number).iter().map(|live_claim| live_claim.node);
         let lost_holder = claimed_nodes.find(|claimed_node| ctx.nodes[*claimed_node].is_unclean());
-        if let Some(lost_node) = lost_holder.or_else(|| ctx.lost_node_without_probe(member))
-            && ctx.spec.files.hafen_chooses_primary(resource_info.id)
+        let hafen_chooses_primary = ctx.spec.files.hafen_chooses_primary(resource_info.id);
+        let unprobed_node = if hafen_chooses_primary { ctx.lost_node_without_probe(member) } else { None };
+        if let Some(lost_node) = lost_holder.or(unprobed_node)
             && resource_info.claim_on(node).is_none_or(|live_claim| live_claim.is_ending())
-            && matches!(unclean_node_verdict(ctx, lost_node), InstanceVerdict::Blocked(_))
+            && is_fencing_failing(ctx, lost_node)
         {
             return true;
         }

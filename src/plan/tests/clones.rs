@@ -336,3 +336,17 @@ fn no_instance_starts_while_the_resource_still_runs_as_a_primitive() {
     cluster.add_resources(&["a"]).add_running(&["a@n1"]).add_clone("c", "a");
     assert_eq!(cluster.steps_text(), "Start a:0@n1, Start a:1@n2, !Stop a@n1");
 }
+
+#[test]
+fn a_primary_is_not_demoted_for_a_replica_that_waits_for_a_node_that_cannot_be_fenced() {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    add_promotable_clone(&mut cluster);
+    cluster.spec.clones.get_mut("c").unwrap().max = Some(2);
+    cluster.add_promoted("db:0@n1").add_running(&["db:1@n2"]).suspect("n2");
+    cluster.set_attribute("n1", "master-db", "10");
+    cluster.set_attribute("n3", "master-db", "100");
+    cluster.add_fence_attempt("n2", 0, "n1").outcome = Some(hafen_state::FenceOutcome::Failed("no answer".into()));
+    assert!(!cluster.steps_text().contains("Demote"), "{}", cluster.steps_text());
+    cluster.add_fence_attempt("n2", 0, "n3");
+    assert!(!cluster.steps_text().contains("Demote"), "during a retry: {}", cluster.steps_text());
+}

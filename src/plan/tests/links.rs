@@ -44,7 +44,7 @@ fn the_promoted_role_follows_its_address_only_to_a_replica_that_may_be_promoted(
 }
 
 #[test]
-fn a_lost_link_outweighs_an_avoided_node_but_not_one_where_the_start_has_failed() {
+fn a_lost_link_outweighs_an_avoided_node_and_a_failed_start_whose_retry_is_due() {
     let mut cluster = two_nodes();
     add_service(&mut cluster, "a", "a-ip");
     cluster.add_location("a", "n2", Strength::Avoid, 50);
@@ -52,6 +52,8 @@ fn a_lost_link_outweighs_an_avoided_node_but_not_one_where_the_start_has_failed(
     assert_eq!(cluster.placement_text(), "a@n2 a-ip@n2");
     cluster.add_history("a@n2", 1).start_failed = true;
     assert_eq!(cluster.placement_text(), "a@n1 a-ip@n1");
+    cluster.state.now_ms += 10_000;
+    assert_eq!(cluster.placement_text(), "a@n2 a-ip@n2");
 }
 
 #[test]
@@ -152,6 +154,10 @@ fn an_update_keeps_the_only_backend_that_its_balancer_reaches() {
     cluster.spec.updates.insert("apis".into(), UpdatePolicy { at_once: 1, at_least: 1 });
     cluster.resource_mut("api").params.insert("version".into(), "2".into());
     assert_eq!(cluster.run_plan(), "Stop api:1@n2, Start api:1@n2");
+    for fault in cluster.state.observations.get_mut("n2").unwrap().link_faults.values_mut() {
+        fault.kind = LinkFaultKind::Unstable;
+    }
+    assert_eq!(cluster.run_plan(), "", "HAProxy does not use n2 yet");
     cluster.state.observations.clear();
     assert_eq!(cluster.run_plan(), "Stop api:0@n1, Start api:0@n1");
 }

@@ -536,3 +536,20 @@ fn a_service_goes_where_its_failed_address_is_retried_unless_it_runs() {
     cluster.add_running(&["a@n1"]);
     assert!(cluster.placement_text().starts_with("a@n1"));
 }
+
+#[test]
+fn nothing_is_demoted_for_a_lost_node_before_the_leader_has_planned_again() {
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["db"]).add_clone("c", "db").promotable =
+        Some(hafen_model::Promotable { max: 1, per_node: 1 });
+    cluster.add_promoted("db:0@n1").add_running(&["db:1@n2"]).suspect("n2");
+    let is_demotion_blocked = |cluster: &TestCluster| {
+        let graph = cluster.graph();
+        let demotion = graph.steps().find(|step| step.kind == crate::StepKind::Demote).unwrap();
+        graph.blocked(demotion).is_some()
+    };
+    cluster.add_assignment("db:0@n1", Role::Unpromoted);
+    assert!(!is_demotion_blocked(&cluster));
+    cluster.add_assignment("db:1@n2", Role::Promoted);
+    assert!(is_demotion_blocked(&cluster));
+}

@@ -122,7 +122,9 @@ impl FailureDetector {
         }
         Some(match observed_node.silence() {
             None => SuspicionCause::NeverHeard,
-            Some(_) if lacks_quorum => SuspicionCause::HearsTooFewVoters { duration: allowed_silence },
+            Some(_) if lacks_quorum || observed_node.is_heard_without_answers() => {
+                SuspicionCause::HearsTooFewVoters { duration: allowed_silence }
+            }
             Some(silence) if is_off => SuspicionCause::PowerReadsOff { silence },
             Some(silence) => SuspicionCause::NotHeard { silence },
         })
@@ -151,6 +153,7 @@ impl FailureDetector {
         // The last heartbeats of a node that has died no longer show its lag.
         let has_recovered =
             observed_node.silence().is_some_and(|silence| silence <= observed_node.allowed_silence() / 2)
+                && !observed_node.is_heard_without_answers()
                 && !observed_node.is_reported_powered_off()
                 && !self.without_quorum_since.contains_key(name)
                 && observations.log_progress.lag_beyond_limit(cx, name).is_none();
@@ -324,12 +327,20 @@ impl ObservedNode<'_> {
             return false;
         }
         match self.silence() {
-            Some(silence) => silence > allowed_silence,
+            Some(silence) => silence > allowed_silence || self.is_heard_without_answers(),
             // This daemon has never heard the boot, but it may not have listened for long enough yet.
             None => {
                 self.cx.elapsed(self.cx.started_at) > self.join_grace() || self.have_peers_lost_contact(allowed_silence)
             }
         }
+    }
+
+    /// Whether this boot is heard, but the newest answer to this node's heartbeats is from an earlier boot, which is
+    /// silent. A boot whose firewall lets no heartbeat in can still join.
+    fn is_heard_without_answers(&self) -> bool {
+        let (contact, allowed_silence) = (self.cx.contacts.peers.get(self.name), self.allowed_silence());
+        self.silence().is_some_and(|silence| silence <= allowed_silence / 2)
+            && contact.is_some_and(|contact| contact.boot != *self.boot() && contact.age > allowed_silence)
     }
 
     /// Whether a peer reports that it once heard this boot, but not within the last `max_silence`. Then the boot has

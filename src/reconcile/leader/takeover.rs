@@ -10,10 +10,11 @@ use crate::log_progress::LogProgressTracker;
 use crate::output::Output;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{LeaseTiming, NodeId};
+use hafen_state::Membership;
 use std::time::Duration;
 
 /// The pause between two takeovers by one node. Links that come and go must not keep the cluster electing.
-const TAKEOVER_PAUSE: Duration = Duration::from_secs(30);
+const TAKEOVER_PAUSE: Duration = Duration::from_secs(10);
 /// A node that does not reach the leader loses its stateless addresses, which is worse than another election.
 const TAKEOVER_PAUSE_WITH_STATELESS_SERVICES: Duration = Duration::from_secs(2);
 /// The first heartbeats after a gap still report that gap, so the reports must last for this many intervals.
@@ -49,7 +50,7 @@ impl LeadTakeover {
 
 fn should_take_over(cx: &Context) -> bool {
     let Some(leader) = &cx.leadership.leader else { return false };
-    if cx.leadership.is_self || cx.is_leaving() || cx.has_recently_stalled() || !hears(cx, leader) {
+    if cx.leadership.is_self || cx.has_recently_stalled() || !hears(cx, leader) {
         return false;
     }
     if could_election_end_leases(cx) || !hears_all_online_nodes(cx) {
@@ -64,12 +65,28 @@ fn should_take_over(cx: &Context) -> bool {
         if reaches_all(cx, leader, nodes) {
             return false;
         }
-        let mut voters = cx.leadership.voters.iter().filter(|voter| online_nodes.contains(voter));
-        if let Some(voter) = voters.find(|voter| reaches_all(cx, voter, nodes)) {
+        if let Some(voter) = best_successor(cx, leader, nodes) {
             return voter == cx.node();
         }
     }
     false
+}
+
+/// The voter that should lead in order to reach these nodes. One that shuts down, or whose fencing attempt is still open,
+/// is the last choice.
+fn best_successor<'a>(cx: &'a Context, leader: &NodeId, nodes: &[&NodeId]) -> Option<&'a NodeId> {
+    let mut candidates = Vec::new();
+    for voter in &cx.leadership.voters {
+        let membership = cx.state.nodes.get(voter).map(|node| node.membership);
+        if matches!(membership, Some(Membership::Online | Membership::Joining))
+            && hears(cx, voter)
+            && reaches_all(cx, voter, nodes)
+            && reaches_all(cx, voter, &[leader])
+        {
+            candidates.push(voter);
+        }
+    }
+    candidates.into_iter().min_by_key(|voter| !cx.state.is_online(voter) || cx.state.is_shutting_down(voter))
 }
 
 fn could_election_end_leases(cx: &Context) -> bool {
@@ -99,6 +116,10 @@ fn reaches_all(cx: &Context, node: &NodeId, nodes: &[&NodeId]) -> bool {
 }
 
 fn reports_silence(cx: &Context, reporter: &NodeId, sender: &NodeId) -> bool {
+    // This is what the others get to read. A new boot that has answered no heartbeat is heard, but is not reported.
+    if reporter == cx.node() {
+        return cx.contacts.peers.get(sender).is_none_or(|contact| contact.age > max_silence(cx));
+    }
     let Some(node) = cx.state.nodes.get(reporter) else { return false };
     cx.contacts.count_voters_unheard_by(reporter, &node.incarnation.boot, &[sender], max_silence(cx)) > 0
 }

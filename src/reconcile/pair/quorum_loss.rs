@@ -1,11 +1,12 @@
 //! Decides to which services `quorumLoss` applies. In a pair, a lost peer is no reason to stop a service: the peer takes
 //! it over only after it has fenced this node. But a primary must stop after a while, because nobody can record that its
 //! replica falls behind, and the replica's node may still win the tie.
-//! A primary with `promoteIf` is exempt, because such a replica is not promoted (`late_replicas`).
+//! `State::primary_outlasting_ties` has the exceptions.
 
 use crate::context::Context;
 use hafen_model::InstanceId;
 use hafen_model::planted::{Planted, planted};
+use hafen_state::pair::TieObstacle;
 use hafen_state::{Claim, ClaimKey, State};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,14 +18,23 @@ pub(crate) enum QuorumLossScope {
     All,
     /// The promoted replicas that must stop during a tie, and the services that are ordered after them.
     Primaries,
+    /// Also those that outlast ties. The peer may have applied a commit under which they would not.
+    AllPrimaries,
     Nothing,
 }
 
 impl QuorumLossScope {
     /// `may_peer_take_over` is true if this node's lease runs low, or if its peer has won the shared disk.
-    pub fn current(cx: &Context, is_pair_without_leader: bool, may_peer_take_over: bool) -> Self {
+    pub fn current(
+        cx: &Context,
+        is_pair_without_leader: bool,
+        may_peer_take_over: bool,
+        obstacle: Option<&TieObstacle>,
+    ) -> Self {
         if !is_pair(cx) || may_peer_take_over {
             Self::All
+        } else if is_pair_without_leader && obstacle == Some(&TieObstacle::PairChanging) {
+            Self::AllPrimaries
         } else if is_pair_without_leader {
             Self::Primaries
         } else {
@@ -35,7 +45,8 @@ impl QuorumLossScope {
     pub fn includes(self, state: &State, key: &ClaimKey, claim: &Claim) -> bool {
         match self {
             Self::All => true,
-            Self::Primaries => is_or_needs_primary(state, key, claim),
+            Self::Primaries => is_or_needs_primary(state, key, claim, |key| outlasts_ties(state, key)),
+            Self::AllPrimaries => is_or_needs_primary(state, key, claim, |_| false),
             Self::Nothing => false,
         }
     }
@@ -57,11 +68,11 @@ fn outlasts_ties(state: &State, key: &ClaimKey) -> bool {
         && !planted(Planted::PairPrimaryStopsForStandby)
 }
 
-fn is_or_needs_primary(state: &State, key: &ClaimKey, claim: &Claim) -> bool {
+fn is_or_needs_primary(state: &State, key: &ClaimKey, claim: &Claim, is_exempt: impl Fn(&ClaimKey) -> bool) -> bool {
     let mut seen_instances: BTreeSet<&InstanceId> = BTreeSet::new();
     let mut unchecked_claims = vec![(key, claim)];
     while let Some((key, claim)) = unchecked_claims.pop() {
-        if claim.may_be_promoted() && !outlasts_ties(state, key) {
+        if claim.may_be_promoted() && !is_exempt(key) {
             return true;
         }
         for instance in &claim.after {

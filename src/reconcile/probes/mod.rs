@@ -45,9 +45,14 @@ pub(crate) struct ProbeTracker {
 #[derive(Debug, Clone)]
 struct PendingProbe {
     start_info: ProbeStartInfo,
-    try_count: u32,
-    not_run_count: u32,
+    tries: ProbeTries,
     stage: ProbeStage,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct ProbeTries {
+    run_count: u32,
+    not_run_count: u32,
 }
 
 #[derive(Debug, Clone)]
@@ -121,8 +126,8 @@ impl PendingProbe {
     /// A try that has failed may have seen the service, so the earlier probe must not count after it.
     fn has_never_run(&self) -> bool {
         matches!(self.stage, ProbeStage::Waiting { .. })
-            && self.try_count == 0
-            && self.not_run_count >= MAX_TRIES_NOT_RUN
+            && self.tries.run_count == 0
+            && self.tries.not_run_count >= MAX_TRIES_NOT_RUN
     }
 }
 
@@ -161,19 +166,19 @@ impl ProbeTracker {
         };
         // The probe could not be run, so it gives no answer and does not count as a try.
         if outcome.status == ExecStatus::NotRun && !planted(Planted::NotRunCountsAsFailure) {
-            probe.not_run_count = probe.not_run_count.saturating_add(1);
-            if probe.not_run_count == MAX_TRIES_NOT_RUN {
+            probe.tries.not_run_count = probe.tries.not_run_count.saturating_add(1);
+            if probe.tries.not_run_count == MAX_TRIES_NOT_RUN {
                 let error = excerpt::summarize(&outcome.output, hafen_state::claims::MAX_AGENT_OUTPUT_CHARS);
                 out.log(format!("the probe of {resource} could not be run, retrying: {error}"));
             }
             probe.stage = ProbeStage::Waiting { until: now + RETRY_DELAY };
             return true;
         }
-        probe.try_count += 1;
+        probe.tries.run_count += 1;
         let result = ProbeResult::new(outcome);
         let is_inconclusive =
             matches!(result.reading, MonitorResult::Failed | MonitorResult::FailedPromoted | MonitorResult::Unknown);
-        probe.stage = if is_inconclusive && probe.try_count < MAX_PROBE_TRIES {
+        probe.stage = if is_inconclusive && probe.tries.run_count < MAX_PROBE_TRIES {
             ProbeStage::Waiting { until: now + RETRY_DELAY }
         } else {
             ProbeStage::Reporting { report: PendingReport::Finished(result), is_proposed: false }
@@ -207,15 +212,13 @@ impl ProbeTracker {
         let may_report = !out.proposals.has_probe_reports_in_flight();
         for key in wanted_probes {
             let resource = &key.instance.resource;
-            let (mut try_count, mut not_run_count) = (0, 0);
+            let mut tries = ProbeTries::default();
             if let Some(probe) = self.pending_probes.get_mut(resource) {
                 if probe.has_never_run() && cx.state.can_replace_probe(resource, cx.node()) {
                     probe.stage = ProbeStage::Reporting { report: PendingReport::NotRun, is_proposed: false };
                 }
                 match &mut probe.stage {
-                    ProbeStage::Waiting { until } if *until <= cx.now => {
-                        (try_count, not_run_count) = (probe.try_count, probe.not_run_count);
-                    }
+                    ProbeStage::Waiting { until } if *until <= cx.now => tries = probe.tries,
                     ProbeStage::Waiting { .. } | ProbeStage::Running(_) => continue,
                     ProbeStage::Reporting { report, is_proposed } => {
                         if may_report && !*is_proposed {
@@ -236,10 +239,8 @@ impl ProbeTracker {
             let Some((_, definition)) = cx.state.current_definition(resource) else { continue };
             let start_info = ProbeStartInfo::new(cx, definition);
             let op = AgentCall::probe(key, definition).run(cx, out);
-            self.pending_probes.insert(
-                resource.clone(),
-                PendingProbe { start_info, try_count, not_run_count, stage: ProbeStage::Running(op) },
-            );
+            self.pending_probes
+                .insert(resource.clone(), PendingProbe { start_info, tries, stage: ProbeStage::Running(op) });
             free_probe_slots -= 1;
         }
     }

@@ -25,7 +25,8 @@ impl Sim {
     /// Checks all hosts without a majority. Called once per heartbeat interval.
     pub fn check_isolated_hosts(&mut self) {
         for host in 0..self.hosts.len() {
-            if self.pair.is_none() && !self.hosts[host].is_voter && !self.hears_majority(host) {
+            let has_stalled_disk = self.hosts[host].disk_stalled_until_ms > self.now_ms;
+            if has_stalled_disk || (self.pair.is_none() && !self.has_majority(host)) {
                 self.hosts[host].ignore_recent_manual_moves(self.now_ms);
             }
             // `pair::checks` has the rule for pairs.

@@ -51,17 +51,27 @@ impl Sim {
         if self.has_fault_without_limit() {
             return Some(Excuse::FaultWithoutLimit);
         }
-        if !(0..self.hosts.len()).any(|host| self.is_host_healthy(host)) {
+        if !self.voters().any(|host| self.is_host_healthy(host)) {
             return Some(Excuse::NoQuorum);
         }
         let related = tied_resources(spec, name, Ties::All);
         // Nothing that has served may come to wait for something new.
         let is_new =
             |name: &ResourceId| self.watched(spec, name).is_none_or(|it| it.host.is_none() && !it.is_successor);
-        if is_new(name) && related.iter().any(|other| self.is_unprobed_by_lost_host(spec, other)) {
+        let is_unprobed = related.iter().any(|other| self.is_unprobed_by_lost_host(spec, other));
+        if is_new(name) && (is_unprobed || self.may_lost_host_run_removed_service(spec)) {
             return Some(Excuse::LostNodeCannotBeFenced);
         }
         related.iter().find_map(|other| self.own_excuse(spec, other, !is_new(other)))
+    }
+
+    /// By promise 24, a new service may be its successor.
+    fn may_lost_host_run_removed_service(&self, spec: &Spec) -> bool {
+        let mut keys = self.newest_state().claims.keys();
+        keys.any(|key| {
+            !spec.resources.contains_key(&key.instance.resource)
+                && self.is_lost_for_long(spec, self.host_index(&key.node))
+        })
     }
 
     fn watched(&self, spec: &Spec, name: &ResourceId) -> Option<&super::WatchedService> {
@@ -89,8 +99,15 @@ impl Sim {
             if self.is_lost_for_long(spec, host) && self.needs_fencing_to_move(spec, name, key, claim) {
                 return Some(Excuse::LostNodeCannotBeFenced);
             }
+            // A push refuses a rename that would wait for this claim.
+            if self.is_lost_for_long(spec, host) && key.instance.resource != *name && self.operator.forces {
+                return Some(Excuse::Operator);
+            }
             let is_exclusive = spec.stateless.contains(name) || self.needs_fencing_to_move(spec, name, key, claim);
-            if !self.can_run_agents(host) && is_exclusive {
+            // Nor is a failed start retried on another node, while the log believes that this instance runs.
+            let has_failed_start =
+                state.history.iter().any(|(key, it)| key.instance.resource == *name && it.start_failed);
+            if !self.can_run_agents(host) && (is_exclusive || has_failed_start) {
                 return Some(Excuse::AgentCannotBeRun);
             }
         }
@@ -108,7 +125,10 @@ impl Sim {
             }
             let mut assignments = state.assignment.iter().filter(|(instance, _)| instance.resource == *name);
             // A pair commits nothing without both nodes.
-            let is_needed = may_run || self.pair.is_some() || assignments.any(|(_, it)| it.to.node == machine.name);
+            let is_needed = may_run
+                || self.pair.is_some()
+                || is_fence_executor(state, &machine.name)
+                || assignments.any(|(_, it)| it.to.node == machine.name);
             if self.may_still_catch_up(host) && is_needed {
                 return Some(Excuse::NodeMayStillCatchUp);
             }
@@ -208,7 +228,7 @@ impl Sim {
     }
 
     /// Whether a host is away, and only an operator can end its boot.
-    fn is_lost_for_long(&self, spec: &Spec, host: usize) -> bool {
+    pub(super) fn is_lost_for_long(&self, spec: &Spec, host: usize) -> bool {
         let node = self.newest_state().nodes.get(&self.hosts[host].name);
         let has_ended = node.is_some_and(|node| matches!(node.membership, Membership::Fenced | Membership::Left));
         !self.is_host_healthy(host) && !has_ended && !self.can_be_fenced(spec, host)
@@ -223,7 +243,12 @@ impl Sim {
         let grace_ms = spec.cluster.join_grace.as_millis() as u64;
         let healthy_hosts = (0..self.hosts.len()).filter(|other| self.is_host_healthy(*other));
         let mut daemons = healthy_hosts.filter_map(|other| self.hosts[other].daemon.as_ref());
-        daemons.all(|it| it.started_at_ms >= watched.healthy_at_ms && self.now_ms < it.started_at_ms + grace_ms)
+        let has_joined_unheard = self.has_boot_joined(host)
+            && self.hosts[host].daemon.as_ref().is_some_and(|daemon| daemon.started_at_ms > watched.healthy_at_ms);
+        daemons.all(|it| {
+            (it.started_at_ms >= watched.healthy_at_ms || has_joined_unheard)
+                && self.now_ms < it.started_at_ms + grace_ms
+        })
     }
 
     /// Whether a host is heard, and has not followed the log for less than the longest time that is allowed.
@@ -233,7 +258,8 @@ impl Sim {
         let has_closed_port = |leader| self.heartbeats_reach(leader, host) && !self.can_reach(leader, host);
         (!self.is_host_healthy(host) || self.log.leader.is_some_and(has_closed_port))
             && self.is_daemon_responsive(host)
-            && self.is_heard_by_majority(host)
+            // In a pair, a peer that has rebooted cannot join without this host.
+            && (self.is_heard_by_majority(host) || (self.pair.is_some() && self.has_majority(host)))
             && self.newest_state().is_online(&self.hosts[host].name)
             && (self.now_ms < watched.healthy_at_ms + MAX_UNNOTICED_LAG_MS || !is_lag_known)
     }
@@ -309,6 +335,7 @@ impl Sim {
             let was_removed = self.states[index..].iter().any(|state| deployed_name(state, &id).is_none());
             let is_rollback = state.rollout.git_tip.is_some() && watched.possible_services.is_empty();
             let is_known = knows_service(earlier_state, node, spec, name)
+                && earlier_state.has(Feature::EarlierProbes)
                 && (is_rollback || !was_removed)
                 && !watched.possible_services.contains(&id)
                 && joined_at(earlier_state) == joined_at(state);
@@ -341,8 +368,10 @@ impl Sim {
         if nodes.is_empty() {
             return Some(Excuse::NoReplicaInSync);
         }
-        for (disk, _) in together.iter().flat_map(|other| spec.disks_of(other)) {
-            nodes.retain(|node| state.disks.get(disk).is_none_or(|disk| disk.unusable_reason(node).is_none()));
+        for other in &together {
+            for (disk, _) in spec.disks_of(other) {
+                nodes.retain(|node| state.disk_unusable_reason(spec, other, disk, node).is_none());
+            }
         }
         nodes.is_empty().then_some(Excuse::OtherCopyMayBeNewer)
     }
@@ -371,6 +400,10 @@ impl Sim {
 fn knows_service(state: &State, node: &NodeId, spec: &Spec, name: &ResourceId) -> bool {
     let id = resource_service_id(name, &spec.resources[name]);
     deployed_name(state, &id).is_some_and(|old_name| !state.awaits_probe(old_name, node))
+}
+
+fn is_fence_executor(state: &State, node: &NodeId) -> bool {
+    state.attempts.values().any(|attempt| attempt.outcome.is_none() && attempt.executor_node == *node)
 }
 
 fn deployed_name<'a>(state: &'a State, id: &ServiceId) -> Option<&'a ResourceId> {

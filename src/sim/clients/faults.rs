@@ -3,8 +3,8 @@
 use super::excuses::{Ties, tied_resources};
 use crate::faults::Fault;
 use crate::schedule::PlannedFault;
-use crate::world::Sim;
-use crate::world::agents::{SimulatedBehavior, resource_service_id};
+use crate::world::agents::{ServiceId, SimulatedBehavior, resource_service_id};
+use crate::world::{HEARTBEAT_INTERVAL_MS, Sim};
 use hafen_model::{FailureDetection, ResourceId, Spec};
 use hafen_state::Feature;
 
@@ -165,6 +165,18 @@ impl Sim {
         has_had_election && !self.newest_state().has(Feature::LeasesFromVoters)
     }
 
+    /// Whether a host of a pair has had no leader for so long that it must stop this primary.
+    fn must_stop_primary(&self, host: usize, id: &ServiceId) -> bool {
+        let (Some(watched), Some(stop_delay)) =
+            (self.clients.hosts.get(&host), self.newest_state().primary_stop_delay())
+        else {
+            return false;
+        };
+        let leaderless_ms = self.now_ms - watched.had_leader_at_ms + HEARTBEAT_INTERVAL_MS;
+        let is_promoted = self.hosts[host].services.get(id).is_some_and(|service| service.is_promoted);
+        is_promoted && u128::from(leaderless_ms) >= stop_delay.as_millis() && !self.outlasts_ties(id)
+    }
+
     /// Whether a service that answers on this host has a reason to stop.
     pub(super) fn may_be_interrupted(&self, spec: &Spec, name: &ResourceId, host: usize) -> bool {
         // Short timeouts are there to let anything have consequences, even an election.
@@ -178,7 +190,16 @@ impl Sim {
         if self.has_watchdogs && has_stalled_disk && self.may_election_end_leases() {
             return true;
         }
+        // A node that must reset itself stops its services first.
+        let mut claims = self.newest_state().claims_on(&self.hosts[host].name);
+        if claims.any(|(_, claim)| claim.failure.as_ref().is_some_and(|failure| failure.fence)) {
+            return true;
+        }
         let related = tied_resources(spec, name, Ties::All);
+        if related.iter().any(|other| self.must_stop_primary(host, &resource_service_id(other, &spec.resources[other])))
+        {
+            return true;
+        }
         let mut hosts = vec![host];
         for other in related.iter().filter(|other| *other != name) {
             let id = resource_service_id(other, &spec.resources[other]);

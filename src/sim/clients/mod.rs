@@ -16,7 +16,7 @@ use crate::world::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
 use excuses::Excuse;
 use hafen_model::{ActionKind, AgentRequest, ResourceId, Spec};
 use hafen_reconcile::{LostLinks, NodeEvent};
-use hafen_state::{ClientLink, FENCING_RETRY_PAUSE_MS, FenceOutcome, State};
+use hafen_state::{ClientLink, FENCING_RETRY_PAUSE_MS, FenceAttempt, FenceOutcome, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -33,6 +33,7 @@ const ADDRESSES: [&str; 4] = ["web", "db", "mail", "vip"];
 #[derive(Debug, Clone, Default)]
 pub struct SimClients {
     pub is_watching: bool,
+    is_bad_commit_confirmed: bool,
     services: BTreeMap<ServiceId, WatchedService>,
     hosts: BTreeMap<usize, WatchedHost>,
 }
@@ -57,7 +58,10 @@ struct WatchedService {
 
 #[derive(Debug, Clone, Default)]
 struct WatchedHost {
+    /// A single request that finds it healthy does not count, because the others may not have heard it in that time.
     healthy_at_ms: u64,
+    was_healthy: bool,
+    had_leader_at_ms: u64,
     boot_count: u64,
     /// The index in `Sim::states` of the state at the first request since it was lost, or could run no agent.
     state_when_lost: Option<usize>,
@@ -81,6 +85,11 @@ impl Sim {
         for host in 0..self.hosts.len() {
             self.watch_host(host);
         }
+        let was_bad_commit_confirmed = self.clients.is_bad_commit_confirmed;
+        self.clients.is_bad_commit_confirmed = self.is_bad_commit_confirmed();
+        if self.clients.is_bad_commit_confirmed && !was_bad_commit_confirmed {
+            self.report_finding(Finding::BadCommitConfirmed);
+        }
         let deployed = BTreeMap::from_iter(
             spec.resources.iter().map(|(name, resource)| (resource_service_id(name, resource), name)),
         );
@@ -99,16 +108,17 @@ impl Sim {
     }
 
     fn watch_host(&mut self, host: usize) {
-        let mut watched = self
-            .clients
-            .hosts
-            .remove(&host)
-            .unwrap_or_else(|| WatchedHost { healthy_at_ms: self.now_ms, ..WatchedHost::default() });
+        let mut watched = self.clients.hosts.remove(&host).unwrap_or_default();
         let is_healthy = self.is_host_healthy(host);
-        if is_healthy {
+        if std::mem::replace(&mut watched.was_healthy, is_healthy) && is_healthy {
             watched.healthy_at_ms = self.now_ms;
-        } else if !self.hosts[host].is_up || self.now_ms > watched.healthy_at_ms + HICCUP_MS + HEARTBEAT_INTERVAL_MS {
+        }
+        let is_away_for_long = self.now_ms > watched.healthy_at_ms + HICCUP_MS + HEARTBEAT_INTERVAL_MS;
+        if !is_healthy && (!self.hosts[host].is_up || is_away_for_long) {
             watched.troubled_at_ms = Some(self.now_ms);
+        }
+        if self.log.known_leader_by_host[host].is_some() {
+            watched.had_leader_at_ms = self.now_ms;
         }
         // A quick reboot falls between two requests.
         let boot_count = self.hosts[host].boot_count;
@@ -288,11 +298,20 @@ impl Sim {
         if attempts.any(|attempt| matches!(attempt.outcome, Some(FenceOutcome::Unknown(_)))) {
             limit_ms += FENCING_RETRY_PAUSE_MS;
         }
-        let abandoned = self.newest_state().attempts.values().filter(|attempt| {
-            attempt.outcome.is_none() && !self.is_daemon_responsive(self.host_index(&attempt.executor_node))
-        });
+        let abandoned = self.newest_state().attempts.values().filter(|attempt| self.is_abandoned(attempt));
         limit_ms += abandoned.map(|attempt| attempt.deadline_ms.saturating_sub(attempt.started_ms)).max().unwrap_or(0);
         limit_ms
+    }
+
+    /// Whether only the deadline ends an attempt, because its executor is lost and cannot be fenced.
+    fn is_abandoned(&self, attempt: &FenceAttempt) -> bool {
+        if attempt.outcome.is_some() {
+            return attempt.ended_ms >= attempt.deadline_ms;
+        }
+        let state = self.newest_state();
+        let executor = self.host_index(&attempt.executor_node);
+        let is_anyone_online = state.nodes.keys().any(|node| state.is_online(node));
+        !is_anyone_online || state.spec().is_some_and(|spec| self.is_lost_for_long(spec, executor))
     }
 }
 

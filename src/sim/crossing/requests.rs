@@ -57,7 +57,9 @@ impl Sim {
         if !is_excused && !self.has_reached(&accepted.wait_for, next_spec) {
             findings.push(Finding::GoalMissed { goal: format!("{:?}", accepted.wait_for) });
         }
-        if matches!(request, Request::Fencing { .. }) {
+        // No plan can know when a lost node returns.
+        let has_node_returned = after.nodes.keys().any(|node| after.is_online(node) && !before.is_online(node));
+        if matches!(request, Request::Fencing { .. }) || has_node_returned {
             return findings;
         }
         let performed = performed_interruptions(&self.states[first_index..]);

@@ -174,6 +174,7 @@ pub fn commits() -> Vec<Step> {
     let edits = [
         ("change web", ManifestEdit::ChangeParameter("web")),
         ("mistype web", ManifestEdit::MistypeParameter("web", "db")),
+        ("mistype db", ManifestEdit::MistypeParameter("db", "web")),
         ("change the database", ManifestEdit::ChangeParameter("dir")),
         ("change the clone", ManifestEdit::ChangeParameter("api")),
         ("change a template", ManifestEdit::ChangeTemplate),

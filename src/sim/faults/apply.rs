@@ -61,10 +61,12 @@ impl Sim {
             }
             Fault::DaemonRestart { host } => self.send_to_daemon(host, NodeEvent::Restart),
             Fault::MachinePaused { host, duration_ms } => {
-                self.hosts[host].machine_paused_until_ms = self.now_ms + duration_ms
+                let machine = &mut self.hosts[host];
+                machine.machine_paused_until_ms = machine.machine_paused_until_ms.max(self.now_ms + duration_ms);
             }
             Fault::DaemonStalled { host, duration_ms } => {
-                self.hosts[host].daemon_stalled_until_ms = self.now_ms + duration_ms
+                let machine = &mut self.hosts[host];
+                machine.daemon_stalled_until_ms = machine.daemon_stalled_until_ms.max(self.now_ms + duration_ms);
             }
             Fault::Isolated { host, duration_ms } => {
                 self.cut_links_where(duration_ms, |from, to| from == host || to == host)

@@ -53,7 +53,13 @@ impl Sim {
                 }
                 self.cut_links.retain(|_, fault_count| *fault_count > 0);
             }
-            FaultRecoveryStep::RestoreTcp(links) => self.tcp_cut_links.retain(|link| !links.contains(link)),
+            FaultRecoveryStep::RestoreTcp(links) => {
+                for link in &links {
+                    if let Some(index) = self.tcp_cut_links.iter().position(|other| other == link) {
+                        self.tcp_cut_links.swap_remove(index);
+                    }
+                }
+            }
             FaultRecoveryStep::EndPacketLoss => self.lossy_links.clear(),
             FaultRecoveryStep::EndSlowDisks => self.extra_write_ms = 0,
             FaultRecoveryStep::PlugCable(host) => self.set_cable_pulled(host, false),

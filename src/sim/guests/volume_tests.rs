@@ -352,3 +352,16 @@ fn only_an_operator_discards_the_writes_of_a_copy() {
     run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].outdated_replicas.is_empty());
     assert_eq!(sim.guests.boot_count, 1);
 }
+
+#[test]
+fn lost_answers_of_the_log_do_not_fail_the_first_start() {
+    for is_replicated in [false, true] {
+        let mut sim = new_sim(is_replicated);
+        run_until_condition(&mut sim, |sim| sim.newest_state().has_claims(&guest_id()));
+        sim.inject_fault(Fault::LostReplies { count: 3 });
+        run_until_condition(&mut sim, |sim| {
+            assert!(sim.newest_state().history.values().all(|history| history.fail_count == 0));
+            guest_host(sim).is_some()
+        });
+    }
+}

@@ -28,6 +28,7 @@ pub enum Finding {
         goal: String,
     },
     GoodCommitRolledBack,
+    BadCommitConfirmed,
     /// With its option or after a cleanup, the request does what it should, and harms nothing.
     NeedlessRefusal {
         request: Request,
@@ -44,7 +45,7 @@ impl Finding {
             Self::StaysDown { .. } => Invariant::TimelyRecovery,
             Self::Interrupted { .. } => Invariant::HealthyServicesKeepRunning,
             Self::Unannounced { .. } | Self::NotCarriedOut { .. } | Self::GoalMissed { .. } => Invariant::Plans,
-            Self::GoodCommitRolledBack => Invariant::Rollbacks,
+            Self::GoodCommitRolledBack | Self::BadCommitConfirmed => Invariant::Rollbacks,
             Self::NeedlessRefusal { .. } | Self::AdviceDoesNotHelp { .. } => Invariant::Refusals,
         }
     }
@@ -61,6 +62,7 @@ impl fmt::Display for Finding {
             Self::NotCarriedOut { instance } => write!(f, "the plan interrupts {instance}, which has not happened"),
             Self::GoalMissed { goal } => write!(f, "the command waits in vain for {goal}"),
             Self::GoodCommitRolledBack => write!(f, "a good commit was rolled back"),
+            Self::BadCommitConfirmed => write!(f, "a commit with a mistyped parameter was confirmed"),
             Self::NeedlessRefusal { text, .. } => write!(f, "nothing is harmed if this refusal is overridden: {text}"),
             Self::AdviceDoesNotHelp { text } => write!(f, "this refusal outlasts its advice: {text}"),
         }

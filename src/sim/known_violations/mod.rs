@@ -19,7 +19,10 @@ pub enum KnownViolation {
     CommitIsBlamedForLostNode,
     /// A good commit is rolled back, although the previous version fails its checks too.
     CommitIsBlamedForDependency,
-    /// A change window prevents the rollback of a commit that was pushed outside of it.
+    /// A bad commit is confirmed, because its service waits for a lost node, is stopped or in maintenance, or was already
+    /// down before the last commit.
+    BadCommitIsConfirmed,
+    /// A suspension prevents a rollback. So does a change window, for a commit that was pushed outside of it.
     WindowPreventsRollback,
 }
 
@@ -28,6 +31,7 @@ impl KnownViolation {
     pub const EXAMPLES: &[(Self, &str)] = &[
         (Self::CommitIsBlamedForLostNode, "five nodes; n2 dies with its devices; add a service"),
         (Self::CommitIsBlamedForDependency, "five nodes; what the clone uses is away; change the clone"),
+        (Self::BadCommitIsConfirmed, "five nodes; n2 dies with its devices; mistype db"),
         (Self::WindowPreventsRollback, "five nodes; no fault; mistype web outside a change window"),
     ];
 
@@ -77,6 +81,13 @@ impl Sim {
         cause
     }
 
+    fn has_suspension_prevented_rollback(&self) -> bool {
+        let mut states = self.states.iter();
+        states.any(|state| {
+            state.deploy_suspension_reason().is_some() && matches!(state.rollout.trial, Trial::Failed { .. })
+        })
+    }
+
     fn recognize(&self, finding: &Finding) -> Option<KnownViolation> {
         let state = self.newest_state();
         match finding {
@@ -85,6 +96,9 @@ impl Sim {
                 if !state.spec()?.cluster.change_windows.is_empty()
                     && matches!(state.rollout.trial, Trial::Failed { .. }) =>
             {
+                Some(KnownViolation::WindowPreventsRollback)
+            }
+            Finding::StaysDown { .. } if self.has_suspension_prevented_rollback() => {
                 Some(KnownViolation::WindowPreventsRollback)
             }
             Finding::StaysDown { .. } => None,
@@ -99,6 +113,7 @@ impl Sim {
             {
                 Some(KnownViolation::CommitIsBlamedForLostNode)
             }
+            Finding::BadCommitConfirmed => Some(KnownViolation::BadCommitIsConfirmed),
             Finding::GoodCommitRolledBack
             | Finding::GoalMissed { .. }
             | Finding::Unannounced { .. }

@@ -14,6 +14,7 @@ use hafen_model::{ResourceId, Revision, Spec};
 use hafen_operator::report::remedies::operation_that_ends_override;
 use hafen_operator::types::{FenceKind, Operation};
 use hafen_reconcile::{NodeEvent, PairEvent};
+use hafen_state::deploy::rollout::Trial;
 use hafen_state::deploy::target::spec_to_chunks;
 use hafen_state::{Command, Feature, OverrideKind, OverrideScope};
 use std::sync::Arc;
@@ -107,13 +108,22 @@ impl Sim {
         _ = self.submit_as_operator(self.promotion_score_commands());
     }
 
-    /// The next push has the correction.
+    pub fn is_bad_commit_confirmed(&self) -> bool {
+        let state = self.newest_state();
+        matches!(&state.rollout.trial, Trial::Passed { by, .. } if by == "healthy")
+            && state.spec().is_some_and(|spec| has_mistyped_parameter(spec))
+    }
+
+    /// The next push has the correction, unless no rollback will come before it.
     pub fn correct_mistyped_parameters(&mut self) {
         if !self.newest_state().spec().is_some_and(|spec| has_mistyped_parameter(spec)) {
             return;
         }
         for resource in self.spec.resources.values_mut() {
             resource.params.remove(MISTYPED_PARAMETER);
+        }
+        if self.is_bad_commit_confirmed() {
+            self.push();
         }
     }
 

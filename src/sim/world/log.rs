@@ -213,7 +213,7 @@ impl Sim {
         self.can_reach(host, other) && (self.has_boot_joined(host) || self.can_reach(other, host))
     }
 
-    fn has_boot_joined(&self, host: usize) -> bool {
+    pub fn has_boot_joined(&self, host: usize) -> bool {
         let node = self.newest_state().nodes.get(&self.hosts[host].name);
         node.is_some_and(|node| node.incarnation.boot == self.boot_id(host))
     }

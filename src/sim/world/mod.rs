@@ -1,9 +1,10 @@
 //! The simulated world: one queue of future events, ordered by time, and the true state.
 //!
-//! `log`, `network`, `machines`, `agents` and `devices` are its parts; `faults` injects faults into it; `check`
-//! compares the true state with what is allowed. Nodes see only what their own daemon would see.
+//! `log`, `network`, `machines`, `daemons`, `agents` and `devices` are its parts; `faults` injects faults into it;
+//! `check` compares the true state with what is allowed. Nodes see only what their own daemon would see.
 
 pub(crate) mod agents;
+mod daemons;
 pub(crate) mod devices;
 mod events;
 pub(crate) mod excluded_hosts;
@@ -86,8 +87,8 @@ pub struct Sim {
     pub(super) voters_changed_at_ms: u64,
     /// Directions (from, to) in which no message passes, with the number of faults that block each.
     pub cut_links: BTreeMap<(usize, usize), usize>,
-    /// Directions in which heartbeats pass but requests do not.
-    pub tcp_cut_links: BTreeSet<(usize, usize)>,
+    /// Directions in which heartbeats pass but requests do not, once for each fault that blocks them.
+    pub tcp_cut_links: Vec<(usize, usize)>,
     /// Directions in which messages get lost, with the percentage.
     pub lossy_links: BTreeMap<(usize, usize), u64>,
     /// Whether at least one node uses its watchdog as its fencing device.
@@ -168,7 +169,7 @@ impl Sim {
             operator: Default::default(),
             hosts,
             cut_links: BTreeMap::new(),
-            tcp_cut_links: BTreeSet::new(),
+            tcp_cut_links: Vec::new(),
             lossy_links: BTreeMap::new(),
             proposal_replies_to_lose: 0,
             has_watchdogs: schedule.spec.devices.values().any(FencingDevice::is_watchdog),

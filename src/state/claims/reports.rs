@@ -200,7 +200,9 @@ impl State {
                 // If the claim has not changed since it was granted, nothing has run, so it is simply removed.
                 // Otherwise the daemon may have begun the start before it restarted, and the instance must be stopped.
                 if claim.granted_at == claim.changed_at {
+                    let definition = claim.definition;
                     self.claims.remove(key);
+                    self.keep_probe_of_unused_claim(key, definition);
                     self.prune_unreferenced_records();
                     return;
                 }

@@ -8,12 +8,13 @@ use hafen_model::{NodeId, QuorumLoss, ResourceId};
 
 impl State {
     /// The node on which the primary of this resource keeps running for as long as a tie lasts. In exchange, its
-    /// replica must not be promoted after a long tie. With a shared disk, a healthy primary's node wins the tie instead.
+    /// replica must not be promoted after a long tie. With a shared disk, a replica that boots alone is promoted, so
+    /// only a primary whose commits wait for it keeps running.
     pub fn primary_outlasting_ties(&self, resource: &ResourceId) -> Option<&NodeId> {
         let spec = self.spec_if_has(Feature::LateReplicasAreOutdated)?;
         let record = self.primaries.get(resource)?;
         let (_, definition) = self.current_definition(resource)?;
-        let outlasts_ties = self.pair()?.disk.is_none()
+        let outlasts_ties = (self.pair()?.disk.is_none() || record.sync.is_some())
             && spec.files.tracks_replicas(resource)
             && definition.clone.as_ref()?.promoted_max == Some(1)
             && matches!(definition.resource.quorum_loss, QuorumLoss::Stop | QuorumLoss::Demote);

@@ -66,7 +66,7 @@ pub struct LinkFault {
     pub resources: BTreeSet<ResourceId>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LinkFaultKind {
     /// The link was lost a moment ago, or is back only for a short time. No resource moves to the node.
     Unstable,
@@ -132,9 +132,15 @@ impl State {
 
     /// Whether a Balancer cannot reach its backend on this node.
     pub fn is_backend_link_down(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
-        let Some(observations) = self.observations.get(node) else { return false };
-        let mut faults = observations.link_faults.iter().filter(|(_, fault)| fault.kind == LinkFaultKind::Down);
-        faults.any(|(link, fault)| fault.backends(spec, node, link).contains(resource))
+        self.backend_link_fault(spec, resource, node) == Some(LinkFaultKind::Down)
+    }
+
+    /// The worst fault of the links over which a Balancer reaches its backend on this node. A link that has just returned
+    /// is no proof either, because HAProxy uses the backend only after some checks.
+    pub fn backend_link_fault(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> Option<LinkFaultKind> {
+        let faults = self.observations.get(node)?.link_faults.iter();
+        let own_faults = faults.filter(|(link, fault)| fault.backends(spec, node, link).contains(resource));
+        own_faults.map(|(_, fault)| fault.kind).max()
     }
 
     /// The resources that run on several nodes, and fail their health check on all of them. The cause is then a

@@ -134,7 +134,26 @@ fn is_needed_by_running_service(spec: &Spec, state: &State, address: &ResourceId
     count_lasting_outages(&spec_without_address, state) > count_lasting_outages(spec, state)
 }
 
+/// A commit that waits for a lost node takes effect at some later time, so its outages count too.
 fn count_lasting_outages(spec: &Spec, state: &State) -> usize {
-    let state = state.before_target(spec);
+    let mut state = state.before_target(spec);
+    for node in state.suspect_nodes() {
+        state.suppose().prove_off(&node);
+    }
     hafen_plan::predict_with_outages(spec, &state).outages.iter().filter(|outage| outage.duration.is_none()).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hafen_state::testing::TestCluster;
+
+    #[test]
+    fn an_address_is_needed_even_if_its_change_waits_for_a_lost_node() {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["ip", "web"]).add_order("ip", "web");
+        cluster.add_running(&["ip@n1", "web@n1"]).suspect("n3").add_fence_attempt("n3", 0, "n1");
+        cluster.resource_mut("ip").params.insert("ip".into(), "192.0.2.9".into());
+        assert!(is_needed_by_running_service(&cluster.spec, &cluster.state, &"ip".into()));
+    }
 }

@@ -17,13 +17,14 @@
 
 mod at_least;
 mod destination;
+mod reverted_moves;
 
 use super::find_stopped_by_manifest;
 use crate::error::{ApiError, ErrorCode};
 use crate::types::Operation;
 use hafen_model::{InstanceId, NodeId, Reason, ResourceId, Role, Spec, Strength};
-use hafen_plan::{self as plan, DryRun, InstanceVerdict, ObstacleCause, PlacementObstacle, ProposedAssignment};
-use hafen_state::{Command, OverrideKind, OverrideScope, State};
+use hafen_plan::{self as plan, InstanceVerdict, ObstacleCause, PlacementObstacle, ProposedAssignment};
+use hafen_state::{Command, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -142,60 +143,6 @@ impl OperationPredictor<'_> {
     ) -> impl Iterator<Item = (String, &'p NodeId)> {
         let moves_only_primary = self.spec.files.hafen_chooses_primary(name);
         placed_instances_in_role(assignment, name, move |role| !moves_only_primary || role == Role::Promoted)
-    }
-
-    /// Refuses a move that the manifests would reverse at once. A move override without an expiry is removed as soon as
-    /// the resource has arrived.
-    fn ensure_move_is_not_reverted(&self, resource: &ResourceId, destination: &NodeId) -> Result<(), ApiError> {
-        let mut dry_run = DryRun::new(&self.spec, self.next_state);
-        let has_settled = dry_run.finish();
-        let state = &mut dry_run.state;
-        let members = self.spec.primitives_of(resource);
-        let has_arrived = members.iter().all(|member| state.claims_of(member).any(|(key, _)| &key.node == destination));
-        if !has_settled || !has_arrived {
-            return Ok(());
-        }
-        let scope = OverrideScope::Resource(resource.clone());
-        let mut hypothesis = state.suppose();
-        hypothesis.ignore_overrides(|_, entry| entry.scope == scope && matches!(entry.kind, OverrideKind::Move { .. }));
-        hypothesis.find_replicas_in_sync();
-        self.clear_promotion_scores_of_stopped_replicas(state, &members);
-        let next_assignment = plan::assign(&self.spec, state);
-        let leaves = |assignment: &ProposedAssignment, member: &ResourceId| {
-            !self.moved_instances(assignment, member).any(|(_, node)| node == destination)
-        };
-        let Some(member) = members.iter().find(|member| leaves(&next_assignment, member)) else { return Ok(()) };
-        // Of the nodes of a clone, name the one that gains an instance.
-        let preferred_node = self
-            .moved_instances(&next_assignment, member)
-            .min_by_key(|(_, node)| state.claims_of(member).any(|(key, _)| &key.node == *node))
-            .map_or("no node".to_owned(), |(_, node)| node.to_string());
-        let spec_without_constraints =
-            Spec { locations: Default::default(), colocations: Default::default(), ..Spec::clone(&self.spec) };
-        let cause = if leaves(&plan::assign(&spec_without_constraints, state), member) {
-            format!("{preferred_node} has a higher score for {member}")
-        } else {
-            format!("the manifests prefer {preferred_node} for {member}")
-        };
-        let message = format!("{resource} would not stay on {destination}: {cause}");
-        Err(unsafe_operation_error(message)
-            .hint(format!("`hafen move {resource} --to {destination} --until 2h` keeps it there for 2 hours"))
-            .hint(format!("`hafen why {member}` shows why {preferred_node} is preferred")))
-    }
-
-    /// An agent deletes its promotion score when it stops, and a dry run does not. The stale score would attract the
-    /// replica back to its previous node.
-    fn clear_promotion_scores_of_stopped_replicas(&self, state: &mut State, members: &[&ResourceId]) {
-        for &member in members {
-            for (key, _) in self.current_state.claims_of(member) {
-                if state.claim_on(member, &key.node).is_some() {
-                    continue;
-                }
-                for number in [None, key.instance.number] {
-                    state.suppose().set_attribute(&key.node, &plan::promotion_attribute_name(member, number), None);
-                }
-            }
-        }
     }
 
     /// Explains why a move would not reach its node.

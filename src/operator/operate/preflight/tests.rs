@@ -265,6 +265,19 @@ fn a_replica_may_move_to_a_node_without_a_promotion_score() {
     move_to(&cluster, "pair", "n2").expect("nothing in the manifests prefers another node");
 }
 
+#[test]
+fn a_move_of_a_primary_is_refused_if_a_location_would_reverse_it() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["db"]).add_clone("pair", "db").promotable =
+        Some(hafen_model::Promotable { max: 1, per_node: 1 });
+    cluster.add_promoted("db:0@n1").add_running(&["db:1@n2"]);
+    cluster.set_attribute("n1", "master-db", "10").set_attribute("n2", "master-db", "10");
+    move_to(&cluster, "pair", "n2").expect("nothing prefers n1");
+    cluster.add_location("pair", "n1", Strength::Preferred, 100).role = Some(hafen_model::Role::Promoted);
+    let refusal = refusal_text(move_to(&cluster, "pair", "n2"));
+    assert!(refusal.contains("pair would not stay on n2: the manifests prefer n1 for db"), "{refusal}");
+}
+
 /// Without this refusal `hafen move` would report success, and the manifests would move the resource back at once.
 #[test]
 fn a_move_that_the_manifests_would_reverse_is_refused_unless_it_expires() {

@@ -161,6 +161,18 @@ fn a_dead_node_is_one_line_whatever_it_ran() {
 }
 
 #[test]
+fn without_a_quorum_a_voter_that_was_shut_down_is_named() {
+    let mut state = healthy_state();
+    state.nodes.insert("n2".into(), member(Membership::Left));
+    let links = vec![link_to_n2(0, false, Some(9000))];
+    let status = status_of(&state, StatusContext { leader: None, links, ..DEFAULT_CONTEXT });
+    expect![
+        "no quorum: too few voters are left since hafen has stopped on n2. Next: run `systemctl start hafen` there"
+    ]
+    .assert_eq(&status.summary);
+}
+
+#[test]
 fn a_suspect_that_is_heard_is_not_called_silent() {
     let mut state = healthy_state();
     let mut suspect_node = member(Membership::Suspect);

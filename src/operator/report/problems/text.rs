@@ -226,7 +226,8 @@ fn describe(kind: &ProblemKind) -> Description {
             Description::new(format!("the update of {clone} cannot continue"))
                 .detail(hafen_model::UpdateObstacle::TooFewInstances { at_least: *at_least }.to_string())
                 .next_step(format!(
-                    "bring back the instances that `hafen why {clone}` shows as missing, or push a lower `atLeast`"
+                    "bring back the instances that `hafen why {clone}` shows as missing, and those whose node has lost \
+                     its link; or push a lower `atLeast`"
                 ))
         }
         ProblemKind::BackendDown { balancer, resource, node, port, last_check } => {

@@ -5,6 +5,7 @@ use crate::report::problems;
 use crate::report::problems::causes::{are_all_links_down, is_lost};
 use crate::report::text::{describe_start_after_failure, join_names};
 use crate::types::{AttemptOutcome, FencingView, Health, MembershipView, NodeView, Problem, ResourceView, StatusView};
+use hafen_model::NodeRole;
 
 /// How many overrides the summary names. Further ones are only counted.
 const MAX_OVERRIDES_NAMED: usize = 3;
@@ -78,8 +79,18 @@ pub fn summary_details(status: &StatusView) -> String {
     details
 }
 
-/// Names the nodes whose silence may explain the loss of the quorum.
+/// Names the nodes whose absence may explain the loss of the quorum. Those that were shut down are quickest to bring back.
 fn no_quorum_reason(nodes: &[NodeView]) -> String {
+    let has_shut_down = |node: &&NodeView| {
+        node.membership == MembershipView::Left && node.role != Some(NodeRole::Agent) && are_all_links_down(node)
+    };
+    let stopped_nodes = Vec::from_iter(nodes.iter().filter(has_shut_down).map(|node| node.name.as_str()));
+    if !stopped_nodes.is_empty() {
+        let names = join_names(&stopped_nodes);
+        return format!(
+            "too few voters are left since hafen has stopped on {names}. Next: run `systemctl start hafen` there"
+        );
+    }
     let silent_nodes: Vec<&str> =
         nodes.iter().filter(|node| is_lost(node) && are_all_links_down(node)).map(|node| node.name.as_str()).collect();
     let verb = match silent_nodes.len() {

@@ -3,6 +3,7 @@
 //!
 //! A lost link bans its node, because a preference would be lost in the infinite score of a `Required` Location. But
 //! the ban holds only as far as nothing stops or loses its role for it, so it is tried against a placement without it.
+//! It also holds for the retry of a failure on a node with a link, although that may fail again.
 
 use super::Placer;
 use crate::index::{NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
@@ -147,19 +148,23 @@ impl Placer<'_, '_> {
         nodes.any(|node| self.unit_base_scores(unit)[node].is_never())
     }
 
-    /// The units that have stopped after failures on a node with a link, and those that follow them. A retry
-    /// there may serve clients, and a start on a node without a link cannot.
+    /// The units that have failed on a node with a link, and those that follow them. A retry there may serve clients,
+    /// and a node without a link cannot.
     fn units_to_retry_with_link(&self) -> BTreeSet<PlacementUnitIdx> {
         let mut units = BTreeSet::new();
         for (&resource, banned_nodes) in &self.link_bans {
             let resource_info = &self.ctx.resources[resource];
+            let runs_without_link = banned_nodes.iter().any(|node| resource_info.claim_on(*node).is_some());
             let is_retried_with_link = resource_info.history.iter().any(|(node, record)| {
                 let is_retried =
                     record.start_failed || (record.fail_count > 0 && retries_beyond_threshold(self.ctx, resource));
-                is_retried && self.ctx.nodes[*node].is_available() && !banned_nodes.contains(node)
+                let would_stop_to_wait = runs_without_link && record.next_try_ms() > self.ctx.state.now_ms;
+                is_retried
+                    && !would_stop_to_wait
+                    && self.ctx.nodes[*node].is_available()
+                    && !banned_nodes.contains(node)
             });
-            let runs_without_link = banned_nodes.iter().any(|node| resource_info.claim_on(*node).is_some());
-            if is_retried_with_link && !runs_without_link {
+            if is_retried_with_link {
                 units.insert(self.ctx.placement_unit_of[resource]);
             }
         }

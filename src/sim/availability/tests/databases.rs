@@ -1,6 +1,8 @@
 //! A replicated database after a time in which the log could record nothing.
 
 use super::*;
+use crate::commits::with_replication;
+use crate::databases::synchronous;
 use crate::faults::FOREVER_MS;
 use crate::operator::Request;
 use hafen_model::{QuorumLoss, found_by};
@@ -125,4 +127,17 @@ fn a_drain_leaves_the_primary_in_place_while_the_agent_of_its_replica_cannot_be_
     sim.inject_fault(drain);
     run_for(&mut sim, 20_000);
     assert!(primary(&sim).is_some_and(|primary| primary != host));
+}
+
+#[test]
+fn a_synchronous_primary_of_a_pair_with_a_shared_disk_outlasts_a_hung_disk_of_its_standby() {
+    let mut spec = with_replication(&ClusterKind::Pair.spec(), synchronous(0));
+    spec.cluster.pair.as_mut().unwrap().disk = Some("/dev/shared".to_owned());
+    let mut sim = settled_sim(spec, |_| {});
+    let host = sim.answering_host(&sim.spec, &"pg".into()).unwrap();
+    sim.inject_fault(Fault::DiskStalls { host: 1 - host, duration_ms: FOREVER_MS });
+    for _ in 0..150 {
+        run_for(&mut sim, 1_000);
+        assert_eq!(sim.answering_host(&sim.spec, &"pg".into()), Some(host));
+    }
 }

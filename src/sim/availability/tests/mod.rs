@@ -2,6 +2,7 @@
 
 mod databases;
 mod scenarios;
+mod second_faults;
 
 use super::clusters::{ClusterKind, DEVICE_LATENCY_MS, SERVICES};
 use crate::clients::HICCUP_MS;

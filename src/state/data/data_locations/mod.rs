@@ -280,6 +280,14 @@ impl State {
         }
         let mut users = BTreeSet::from([service.clone()]);
         users.extend(planned.users_of_volume(service, path).into_iter().cloned());
+        let is_lost_user = |key: &&ClaimKey| users.contains(&key.instance.resource) && self.is_suspect(&key.node);
+        if let Some(key) = self.claims.keys().find(is_lost_user) {
+            let (user, node) = (&key.instance.resource, &key.node);
+            return Err(Refusal::not_allowed(format!(
+                "{user} may still be writing on the lost node {node}; bring {node} back, or make sure that it is \
+                 powered off, then run `hafen fence confirm {node} --reason 'unplugged it'`"
+            )));
+        }
         if let Some(user) = users.iter().find(|user| self.has_claims(user)) {
             return Err(Refusal::not_allowed(format!("{user} is still writing; run `hafen stop {service}` first")));
         }

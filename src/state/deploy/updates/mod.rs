@@ -122,7 +122,7 @@ impl State {
     /// The nodes on which a resource takes requests.
     pub fn serving_nodes<'a>(&'a self, resource: &'a ResourceId) -> impl Iterator<Item = &'a NodeId> {
         self.nodes_with_open_gate(resource)
-            .filter(|node| !self.spec().is_some_and(|spec| self.is_backend_link_down(spec, resource, node)))
+            .filter(|node| self.spec().is_none_or(|spec| self.backend_link_fault(spec, resource, node).is_none()))
     }
 
     /// The online nodes that run a resource. An instance that reloads has closed its gate.

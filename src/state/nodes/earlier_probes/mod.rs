@@ -7,7 +7,8 @@
 //! Invariants:
 //! - an earlier probe ends with the node's next probe or claim of that resource, and whenever the service may have got
 //!   there in another way: by a migration, by hand in a maintenance, or while no daemon ran;
-//! - it never covers an address or a device that the node has not probed.
+//! - it never covers an address or a device that the node has not probed, or a new parameter that another resource uses
+//!   on that node.
 
 #[cfg(test)]
 mod tests;
@@ -151,14 +152,50 @@ impl State {
         }
     }
 
+    /// Call this after the end of a claim under which nothing has run. The probe that allowed it is still true, even if a
+    /// cleanup or a commit has discarded that meanwhile.
+    pub(crate) fn keep_probe_of_unused_claim(&mut self, key: &ClaimKey, definition: Digest) {
+        let (name, node) = (&key.instance.resource, &key.node);
+        let Some(spec) = self.spec_if_has(Feature::EarlierProbes).cloned() else { return };
+        let (Some(resource), Some(claimed)) = (spec.resources.get(name), self.definitions.get(&definition).cloned())
+        else {
+            return;
+        };
+        let was_in_maintenance = self.is_unmanaged_on(name, node) || self.awaited_monitors.contains_key(name);
+        if was_in_maintenance || !self.awaits_probe(name, node) {
+            return;
+        }
+        let mut predecessors = Predecessors::default();
+        predecessors.add(&spec, name, &claimed.resource, &[node.clone()].into());
+        self.add_earlier_probe(name, resource, predecessors.nodes_that_probed(&spec, name, resource));
+        self.forget_probes_where_params_are_in_use(&spec, name, &claimed.resource);
+    }
+
     /// During a maintenance, people may move a service to any node. The end of a node's own maintenance forgets all its
     /// probes anyway.
     fn does_probe_stay_true(&self, spec: &Spec, name: &ResourceId, node: &NodeId) -> bool {
         let own_scope = OverrideScope::Node(node.clone());
         let mut scopes = self.maintenance_overrides().map(|maintenance| &maintenance.scope);
         let is_in_maintenance = is_unmanaged(spec, name)
-            || scopes.any(|scope| *scope != own_scope && scope_covers_resource(spec, scope, name));
+            || scopes.any(|scope| *scope != own_scope && self.may_be_moved_by_hand(spec, scope, name));
         !is_in_maintenance && self.claim_on(name, node).is_none() && self.is_probed(name, node)
+    }
+
+    /// The maintenance of a node leaves a service alone that hafen runs only on other nodes.
+    fn may_be_moved_by_hand(&self, spec: &Spec, maintenance: &OverrideScope, name: &ResourceId) -> bool {
+        match maintenance {
+            OverrideScope::Node(node) => !self.has_claims(name) || self.claim_on(name, node).is_some(),
+            OverrideScope::Cluster | OverrideScope::Resource(_) => scope_covers_resource(spec, maintenance, name),
+        }
+    }
+
+    /// Call this before the end of a maintenance discards the probes.
+    pub(crate) fn keep_probes_after_maintenance(&mut self, spec: &Spec, scope: &OverrideScope) {
+        let is_kept = |name: &&ResourceId| {
+            scope_covers_resource(spec, scope, name) && !self.may_be_moved_by_hand(spec, scope, name)
+        };
+        let kept_names = BTreeSet::from_iter(spec.resources.keys().filter(is_kept));
+        self.keep_probes(|name, _| kept_names.contains(name));
     }
 
     fn add_earlier_probe(&mut self, name: &ResourceId, resource: &Resource, nodes: BTreeSet<NodeId>) {
@@ -211,8 +248,35 @@ impl State {
         for name in changed_resources(next_spec, &spec) {
             let resource = &next_spec.resources[name];
             self.add_earlier_probe(name, resource, predecessors.nodes_that_probed(next_spec, name, resource));
+            if let Some(previous) = spec.resources.get(name) {
+                self.forget_probes_where_params_are_in_use(next_spec, name, previous);
+            }
         }
         self.forget_earlier_probes(|name, _, node| is_unmanaged(next_spec, name) && !lost_nodes.contains(node));
+    }
+
+    /// If its agent declares nothing unique, any new parameter of a resource may name what another one still runs, such as
+    /// its port.
+    fn forget_probes_where_params_are_in_use(&mut self, spec: &Spec, name: &ResourceId, previous: &Resource) {
+        let resource = &spec.resources[name];
+        if self.earlier_probe(spec, name).is_none() || !spec.exclusive_objects(resource).is_empty() {
+            return;
+        }
+        let new_params =
+            Vec::from_iter(resource.params.iter().filter(|(param, value)| previous.params.get(*param) != Some(value)));
+        let mut nodes = BTreeSet::new();
+        for (key, claim) in self.claims.iter().filter(|(key, _)| key.instance.resource != *name) {
+            let Some(other) = self.definitions.get(&claim.definition).map(|it| &it.resource) else { continue };
+            let shares_param = new_params.iter().any(|(param, value)| other.params.get(*param) == Some(value));
+            if other.agent == resource.agent && (shares_param || other.params == resource.params) {
+                nodes.insert(key.node.clone());
+            }
+        }
+        if !nodes.is_empty() {
+            self.forget_earlier_probes(|other, probe, node| {
+                other == name && probe.is_for(resource) && nodes.contains(node)
+            });
+        }
     }
 
     /// The nodes that have yet to probe something new. A rollback must not wait for them, as the commit has.

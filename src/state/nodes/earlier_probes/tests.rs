@@ -140,6 +140,35 @@ fn a_maintenance_adds_nothing_only_if_the_node_has_missed_it() {
 }
 
 #[test]
+fn the_maintenance_of_a_node_adds_nothing_to_a_service_of_another_node() {
+    for (node, must_wait) in [("n1", true), ("n2", false)] {
+        let mut fixture = StateFixture::with_probed_services();
+        fixture.run("db@n1");
+        fixture.begin_maintenance_of(OverrideScope::Node(node.into()));
+        fixture.suspect("n3");
+        fixture.end_last_maintenance();
+        assert_eq!(fixture.waits_for_n3("db"), must_wait, "{node}");
+    }
+}
+
+#[test]
+fn a_probe_does_not_cover_a_parameter_that_the_lost_node_uses_for_another_resource() {
+    let mut fixture = StateFixture::with_probed_services();
+    fixture.manifests.spec.add_resource("other");
+    fixture.set_size("other", "2");
+    for node in ["n1", "n2", "n3"] {
+        fixture.apply_ok(fixture.probe_command("other", node, MonitorResult::Stopped));
+    }
+    fixture.run("other@n3");
+    fixture.suspect("n3");
+    fixture.set_size("other", "3");
+    fixture.set_size("db", "2");
+    assert!(fixture.waits_for_n3("db"));
+    fixture.set_size("db", "4");
+    assert!(!fixture.waits_for_n3("db"));
+}
+
+#[test]
 fn a_node_that_is_lost_in_its_own_maintenance_must_answer_only_at_its_end() {
     let mut fixture = StateFixture::with_probed_services();
     fixture.begin_maintenance_of(OverrideScope::Node("n3".into()));
