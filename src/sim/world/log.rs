@@ -385,11 +385,12 @@ impl Sim {
 
     /// Holds elections, and updates which leader each host believes in. Called once per heartbeat interval.
     pub fn run_elections(&mut self) {
-        self.change_voters_of_pair();
         if let Some(leader) = self.log.leader.filter(|leader| !self.is_answered_by_majority(*leader)) {
             self.trace_step(|| format!("n{} leads no more", leader + 1));
             self.drop_leader();
         }
+        // A leader stores a change of the voters before it can notice that the new voters do not answer.
+        self.change_voters_of_pair();
         if self.log.leader.is_none() && self.now_ms >= self.log.next_election_at_ms {
             let candidates: Vec<usize> = (0..self.hosts.len()).filter(|host| self.would_win_election(*host)).collect();
             if !candidates.is_empty() {
