@@ -7,7 +7,7 @@ use crate::print::progress::ProgressLine;
 use crate::print::term;
 use hafen_api::client::ClientError;
 use hafen_api::endpoints;
-use hafen_api::types::{Progress, ShutdownKind, ShutdownRequest, StatusView, WaitFor};
+use hafen_api::types::{MembershipView, Progress, ShutdownKind, ShutdownRequest, StatusView, WaitFor};
 use hafen_log as log;
 use std::time::{Duration, Instant};
 
@@ -42,8 +42,10 @@ pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Durati
     }
     let client = context.local_client()?;
     // A daemon that cannot report its status must still be stoppable.
-    if let Ok(status) = client.call(endpoints::STATUS).await {
-        warn_if_only_voter(&status);
+    if let Ok(status) = client.call(endpoints::STATUS).await
+        && let Some(warning) = quorum_warning(&status)
+    {
+        term::print_warning(&warning);
     }
     let () = client.call_with(endpoints::SHUTDOWN, &ShutdownRequest { what: kind }).await?;
     let deadline = Instant::now() + timeout;
@@ -75,9 +77,40 @@ pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Durati
     }
 }
 
-fn warn_if_only_voter(status: &StatusView) {
+/// What the other nodes lose with the vote of this one.
+fn quorum_warning(status: &StatusView) -> Option<String> {
     let node = &status.node;
-    if status.pair.as_ref().is_some_and(|pair| pair.alone.as_ref() == Some(node)) {
-        term::print_warning(&format!("{node} is the only voter, so its peer runs no services until {node} is back"));
+    if let Some(pair) = &status.pair {
+        let is_alone = pair.alone.as_ref() == Some(node);
+        return is_alone
+            .then(|| format!("{node} is the only voter, so its peer runs no services until {node} is back"));
+    }
+    let other_nodes = status.nodes.iter().filter(|other| other.name != *node);
+    let online_nodes = Vec::from_iter(other_nodes.filter(|other| other.membership == MembershipView::Online));
+    let remaining_voter_count = online_nodes.iter().filter(|other| status.voters.contains(&other.name)).count();
+    let voter_count = status.voters.len();
+    if online_nodes.is_empty() || !status.voters.contains(node) || remaining_voter_count > voter_count / 2 {
+        return None;
+    }
+    Some(format!(
+        "without {node}, only {remaining_voter_count} of {voter_count} voters are online, so the other nodes lose the \
+         quorum and apply `quorumLoss`; `systemctl start hafen` here restores it"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inspect::status::tests::degraded_status;
+
+    #[test]
+    fn a_stop_warns_if_it_takes_the_quorum_from_another_node() {
+        let mut status = degraded_status();
+        status.voters = vec!["n1".into(), "n2".into(), "n3".into()];
+        assert!(quorum_warning(&status).unwrap().starts_with("without n1, only 1 of 3 voters are online"));
+        status.nodes[2].membership = MembershipView::Online;
+        assert_eq!(quorum_warning(&status), None);
+        status.nodes.truncate(1);
+        assert_eq!(quorum_warning(&status), None, "no other node is left to lose it");
     }
 }
