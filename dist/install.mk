@@ -53,7 +53,7 @@ install: ## install what `make dist` built (PREFIX=/usr, DESTDIR=)
 	@[ -x $(BIN) ] || { echo "error: $(BIN) is missing; build it with \`make dist\`, or set BIN=PATH" >&2; exit 1; }
 	$(INSTALL) -D -m 0755 $(BIN) $(DESTDIR)$(PREFIX)/bin/hafen
 	$(INSTALL) -d $(DESTDIR)$(UNITDIR) $(DESTDIR)$(MANDIR) $(DESTDIR)$(BASHDIR) $(DESTDIR)$(ZSHDIR) $(DESTDIR)$(FISHDIR)
-	for unit in hafen.service hafen-shutdown.service; do \
+	for unit in hafen.service hafen-shutdown.service hafen-dependencies.target; do \
 	  sed 's,/usr/bin/hafen,$(PREFIX)/bin/hafen,' dist/$$unit > $(DESTDIR)$(UNITDIR)/$$unit && \
 	  chmod 0644 $(DESTDIR)$(UNITDIR)/$$unit || exit 1; \
 	done
@@ -77,7 +77,7 @@ uninstall: ## remove what `install` installed; data in /var/lib/hafen stays
 	  echo 'error: hafen still runs; move its services away with `hafen agent --stop`' >&2; exit 1; fi
 	rm -f $(DESTDIR)$(PREFIX)/bin/hafen $(DESTDIR)$(UNITDIR)/hafen.service $(DESTDIR)$(UNITDIR)/hafen-shutdown.service
 	rm -f $(DESTDIR)$(UNITDIR)/session-.scope.d/hafen.conf $(DESTDIR)$(SYSUSERSDIR)/hafen.conf
-	rm -f $(DESTDIR)$(NEEDRESTARTDIR)/hafen.conf
+	rm -f $(DESTDIR)$(UNITDIR)/hafen-dependencies.target $(DESTDIR)$(NEEDRESTARTDIR)/hafen.conf
 	rm -f $(DESTDIR)$(MANDIR)/hafen.1 $(DESTDIR)$(MANDIR)/hafen-*.1
 	rm -f $(DESTDIR)$(BASHDIR)/hafen $(DESTDIR)$(ZSHDIR)/_hafen $(DESTDIR)$(FISHDIR)/hafen.fish
 	rm -rf $(DESTDIR)$(DOCDIR) $(DESTDIR)$(EXAMPLEDIR) $(DESTDIR)$(SCHEMADIR) $(DESTDIR)$(ANSIBLEDIR)

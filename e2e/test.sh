@@ -71,7 +71,7 @@ skip_without /sbin/mkfs.xfs 'test(on_a_full_xfs)'
 skip_without /usr/bin/gpg-agent 'test(openpgp_signatures)'
 skip_without /lib/systemd/systemd 'test(/^services::(systemd|files|relocatable)::|^operate::advice::|^balancer::/) |
     test(/^lifecycle::(upgrade|packages)::|^failure::chaos::/) |
-    test(a_unit_that_is_starting) | test(as_root_real_units) | test(each_local_group)'
+    test(/a_unit_that_is_starting|a_restart_waits_neither/) | test(as_root_real_units) | test(each_local_group)'
 skip_without /usr/sbin/haproxy 'test(/^balancer::|haproxy_accepts/)'
 large skip_without /usr/bin/mariadb-backup 'test(/^databases::.*mariadb/)'
 large skip_without /usr/bin/socat 'test(/^databases::.*mariadb/)'

@@ -22,6 +22,7 @@ pub fn install_hafen_units_on(node: Node<'_>) {
     let files = [
         ("hafen.service", include_str!("../../dist/hafen.service")),
         ("hafen-shutdown.service", include_str!("../../dist/hafen-shutdown.service")),
+        ("hafen-dependencies.target", include_str!("../../dist/hafen-dependencies.target")),
         ("session-.scope.d/hafen.conf", include_str!("../../dist/sessions.conf")),
         ("hafen.service.d/lab.conf", &drop_in),
     ];

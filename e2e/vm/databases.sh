@@ -25,10 +25,10 @@ finish() {
 
 install() {
     local i
-    vm_payload "${HAFEN:-../../target/release/hafen}" ../../dist/*.service cluster.yaml
+    vm_payload "${HAFEN:-../../target/release/hafen}" ../../dist/hafen*.{service,target} cluster.yaml
     for i in 1 2 3; do vm_start $i systemd fresh; done
     for i in 1 2 3; do vm_wait $i; done
-    on_each "1 2 3" 'cp /opt/hafen/hafen /usr/bin; cp /opt/hafen/*.service /etc/systemd/system'
+    on_each "1 2 3" 'cp /opt/hafen/hafen /usr/bin; cp /opt/hafen/*.service /opt/hafen/*.target /etc/systemd/system'
     join_three
     on 1 "git init -qb main /root/m; cd /root/m; git remote add cluster /var/lib/hafen/repo.git
         sed -e 's/^  detection:/  fencing: { action: \"Off\", maxFences: 100 }\n&/' -e '/Witness/q' /opt/hafen/cluster.yaml >cluster.yaml

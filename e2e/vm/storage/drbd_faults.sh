@@ -181,7 +181,7 @@ case_power_cut_in_growth() {
 rejoin() {
     vm_start "$1" "$VM_KIND" fresh
     vm_wait "$1"
-    on "$1" 'ln -s /opt/hafen/hafen /usr/bin/hafen; cp /opt/hafen/*.service /etc/systemd/system; vgcreate -s 1m vg0 /dev/vdc' >/dev/null
+    on "$1" 'ln -s /opt/hafen/hafen /usr/bin/hafen; cp /opt/hafen/*.service /opt/hafen/*.target /etc/systemd/system; vgcreate -s 1m vg0 /dev/vdc' >/dev/null
     on "$1" "hafen join $(on $ACTIVE 'hafen token 2>/dev/null') --name n$1 --addresses $NET.$1; systemctl enable --now hafen; sync" >/dev/null
 }
 

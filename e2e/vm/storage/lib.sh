@@ -54,11 +54,11 @@ boot_pair() {
     rm -rf "$MANIFESTS"
     mkdir "$MANIFESTS"
     strip -o "$RUN/hafen" "${HAFEN:-../../../target/release/hafen}"
-    vm_payload "$RUN/hafen" ../../../dist/*.service payload/{at-boot,writer} "$@"
+    vm_payload "$RUN/hafen" ../../../dist/hafen*.{service,target} payload/{at-boot,writer} "$@"
     for i in 1 2; do vm_start $i "$VM_KIND" fresh; done
     for i in 1 2; do vm_wait $i; done
     on_each "1 2" 'ln -s /opt/hafen/hafen /usr/bin/hafen'
-    [ "$VM_KIND" != systemd ] || on_each "1 2" 'cp /opt/hafen/*.service /etc/systemd/system'
+    [ "$VM_KIND" != systemd ] || on_each "1 2" 'cp /opt/hafen/*.service /opt/hafen/*.target /etc/systemd/system'
 }
 
 # The long times are pushed before n2 joins, because the machines may not keep the default ones.

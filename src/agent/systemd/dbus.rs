@@ -53,7 +53,7 @@ pub(super) async fn is_shutting_down(bus: &Connection) -> Result<bool, SystemdEr
     Ok(String::try_from(state).is_ok_and(|state| state == "stopping"))
 }
 
-/// Whether hafen.service is being stopped, and is ordered after this unit, as it is after libvirtd.
+/// Whether hafen.service is being stopped, and is ordered after this unit, for example by an admin's drop-in.
 pub(super) async fn waits_for_daemon_stop(bus: &Connection, unit: &str) -> Result<bool, SystemdError> {
     let path = load_unit(bus, "hafen.service").await?;
     if pending_job_id(bus, &path).await? == 0 {

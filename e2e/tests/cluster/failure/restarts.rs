@@ -1,8 +1,9 @@
-//! Tests restarts of a daemon under difficult conditions: a unit is starting, the disk is full, or the start fails.
+//! Tests restarts of a daemon under difficult conditions: other units are busy, the disk is full, or the start fails.
 
 use hafen_harness::checks::{join_count, membership, wait_for_command, was_fenced};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT, with_systemd};
 use hafen_harness::manifests::{document, quickstart};
+use hafen_harness::units::{install_hafen_units, write_file};
 
 const DATA_DIR: &str = "/var/lib/hafen";
 
@@ -34,6 +35,22 @@ fn a_unit_that_is_starting_holds_up_only_its_own_service_after_a_restart() {
     cluster.lab.wait_until(WAIT_TIMEOUT, "the slow unit runs", || cluster.node_running("n2", "slow").is_some());
     assert_eq!(node.sh("wc -l </run/slow-starts").ok().trim(), "1");
     assert!(!was_fenced(&cluster, "n2"), "{}", cluster.events("n2"));
+}
+
+#[test]
+fn a_restart_waits_neither_for_libvirtd_nor_for_a_login_session() {
+    let cluster = Cluster::with_systemd(1, install_hafen_units);
+    let node = cluster.lab.node("n1");
+    let libvirtd = "[Service]\nExecStart=/bin/sleep infinity\nExecStop=/bin/sleep infinity\nTimeoutStopSec=infinity";
+    write_file(node, "/etc/systemd/system/libvirtd.service", libvirtd);
+    node.sh("systemctl daemon-reload && systemctl start libvirtd").ok();
+    let session = "systemd-run --scope --unit=session-7 -p TimeoutStopSec=infinity";
+    node.sh(&format!("{session} sh -c 'trap \"\" TERM; sleep infinity >/dev/null 2>&1 &'")).ok();
+
+    for unit in ["session-7.scope", "libvirtd.service"] {
+        node.sh(&format!("systemctl stop --no-block {unit} && timeout 30 systemctl restart hafen")).ok();
+        assert_eq!(node.sh(&format!("systemctl show -p ActiveState --value {unit}")).ok(), "deactivating");
+    }
 }
 
 #[test]
