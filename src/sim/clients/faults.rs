@@ -131,7 +131,9 @@ impl Sim {
     pub(super) fn last_event_at_ms(&self) -> u64 {
         let times = self.past_faults().flat_map(|planned| [planned.at_ms, planned.ends_at_ms()]);
         let end_of_all = self.are_faults_over().then_some(self.faults_end_at_ms);
-        times.chain(end_of_all).filter(|at_ms| *at_ms <= self.now_ms).max().unwrap_or(0)
+        let last_at_ms = times.chain(end_of_all).filter(|at_ms| *at_ms <= self.now_ms).max().unwrap_or(0);
+        // `LostReplies` has no duration, because it waits for the next proposals.
+        last_at_ms.max(self.last_reply_lost_at_ms)
     }
 
     pub(super) fn has_fault_without_limit(&self) -> bool {

@@ -236,7 +236,10 @@ impl Sim {
             return self.enqueue(delay_ms, SimEvent::ProposalArrives { receiving_host, commands, term, proposer });
         }
         // The proposer never learns the outcome. The proposal may still be appended to the log, possibly late or twice.
-        self.proposal_replies_to_lose = self.proposal_replies_to_lose.saturating_sub(1);
+        if self.proposal_replies_to_lose > 0 {
+            self.proposal_replies_to_lose -= 1;
+            self.last_reply_lost_at_ms = self.now_ms;
+        }
         self.enqueue(
             1_000,
             SimEvent::ProposalAnswered { host, daemon_id, id, result: Err(lost_proposal_reply_error()) },

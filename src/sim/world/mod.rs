@@ -95,6 +95,7 @@ pub struct Sim {
     pub(super) has_watchdogs: bool,
     /// How many of the next proposals lose their reply, so that the proposer never learns the outcome.
     pub proposal_replies_to_lose: u32,
+    pub last_reply_lost_at_ms: u64,
     pub log: SimLog,
     /// How much longer than usual a write to a log takes, in ms.
     pub extra_write_ms: u64,
@@ -172,6 +173,7 @@ impl Sim {
             tcp_cut_links: Vec::new(),
             lossy_links: BTreeMap::new(),
             proposal_replies_to_lose: 0,
+            last_reply_lost_at_ms: 0,
             has_watchdogs: schedule.spec.devices.values().any(FencingDevice::is_watchdog),
             forge: SimForge::default(),
             pair: schedule.spec.cluster.pair.clone().map(SimPair::new),
