@@ -88,7 +88,8 @@ impl Sim {
     }
 
     fn is_voter_missing(&self) -> bool {
-        let expected_mask = self.host_mask(|host| self.hosts[host].is_voter || self.is_witness_in_target(host));
+        let is_member_witness = |host: usize| self.is_witness_in_target(host) && self.hosts[host].exclusion.is_none();
+        let expected_mask = self.host_mask(|host| self.hosts[host].is_voter || is_member_witness(host));
         *self.voter_masks(self.log.committed_len) != [expected_mask]
     }
 
