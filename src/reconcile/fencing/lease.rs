@@ -353,7 +353,7 @@ impl Lease {
         }
         let lease_end =
             self.renewed_at.map_or(Duration::ZERO, |renewed_at| renewed_at + timing.max_watchdog_pet_duration());
-        if self.age_if_expiring(cx).is_some() && services.runs_nothing(cx) {
+        if self.age_if_expiring(cx).is_some() && services.runs_nothing(cx) && !is_rejoining(cx) {
             // A node without services keeps petting its watchdog although its lease is expiring. Each step extends the
             // deadline by only a fixed time from now, so the petting still ends if the daemon stalls.
             return lease_end.max(cx.now + timing.max_watchdog_pet_duration());
@@ -465,6 +465,12 @@ impl LocalServices<'_> {
                 && !self.probes.has_unreported_stopped_result(resource)
         })
     }
+}
+
+/// Whether a restarted daemon waits for its Join. The log may have it already, and then expects new probes.
+fn is_rejoining(cx: &Context) -> bool {
+    let is_known_boot = |node: &NodeState| node.may_run_resources() && node.incarnation.boot == cx.incarnation().boot;
+    cx.own_node_state().is_some_and(|node| is_known_boot(node) && node.incarnation != *cx.incarnation())
 }
 
 /// Why this node must let its armed watchdog reset the machine. Returns `None` if there is no such reason.

@@ -55,6 +55,17 @@ fn low_lease_stops_all_services_and_the_idle_node_is_not_reset() {
 }
 
 #[test]
+fn a_restarted_daemon_that_has_not_probed_is_reset_when_its_lease_ends() {
+    let cluster = WatchdogCluster::new();
+    let mut driver = cluster.start_node("n3");
+    driver.node = Node::new(node_config("n3", Incarnation { counter: 2, ..incarnation("n3") }), clock_at(0));
+    driver.step(0, NodeEvent::Committed(Arc::new(cluster.state.clone())));
+    let mut driver = driver.with_armed_watchdog();
+    driver.hear_peers(60_000, &[]);
+    assert_eq!(driver.petted_until_ms(), Some(3_500));
+}
+
+#[test]
 fn watchdog_fires_if_a_service_is_not_stopped_in_time() {
     for (stop_exit_code, probe_exit_code) in [(1, None), (0, Some(0)), (0, Some(1))] {
         let mut driver = WatchdogCluster::new().start_node("n2").with_armed_watchdog();
