@@ -82,6 +82,28 @@ fn a_node_in_maintenance_gives_up_its_vote_and_gets_it_back() {
 }
 
 #[test]
+fn voters_are_removed_in_an_order_that_keeps_the_quorum() {
+    let all_nodes = ["n1", "n2", "n3", "n4", "n5"];
+    for (is_pair, voter_count, lost_nodes, expected) in [
+        (true, 3, &["n2"][..], Some(&["n1", "n3"][..])),
+        (false, 5, &["n3", "n5"], Some(&["n1", "n2", "n3", "n4"])),
+        (false, 5, &["n2", "n3"], None),
+    ] {
+        let mut cluster = if is_pair { pair_cluster(None) } else { TestCluster::new(&all_nodes[..3]) };
+        let mut state = state_of(&cluster);
+        for name in &all_nodes[cluster.spec.nodes.len()..voter_count] {
+            cluster.add_node(name, hafen_model::NodeRole::Voter);
+            state.nodes.insert((*name).into(), cluster.state.nodes[*name].clone());
+        }
+        for name in lost_nodes {
+            state.nodes.get_mut(*name).unwrap().membership = crate::Membership::Fenced;
+        }
+        let voters = Vec::from_iter(names(&all_nodes[..voter_count]));
+        assert_eq!(state.next_voters_without(&voters, &BTreeSet::new()), expected.map(names), "{lost_nodes:?}");
+    }
+}
+
+#[test]
 fn two_nodes_that_are_to_be_fenced_give_up_their_votes_one_after_the_other() {
     let state = state_of(&pair_cluster(None));
     let both_nodes = names(&["n1", "n2"]);

@@ -16,9 +16,11 @@ impl State {
     ) -> Option<BTreeSet<NodeId>> {
         let mut voters: BTreeSet<NodeId> = voters.iter().cloned().collect();
         let mut wanted_voters: BTreeSet<NodeId> = self.voters().into_iter().cloned().collect();
+        let is_within_pair = self.pair().is_some() && voters.is_subset(&wanted_voters);
         if self.pair().is_some() {
-            wanted_voters
-                .retain(|name| !self.must_give_up_vote(name) && (voters.contains(name) || self.is_online(name)));
+            // While a former witness votes, a voter that is listed as fenced may well be off.
+            let keeps_vote = |name: &NodeId| voters.contains(name) && is_within_pair;
+            wanted_voters.retain(|name| !self.must_give_up_vote(name) && (keeps_vote(name) || self.is_online(name)));
             let first_voter = wanted_voters.intersection(&voters).next().cloned();
             wanted_voters.retain(|name| !nodes_to_fence.contains(name));
             // If both nodes are to be fenced, one keeps its vote until it has fenced the other.
@@ -37,11 +39,13 @@ impl State {
         if !wanted_voters.is_subset(&voters) {
             return None;
         }
-        // A node of the pair goes before a former witness, because the remaining voters may have no quorum with it.
-        let surplus_voter =
-            voters.difference(&wanted_voters).min_by_key(|name| self.pair_peer(name).is_none())?.clone();
+        // A voter that is away goes first, and a node of the pair before a former witness. Otherwise the remaining voters
+        // may have no quorum.
+        let removal_order = |name: &&NodeId| (self.is_online(name), self.pair_peer(name).is_none());
+        let surplus_voter = voters.difference(&wanted_voters).min_by_key(removal_order)?.clone();
         voters.remove(&surplus_voter);
-        Some(voters)
+        let online_count = voters.iter().filter(|name| self.is_online(name)).count();
+        (is_within_pair || 2 * online_count > voters.len()).then_some(voters)
     }
 
     /// Whether this node of a pair is gone or is in maintenance.
