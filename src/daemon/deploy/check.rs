@@ -15,8 +15,9 @@ use hafen_api::types::{CheckView, PlanView, PushRequest};
 use hafen_api::{Access, ApiError, ErrorCode};
 use hafen_manifest::SourceTree;
 use hafen_manifest::codes::Code;
-use hafen_model::{Diagnostic, Kind, Revision, Spec};
+use hafen_model::{Diagnostic, Kind, NodeId, Revision, Spec};
 use hafen_plan::check_against_lost_nodes;
+use hafen_reconcile::ContactSnapshot;
 use hafen_source::receive::PushOptions;
 use hafen_source::{Repo, RevisionSignatureRules, SourceError};
 use hafen_state::port::Log;
@@ -216,16 +217,22 @@ pub(crate) fn target_revision(state: &State) -> Option<Revision> {
 }
 
 /// A node that was lost just before a push is not suspect yet, but has been silent throughout the checks on the nodes.
+/// One that another node hears has only lost its link to this one.
 pub(super) fn silent_node_refusal(daemon: &Daemon, spec: &Spec, options: &PushOptions) -> Option<PushRefusal> {
     if options.allow_outage || options.allow_removals {
         return None;
     }
     let contacts = daemon.parts.heartbeats.contacts();
+    let reports = ContactSnapshot::from_table(&contacts);
     let max_silence = spec.cluster.detection.suspect_after / 2;
     let current_state = daemon.log().state();
     let mut state = State::clone(&current_state);
     for (name, node) in &current_state.nodes {
-        let is_silent = contacts.silent_for(name, &node.incarnation.boot).is_some_and(|time| time > max_silence);
+        let boot = &node.incarnation.boot;
+        let is_heard_by =
+            |peer: &NodeId| reports.voter_reports_hearing_boot(peer, name, boot, max_silence) == Some(true);
+        let is_silent = contacts.silent_for(name, boot).is_some_and(|time| time > max_silence)
+            && !current_state.nodes.keys().any(is_heard_by);
         if is_silent && node.membership == Membership::Online && !node.restarting {
             state.suppose().lose(name, "no heartbeat");
         }

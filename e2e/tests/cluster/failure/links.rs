@@ -1,4 +1,4 @@
-//! Faults between a floating address and its clients that leave the carrier alone.
+//! Faults of the network that leave the carrier alone.
 
 use hafen_harness::checks::assert_contains;
 use hafen_harness::cluster::{Cluster, VIP, WAIT_TIMEOUT};
@@ -45,4 +45,17 @@ fn a_monitor_waits_while_the_interface_has_no_addresses() {
     cluster.lab.wait_until(WAIT_TIMEOUT, "the address is back", || node.sh(&has_address).success());
     let events = cluster.hafen(node.name(), "events").stdout;
     assert!(!events.contains("failed"), "{events}");
+}
+
+#[test]
+fn a_push_does_not_take_a_node_for_lost_that_others_hear() {
+    let cluster = Cluster::quickstart();
+    cluster.lab.cut("n1", "n2");
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the node that reaches all leads", || {
+        ["n1", "n2"].iter().all(|node| cluster.leader(node).as_deref() == Some("n3"))
+    });
+    let mut manifests = quickstart();
+    edit(&mut manifests, "web.yaml", VIP, "10.77.0.101");
+    cluster.push("n1", &manifests, "").ok();
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the new address answers", || cluster.lab.client_http("10.77.0.101").is_ok());
 }
