@@ -107,7 +107,8 @@ impl Sim {
             // Nor is a failed start retried on another node, while the log believes that this instance runs.
             let has_failed_start =
                 state.history.iter().any(|(key, it)| key.instance.resource == *name && it.start_failed);
-            if !self.can_run_agents(host) && (is_exclusive || has_failed_start) {
+            let is_renamed = key.instance.resource != *name;
+            if !self.can_run_agents(host) && (is_exclusive || has_failed_start || is_renamed) {
                 return Some(Excuse::AgentCannotBeRun);
             }
         }
@@ -139,7 +140,14 @@ impl Sim {
         }
         let has_long_backoff = !state.has(Feature::ShortStartBackoff)
             && state.history.iter().any(|(key, history)| key.instance.resource == *name && history.start_failed);
-        if self.waits_for_lost_host_until_upgrade(spec, name) || self.keeps_leader_until_upgrade() || has_long_backoff {
+        // A node that boots faster than it is fenced is switched off again and again.
+        let is_fenced_in_loop = !state.has(Feature::RejoinAfterFencing)
+            && state.nodes.keys().any(|node| state.attempts.values().filter(|it| it.node == *node).count() > 2);
+        if self.waits_for_lost_host_until_upgrade(spec, name)
+            || self.keeps_leader_until_upgrade()
+            || has_long_backoff
+            || is_fenced_in_loop
+        {
             return Some(Excuse::UnfinishedUpgrade);
         }
         let is_successor = self.watched(spec, name).is_some_and(|watched| watched.is_successor);
@@ -246,7 +254,7 @@ impl Sim {
         let has_joined_unheard = self.has_boot_joined(host)
             && self.hosts[host].daemon.as_ref().is_some_and(|daemon| daemon.started_at_ms > watched.healthy_at_ms);
         daemons.all(|it| {
-            (it.started_at_ms >= watched.healthy_at_ms || has_joined_unheard)
+            (it.started_at_ms >= watched.healthy_at_ms || has_joined_unheard || !self.has_boot_joined(host))
                 && self.now_ms < it.started_at_ms + grace_ms
         })
     }
@@ -378,7 +386,9 @@ impl Sim {
 
     /// The first start creates a DRBD disk on both of its nodes.
     fn lacks_node_for_new_disk(&self, spec: &Spec, name: &ResourceId) -> bool {
-        let is_away = |host: usize| self.has_disk_replica(host) && !self.is_host_healthy(host);
+        let is_away = |host: usize| {
+            self.drbd_peer(host).is_some_and(|peer| !self.is_host_healthy(host) || !self.heartbeats_reach(host, peer))
+        };
         let is_created = |disk| self.newest_state().disks.get(disk).is_some_and(|record| record.created);
         spec.disks_of(name).any(|(disk, _)| !is_created(disk)) && (0..self.hosts.len()).any(is_away)
     }

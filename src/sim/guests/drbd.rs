@@ -112,7 +112,7 @@ impl DrbdEndpoint {
 
 impl Sim {
     /// The other host of the DRBD pair. `None` if `host` has no disk replica.
-    pub(super) fn drbd_peer(&self, host: usize) -> Option<usize> {
+    pub(crate) fn drbd_peer(&self, host: usize) -> Option<usize> {
         let (.., disk) = self.spec.disks().next()?;
         disk.location.peer_of(&self.hosts[host].name).map(|peer| self.host_index(peer))
     }

@@ -144,6 +144,8 @@ impl Sim {
             entry.kind == OverrideKind::Maintenance
                 && entry.scope != OverrideScope::Node(self.hosts[1 - host].name.clone())
         });
+        // The rules of a pair apply only once a former witness has lost its vote.
+        let has_voting_witness = self.voter_masks(self.log.synced_len[host]).iter().any(|mask| mask.count_ones() > 2);
         let all_follow_quorum = state.claims_on(&machine.name).all(|(_, claim)| {
             state
                 .definitions
@@ -153,6 +155,7 @@ impl Sim {
         self.is_daemon_responsive(host)
             && has_joined
             && state.pair().is_some()
+            && !has_voting_witness
             && !is_in_maintenance
             && all_follow_quorum
             && machine.agent_exec_fails_until_ms <= self.now_ms
