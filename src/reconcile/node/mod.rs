@@ -190,7 +190,7 @@ impl Node {
             due_times.extend([
                 self.ops.next_due(&self.isolation, &self.out.proposals),
                 self.reprobes.next_due(),
-                self.probes.next_due(),
+                self.probes.next_due(cx.now),
                 self.device_checks.next_due(cx.now),
                 self.file_sets.next_due(cx.now),
                 self.guests.next_due(),

@@ -146,11 +146,12 @@ impl ProbeTracker {
         self.pending_probes.values().any(|probe| matches!(probe.stage, ProbeStage::Running(_)))
     }
 
-    pub fn next_due(&self) -> Option<Duration> {
+    /// A retry that is overdue waits for an event, such as the end of another probe.
+    pub fn next_due(&self, now: Duration) -> Option<Duration> {
         self.pending_probes
             .values()
             .filter_map(|probe| match probe.stage {
-                ProbeStage::Waiting { until } => Some(until),
+                ProbeStage::Waiting { until } => (until > now).then_some(until),
                 ProbeStage::Running(_) | ProbeStage::Reporting { .. } => None,
             })
             .min()

@@ -137,6 +137,16 @@ fn lost_report_is_proposed_again_with_newer_results() {
 }
 
 #[test]
+fn a_probe_retry_that_waits_for_other_probes_does_not_wake_the_node() {
+    let names = Vec::from_iter((0..40).map(|number| format!("db{number}")));
+    let (mut node, effects) = start_follower(&state_after_push(&names));
+    node.step(NOW, 0, op_finished_event(started_probes(&effects)[0].0, ExecStatus::TimedOut));
+    let later = NOW + Duration::from_secs(1);
+    assert!(started_probes(&node.step(later, 0, NodeEvent::Tick)).is_empty());
+    assert!(node.next_wake().is_none_or(|at| at > later + Duration::from_secs(1)), "{:?}", node.next_wake());
+}
+
+#[test]
 fn fenced_boot_is_not_woken_for_a_probe_retry() {
     let mut state = state_after_push(&["db".into()]);
     let (mut node, effects) = start_follower(&state);
