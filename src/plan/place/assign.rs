@@ -40,8 +40,8 @@ pub fn assign(spec: &Spec, state: &State) -> ProposedAssignment {
     assign_with_context(&PlanContext::new(spec, state))
 }
 
-/// Like [`assign`], but nothing comes to these online nodes if another node can take it. After a cold start, a dead
-/// node stays online for `joinGrace`.
+/// Like [`assign`], but nothing new comes to these online nodes. After a cold start, a dead node stays online for
+/// `joinGrace`.
 pub fn assign_avoiding_silent_nodes(spec: &Spec, state: &State, nodes: &BTreeSet<NodeId>) -> ProposedAssignment {
     let mut ctx = PlanContext::new(spec, state);
     ctx.silent_nodes = nodes.iter().filter_map(|node| ctx.node_indexes.get(node).copied()).collect();

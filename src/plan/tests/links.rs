@@ -44,6 +44,20 @@ fn the_promoted_role_follows_its_address_only_to_a_replica_that_may_be_promoted(
 }
 
 #[test]
+fn no_replica_is_assigned_to_a_silent_node_because_the_promotion_would_wait_for_it() {
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["db"]);
+    cluster.add_clone("dbs", "db");
+    let assigned_nodes = |cluster: &TestCluster| {
+        let assignment = crate::assign_avoiding_silent_nodes(&cluster.spec, &cluster.state, &["n2".into()].into());
+        Vec::from_iter(assignment.placements.values().flatten().map(|placement| placement.node.to_string()))
+    };
+    assert_eq!(assigned_nodes(&cluster), ["n1"]);
+    cluster.add_running(&["db:0@n1", "db:1@n2"]);
+    assert_eq!(assigned_nodes(&cluster), ["n1", "n2"]);
+}
+
+#[test]
 fn a_lost_link_outweighs_an_avoided_node_and_a_failed_start_whose_retry_is_due() {
     let mut cluster = two_nodes();
     add_service(&mut cluster, "a", "a-ip");

@@ -186,10 +186,16 @@ impl Placer<'_, '_> {
         units
     }
 
+    /// What would have to start on a silent node does not count.
     fn running_and_promoted_counts(&self, unit: PlacementUnitIdx) -> (usize, usize) {
-        let instances = self.placements[unit].iter().flatten().filter(|instance| instance.node.is_some());
+        let can_run_on = |node: NodeIdx| !self.ctx.silent_nodes.contains(&node) || self.has_claim_on(unit, node);
+        let instances = self.placements[unit].iter().flatten().filter(|instance| instance.node.is_some_and(can_run_on));
         let running = instances.clone().map(|instance| instance.running_member_count).sum();
         (running, instances.filter(|instance| instance.is_promoted).count())
+    }
+
+    fn has_claim_on(&self, unit: PlacementUnitIdx, node: NodeIdx) -> bool {
+        self.ctx.members_of_unit(unit).iter().any(|member| self.ctx.resources[*member].claim_on(node).is_some())
     }
 
     /// Adds the units that are colocated with one of `units`. Returns whether any was new.
