@@ -386,6 +386,10 @@ impl State {
         }
         self.record_stop_duration(&key.instance.resource, &claim, ctx.at_ms);
         self.release_claim(ctx, key);
+        // Long after a commit, people may have started the changed service beside the old one.
+        if self.is_target_recent(ctx.at_ms) {
+            self.keep_probe_of_ended_claim(key, claim.definition);
+        }
         self.prune_unreferenced_records();
         if self.has_migrated_away(key, &claim) {
             let text = format!("{} cleaned up after the live migration of {}", key.node, key.instance);

@@ -202,7 +202,7 @@ impl State {
                 if claim.granted_at == claim.changed_at {
                     let definition = claim.definition;
                     self.claims.remove(key);
-                    self.keep_probe_of_unused_claim(key, definition);
+                    self.keep_probe_of_ended_claim(key, definition);
                     self.prune_unreferenced_records();
                     return;
                 }

@@ -152,9 +152,9 @@ impl State {
         }
     }
 
-    /// Call this after the end of a claim under which nothing has run. The probe that allowed it is still true, even if a
-    /// cleanup or a commit has discarded that meanwhile.
-    pub(crate) fn keep_probe_of_unused_claim(&mut self, key: &ClaimKey, definition: Digest) {
+    /// Call this after the end of a claim whose service is known to be stopped. That is as good as a probe, even if a
+    /// cleanup or a commit asks for another one.
+    pub(crate) fn keep_probe_of_ended_claim(&mut self, key: &ClaimKey, definition: Digest) {
         let (name, node) = (&key.instance.resource, &key.node);
         let Some(spec) = self.spec_if_has(Feature::EarlierProbes).cloned() else { return };
         let (Some(resource), Some(claimed)) = (spec.resources.get(name), self.definitions.get(&definition).cloned())
@@ -301,7 +301,7 @@ impl State {
     }
 
     /// Whether a node may have been lost before the last commit, and not be suspect yet.
-    fn is_target_recent(&self, at_ms: u64) -> bool {
+    pub(crate) fn is_target_recent(&self, at_ms: u64) -> bool {
         self.target.as_ref().is_some_and(|target| at_ms <= target.accepted_ms.saturating_add(MAX_DETECTION_MS))
     }
 

@@ -71,6 +71,19 @@ fn a_cleanup_adds_nothing_even_before_the_loss_is_noticed() {
 }
 
 #[test]
+fn a_stop_for_a_commit_counts_as_a_probe_unless_the_address_is_new() {
+    let mut fixture = StateFixture::with_probed_services();
+    fixture.run("db@n3");
+    fixture.run("web@n3");
+    fixture.set_size("db", "2");
+    fixture.set_address("web", "192.0.2.81");
+    fixture.stop("db@n3");
+    fixture.stop("web@n3");
+    fixture.suspect("n3");
+    assert!(!fixture.waits_for_n3("db") && fixture.waits_for_n3("web"));
+}
+
+#[test]
 fn a_probe_follows_its_service_through_changes_renames_and_reverts() {
     let mut fixture = StateFixture::with_probed_services();
     let first_spec = fixture.manifests.spec.clone();
