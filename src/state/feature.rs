@@ -198,6 +198,8 @@ pub enum Feature {
     /// A replica is not promoted while its agent cannot be run. Its monitor reports when that changes. An earlier
     /// probe replaces one that cannot be run.
     AgentsNotRun,
+    /// A commit that adds `promoteIf` or `sync` records the primary, even if that is lost or being demoted.
+    CommitsRecordPrimaries,
 }
 
 impl Feature {
@@ -295,6 +297,7 @@ impl Feature {
             | Self::MaintenanceOutlastsClockJump
             | Self::MigrationBesideWatchdog
             | Self::UnannouncedDaemonStops
+            | Self::CommitsRecordPrimaries
             | Self::LostReplicasHoldNothingUp => 6,
         }
     }

@@ -247,12 +247,16 @@ impl Sim {
             .iter()
             .all(|state| state.spec().is_some_and(|spec| spec.files.tracks_replicas(&request.instance.resource)));
         let service_id = instance_service_id(&request.instance, &request.definition);
+        let state = self.newest_state();
+        let is_primary_unknown =
+            !state.has(Feature::CommitsRecordPrimaries) && !state.primaries.contains_key(&request.instance.resource);
         if !has_sync_check
+            || is_primary_unknown
             || self.hosts.iter().any(|other| other.falsely_fenced_boot.is_some())
             || self.hosts[host].is_ignored_by_checkers()
         {
-            // hafen gives no guarantee about lost writes without `promoteIf`, after a false fencing report, or on an
-            // excluded host. So a replica that is promoted here no longer counts as stale.
+            // hafen gives no guarantee about lost writes without `promoteIf` or a known primary, after a false fencing
+            // report, or on an excluded host. So a replica that is promoted here no longer counts as stale.
             if request.kind == ActionKind::Promote
                 && let Some(database) = self.databases.0.get_mut(&service_id)
             {

@@ -374,6 +374,23 @@ impl State {
                 primary_record.forget_current_replicas();
             }
         }
+        self.record_untracked_primaries(spec);
+    }
+
+    /// Without a record, any replica could replace the primary. Its next report may never come.
+    fn record_untracked_primaries(&mut self, spec: &Spec) {
+        if !self.has(Feature::CommitsRecordPrimaries) {
+            return;
+        }
+        for resource in spec.resources.keys().filter(|resource| spec.files.tracks_replicas(resource)) {
+            if self.primaries.contains_key(resource) {
+                continue;
+            }
+            let primary = self.claims_of(resource).find(|(_, claim)| claim.role == Role::Promoted);
+            if let Some(node) = primary.map(|(key, _)| key.node.clone()) {
+                self.record_promotion(spec, resource, &node);
+            }
+        }
     }
 }
 

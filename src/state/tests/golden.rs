@@ -154,8 +154,7 @@ fn format3_sample() -> (Entry, State) {
 
 /// An entry and a state that use what feature level 4 added.
 fn format4_sample() -> (Entry, State) {
-    let mut fixture = super::replicas::replicated_cluster();
-    fixture.state.feature_level = 4;
+    let mut fixture = super::replicas::replicated_cluster_at_level(4);
     fixture.report_in_sync(false);
     fixture.monitor_primary();
     fixture.fence_off("n1");
@@ -175,8 +174,7 @@ fn format4_sample() -> (Entry, State) {
 
 /// An entry and a state that use what pairs added to feature level 4.
 fn format4_pair_sample() -> (Entry, State) {
-    let mut fixture = super::replicas::replicated_cluster();
-    fixture.state.feature_level = 4;
+    let mut fixture = super::replicas::replicated_cluster_at_level(4);
     let replication_lost = super::replicas::replication_loss::replication_lost_command("n1");
     fixture.apply_ok(replication_lost.clone());
     let ping = vec![[192, 0, 2, 1].into()];
@@ -371,8 +369,7 @@ fn format5_routes_sample() -> (Entry, State) {
 
 /// An entry and a state that use what feature level 5 added.
 fn format5_sample() -> (Entry, State) {
-    let mut fixture = super::replicas::replicated_cluster();
-    fixture.state.feature_level = 5;
+    let mut fixture = super::replicas::replicated_cluster_at_level(5);
     let latency = std::time::Duration::from_secs(8);
     let link_fault = crate::LinkFault { kind: crate::LinkFaultKind::Down, resources: ["db".into()].into() };
     let observations = crate::NodeObservations {

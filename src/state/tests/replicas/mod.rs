@@ -17,8 +17,12 @@ fn give_promote_if(spec: &mut Spec, resource: &str) {
 
 /// `drbd` has a `promoteIf`. It is promoted on n1, and in sync on n2.
 pub(super) fn replicated_cluster() -> StateFixture {
+    replicated_cluster_at_level(FEATURE_LEVEL)
+}
+
+pub(super) fn replicated_cluster_at_level(feature_level: u32) -> StateFixture {
     let mut fixture = StateFixture::new();
-    fixture.state.feature_level = FEATURE_LEVEL;
+    fixture.state.feature_level = feature_level;
     fixture.run("drbd:0@n1");
     fixture.run("drbd:1@n2");
     fixture.add_assignment("drbd:0@n1", Role::Promoted);
@@ -121,6 +125,19 @@ hafen_model::found_by!(
     SuspectStaysInSync,
     a_suspect_replica_is_behind_until_it_is_asked_again
 );
+
+#[test]
+fn a_promote_if_that_is_added_while_the_primary_is_lost_protects_its_writes() {
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    fixture.run("drbd:0@n1");
+    fixture.run("drbd:1@n2");
+    fixture.promote("drbd:0@n1");
+    fixture.suspect("n1");
+    give_promote_if(&mut fixture.manifests.spec, "drbd");
+    fixture.push("2");
+    assert!(fixture.may_promote("drbd", "n1") && !fixture.may_promote("drbd", "n2"));
+}
 
 #[test]
 fn a_suspect_replica_is_behind_until_it_is_asked_again() {
