@@ -125,11 +125,12 @@ impl Sim {
                 return Some(Excuse::NodeMayStillBoot);
             }
             let mut assignments = state.assignment.iter().filter(|(instance, _)| instance.resource == *name);
+            let is_host = may_run || assignments.any(|(_, it)| it.to.node == machine.name);
+            if is_host && self.is_needed_voter_without_quorum(host) {
+                return Some(Excuse::NoQuorum);
+            }
             // A pair commits nothing without both nodes.
-            let is_needed = may_run
-                || self.pair.is_some()
-                || is_fence_executor(state, &machine.name)
-                || assignments.any(|(_, it)| it.to.node == machine.name);
+            let is_needed = is_host || self.pair.is_some() || is_fence_executor(state, &machine.name);
             if self.may_still_catch_up(host) && is_needed {
                 return Some(Excuse::NodeMayStillCatchUp);
             }
@@ -296,6 +297,17 @@ impl Sim {
         let is_online = |voter: &usize| self.newest_state().is_online(&self.hosts[*voter].name);
         let other_voters = self.voters().filter(|voter| *voter != host).filter(is_online);
         self.pair.is_none() && !self.is_majority(other_voters.count())
+    }
+
+    /// Such a host runs no services, and the leader would have no quorum if it fenced the host.
+    fn is_needed_voter_without_quorum(&self, host: usize) -> bool {
+        let is_online = self.newest_state().is_online(&self.hosts[host].name);
+        let is_heard = self.log.leader.is_some_and(|leader| self.heartbeats_reach(host, leader));
+        is_online
+            && is_heard
+            && self.is_daemon_responsive(host)
+            && self.is_needed_for_quorum(host)
+            && !self.is_heard_by_majority(host)
     }
 
     /// Another replica may run beside a lost one, and a stateless service beside its lost copy.

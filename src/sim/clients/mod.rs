@@ -26,6 +26,8 @@ const RECOVERY_WITH_WATCHDOGS_MS: u64 = 30_000;
 const RECOVERY_IN_PAIR_MS: u64 = 40_000;
 const EXTRA_TIME_IF_SLOW_MS: u64 = 20_000;
 const MAX_RETRY_PAUSE_MS: u64 = 30_000;
+/// After this time without a leader, a healthy node of a pair may lose the tie to a peer that has just recovered.
+const LONG_TIE_MS: u64 = 50_000;
 
 /// The resources that need the clients' cable.
 const ADDRESSES: [&str; 4] = ["web", "db", "mail", "vip"];
@@ -119,6 +121,8 @@ impl Sim {
         }
         if self.log.known_leader_by_host[host].is_some() {
             watched.had_leader_at_ms = self.now_ms;
+        } else if self.pair.is_some() && self.now_ms > watched.had_leader_at_ms + LONG_TIE_MS {
+            watched.troubled_at_ms = Some(self.now_ms);
         }
         // A quick reboot falls between two requests.
         let boot_count = self.hosts[host].boot_count;

@@ -157,7 +157,13 @@ impl Sim {
         let other_voters = self.voters().filter(|voter| *voter != host);
         let remaining_voters =
             other_voters.filter(|voter| !self.log.has_rolled_back_disk[*voter] && !self.hosts[*voter].stays_off);
+        // The voters of a pair that has got a witness change in steps.
+        let is_needed_now = self
+            .voter_masks(self.log.entries.len())
+            .iter()
+            .any(|mask| self.pair.is_some() && 2 * (mask & !(1 << host)).count_ones() <= mask.count_ones());
         self.is_majority(remaining_voters.count())
+            && !is_needed_now
             && self.spec.nodes.iter().any(|(other, node)| other != name && node.role.runs_resources())
             && self.can_be_proven_off(host)
     }

@@ -61,7 +61,11 @@ impl Sim {
         }
     }
 
+    /// A witness that was removed would have to be set up again, which no simulated operator does.
     pub fn push_witness(&mut self) {
+        if !self.newest_state().nodes.contains_key(WITNESS_NAME) {
+            return;
+        }
         self.spec.cluster.pair = None;
         self.spec.nodes.insert(WITNESS_NAME.into(), NodeDefinition::new(NodeRole::Witness));
         self.push();

@@ -3,7 +3,7 @@
 use super::Sim;
 use super::agents::ServiceId;
 use super::devices::FenceDeviceReport;
-use super::log::Proposer;
+use super::log::{LEADER_TIMEOUT_MS, Proposer, lost_proposal_reply_error};
 use crate::faults::recovery::FaultRecoveryStep;
 use crate::pair::DiskStep;
 use hafen_model::{AttemptId, CommitStatus, DeviceId, InstanceId, StatusDelivery, WatchdogInfo};
@@ -177,7 +177,21 @@ impl SimEvent {
     }
 }
 
+/// A node stops waiting for the answer to a proposal when another node leads, and at the latest after this time.
+const PROPOSAL_TIMEOUT_MS: u64 = 10_000;
+
 impl Sim {
+    fn postpone(&mut self, delay_ms: u64, mut sim_event: SimEvent) {
+        if let SimEvent::ProposalArrives { proposer, .. } = &mut sim_event
+            && delay_ms > PROPOSAL_TIMEOUT_MS
+            && let Some(Proposer { host, daemon_id, id }) = proposer.take()
+        {
+            let result = Err(lost_proposal_reply_error());
+            self.enqueue(LEADER_TIMEOUT_MS, SimEvent::ProposalAnswered { host, daemon_id, id, result });
+        }
+        self.enqueue(delay_ms, sim_event);
+    }
+
     pub(super) fn handle_event(&mut self, sim_event: SimEvent) {
         if let Some(host) = sim_event.handling_host() {
             let machine = &self.hosts[host];
@@ -190,7 +204,7 @@ impl Sim {
                 _ => machine.machine_paused_until_ms.max(machine.daemon_stalled_until_ms),
             };
             if suspended_until_ms > self.now_ms {
-                return self.enqueue(suspended_until_ms - self.now_ms, sim_event);
+                return self.postpone(suspended_until_ms - self.now_ms, sim_event);
             }
         }
         match sim_event {

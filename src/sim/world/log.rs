@@ -112,7 +112,7 @@ fn is_shown_in_script_trace(event: &Event) -> bool {
 }
 
 /// The time without contact after which a host considers its leader gone, in ms.
-const LEADER_TIMEOUT_MS: u64 = 1_000;
+pub(super) const LEADER_TIMEOUT_MS: u64 = 1_000;
 /// After this time, the others no longer wait for a host whose write does not end.
 const HUNG_DISK_TIMEOUT_MS: u64 = 10_000;
 
