@@ -70,10 +70,9 @@ impl State {
         self.attempts.values().any(|attempt| attempt.node == *node && attempt.ended_ms > request.since_ms)
     }
 
-    /// Whether this node has fencing devices, and they have not just failed.
+    /// Whether this node can be fenced, and its devices have not just failed.
     pub fn is_fencing_worth_trying(&self, name: &NodeId) -> bool {
-        let document = self.nodes.get(name).and_then(|node| node.document.as_ref());
-        document.is_some_and(|stored| !stored.node.fencing.is_empty()) && self.fencing_error(name).is_none()
+        self.can_fencing_succeed(name) && self.fencing_error(name).is_none()
     }
 
     /// When a lost node is fenced although nothing waits for it. A later commit then need not wait, or is known to.

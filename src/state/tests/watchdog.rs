@@ -175,6 +175,15 @@ fn a_watchdog_that_proves_nothing_is_refused_with_the_reason() {
 }
 
 #[test]
+fn nothing_waits_for_the_fencing_of_a_node_whose_watchdog_is_not_armed() {
+    let mut fixture = StateFixture::with_watchdogs();
+    assert!(fixture.state.is_fencing_worth_trying(&"n3".into()));
+    fixture.apply_ok(StateFixture::watchdog_command(None));
+    fixture.suspect("n3");
+    assert!(!fixture.state.is_fencing_worth_trying(&"n3".into()));
+}
+
+#[test]
 fn a_watchdog_is_disarmed_by_a_commit_and_only_where_nothing_is_claimed() {
     let mut fixture = StateFixture::with_watchdogs();
     let disarm_command = |node: &str| Command::SetOverride {
