@@ -7,7 +7,7 @@ use crate::world::machines::SimHost;
 use hafen_model::{DeviceId, InstanceId, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, InstanceVerdict};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{Feature, Membership, OverrideKind, OverrideScope, State};
+use hafen_state::{DiskRecord, DiskReplicaState, Feature, Membership, OverrideKind, OverrideScope, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -270,6 +270,15 @@ fn have_params_changed(state_before: &State, state_after: &State, resource: &Res
 /// Whether an online node has the data of a replicated resource. If no node has it, the resource is expected to stay
 /// stopped.
 fn has_online_node_with_data(spec: &Spec, state: &State, resource: &ResourceId) -> bool {
+    // An operator has adopted a disk that was never filled.
+    let is_empty = |disk: &DiskRecord| {
+        disk.adopted
+            && !disk.replicas.is_empty()
+            && disk.replicas.values().all(|replica| replica.state == DiskReplicaState::Partial)
+    };
+    if spec.disks_of(resource).any(|(disk, _)| state.disks.get(disk).is_some_and(is_empty)) {
+        return false;
+    }
     let Some(primary) = state.primaries.get(resource) else {
         return spec.nodes_without_ban(resource).iter().any(|node| state.is_online(node));
     };

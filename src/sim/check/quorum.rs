@@ -3,6 +3,7 @@
 
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;
+use crate::world::agents::{RunningService, ServiceId, is_claim_for_service};
 use hafen_model::{ActionKind, QuorumLoss};
 use hafen_state::OverrideKind;
 
@@ -68,8 +69,9 @@ impl Sim {
             {
                 continue;
             }
-            let still_running_service =
-                machine.services.iter().find(|(_, service)| !service.is_outside_cluster_control());
+            let still_running_service = machine.services.iter().find(|(id, service)| {
+                !service.is_outside_cluster_control() && !self.is_unnoticed_move(host, id, service)
+            });
             // A daemon that started a short time ago has not had enough time to stop everything.
             let is_daemon_new = machine.daemon.as_ref().is_some_and(|daemon| {
                 self.now_ms - daemon.started_at_ms < JOIN_TIMEOUT_MS + QUORUM_LOSS_STOP_DEADLINE_MS
@@ -105,5 +107,13 @@ impl Sim {
             let definition = local_state.definitions.get(&claim.definition);
             definition.is_some_and(|definition| definition.resource.quorum_loss != QuorumLoss::Stop)
         })
+    }
+
+    /// Only a monitor on the previous host shows a move by hand, and that host may have been lost before it could report.
+    fn is_unnoticed_move(&self, host: usize, id: &ServiceId, service: &RunningService) -> bool {
+        let state = self.newest_state();
+        let mut claims = state.claims_on(&self.hosts[host].name);
+        service.moved_by_hand_at_ms.is_some()
+            && !claims.any(|(key, claim)| is_claim_for_service(state, &key.instance, claim, id))
     }
 }

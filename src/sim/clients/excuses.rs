@@ -27,7 +27,7 @@ pub enum Excuse {
     // What somebody has asked for.
     Operator,
     Manifest,
-    /// The manifest's `joinGrace`.
+    /// The manifest's `joinGrace`, or the time that a daemon has for its restart.
     NodeMayStillBoot,
     /// A node that sends heartbeats has the time of promise 11 to follow the log.
     NodeMayStillCatchUp,
@@ -121,7 +121,8 @@ impl Sim {
                 || claims.any(|(key, claim)| {
                     key.instance.resource == *name || is_claim_for_service(state, &key.instance, claim, &id)
                 });
-            if self.is_within_join_grace(spec, host) && may_run {
+            let is_restarting = state.is_online(&machine.name) && state.nodes[&machine.name].restarting;
+            if (self.is_within_join_grace(spec, host) || is_restarting) && may_run {
                 return Some(Excuse::NodeMayStillBoot);
             }
             let mut assignments = state.assignment.iter().filter(|(instance, _)| instance.resource == *name);
@@ -296,7 +297,7 @@ impl Sim {
     fn is_needed_for_quorum(&self, host: usize) -> bool {
         let is_online = |voter: &usize| self.newest_state().is_online(&self.hosts[*voter].name);
         let other_voters = self.voters().filter(|voter| *voter != host).filter(is_online);
-        self.pair.is_none() && !self.is_majority(other_voters.count())
+        if self.pair.is_some() { other_voters.count() == 0 } else { !self.is_majority(other_voters.count()) }
     }
 
     /// Such a host runs no services, and the leader would have no quorum if it fenced the host.
